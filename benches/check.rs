@@ -1,8 +1,8 @@
-//! Measures `Cluster::review`, which `kwscale check` calls, with 20 and with 2,000 finished operations, in files
-//! and in PostgreSQL. Fails if the long history takes more than twice as long.
+//! Measures `Cluster::review`, which `kwscale check` calls, with 20 and with 2,000 finished operations, in
+//! files and in PostgreSQL. Fails if the long history takes more than twice as long.
 //!
-//! Each call uses a new handle, as `kwscale` does. The cluster is simulated, so the journals' part of the time is
-//! larger than it would be with a real one.
+//! Each call uses a new handle, as `kwscale` does. The cluster is simulated, so the journals' part of the
+//! time is larger than it would be with a real one.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -1,6 +1,7 @@
 //! Measures the share of an idle hour that a controller spends reading a cluster of 100,000 ranges.
 //!
-//! The rounds of one hour run without their pauses. The first one scans the ranges, as one round in each hour does.
+//! The rounds of one hour run without their pauses. The first one scans the ranges, as one round in each hour
+//! does.
 
 mod large_cluster;
 

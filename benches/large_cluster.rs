@@ -1,4 +1,5 @@
-//! Three simulated members with 100,000 ranges. A second process answers SQL and RPC with replies of the real size.
+//! Three simulated members with 100,000 ranges. A second process answers SQL and RPC with replies of the real
+//! size.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};

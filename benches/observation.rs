@@ -1,8 +1,8 @@
 //! Measures one observation of a cluster: the rows, bytes on the wire and median time of each statement.
 //!
-//! It runs against a simulated cluster in this process. With `KWDB_SCALE_ADDRESSES=host:port,host:port`, it reads
-//! from a running insecure cluster instead. It prints Markdown tables, and does not use criterion, which
-//! measures only time.
+//! It runs against a simulated cluster in this process. With `KWDB_SCALE_ADDRESSES=host:port,host:port`, it
+//! reads from a running insecure cluster instead. It prints Markdown tables, and does not use criterion,
+//! which measures only time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,8 @@
 //! Measures the time and the memory of `ok-to-stop` on three members with 100,000 ranges.
 //!
-//! A second process simulates the nodes, and answers SQL and RPC with replies of the real size. All its ranges are
-//! written constantly, so each must be read twice. The time is compared with that of one observation.
+//! A second process simulates the nodes, and answers SQL and RPC with replies of the real size. All its
+//! ranges are written constantly, so each must be read twice. The time is compared with that of one
+//! observation.
 
 mod large_cluster;
 

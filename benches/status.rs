@@ -1,7 +1,7 @@
 //! Measures `Cluster::status` with 20 and with 2,000 finished operations in PostgreSQL, and prints the ratio.
 //!
-//! Each call uses a new handle, as `kwscale status` does. The cluster is simulated, so the store's part of the
-//! time is larger than it would be with a real one.
+//! Each call uses a new handle, as `kwscale status` does. The cluster is simulated, so the store's part of
+//! the time is larger than it would be with a real one.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

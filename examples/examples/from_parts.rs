@@ -1,10 +1,11 @@
 //! Removes a node with core and the transport crates alone. `kwdb-scale` does this wiring for you.
 //!
-//! Without it, the checks that need a configuration or the journals of other operations have no inputs, and find nothing.
+//! Without it, the checks that need a configuration or the journals of other operations have no inputs, and
+//! find nothing.
 //!
 //! Run it with `cargo run --example from_parts`. It starts four local processes that simulate KWDB, and runs
-//! their commands directly. To run them over SSH, name the `Host` of your ssh_config that leads to this machine:
-//! `cargo run --example from_parts -- localhost`.
+//! their commands directly. To run them over SSH, name the `Host` of your ssh_config that leads to this
+//! machine: `cargo run --example from_parts -- localhost`.
 
 use std::error::Error;
 use std::path::Path;

@@ -26,8 +26,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn grow_and_shrink(mut spec: ClusterSpec, fifth: &LabHost) -> Result<(), Box<dyn Error>> {
-    // These nodes' clock runs 20 times as fast as ours. They are queried one after another, so the time in between
-    // looks like skew. Keep the default on a real cluster, where a node with a skewed clock kills itself.
+    // These nodes' clock runs 20 times as fast as ours. They are queried one after another, so the time in
+    // between looks like skew. Keep the default on a real cluster, where a node with a skewed clock kills
+    // itself.
     spec.policy.max_clock_skew = jiff::SignedDuration::from_secs(10);
     let cluster = Cluster::builder(spec).build().await?;
 

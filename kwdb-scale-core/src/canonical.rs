@@ -1,5 +1,5 @@
-//! JSON with sorted keys and no white space: the same value gives the same bytes, whatever features other crates
-//! turn on in `serde_json`.
+//! JSON with sorted keys and no white space: the same value gives the same bytes, whatever features other
+//! crates turn on in `serde_json`.
 
 use serde::Serialize;
 use serde_json::Value;

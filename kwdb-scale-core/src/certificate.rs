@@ -63,7 +63,8 @@ pub struct Certificate {
     pub fingerprint: String,
     subject_key: Option<String>,
     authority_key: Option<String>,
-    /// The other certificates of its file: after a rotation `ca.crt` holds the new authority, then the old one.
+    /// The other certificates of its file: after a rotation `ca.crt` holds the new authority, then the old
+    /// one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     others: Vec<Certificate>,
 }

@@ -1,11 +1,11 @@
 //! Finds the replicas of time-series ranges that lack rows.
 //!
-//! KWDB does not sync its time-series files. After a power cut a replica can be *short*: it has fewer rows than
-//! another replica of its range, and KWDB does not notice. If it holds the lease, clients miss those rows, and each
-//! new replica is a copy of it.
+//! KWDB does not sync its time-series files. After a power cut a replica can be *short*: it has fewer rows
+//! than another replica of its range, and KWDB does not notice. If it holds the lease, clients miss those
+//! rows, and each new replica is a copy of it.
 //!
-//! Counts show neither wrong values, nor a loss that all replicas share, nor a gap that is smaller than the writes
-//! during a count.
+//! Counts show neither wrong values, nor a loss that all replicas share, nor a gap that is smaller than the
+//! writes during a count.
 //!
 //! A count can crash a node whose files are torn, as a client's query can. So no node is asked that a quorum
 //! depends on. While a member is down and still has replicas, that is usually every node.
@@ -30,7 +30,8 @@ const MOST_TABLES: usize = 5;
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Comparison {
-    /// The number of time-series ranges, without those of dropped databases. `None` if the ranges could not be read.
+    /// The number of time-series ranges, without those of dropped databases. `None` if the ranges could not
+    /// be read.
     pub ranges: Option<usize>,
     /// The number of ranges whose live replicas were compared.
     pub compared: usize,
@@ -54,7 +55,8 @@ pub struct ShortReplica {
     pub rows: u64,
     /// The rows of the fullest replica.
     pub expected: u64,
-    /// `true` if the range's leader has confirmed that the replica is not merely behind. That needs the admin RPC.
+    /// `true` if the range's leader has confirmed that the replica is not merely behind. That needs the admin
+    /// RPC.
     pub is_caught_up: bool,
 }
 
@@ -171,7 +173,8 @@ pub(crate) fn needed_for_quorum(obs: &Observation) -> BTreeSet<NodeId> {
     needed
 }
 
-/// Returns the time-series ranges in an order whose beginning covers every node, and as many tables as possible.
+/// Returns the time-series ranges in an order whose beginning covers every node, and as many tables as
+/// possible.
 pub(crate) fn sample_first(obs: &Observation) -> Vec<RangeId> {
     let tables_in_turn = take_turns(series_ranges(obs).map(|range| (range.table_id, range.range_id)));
     let voters =

@@ -19,8 +19,9 @@ const STREAMS_SINCE: Version = Version::new(3, 0, 0);
 
 /// Facts about a cluster that [`Observation`] has no fields for.
 ///
-/// [`observe_details`](crate::execute::observe_details) reads them, and [`plan_with`](crate::plan::plan_with) checks them. A field is `None`
-/// if the [`FactSource`](crate::ports::FactSource) does not support its query, which causes a warning. An unknown fact causes a refusal.
+/// [`observe_details`](crate::execute::observe_details) reads them, and [`plan_with`](crate::plan::plan_with)
+/// checks them. A field is `None` if the [`FactSource`](crate::ports::FactSource) does not support its query,
+/// which causes a warning. An unknown fact causes a refusal.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Details {
@@ -36,16 +37,16 @@ pub struct Details {
     /// [`ended_there`](crate::execute::Ledger::ended_there) of this cluster's journals. The cluster does not
     /// record this, so `observe_details` leaves it empty.
     pub stopped: BTreeSet<NodeId>,
-    /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one. `observe_details` leaves it
-    /// empty.
+    /// The id of the unfinished operation that has switched balancing off, if the caller's journals have one.
+    /// `observe_details` leaves it empty.
     pub paused_by: Option<String>,
     /// The caller's configuration, which checks compare with the cluster. `observe_details` leaves it empty.
     pub configuration: Configuration,
-    /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the error. `observe_details` leaves it
-    /// empty.
+    /// The leaving nodes whose [`check_stop`](crate::ports::NodeLifecycle::check_stop) failed, with the
+    /// error. `observe_details` leaves it empty.
     pub stop_errors: BTreeMap<NodeId, (PortErrorKind, String)>,
-    /// The comparison of the rows of time-series replicas. It can take many seconds, so `observe_details` leaves it
-    /// out. An operation makes its own before it changes anything.
+    /// The comparison of the rows of time-series replicas. It can take many seconds, so `observe_details`
+    /// leaves it out. An operation makes its own before it changes anything.
     pub rows: Option<Comparison>,
     /// The transient errors behind unknown facts, here and in the observation. A refusal for such a fact
     /// [may pass](crate::assess::Finding::may_pass).

@@ -1,7 +1,7 @@
 //! Says what is wrong with a node, and what cures it.
 //!
-//! The status, the checks, operations and a controller all take their advice on a sick node from here. A diagnosis only explains: no
-//! mark, stop or fence depends on it.
+//! The status, the checks, operations and a controller all take their advice on a sick node from here. A
+//! diagnosis only explains: no mark, stop or fence depends on it.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -23,7 +23,8 @@ const LEAST_FREE_BYTES: u64 = 64 << 20;
 #[serde(rename_all = "snake_case", tag = "cause")]
 #[non_exhaustive]
 pub enum Diagnosis {
-    /// The node is not live, but neither are most members. The observer may be on the smaller side of a split.
+    /// The node is not live, but neither are most members. The observer may be on the smaller side of a
+    /// split.
     NoMajority,
     /// Gossip misses the node, and its liveness has not expired yet.
     Missed,
@@ -33,7 +34,8 @@ pub enum Diagnosis {
     HostSilent,
     /// The node's process has ended.
     Ended,
-    /// The node's process runs, but the members do not hear from it. It is cut off or frozen, which a stalled disk can also cause.
+    /// The node's process runs, but the members do not hear from it. It is cut off or frozen, which a stalled
+    /// disk can also cause.
     CutOff,
     /// The node gossips, but cannot renew its liveness. Its disk has stalled, or it is overloaded.
     Stalled,
@@ -144,7 +146,8 @@ fn sees_majority(obs: &Observation) -> bool {
         return true;
     }
 
-    // KWDB may long since have replaced the replicas of dead members. The health of ranges lags behind gossip.
+    // KWDB may long since have replaced the replicas of dead members. The health of ranges lags behind
+    // gossip.
     let is_only_missed = |node: &Node| is_missing(obs, node) && !has_expired(obs, node);
     let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
     !obs.nodes.values().any(is_only_missed)
@@ -188,7 +191,8 @@ impl Diagnosis {
         }
     }
 
-    /// Returns one sentence about the nodes with these names, which all have this diagnosis. Its wording may change.
+    /// Returns one sentence about the nodes with these names, which all have this diagnosis. Its wording may
+    /// change.
     pub fn describe(self, names: &[impl Display]) -> String {
         let list = Vec::from_iter(names.iter().map(ToString::to_string)).join(", ");
         let (one, several) = match self {
@@ -272,8 +276,8 @@ impl Diagnosis {
         format!("{}; {for_each}{}", self.describe(names), self.cure())
     }
 
-    /// Adds to `advice` what to check after a power cut, if the cluster has time-series data and the advice is to
-    /// start the node.
+    /// Adds to `advice` what to check after a power cut, if the cluster has time-series data and the advice
+    /// is to start the node.
     #[doc(hidden)]
     pub fn with_power_cut(self, advice: impl Into<String>, has_series: bool) -> String {
         let mut advice = advice.into();
@@ -286,7 +290,8 @@ impl Diagnosis {
         advice
     }
 
-    /// Returns `true` if the node's machine or store may be lost, so that a removal with `--gone` is worth offering.
+    /// Returns `true` if the node's machine or store may be lost, so that a removal with `--gone` is worth
+    /// offering.
     pub fn may_be_gone(self) -> bool {
         matches!(
             self,

@@ -65,8 +65,9 @@ pub struct RangeHealth {
     pub unclear: Vec<UnderReplicated>,
     /// Number of ranges with a learner, which means that a replica is being copied.
     pub with_learners: usize,
-    /// Ranges with a replica on a store that belongs to no known node, or to a node whose liveness is unknown.
-    /// Such a replica counts neither as live nor as dead. A replica on a lost store, which its node no longer reports, counts as dead.
+    /// Ranges with a replica on a store that belongs to no known node, or to a node whose liveness is
+    /// unknown. Such a replica counts neither as live nor as dead. A replica on a lost store, which its node
+    /// no longer reports, counts as dead.
     pub unmapped: Vec<RangeId>,
 }
 

@@ -1,7 +1,7 @@
 //! The installation of KWDB on a bare host, as a copy of a member's.
 //!
-//! An [`Installation`] lists what will be created, and never the contents of a file. It is carried out in several
-//! [actions](InstallAction), so that each is short and can be repeated after a crash.
+//! An [`Installation`] lists what will be created, and never the contents of a file. It is carried out in
+//! several [actions](InstallAction), so that each is short and can be repeated after a crash.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::topology::{Address, HostName};
 use crate::util::quote;
 
-/// Programs are divided into chunks of this size. Journals count parts, so this and the next number must not change.
+/// Programs are divided into chunks of this size. Journals count parts, so this and the next number must not
+/// change.
 pub(crate) const CHUNK: u64 = 4 << 20;
 /// Number of chunks that one action copies.
 const CHUNKS_PER_ACTION: usize = 16;
@@ -30,7 +31,8 @@ pub struct Installation {
     pub home: Option<String>,
     /// The paths, parents first.
     pub paths: Vec<NewPath>,
-    /// The files and links that the host has already, equal to what would be created. They are neither written nor removed.
+    /// The files and links that the host has already, equal to what would be created. They are neither
+    /// written nor removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub existing: Vec<String>,
     /// The node's start command without `--join`, for display. Values that may be secrets are redacted.
@@ -217,7 +219,8 @@ impl Installation {
         self.container.as_ref()?.bytes
     }
 
-    /// Returns the bytes that are left to copy when an action begins, and the bytes in all. `None` if the action copies nothing.
+    /// Returns the bytes that are left to copy when an action begins, and the bytes in all. `None` if the
+    /// action copies nothing.
     pub(crate) fn bytes_left_at(&self, action: InstallAction) -> Option<(u64, u64)> {
         match action {
             InstallAction::Programs { part, .. } => {

@@ -1,11 +1,13 @@
 //! Observes a KWDB cluster, checks that a membership change is safe, and carries it out.
 //!
-//! KWDB is a distributed multi-model database. Its manual describes adding and removing nodes as a series of shell steps, which can hang
-//! indefinitely, report success after a failure, and destroy data if misread. This crate models the cluster, checks and plans a change, and
-//! executes the plan through [`ports`]. It performs no I/O itself and does not depend on an async runtime.
+//! KWDB is a distributed multi-model database. Its manual describes adding and removing nodes as a series of
+//! shell steps, which can hang indefinitely, report success after a failure, and destroy data if misread.
+//! This crate models the cluster, checks and plans a change, and executes the plan through [`ports`]. It
+//! performs no I/O itself and does not depend on an async runtime.
 //!
-//! **A service should use the crate `kwdb-scale`**, which adds configuration, history and tasks, and accepts ports of your own.
-//! The rules between operations are there too: who may start, what a repair displaces, and when an undo is refused.
+//! **A service should use the crate `kwdb-scale`**, which adds configuration, history and tasks, and accepts
+//! ports of your own. The rules between operations are there too: who may start, what a repair displaces, and
+//! when an undo is refused.
 //!
 //! To wire the
 //! [`Ports`] yourself, follow the example `from_parts` in the repository:
@@ -20,8 +22,9 @@
 //! | `kwdb-scale-tls` | `Secure` | the credentials for SQL and the RPC |
 //! | `kwdb-scale-sim` | `World` | all of them, in tests. Its module `contract` tests a port of your own |
 //!
-//! The checks that compare a configuration with the cluster, or that read the journals of other operations, then run without those
-//! inputs, and find nothing. Fill in [`Details`](details::Details) yourself if you need them.
+//! The checks that compare a configuration with the cluster, or that read the journals of other operations,
+//! then run without those inputs, and find nothing. Fill in [`Details`](details::Details) yourself if you
+//! need them.
 //!
 //! [`Ports`]: ports::Ports
 //!
@@ -92,8 +95,9 @@
 //! | [`words`] | sizes and durations as messages show them |
 //! | [`ports`] | the I/O traits that other crates implement |
 //!
-//! Modules import only from lower layers: `execute` → [`mod@plan`] → [`assess`] → [`observation`] → [`topology`]. The modules that run
-//! commands on hosts ([`kwbase`], [`deploy`], [`certs`], [`owner`]) build on [`ports`], and no other module imports them.
+//! Modules import only from lower layers: `execute` → [`mod@plan`] → [`assess`] → [`observation`] →
+//! [`topology`]. The modules that run commands on hosts ([`kwbase`], [`deploy`], [`certs`], [`owner`]) build
+//! on [`ports`], and no other module imports them.
 //!
 //! # Features
 //!
@@ -101,8 +105,9 @@
 //! |---|---|
 //! | `mock` | `mockall` mocks of every port, and of [`CertificateIssuer`](certs::CertificateIssuer) |
 //!
-//! A mock panics on any call without an expectation, even if the trait has a default for that method. For example, a mock of
-//! [`HostTransport`](ports::HostTransport) must expect [`connect`](ports::HostTransport::connect) before it runs a command.
+//! A mock panics on any call without an expectation, even if the trait has a default for that method. For
+//! example, a mock of [`HostTransport`](ports::HostTransport) must expect
+//! [`connect`](ports::HostTransport::connect) before it runs a command.
 
 #![deny(clippy::match_bool)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -1,6 +1,7 @@
 //! Lets a process outlive the login that starts it.
 //!
-//! With `KillUserProcesses=yes`, logind ends every process in a session's control group at logout, also after `setsid` and `sudo`.
+//! With `KillUserProcesses=yes`, logind ends every process in a session's control group at logout, also after
+//! `setsid` and `sudo`.
 
 /// Defines the shell function `at_logout`, whose output [`Logout::parse`] reads.
 pub const SCRIPT: &str = include_str!("logout.sh");

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::version::{Capabilities, Version};
 use crate::words::parse_size;
 
-/// Minimum number of remaining nodes. KWDB's manual requires "a minimum of 3 nodes", but the server does not enforce it.
+/// Minimum number of remaining nodes. KWDB's manual requires "a minimum of 3 nodes", but the server does not
+/// enforce it.
 pub const MIN_MEMBERS: usize = 3;
 
 /// Default of [`Policy::min_disk_percent`].
@@ -22,11 +23,13 @@ pub const TIME_UNTIL_DEAD: &str = "server.time_until_store_dead";
 pub(crate) const LOW_TIME_UNTIL_DEAD: SignedDuration = SignedDuration::from_mins(2);
 /// [`LOW_TIME_UNTIL_DEAD`] as KWDB prints it.
 pub(crate) const LOW_TIME_UNTIL_DEAD_TEXT: &str = "2m0s";
-/// Name of the setting for the period after which time-series rows reach the disks of the other replicas (since V3.0.0).
+/// Name of the setting for the period after which time-series rows reach the disks of the other replicas
+/// (since V3.0.0).
 pub const SYNC_PERIOD: &str = "ts.raft_log.sync_period";
 /// The setting that decides what happens to time-series rows of one device with the same timestamp.
 pub(crate) const DEDUP_RULE: &str = "ts.dedup.rule";
-/// The uncompressed bytes a second at which time-series ranges are taken to be copied. No setting limits them.
+/// The uncompressed bytes a second at which time-series ranges are taken to be copied. No setting limits
+/// them.
 pub(crate) const SERIES_SPEED: u64 = 16 << 20;
 /// Name of the setting that makes the cluster reject all writes and all changes to other settings.
 pub const READ_ONLY: &str = "default_transaction_read_only.enabled";
@@ -44,12 +47,13 @@ pub const TIME_BUDGET: &str = "kv.queue.process.guaranteed_time_budget";
 pub const LOAD_BASED: &str = "kv.allocator.load_based_rebalancing";
 /// The settings that a [`Rate`](crate::request::Rate) changes, in the order in which they are set.
 pub(crate) const RATE_SETTINGS: [&str; 3] = [TIME_BUDGET, REBALANCE_RATE, RECOVERY_RATE];
-/// The values with which a pause switches balancing off. Repair continues, and so do the moves of relational ranges for
-/// constraints, localities or full disks (`shouldQueue`, replicate_queue.go).
+/// The values with which a pause switches balancing off. Repair continues, and so do the moves of relational
+/// ranges for constraints, localities or full disks (`shouldQueue`, replicate_queue.go).
 pub(crate) const BALANCING_OFF: [(&str, &str); 3] =
     [(REBALANCE_THRESHOLD, "1000"), (LOAD_BASED, "off"), (TS_REBALANCE, "false")];
 
-/// The settings that an observation reads in addition to [`SYNC_PERIOD`], [`READ_ONLY`], [`TIME_BUDGET`] and [`LOAD_BASED`].
+/// The settings that an observation reads in addition to [`SYNC_PERIOD`], [`READ_ONLY`], [`TIME_BUDGET`] and
+/// [`LOAD_BASED`].
 pub const SETTINGS: [&str; 6] =
     [TS_REBALANCE, TS_DEAD_REBALANCE, TIME_UNTIL_DEAD, REBALANCE_THRESHOLD, RECOVERY_RATE, REBALANCE_RATE];
 
@@ -88,37 +92,45 @@ fn is_default_stays_down(wait: &SignedDuration) -> bool {
 
 /// Thresholds and timeouts. Durations are written in ISO 8601 (`PT30S`) or as `30s`, `10m`.
 ///
-/// Poll intervals and deadlines use the caller's clock. Ages and the spacing of samples use the server's clock.
+/// Poll intervals and deadlines use the caller's clock. Ages and the spacing of samples use the server's
+/// clock.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Policy {
-    /// Time to wait for a start command to return. The command is never terminated, so the node continues to start.
+    /// Time to wait for a start command to return. The command is never terminated, so the node continues to
+    /// start.
     pub start_deadline: SignedDuration,
-    /// Time limit for a started node to become a live member and for every range to have its required replicas. While ranges are still
-    /// being copied, the wait is extended up to `balance_deadline`, unless nothing moves for `stall_after`.
+    /// Time limit for a started node to become a live member and for every range to have its required
+    /// replicas. While ranges are still being copied, the wait is extended up to `balance_deadline`, unless
+    /// nothing moves for `stall_after`.
     pub join_deadline: SignedDuration,
     /// Time limit for marking nodes as decommissioning, recommissioning them, or changing a setting.
     pub act_deadline: SignedDuration,
-    /// Time limit for a drain or a quit. The server itself waits 10 s for clients, and its drain loop runs for up to 10 min.
+    /// Time limit for a drain or a quit. The server itself waits 10 s for clients, and its drain loop runs
+    /// for up to 10 min.
     pub stop_deadline: SignedDuration,
     /// Time limit for a wait until leaving nodes are empty. It starts again whenever a replica moves.
     pub empty_deadline: SignedDuration,
-    /// Time without progress after which the operation stops as stalled. The server's scanner visits a store's ranges every 10 minutes, in
-    /// a different order each time, so an idle range may wait 20 minutes. A large copy that is still running counts as progress, unless
-    /// KWDB has restarted it three times.
+    /// Time without progress after which the operation stops as stalled. The server's scanner visits a
+    /// store's ranges every 10 minutes, in a different order each time, so an idle range may wait 20 minutes.
+    /// A large copy that is still running counts as progress, unless KWDB has restarted it three times.
     pub stall_after: SignedDuration,
-    /// Time limit for the members to detect that a stopped node is down. Its liveness expires within 9 or 15 s.
+    /// Time limit for the members to detect that a stopped node is down. Its liveness expires within 9 or
+    /// 15 s.
     pub removed_deadline: SignedDuration,
-    /// Time that a node must stay down after its liveness expires before it counts as removed, since a service manager may restart it. If
-    /// its host shows that the process has exited, this time plus 7.5 s after the exit is enough, because liveness never expires sooner.
+    /// Time that a node must stay down after its liveness expires before it counts as removed, since a
+    /// service manager may restart it. If its host shows that the process has exited, this time plus 7.5 s
+    /// after the exit is enough, because liveness never expires sooner.
     #[serde(skip_serializing_if = "is_default_stays_down")]
     pub stays_down: SignedDuration,
-    /// Total time limit for rebalancing ranges and leases. Any imbalance that remains is reported, but is not a failure.
+    /// Total time limit for rebalancing ranges and leases. Any imbalance that remains is reported, but is not
+    /// a failure.
     pub balance_deadline: SignedDuration,
-    /// Time without improvement after which the distribution counts as settled. One that KWDB would not rebalance counts as balanced.
+    /// Time without improvement after which the distribution counts as settled. One that KWDB would not
+    /// rebalance counts as balanced.
     pub settled_after: SignedDuration,
-    /// Interval between polls of cheap facts, shortened if something is due sooner. Scans of the meta ranges are spaced further apart, so
-    /// that they take at most a tenth of the time.
+    /// Interval between polls of cheap facts, shortened if something is due sooner. Scans of the meta ranges
+    /// are spaced further apart, so that they take at most a tenth of the time.
     pub poll: SignedDuration,
     /// Number of samples that must agree that a node is empty, or that the cluster is balanced or healthy.
     pub samples: u32,
@@ -130,7 +142,8 @@ pub struct Policy {
     pub max_clock_skew: SignedDuration,
     /// Maximum number of ranges listed in a finding or a stall report.
     pub list_ranges: u32,
-    /// Minimum disk size for a new host's store, as a percentage of the members' median store. A smaller disk causes a warning.
+    /// Minimum disk size for a new host's store, as a percentage of the members' median store. A smaller disk
+    /// causes a warning.
     #[serde(skip_serializing_if = "is_default_disk_percent")]
     pub min_disk_percent: u32,
 }

@@ -81,22 +81,25 @@ pub enum Query {
     },
     /// The uncompressed size of the data in every store, from `kwdb_internal.kv_store_status`.
     Sizes,
-    /// The copies whose learner a replicate queue has removed as abandoned in the last minute, from the newest 2,000 rows of
-    /// `system.rangelog`.
+    /// The copies whose learner a replicate queue has removed as abandoned in the last minute, from the
+    /// newest 2,000 rows of `system.rangelog`.
     Abandoned,
-    /// For each node that runs a statement or did not answer, a summary of `kwdb_internal.cluster_queries`. The gateway calls every node,
-    /// so this is asked only while [`Jobs`](Self::Jobs) lists an export, and to answer whether nodes may be stopped.
+    /// For each node that runs a statement or did not answer, a summary of `kwdb_internal.cluster_queries`.
+    /// The gateway calls every node, so this is asked only while [`Jobs`](Self::Jobs) lists an export, and to
+    /// answer whether nodes may be stopped.
     Statements,
-    /// The rows of `system.settings` with these names. A setting has a row only if it was set and not reset. The values are exact, and in
-    /// KWDB's internal form.
+    /// The rows of `system.settings` with these names. A setting has a row only if it was set and not reset.
+    /// The values are exact, and in KWDB's internal form.
     StoredSettings(Vec<String>),
-    /// The compressed size of this time-series database on each node, from `SHOW DISTRIBUTION FROM DATABASE` (from V3.1.0).
-    /// The gateway calls every node, and one that does not answer has no row. Any error only makes sizes less exact.
+    /// The compressed size of this time-series database on each node, from `SHOW DISTRIBUTION FROM DATABASE`
+    /// (from V3.1.0). The gateway calls every node, and one that does not answer has no row. Any error only
+    /// makes sizes less exact.
     Blocks(String),
     /// Touches the ranges that [`Moves`](Self::Moves) would list, and returns their lease holders.
     ///
-    /// An idle range whose leader has died elects another only 5 to 10 s after it is touched. A source should not wait
-    /// for that, and report no lease holder instead. [`statement::touch`](crate::statement::touch) shows how.
+    /// An idle range whose leader has died elects another only 5 to 10 s after it is touched. A source should
+    /// not wait for that, and report no lease holder instead. [`statement::touch`](crate::statement::touch)
+    /// shows how.
     Touch {
         /// The stores whose ranges are touched.
         stores: Vec<StoreId>,
@@ -105,12 +108,14 @@ pub enum Query {
         /// Maximum number of ranges.
         limit: u32,
     },
-    /// The open SQL connections of every node that ever joined, from `kwdb_internal.kv_node_status`, and their limit.
+    /// The open SQL connections of every node that ever joined, from `kwdb_internal.kv_node_status`, and
+    /// their limit.
     Connections,
-    /// The unexpired rows that each of these nodes has in a time-series range, from `get_range_count` (from V3.0.1).
+    /// The unexpired rows that each of these nodes has in a time-series range, from `get_range_count` (from
+    /// V3.0.1).
     ///
-    /// The query fails if a node is down or has no replica, and hangs if one is frozen. A learner counts 0. Each
-    /// count scans the meta ranges. **It can crash a node whose time-series files are torn.**
+    /// The query fails if a node is down or has no replica, and hangs if one is frozen. A learner counts 0.
+    /// Each count scans the meta ranges. **It can crash a node whose time-series files are torn.**
     RowCounts {
         /// The range.
         range: RangeId,
@@ -356,8 +361,8 @@ impl RangeRow {
         }
     }
 
-    /// Returns `true` for a range of a dropped time-series database that awaits garbage collection. On V3.2.1, its
-    /// copy fails on a node that has never had the table.
+    /// Returns `true` for a range of a dropped time-series database that awaits garbage collection. On
+    /// V3.2.1, its copy fails on a node that has never had the table.
     pub(crate) fn is_dropped_series(&self) -> bool {
         self.is_series() && self.table.is_some() && self.database.is_none()
     }
@@ -439,8 +444,8 @@ pub struct SizeRow {
     pub largest_replica: Option<u64>,
 }
 
-/// See [`Query::Blocks`]. The blocks include those of ranges that have left the node, until a vacuum. They lack
-/// the rows that are still in memory, so zero does not mean that there is no data.
+/// See [`Query::Blocks`]. The blocks include those of ranges that have left the node, until a vacuum. They
+/// lack the rows that are still in memory, so zero does not mean that there is no data.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct BlocksRow {
@@ -525,8 +530,9 @@ impl JobRow {
         (self.is_export() || self.job_type == "IMPORT") && self.status != "paused"
     }
 
-    /// Returns `true` for an export. Its statement does the work and updates the row (sql/conn_executor_exec.go), so the row says
-    /// `running` for ever if the statement is interrupted, and `CANCEL JOB` fails.
+    /// Returns `true` for an export. Its statement does the work and updates the row
+    /// (sql/conn_executor_exec.go), so the row says `running` for ever if the statement is interrupted, and
+    /// `CANCEL JOB` fails.
     pub(crate) fn is_export(&self) -> bool {
         self.job_type == "EXPORT"
     }
@@ -540,7 +546,8 @@ pub struct StatementsRow {
     pub node_id: NodeId,
     /// `true` if it runs an `EXPORT`. `None` if it did not answer.
     pub runs_export: Option<bool>,
-    /// `true` if it is the gateway of a `VACUUM TS DATABASES`. `None` if it did not answer, or the source does not say.
+    /// `true` if it is the gateway of a `VACUUM TS DATABASES`. `None` if it did not answer, or the source
+    /// does not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs_vacuum: Option<bool>,
 }

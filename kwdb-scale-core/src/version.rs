@@ -35,7 +35,8 @@ impl Version {
         Self { major, minor, patch }
     }
 
-    /// Parses a build tag: `V3.2.1`, `3.2.1`, `V3.2.1-rc1`. A tag such as `unknown` (a plain `go build`) fails.
+    /// Parses a build tag: `V3.2.1`, `3.2.1`, `V3.2.1-rc1`. A tag such as `unknown` (a plain `go build`)
+    /// fails.
     pub fn parse(tag: &str) -> Result<Self, NotAVersion> {
         let bare = tag.trim().trim_start_matches(['v', 'V']);
         let numbers: String = bare.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect();
@@ -86,10 +87,11 @@ pub struct Capabilities {
     pub(crate) time_budget_secs: u32,
     /// Default of `ts.raft_log.sync_period`, which exists from V3.0.0.
     pub(crate) sync_period_secs: u32,
-    /// With that period above zero, time-series rows are acknowledged before they are replicated (from V3.2.0).
+    /// With that period above zero, time-series rows are acknowledged before they are replicated (from
+    /// V3.2.0).
     pub(crate) async_consensus: bool,
-    /// Time-series ranges move reliably (from V3.2.0). Earlier targets may keep the rows of an interrupted copy, and
-    /// the ranges of a dropped database may get no new replica.
+    /// Time-series ranges move reliably (from V3.2.0). Earlier targets may keep the rows of an interrupted
+    /// copy, and the ranges of a dropped database may get no new replica.
     pub(crate) reliable_series_moves: bool,
     /// `deploy.sh join` accepts `--tls` (from V2.1.0). `join` and `decommission` themselves exist in every
     /// tag from V2.0.4.

@@ -79,13 +79,15 @@ pub enum WarningKind {
     KeysLeft,
     /// The admin RPC does not answer, so the run uses `kwbase` on hosts, and cannot hurry ranges.
     NoAdminRpc = 23,
-    /// A node that the operation has added has restarted. No live node is marked, drained or stopped until it stays up.
+    /// A node that the operation has added has restarted. No live node is marked, drained or stopped until it
+    /// stays up.
     NodeRestarted = 24,
     /// A time-series replica lacks rows, or did during the operation. Its copies may lack them too.
     ShortReplica = 25,
     /// A disk of a node that the operation has added is almost full.
     DiskFull = 26,
-    /// A leaving node could not be recommissioned, so KWDB may be dropping live replicas. The guard keeps trying.
+    /// A leaving node could not be recommissioned, so KWDB may be dropping live replicas. The guard keeps
+    /// trying.
     RecommissionFailed = 27,
     /// A kind from a newer release.
     // Serde needs this variant last, and released programs may rely on its number.

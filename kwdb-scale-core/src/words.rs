@@ -4,9 +4,9 @@ use jiff::SignedDuration;
 
 /// Says when KWDB deletes the files of time-series ranges that have left a node.
 ///
-/// Its hourly vacuum skips the newest partition, of ten days by default, and those that changed in the last 24 hours
-/// (ts_version.cpp, ts_vgroup.cpp). Never advise `VACUUM TS DATABASES` instead: a node that stops during that statement
-/// can erase live rows.
+/// Its hourly vacuum skips the newest partition, of ten days by default, and those that changed in the last
+/// 24 hours (ts_version.cpp, ts_vgroup.cpp). Never advise `VACUUM TS DATABASES` instead: a node that stops
+/// during that statement can erase live rows.
 pub(crate) const SERIES_SPACE_RETURNS: &str =
     "KWDB frees that space by itself, after about a day for older data, and up to 11 days for recent data";
 

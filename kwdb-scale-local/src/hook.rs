@@ -15,7 +15,8 @@ const KEPT_BYTES: usize = 64 << 10;
 /// Runs a command in the environment of this process, without the variables in `secrets`.
 ///
 /// # Errors
-/// If the command cannot be started, fails, or exceeds its deadline. The message includes the end of both outputs.
+/// If the command cannot be started, fails, or exceeds its deadline. The message includes the end of both
+/// outputs.
 #[doc(hidden)]
 pub async fn run_hook(mut command: Command, secrets: &[String]) -> Result<(), PortError> {
     command.output_cap = KEPT_BYTES;

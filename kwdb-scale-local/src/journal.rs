@@ -75,7 +75,8 @@ impl FileJournal {
         .await
     }
 
-    /// Opens an existing journal for reading and appending. If the file is not writable, only the appends fail.
+    /// Opens an existing journal for reading and appending. If the file is not writable, only the appends
+    /// fail.
     ///
     /// A partial last line left by a crash stays in the file until the next append replaces it. Fails with
     /// `NotFound` if the file does not exist, `Malformed` if it is damaged before its last line, and

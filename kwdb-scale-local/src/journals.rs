@@ -121,7 +121,8 @@ mod tests {
     async fn recent_omits_only_old_journals_that_have_ended() {
         let dir = tempfile::tempdir().unwrap();
         let journals = FileJournals::in_dir(dir.path());
-        // The suite leaves only journals that have ended. `12` has the highest id, and `1-a` was written last.
+        // The suite leaves only journals that have ended. `12` has the highest id, and `1-a` was written
+        // last.
         kwdb_scale_sim::contract::journals(&journals).await;
         assert_eq!(journals.recent(1).await.unwrap(), ["1-a", "12"]);
 

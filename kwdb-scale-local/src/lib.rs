@@ -1,7 +1,7 @@
 //! Local implementations of kwdb-scale's ports: a host transport, a journal, a lock and a clock.
 //!
-//! [`kwdb_scale_core`] decides what is safe and performs all I/O through its ports. This crate implements, on tokio, the ports that need
-//! only a Unix operating system:
+//! [`kwdb_scale_core`] decides what is safe and performs all I/O through its ports. This crate implements, on
+//! tokio, the ports that need only a Unix operating system:
 //!
 //! | type | port | purpose |
 //! |---|---|---|

@@ -53,8 +53,8 @@ impl FileLock {
     /// [`acquire`](OperationLock::acquire) fail.
     ///
     /// # Errors
-    /// [`PortErrorKind::Denied`], with the holder's label, while an operation holds it; any other kind when the file cannot be
-    /// read.
+    /// [`PortErrorKind::Denied`], with the holder's label, while an operation holds it; any other kind when
+    /// the file cannot be read.
     pub async fn must_be_free(&self) -> Result<(), PortError> {
         let path = self.path.clone();
         blocking(move || {

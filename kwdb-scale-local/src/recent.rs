@@ -10,7 +10,8 @@ use std::sync::{Mutex, PoisonError};
 use jiff::Timestamp;
 use kwdb_scale_core::execute::JournalRecord;
 
-/// Number of bytes that are read from the end of a file. A journal with a longer last line counts as unfinished.
+/// Number of bytes that are read from the end of a file. A journal with a longer last line counts as
+/// unfinished.
 const TAIL: u64 = 16 << 10;
 
 /// A cache of the times at which operations ended for good, by journal id. Those journals no longer change.

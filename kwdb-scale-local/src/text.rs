@@ -14,7 +14,8 @@ pub(crate) const LARGEST_MIB: u64 = 256;
 /// Repairs line ends of CR alone or CR CR LF, and removes a byte-order mark at the start of a later line.
 ///
 /// # Errors
-/// Returns the system's error, or [`InvalidData`](io::ErrorKind::InvalidData) for another encoding or a larger file.
+/// Returns the system's error, or [`InvalidData`](io::ErrorKind::InvalidData) for another encoding or a
+/// larger file.
 pub fn read_text(file: &Path) -> io::Result<String> {
     read_text_up_to(file, LARGEST_MIB)
 }

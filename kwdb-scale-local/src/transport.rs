@@ -37,7 +37,8 @@ use crate::{detached, files, probe, run};
 pub struct LocalTransport {
     /// The accepted host names, or `None` to accept all.
     known: Option<BTreeSet<HostName>>,
-    /// Each running command holds a receiver. The channel carries no value that a panic could leave half written.
+    /// Each running command holds a receiver. The channel carries no value that a panic could leave half
+    /// written.
     running: Arc<AssertUnwindSafe<watch::Sender<()>>>,
 }
 

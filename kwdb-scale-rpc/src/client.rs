@@ -272,8 +272,8 @@ impl AdminRpc {
         }
     }
 
-    /// Marks all `nodes` in one call. Verifies the ids first, because on an unknown id the server would leave the
-    /// preceding nodes marked.
+    /// Marks all `nodes` in one call. Verifies the ids first, because on an unknown id the server would leave
+    /// the preceding nodes marked.
     async fn verify_and_mark(
         &self,
         via: &Address,
@@ -470,8 +470,8 @@ impl DecommissionControl for AdminRpc {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        // Verifying the ids would scan all ranges, and the guard must not wait for that. Ids are given out in order,
-        // so with the highest first, an unknown one fails the call before it has changed anything.
+        // Verifying the ids would scan all ranges, and the guard must not wait for that. Ids are given out in
+        // order, so with the highest first, an unknown one fails the call before it has changed anything.
         let mut ids = self.wire_node_ids(&via.address, nodes)?;
         ids.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
         self.set_decommissioning_flag(&via.address, ids, false, deadline).await

@@ -95,7 +95,8 @@ impl AdminRpc {
 
                 match sent {
                     Ok(result) => return result.map_err(|status| peer.status_error(Stage::Calling, status)),
-                    // The reused channel was already dead. Reconnect to find out whether the node is still up.
+                    // The reused channel was already dead. Reconnect to find out whether the node is still
+                    // up.
                     Err(NotSent) if reused => {}
                     Err(NotSent) => {
                         let text = "the connection closed before the request to stop was sent";

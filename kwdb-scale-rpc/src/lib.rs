@@ -1,16 +1,20 @@
-//! A client of KWDB's admin RPC for kwdb-scale. It performs the actions of the command line directly, and some that the command line lacks.
+//! A client of KWDB's admin RPC for kwdb-scale. It performs the actions of the command line directly, and
+//! some that the command line lacks.
 //!
-//! [`AdminRpc`] is a plain gRPC client of the service `kwbase.server.serverpb.Admin` on a node's RPC port (26257, shared with SQL unless
-//! `--sql-addr` is set). It
+//! [`AdminRpc`] is a plain gRPC client of the service `kwbase.server.serverpb.Admin` on a node's RPC port
+//! (26257, shared with SQL unless `--sql-addr` is set). It
 //!
-//! * implements [`DecommissionControl`](kwdb_scale_core::ports::DecommissionControl): it decommissions and recommissions nodes, and reads
-//!   their *status*, the only read-only and authoritative count of the replicas left on a node. It also reads how far followers have
-//!   caught up, from the status service on the same port;
-//! * drains and stops nodes with [`AdminRpc::drain`] and [`AdminRpc::shutdown`], which [`RpcStop`] adds to another
-//!   [`NodeLifecycle`](kwdb_scale_core::ports::NodeLifecycle);
+//! * implements [`DecommissionControl`](kwdb_scale_core::ports::DecommissionControl): it decommissions and
+//!   recommissions nodes, and reads their *status*, the only read-only and authoritative count of the
+//!   replicas left on a node. It also reads how far followers have caught up, from the status service on the
+//!   same port;
+//! * drains and stops nodes with [`AdminRpc::drain`] and [`AdminRpc::shutdown`], which [`RpcStop`] adds to
+//!   another [`NodeLifecycle`](kwdb_scale_core::ports::NodeLifecycle);
 //! * reports whether a node accepts clients: [`AdminRpc::ready`];
-//! * backs [`Prefer`], which uses the RPC if it is available and commands on hosts otherwise, and reports its choice and the reason;
-//! * makes a node process a range immediately instead of waiting for its scanner: [`AdminRpc::enqueue_range`].
+//! * backs [`Prefer`], which uses the RPC if it is available and commands on hosts otherwise, and reports its
+//!   choice and the reason;
+//! * makes a node process a range immediately instead of waiting for its scanner:
+//!   [`AdminRpc::enqueue_range`].
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -37,23 +41,29 @@
 //!
 //! # Calls
 //!
-//! * Each node has one HTTP/2 channel, opened on first use, kept alive with pings, and shared by any number of concurrent calls. A new
-//!   channel is tested with a no-op call, which detects a wrong address, certificate or node before any real request.
-//! * A call goes only to the given node. The caller (the executor) chooses that node, and decides whether to try another.
-//! * Every call has a deadline, which is sent to the server so that it also gives up. If the server is too busy, short calls are retried
-//!   within the deadline. There is no global state. A Tokio runtime with I/O and time enabled is required.
-//! * A status request verifies every id before nodes are decommissioned, because on an unknown id the server would leave the preceding
-//!   nodes marked. An empty list is never sent, because the server would apply the request to itself.
+//! * Each node has one HTTP/2 channel, opened on first use, kept alive with pings, and shared by any number
+//!   of concurrent calls. A new channel is tested with a no-op call, which detects a wrong address,
+//!   certificate or node before any real request.
+//! * A call goes only to the given node. The caller (the executor) chooses that node, and decides whether to
+//!   try another.
+//! * Every call has a deadline, which is sent to the server so that it also gives up. If the server is too
+//!   busy, short calls are retried within the deadline. There is no global state. A Tokio runtime with I/O
+//!   and time enabled is required.
+//! * A status request verifies every id before nodes are decommissioned, because on an unknown id the server
+//!   would leave the preceding nodes marked. An empty list is never sent, because the server would apply the
+//!   request to itself.
 //!
 //! # Security
 //!
-//! * [`Secure`] requires TLS 1.2 or later (KWDB uses 1.2). It verifies the node's certificate against the given CA, and its name against
-//!   the address or [`Secure::server_name`]. The service accepts only the client certificate of `root` or `node`.
+//! * [`Secure`] requires TLS 1.2 or later (KWDB uses 1.2). It verifies the node's certificate against the
+//!   given CA, and its name against the address or [`Secure::server_name`]. The service accepts only the
+//!   client certificate of `root` or `node`.
 //! * The *ring* provider is selected explicitly. The process-wide default is neither used nor set.
 //!
 //! # Errors
 //!
-//! Each error is one line with the address, the reason and the remedy. Its source holds the server's response as [`ServerSaid`].
+//! Each error is one line with the address, the reason and the remedy. Its source holds the server's response
+//! as [`ServerSaid`].
 //!
 //! | kind | cause |
 //! |---|---|

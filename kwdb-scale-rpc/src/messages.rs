@@ -1,6 +1,6 @@
-//! The messages of `kwbase.server.serverpb.Admin` and `Status`, transcribed from `server/serverpb/admin.proto` and
-//! `status.proto` (V2.2.2 to V3.2.1). Only the methods and fields in use are included. The simulated cluster
-//! uses them too.
+//! The messages of `kwbase.server.serverpb.Admin` and `Status`, transcribed from
+//! `server/serverpb/admin.proto` and `status.proto` (V2.2.2 to V3.2.1). Only the methods and fields in use
+//! are included. The simulated cluster uses them too.
 
 use std::collections::BTreeMap;
 

@@ -250,7 +250,8 @@ impl<C: DecommissionControl + 'static> DecommissionControl for RoutedControl<C> 
         }
     }
 
-    /// Uses the RPC even if it failed when the choice was made. The caller must not take an outage for a missing feature.
+    /// Uses the RPC even if it failed when the choice was made. The caller must not take an outage for a
+    /// missing feature.
     async fn raft_progress(
         &self,
         node: &Address,

@@ -52,8 +52,8 @@ mod tests {
 
     use super::*;
 
-    /// A reply of node 2 of KWDB V3.2.1, while node 3 was down. Node 2 follows range 1 and leads range 71, in which
-    /// stores 2 and 3 have the replica ids 3 and 2.
+    /// A reply of node 2 of KWDB V3.2.1, while node 3 was down. Node 2 follows range 1 and leads range 71, in
+    /// which stores 2 and 3 have the replica ids 3 and 2.
     const RECORDED: &[u8] = include_bytes!("../tests/data/ranges.pb");
 
     #[test]

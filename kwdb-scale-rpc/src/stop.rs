@@ -103,8 +103,8 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
 
     /// Drains a node that has no replicas, with one call.
     ///
-    /// Each call sleeps for `server.shutdown.drain_wait`. Meanwhile the node's own jobs start new work, so further calls may never report
-    /// that nothing remains.
+    /// Each call sleeps for `server.shutdown.drain_wait`. Meanwhile the node's own jobs start new work, so
+    /// further calls may never report that nothing remains.
     async fn drain_empty(&self, node: &StopNode, limit: Duration) -> Result<(), PortError> {
         let progress = self.rpc.drain_once(&node.address, true, limit).await?;
         self.report_progress(node, &progress);
@@ -216,7 +216,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
 
         match self.drain_before_stop(node, end).await {
             Ok(()) => {}
-            // The node holds no data, so only its clients can delay it. `kwbase quit` also shuts it down then.
+            // The node holds no data, so only its clients can delay it. `kwbase quit` also shuts it down
+            // then.
             Err(e) if e.kind() == PortErrorKind::Deadline => {
                 tracing::warn!(node = node.node.0, error = %e, "shutting down before the drain has finished");
             }
@@ -272,8 +273,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
     }
 }
 
-/// Passes on the result of searching hosts for an earlier run's command. If no host is known (`no_host_known`), a
-/// `Config` error means that no such command can exist.
+/// Passes on the result of searching hosts for an earlier run's command. If no host is known
+/// (`no_host_known`), a `Config` error means that no such command can exist.
 pub(crate) fn leftover_command(
     found: Result<Option<String>, PortError>,
     no_host_known: bool,

@@ -1,4 +1,5 @@
-//! The HTTP port: `/health` and `/health?ready=1`, the paths that need no session on a secure cluster. KWDB V3.2.1.
+//! The HTTP port: `/health` and `/health?ready=1`, the paths that need no session on a secure cluster. KWDB
+//! V3.2.1.
 
 use std::io;
 

@@ -1,12 +1,14 @@
 //! A simulated KWDB for tests: one deterministic model of a cluster that can be used in three ways.
 //!
 //! * **In memory**, on a virtual clock: a test runs a whole scale-in in milliseconds ([`memory`]).
-//! * **On network ports inside a test**, for PostgreSQL clients and gRPC clients of the admin service ([`process::Listeners`]).
-//! * **As processes**, with the `kwbase` command line, signals, files and TLS ([`lab`]). A lab can also run a real `kwbase`, so one test
-//!   suite covers both.
+//! * **On network ports inside a test**, for PostgreSQL clients and gRPC clients of the admin service
+//!   ([`process::Listeners`]).
+//! * **As processes**, with the `kwbase` command line, signals, files and TLS ([`lab`]). A lab can also run a
+//!   real `kwbase`, so one test suite covers both.
 //!
-//! The simulator reproduces the observed behaviour of KWDB V3.2.1: the same rows, the same messages on the same streams, and the same exit
-//! codes. It stores no data and has no SQL engine. An unknown statement fails with an error that names it.
+//! The simulator reproduces the observed behaviour of KWDB V3.2.1: the same rows, the same messages on the
+//! same streams, and the same exit codes. It stores no data and has no SQL engine. An unknown statement fails
+//! with an error that names it.
 //!
 //! # A cluster for a test
 //!
@@ -42,8 +44,8 @@
 //!
 //! # Real processes
 //!
-//! Each simulated node is a new process of the calling executable, so `main` must begin with [`process::hook`]. Under `cargo test` this
-//! requires a target with `harness = false`.
+//! Each simulated node is a new process of the calling executable, so `main` must begin with
+//! [`process::hook`]. Under `cargo test` this requires a target with `harness = false`.
 //!
 //! ```no_run
 //! use kwdb_scale_sim::lab::{Lab, LabOptions};

@@ -54,7 +54,8 @@ impl Peer<'_> {
             return (PortErrorKind::Tls, text.to_owned());
         }
 
-        // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised") for every cause.
+        // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised") for every
+        // cause.
         let message = db.message();
         if db.code().code() == "53300" || NODE_IS_FULL.iter().any(|words| message.contains(words)) {
             let text = format!(

@@ -1,11 +1,12 @@
 //! SQL access to the state and settings of a KWDB cluster, for kwdb-scale.
 //!
-//! [`SqlSource`] implements two ports of [`kwdb_scale_core`]: [`FactSource`](kwdb_scale_core::ports::FactSource), which runs a fixed set of
-//! queries and returns typed rows, and [`SettingsControl`](kwdb_scale_core::ports::SettingsControl), which reads and changes cluster
+//! [`SqlSource`] implements two ports of [`kwdb_scale_core`]:
+//! [`FactSource`](kwdb_scale_core::ports::FactSource), which runs a fixed set of queries and returns typed
+//! rows, and [`SettingsControl`](kwdb_scale_core::ports::SettingsControl), which reads and changes cluster
 //! settings.
 //!
-//! [`PostgresStore`] keeps journals, the operation lock and progress in PostgreSQL. The rest of this page is about
-//! `SqlSource`.
+//! [`PostgresStore`] keeps journals, the operation lock and progress in PostgreSQL. The rest of this page is
+//! about `SqlSource`.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -39,23 +40,26 @@
 //!
 //! # Queries
 //!
-//! * The statements and their row parsers are in [`kwdb_scale_core::statement`], shared with the simulated cluster. Statements are sent as
-//!   text over the *simple protocol*, and each also reads the server's clock. There are no catalogue lookups, and `kwdb_internal.ranges`,
-//!   which contacts every leaseholder, is never read.
-//! * Each node has one connection, which is reused. A query goes only to the given gateway. Only [`SqlSource::fetch_any`] tries several.
-//! * Every call has a deadline. KWDB ignores cancel requests, so the server ends a statement through `statement_timeout`, and the client
-//!   closes the connection.
+//! * The statements and their row parsers are in [`kwdb_scale_core::statement`], shared with the simulated
+//!   cluster. Statements are sent as text over the *simple protocol*, and each also reads the server's clock.
+//!   There are no catalogue lookups, and `kwdb_internal.ranges`, which contacts every leaseholder, is never
+//!   read.
+//! * Each node has one connection, which is reused. A query goes only to the given gateway. Only
+//!   [`SqlSource::fetch_any`] tries several.
+//! * Every call has a deadline. KWDB ignores cancel requests, so the server ends a statement through
+//!   `statement_timeout`, and the client closes the connection.
 //! * A Tokio runtime with I/O and time enabled is required.
 //!
 //! # Security
 //!
-//! * [`Secure`] requires TLS 1.2 or later (KWDB uses 1.2). It verifies the node's certificate against the given CA, and its name against
-//!   the address or [`Secure::server_name`].
-//! * **A secure KWDB accepts plaintext connections and asks for the password in clear text on them** (V3.2.1). This crate never falls back
-//!   to plaintext, and [`Security::Insecure`] has no password to send.
+//! * [`Secure`] requires TLS 1.2 or later (KWDB uses 1.2). It verifies the node's certificate against the
+//!   given CA, and its name against the address or [`Secure::server_name`].
+//! * **A secure KWDB accepts plaintext connections and asks for the password in clear text on them**
+//!   (V3.2.1). This crate never falls back to plaintext, and [`Security::Insecure`] has no password to send.
 //! * The *ring* provider is selected explicitly. The process-wide default is neither used nor set.
 //! * The user needs the admin role (`GRANT admin TO user`). Without it, most of `kwdb_internal` is unreadable
-//!   ([`Denied`](kwdb_scale_core::ports::PortErrorKind::Denied)). Queries for zones and jobs would silently omit rows, so they fail too.
+//!   ([`Denied`](kwdb_scale_core::ports::PortErrorKind::Denied)). Queries for zones and jobs would silently
+//!   omit rows, so they fail too.
 //!
 //! # Errors
 //!
@@ -74,7 +78,8 @@
 //!
 //! # Performance
 //!
-//! See `docs/performance.md` in the repository. The response to `Ranges` grows with the data, by about 140 bytes per range.
+//! See `docs/performance.md` in the repository. The response to `Ranges` grows with the data, by about 140
+//! bytes per range.
 
 #![deny(clippy::match_bool)]
 

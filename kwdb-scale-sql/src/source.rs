@@ -43,8 +43,9 @@ struct Inner {
     nodes: Mutex<HashMap<Address, Arc<Slot>>>,
 }
 
-/// Time without a response from a seed after which the other seeds are connected to in parallel. An observation asks them
-/// after 250 ms. This is shorter, so that their logins run in the background, where no cancelled query ends them.
+/// Time without a response from a seed after which the other seeds are connected to in parallel. An
+/// observation asks them after 250 ms. This is shorter, so that their logins run in the background, where no
+/// cancelled query ends them.
 const CONNECT_OTHERS_AFTER: Duration = Duration::from_millis(200);
 /// Time that the first query waits for an unresponsive seed if another seed responds.
 const FIRST_QUERY_WAIT: Duration = Duration::from_secs(2);

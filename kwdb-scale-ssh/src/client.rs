@@ -60,8 +60,8 @@ pub(crate) fn configuration(check: &HostCheck, limits: &SshLimits) -> client::Co
     }
 }
 
-/// Returns the default key exchanges of russh, followed by those on NIST curves, which are all that some hardened
-/// servers offer.
+/// Returns the default key exchanges of russh, followed by those on NIST curves, which are all that some
+/// hardened servers offer.
 fn key_exchanges() -> Cow<'static, [kex::Name]> {
     let nist = [kex::ECDH_SHA2_NISTP256, kex::ECDH_SHA2_NISTP384, kex::ECDH_SHA2_NISTP521];
     Cow::Owned([&Preferred::DEFAULT.kex[..], &nist].concat())

@@ -153,8 +153,8 @@ impl HandshakeError {
         }
     }
 
-    /// Converts this into a connection error. Nothing was done on the host. `first_bytes` is the first bytes that
-    /// the server sent.
+    /// Converts this into a connection error. Nothing was done on the host. `first_bytes` is the first bytes
+    /// that the server sent.
     pub(crate) fn into_not_connected(self, host: &str, first_bytes: &[u8]) -> NotConnected {
         let text = String::from_utf8_lossy(first_bytes);
         let first_line = sanitize(text.lines().next().unwrap_or_default(), 80);

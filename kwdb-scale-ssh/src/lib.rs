@@ -1,9 +1,9 @@
 //! SSH transport for kwdb-scale.
 //!
-//! [`kwdb_scale_core`] decides what is safe and performs all I/O through its ports. This crate implements the [`HostTransport`] port: it
-//! runs `kwbase` and other commands, starts nodes, transfers files and probes ports on named hosts. It speaks SSH natively on tokio, and
-//! needs neither an `ssh` program nor a home directory (Unix only). Optionally, [`SshConfig`] uses an installed `ssh` to evaluate an
-//! ssh_config.
+//! [`kwdb_scale_core`] decides what is safe and performs all I/O through its ports. This crate implements the
+//! [`HostTransport`] port: it runs `kwbase` and other commands, starts nodes, transfers files and probes
+//! ports on named hosts. It speaks SSH natively on tokio, and needs neither an `ssh` program nor a home
+//! directory (Unix only). Optionally, [`SshConfig`] uses an installed `ssh` to evaluate an ssh_config.
 //!
 //! # A complete program
 //!
@@ -44,7 +44,8 @@
 //! }
 //! ```
 //!
-//! To operate a cluster, pass the transport to [`Kwbase`](kwdb_scale_core::kwbase::Kwbase), which drives the `kwbase` command line:
+//! To operate a cluster, pass the transport to [`Kwbase`](kwdb_scale_core::kwbase::Kwbase), which drives the
+//! `kwbase` command line:
 //!
 //! ```no_run
 //! # use std::sync::Arc;
@@ -73,13 +74,14 @@
 //!
 //! # Host requirements
 //!
-//! A host needs an SSH server that starts each command in its own session, as OpenSSH does, and a POSIX login shell (sh, dash, bash, ksh,
-//! zsh). It also needs the usual tools (`env`, `sed`, `sleep`, `kill`, `dd`, `head`, `wc`, `mv`, `chmod`, `sync`), and `sha256sum`,
-//! `shasum` or `openssl` to compare files. A jump host must allow TCP forwarding (`AllowTcpForwarding`). A host that runs probes must
-//! either allow it or have `bash`. If the [`Privilege`] uses sudo, sudo must allow `sh`.
+//! A host needs an SSH server that starts each command in its own session, as OpenSSH does, and a POSIX login
+//! shell (sh, dash, bash, ksh, zsh). It also needs the usual tools (`env`, `sed`, `sleep`, `kill`, `dd`,
+//! `head`, `wc`, `mv`, `chmod`, `sync`), and `sha256sum`, `shasum` or `openssl` to compare files. A jump host
+//! must allow TCP forwarding (`AllowTcpForwarding`). A host that runs probes must either allow it or have
+//! `bash`. If the [`Privilege`] uses sudo, sudo must allow `sh`.
 //!
-//! As always on Unix, other users of the host can see the command line and environment of a running command. Pass secrets through standard
-//! input, or as an [`Answer`] on a terminal.
+//! As always on Unix, other users of the host can see the command line and environment of a running command.
+//! Pass secrets through standard input, or as an [`Answer`] on a terminal.
 //!
 //! # Errors
 //!

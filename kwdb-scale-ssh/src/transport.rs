@@ -44,9 +44,9 @@ use crate::login::lockout::Lockout;
 /// * Environment variables ([`env`](Command::env)) that shells reserve (`UID`, `PPID`, `OPTIND`, `SECONDS`,
 ///   `BASH_VERSION`, …) or that begin with `_kwdb_` are rejected with [`Config`](PortErrorKind::Config). To
 ///   set them, run `env NAME=VALUE PROGRAM`.
-/// * This process does not offer a password to a host for 15 minutes after that host has rejected it. If two hosts
-///   reject it and none accepts it, that holds for all hosts of the transport. Calls that need the password then
-///   fail with [`Authentication`](PortErrorKind::Authentication).
+/// * This process does not offer a password to a host for 15 minutes after that host has rejected it. If two
+///   hosts reject it and none accepts it, that holds for all hosts of the transport. Calls that need the
+///   password then fail with [`Authentication`](PortErrorKind::Authentication).
 /// * Output that login scripts print before the command starts is discarded.
 /// * Exit codes 126 and 127 may also mean that the shell could not start an existing program, for example
 ///   because its interpreter is missing. Standard error then holds the shell's message.

@@ -17,7 +17,8 @@ pub fn explain(error: &Error) -> (PortErrorKind, String) {
             "the node's certificate is not signed by the given CA (give the ca.crt of this cluster)"
                 .to_owned(),
         ),
-        // The text of `error` has the expected name and those of the certificate. `PortError::chain` does not repeat it.
+        // The text of `error` has the expected name and those of the certificate. `PortError::chain` does not
+        // repeat it.
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => (

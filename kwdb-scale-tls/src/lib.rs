@@ -1,7 +1,7 @@
 //! Credentials for a secure KWDB cluster, and the TLS configuration built from them.
 //!
-//! `kwdb-scale-sql` and `kwdb-scale-rpc` re-export [`Security`] and [`Secure`], so one value works for both. The other items are for those
-//! two crates and for custom clients.
+//! `kwdb-scale-sql` and `kwdb-scale-rpc` re-export [`Security`] and [`Secure`], so one value works for both.
+//! The other items are for those two crates and for custom clients.
 //!
 //! ```
 //! use kwdb_scale_tls::Secure;

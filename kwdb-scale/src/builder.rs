@@ -61,8 +61,9 @@ impl Cluster {
         ClusterBuilder::new(spec)
     }
 
-    /// Creates a simulated in-memory cluster for testing your service. Its time is virtual, so a whole scale-in takes milliseconds. All
-    /// clusters of a world share its journals and its lock, as the instances of a service would.
+    /// Creates a simulated in-memory cluster for testing your service. Its time is virtual, so a whole
+    /// scale-in takes milliseconds. All clusters of a world share its journals and its lock, as the instances
+    /// of a service would.
     ///
     /// ```
     /// use kwdb_scale::sim::World;
@@ -82,7 +83,8 @@ impl Cluster {
 
     /// Ends the running operation as a crash of your service would: at once, and without a record. For tests.
     ///
-    /// If the future is dropped after its first poll, the operation still ends, but may hold the lock for a moment longer.
+    /// If the future is dropped after its first poll, the operation still ends, but may hold the lock for a
+    /// moment longer.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
@@ -113,11 +115,13 @@ impl ClusterBuilder {
         }
     }
 
-    /// Returns a builder for a simulated cluster, for testing your own hooks, checks, issuer, policy, ports, journals and store.
+    /// Returns a builder for a simulated cluster, for testing your own hooks, checks, issuer, policy, ports,
+    /// journals and store.
     ///
-    /// A simulation opens no connection and reads no file. So it accepts, but does not use, [`credentials`](Self::credentials),
-    /// `ssh`, [`sudo_password`](Self::sudo_password), [`transport`](Self::transport) and [`directory`](Self::directory). It
-    /// uses the [`issuer`](Self::issuer) only if the world is secure.
+    /// A simulation opens no connection and reads no file. So it accepts, but does not use,
+    /// [`credentials`](Self::credentials), `ssh`, [`sudo_password`](Self::sudo_password),
+    /// [`transport`](Self::transport) and [`directory`](Self::directory). It uses the
+    /// [`issuer`](Self::issuer) only if the world is secure.
     #[cfg(feature = "sim")]
     pub fn simulated(world: &kwdb_scale_sim::memory::World) -> Self {
         Self { world: Some(world.clone()), ..Self::new(ClusterSpec::default()) }
@@ -151,8 +155,9 @@ impl ClusterBuilder {
         &self.spec
     }
 
-    /// Sets the base directory for relative paths in the configuration. Journals are stored under it unless `journal` is an absolute path
-    /// or [`journals`](Self::journals) is set, so keep it the same across restarts of your service.
+    /// Sets the base directory for relative paths in the configuration. Journals are stored under it unless
+    /// `journal` is an absolute path or [`journals`](Self::journals) is set, so keep it the same across
+    /// restarts of your service.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
         self.directory = Some(directory.into());
         self
@@ -166,8 +171,8 @@ impl ClusterBuilder {
 
     /// Sets in-memory credentials, so that the configuration does not need to name credential files.
     ///
-    /// The admin RPC needs the client certificate of `root`. It takes that from the configured directory, or else from here.
-    /// An insecure cluster does not use them, and its plans and its status warn of that.
+    /// The admin RPC needs the client certificate of `root`. It takes that from the configured directory, or
+    /// else from here. An insecure cluster does not use them, and its plans and its status warn of that.
     pub fn credentials(mut self, given: Secure) -> Self {
         self.supplied.credentials = Some(given);
         self
@@ -189,7 +194,8 @@ impl ClusterBuilder {
 
     /// Sets the issuer of certificates for joining hosts, such as a secret manager that keeps the CA's key.
     ///
-    /// The configuration then needs no `[certificates]`. Of that table, only `names`, `owner` and `keep_ca_key` apply.
+    /// The configuration then needs no `[certificates]`. Of that table, only `names`, `owner` and
+    /// `keep_ca_key` apply.
     pub fn issuer(mut self, issuer: Arc<dyn CertificateIssuer>) -> Self {
         self.supplied.issuer = Some(issuer);
         self
@@ -201,7 +207,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Replaces or wraps any port, including the lock. If called repeatedly, each function receives the result of the previous one.
+    /// Replaces or wraps any port, including the lock. If called repeatedly, each function receives the
+    /// result of the previous one.
     pub fn ports(mut self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) -> Self {
         self.extras.wrap.push(Arc::new(wrap));
         self
@@ -241,7 +248,8 @@ impl ClusterBuilder {
 
     /// Adds a check. It runs when a change is planned, and again when the plan is started.
     ///
-    /// A request may name nodes by id or by host, or list the desired members. Use `resolve` to get the resulting change:
+    /// A request may name nodes by id or by host, or list the desired members. Use `resolve` to get the
+    /// resulting change:
     ///
     /// ```
     /// use kwdb_scale::core::assess::{Finding, Severity, resolve};
@@ -265,8 +273,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Like [`check`](Self::check), for a check that has to ask another service. The change is refused if the check takes longer than
-    /// `observe_deadline`.
+    /// Like [`check`](Self::check), for a check that has to ask another service. The change is refused if the
+    /// check takes longer than `observe_deadline`.
     ///
     /// The future cannot borrow the arguments, so copy what it needs first.
     pub fn check_async<F>(
@@ -286,15 +294,15 @@ impl ClusterBuilder {
         self
     }
 
-    /// Makes the warnings of these checks refuse a change. Identify custom checks by the names of their findings, and built-in checks by
-    /// their names in [`catalogue`].
+    /// Makes the warnings of these checks refuse a change. Identify custom checks by the names of their
+    /// findings, and built-in checks by their names in [`catalogue`].
     pub fn refuse(mut self, warnings: &[&str]) -> Self {
         self.extras.refuse.extend(warnings.iter().map(|&name| name.to_owned()));
         self
     }
 
-    /// Validates the configuration, reads the files that it names, and returns the cluster. Does not connect to it, but reads
-    /// the shared store if there is one.
+    /// Validates the configuration, reads the files that it names, and returns the cluster. Does not connect
+    /// to it, but reads the shared store if there is one.
     ///
     /// # Errors
     /// Returns [`Error::Spec`] if the configuration is invalid.
@@ -337,10 +345,12 @@ impl ClusterBuilder {
         })
     }
 
-    /// Builds only the host transport, for programs that run commands on the hosts. Does not need cluster credentials.
+    /// Builds only the host transport, for programs that run commands on the hosts. Does not need cluster
+    /// credentials.
     ///
     /// # Errors
-    /// Returns [`Error::Spec`] if the configuration is invalid, and [`Error::Port`] if `ssh` is missing or rejects its own configuration.
+    /// Returns [`Error::Spec`] if the configuration is invalid, and [`Error::Port`] if `ssh` is missing or
+    /// rejects its own configuration.
     pub async fn build_transport(self) -> Result<Arc<dyn HostTransport>, Error> {
         let resolved = self.resolve()?;
         match Hosts::build(&resolved, &self.supplied).await {

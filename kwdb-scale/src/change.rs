@@ -51,16 +51,18 @@ impl Change {
         Goal::Replace { nodes: convert_all(nodes), hosts: convert_all(hosts) }.into()
     }
 
-    /// Adds and removes nodes until the members are exactly the nodes on these hosts. The plan is empty if they already are, and
-    /// is refused if one of them is down.
+    /// Adds and removes nodes until the members are exactly the nodes on these hosts. The plan is empty if
+    /// they already are, and is refused if one of them is down.
     pub fn members<H: Into<HostName>>(hosts: impl IntoIterator<Item = H>) -> Self {
         Goal::Reach { members: convert_all(hosts) }.into()
     }
 
-    /// Confirms that the machines of the removed nodes will never return, which allows dead nodes to be removed.
+    /// Confirms that the machines of the removed nodes will never return, which allows dead nodes to be
+    /// removed.
     ///
-    /// With [`members`](Self::members), this applies to the dead nodes that are not listed. If there are any, the plan adds the missing hosts
-    /// and removes only those nodes; plan again afterwards to remove live ones. Has no effect on [`add`](Self::add).
+    /// With [`members`](Self::members), this applies to the dead nodes that are not listed. If there are any,
+    /// the plan adds the missing hosts and removes only those nodes; plan again afterwards to remove live
+    /// ones. Has no effect on [`add`](Self::add).
     pub fn gone(mut self) -> Self {
         let goal = match self.goal.base().clone() {
             Goal::ScaleIn { nodes } => Goal::ScaleInGone { nodes },
@@ -76,20 +78,23 @@ impl Change {
         self
     }
 
-    /// Adopts the mark of nodes that are already being decommissioned, and finishes their removal. Applies only to [`remove`](Self::remove).
+    /// Adopts the mark of nodes that are already being decommissioned, and finishes their removal. Applies
+    /// only to [`remove`](Self::remove).
     ///
-    /// With this the caller confirms that no other run is still working on these nodes: the lock cannot see other machines. An undo leaves
-    /// the adopted mark in place.
+    /// With this the caller confirms that no other run is still working on these nodes: the lock cannot see
+    /// other machines. An undo leaves the adopted mark in place.
     pub fn take_over(self) -> Self {
         let mut options = self.goal.extra_options();
         options.take_over = true;
         self.extra_options(options)
     }
 
-    /// Alternates between adding a node and removing one, so that one spare machine is enough to replace all nodes.
+    /// Alternates between adding a node and removing one, so that one spare machine is enough to replace all
+    /// nodes.
     ///
-    /// The cluster never grows by more than one node, or by more than [`batch`](Self::batch) if that is set. Has no effect on a change that
-    /// only adds or only removes nodes, or that removes [`gone`](Self::gone) machines.
+    /// The cluster never grows by more than one node, or by more than [`batch`](Self::batch) if that is set.
+    /// Has no effect on a change that only adds or only removes nodes, or that removes [`gone`](Self::gone)
+    /// machines.
     ///
     /// ```
     /// use kwdb_scale::Change;
@@ -115,8 +120,8 @@ impl Change {
         self.extra_options(options)
     }
 
-    /// Sets what to do if a time-series replica [lacks rows](crate::Cluster::compare_rows). By default the change is
-    /// refused, unless it is the cure.
+    /// Sets what to do if a time-series replica [lacks rows](crate::Cluster::compare_rows). By default the
+    /// change is refused, unless it is the cure.
     ///
     /// Let only a person choose to ignore that. Repairs and controllers drop this option.
     pub fn short_replicas(self, short_replicas: ShortReplicas) -> Self {
@@ -125,7 +130,8 @@ impl Change {
         self.extra_options(options)
     }
 
-    /// Installs KWDB on joining hosts that do not have it, by copying a member. These hosts need `owner = "systemd"` and root.
+    /// Installs KWDB on joining hosts that do not have it, by copying a member. These hosts need
+    /// `owner = "systemd"` and root.
     ///
     /// Applies to changes that add nodes.
     ///
@@ -140,7 +146,8 @@ impl Change {
         self.extra_options(options)
     }
 
-    /// Sets KWDB's rate limits for copies of relational ranges during the operation, and restores them afterwards.
+    /// Sets KWDB's rate limits for copies of relational ranges during the operation, and restores them
+    /// afterwards.
     ///
     /// Applies to all changes.
     ///
@@ -202,8 +209,8 @@ impl Change {
         self
     }
 
-    /// Sets what to do with a removed node's data on a joining host. By default the change is refused. A plan that clears data must be
-    /// [approved](crate::Plan::approve).
+    /// Sets what to do with a removed node's data on a joining host. By default the change is refused. A plan
+    /// that clears data must be [approved](crate::Plan::approve).
     ///
     /// Applies to changes that add nodes.
     pub fn old_data(mut self, old_data: OldData) -> Self {

@@ -117,7 +117,8 @@ impl Cluster {
         self.0.access.label()
     }
 
-    /// Returns the directory of the lock, which also holds the journals by default. Returns `None` for a simulation.
+    /// Returns the directory of the lock, which also holds the journals by default. Returns `None` for a
+    /// simulation.
     pub fn journal_directory(&self) -> Option<&Path> {
         self.0.access.real().map(|real| real.resolved.journal.as_path())
     }
@@ -127,7 +128,8 @@ impl Cluster {
         self.0.access.real().map_or(&[], |real| real.resolved.hosts.as_slice())
     }
 
-    /// Returns the adapter for KWDB's installation script, and the hosts that have the script. Returns `None` for a simulation.
+    /// Returns the adapter for KWDB's installation script, and the hosts that have the script. Returns `None`
+    /// for a simulation.
     pub fn deploy_script(&self) -> Option<(&DeployScript<dyn HostTransport>, &[DeployHost])> {
         self.0.access.real().map(|real| (&*real.commands, real.resolved.deploy.as_slice()))
     }
@@ -139,7 +141,8 @@ impl Cluster {
         self.customize_ports(self.0.access.observing_ports())
     }
 
-    /// Returns the shared store, if there is one and it has not turned out to be [another cluster's](Self::check_store).
+    /// Returns the shared store, if there is one and it has not turned out to be
+    /// [another cluster's](Self::check_store).
     pub fn store(&self) -> Option<&Arc<dyn SharedStore>> {
         self.0.extras.store.as_ref()?.shared()
     }
@@ -175,8 +178,8 @@ impl Cluster {
     /// Reads every fact about the cluster, including each range. For a summary, use [`status`](Self::status).
     ///
     /// # Errors
-    /// Returns [`Error::Unreadable`] if no node answers or the user lacks the admin role. Other failures become unknown facts in the
-    /// observation.
+    /// Returns [`Error::Unreadable`] if no node answers or the user lacks the admin role. Other failures
+    /// become unknown facts in the observation.
     pub async fn observe(&self) -> Result<Observation, Error> {
         self.observe_with(None, &Awaited::default()).await
     }

@@ -19,9 +19,11 @@ use crate::change::Change;
 pub enum Cure {
     /// Plan this change instead, or first.
     Plan(Change),
-    /// Plan this change, but only if a person confirms that the machines of its dead nodes will never come back.
+    /// Plan this change, but only if a person confirms that the machines of its dead nodes will never come
+    /// back.
     PlanIfGone(Change),
-    /// Replace these dead nodes with as many new hosts, under the same condition: `Change::replace(nodes, hosts).gone()`.
+    /// Replace these dead nodes with as many new hosts, under the same condition:
+    /// `Change::replace(nodes, hosts).gone()`.
     ReplaceIfGone(Vec<NodeRef>),
     /// Recommission these nodes.
     Recommission(Vec<NodeId>),
@@ -33,8 +35,8 @@ pub enum Cure {
     Wait(Duration),
     /// Ask a person to do this.
     Person(String),
-    /// Resume this operation with [`ResumeOptions::gone`](crate::ResumeOptions::gone), but only if a person confirms that
-    /// these machines will never come back.
+    /// Resume this operation with [`ResumeOptions::gone`](crate::ResumeOptions::gone), but only if a person
+    /// confirms that these machines will never come back.
     ResumeIfGone {
         /// The id of the operation.
         id: String,
@@ -164,7 +166,8 @@ fn with_requested_options(change: Change, request: &Request) -> Change {
     change.options(request.options).extra_options(request.operation.extra_options())
 }
 
-/// Returns `count` hosts without a node. Hosts that never had one come first, because the others have old data.
+/// Returns `count` hosts without a node. Hosts that never had one come first, because the others have old
+/// data.
 fn free_hosts(map: &HostMap<'_>, count: usize) -> Option<Vec<HostName>> {
     let mut hosts: Vec<HostName> = map.free_hosts().cloned().collect();
     hosts.sort_by_key(|host| !map.removed_from(host).is_empty());

@@ -16,7 +16,8 @@ use crate::spec::SpecError;
 /// An error from a call on a cluster. The cluster was not changed, except by a
 /// [recommission](crate::Cluster::recommission) that has failed half-way.
 ///
-/// `Display` prints the input, the reason and the cure on one line. `Debug` prints the same, because that is what `main` shows.
+/// `Display` prints the input, the reason and the cure on one line. `Debug` prints the same, because that is
+/// what `main` shows.
 #[non_exhaustive]
 pub enum Error {
     /// The configuration, or a file that it names, cannot be used.
@@ -77,22 +78,27 @@ pub enum ErrorReason {
     CannotPause,
     /// An undo would revert the changes of a newer operation.
     UndoRefused,
-    /// A journal that the call depends on cannot be read. [`History::damaged`](crate::History::damaged) lists these.
+    /// A journal that the call depends on cannot be read. [`History::damaged`](crate::History::damaged) lists
+    /// these.
     JournalDamaged,
-    /// The operation was paused, stopped or undone after it was listed as [unfinished](crate::Unfinished). List it again.
+    /// The operation was paused, stopped or undone after it was listed as [unfinished](crate::Unfinished).
+    /// List it again.
     Outdated,
-    /// The shared [store](crate::ClusterBuilder::store) is down. Try again later. A wrong configuration never has this reason,
-    /// except for an address at which nothing answers.
+    /// The shared [store](crate::ClusterBuilder::store) is down. Try again later. A wrong configuration never
+    /// has this reason, except for an address at which nothing answers.
     StoreDown,
     /// The nodes are [recommissioned](crate::Cluster::recommission), but their `joined` hook has failed.
     HookFailed,
     /// The handle was [closed](crate::Cluster::close), and runs no further operation.
     Closed,
-    /// A controller's call to [`Platform::desired`](crate::controller::Platform::desired) has failed, timed out or panicked.
+    /// A controller's call to [`Platform::desired`](crate::controller::Platform::desired) has failed, timed
+    /// out or panicked.
     PlatformFailed,
-    /// A controller's call to its [`Fence`](crate::controller::Fence) has failed, timed out or panicked, or the node still runs.
+    /// A controller's call to its [`Fence`](crate::controller::Fence) has failed, timed out or panicked, or
+    /// the node still runs.
     FenceFailed,
-    /// A controller's operation was refused or has yielded, because the cluster had changed since the plan was made.
+    /// A controller's operation was refused or has yielded, because the cluster had changed since the plan
+    /// was made.
     OperationRefused,
     /// A controller has not fenced a machine, because too few members confirm that its node alone is down.
     MembersDisagree,
@@ -145,8 +151,8 @@ impl fmt::Display for Refusal {
 impl Error {
     /// Returns the possible actions. Empty if the message already names the cure.
     ///
-    /// For [`Error::Unfinished`] these are resuming and undoing. [`History::outlook`](crate::History::outlook) also considers the cluster's
-    /// state.
+    /// For [`Error::Unfinished`] these are resuming and undoing.
+    /// [`History::outlook`](crate::History::outlook) also considers the cluster's state.
     pub fn cures(&self) -> Vec<Cure> {
         match self {
             Self::Refused(refusal) => refusal.cures.clone(),
@@ -178,11 +184,12 @@ impl Error {
         }
     }
 
-    /// Returns `true` if the same call may succeed later, although nobody changes the call or the configuration.
+    /// Returns `true` if the same call may succeed later, although nobody changes the call or the
+    /// configuration.
     ///
-    /// For example, another operation runs, no member answers, a new host is still booting, or ranges are under-replicated.
-    /// The cause may still need a person, like a member that stays down, so alert if the error lasts. A full disk or a
-    /// rejected login is not transient.
+    /// For example, another operation runs, no member answers, a new host is still booting, or ranges are
+    /// under-replicated. The cause may still need a person, like a member that stays down, so alert if the
+    /// error lasts. A full disk or a rejected login is not transient.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Busy(_) => true,
@@ -213,7 +220,8 @@ impl Error {
         }
     }
 
-    /// Returns a JSON object with `kind`, `reason`, `transient`, `message` and `cures`, and `findings` for a refusal.
+    /// Returns a JSON object with `kind`, `reason`, `transient`, `message` and `cures`, and `findings` for a
+    /// refusal.
     pub fn to_json(&self) -> Value {
         let mut object = json!({
             "kind": self.kind(),
@@ -285,7 +293,8 @@ impl fmt::Debug for Error {
     }
 }
 
-/// `source` returns the [`SpecError`] or [`PortError`] of the variant, for downcasting. `Display` already includes its text.
+/// `source` returns the [`SpecError`] or [`PortError`] of the variant, for downcasting. `Display` already
+/// includes its text.
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {

@@ -21,9 +21,10 @@ pub type HookResult = Result<(), Box<dyn Error + Send + Sync>>;
 /// Lets a service act when nodes join and leave, for example to update a load balancer. Pass it to
 /// [`ClusterBuilder::hooks`](crate::ClusterBuilder::hooks).
 ///
-/// Hooks run one at a time, and at least once: a hook that was interrupted is called again when the operation is resumed. If a hook fails,
-/// panics or exceeds the [`deadline`](Self::deadline), the operation stops with [`StopReason::Hook`](crate::StopReason::Hook), and
-/// resuming calls it again. An undo and the removal of dead nodes report the failure and continue.
+/// Hooks run one at a time, and at least once: a hook that was interrupted is called again when the operation
+/// is resumed. If a hook fails, panics or exceeds the [`deadline`](Self::deadline), the operation stops with
+/// [`StopReason::Hook`](crate::StopReason::Hook), and resuming calls it again. An undo and the removal of
+/// dead nodes report the failure and continue.
 ///
 /// A hook is skipped if it no longer matches the node's state, or if a newer node has the address.
 ///
@@ -42,14 +43,14 @@ pub type HookResult = Result<(), Box<dyn Error + Send + Sync>>;
 /// ```
 #[async_trait]
 pub trait Hooks: Send + Sync {
-    /// Runs after a node's join is proven, when an undo keeps a node for which [`leaving`](Self::leaving) ran, and after
-    /// [`Cluster::recommission`](crate::Cluster::recommission). The default does nothing.
+    /// Runs after a node's join is proven, when an undo keeps a node for which [`leaving`](Self::leaving)
+    /// ran, and after [`Cluster::recommission`](crate::Cluster::recommission). The default does nothing.
     async fn joined(&self, _node: &HookNode) -> HookResult {
         Ok(())
     }
 
-    /// Runs when a node is empty. The node is not drained or stopped until this has succeeded. For a dead node it runs after the mark, beside
-    /// the repair. The default does nothing.
+    /// Runs when a node is empty. The node is not drained or stopped until this has succeeded. For a dead
+    /// node it runs after the mark, beside the repair. The default does nothing.
     async fn leaving(&self, _node: &HookNode) -> HookResult {
         Ok(())
     }
@@ -64,7 +65,8 @@ pub trait Hooks: Send + Sync {
         true
     }
 
-    /// Returns the time after which a hook's future is dropped. The default is 5 minutes. This is real time, also on a simulated cluster.
+    /// Returns the time after which a hook's future is dropped. The default is 5 minutes. This is real time,
+    /// also on a simulated cluster.
     fn deadline(&self) -> Duration {
         DEADLINE
     }

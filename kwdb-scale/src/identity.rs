@@ -1,8 +1,8 @@
 //! Keeps a handle from acting on another cluster than the configured one.
 //!
-//! A configuration need not name a cluster id, and a store's rows are keyed by a name that can be copied with the file.
-//! So a journal counts as this cluster's if it shares an address with the configuration, which holds while the
-//! cluster is down, or else if the cluster reports its id.
+//! A configuration need not name a cluster id, and a store's rows are keyed by a name that can be copied with
+//! the file. So a journal counts as this cluster's if it shares an address with the configuration, which
+//! holds while the cluster is down, or else if the cluster reports its id.
 
 use futures_util::future::BoxFuture;
 use kwdb_scale_core::execute::Record;
@@ -17,8 +17,8 @@ use crate::error::Error;
 use crate::history::Past;
 use crate::store::{Owner, Store};
 
-/// Number of recent journals that [`last_members`] asks for. It searches all that are returned, so that those of
-/// another cluster do not hide the local ones.
+/// Number of recent journals that [`last_members`] asks for. It searches all that are returned, so that those
+/// of another cluster do not hide the local ones.
 const RECENT_JOURNALS: usize = 3;
 
 /// The addresses of the seeds and hosts in a configuration.
@@ -31,8 +31,8 @@ impl ConfiguredAddresses {
         Self(seeds.iter().chain(hosts).cloned().collect())
     }
 
-    /// Returns `true` if a member or a joining node of the plan has one of these addresses. The plan's spare hosts
-    /// prove nothing, because another cluster may have taken them since.
+    /// Returns `true` if a member or a joining node of the plan has one of these addresses. The plan's spare
+    /// hosts prove nothing, because another cluster may have taken them since.
     fn shares_address_with(&self, plan: &Plan) -> bool {
         let members = plan.fingerprint.nodes.values().filter(|node| node.class != NodeClass::Removed);
         let joining = plan.change.add.iter().filter_map(|host| plan.request.inventory.hosts.get(host));
@@ -78,15 +78,16 @@ async fn read_plan(journals: &dyn Journals, id: &str) -> Result<Option<Box<Plan>
 }
 
 impl Cluster {
-    /// Checks that the name of the shared [store](crate::ClusterBuilder::store) is not that of another cluster, as it
-    /// is in a copied configuration. Planning, starting and resuming do this too, except for a repair.
+    /// Checks that the name of the shared [store](crate::ClusterBuilder::store) is not that of another
+    /// cluster, as it is in a copied configuration. Planning, starting and resuming do this too, except for a
+    /// repair.
     ///
-    /// Once this has failed, the handle leaves the store alone: a repair uses the journals and the lock of this
-    /// machine. It succeeds if the store or the cluster cannot be read.
+    /// Once this has failed, the handle leaves the store alone: a repair uses the journals and the lock of
+    /// this machine. It succeeds if the store or the cluster cannot be read.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] if all journals under that name are of other clusters, and none shares an address
-    /// with the configuration.
+    /// Returns [`Error::Refused`] if all journals under that name are of other clusters, and none shares an
+    /// address with the configuration.
     pub async fn check_store(&self) -> Result<(), Error> {
         let Some(Owner::Other(other)) = self.identify_store().await else { return Ok(()) };
 

@@ -24,14 +24,16 @@ impl Cluster {
     /// | [`recent_history`](Self::recent_history) | in a loop | no | of those, at least the unfinished ones and the newest 20 |
     ///
     /// # Errors
-    /// Returns [`Error::Unreadable`] if the cluster's id cannot be read, and [`Error::Port`] if the journals cannot be listed.
+    /// Returns [`Error::Unreadable`] if the cluster's id cannot be read, and [`Error::Port`] if the journals
+    /// cannot be listed.
     pub async fn history(&self) -> Result<History, Error> {
         let id = self.id().await?;
         self.identify_store().await;
         Ok(self.with_running(self.history_of(&id).await?).await)
     }
 
-    /// Reads all journals without contacting the cluster. Use this in place of [`history`](Self::history) while the cluster is down.
+    /// Reads all journals without contacting the cluster. Use this in place of [`history`](Self::history)
+    /// while the cluster is down.
     ///
     /// If clusters share a journal location, the result includes the operations of all of them.
     ///
@@ -41,10 +43,12 @@ impl Cluster {
         Ok(self.with_running(self.read_history(&FinishedOperations::new()).await?).await)
     }
 
-    /// Like [`journalled`](Self::journalled), but cheap enough to call in every round of a loop. It may omit finished operations that are
-    /// older than the newest 20, and this handle reads the journal of a finished operation only once.
+    /// Like [`journalled`](Self::journalled), but cheap enough to call in every round of a loop. It may omit
+    /// finished operations that are older than the newest 20, and this handle reads the journal of a finished
+    /// operation only once.
     ///
-    /// The [outlook](History::outlook) of an older unfinished operation lacks the obstacles from omitted ones.
+    /// The [outlook](History::outlook) of an older unfinished operation lacks the obstacles from omitted
+    /// ones.
     ///
     /// # Errors
     /// Returns [`Error::Port`] if the journals cannot be listed.
@@ -52,7 +56,8 @@ impl Cluster {
         Ok(self.with_running(self.read_recent_history().await?).await)
     }
 
-    /// Like [`recent_history`](Self::recent_history), for a caller that holds the lock, so that no operation runs.
+    /// Like [`recent_history`](Self::recent_history), for a caller that holds the lock, so that no operation
+    /// runs.
     pub(crate) fn read_recent_history(&self) -> BoxFuture<'_, Result<History, Error>> {
         Box::pin(async move {
             let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
@@ -103,7 +108,8 @@ impl Cluster {
         })
     }
 
-    /// Fails if any journal has changed since `revision`. If the caller holds the lock, none can change afterwards.
+    /// Fails if any journal has changed since `revision`. If the caller holds the lock, none can change
+    /// afterwards.
     pub(crate) async fn must_have_revision(&self, revision: &Revision) -> Result<(), Error> {
         if revision.is_that_of(&self.read_history(&revision.finished).await?) {
             return Ok(());
@@ -113,8 +119,8 @@ impl Cluster {
         Err(Error::port("the decision is outdated", error.with_tag(ErrorReason::Outdated)))
     }
 
-    /// Adds the event log, which shows more precisely when an operation was interrupted. It is optional, so errors
-    /// are ignored.
+    /// Adds the event log, which shows more precisely when an operation was interrupted. It is optional, so
+    /// errors are ignored.
     async fn with_last_events(&self, history: History) -> History {
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
         let history = history.with_last_event(last);

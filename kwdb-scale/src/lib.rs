@@ -1,4 +1,5 @@
-//! Adds, removes and replaces nodes of [KWDB](https://github.com/KWDB/KWDB) clusters from a Rust service, without losing data or quorum.
+//! Adds, removes and replaces nodes of [KWDB](https://github.com/KWDB/KWDB) clusters from a Rust service,
+//! without losing data or quorum.
 //!
 //! | to | see |
 //! |---|---|
@@ -11,8 +12,8 @@
 //! | find any other method | the table of [`Cluster`] |
 //! | learn about warnings, secrets and several instances | the [`guide`] |
 //!
-//! The crate needs Linux and a tokio runtime, and manages hosts that run Linux. It is not on crates.io, so depend on a clone of the
-//! repository:
+//! The crate needs Linux and a tokio runtime, and manages hosts that run Linux. It is not on crates.io, so
+//! depend on a clone of the repository:
 //!
 //! ```toml
 //! [dependencies]
@@ -28,8 +29,8 @@
 //!
 //! # Change a cluster
 //!
-//! A [`Cluster`] checks a [`Change`], and turns it into a [`Plan`]. Planning changes nothing, and a refusal names its cure. Starting the
-//! plan gives an [`Operation`], which runs as a task. This removes a node:
+//! A [`Cluster`] checks a [`Change`], and turns it into a [`Plan`]. Planning changes nothing, and a refusal
+//! names its cure. Starting the plan gives an [`Operation`], which runs as a task. This removes a node:
 //!
 //! ```
 //! use kwdb_scale::sim::World;
@@ -49,8 +50,8 @@
 //!
 //! # Follow progress
 //!
-//! [`Operation::events`] reports after every poll, and an [`EventFilter`] picks the events that are worth a line in a log. To follow an
-//! operation that another process runs, use [`Cluster::follow`].
+//! [`Operation::events`] reports after every poll, and an [`EventFilter`] picks the events that are worth a
+//! line in a log. To follow an operation that another process runs, use [`Cluster::follow`].
 //!
 //! ```
 //! use kwdb_scale::EventFilter;
@@ -72,8 +73,9 @@
 //!
 //! # Resume after a restart
 //!
-//! An operation records each action in a journal, so it survives your process. Await [`Cluster::close`] before you exit. After a restart
-//! or a crash, [`Cluster::unfinished`] lists what is left. Resume only what was interrupted, because a person may have paused the rest:
+//! An operation records each action in a journal, so it survives your process. Await [`Cluster::close`]
+//! before you exit. After a restart or a crash, [`Cluster::unfinished`] lists what is left. Resume only what
+//! was interrupted, because a person may have paused the rest:
 //!
 //! ```
 //! use kwdb_scale::Why;
@@ -96,8 +98,9 @@
 //!
 //! # Run a controller
 //!
-//! A [`Controller`](controller::Controller) does the planning, starting, resuming and retrying for you. You say which hosts should be
-//! members. With a way to switch a machine off, it also replaces lost ones. The [guide](guide#a-controller) has a whole service.
+//! A [`Controller`](controller::Controller) does the planning, starting, resuming and retrying for you. You
+//! say which hosts should be members. With a way to switch a machine off, it also replaces lost ones. The
+//! [guide](guide#a-controller) has a whole service.
 //!
 //! ```
 //! use kwdb_scale::controller::{Controller, Desired, Overview, Platform};
@@ -127,8 +130,9 @@
 //!
 //! # Test a service
 //!
-//! With the feature `sim`, a `sim::World` is a KWDB cluster in memory, on a virtual clock. `World::kill` ends a node, and `World::cut_off`
-//! separates one from its peers. This test has a host that fails, because it drops every packet:
+//! With the feature `sim`, a `sim::World` is a KWDB cluster in memory, on a virtual clock. `World::kill` ends
+//! a node, and `World::cut_off` separates one from its peers. This test has a host that fails, because it
+//! drops every packet:
 //!
 //! ```
 //! use kwdb_scale::sim::{Link, SimHost, World};
@@ -176,9 +180,9 @@
 //!
 //! # Plug in a transport
 //!
-//! The library reaches the cluster, the hosts and the journals only through traits, which it calls [*ports*](crate::core::ports). To run
-//! commands on hosts in another way than over SSH, implement [`HostTransport`](crate::core::ports::HostTransport), and describe those hosts with
-//! [`HostSpec::custom`]:
+//! The library reaches the cluster, the hosts and the journals only through traits, which it calls
+//! [*ports*](crate::core::ports). To run commands on hosts in another way than over SSH, implement
+//! [`HostTransport`](crate::core::ports::HostTransport), and describe those hosts with [`HostSpec::custom`]:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -197,13 +201,14 @@
 //! # Ok(()) }
 //! ```
 //!
-//! If your hosts have no shell, implement [`NodeLifecycle`](crate::core::ports::NodeLifecycle) instead, as the
-//! [guide](guide#nodes-that-an-orchestrator-starts) describes.
+//! If your hosts have no shell, implement [`NodeLifecycle`](crate::core::ports::NodeLifecycle) instead, as
+//! the [guide](guide#nodes-that-an-orchestrator-starts) describes.
 //!
 //! # Wrap a port
 //!
-//! [`ClusterBuilder::ports`] replaces or wraps any of the [`Ports`](crate::core::ports::Ports). The page of each trait says what its wrapper
-//! must do. This wrapper of [`FactSource`](crate::core::ports::FactSource) logs every query:
+//! [`ClusterBuilder::ports`] replaces or wraps any of the [`Ports`](crate::core::ports::Ports). The page of
+//! each trait says what its wrapper must do. This wrapper of [`FactSource`](crate::core::ports::FactSource)
+//! logs every query:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -239,7 +244,8 @@
 //!
 //! # Features
 //!
-//! These pages show what is behind a feature only if they were built with it: `cargo doc -p kwdb-scale --all-features --open`.
+//! These pages show what is behind a feature only if they were built with it:
+//! `cargo doc -p kwdb-scale --all-features --open`.
 //!
 //! | feature | default | enables |
 //! |---|---|---|
@@ -292,7 +298,8 @@ pub mod guide {}
 pub use kwdb_scale_core as core;
 /// Simulated clusters in memory, on a virtual clock. Start with [`World`](sim::World).
 ///
-/// The crate `kwdb-scale-sim` also has the model behind it, labs of real processes, and contract tests for ports.
+/// The crate `kwdb-scale-sim` also has the model behind it, labs of real processes, and contract tests for
+/// ports.
 #[cfg(feature = "sim")]
 pub mod sim {
     pub use kwdb_scale_sim::memory::*;

@@ -10,10 +10,12 @@ use crate::error::Error;
 
 /// A fully planned membership change that has not been started.
 ///
-/// Print it to show what [`Cluster::start`](crate::Cluster::start) would do. It can be saved as JSON and started later, even by another
-/// process. It is checked against the cluster again before anything is changed.
+/// Print it to show what [`Cluster::start`](crate::Cluster::start) would do. It can be saved as JSON and
+/// started later, even by another process. It is checked against the cluster again before anything is
+/// changed.
 ///
-/// It dereferences to core's [`Plan`](CorePlan), which has the steps. Import this one, because only it can be started.
+/// It dereferences to core's [`Plan`](CorePlan), which has the steps. Import this one, because only it can be
+/// started.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use = "a plan does nothing until it is started"]
 pub struct Plan(pub(crate) CorePlan);
@@ -27,17 +29,18 @@ impl Plan {
         CorePlan::from_json(text).map(Self)
     }
 
-    /// Approves the clearing of old data. `consent` must be the [`Plan::consent`](CorePlan::consent) token of this plan, supplied by a
-    /// person who has reviewed it. Plans that clear no data do not need approval.
+    /// Approves the clearing of old data. `consent` must be the [`Plan::consent`](CorePlan::consent) token of
+    /// this plan, supplied by a person who has reviewed it. Plans that clear no data do not need approval.
     pub fn approve(self, consent: impl Into<String>) -> Start {
         Start { plan: self.0, consent: Some(consent.into()), by: None }
     }
 
-    /// Sets the initiator, such as a user of your service, for [`Snapshot::by`](crate::Snapshot::by) and [`Past::by`](crate::Past::by). The
-    /// default is the user and machine that run this process.
+    /// Sets the initiator, such as a user of your service, for [`Snapshot::by`](crate::Snapshot::by) and
+    /// [`Past::by`](crate::Past::by). The default is the user and machine that run this process.
     ///
-    /// The history returns the text as it was given, up to 64 characters. The journal's id has room for 180 bytes of it. An ASCII letter,
-    /// a digit or one of `._-@` takes one of those, and each byte of any other character takes three. A longer text is cut.
+    /// The history returns the text as it was given, up to 64 characters. The journal's id has room for 180
+    /// bytes of it. An ASCII letter, a digit or one of `._-@` takes one of those, and each byte of any other
+    /// character takes three. A longer text is cut.
     ///
     /// The prefixes `controller:` and `controller-unfenced:` are reserved. A
     /// [`Controller`](crate::controller::Controller) takes such an operation for its own, and takes a repair

@@ -29,10 +29,12 @@ pub struct RowStatus {
 }
 
 impl Cluster {
-    /// Compares the rows of the replicas of all time-series ranges. Call it after a power cut. Changes nothing.
+    /// Compares the rows of the replicas of all time-series ranges. Call it after a power cut. Changes
+    /// nothing.
     ///
-    /// `on_progress` gets the number of ranges that were counted, and the number of all. The time grows with the square
-    /// of that number, and a difference takes at least 10 s more to confirm. You may drop the future at any time.
+    /// `on_progress` gets the number of ranges that were counted, and the number of all. The time grows with
+    /// the square of that number, and a difference takes at least 10 s more to confirm. You may drop the
+    /// future at any time.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {

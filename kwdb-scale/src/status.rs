@@ -52,9 +52,11 @@ pub struct Status {
     pub removed_running: Vec<NodeId>,
     /// Every node that ever joined, including removed ones.
     pub nodes: Vec<NodeStatus>,
-    /// Configured hosts that have no node. This includes lost machines, and hosts that still have the data of a removed node.
+    /// Configured hosts that have no node. This includes lost machines, and hosts that still have the data of
+    /// a removed node.
     pub hosts_without_node: Vec<HostName>,
-    /// The hosts among [`hosts_without_node`](Self::hosts_without_node) that have never had a node. Choose spares from these.
+    /// The hosts among [`hosts_without_node`](Self::hosts_without_node) that have never had a node. Choose
+    /// spares from these.
     pub new_hosts: Vec<HostName>,
     /// The health of the ranges, according to their descriptors.
     pub ranges: Option<RangeStatus>,
@@ -68,24 +70,25 @@ pub struct Status {
     pub unknown: Vec<String>,
     /// The progress of the operation that runs on this machine, or on any machine of the shared store.
     pub running: Option<Snapshot>,
-    /// The newest operation if it is unfinished, and otherwise the one that ended last. It is [`Why::Running`] only if another machine that
-    /// shares only the lock runs it.
+    /// The newest operation if it is unfinished, and otherwise the one that ended last. It is
+    /// [`Why::Running`] only if another machine that shares only the lock runs it.
     pub last: Option<Past>,
     /// The operations that have not ended, newest first.
     pub unfinished: Vec<Past>,
-    /// Nodes that are being decommissioned, but by no operation in these journals. Empty if the journals cannot be listed.
+    /// Nodes that are being decommissioned, but by no operation in these journals. Empty if the journals
+    /// cannot be listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub leaving_without_record: Vec<NodeId>,
-    /// The time at which the running or unfinished operation last ended a step or moved data. `None` if there is no such operation. Alert if it
-    /// is long ago.
+    /// The time at which the running or unfinished operation last ended a step or moved data. `None` if there
+    /// is no such operation. Alert if it is long ago.
     pub last_progress: Option<Timestamp>,
     /// Differences between the configuration and the cluster, and warnings about its settings.
     pub findings: Vec<Finding>,
     /// Set if ranges are dropping replicas while no operation guards them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unwatched: Option<Unwatched>,
-    /// The address, database, schema and name of the store in PostgreSQL, as text. Machines share a lock only if they use
-    /// the same ones. `None` without such a store, or if it cannot be read.
+    /// The address, database, schema and name of the store in PostgreSQL, as text. Machines share a lock only
+    /// if they use the same ones. `None` without such a store, or if it cannot be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<String>,
 }
@@ -104,9 +107,9 @@ pub struct NodeStatus {
     pub class: NodeClass,
     /// The time at which its liveness expired, by the cluster's clock. `None` if it is up or removed.
     ///
-    /// **Do not conclude from this that a machine is lost.** After an outage of the whole site, a machine that boots a minute
-    /// late has been down for the length of the outage. Measure for how long you have seen it down while the others were up,
-    /// as a [`Controller`](crate::controller::Controller) does.
+    /// **Do not conclude from this that a machine is lost.** After an outage of the whole site, a machine
+    /// that boots a minute late has been down for the length of the outage. Measure for how long you have
+    /// seen it down while the others were up, as a [`Controller`](crate::controller::Controller) does.
     pub down_since: Option<Timestamp>,
     /// `true` if the node counts as dead, but its process runs. Set only by [`Cluster::find_cut_off_nodes`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,20 +135,23 @@ pub struct NodeStatus {
     pub locality: Option<String>,
     /// Its stores.
     pub stores: Vec<StoreId>,
-    /// The size in bytes of the file systems of its stores, as KWDB last reported it. `None` if it is removed.
+    /// The size in bytes of the file systems of its stores, as KWDB last reported it. `None` if it is
+    /// removed.
     ///
     /// KWDB omits a separate disk for time-series data, or adds it to the store's. Only an
-    /// [inspection](kwdb_scale_core::ports::NodeLifecycle::inspect) of the host shows that disk, as `kwscale hosts` does.
+    /// [inspection](kwdb_scale_core::ports::NodeLifecycle::inspect) of the host shows that disk, as
+    /// `kwscale hosts` does.
     pub capacity_bytes: Option<u64>,
-    /// The free part of [`capacity_bytes`](Self::capacity_bytes). If the node is [down](Self::down_since), it is out of date.
+    /// The free part of [`capacity_bytes`](Self::capacity_bytes). If the node is [down](Self::down_since), it
+    /// is out of date.
     pub free_bytes: Option<u64>,
     #[serde(skip)]
     fullest_store: Option<f64>,
 }
 
 impl NodeStatus {
-    /// Returns the part of its fullest store's file system that any files use, from 0 to 1. Returns `None` if the node is
-    /// removed, or if that is unknown for one of its stores.
+    /// Returns the part of its fullest store's file system that any files use, from 0 to 1. Returns `None` if
+    /// the node is removed, or if that is unknown for one of its stores.
     pub fn disk_usage(&self) -> Option<f64> {
         self.fullest_store
     }
@@ -222,8 +228,9 @@ impl Cluster {
         })
     }
 
-    /// Asks the host of each sick node whether that node still runs. Sets [`NodeStatus::is_cut_off`], and updates
-    /// [`NodeStatus::diagnosis`]. Adds a [finding](Status::findings) if another machine answers for such a host.
+    /// Asks the host of each sick node whether that node still runs. Sets [`NodeStatus::is_cut_off`], and
+    /// updates [`NodeStatus::diagnosis`]. Adds a [finding](Status::findings) if another machine answers for
+    /// such a host.
     ///
     /// This takes up to three seconds. It asks the hosts because a node that is cut off accepts no SQL login.
     pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {

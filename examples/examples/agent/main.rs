@@ -1,7 +1,7 @@
 //! Adds a node on hosts that have an agent and no shell. Run it with `cargo run --example agent`.
 //!
-//! `lifecycle.rs` is the port that you would write. `client.rs` stands for your agent, and acts on a simulated
-//! cluster. `cargo test --example agent` runs the contract suite on the port.
+//! `lifecycle.rs` is the port that you would write. `client.rs` stands for your agent, and acts on a
+//! simulated cluster. `cargo test --example agent` runs the contract suite on the port.
 
 mod client;
 mod lifecycle;

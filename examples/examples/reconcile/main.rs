@@ -1,8 +1,10 @@
-//! A service for one cluster. A controller keeps the desired members, replaces lost machines, and updates a load balancer.
+//! A service for one cluster. A controller keeps the desired members, replaces lost machines, and updates a
+//! load balancer.
 //!
 //! `cargo run --example reconcile -- cluster.toml DIRECTORY`
 //!
-//! `platform.rs` keeps everything in files of that directory. A real service would use its own database and APIs.
+//! `platform.rs` keeps everything in files of that directory. A real service would use its own database and
+//! APIs.
 //!
 //! | file | content |
 //! |---|---|

@@ -75,7 +75,8 @@ impl Directory {
         self.path.join("fence").exists()
     }
 
-    /// Writes the metrics, and corrects the load balancer. A repair goes on if a hook fails, so that may have missed a change.
+    /// Writes the metrics, and corrects the load balancer. A repair goes on if a hook fails, so that may have
+    /// missed a change.
     pub(crate) async fn publish(&self, cluster: &Cluster) -> Result<()> {
         let _rewriting = self.balancer.lock().await;
         let status = cluster.status().await.ok();

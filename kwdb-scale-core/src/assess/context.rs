@@ -107,8 +107,8 @@ impl<'a> Context<'a> {
         self.obs.nodes.values().filter(|node| node.class != NodeClass::Removed)
     }
 
-    /// Returns the nodes that are not known to be down. Only their releases and flags count, because those of a lost
-    /// machine can never change.
+    /// Returns the nodes that are not known to be down. Only their releases and flags count, because those of
+    /// a lost machine can never change.
     pub(super) fn running_nodes(&self) -> impl Iterator<Item = &'a Node> {
         self.present_nodes().filter(|node| !is_down(self.obs, node))
     }
@@ -118,7 +118,8 @@ impl<'a> Context<'a> {
         self.mode.known() == Some(&StartMode::SingleReplica)
     }
 
-    /// Returns `true` if the leaving nodes are dead ones whose machines will not come back, as the caller states.
+    /// Returns `true` if the leaving nodes are dead ones whose machines will not come back, as the caller
+    /// states.
     pub(crate) fn is_repair(&self) -> bool {
         self.request.operation.is_repair()
     }

@@ -91,7 +91,8 @@ impl Finding {
         }
     }
 
-    /// Returns `true` for a finding that every change of its kind has: a note of KWDB's manual, or the way in which nodes are controlled.
+    /// Returns `true` for a finding that every change of its kind has: a note of KWDB's manual, or the way in
+    /// which nodes are controlled.
     pub fn is_standing(&self) -> bool {
         let is_note = self.check.starts_with("note-") && self.check != "note-single-replica";
         self.severity == Severity::Info && (is_note || self.check == "means")

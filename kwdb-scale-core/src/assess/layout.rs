@@ -326,7 +326,8 @@ impl Layout {
         holders
     }
 
-    /// Returns the highest diversity that a range with this many replicas can have, or `None` if there are fewer members.
+    /// Returns the highest diversity that a range with this many replicas can have, or `None` if there are
+    /// fewer members.
     pub(super) fn best_diversity(&self, replicas: u32) -> Option<u64> {
         let holders = self.place_new_range(replicas, &[]);
         if holders.len() != replicas as usize {

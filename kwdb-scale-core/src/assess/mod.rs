@@ -121,8 +121,8 @@ pub struct Assessment {
     /// Permanent refusals first, then other refusals, warnings and information. Each group is in the order of
     /// the catalogue.
     pub findings: Vec<Finding>,
-    /// The comparison of the rows of time-series replicas. `None` if the change copies none, or another check refuses
-    /// it. It is not serialized.
+    /// The comparison of the rows of time-series replicas. `None` if the change copies none, or another check
+    /// refuses it. It is not serialized.
     #[serde(skip)]
     pub rows: Option<Comparison>,
     #[serde(skip)]
@@ -165,7 +165,8 @@ impl Assessment {
     }
 }
 
-/// Like [`assess_with`], but skips the checks that need [`Details`]. An operation still runs them before it changes anything.
+/// Like [`assess_with`], but skips the checks that need [`Details`]. An operation still runs them before it
+/// changes anything.
 #[deprecated(note = "skips checks; use `assess_with`")]
 #[doc(hidden)]
 pub fn assess(obs: &Observation, request: &Request, policy: &Policy) -> Assessment {
@@ -177,7 +178,8 @@ pub fn assess_with(obs: &Observation, details: &Details, request: &Request, poli
     run_checks(When::Plan, obs, Some(details), request, policy)
 }
 
-/// Runs only the checks that compare [`Details::configuration`] and the caller's journals with the cluster. They need no facts about hosts.
+/// Runs only the checks that compare [`Details::configuration`] and the caller's journals with the cluster.
+/// They need no facts about hosts.
 pub fn check_configuration(obs: &Observation, details: &Details, request: &Request) -> Vec<Finding> {
     run_checks(When::Status, obs, Some(details), request, &Policy::default()).findings
 }

@@ -4,7 +4,8 @@ use super::Choice;
 use crate::observation::Observation;
 use crate::topology::{HostName, NodeClass, NodeId};
 
-/// The cure for a marked node that is down. A recommission would end its repair, which may be another operator's.
+/// The cure for a marked node that is down. A recommission would end its repair, which may be another
+/// operator's.
 pub(super) const AWAIT_REPAIR: &str = "it is down, so wait until its replicas are replaced; if nobody is working on \
                                        that, scale it in or replace it, with --gone";
 

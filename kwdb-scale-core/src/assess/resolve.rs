@@ -31,8 +31,10 @@ pub fn resolve(obs: &Observation, request: &Request) -> (Change, Vec<Finding>) {
 
 /// Returns the request that is planned for an observation.
 ///
-/// That is the request itself, unless it has [`unlisted_gone`](crate::request::ExtraOptions#structfield.unlisted_gone) and an unlisted node
-/// is dead. It then becomes a repair, which adds the missing hosts and removes the dead nodes. Unlisted live nodes are left for the next plan.
+/// That is the request itself, unless it has
+/// [`unlisted_gone`](crate::request::ExtraOptions#structfield.unlisted_gone) and an unlisted node is dead. It
+/// then becomes a repair, which adds the missing hosts and removes the dead nodes. Unlisted live nodes are
+/// left for the next plan.
 pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, Request> {
     let options = request.operation.extra_options();
     let Some(members) = request.operation.members() else { return Cow::Borrowed(request) };
@@ -464,7 +466,8 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Returns the one known name that differs from `name` in the case of its letters or in one character. `None` if several do.
+/// Returns the one known name that differs from `name` in the case of its letters or in one character. `None`
+/// if several do.
 fn similar_name<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     if let Some(same) = known.iter().find(|other| other.to_lowercase() == name.to_lowercase()) {
         return Some(same);

@@ -10,7 +10,8 @@ use crate::observation::gone::{barring_marks, is_dead_time_high, unaware};
 use crate::observation::zone::ZoneSet;
 use crate::topology::NodeId;
 
-/// Returns `true` if the plan of a repair lowers `server.time_until_store_dead`, because it would wait for that.
+/// Returns `true` if the plan of a repair lowers `server.time_until_store_dead`, because it would wait for
+/// that.
 pub(crate) fn lowers_dead_time(obs: &Observation, change: &Change) -> bool {
     let would_wait = !unaware(obs, &change.remove).is_empty() || may_wait_for_new_node(obs, change);
     (would_wait || !barring_marks(obs).is_empty()) && is_dead_time_high(obs)
@@ -18,8 +19,8 @@ pub(crate) fn lowers_dead_time(obs: &Observation, change: &Change) -> bool {
 
 /// Returns `true` if a new node can get the lease of a range that still names a dead store.
 ///
-/// That takes more than three replicas. KWDB does not rebalance a range with two live ones, so the new node gets
-/// it only in exchange for the dead store (`RebalanceTarget`, allocator.go).
+/// That takes more than three replicas. KWDB does not rebalance a range with two live ones, so the new node
+/// gets it only in exchange for the dead store (`RebalanceTarget`, allocator.go).
 pub(crate) fn may_wait_for_new_node(obs: &Observation, change: &Change) -> bool {
     let members = obs.counted_members() + change.add.len();
     !change.add.is_empty() && may_any_zone(obs, |factor| needed(factor, members) > 3)

@@ -123,7 +123,8 @@ pub struct Look {
     pub(crate) gone_hosts: Vec<HostName>,
     /// Those of `hosts` whose node's log is read too.
     pub(crate) logs: Vec<HostName>,
-    /// The members' hosts, each with the addresses of a new node to which it tries to connect. `hosts` has that node's host.
+    /// The members' hosts, each with the addresses of a new node to which it tries to connect. `hosts` has
+    /// that node's host.
     pub(crate) inbound: BTreeMap<HostName, Vec<(Service, Address)>>,
     /// The checks to run on this poll. Our driver gathers all their inputs, which replace `hosts` and
     /// `authority`.
@@ -311,12 +312,14 @@ pub enum Progress {
         /// Ranges that the new nodes will have once the spread is even.
         of: u64,
     },
-    /// The typed reason for the [`Waiting`](Self::Waiting) events that follow with the same text. Sent when it changes.
+    /// The typed reason for the [`Waiting`](Self::Waiting) events that follow with the same text. Sent when
+    /// it changes.
     WaitReason {
         /// The reason.
         reason: WaitReason,
     },
-    /// Data is moving off leaving nodes. Sent in addition to [`Replicas`](Self::Replicas) when the size is known.
+    /// Data is moving off leaving nodes. Sent in addition to [`Replicas`](Self::Replicas) when the size is
+    /// known.
     Bytes {
         /// Bytes that are left to send, on all leaving nodes together. Relational data counts uncompressed.
         left: u64,
@@ -330,7 +333,8 @@ pub enum Progress {
         /// One line.
         text: String,
     },
-    /// The part of the preceding [`Bytes`](Self::Bytes) that is time-series data, if the nodes had any. The rest is relational.
+    /// The part of the preceding [`Bytes`](Self::Bytes) that is time-series data, if the nodes had any. The
+    /// rest is relational.
     TimeSeriesBytes {
         /// Bytes that are left to send.
         left: u64,
@@ -339,8 +343,8 @@ pub enum Progress {
         /// `true` if their compression is unknown, so that far less may be sent.
         is_upper_bound: bool,
     },
-    /// Something that a person should know. A display can skip it, because a [`Note`](Self::Note), the evidence of
-    /// the step or the result tells the same.
+    /// Something that a person should know. A display can skip it, because a [`Note`](Self::Note), the
+    /// evidence of the step or the result tells the same.
     Warning {
         /// The warning.
         warning: Warning,
@@ -354,7 +358,8 @@ impl Progress {
         [Self::Note { text: warning.to_string() }, Self::Warning { warning }]
     }
 
-    /// Returns `true` if a wait is only for what [`Progress::Replicas`] or [`Progress::Spread`] counts, such as `31 replicas to move`.
+    /// Returns `true` if a wait is only for what [`Progress::Replicas`] or [`Progress::Spread`] counts, such
+    /// as `31 replicas to move`.
     #[deprecated(note = "use `Progress::WaitReason`")]
     pub fn is_count(waiting_for: &str) -> bool {
         let words = waiting_for.trim_start_matches(|c: char| c.is_ascii_digit() || c == ' ');

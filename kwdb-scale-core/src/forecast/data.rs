@@ -208,7 +208,8 @@ impl Moves {
         self.shares.get(member).copied().unwrap_or(average)
     }
 
-    /// Counts the replicas that new nodes get by balancing, in addition to those that ranges gain and those that leave other nodes.
+    /// Counts the replicas that new nodes get by balancing, in addition to those that ranges gain and those
+    /// that leave other nodes.
     fn replicas_from_balancing(&self, plan: &Plan, data: &DataReplicas) -> f64 {
         let new: Vec<Shares> =
             plan.change.add.iter().map(|host| self.shares_of(&Member::Host(host.clone()))).collect();

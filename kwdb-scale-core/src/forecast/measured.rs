@@ -23,7 +23,8 @@ pub struct Measured {
     /// Speed of the servers' clocks relative to the caller's. It is 1, except for a simulated cluster whose
     /// time runs faster.
     pub clock: f64,
-    /// The uncompressed sizes of the stores. Without them the forecast uses the bytes on disk, which may be far fewer.
+    /// The uncompressed sizes of the stores. Without them the forecast uses the bytes on disk, which may be
+    /// far fewer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sizes: Vec<SizeRow>,
     /// The sizes of all ranges, or of a sample. Read only if there is time-series data.

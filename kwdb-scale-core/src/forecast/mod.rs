@@ -35,14 +35,15 @@ const SUGGEST_RATE_ABOVE: SignedDuration = SignedDuration::from_mins(10);
 pub struct Forecast {
     /// Number of replicas that are copied.
     pub replicas: Fact<u64>,
-    /// Bytes that are sent: relational data uncompressed, and time-series data as its blocks. Without the answers
-    /// to [`Measured::queries`], the bytes on disk.
+    /// Bytes that are sent: relational data uncompressed, and time-series data as its blocks. Without the
+    /// answers to [`Measured::queries`], the bytes on disk.
     pub bytes: Fact<u64>,
     /// Bytes of relational data among them.
     pub relational_bytes: Fact<u64>,
     /// Bytes of time-series data that are copied.
     pub time_series_bytes: Fact<u64>,
-    /// `true` if the compression of time-series data is unknown, so that the bytes and the duration may be far too high.
+    /// `true` if the compression of time-series data is unknown, so that the bytes and the duration may be
+    /// far too high.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_upper_bound: bool,
     /// The fullest disk of the members that stay, when everything has moved.

@@ -10,8 +10,8 @@ pub(crate) struct Autostart {
 }
 
 impl HostFacts {
-    /// Like [`autostart`](Self::autostart), but leaves out `/etc/rc.local`. Its unit starts at boot whether or not the
-    /// script still starts a node.
+    /// Like [`autostart`](Self::autostart), but leaves out `/etc/rc.local`. Its unit starts at boot whether
+    /// or not the script still starts a node.
     pub(crate) fn certain_autostart(&self) -> Option<Autostart> {
         match &self.machine.as_deref()?.owner {
             Owner::Systemd { unit } if is_rc_local(unit) => self.autostart_of_installers_container(),

@@ -65,7 +65,8 @@ impl StoreContent {
         matches!(self, Self::InUse(names) if names.iter().any(|name| name == EXPORTS))
     }
 
-    /// Returns `true` if a node's files are there without its start mode: KWDB does not start that node again.
+    /// Returns `true` if a node's files are there without its start mode: KWDB does not start that node
+    /// again.
     pub(crate) fn lacks_start_mode(&self) -> bool {
         matches!(self, Self::InUse(names) if !names.iter().any(|name| name == START_MODE))
     }
@@ -271,11 +272,12 @@ pub struct HostFacts {
     /// The facts about the machine. `None` if the implementation cannot inspect it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<Box<Machine>>,
-    /// The flags with which a new node would start there. `None` if the implementation does not report them, which causes a warning.
-    /// Unknown flags cause a refusal.
+    /// The flags with which a new node would start there. `None` if the implementation does not report them,
+    /// which causes a warning. Unknown flags cause a refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_flags: Option<Fact<SharedFlags>>,
-    /// The locality and attributes with which a new node would start there. Without them, the host meets no zone constraint.
+    /// The locality and attributes with which a new node would start there. Without them, the host meets no
+    /// zone constraint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
     /// The end of the node's log. Read only while a started node has not joined.
@@ -317,12 +319,14 @@ impl HostFacts {
         }
     }
 
-    /// Returns the name that the machine gives itself (`uname -n`), if it was read. A saved observation does not have it.
+    /// Returns the name that the machine gives itself (`uname -n`), if it was read. A saved observation does
+    /// not have it.
     pub fn machine_name(&self) -> Option<&str> {
         self.setup.name.as_deref()
     }
 
-    /// Returns the command of the host's node with the paths and ports of the machine, if the unit runs it in the installer's container.
+    /// Returns the command of the host's node with the paths and ports of the machine, if the unit runs it in
+    /// the installer's container.
     #[doc(hidden)]
     pub fn command_on_machine(&self, command: &StartCommand) -> Option<StartCommand> {
         let mapping = self.setup.mapping.as_ref()?;

@@ -8,7 +8,8 @@ use crate::start_command::MemoryFlags;
 use crate::topology::{Address, PORT, is_wildcard_host, with_port};
 use crate::util::quote::quote;
 
-/// The store of a node without `--store`, relative to its working directory (`defaultStorePath`, server/config.go).
+/// The store of a node without `--store`, relative to its working directory (`defaultStorePath`,
+/// server/config.go).
 #[doc(hidden)]
 pub const DEFAULT_STORE: &str = "kwbase-data";
 
@@ -69,8 +70,8 @@ impl fmt::Display for OtherService {
 }
 
 impl Surroundings {
-    /// Makes a path of the command line absolute as kwbase does, without following links. Returns it unchanged if
-    /// the working directory is unknown.
+    /// Makes a path of the command line absolute as kwbase does, without following links. Returns it
+    /// unchanged if the working directory is unknown.
     pub fn absolute(&self, path: &str) -> String {
         let mut absolute = match &self.directory {
             Some(directory) if !path.starts_with('/') => PathBuf::from(directory),

@@ -26,18 +26,21 @@ pub(crate) struct Setup {
     pub(crate) memory_flags: Option<MemoryFlags>,
     /// `true` if the unit's files have changed since systemd read them.
     pub(crate) needs_reload: bool,
-    /// The address that the unit's node advertises if no flag names its host. `None` for a node in a container.
+    /// The address that the unit's node advertises if no flag names its host. `None` for a node in a
+    /// container.
     pub(crate) default_address: Option<Address>,
     /// The release of the kwbase that the unit starts, if that is not the configured program.
     pub(crate) unit_build: Option<Fact<String>>,
-    /// `true` if the unit starts something else, which is not asked for its release because it may start a node.
+    /// `true` if the unit starts something else, which is not asked for its release because it may start a
+    /// node.
     pub(crate) starts_unknown_program: bool,
     /// The unit's limits. `None` if systemd did not report them.
     pub(crate) open_files: Option<Limit>,
     pub(crate) locked_memory: Option<Limit>,
     /// `true` if the unit sets `vm.max_map_count` before each start.
     pub(crate) sets_map_count: bool,
-    /// `true` if the command that should do so lacks its program. KWDB's installer writes that if `sysctl` is not on its `PATH`.
+    /// `true` if the command that should do so lacks its program. KWDB's installer writes that if `sysctl` is
+    /// not on its `PATH`.
     pub(crate) lacks_sysctl: bool,
     /// The units that start the unit, such as `multi-user.target` at boot.
     pub(crate) started_by: Vec<String>,
@@ -51,7 +54,8 @@ pub(crate) struct Setup {
     pub(crate) join_files: Vec<String>,
     /// The mounts and ports of the node's container, if the unit runs the installer's compose file.
     pub(crate) mapping: Option<Mapping>,
-    /// The flags, drop-ins and limits of the unit that do not name the host. Values may be secrets, so these are their digests.
+    /// The flags, drop-ins and limits of the unit that do not name the host. Values may be secrets, so these
+    /// are their digests.
     pub(crate) settings: BTreeMap<String, String>,
     /// `true` if an operation has installed the unit, and has not started it.
     pub(crate) is_unstarted: bool,
@@ -59,7 +63,8 @@ pub(crate) struct Setup {
     pub(crate) obstacles: Vec<Obstacle>,
     /// The bytes of each file system that are neither used nor available, by mount point.
     pub(crate) reserved_bytes: BTreeMap<String, u64>,
-    /// The mount points above the node's directories that `/etc/fstab` mounts at boot, but that are not mounted.
+    /// The mount points above the node's directories that `/etc/fstab` mounts at boot, but that are not
+    /// mounted.
     pub(crate) unmounted: BTreeSet<String>,
     /// The mount points of read-only file systems.
     pub(crate) read_only: BTreeSet<String>,
@@ -67,12 +72,14 @@ pub(crate) struct Setup {
     pub(crate) exports: Option<Vec<(String, Fact<bool>)>>,
     /// The further facts about each running node, by process id.
     pub(crate) processes: BTreeMap<u32, Surroundings>,
-    /// The addresses at which the node listens for other nodes, as its flags name them. Empty for a node in a container.
+    /// The addresses at which the node listens for other nodes, as its flags name them. Empty for a node in a
+    /// container.
     pub(crate) peer_listeners: Vec<Address>,
     /// The addresses of the DNS names that were looked up on the host. A name that it does not know has none.
     pub(crate) resolved: BTreeMap<String, Vec<IpAddr>>,
     /// The connections from the members' hosts. Tested only after the node has started.
     pub(crate) inbound: Vec<Reach>,
-    /// The installation, or the reason why it is not possible. Read only for a plan, and only for a bare host.
+    /// The installation, or the reason why it is not possible. Read only for a plan, and only for a bare
+    /// host.
     pub(crate) installation: Option<Result<Installation, String>>,
 }

@@ -170,7 +170,8 @@ impl Described {
 }
 
 impl StartLine {
-    /// Returns the parts of a command that are compared with the host's configuration, or `None` if the command is empty.
+    /// Returns the parts of a command that are compared with the host's configuration, or `None` if the
+    /// command is empty.
     pub(crate) fn from_command(words: &[String]) -> Option<Self> {
         let arguments = Arguments::parse(words);
         let join = arguments.all("join").flat_map(|list| list.split(',')).filter(|at| !at.is_empty());
@@ -240,7 +241,8 @@ impl StartLine {
         is_expanded.then_some(address)
     }
 
-    /// Returns the reason and the cure if the node would join, but not under the address at which an operation looks for it.
+    /// Returns the reason and the cure if the node would join, but not under the address at which an
+    /// operation looks for it.
     pub(crate) fn address_fault(
         &self,
         described: &Described,

@@ -15,7 +15,8 @@ pub enum DirectoryHold {
     Lock,
     /// It has a file open there.
     File,
-    /// It is a node that was started with the directory, or with one above or below: time-series data has no lock.
+    /// It is a node that was started with the directory, or with one above or below: time-series data has no
+    /// lock.
     Data,
 }
 

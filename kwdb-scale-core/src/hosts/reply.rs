@@ -1,7 +1,8 @@
 //! Reads the replies of our shell scripts.
 //!
-//! Most scripts print items that end with a NUL byte. The first character of an item is its tag, and the last item is `E`. Scripts whose
-//! output is mixed with that of other programs print lines of the form `kwdb-scale WORD TEXT` instead.
+//! Most scripts print items that end with a NUL byte. The first character of an item is its tag, and the last
+//! item is `E`. Scripts whose output is mixed with that of other programs print lines of the form
+//! `kwdb-scale WORD TEXT` instead.
 //!
 //! Both forms are fixed: `resume` reads the output of scripts that older versions started.
 

@@ -94,7 +94,8 @@ pub struct Ledger {
     suspension_due: bool,
     /// The settings that the suspension may have changed.
     pub(crate) switched_off: BTreeSet<String>,
-    /// The rows of `system.settings` before the [`saved`](Self::saved) settings were changed, as far as they were read.
+    /// The rows of `system.settings` before the [`saved`](Self::saved) settings were changed, as far as they
+    /// were read.
     pub(crate) stored: BTreeMap<String, Option<String>>,
     /// The row of `system.settings` for the setting that the next action changes.
     found: Option<(String, Option<String>)>,
@@ -110,10 +111,11 @@ pub struct Ledger {
     pub(crate) hooks: Vec<HookRun>,
     /// Nodes that were marked before the operation took them over, and still have that mark.
     pub(crate) adopted: BTreeSet<NodeId>,
-    /// Emptied nodes whose machines the caller has stated to be gone, in place of a proof that they have exited.
+    /// Emptied nodes whose machines the caller has stated to be gone, in place of a proof that they have
+    /// exited.
     pub lost: BTreeSet<NodeId>,
-    /// Nodes that are known to have had our mark since we last recommissioned them. If one has none, someone else has
-    /// cleared it.
+    /// Nodes that are known to have had our mark since we last recommissioned them. If one has none, someone
+    /// else has cleared it.
     pub(crate) confirmed_marks: BTreeSet<NodeId>,
     /// Nodes whose recommission has succeeded, and that we have not tried to mark since.
     pub(crate) cleared_marks: BTreeSet<NodeId>,
@@ -295,7 +297,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Returns `true` if a suspension was accepted and is not complete. Resuming the operation completes the suspension.
+    /// Returns `true` if a suspension was accepted and is not complete. Resuming the operation completes the
+    /// suspension.
     pub fn is_suspending(&self) -> bool {
         self.suspension_due && self.cancel != Some(Cancel::Undo)
     }
@@ -314,8 +317,8 @@ impl Ledger {
         matches!(&self.last, Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_))))
     }
 
-    /// Returns `true` if the operation has stopped because members keep failing while its nodes are marked. Each further mark
-    /// can cost live replicas, so let a person resume it.
+    /// Returns `true` if the operation has stopped because members keep failing while its nodes are marked.
+    /// Each further mark can cost live replicas, so let a person resume it.
     pub fn has_guard_given_up(&self) -> bool {
         let has_stopped =
             matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::GateClosed);
@@ -335,8 +338,8 @@ impl Ledger {
         )
     }
 
-    /// Returns the nodes that the operation may have marked, except those that it is known to have recommissioned,
-    /// temporarily or to yield.
+    /// Returns the nodes that the operation may have marked, except those that it is known to have
+    /// recommissioned, temporarily or to yield.
     pub fn left_marked(&self) -> Vec<NodeId> {
         let has_yielded =
             matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::Yielded);
@@ -354,7 +357,8 @@ impl Ledger {
         marked.filter(|id| !removed.contains(id)).copied().collect()
     }
 
-    /// Returns the nodes that the guard, a suspension or a repair may recommission. Unlike an undo, these also remove an adopted mark.
+    /// Returns the nodes that the guard, a suspension or a repair may recommission. Unlike an undo, these
+    /// also remove an adopted mark.
     pub(crate) fn revocable_marks(&self) -> BTreeSet<NodeId> {
         &self.recommissionable() | &(&self.adopted - &self.stopped)
     }
@@ -575,7 +579,8 @@ impl Ledger {
             self.switched_off.insert(name.to_owned());
         }
 
-        // An attempt without an outcome may have overwritten nothing, and the value that it found may be outdated.
+        // An attempt without an outcome may have overwritten nothing, and the value that it found may be
+        // outdated.
         let is_in_doubt =
             self.begun.iter().any(|act| matches!(act, Act::SetSetting { name: set, .. } if set == name));
         if is_in_doubt && old.is_some_and(|old| old != value) {

@@ -95,8 +95,8 @@ pub enum Act {
         /// The node.
         node: NodeId,
     },
-    /// Set the decommissioning bit of dead nodes whose machines will not come back. Outside a repair the bit is set
-    /// already, and this only records the caller's statement.
+    /// Set the decommissioning bit of dead nodes whose machines will not come back. Outside a repair the bit
+    /// is set already, and this only records the caller's statement.
     MarkGone {
         /// The nodes.
         nodes: Vec<NodeId>,
@@ -221,7 +221,8 @@ pub enum StopReason {
     Yielded,
     /// A stream is enabled, and the next join or stop would leave rows out of its target.
     Streams,
-    /// The caller suspended the operation: balancing is off, and nodes that still hold data are recommissioned.
+    /// The caller suspended the operation: balancing is off, and nodes that still hold data are
+    /// recommissioned.
     Suspended,
     /// A hook failed, timed out or is not configured. Resuming the operation runs it again.
     Hook,
@@ -237,11 +238,12 @@ impl StopReason {
         matches!(self, Self::Refused | Self::Yielded)
     }
 
-    /// Returns `true` if the operation can be resumed as it is, once the cause of the stop has cleared. `kwscale` then exits with 4.
+    /// Returns `true` if the operation can be resumed as it is, once the cause of the stop has cleared.
+    /// `kwscale` then exits with 4.
     ///
-    /// The cause may need a person: [`Streams`](Self::Streams) lasts until the stream is switched off or ignored, and
-    /// [`Cancelled`](Self::Cancelled) and [`Suspended`](Self::Suspended) were requested. Every attempt adds to the journal, so a service
-    /// should wait longer after each one that fails.
+    /// The cause may need a person: [`Streams`](Self::Streams) lasts until the stream is switched off or
+    /// ignored, and [`Cancelled`](Self::Cancelled) and [`Suspended`](Self::Suspended) were requested. Every
+    /// attempt adds to the journal, so a service should wait longer after each one that fails.
     pub fn is_resumable(self) -> bool {
         matches!(
             self,
@@ -403,7 +405,8 @@ pub enum Record {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     },
-    /// The operation is resumed only to be undone or suspended. This is one record, so that a crash cannot leave a plain resume.
+    /// The operation is resumed only to be undone or suspended. This is one record, so that a crash cannot
+    /// leave a plain resume.
     ResumedTo {
         /// What the caller asked for.
         purpose: Purpose,
@@ -417,7 +420,8 @@ pub enum Record {
     SuspensionDue,
     /// The row of `system.settings` for the setting that the next action changes.
     ///
-    /// Under the name `kwdb-scale:short-replica`, it holds one of the [warnings](super::Ledger::warnings) instead.
+    /// Under the name `kwdb-scale:short-replica`, it holds one of the [warnings](super::Ledger::warnings)
+    /// instead.
     SettingFound {
         /// The name of the setting.
         name: String,

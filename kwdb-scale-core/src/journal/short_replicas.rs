@@ -1,7 +1,7 @@
 //! The warnings about short replicas that a journal keeps.
 //!
-//! Older releases call a journal with a new kind of record damaged. So each warning is a [`Record::SettingFound`] under
-//! a name that no setting can have, which they skip.
+//! Older releases call a journal with a new kind of record damaged. So each warning is a
+//! [`Record::SettingFound`] under a name that no setting can have, which they skip.
 
 use std::collections::BTreeSet;
 

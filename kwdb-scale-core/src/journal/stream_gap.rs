@@ -15,7 +15,8 @@ pub struct StreamGap {
     pub name: String,
     /// Its state when the operation last read it.
     pub is_enabled: bool,
-    /// The time from which to fill its target, by the server's clock. `None` means the creation of the stream.
+    /// The time from which to fill its target, by the server's clock. `None` means the creation of the
+    /// stream.
     pub since: Option<Timestamp>,
 }
 

@@ -78,11 +78,11 @@ pub(crate) fn count_as_dead(obs: &Observation, gone: &[NodeId]) -> bool {
     gone.iter().any(|id| liveness_expiration(obs, *id).is_some_and(|end| later(end, time) < now))
 }
 
-/// Returns the nodes that went down during their upgrade and bar every mark and recommission, each with the time until
-/// which it does.
+/// Returns the nodes that went down during their upgrade and bar every mark and recommission, each with the
+/// time until which it does.
 ///
-/// Only the node's own start clears its flag. KWDB ignores the flag while the node counts as dead (`LivenessStatus`,
-/// store_pool.go), whether or not it is marked.
+/// Only the node's own start clears its flag. KWDB ignores the flag while the node counts as dead
+/// (`LivenessStatus`, store_pool.go), whether or not it is marked.
 pub(crate) fn barring_marks(obs: &Observation) -> Vec<(NodeId, Fact<Timestamp>)> {
     let mut barring = Vec::new();
     for node in obs.nodes.values().filter(|node| node.upgrading == Fact::Known(true) && is_down(obs, node)) {

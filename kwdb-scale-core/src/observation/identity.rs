@@ -26,8 +26,8 @@ impl Mismatch {
     /// The name of the check that reports it.
     pub const CHECK: &str = "host-identity";
 
-    /// Compares the facts of a host with the address that they should describe. Returns `None` if they match, or
-    /// cannot tell.
+    /// Compares the facts of a host with the address that they should describe. Returns `None` if they match,
+    /// or cannot tell.
     pub fn find(obs: &Observation, facts: &HostFacts, address: &Address) -> Option<Self> {
         let signs = facts.signs();
         let mut own_nodes = obs.nodes.values().filter(|node| node.address.known() == Some(address));

@@ -388,14 +388,15 @@ impl Observation {
             .collect()
     }
 
-    /// Returns `true` if a gateway was asked nothing more, because it belongs to another cluster than the configured one.
+    /// Returns `true` if a gateway was asked nothing more, because it belongs to another cluster than the
+    /// configured one.
     pub(crate) fn has_skipped(&self, view: &View) -> bool {
         let ids = view.cluster_id.known().zip(self.cluster_id.known());
         view.liveness.known().is_none() && ids.is_some_and(|(theirs, ours)| theirs != ours)
     }
 
-    /// Returns the other nodes that are up and advertise the host of one of `nodes`. A loopback address does not count, because such
-    /// a cluster has only one machine anyway.
+    /// Returns the other nodes that are up and advertise the host of one of `nodes`. A loopback address does
+    /// not count, because such a cluster has only one machine anyway.
     #[doc(hidden)]
     pub fn others_on_machines_of(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let named = nodes.iter().filter_map(|id| self.nodes.get(id));
@@ -455,8 +456,8 @@ impl Observation {
         u64::from(release.snapshot_mib_per_s) << 20
     }
 
-    /// Returns the value of [`SYNC_PERIOD`] if it makes KWDB acknowledge time-series rows before another replica has them
-    /// (`IsAsyncConsensus`, storage/engine.go).
+    /// Returns the value of [`SYNC_PERIOD`] if it makes KWDB acknowledge time-series rows before another
+    /// replica has them (`IsAsyncConsensus`, storage/engine.go).
     pub(crate) fn sync_period(&self) -> Fact<Option<&str>> {
         // During an upgrade, one newer node is enough.
         let mut releases = self.nodes.values().filter_map(|node| node.version().known().copied());

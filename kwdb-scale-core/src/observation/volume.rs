@@ -1,7 +1,8 @@
 //! Converts the sizes that ranges report into the bytes that their copies send.
 //!
-//! A relational copy sends its logical bytes. A time-series copy sends compressed blocks, while its range counts
-//! every row that was written at its declared width, even after the row has expired (replica_proposal.go).
+//! A relational copy sends its logical bytes. A time-series copy sends compressed blocks, while its range
+//! counts every row that was written at its declared width, even after the row has expired
+//! (replica_proposal.go).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +33,8 @@ impl Volume {
     }
 }
 
-/// Returns the bytes a second at which a mix of data is copied. KWDB's `rate` limits only the relational part.
+/// Returns the bytes a second at which a mix of data is copied. KWDB's `rate` limits only the relational
+/// part.
 pub(crate) fn mixed_speed(rate: u64, series_share: f64) -> f64 {
     let relational_secs_per_byte = (1.0 - series_share) / rate.max(1) as f64;
     let series_secs_per_byte = series_share / SERIES_SPEED as f64;
@@ -62,7 +64,8 @@ impl Logical {
         Some(sum)
     }
 
-    /// Scales a sample up to the `total` of all replicas. If the sample has no data, all of it counts as relational.
+    /// Scales a sample up to the `total` of all replicas. If the sample has no data, all of it counts as
+    /// relational.
     pub(crate) fn scale_to(&mut self, total: f64) {
         let sampled = self.relational + self.series.values().sum::<f64>();
         for bytes in self.series.values_mut() {
@@ -90,7 +93,8 @@ impl Logical {
             return None;
         }
 
-        // Compression alone would count expired rows, and the nodes' blocks alone the ranges that have left them.
+        // Compression alone would count expired rows, and the nodes' blocks alone the ranges that have left
+        // them.
         let by_compression = stored / logical;
         let logical_on_nodes = self.series.get(&Some(database.to_owned()))?;
         match stored_bytes_on(nodes, blocks) {

@@ -13,7 +13,8 @@ impl Step {
 }
 
 impl Plan {
-    /// Returns the dead nodes that this plan removes because their machines will not come back. Empty for every other plan.
+    /// Returns the dead nodes that this plan removes because their machines will not come back. Empty for
+    /// every other plan.
     pub fn gone(&self) -> Vec<NodeId> {
         let nodes = self.steps.iter().filter_map(|step| match step {
             Step::MarkGone { nodes } => Some(nodes.as_slice()),
@@ -22,13 +23,14 @@ impl Plan {
         nodes.flatten().copied().collect()
     }
 
-    /// Returns `true` if the plan has [`gone`](Self::gone) nodes. A repair has none if they are removed already.
+    /// Returns `true` if the plan has [`gone`](Self::gone) nodes. A repair has none if they are removed
+    /// already.
     pub fn marks_dead_nodes(&self) -> bool {
         !self.gone().is_empty()
     }
 
-    /// Returns the pace at which replicas leave nodes. The ranges of a dead node lack a replica, so a repair has the full
-    /// pace unless the caller has chosen the server's.
+    /// Returns the pace at which replicas leave nodes. The ranges of a dead node lack a replica, so a repair
+    /// has the full pace unless the caller has chosen the server's.
     pub(crate) fn removal_pace(&self) -> Pace {
         match self.request.options.pace {
             Pace::Tail if self.marks_dead_nodes() => Pace::Full,

@@ -63,7 +63,8 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// Like [`plan_with`], but skips the checks that need [`Details`]. An operation still runs them before it changes anything.
+/// Like [`plan_with`], but skips the checks that need [`Details`]. An operation still runs them before it
+/// changes anything.
 ///
 /// # Errors
 /// As [`plan_with`].

@@ -13,7 +13,8 @@ impl Plan {
         self.has_reliable_series_moves() && !lacks_room
     }
 
-    /// Returns `true` if every member is known to run V3.2.0 or newer. A new node must have a member's release.
+    /// Returns `true` if every member is known to run V3.2.0 or newer. A new node must have a member's
+    /// release.
     pub(crate) fn has_reliable_series_moves(&self) -> bool {
         let members = self.fingerprint.nodes.values().filter(|node| node.class == NodeClass::Member);
         let mut releases = members.map(|node| Version::parse(node.build.known()?).ok());

@@ -61,29 +61,32 @@ pub struct BegunMark {
 /// Sets and clears the decommissioning bit.
 ///
 /// # Wrapping it
-/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
+/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other
+/// methods then reach it too.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait DecommissionControl: Debug + Send + Sync {
     /// Returns the implementation that this one wraps. The default returns `None`.
     ///
-    /// If it returns one, every provided method forwards to it instead of doing what its documentation says. A wrapper that implements this
-    /// and the required methods therefore loses nothing, even when a later release adds methods.
+    /// If it returns one, every provided method forwards to it instead of doing what its documentation says.
+    /// A wrapper that implements this and the required methods therefore loses nothing, even when a later
+    /// release adds methods.
     fn wrapped(&self) -> Option<Arc<dyn DecommissionControl>> {
         None
     }
 
-    /// Returns the method used to decommission nodes, for checks and for display. The default returns `None` (unspecified), in which case
-    /// the checks require a host with `kwbase`.
+    /// Returns the method used to decommission nodes, for checks and for display. The default returns `None`
+    /// (unspecified), in which case the checks require a host with `kwbase`.
     fn means(&self) -> Option<Means> {
         self.wrapped()?.means()
     }
 
     /// Marks all `nodes` as decommissioning in one call, without waiting for replicas to move.
     ///
-    /// Durable in the cluster on `Ok`. May be repeated. The call is not atomic on the server, and a failure may leave some nodes marked.
-    /// The caller therefore verifies every id first, and reads the state again after an error. Implementations must reject an empty
-    /// `nodes`, because the server would decommission the gateway itself.
+    /// Durable in the cluster on `Ok`. May be repeated. The call is not atomic on the server, and a failure
+    /// may leave some nodes marked. The caller therefore verifies every id first, and reads the state again
+    /// after an error. Implementations must reject an empty `nodes`, because the server would decommission
+    /// the gateway itself.
     async fn mark(
         &self,
         via: &Gateway,
@@ -91,11 +94,12 @@ pub trait DecommissionControl: Debug + Send + Sync {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError>;
 
-    /// Marks dead nodes whose machines will not return, in one call through a member that knows all of them. Does not contact their hosts.
-    /// May be repeated. After an error the caller reads the state first, because the bit may have been set anyway.
+    /// Marks dead nodes whose machines will not return, in one call through a member that knows all of them.
+    /// Does not contact their hosts. May be repeated. After an error the caller reads the state first,
+    /// because the bit may have been set anyway.
     ///
-    /// The default calls [`mark`](Self::mark). Override it if `mark` runs commands on the nodes' hosts. A [wrapper](Self::wrapped)
-    /// that must see every mark overrides it too.
+    /// The default calls [`mark`](Self::mark). Override it if `mark` runs commands on the nodes' hosts. A
+    /// [wrapper](Self::wrapped) that must see every mark overrides it too.
     async fn mark_gone(
         &self,
         via: &Gateway,
@@ -116,8 +120,9 @@ pub trait DecommissionControl: Debug + Send + Sync {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError>;
 
-    /// Returns the authoritative status of `nodes`. Read-only. The default returns `Ok(None)`, which means that the implementation cannot
-    /// read it. The command line, for example, has no such command, and repeating its decommission command would mark the nodes again.
+    /// Returns the authoritative status of `nodes`. Read-only. The default returns `Ok(None)`, which means
+    /// that the implementation cannot read it. The command line, for example, has no such command, and
+    /// repeating its decommission command would mark the nodes again.
     async fn status(
         &self,
         via: &Gateway,
@@ -132,9 +137,9 @@ pub trait DecommissionControl: Debug + Send + Sync {
 
     /// Asks the node at the RPC address `node` for the progress of those `ranges` that it leads. Read-only.
     ///
-    /// The server's reply has over a kilobyte for each range, so ask for at most a few thousand at once. Fails with `Denied` or
-    /// `Authentication` only if the server rejects the credentials. The default returns `Ok(None)`, which means that the implementation
-    /// cannot ask.
+    /// The server's reply has over a kilobyte for each range, so ask for at most a few thousand at once.
+    /// Fails with `Denied` or `Authentication` only if the server rejects the credentials. The default
+    /// returns `Ok(None)`, which means that the implementation cannot ask.
     async fn raft_progress(
         &self,
         node: &Address,
@@ -147,8 +152,8 @@ pub trait DecommissionControl: Debug + Send + Sync {
         Ok(None)
     }
 
-    /// Returns a short description of an earlier [`mark`](Self::mark) or [`recommission`](Self::recommission) if it is still running,
-    /// regardless of which process waits for it. Read-only.
+    /// Returns a short description of an earlier [`mark`](Self::mark) or [`recommission`](Self::recommission)
+    /// if it is still running, regardless of which process waits for it. Read-only.
     ///
     /// Fails if this cannot be determined. The default always fails with `Unsupported`.
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
@@ -167,7 +172,8 @@ pub trait DecommissionControl: Debug + Send + Sync {
 pub enum Enqueued {
     /// The queue processed the range and made any change that was needed.
     Processed,
-    /// The range or its lease has left that node, so the caller must find it again. Contains the server's message.
+    /// The range or its lease has left that node, so the caller must find it again. Contains the server's
+    /// message.
     Stale(String),
     /// A concurrent change to the range interfered, which is harmless. Contains the server's message.
     Raced(String),
@@ -178,14 +184,16 @@ pub enum Enqueued {
 /// Asks servers to process a range before their scanner reaches it.
 ///
 /// # Wrapping it
-/// Forward the call without waiting for other calls, because many run at once and each lasts as long as a copy.
+/// Forward the call without waiting for other calls, because many run at once and each lasts as long as a
+/// copy.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait ReplicateQueue: Debug + Send + Sync {
-    /// Sends `range` to the replicate queue of `node`, which should hold its lease, and waits until the queue has processed it.
+    /// Sends `range` to the replicate queue of `node`, which should hold its lease, and waits until the queue
+    /// has processed it.
     ///
-    /// The allocator would soon make the same changes by itself, so the call may be repeated or cancelled at any time. It is not recorded
-    /// in the journal.
+    /// The allocator would soon make the same changes by itself, so the call may be repeated or cancelled at
+    /// any time. It is not recorded in the journal.
     async fn enqueue(
         &self,
         via: &Gateway,
@@ -198,13 +206,15 @@ pub trait ReplicateQueue: Debug + Send + Sync {
 /// Reads and sets cluster settings.
 ///
 /// # Wrapping it
-/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
+/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other
+/// methods then reach it too.
 #[async_trait]
 pub trait SettingsControl: Debug + Send + Sync {
     /// Returns the implementation that this one wraps. The default returns `None`.
     ///
-    /// If it returns one, every provided method forwards to it instead of doing what its documentation says. A wrapper that implements this
-    /// and the required methods therefore loses nothing, even when a later release adds methods.
+    /// If it returns one, every provided method forwards to it instead of doing what its documentation says.
+    /// A wrapper that implements this and the required methods therefore loses nothing, even when a later
+    /// release adds methods.
     fn wrapped(&self) -> Option<Arc<dyn SettingsControl>> {
         None
     }
@@ -215,8 +225,8 @@ pub trait SettingsControl: Debug + Send + Sync {
     /// Runs `SET CLUSTER SETTING name = value`. Durable in the cluster on `Ok`. May be repeated.
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError>;
 
-    /// Runs `RESET CLUSTER SETTING name`, after which the setting follows the default of each release. Durable in the cluster on `Ok`. May
-    /// be repeated.
+    /// Runs `RESET CLUSTER SETTING name`, after which the setting follows the default of each release.
+    /// Durable in the cluster on `Ok`. May be repeated.
     ///
     /// The default fails with `Unsupported`. An operation then sets the former value instead.
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
@@ -229,7 +239,8 @@ pub trait SettingsControl: Debug + Send + Sync {
 
 #[cfg(feature = "mock")]
 mockall::mock! {
-    /// A mock of [`SettingsControl`]. It keeps the default of `reset`, so only `get` and `set` need expectations.
+    /// A mock of [`SettingsControl`]. It keeps the default of `reset`, so only `get` and `set` need
+    /// expectations.
     #[derive(Debug)]
     pub SettingsControl {}
 

@@ -41,7 +41,8 @@ pub enum StartOutcome {
     Failed(String),
 }
 
-/// A request to clear directories that removed nodes left on a host. The caller has verified the removal, and a person has consented.
+/// A request to clear directories that removed nodes left on a host. The caller has verified the removal, and
+/// a person has consented.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClearData {
     /// Host that has the directories.
@@ -128,37 +129,41 @@ impl fmt::Display for Readiness {
 
 /// Manages the process of a node. A Kubernetes operator could implement this trait without a shell.
 ///
-/// The example `agent` in the repository is a complete implementation, and `kwdb_scale_sim::contract::node_lifecycle`
-/// tests one. That suite and the checks expect the following:
+/// The example `agent` in the repository is a complete implementation, and
+/// `kwdb_scale_sim::contract::node_lifecycle` tests one. That suite and the checks expect the following:
 ///
 /// * [`inspect`](Self::inspect) starts from [`HostFacts::new`], and sets `build`, `stores`, `listening` and
-///   `can_authenticate`. Without `start_flags` or [`reach`](Self::reach), a plan warns of what it could not test.
-/// * `inspect` also sets [`users`](HostFacts::users), which is empty if no process uses the stores. While that is
-///   unknown, no store with data is safe to wipe or to clear.
+///   `can_authenticate`. Without `start_flags` or [`reach`](Self::reach), a plan warns of what it could not
+///   test.
+/// * `inspect` also sets [`users`](HostFacts::users), which is empty if no process uses the stores. While
+///   that is unknown, no store with data is safe to wipe or to clear.
 /// * A store in use lists its real files. A node that has joined without `kwbase.start_mode` among them needs
 ///   [`write_start_mode`](Self::write_start_mode).
-/// * An unknown host and an empty join list fail with [`Config`](PortErrorKind::Config). The former error names the host.
+/// * An unknown host and an empty join list fail with [`Config`](PortErrorKind::Config). The former error
+///   names the host.
 /// * A process that fails to start is [`StartOutcome::Failed`], and not an error.
 ///
 /// # Wrapping it
-/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other methods then reach it too.
+/// Implement the required methods, and return the inner port from [`wrapped`](Self::wrapped). The other
+/// methods then reach it too.
 #[cfg_attr(feature = "mock", mockall::automock)]
 #[async_trait]
 pub trait NodeLifecycle: Debug + Send + Sync {
     /// Returns the implementation that this one wraps. The default returns `None`.
     ///
-    /// If it returns one, every provided method forwards to it instead of doing what its documentation says. A wrapper that implements this
-    /// and the required methods therefore loses no check, even when a later release adds methods.
+    /// If it returns one, every provided method forwards to it instead of doing what its documentation says.
+    /// A wrapper that implements this and the required methods therefore loses no check, even when a later
+    /// release adds methods.
     fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
         None
     }
 
-    /// Inspects a host. Read-only. A fact that cannot be read is reported as unknown in the result. Fails only if the host cannot be
-    /// inspected at all.
+    /// Inspects a host. Read-only. A fact that cannot be read is reported as unknown in the result. Fails
+    /// only if the host cannot be inspected at all.
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError>;
 
-    /// Returns the hosts where a systemd unit or a container owns the node's process. Such a node is stopped by a command on its own host.
-    /// Performs no I/O. The default returns an empty set.
+    /// Returns the hosts where a systemd unit or a container owns the node's process. Such a node is stopped
+    /// by a command on its own host. Performs no I/O. The default returns an empty set.
     fn owned(&self) -> BTreeSet<HostName> {
         if let Some(inner) = self.wrapped() {
             return inner.owned();
@@ -166,8 +171,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         BTreeSet::new()
     }
 
-    /// Tries to connect from `host` to all addresses in `to` concurrently, and returns the results in the same order. Read-only. `deadline`
-    /// limits each attempt.
+    /// Tries to connect from `host` to all addresses in `to` concurrently, and returns the results in the
+    /// same order. Read-only. `deadline` limits each attempt.
     ///
     /// The default fails with [`Unsupported`](super::PortErrorKind::Unsupported).
     async fn reach(
@@ -186,8 +191,9 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
-    /// Looks up DNS names on a host that this crate's scripts have inspected. Read-only. A name that the host does not know has no address.
-    /// One that could not be looked up is left out, as the default does with all.
+    /// Looks up DNS names on a host that this crate's scripts have inspected. Read-only. A name that the host
+    /// does not know has no address. One that could not be looked up is left out, as the default does with
+    /// all.
     #[doc(hidden)]
     async fn resolve(
         &self,
@@ -200,12 +206,12 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Ok(BTreeMap::new())
     }
 
-    /// Starts a node. Before repeating the call, the caller must check whether the node has started. Dropping the future never stops the
-    /// node.
+    /// Starts a node. Before repeating the call, the caller must check whether the node has started. Dropping
+    /// the future never stops the node.
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError>;
 
-    /// Returns what has to be created on `host` to make it a copy of the member on `model`. Read-only. Fails if the model cannot be
-    /// copied safely, or if a file is in the way.
+    /// Returns what has to be created on `host` to make it a copy of the member on `model`. Read-only. Fails
+    /// if the model cannot be copied safely, or if a file is in the way.
     ///
     /// The default fails with `Unsupported`.
     async fn plan_install(&self, host: &HostName, model: &HostName) -> Result<Installation, PortError> {
@@ -215,8 +221,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(cannot_install(host))
     }
 
-    /// Performs one action of an installation, and returns a one-line summary. May be repeated. Never overwrites or removes a file that
-    /// it did not write.
+    /// Performs one action of an installation, and returns a one-line summary. May be repeated. Never
+    /// overwrites or removes a file that it did not write.
     ///
     /// The default fails with `Unsupported`.
     async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
@@ -226,7 +232,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(cannot_install(&job.host))
     }
 
-    /// Makes the node of `host` start at boot. Called after it has joined, if a unit owns it. May be repeated.
+    /// Makes the node of `host` start at boot. Called after it has joined, if a unit owns it. May be
+    /// repeated.
     ///
     /// The default fails with `Unsupported`.
     async fn enable(&self, host: &HostName, deadline: Duration) -> Result<(), PortError> {
@@ -246,9 +253,10 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Moves directories aside or deletes their contents, and returns a one-line summary. Clears only directories in the host's
-    /// configuration that no running process uses. May be repeated: cleared directories stay cleared. If a directory cannot be cleared, the
-    /// error names it, and those before it have been cleared.
+    /// Moves directories aside or deletes their contents, and returns a one-line summary. Clears only
+    /// directories in the host's configuration that no running process uses. May be repeated: cleared
+    /// directories stay cleared. If a directory cannot be cleared, the error names it, and those before it
+    /// have been cleared.
     ///
     /// The default fails with `Unsupported`.
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
@@ -262,8 +270,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
-    /// Writes `mode` to the file `kwbase.start_mode` in the node's first store, unless the file exists. KWDB cannot restart the node
-    /// without this file. Called only after the node has joined. May be repeated.
+    /// Writes `mode` to the file `kwbase.start_mode` in the node's first store, unless the file exists. KWDB
+    /// cannot restart the node without this file. Called only after the node has joined. May be repeated.
     ///
     /// The default fails with `Unsupported`.
     async fn write_start_mode(
@@ -282,15 +290,16 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
-    /// Drains the node, so that it refuses new clients and transfers its leases. Only a restart undoes this. May be repeated.
+    /// Drains the node, so that it refuses new clients and transfers its leases. Only a restart undoes this.
+    /// May be repeated.
     async fn drain(&self, node: &StopNode) -> Result<(), PortError>;
 
-    /// Drains the node and stops its process. May be repeated: returns `Ok` if the node is already down. Only the cluster and
-    /// [`process`](Self::process) can confirm that the node has stopped.
+    /// Drains the node and stops its process. May be repeated: returns `Ok` if the node is already down. Only
+    /// the cluster and [`process`](Self::process) can confirm that the node has stopped.
     async fn stop(&self, node: &StopNode) -> Result<(), PortError>;
 
-    /// Runs the read-only part of [`stop`](Self::stop) for a node that is still a member, with the same addresses and credentials. Fails if
-    /// the stop would fail. The default returns `Ok`.
+    /// Runs the read-only part of [`stop`](Self::stop) for a node that is still a member, with the same
+    /// addresses and credentials. Fails if the stop would fail. The default returns `Ok`.
     async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
         if let Some(inner) = self.wrapped() {
             return inner.check_stop(node).await;
@@ -298,7 +307,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Ok(())
     }
 
-    /// Returns a short description of earlier work if it is still running, regardless of which process waits for it. Read-only.
+    /// Returns a short description of earlier work if it is still running, regardless of which process waits
+    /// for it. Read-only.
     ///
     /// Fails if this cannot be determined. The default always fails with `Unsupported`.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
@@ -311,7 +321,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
 
     /// Asks the node at the RPC address `node` whether it accepts clients. Read-only.
     ///
-    /// Fails if the node's readiness cannot be determined. The default returns `Ok(None)`, which means that the implementation cannot ask.
+    /// Fails if the node's readiness cannot be determined. The default returns `Ok(None)`, which means that
+    /// the implementation cannot ask.
     async fn readiness(&self, node: &Address, deadline: Duration) -> Result<Option<Readiness>, PortError> {
         if let Some(inner) = self.wrapped() {
             return inner.readiness(node, deadline).await;
@@ -319,8 +330,9 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Ok(None)
     }
 
-    /// Returns `true` if [`process`](Self::process) checks for the process on this host itself. A refused connection then proves nothing,
-    /// because another machine may have the address or a packet filter may reject it. Performs no I/O. The default returns `false`.
+    /// Returns `true` if [`process`](Self::process) checks for the process on this host itself. A refused
+    /// connection then proves nothing, because another machine may have the address or a packet filter may
+    /// reject it. Performs no I/O. The default returns `false`.
     fn looks_on(&self, host: &HostName) -> bool {
         if let Some(inner) = self.wrapped() {
             return inner.looks_on(host);
@@ -328,8 +340,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         false
     }
 
-    /// Returns the state of the node's process. Read-only. The state is unknown if the host [should be queried](Self::looks_on) but is
-    /// unreachable.
+    /// Returns the state of the node's process. Read-only. The state is unknown if the host
+    /// [should be queried](Self::looks_on) but is unreachable.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError>;
 }
 

@@ -14,8 +14,8 @@ use super::{PortError, PortErrorKind};
 /// which its [`LockGuard`] renews in the background.
 ///
 /// # Wrapping it
-/// Forward all three methods. Without [`acquire_for_repair`](Self::acquire_for_repair), a repair waits for a holder that has died.
-/// Without [`holder`](Self::holder), a status briefly takes the lock.
+/// Forward all three methods. Without [`acquire_for_repair`](Self::acquire_for_repair), a repair waits for a
+/// holder that has died. Without [`holder`](Self::holder), a status briefly takes the lock.
 #[async_trait]
 pub trait OperationLock: Debug + Send + Sync {
     /// Takes the lock for the operation that `label` describes.
@@ -32,8 +32,8 @@ pub trait OperationLock: Debug + Send + Sync {
         self.acquire(label).await
     }
 
-    /// Returns a text that contains the label of the current holder. Returns `None` if the lock is free, or if
-    /// its holder has stopped renewing.
+    /// Returns a text that contains the label of the current holder. Returns `None` if the lock is free, or
+    /// if its holder has stopped renewing.
     ///
     /// The default acquires the lock and releases it at once, which can make a concurrent `acquire` fail.
     /// Override it if you can read the holder directly.
@@ -75,7 +75,8 @@ pub trait LockGuard: Debug + Send + Sync {
     /// Makes the lease last at least `length` from now, even if this process dies. Called before an action.
     ///
     /// Retry short outages here, because an error stops the operation. Fail with `Denied` if someone else has
-    /// taken the lock. The default fails with `Unsupported`, and [`held_until`](Self::held_until) then decides.
+    /// taken the lock. The default fails with `Unsupported`, and [`held_until`](Self::held_until) then
+    /// decides.
     async fn extend(&self, length: Duration) -> Result<(), PortError> {
         let _ = length;
         Err(PortError::new(PortErrorKind::Unsupported, "this lock cannot be extended"))
@@ -90,9 +91,10 @@ pub trait LockGuard: Debug + Send + Sync {
     /// The default returns 0.
     ///
     /// # Errors
-    /// Returns a [transient](PortErrorKind::is_transient) error while the lease is expired. The operation then
-    /// only polls, and stops after 15 s unless it is guarding ranges that drop replicas. Returns `Denied` once
-    /// someone else has taken the lock, even if it is free again. The operation then stops at once.
+    /// Returns a [transient](PortErrorKind::is_transient) error while the lease is expired. The operation
+    /// then only polls, and stops after 15 s unless it is guarding ranges that drop replicas. Returns
+    /// `Denied` once someone else has taken the lock, even if it is free again. The operation then stops at
+    /// once.
     fn lapses(&self) -> Result<u32, PortError> {
         Ok(0)
     }

@@ -1,10 +1,11 @@
 //! Traits through which this crate performs all I/O. Other crates implement them.
 //!
-//! Each method documents what is durable when it returns, whether it may be repeated, and the effect of dropping its future. All traits are
-//! object-safe ([`macro@async_trait`]), so they can be wrapped for dry runs, auditing or fault injection. Every method that performs I/O is
-//! bounded by its own deadline.
+//! Each method documents what is durable when it returns, whether it may be repeated, and the effect of
+//! dropping its future. All traits are object-safe ([`macro@async_trait`]), so they can be wrapped for dry
+//! runs, auditing or fault injection. Every method that performs I/O is bounded by its own deadline.
 //!
-//! Each trait says what a wrapper of it must do. With the feature `mock`, each also has a `mockall` mock here, such as `MockFactSource`.
+//! Each trait says what a wrapper of it must do. With the feature `mock`, each also has a `mockall` mock
+//! here, such as `MockFactSource`.
 
 mod certificates;
 mod clock;

@@ -7,16 +7,17 @@ use super::{Journals, OperationLock, PortError};
 /// Holds the journals, the lock, the progress and the pause requests of one cluster for several machines.
 ///
 /// The lock fences all writes. An append to a journal or to the events must fail with `Denied` unless this
-/// handle holds the lock, and that must be checked in the transaction that writes. An append to a journal must
-/// also fail with `Config` unless the previous record exists. Repeating an identical append must succeed.
+/// handle holds the lock, and that must be checked in the transaction that writes. An append to a journal
+/// must also fail with `Config` unless the previous record exists. Repeating an identical append must
+/// succeed.
 ///
 /// Errors that an outage causes must be [transient](super::PortErrorKind::is_transient). The methods of this
 /// trait should fail quickly, because their callers repeat them. An operation waits out such an error of its
 /// journal or lock for up to `stall_after`, and repeats the append.
 ///
 /// # Wrapping it
-/// Forward every method of this trait, of [`Journals`] and of [`OperationLock`], including the provided ones. Pass errors on
-/// unchanged.
+/// Forward every method of this trait, of [`Journals`] and of [`OperationLock`], including the provided ones.
+/// Pass errors on unchanged.
 #[async_trait]
 pub trait SharedStore: Journals + OperationLock {
     /// Appends lines of the running operation's event log, all or none. They need not be durable.

@@ -25,8 +25,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Returns `true` if the certificate authority (CA) matters to this request: either certificates are to be created, or nodes may leave
-    /// whose hosts could hold the only copy of the CA's key.
+    /// Returns `true` if the certificate authority (CA) matters to this request: either certificates are to
+    /// be created, or nodes may leave whose hosts could hold the only copy of the CA's key.
     pub fn concerns_authority(&self) -> bool {
         !self.options.certificates.is_present() || !matches!(self.operation.base(), Goal::ScaleOut { .. })
     }
@@ -54,7 +54,8 @@ pub enum Goal {
         /// The hosts, in the order in which they join.
         hosts: Vec<HostName>,
     },
-    /// Decommission these nodes, then stop them. All are marked in one command unless a [batch](Options::batch) size is set.
+    /// Decommission these nodes, then stop them. All are marked in one command unless a
+    /// [batch](Options::batch) size is set.
     ScaleIn {
         /// The nodes that leave.
         nodes: Vec<NodeRef>,
@@ -66,21 +67,23 @@ pub enum Goal {
         /// The hosts that take their place.
         hosts: Vec<HostName>,
     },
-    /// Add and remove nodes until the members are exactly the nodes on these hosts. The plan is empty if they already are.
+    /// Add and remove nodes until the members are exactly the nodes on these hosts. The plan is empty if they
+    /// already are.
     Reach {
         /// The hosts of the desired members.
         members: Vec<HostName>,
     },
     /// Remove dead nodes. With this request the caller confirms that their machines will not return.
     ///
-    /// The request must name all dead nodes of the cluster, and they are marked in one call. Nothing is drained or stopped, so
-    /// [`finish`](Options::finish), [`drain`](Options::drain) and [`batch`](Options::batch) have no effect.
+    /// The request must name all dead nodes of the cluster, and they are marked in one call. Nothing is
+    /// drained or stopped, so [`finish`](Options::finish), [`drain`](Options::drain) and
+    /// [`batch`](Options::batch) have no effect.
     ScaleInGone {
         /// The dead nodes.
         nodes: Vec<NodeRef>,
     },
-    /// Add nodes on `hosts` first, then remove dead nodes as [`ScaleInGone`](Self::ScaleInGone) does. This is the only way to remove them
-    /// if fewer than 3 live members would remain.
+    /// Add nodes on `hosts` first, then remove dead nodes as [`ScaleInGone`](Self::ScaleInGone) does. This is
+    /// the only way to remove them if fewer than 3 live members would remain.
     ///
     /// A new host may reuse the address of one of the dead nodes.
     ReplaceGone {
@@ -89,8 +92,8 @@ pub enum Goal {
         /// The hosts that take their place.
         hosts: Vec<HostName>,
     },
-    /// Replace nodes one by one: a host joins, a node leaves, and so on. The cluster never grows by more than one node, so one spare
-    /// machine is enough to replace all nodes.
+    /// Replace nodes one by one: a host joins, a node leaves, and so on. The cluster never grows by more than
+    /// one node, so one spare machine is enough to replace all nodes.
     ///
     /// If a [batch](Options::batch) size is set, that many hosts join and that many nodes leave at a time.
     ReplaceOneByOne {
@@ -99,14 +102,17 @@ pub enum Goal {
         /// The hosts that take their place.
         hosts: Vec<HostName>,
     },
-    /// Like [`Reach`](Self::Reach), but nodes join and leave as in [`ReplaceOneByOne`](Self::ReplaceOneByOne).
+    /// Like [`Reach`](Self::Reach), but nodes join and leave as in
+    /// [`ReplaceOneByOne`](Self::ReplaceOneByOne).
     ReachOneByOne {
         /// The hosts of the desired members.
         members: Vec<HostName>,
     },
-    /// Another goal with options that differ from their defaults. Create it with [`with`](Self::with), and match on [`base`](Self::base).
+    /// Another goal with options that differ from their defaults. Create it with [`with`](Self::with), and
+    /// match on [`base`](Self::base).
     ///
-    /// Releases that do not know these options cannot read this variant, so they refuse the plan instead of ignoring them.
+    /// Releases that do not know these options cannot read this variant, so they refuse the plan instead of
+    /// ignoring them.
     WithOptions {
         /// The goal.
         goal: Box<Goal>,
@@ -116,8 +122,8 @@ pub enum Goal {
 }
 
 impl Goal {
-    /// Returns this goal with its options replaced by `options`. With default options, returns the plain goal. Options that do not apply
-    /// to the goal are dropped.
+    /// Returns this goal with its options replaced by `options`. With default options, returns the plain
+    /// goal. Options that do not apply to the goal are dropped.
     #[must_use]
     pub fn with(&self, mut options: ExtraOptions) -> Self {
         let goal = self.base().clone();
@@ -187,7 +193,8 @@ impl Goal {
         }
     }
 
-    /// Returns the hosts that are named as joining. Empty for [`Reach`](Self::Reach), whose hosts may be members already.
+    /// Returns the hosts that are named as joining. Empty for [`Reach`](Self::Reach), whose hosts may be
+    /// members already.
     pub fn joining(&self) -> &[HostName] {
         match self {
             Self::ScaleOut { hosts }
@@ -290,9 +297,10 @@ pub struct Inventory {
     /// Host that has the private key of the cluster's CA, if the caller has configured one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<HostName>,
-    /// `true` if the caller knows that none of the hosts has the CA's key, or that the cluster is insecure and has no CA. Used only if no
-    /// [CA is inspected](crate::observation::Observation::authority). The removal of a host that cannot be inspected is refused as long as
-    /// that host may hold the only copy of the key.
+    /// `true` if the caller knows that none of the hosts has the CA's key, or that the cluster is insecure
+    /// and has no CA. Used only if no [CA is inspected](crate::observation::Observation::authority). The
+    /// removal of a host that cannot be inspected is refused as long as that host may hold the only copy of
+    /// the key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub authority_elsewhere: bool,
 }
@@ -319,7 +327,8 @@ impl Inventory {
 
 /// Handling of `kv.allocator.ts_consider_rebalance.enabled` (see "Data Redistribution" in KWDB's manual).
 ///
-/// The setting affects only the rebalancing of time-series ranges, not decommissioning, repair or relational ranges.
+/// The setting affects only the rebalancing of time-series ranges, not decommissioning, repair or relational
+/// ranges.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Redistribution {
@@ -343,16 +352,16 @@ pub enum Finish {
     LeaveDrained,
 }
 
-/// Handling of data that a removed node left on a joining host. KWDB's manual says: "you must first clear its data directory and rejoin it
-/// as a new node".
+/// Handling of data that a removed node left on a joining host. KWDB's manual says: "you must first clear its
+/// data directory and rejoin it as a new node".
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OldData {
     /// Refuse the host.
     #[default]
     Refuse,
-    /// Rename each directory in place to `<directory>.node-<id of the removed node>`, appending a number if that name exists. No data is
-    /// lost.
+    /// Rename each directory in place to `<directory>.node-<id of the removed node>`, appending a number if
+    /// that name exists. No data is lost.
     MoveAside,
     /// Delete the contents of the directories.
     Delete,
@@ -365,9 +374,11 @@ pub enum Certificates {
     /// The certificates are already installed.
     #[default]
     Present,
-    /// Create them on the machine that has the CA's private key, then install them. The key stays on that machine.
+    /// Create them on the machine that has the CA's private key, then install them. The key stays on that
+    /// machine.
     Issue,
-    /// Follow KWDB's manual: copy `kaiwudb_certs.tar.gz`, which contains the CA's private key, to the host and create them there.
+    /// Follow KWDB's manual: copy `kaiwudb_certs.tar.gz`, which contains the CA's private key, to the host
+    /// and create them there.
     Archive,
 }
 
@@ -388,35 +399,38 @@ impl fmt::Display for Certificates {
     }
 }
 
-/// Controls when servers are asked to process ranges ahead of their scanner. This applies to the ranges of leaving nodes, to ranges
-/// that need another replica because a node joined, and to the wait for balance.
+/// Controls when servers are asked to process ranges ahead of their scanner. This applies to the ranges of
+/// leaving nodes, to ranges that need another replica because a node joined, and to the wait for balance.
 ///
-/// A store's scanner visits its ranges slowly, so with little data a change spends nearly all its time waiting for it. The pace changes
-/// only the timing: the allocator still decides which replicas move, where, and at what rate. Without a
-/// [`ReplicateQueue`](crate::ports::ReplicateQueue), every pace behaves like `Server`.
+/// A store's scanner visits its ranges slowly, so with little data a change spends nearly all its time
+/// waiting for it. The pace changes only the timing: the allocator still decides which replicas move, where,
+/// and at what rate. Without a [`ReplicateQueue`](crate::ports::ReplicateQueue), every pace behaves like
+/// `Server`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pace {
     /// Never ask. This is the pace that KWDB documents.
     Server,
-    /// Ask for large ranges while a store that could receive one is idle. Ask for small ranges when few are left, or when they move at
-    /// less than half the earlier rate. If time-series ranges cannot be requested, as before V3.2.0, the wait for balance asks only
-    /// after the new nodes have their share of those.
+    /// Ask for large ranges while a store that could receive one is idle. Ask for small ranges when few are
+    /// left, or when they move at less than half the earlier rate. If time-series ranges cannot be requested,
+    /// as before V3.2.0, the wait for balance asks only after the new nodes have their share of those.
     #[default]
     Tail,
-    /// Ask from the start. If time-series ranges cannot be requested, new nodes then get fewer of them, because balancing ends sooner.
+    /// Ask from the start. If time-series ranges cannot be requested, new nodes then get fewer of them,
+    /// because balancing ends sooner.
     Full,
 }
 
 /// Handling of a change while a stream is enabled.
 ///
-/// A stream captures only rows inserted through the nodes that were running when it was enabled, and stopping one of those nodes ends the
-/// capture. The target table then misses rows. Source tables are not affected.
+/// A stream captures only rows inserted through the nodes that were running when it was enabled, and stopping
+/// one of those nodes ends the capture. The target table then misses rows. Source tables are not affected.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Streams {
-    /// Refuse the change. The removal of [gone](Goal::is_repair) nodes only warns, because a repair must not wait.
+    /// Refuse the change. The removal of [gone](Goal::is_repair) nodes only warns, because a repair must not
+    /// wait.
     #[default]
     Refuse,
     /// Continue with a warning.
@@ -435,7 +449,8 @@ pub enum ShortReplicas {
     Ignore,
 }
 
-/// Options in addition to [`Options`]. [`Goal::with`] adds them to a request, which makes them part of the plan and its id.
+/// Options in addition to [`Options`]. [`Goal::with`] adds them to a request, which makes them part of the
+/// plan and its id.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -452,11 +467,12 @@ pub struct ExtraOptions {
     /// The hooks for which the plan has steps.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub hooks: BTreeSet<Hook>,
-    /// If `true`, a scale-in adopts the mark that its nodes already have. The caller confirms that no other run is working on them.
+    /// If `true`, a scale-in adopts the mark that its nodes already have. The caller confirms that no other
+    /// run is working on them.
     #[serde(skip_serializing_if = "is_default")]
     pub take_over: bool,
-    /// If `true`, the caller confirms that the machines of dead nodes that [`Goal::Reach`] does not list will not return. See
-    /// [`for_observation`](crate::assess::for_observation).
+    /// If `true`, the caller confirms that the machines of dead nodes that [`Goal::Reach`] does not list will
+    /// not return. See [`for_observation`](crate::assess::for_observation).
     #[serde(skip_serializing_if = "is_default")]
     pub unlisted_gone: bool,
     /// Handling of time-series replicas that lack rows.
@@ -515,7 +531,8 @@ pub struct Options {
     /// If `true`, a decommissioned node is drained (`node drain`) in a separate step before it is stopped.
     pub drain: bool,
     /// Handling of a removed node's data on a joining host. Any value but `Refuse` requires the nodes to be
-    /// [safe to wipe](crate::safety::safe_to_wipe_with), and requires the caller's [consent](crate::plan::Plan::consent).
+    /// [safe to wipe](crate::safety::safe_to_wipe_with), and requires the caller's
+    /// [consent](crate::plan::Plan::consent).
     #[serde(skip_serializing_if = "is_default")]
     pub old_data: OldData,
     /// Source of the certificates for joining hosts.
@@ -526,8 +543,9 @@ pub struct Options {
     pub pace: Pace,
     /// Maximum number of nodes to decommission and stop at a time. `None` handles all of them together.
     ///
-    /// Decommissioning nodes together takes fewer moves and less time, because no replica moves to a node that leaves later. Smaller
-    /// batches spread the load over time, and are the only way to throttle the movement of time-series ranges.
+    /// Decommissioning nodes together takes fewer moves and less time, because no replica moves to a node
+    /// that leaves later. Smaller batches spread the load over time, and are the only way to throttle the
+    /// movement of time-series ranges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub batch: Option<NonZeroU32>,
 }

@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::words::{parse_size, size};
 
-/// A limit for copies of relational ranges, in bytes a second for each copy. KWDB does not limit time-series copies.
+/// A limit for copies of relational ranges, in bytes a second for each copy. KWDB does not limit time-series
+/// copies.
 ///
-/// A rate is rounded to the precision with which KWDB shows its settings. Units such as `M` and `Mb` are refused, because they may
-/// mean bits.
+/// A rate is rounded to the precision with which KWDB shows its settings. Units such as `M` and `Mb` are
+/// refused, because they may mean bits.
 ///
 /// ```
 /// # use kwdb_scale_core::request::Rate;

@@ -22,7 +22,8 @@ const SWITCHES: [&str; 14] = [
     "use-raft-store",
 ];
 
-/// The flags for addresses, each with the older flags that set only its host and only its port (cli/flags.go).
+/// The flags for addresses, each with the older flags that set only its host and only its port
+/// (cli/flags.go).
 const OLD_ADDRESS_FLAGS: [[&str; 3]; 3] = [
     ["listen-addr", "host", "port"],
     ["advertise-addr", "advertise-host", "advertise-port"],
@@ -45,7 +46,8 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// Parses the words of a command. Words before the program belong to wrappers such as `sudo`, and are skipped.
+    /// Parses the words of a command. Words before the program belong to wrappers such as `sudo`, and are
+    /// skipped.
     pub(crate) fn parse<S: AsRef<str>>(words: &[S]) -> Self {
         let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
         let program = program_index(&words);
@@ -99,7 +101,8 @@ impl Arguments {
             .map(|path| path.trim_end_matches('/'))
     }
 
-    /// Returns the attributes of each store, together with those of the node. Without `--store` there is one default store.
+    /// Returns the attributes of each store, together with those of the node. Without `--store` there is one
+    /// default store.
     pub(crate) fn attributes(&self) -> Vec<BTreeSet<String>> {
         let with_node = |of_store: Option<&str>| {
             let all = self.get("attrs").into_iter().chain(of_store).flat_map(|list| list.split(':'));

@@ -9,7 +9,8 @@ const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
 
 /// Splits a command into words, and removes quotes, comments and the operators of a shell.
 ///
-/// `systemctl show` prints arguments without their quotes, so a quote that is never closed is an ordinary character.
+/// `systemctl show` prints arguments without their quotes, so a quote that is never closed is an ordinary
+/// character.
 pub(crate) fn split(command: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
@@ -122,7 +123,8 @@ impl Environment {
 
     /// Expands the variables of a command as systemd does, or as the shell that runs kwbase does.
     ///
-    /// If the shell runs other commands first, they may set any variable, and the words are returned unchanged.
+    /// If the shell runs other commands first, they may set any variable, and the words are returned
+    /// unchanged.
     pub(crate) fn expand(&self, words: Vec<String>) -> Vec<String> {
         let in_shell = is_in_shell(&words);
         let is_plain =

@@ -24,7 +24,8 @@ fn rebase_path(name: &str, value: &str, from: &str, to: &str) -> Option<String> 
 }
 
 impl Mapping {
-    /// Returns the value of a flag as the machine sees it. A value that is neither mounted nor published is unchanged.
+    /// Returns the value of a flag as the machine sees it. A value that is neither mounted nor published is
+    /// unchanged.
     pub(crate) fn on_machine(&self, name: &str, value: &str) -> String {
         let mounted =
             self.mounts.iter().find_map(|(outside, inside)| rebase_path(name, value, inside, outside));

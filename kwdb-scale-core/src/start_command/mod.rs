@@ -1,8 +1,8 @@
 //! The commands that start nodes.
 //!
-//! [`StartCommand`] is the command of a running node, as `kwdb_internal.kv_node_status` records it. It may contain secrets, so it is not among
-//! the [`rows`](crate::rows). A transport sends [`SQL`] by the simple protocol and passes the answer to [`parse`]; a simulated server answers
-//! with [`encode`].
+//! [`StartCommand`] is the command of a running node, as `kwdb_internal.kv_node_status` records it. It may
+//! contain secrets, so it is not among the [`rows`](crate::rows). A transport sends [`SQL`] by the simple
+//! protocol and passes the answer to [`parse`]; a simulated server answers with [`encode`].
 
 mod arguments;
 pub(crate) mod compose;

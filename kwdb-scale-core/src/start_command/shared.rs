@@ -36,8 +36,8 @@ impl Default for SharedFlags {
 impl SharedFlags {
     /// Reads the flags from a start command: the program, then its arguments.
     ///
-    /// The result is unknown if the command starts no node, or if a value is invalid or depends on a variable. The reason never quotes the
-    /// command.
+    /// The result is unknown if the command starts no node, or if a value is invalid or depends on a
+    /// variable. The reason never quotes the command.
     ///
     /// ```
     /// use kwdb_scale_core::start_command::SharedFlags;

@@ -37,8 +37,8 @@ impl<'a> Table<'a> {
         Ok(Cells { table: self, row })
     }
 
-    /// Converts each row with `parse_row`. Skips the placeholder row of an empty answer, in which `present` is
-    /// NULL.
+    /// Converts each row with `parse_row`. Skips the placeholder row of an empty answer, in which `present`
+    /// is NULL.
     pub(super) fn parse_rows<T>(
         &self,
         parse_row: impl Fn(&Cells<'_>) -> Result<T, StatementError>,
@@ -129,7 +129,8 @@ impl Cells<'_> {
         list.ok_or_else(|| self.no_value_error(column))
     }
 
-    /// Parses a value unless it is NULL or the column is missing. `expected` describes its format in the error.
+    /// Parses a value unless it is NULL or the column is missing. `expected` describes its format in the
+    /// error.
     fn parse_with<T>(
         &self,
         column: &str,

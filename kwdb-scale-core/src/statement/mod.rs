@@ -246,8 +246,8 @@ pub fn sql(query: &Query) -> String {
     format!("SELECT {casts} FROM (SELECT {head}) AS h LEFT JOIN ({rows}) AS r ON true ORDER BY {order}")
 }
 
-/// Returns `true` if KWDB silently omits rows for a user without the admin role. The statement then also reads
-/// whether the user has that role.
+/// Returns `true` if KWDB silently omits rows for a user without the admin role. The statement then also
+/// reads whether the user has that role.
 fn omits_rows_unless_admin(query: &Query) -> bool {
     matches!(query, Query::Zones | Query::Jobs)
 }
@@ -311,9 +311,9 @@ const SELECT_STORES: &str = "\
     FROM kwdb_internal.kv_store_status AS s \
     LEFT JOIN kwdb_internal.kv_node_status AS n ON n.node_id = s.node_id";
 
-/// The last condition excludes replaced replicas, which are logged with the same reason but are not the newest
-/// replica of their range. KWDB does not turn `now()` into an index constraint, so the `LIMIT` prevents a scan
-/// of the whole log. The limit is far above the number of events between two polls.
+/// The last condition excludes replaced replicas, which are logged with the same reason but are not the
+/// newest replica of their range. KWDB does not turn `now()` into an index constraint, so the `LIMIT`
+/// prevents a scan of the whole log. The limit is far above the number of events between two polls.
 const SELECT_ABANDONED: &str = "\
     SELECT true AS present, \"rangeID\" AS range_id, timestamp AS removed_at \
     FROM (SELECT \"rangeID\", timestamp, info \
@@ -323,7 +323,8 @@ const SELECT_ABANDONED: &str = "\
     AND (info::JSONB->'RemovedReplica'->>'replica_id')::INT8 + 1 \
     = (info::JSONB->'UpdatedDesc'->>'next_replica_id')::INT8";
 
-/// A node that does not answer has one row, without a query id (`populateQueriesTable`, sql/kwdb_internal.go).
+/// A node that does not answer has one row, without a query id (`populateQueriesTable`,
+/// sql/kwdb_internal.go).
 const SELECT_STATEMENTS: &str = "\
     SELECT true AS present, node_id, \
     bool_or(CASE WHEN query_id IS NOT NULL THEN query LIKE 'EXPORT %' END) AS runs_export, \

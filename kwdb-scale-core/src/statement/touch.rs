@@ -1,13 +1,13 @@
 //! The statements that answer [`Query::Touch`] without waiting for elections.
 //!
-//! Run [`keys_sql`], and then [`lease_holder_sql`] for each key, under a short `statement_timeout`. The timeout ends
-//! the statement, but not the election that it has started (replica_raft.go).
+//! Run [`keys_sql`], and then [`lease_holder_sql`] for each key, under a short `statement_timeout`. The
+//! timeout ends the statement, but not the election that it has started (replica_raft.go).
 
 use super::{guess_queries_with_arguments, literal, select_listed_ranges};
 use crate::rows::Query;
 
-/// Returns the statement for the id and the start key of each range that a query touches. Returns `None` unless the
-/// query is a [`Query::Touch`].
+/// Returns the statement for the id and the start key of each range that a query touches. Returns `None`
+/// unless the query is a [`Query::Touch`].
 pub fn keys_sql(query: &Query) -> Option<String> {
     let Query::Touch { stores, ranges, limit } = query else { return None };
     let listed = select_listed_ranges(stores, ranges, *limit);

@@ -1,4 +1,5 @@
-//! Lints shell scripts as they are sent. A fragment alone does not show a variable that no other fragment sets.
+//! Lints shell scripts as they are sent. A fragment alone does not show a variable that no other fragment
+//! sets.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};

@@ -67,7 +67,8 @@ impl PortErrorKind {
     }
 }
 
-/// An error returned by a port, with a kind and a one-line message. [`Error::source`] returns the cause, which clones share.
+/// An error returned by a port, with a kind and a one-line message. [`Error::source`] returns the cause,
+/// which clones share.
 #[derive(Clone)]
 pub struct PortError {
     kind: PortErrorKind,
@@ -89,7 +90,8 @@ impl PortError {
         self
     }
 
-    /// Attaches a value that is not printed. For `kwdb-scale`, whose released error variants cannot gain a field.
+    /// Attaches a value that is not printed. For `kwdb-scale`, whose released error variants cannot gain a
+    /// field.
     #[doc(hidden)]
     #[must_use]
     pub fn with_tag(self, tag: impl Any + Send + Sync) -> Self {

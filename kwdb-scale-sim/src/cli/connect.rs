@@ -32,7 +32,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Reads the connection flags of `command`. Fails with kwbase's message if the CA's certificate is missing.
+    /// Reads the connection flags of `command`. Fails with kwbase's message if the CA's certificate is
+    /// missing.
     pub(crate) fn new(args: &Args, env: &ClientEnv, command: &str) -> Result<Self, String> {
         let mut warnings = String::new();
         let host = match args.get("url") {

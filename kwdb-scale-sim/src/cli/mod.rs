@@ -1,5 +1,5 @@
-//! The `kwbase` command line over a [`Cluster`]: the same output, on the same streams, with the same exit codes as
-//! KWDB V3.2.1.
+//! The `kwbase` command line over a [`Cluster`]: the same output, on the same streams, with the same exit
+//! codes as KWDB V3.2.1.
 //!
 //! A [`Session`] is one run of one command. It never blocks: [`Session::poll`] makes what progress it can at
 //! the cluster's current time, and returns the new output and when to poll again. [`run`] polls in a loop on
@@ -61,7 +61,8 @@ impl ClientEnv {
 /// The contents of a certificate directory.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Certs {
-    /// The authority, as [`Security::Ca`](crate::model::Security::Ca) names it; `None` when `ca.crt` is missing.
+    /// The authority, as [`Security::Ca`](crate::model::Security::Ca) names it; `None` when `ca.crt` is
+    /// missing.
     pub ca: Option<String>,
     /// Users with a client certificate of that authority.
     pub clients: Vec<String>,

@@ -1,5 +1,6 @@
-//! The contract of a `HostTransport` on hosts with a POSIX shell and the usual tools (`cat`, `env`, `grep`, `head`,
-//! `kill`, `ls`, `ln`, `mkdir`, `mkfifo`, `printf`, `sleep`, `tr`). The probes expect that 127.0.0.1 of the host is that of the test.
+//! The contract of a `HostTransport` on hosts with a POSIX shell and the usual tools (`cat`, `env`, `grep`,
+//! `head`, `kill`, `ls`, `ln`, `mkdir`, `mkfifo`, `printf`, `sleep`, `tr`). The probes expect that 127.0.0.1
+//! of the host is that of the test.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};

@@ -112,10 +112,11 @@ impl Lab {
         Self::up_with_flags(options, Vec::new())
     }
 
-    /// Like [`up`](Self::up), but every node, also one that is added later, gets further flags of `kwbase start`.
+    /// Like [`up`](Self::up), but every node, also one that is added later, gets further flags of
+    /// `kwbase start`.
     ///
-    /// Each flag is `--name` or `--name=value`. In a value, `{n}` is the number of the host, `{dir}` its own directory, and `{sql}` a free
-    /// address for `--sql-addr`. `--store` flags replace the default stores.
+    /// Each flag is `--name` or `--name=value`. In a value, `{n}` is the number of the host, `{dir}` its own
+    /// directory, and `{sql}` a free address for `--sql-addr`. `--store` flags replace the default stores.
     ///
     /// # Errors
     /// Returns the errors of [`up`](Self::up), and [`LabError::Unfit`] for a flag that the lab sets itself.

@@ -30,7 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the release of a kwbase, if its build tag names one.
 ///
-/// Fails for any other program. With one that succeeds and does nothing, the lab would wait until its deadline.
+/// Fails for any other program. With one that succeeds and does nothing, the lab would wait until its
+/// deadline.
 fn read_release(program: &Path) -> Result<Option<Version>, LabError> {
     let output = proc::run(Command::new(program).arg("version"), START_TIMEOUT);
     let output = output.map_err(io_error(format!("{} version", program.display())))?;

@@ -17,9 +17,11 @@ use super::{SimCertificates, World};
 const ISSUER_DEADLINE: Duration = Duration::from_secs(30);
 
 impl SimCertificates {
-    /// Creates a port that asks `issuer` for its CA and for each host's certificates, and fails where it fails.
+    /// Creates a port that asks `issuer` for its CA and for each host's certificates, and fails where it
+    /// fails.
     ///
-    /// What the issuer returns is checked as for a real host, at the real time. The simulated nodes trust any CA.
+    /// What the issuer returns is checked as for a real host, at the real time. The simulated nodes trust any
+    /// CA.
     pub fn issued_by(world: &World, issuer: Arc<dyn CertificateIssuer>) -> Arc<dyn CertificateControl> {
         Arc::new(WithIssuer { hosts: Self::new(world), issuer })
     }

@@ -5,8 +5,8 @@
 //! `sleep_until` advances the model's time and returns immediately, and every call advances it by about what
 //! the real call takes. Drive a world from one task.
 //!
-//! On a tokio runtime, the clock stands still while an operation awaits a port of your own. It jumps to the deadline of the call when
-//! that much time has really passed, or after 10 s if that is sooner.
+//! On a tokio runtime, the clock stands still while an operation awaits a port of your own. It jumps to the
+//! deadline of the call when that much time has really passed, or after 10 s if that is sooner.
 //!
 //! ```
 //! use kwdb_scale_sim::memory::World;

@@ -36,7 +36,8 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Virtual time after which a drain or a stop fails that cannot reach its node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A call to a caller's own port that takes this much real time has missed its deadline, however far away that is.
+/// A call to a caller's own port that takes this much real time has missed its deadline, however far away
+/// that is.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 
 /// Returns a fake process id for the model's process `number`.
@@ -193,7 +194,8 @@ impl SimControl {
         Self { world: world.clone(), has_status: true }
     }
 
-    /// Disables `status` and `raft_progress`. As with the command line, the caller must then mark again to get replica counts.
+    /// Disables `status` and `raft_progress`. As with the command line, the caller must then mark again to
+    /// get replica counts.
     #[must_use]
     pub fn without_status(self) -> Self {
         Self { has_status: false, ..self }
@@ -503,7 +505,8 @@ fn store_facts(path: &str, files: &[&str]) -> StoreFacts {
     StoreFacts::new(path, Fact::Known(content))
 }
 
-/// Advances time until a process serves or exits, its start command returns at `ready_at`, or `deadline` ends.
+/// Advances time until a process serves or exits, its start command returns at `ready_at`, or `deadline`
+/// ends.
 fn await_start(world: &World, address: &Address, ready_at: Timestamp, deadline: Duration) -> StartOutcome {
     let until = world.now() + deadline;
     loop {

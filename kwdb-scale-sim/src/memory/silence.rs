@@ -1,7 +1,7 @@
 //! Calls that get no answer.
 //!
-//! Virtual time passes in small steps while such a call waits. So the caller's other calls and timers run beside it,
-//! as they do on a real network.
+//! Virtual time passes in small steps while such a call waits. So the caller's other calls and timers run
+//! beside it, as they do on a real network.
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
@@ -60,8 +60,8 @@ impl World {
         Err(PortError::new(PortErrorKind::Unreachable, format!("host {name} did not answer in time")))
     }
 
-    /// Lets the other futures of the task run. They advance the time as they sleep or query. If none does, this
-    /// advances it by `step`.
+    /// Lets the other futures of the task run. They advance the time as they sleep or query. If none does,
+    /// this advances it by `step`.
     pub(super) async fn let_time_pass(&self, step: Duration) {
         let before = self.now();
         for _ in 0..3 {

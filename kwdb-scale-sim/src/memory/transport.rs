@@ -110,12 +110,14 @@ impl SimTransport {
     /// Returns the output of core's inspection script, limited to the facts that a simulated host has.
     ///
     /// The first letter of an item gives its kind: `K` a key with its value, `S` a store, `N` a name in that
-    /// store, `C` a certificate file, and `L` a listening port. `T` opens the ports; `E` and `Z` mark the end.
+    /// store, `C` a certificate file, and `L` a listening port. `T` opens the ports; `E` and `Z` mark the
+    /// end.
     fn inspect(&self, host: &SimHost, words: &[String]) -> String {
         let time = self.0.now();
         let cluster = self.0.cluster();
 
-        // The outer script is given the command line of the inner one: `… sh -c SCRIPT sh PROGRAM CERTS CA_KEY NAME N DIR…`.
+        // The outer script is given the command line of the inner one:
+        // `… sh -c SCRIPT sh PROGRAM CERTS CA_KEY NAME N DIR…`.
         let arguments =
             words.iter().position(|word| word == "-c").and_then(|at| words.get(at + 3..)).unwrap_or_default();
         let certs_dir = word_at(arguments, 1);

@@ -149,7 +149,8 @@ impl SimHost {
     }
 }
 
-/// A simulated cluster with its machines, its virtual clock, and the journals and lock of its operations. Clones refer to the same world.
+/// A simulated cluster with its machines, its virtual clock, and the journals and lock of its operations.
+/// Clones refer to the same world.
 ///
 /// Time passes only while an operation waits, in [`advance`](Self::advance), and after
 /// [`follow_tokio_time`](Self::follow_tokio_time). [`started`](Self::started) creates the hosts `n1`, `n2`
@@ -277,7 +278,8 @@ impl World {
         }
     }
 
-    /// Locks the model of the cluster. Drop the guard before any `await` or other use of the world, which would deadlock.
+    /// Locks the model of the cluster. Drop the guard before any `await` or other use of the world, which
+    /// would deadlock.
     pub fn cluster(&self) -> MutexGuard<'_, Cluster> {
         lock(&self.inner.cluster)
     }
@@ -331,8 +333,8 @@ impl World {
 
     /// Makes the world age by a second for each second of tokio's time, for as long as it exists.
     ///
-    /// Use this to test a loop that sleeps between its rounds, with tokio's time paused. Operations still advance the
-    /// virtual time while they wait.
+    /// Use this to test a loop that sleeps between its rounds, with tokio's time paused. Operations still
+    /// advance the virtual time while they wait.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() {
@@ -395,7 +397,8 @@ impl World {
         self.host(&host.into()).is_ok_and(|host| self.cluster().kill_node(&host.address))
     }
 
-    /// Starts the node of a host again on its existing stores. Returns `false` if the host never had a node, or if it cannot start.
+    /// Starts the node of a host again on its existing stores. Returns `false` if the host never had a node,
+    /// or if it cannot start.
     pub fn restart(&self, host: &str) -> bool {
         if self.node_on(host).is_none() {
             return false;
@@ -409,8 +412,9 @@ impl World {
 
     /// Cuts the node of a host off from the other nodes. Returns `false` if the host is unknown.
     ///
-    /// The members count the node as down within 15 s of virtual time. It still answers you from its old gossip, and
-    /// hangs on whatever needs a range. [`Cluster::cut`] also cuts single directions, and your own links to nodes and hosts.
+    /// The members count the node as down within 15 s of virtual time. It still answers you from its old
+    /// gossip, and hangs on whatever needs a range. [`Cluster::cut`] also cuts single directions, and your
+    /// own links to nodes and hosts.
     ///
     /// ```
     /// use kwdb_scale_sim::{memory::World, model::Link};

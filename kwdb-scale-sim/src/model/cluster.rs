@@ -178,7 +178,8 @@ impl Cluster {
         self.advance_to(self.timestamp(self.now + nanos(span)));
     }
 
-    /// Moves the clock forward without simulating that time. Nothing ages, so use this only for a cluster at rest.
+    /// Moves the clock forward without simulating that time. Nothing ages, so use this only for a cluster at
+    /// rest.
     #[doc(hidden)]
     pub fn skip(&mut self, span: Duration) {
         self.config.base_time = self.timestamp(nanos(span));
@@ -247,8 +248,8 @@ impl Cluster {
         (process.is_node() && !process.hangs() && process.stale_gossip.is_none()).then_some(process)
     }
 
-    /// Returns `true` if the store's process is running, and neither frozen nor cut off. Raft depends on this, not on
-    /// liveness.
+    /// Returns `true` if the store's process is running, and neither frozen nor cut off. Raft depends on
+    /// this, not on liveness.
     pub(crate) fn store_up(&self, store: StoreId) -> bool {
         self.node_of(store).is_some_and(|node| self.reachable_process(node).is_some())
     }

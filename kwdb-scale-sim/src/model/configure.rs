@@ -52,7 +52,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the value in a setting's row of `system.settings`. A rate is stored in bytes, and shown rounded.
+    /// Returns the value in a setting's row of `system.settings`. A rate is stored in bytes, and shown
+    /// rounded.
     pub fn stored_setting(&self, name: &str) -> Option<&str> {
         self.stored_settings.get(name).map(String::as_str)
     }

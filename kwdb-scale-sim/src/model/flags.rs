@@ -23,8 +23,8 @@ impl Cluster {
 
     /// Sends the first heartbeat of a process to every node. Returns `false` if it cannot connect to them.
     ///
-    /// A node panics if the sender's `--max-offset` differs from its own, and the sender survives (rpc/heartbeat.go). The sender drops
-    /// the connection if the cluster names differ (rpc/context.go).
+    /// A node panics if the sender's `--max-offset` differs from its own, and the sender survives
+    /// (rpc/heartbeat.go). The sender drops the connection if the cluster names differ (rpc/context.go).
     pub(super) fn greet(&mut self, process: usize) -> bool {
         let Some(sender) = self.processes.get(process) else { return false };
         let address = sender.start.address.clone();

@@ -15,8 +15,8 @@ use super::state::Activity;
 const ELECTION: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
 
 impl Cluster {
-    /// Ends all reads and writes of a table. If the leader of one of its ranges dies, that range then elects another
-    /// only after it is touched. Returns `false` if the table does not exist.
+    /// Ends all reads and writes of a table. If the leader of one of its ranges dies, that range then elects
+    /// another only after it is touched. Returns `false` if the table does not exist.
     pub fn leave_idle(&mut self, database: &str, table: &str) -> bool {
         let Some(table) = self.find_table(database, table) else { return false };
         for range in self.ranges.iter_mut().filter(|range| range.table == Some(table)) {

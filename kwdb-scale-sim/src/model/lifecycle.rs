@@ -238,9 +238,10 @@ impl Cluster {
 
     /// Makes the writes of a process hang until it ends. Returns `false` if none runs at this address.
     ///
-    /// The node keeps gossiping, but renews no liveness, counts for no quorum and takes no client (`tests/data/stalled-disk-gossips.csv`).
-    /// A real one can also stop gossiping, as after [`freeze_node`](Self::freeze_node). It can even keep all nodes from renewing their
-    /// liveness, which is not modelled.
+    /// The node keeps gossiping, but renews no liveness, counts for no quorum and takes no client
+    /// (`tests/data/stalled-disk-gossips.csv`). A real one can also stop gossiping, as after
+    /// [`freeze_node`](Self::freeze_node). It can even keep all nodes from renewing their liveness, which is
+    /// not modelled.
     pub fn stall_disk(&mut self, address: &Address) -> bool {
         let Some(process) = self.running_process(address) else { return false };
         if let Some(process) = self.processes.get_mut(process) {

@@ -1,8 +1,8 @@
 //! Links that drop packets.
 //!
-//! This models what a client can observe of a real node (`cut-off.csv` and `split.csv` in `tests/data`), not Raft. A node that is cut off
-//! sends no heartbeats, and its replicas count for no quorum. It answers from the gossip that it had, and hangs on
-//! whatever needs a range.
+//! This models what a client can observe of a real node (`cut-off.csv` and `split.csv` in `tests/data`), not
+//! Raft. A node that is cut off sends no heartbeats, and its replicas count for no quorum. It answers from
+//! the gossip that it had, and hangs on whatever needs a range.
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ const GIVEN_UP_AFTER: Duration = Duration::from_secs(300);
 impl Cluster {
     /// Makes a link drop packets until it is [healed](Self::heal).
     ///
-    /// In a [`World`](crate::memory::World), a call into that link takes its whole deadline. A decommission or a
-    /// recommission then still arrives if the link heals within five minutes.
+    /// In a [`World`](crate::memory::World), a call into that link takes its whole deadline. A decommission
+    /// or a recommission then still arrives if the link heals within five minutes.
     pub fn cut(&mut self, link: Link) {
         if self.network.cut.contains_key(&link) {
             return;
@@ -58,7 +58,8 @@ impl Cluster {
         }
     }
 
-    /// Makes the other nodes miss a node in their gossip for a while, although it keeps renewing its liveness.
+    /// Makes the other nodes miss a node in their gossip for a while, although it keeps renewing its
+    /// liveness.
     ///
     /// That happens to a real node whose only gossip peer is lost, until it has found another.
     pub fn miss_in_gossip(&mut self, node: NodeId, length: Duration) {

@@ -154,8 +154,8 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if an upgrading node bars every mark and recommission. It does so even while it is down, until it
-    /// counts as dead (`LivenessStatus`, store_pool.go).
+    /// Returns `true` if an upgrading node bars every mark and recommission. It does so even while it is
+    /// down, until it counts as dead (`LivenessStatus`, store_pool.go).
     pub fn bars_marks(&self) -> bool {
         let dead_after = nanos(self.time_until_store_dead());
         self.members.iter().any(|member| {

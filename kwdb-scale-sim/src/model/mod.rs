@@ -33,9 +33,9 @@
 //! | HTTP | [`health`](Cluster::health) |
 //!
 //! The model follows the observed behaviour and the source of KWDB V3.2.1. It covers replication factors, the
-//! allocator's order of actions, the scanner's pace, gossip delays, status rows that are never deleted, the lag of a
-//! restarted node, and a decommission that hangs silently when no store can take a replica. It does not model data, transactions,
-//! load or clock skew.
+//! allocator's order of actions, the scanner's pace, gossip delays, status rows that are never deleted, the
+//! lag of a restarted node, and a decommission that hangs silently when no store can take a replica. It does
+//! not model data, transactions, load or clock skew.
 
 mod allocator;
 mod cluster;

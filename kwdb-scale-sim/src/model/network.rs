@@ -12,10 +12,11 @@ use super::types::MarkChange;
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Link {
-    /// Between a node and all other nodes, in both directions. The node is cut off, and still answers the operator.
+    /// Between a node and all other nodes, in both directions. The node is cut off, and still answers the
+    /// operator.
     Peers(Address),
-    /// From one node to another. If either of them holds the lease of the liveness range when the link is cut, the
-    /// other one is cut off. Otherwise nothing changes. Cut two links for both directions.
+    /// From one node to another. If either of them holds the lease of the liveness range when the link is
+    /// cut, the other one is cut off. Otherwise nothing changes. Cut two links for both directions.
     OneWay {
         /// The node whose packets are lost.
         from: Address,
@@ -26,8 +27,8 @@ pub enum Link {
     Node(Address),
     /// Between the operator and a whole host, including the ports of its node.
     Host(Address),
-    /// Between these nodes and all others, in both directions. They are cut off, but still gossip with each other. They must be the
-    /// smaller side.
+    /// Between these nodes and all others, in both directions. They are cut off, but still gossip with each
+    /// other. They must be the smaller side.
     Split(Vec<Address>),
 }
 

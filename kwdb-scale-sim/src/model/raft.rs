@@ -30,8 +30,8 @@ enum CatchUp {
 }
 
 impl Cluster {
-    /// Returns the number of ranges that could not commit a write now, because too few of their voters run and
-    /// have caught up.
+    /// Returns the number of ranges that could not commit a write now, because too few of their voters run
+    /// and have caught up.
     pub fn unwritable_ranges(&self) -> usize {
         self.ranges
             .iter()
@@ -106,7 +106,8 @@ impl Cluster {
         range.voters.iter().copied().filter(|store| self.store_up(*store) && !self.lags(range, *store))
     }
 
-    /// Returns the leaseholder if it can lead, or else another voter. A voter that lags can vote, but not win.
+    /// Returns the leaseholder if it can lead, or else another voter. A voter that lags can vote, but not
+    /// win.
     fn leader(&self, range: &Range) -> Option<StoreId> {
         if !self.has_quorum(range) || range.is_leaderless() {
             return None;

@@ -43,8 +43,8 @@ impl Cluster {
         self.ranges.iter().filter(|range| !self.has_quorum(range)).map(|range| RangeId(range.id)).collect()
     }
 
-    /// Returns the ranges that have dropped a live replica which they needed, since the last call. Each comes with
-    /// the nodes that were down and kept theirs.
+    /// Returns the ranges that have dropped a live replica which they needed, since the last call. Each comes
+    /// with the nodes that were down and kept theirs.
     #[doc(hidden)]
     pub fn take_weakened_ranges(&mut self) -> BTreeMap<RangeId, Vec<NodeId>> {
         std::mem::take(&mut self.weakened)
@@ -189,8 +189,8 @@ impl Cluster {
         self.events.push(finishes_at, Event::Finish { range: index, number });
     }
 
-    /// Leaves a learner on `store` in up to `count` ranges, as copies do whose rollback has failed. Each stays
-    /// until a replicate queue processes its range. Returns the ranges.
+    /// Leaves a learner on `store` in up to `count` ranges, as copies do whose rollback has failed. Each
+    /// stays until a replicate queue processes its range. Returns the ranges.
     pub fn leave_learners(&mut self, store: StoreId, count: usize) -> Vec<RangeId> {
         let ranges = self.ranges.iter_mut().enumerate().rev();
         let elsewhere =

@@ -1,6 +1,7 @@
 //! The number of rows in each replica of a time-series range.
 //!
-//! KWDB does not sync its time-series files, so a replica can lack rows after a power cut. Raft does not notice.
+//! KWDB does not sync its time-series files, so a replica can lack rows after a power cut. Raft does not
+//! notice.
 
 use kwdb_scale_core::rows::{RangeKind, RowCountRow};
 use kwdb_scale_core::topology::{NodeId, RangeId, StoreId};
@@ -16,7 +17,8 @@ const ALL_ROWS: u64 = 1000;
 const ROWS_WHILE_BEHIND: u64 = 880;
 
 impl Cluster {
-    /// Empties each time-series replica of a node, as a power cut can. The node keeps its replicas and its leases.
+    /// Empties each time-series replica of a node, as a power cut can. The node keeps its replicas and its
+    /// leases.
     pub fn lose_rows(&mut self, node: NodeId) {
         let stores = self.member(node).map(|member| member.stores.clone()).unwrap_or_default();
         for range in self.ranges.iter_mut().filter(|range| range.kind == RangeKind::TimeSeries) {

@@ -211,7 +211,8 @@ impl Cluster {
         Rows::Settings(rows.collect())
     }
 
-    /// Exports and vacuums run on the gateway. Other nodes run no statement, and have a row only if they do not answer.
+    /// Exports and vacuums run on the gateway. Other nodes run no statement, and have a row only if they do
+    /// not answer.
     fn statement_rows(&self, gateway: NodeId) -> Vec<StatementsRow> {
         let runs_export = self.jobs.iter().any(|job| {
             job.job_type == "EXPORT"

@@ -16,16 +16,16 @@ impl Cluster {
         self.vacuum_until = self.now + super::time::nanos(length);
     }
 
-    /// Sets how many times smaller time-series blocks are than the size that their ranges report. The default is 1.
-    /// Real sensor rows with a `VARCHAR` have about 30.
+    /// Sets how many times smaller time-series blocks are than the size that their ranges report. The default
+    /// is 1. Real sensor rows with a `VARCHAR` have about 30.
     pub fn set_series_compression(&mut self, ratio: NonZeroU64) {
         self.series_compression = ratio.get();
     }
 
     /// Lets a store keep the files of each time-series range that leaves it from now on, for this long.
     ///
-    /// A real node keeps them for between one and 11 days, so its disk stays full after a scale-out. By default, the
-    /// simulator frees their space at once.
+    /// A real node keeps them for between one and 11 days, so its disk stays full after a scale-out. By
+    /// default, the simulator frees their space at once.
     pub fn keep_series_files(&mut self, time: std::time::Duration) {
         self.series_files_kept_for = super::time::nanos(time);
     }
@@ -37,8 +37,8 @@ impl Cluster {
         are_kept.then_some(OldFiles { bytes: range.bytes, freed_at })
     }
 
-    /// `DROP DATABASE … CASCADE` of a time-series database. Its ranges remain, as they do for 25 hours on a real
-    /// server, and their copies to nodes that join later fail.
+    /// `DROP DATABASE … CASCADE` of a time-series database. Its ranges remain, as they do for 25 hours on a
+    /// real server, and their copies to nodes that join later fail.
     pub fn drop_series_database(&mut self, database: &str) {
         let newest = self.members.last().map(|member| member.id);
         for table in self.tables.iter_mut().filter(|table| table.database == database) {

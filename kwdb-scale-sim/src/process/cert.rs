@@ -561,7 +561,8 @@ mod tests {
         assert!(lines[4].starts_with("Client\tclient.root.crt\tclient.root.key\t"), "{listed}");
     }
 
-    /// Asserts the modes of the files that the recording leaves, and that the CA has issued the node's certificate.
+    /// Asserts the modes of the files that the recording leaves, and that the CA has issued the node's
+    /// certificate.
     fn assert_created_files(root: &str) {
         for (file, mode) in
             [("ca.crt", 0o644), ("ca.key", 0o600), ("node.key", 0o600), ("client.root.key.pk8", 0o600)]

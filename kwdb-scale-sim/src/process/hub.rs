@@ -362,8 +362,8 @@ impl Front {
         }
     }
 
-    /// Returns `true` if a connection to `port` may begin with this byte. With `--sql-addr`, each port accepts
-    /// only its own protocol.
+    /// Returns `true` if a connection to `port` may begin with this byte. With `--sql-addr`, each port
+    /// accepts only its own protocol.
     fn port_accepts(&self, port: Port, first_byte: u8) -> bool {
         if self.sql_address == self.address {
             return true;

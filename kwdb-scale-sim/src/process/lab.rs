@@ -124,8 +124,8 @@ pub(crate) fn main(dir: &Path) -> i32 {
     }
 }
 
-/// Returns the bytes that make a simulated store as full as the real disk under the lab, which its hosts report. A store
-/// keeps some room, however full that disk is.
+/// Returns the bytes that make a simulated store as full as the real disk under the lab, which its hosts
+/// report. A store keeps some room, however full that disk is.
 fn foreign_bytes_as_on_disk_of(dir: &Path) -> u64 {
     const FULLEST: f64 = 0.85;
 

@@ -494,7 +494,8 @@ async fn scale_in_finishes_although_one_gateway_hangs() {
     }
 }
 
-/// Records the gateways of status calls and counts the marks. `miscount` makes one gateway report extra replicas.
+/// Records the gateways of status calls and counts the marks. `miscount` makes one gateway report extra
+/// replicas.
 #[derive(Debug)]
 struct RecordingControl {
     inner: Arc<dyn DecommissionControl>,

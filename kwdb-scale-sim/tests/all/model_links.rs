@@ -21,7 +21,8 @@ fn reply(cluster: &Cluster, gateway: u32, query: &Query) -> String {
     Vec::from_iter(live.iter().map(u32::to_string)).join(" ")
 }
 
-/// Causes a failure, and compares the replies with a recording. Returns the number of replies that were compared.
+/// Causes a failure, and compares the replies with a recording. Returns the number of replies that were
+/// compared.
 ///
 /// `is_modelled` takes the seconds since the failure, the gateway and the query.
 fn assert_replies_as_recorded(

@@ -343,7 +343,8 @@ fn gossip_and_liveness_of_a_dead_node_expire_as_on_real_kwdb() {
     assert_eq!(liveness_via(&cluster, 1).len(), 4, "the record is not");
 }
 
-/// Seen on V3.2.1: after all others restarted, `gossip_nodes` lacks the removed node and `kv_node_status` keeps it.
+/// Seen on V3.2.1: after all others restarted, `gossip_nodes` lacks the removed node and `kv_node_status`
+/// keeps it.
 #[test]
 fn full_restart_drops_a_removed_node_from_gossip_but_keeps_its_status() {
     let mut cluster = cluster_with_node_4_removed();

@@ -69,7 +69,8 @@ fn insecure_cluster() -> BTreeSet<String> {
     r.check("41-decommission-live/02-status.txt");
     r.check_dir("42-decommission-bad", &[]);
     r.check_list("43-decommission-finish", &["00-", "01-", "02-", "03-", "04-", "05-", "06-"]);
-    // The real node's last heartbeat was at 44.665, 15 s before the expiration in 12-liveness.txt. Its quit began at 48.9.
+    // The real node's last heartbeat was at 44.665, 15 s before the expiration in 12-liveness.txt. Its quit
+    // began at 48.9.
     r.align(N[0], 4, "2026-11-23T12:58:48.900Z", "2026-11-23T12:58:44.665Z");
     r.check_list("43-decommission-finish", &["09-"]);
     for after in [0, 3, 8, 12] {

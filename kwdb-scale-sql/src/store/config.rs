@@ -66,8 +66,9 @@ impl PostgresStoreBuilder {
         Self { password: Some(password), ..self }
     }
 
-    /// Takes the role's password from the first line of a file. Each new connection reads it, so it can be rotated at any time.
-    /// While the file cannot be read, the store uses the last password that it has read or was [given](Self::password).
+    /// Takes the role's password from the first line of a file. Each new connection reads it, so it can be
+    /// rotated at any time. While the file cannot be read, the store uses the last password that it has read
+    /// or was [given](Self::password).
     pub fn password_file(self, file: impl Into<PathBuf>) -> Self {
         Self { password_file: Some(file.into()), ..self }
     }
@@ -88,7 +89,8 @@ impl PostgresStoreBuilder {
     /// Reads the certificates and validates the settings. Does not connect.
     ///
     /// # Errors
-    /// Fails with `Config` if the name or the address is invalid, and with `NotFound` if a file cannot be read.
+    /// Fails with `Config` if the name or the address is invalid, and with `NotFound` if a file cannot be
+    /// read.
     pub fn build(self) -> Result<PostgresStore, PortError> {
         validate_name(&self.name)?;
         validate_address(&self.address)?;

@@ -107,8 +107,8 @@ impl Database {
         self.holds_lock.store(holds_lock, Ordering::Relaxed);
     }
 
-    /// Returns the kind of an error that either a wrong setup or a failover causes. The holder of the lock has
-    /// written to the store, so its setup is right.
+    /// Returns the kind of an error that either a wrong setup or a failover causes. The holder of the lock
+    /// has written to the store, so its setup is right.
     fn failover_or_config(&self) -> PortErrorKind {
         if self.holds_lock.load(Ordering::Relaxed) {
             PortErrorKind::Unreachable
@@ -146,7 +146,8 @@ impl Database {
         if let Some(connection) = idle {
             match self.query_on(connection, sql, parameters).await {
                 Ok(rows) => return Ok(rows),
-                // After a restart or a failover, old connections are closed, hang, or lead to a read-only server.
+                // After a restart or a failover, old connections are closed, hang, or lead to a read-only
+                // server.
                 Err(_) => locked(&self.idle).clear(),
             }
         }
@@ -259,7 +260,8 @@ impl Database {
         Ok(())
     }
 
-    /// Runs statements, and returns the first value of the result. It is empty if there is none, or it is NULL.
+    /// Runs statements, and returns the first value of the result. It is empty if there is none, or it is
+    /// NULL.
     async fn query_value(&self, connection: &mut Connection, sql: &str) -> Result<String, PortError> {
         let text = connection.query_text(sql).await.map_err(|error| self.explain(&error))?;
         let first = text.rows.into_iter().flatten().next();

@@ -10,8 +10,8 @@ use tokio_postgres::types::Type;
 use super::PostgresStore;
 use super::database::{Parameters, retry_during_outage};
 
-/// Returns whether `$2` holds the lock, and whether the record was added. `FOR SHARE` makes a takeover wait for
-/// the commit, so that the next holder reads this record.
+/// Returns whether `$2` holds the lock, and whether the record was added. `FOR SHARE` makes a takeover wait
+/// for the commit, so that the next holder reads this record.
 const APPEND: &str = "
     WITH held AS (SELECT FROM kwscale_lock WHERE name = $1 AND token = $2 FOR SHARE),
     created AS (

@@ -1,7 +1,7 @@
 //! The operation lock as a lease.
 //!
-//! The server measures the lease on its own clock. The holder measures it on a monotonic clock from before its
-//! request, so the holder sees it end first.
+//! The server measures the lease on its own clock. The holder measures it on a monotonic clock from before
+//! its request, so the holder sees it end first.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +21,8 @@ use super::database::{RETRY, locked, retry_during_outage};
 const LEASE: Duration = Duration::from_secs(20);
 const RENEW_EVERY: Duration = Duration::from_secs(4);
 
-/// `$2` is our token, and `$3` that of an earlier attempt or guard of this handle, which may not be released yet.
+/// `$2` is our token, and `$3` that of an earlier attempt or guard of this handle, which may not be released
+/// yet.
 const ACQUIRE: &str = "
     INSERT INTO kwscale_lock AS l (name, token, label, renewed_until, extended_until)
     VALUES ($1, $2, $4, clock_timestamp() + $5 * interval '1 s', clock_timestamp())

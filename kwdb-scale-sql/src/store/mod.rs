@@ -22,11 +22,11 @@ use lease::Claim;
 const NOT_POSTGRESQL: &str = "it is not a PostgreSQL server; a KWDB cluster cannot be the store, because it \
                               would fail just when the store is needed";
 
-/// A [`SharedStore`](kwdb_scale_core::ports::SharedStore) in PostgreSQL, through which several machines manage
-/// one cluster.
+/// A [`SharedStore`](kwdb_scale_core::ports::SharedStore) in PostgreSQL, through which several machines
+/// manage one cluster.
 ///
-/// It connects on first use, and creates its tables, whose names begin with `kwscale_`. It refuses a standby, a
-/// KWDB server and the tables of a newer release. Clones share the connections and the claim on the lock.
+/// It connects on first use, and creates its tables, whose names begin with `kwscale_`. It refuses a standby,
+/// a KWDB server and the tables of a newer release. Clones share the connections and the claim on the lock.
 ///
 /// The lock is a lease of 20 s that a task renews. Appends and extensions of the lease are retried for 30 s.
 /// Other calls have 5 s each for connecting and for the statement. If one fails on a connection that was used

@@ -1,4 +1,5 @@
-//! Runs a real PostgreSQL for one test, on a loopback port and in a temporary directory. It stops when dropped.
+//! Runs a real PostgreSQL for one test, on a loopback port and in a temporary directory. It stops when
+//! dropped.
 #![allow(dead_code, reason = "every test takes what it needs")]
 
 use std::fs::{self, Permissions};
@@ -20,8 +21,8 @@ pub(crate) struct Postgres {
 }
 
 impl Postgres {
-    /// Starts a server with the role and the database `kwscale`. If PostgreSQL is not installed, panics in CI,
-    /// and elsewhere prints a notice and returns `None`.
+    /// Starts a server with the role and the database `kwscale`. If PostgreSQL is not installed, panics in
+    /// CI, and elsewhere prints a notice and returns `None`.
     pub(crate) fn start() -> Option<Self> {
         let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let Some(programs) =
@@ -33,7 +34,8 @@ impl Postgres {
         };
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
-        // Outgoing connections never take a port below 32768, so this one stays free while the server is down.
+        // Outgoing connections never take a port below 32768, so this one stays free while the server is
+        // down.
         let first = 12_000 + dir.path().metadata().unwrap().ino() % 4000;
         let port =
             (u16::try_from(first).unwrap()..).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());

@@ -1,7 +1,7 @@
 //! Runs one command line in one SSH session: sends its input, and collects its output and exit status.
 //!
-//! A wrapper script (see the module `script`) prints a line with a random *mark* just before it starts the command.
-//! Output before that line is *noise* from login scripts or sudo.
+//! A wrapper script (see the module `script`) prints a line with a random *mark* just before it starts the
+//! command. Output before that line is *noise* from login scripts or sudo.
 
 use std::time::Duration;
 
@@ -201,7 +201,8 @@ impl Exchange {
         }
     }
 
-    /// Scans the last `received` bytes for the mark and for prompts. `output` is the command's own part of them.
+    /// Scans the last `received` bytes for the mark and for prompts. `output` is the command's own part of
+    /// them.
     fn scan_output(&mut self, output: &[u8], received: usize) {
         if self.wrapper_status.is_none() {
             self.scan_login_output(received);
@@ -353,7 +354,8 @@ impl Drop for Exchange {
     }
 }
 
-/// Explains why a command with sudo did not start. `printed` is the host's own explanation, and may be the login shell's.
+/// Explains why a command with sudo did not start. `printed` is the host's own explanation, and may be the
+/// login shell's.
 fn explain_failure_with_sudo(printed: Option<&str>, end: &str, privilege: &Privilege) -> String {
     let Some(line) = printed else {
         return format!("the login shell or sudo did not run it{end}, and the host gave no reason");

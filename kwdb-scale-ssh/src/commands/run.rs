@@ -243,7 +243,8 @@ impl Supervisor {
         }
     }
 
-    /// Builds the error for a command that was cancelled or timed out. Records a cancelled one that may still run.
+    /// Builds the error for a command that was cancelled or timed out. Records a cancelled one that may still
+    /// run.
     fn report_interruption(&self, why: StopReason, ended: bool, exchange: &Exchange) -> PortError {
         let Self { program, what, deadline, .. } = self;
 

@@ -46,8 +46,8 @@ pub enum HostKeyPolicy {
 }
 
 impl HostKeyPolicy {
-    /// Returns a strict policy with the default files of `ssh`: `~/.ssh/known_hosts` (if the user has a home directory) and
-    /// `/etc/ssh/ssh_known_hosts`.
+    /// Returns a strict policy with the default files of `ssh`: `~/.ssh/known_hosts` (if the user has a home
+    /// directory) and `/etc/ssh/ssh_known_hosts`.
     pub fn default_files() -> Self {
         let home = std::env::home_dir().map(|home| home.join(".ssh/known_hosts"));
         Self::Strict { files: home.into_iter().chain(["/etc/ssh/ssh_known_hosts".into()]).collect() }

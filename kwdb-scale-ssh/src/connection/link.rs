@@ -1,7 +1,7 @@
 //! The two ways to run a command line: in a session of an SSH connection, or in a shell of this machine.
 //!
-//! The shell does what sshd would do. Commands through sudo thus have one implementation of their quoting, their
-//! password and their deadline.
+//! The shell does what sshd would do. Commands through sudo thus have one implementation of their quoting,
+//! their password and their deadline.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
@@ -74,7 +74,8 @@ impl Messages {
         let (read, write) = channel.split();
         let input = Box::pin(write.make_writer());
 
-        // Construct this before sending anything, so that `Drop` closes the channel if the caller is cancelled.
+        // Construct this before sending anything, so that `Drop` closes the channel if the caller is
+        // cancelled.
         let messages = Self::Ssh { read, write: Some(write), _permit: permit };
         if let Self::Ssh { write: Some(write), .. } = &messages {
             if on_terminal {

@@ -240,7 +240,8 @@ impl Pool {
         })
     }
 
-    /// Waits until sudo may ask for its password on the host, or fails at `until`. Returns `None` without a password.
+    /// Waits until sudo may ask for its password on the host, or fails at `until`. Returns `None` without a
+    /// password.
     pub(crate) async fn sudo_offer(
         &self,
         host: &SshHost,

@@ -1,7 +1,7 @@
 //! Keeps a wrong password from locking its account.
 //!
-//! A host counts failed attempts, and a directory counts those of all hosts together. So a password goes to one host
-//! at a time until it is known to work, and a rejected one is held back.
+//! A host counts failed attempts, and a directory counts those of all hosts together. So a password goes to
+//! one host at a time until it is known to work, and a rejected one is held back.
 
 use std::collections::BTreeMap;
 use std::iter::successors;
@@ -24,8 +24,8 @@ const TRUSTED_FOR: Duration = Duration::from_secs(10);
 /// The longest wait for the verdict of another host, which may have died.
 const LONGEST_TRIAL: Duration = Duration::from_secs(10);
 
-/// The last verdict of each account on each password. All transports share them, because a service may build a new
-/// one for each attempt.
+/// The last verdict of each account on each password. All transports share them, because a service may build
+/// a new one for each attempt.
 static VERDICTS: StdMutex<BTreeMap<PasswordId, Verdicts>> = StdMutex::new(BTreeMap::new());
 
 /// A digest of a password and its purpose.
@@ -167,7 +167,8 @@ mod tests {
     use super::*;
     use crate::HostKeyPolicy;
 
-    /// Asks five hosts twice each, at once and through a new transport. Returns the number of attempts that they see.
+    /// Asks five hosts twice each, at once and through a new transport. Returns the number of attempts that
+    /// they see.
     async fn count_attempts(password: &str, accepting: &[u8]) -> usize {
         let host = |number: u8| {
             SshHost::new(format!("db{number}"), "ops", HostKeyPolicy::Strict { files: Vec::new() })

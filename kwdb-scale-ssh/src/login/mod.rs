@@ -138,7 +138,8 @@ impl Attempts<'_> {
     }
 
     async fn try_method(&mut self, method: &Login, keys: &KeyCache) -> Result<Outcome, PortError> {
-        // Ask for the server's methods first, or the refusal of a method would look like that of the password.
+        // Ask for the server's methods first, or the refusal of a method would look like that of the
+        // password.
         if self.offered.is_none() && matches!(method, Login::Password(_) | Login::KeyboardInteractive(_)) {
             match self.handle.authenticate_none(&self.host.user).await {
                 Ok(AuthResult::Failure { remaining_methods, .. }) if !self.handle.is_closed() => {
@@ -314,8 +315,8 @@ impl Attempts<'_> {
         Ok(outcome)
     }
 
-    /// Like [`Self::record_reply`], and remembers the certificate. If it is rejected, its bare key may still be
-    /// tried.
+    /// Like [`Self::record_reply`], and remembers the certificate. If it is rejected, its bare key may still
+    /// be tried.
     async fn record_certificate_reply(
         &mut self,
         what: impl Into<String>,

@@ -90,8 +90,8 @@ impl SshConfig {
         Self { file: Some(path.into()), ..Self::of_user() }
     }
 
-    /// Uses neither `ssh` nor any file. Every host is then named as `user@host` or `user@host:port`, and must have its key
-    /// in `known_hosts`, which is the content of such a file.
+    /// Uses neither `ssh` nor any file. Every host is then named as `user@host` or `user@host:port`, and must
+    /// have its key in `known_hosts`, which is the content of such a file.
     ///
     /// ```
     /// use kwdb_scale_ssh::{KeyFile, Secret, SshConfig};
@@ -311,8 +311,8 @@ fn is_safe_argument(text: &str) -> bool {
     !text.is_empty() && !text.starts_with('-') && !text.chars().any(char::is_control)
 }
 
-/// Returns the output that `ssh -G` would give without any ssh_config, for the supported keywords. `current_user` is
-/// the current user.
+/// Returns the output that `ssh -G` would give without any ssh_config, for the supported keywords.
+/// `current_user` is the current user.
 fn default_settings_text(target: &Target, current_user: Option<&str>) -> String {
     let mut text = format!(
         "hostname {}\nport {}\nidentityfile ~/.ssh/id_rsa\nidentityfile ~/.ssh/id_ecdsa\n\

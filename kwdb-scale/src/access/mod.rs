@@ -123,7 +123,8 @@ impl Access {
         }
     }
 
-    /// Returns a warning if a run must do without the admin RPC, although the configuration and the credentials allow it.
+    /// Returns a warning if a run must do without the admin RPC, although the configuration and the
+    /// credentials allow it.
     pub(crate) fn fallback_warning(&self, means: Option<&Means>) -> Option<Warning> {
         let Means::CommandLine { why, .. } = means? else { return None };
         let real = self.real()?;
@@ -176,7 +177,8 @@ impl Access {
         }
     }
 
-    /// Returns the error for a cluster that cannot be read. Names unused credentials if they may be the cause.
+    /// Returns the error for a cluster that cannot be read. Names unused credentials if they may be the
+    /// cause.
     pub(crate) fn unreadable(&self, kind: PortErrorKind, mut why: String) -> Error {
         if self.real().is_some_and(Real::ignores_credentials) {
             why.push_str(

@@ -54,7 +54,8 @@ impl Controller {
         self.cluster.undo_with(past, options).await
     }
 
-    /// Returns the new hosts for which an undo would wait in vain: they are silent, or their process runs and does not join.
+    /// Returns the new hosts for which an undo would wait in vain: they are silent, or their process runs and
+    /// does not join.
     async fn hosts_to_leave(&self, appraisal: &Appraisal, past: &Past) -> Vec<HostName> {
         let plan = &past.ledger().plan;
         let hosts = HostMap::new(&appraisal.observation, &plan.request.inventory);
@@ -103,7 +104,8 @@ impl Controller {
             self.fence_under(&*lock, appraisal, node, host, route).await?;
             self.memory.last_fence = only_death(&appraisal.observation).map(|death| (death, self.now()));
 
-            // A journal would tell every replica that the machine is off. Its preflight then runs all checks again.
+            // A journal would tell every replica that the machine is off. Its preflight then runs all checks
+            // again.
             if still_runs && self.cluster.is_running(&appraisal.observation, node).await == Some(true) {
                 return Err(repair::ineffective_fence_error(host));
             }
@@ -144,7 +146,8 @@ impl Controller {
         repair::fence(&self.cluster, &**fence, lock, &appraisal.observation, node, host, route).await
     }
 
-    /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the same change.
+    /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the
+    /// same change.
     async fn unless_outdated<T>(&self, appraisal: &Appraisal, planned: Result<T, Error>) -> Result<T, Error> {
         if planned.is_err() {
             self.cluster.must_have_revision(&appraisal.revision).await?;

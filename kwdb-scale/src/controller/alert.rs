@@ -15,10 +15,11 @@ use crate::error::{Error, ErrorReason};
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Alert {
-    /// These nodes have all been down for a minute or longer. The controller fences no machine meanwhile, but it may have
-    /// fenced one of theirs before.
+    /// These nodes have all been down for a minute or longer. The controller fences no machine meanwhile, but
+    /// it may have fenced one of theirs before.
     SeveralDown(Vec<NodeId>),
-    /// This node is lost, but a node has KWDB's upgrade flag, or the nodes are not known to run the same release.
+    /// This node is lost, but a node has KWDB's upgrade flag, or the nodes are not known to run the same
+    /// release.
     LostInUpgrade(NodeId),
     /// The machine of this host is lost, and the controller has no [`Fence`](super::Fence).
     NoFence(HostName),
@@ -59,9 +60,9 @@ pub enum Alert {
         /// The possible actions.
         cures: Vec<Cure>,
     },
-    /// An operation is unfinished, and the controller does not resume it. It cannot be resumed, or it clears data, or a person
-    /// began it before a newer operation that has ended, or members keep failing during its scale-in, or the lost node of
-    /// its repair has returned.
+    /// An operation is unfinished, and the controller does not resume it. It cannot be resumed, or it clears
+    /// data, or a person began it before a newer operation that has ended, or members keep failing during its
+    /// scale-in, or the lost node of its repair has returned.
     Unfinished {
         /// The id of the operation.
         operation: String,
@@ -70,7 +71,8 @@ pub enum Alert {
         /// The possible actions.
         cures: Vec<Cure>,
     },
-    /// The journal with this id cannot be read. It may record a person's pause, so the controller starts nothing.
+    /// The journal with this id cannot be read. It may record a person's pause, so the controller starts
+    /// nothing.
     Damaged(String),
     /// An action keeps failing, or fails in a way that does not pass by itself. The controller keeps trying.
     Failing {
@@ -81,12 +83,14 @@ pub enum Alert {
         /// The possible actions, if the error has any.
         cures: Vec<Cure>,
     },
-    /// This host is said to be in maintenance, but the configuration has no such host. So the name protects no machine.
+    /// This host is said to be in maintenance, but the configuration has no such host. So the name protects
+    /// no machine.
     UnknownMaintenance(HostName),
     /// This host is in maintenance, and its node has been down for a day.
     LongMaintenance(HostName),
-    /// A member has been down for twice [`lost_after`](super::Limits::lost_after), or for most of that time in several spells,
-    /// and is not being repaired. Or members have been down in turn for three quarters of that time.
+    /// A member has been down for twice [`lost_after`](super::Limits::lost_after), or for most of that time
+    /// in several spells, and is not being repaired. Or members have been down in turn for three quarters of
+    /// that time.
     #[non_exhaustive]
     Down {
         /// The node.
@@ -110,9 +114,11 @@ pub enum Alert {
     },
     /// The fence of this host has reported success, but its node still runs. Nothing was marked.
     FenceFailed(HostName),
-    /// This host is listed as a member, but its node has repeatedly failed to start. It is left out for a day.
+    /// This host is listed as a member, but its node has repeatedly failed to start. It is left out for a
+    /// day.
     DoesNotStart(HostName),
-    /// A node has joined after the controller had withdrawn its operation, so the steps after its start have not run.
+    /// A node has joined after the controller had withdrawn its operation, so the steps after its start have
+    /// not run.
     #[non_exhaustive]
     LateJoin {
         /// Its host.
@@ -120,7 +126,8 @@ pub enum Alert {
         /// The token for [`Desired::released`](super::Desired::released), which clears this alert.
         token: String,
     },
-    /// A repair has changed the zones, so that one holds most replicas of some ranges. Its failure would stop them.
+    /// A repair has changed the zones, so that one holds most replicas of some ranges. Its failure would stop
+    /// them.
     #[non_exhaustive]
     ZoneMajority {
         /// The goal of the repair.
@@ -185,8 +192,9 @@ impl Alert {
 
     /// Returns a key for your pager, such as `no-spare:db3`.
     ///
-    /// It stays the same from [`Report::Alert`](super::Report::Alert) to [`Report::Cleared`](super::Report::Cleared),
-    /// although the details may change. No two standing alerts of one controller share it.
+    /// It stays the same from [`Report::Alert`](super::Report::Alert) to
+    /// [`Report::Cleared`](super::Report::Cleared), although the details may change. No two standing alerts
+    /// of one controller share it.
     pub fn key(&self) -> String {
         match self.subject() {
             Some(subject) => format!("{}:{subject}", self.kind()),

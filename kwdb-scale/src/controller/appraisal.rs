@@ -126,7 +126,8 @@ impl Controller {
         Overview { nodes, new_hosts, since_last_addition }
     }
 
-    /// Returns the time to compare with journals, which other clocks have written. A new clock starts at the wall clock's time.
+    /// Returns the time to compare with journals, which other clocks have written. A new clock starts at the
+    /// wall clock's time.
     fn wall_time(&self) -> Timestamp {
         self.cluster.ports().clock.now()
     }

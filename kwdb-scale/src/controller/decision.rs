@@ -27,8 +27,8 @@ pub enum Decision {
         node: NodeId,
         /// Its host.
         host: HostName,
-        /// The first of these hosts that passes the checks replaces it. Those of its zone come first. Empty if it needs no
-        /// replacement.
+        /// The first of these hosts that passes the checks replaces it. Those of its zone come first. Empty
+        /// if it needs no replacement.
         spares: Vec<HostName>,
     },
     /// Add a node on this host.
@@ -50,8 +50,8 @@ pub enum Decision {
         /// The live member that has its address.
         successor: NodeId,
     },
-    /// Undo a controller's addition or repair whose node does not start, if another host passes the checks. A later round
-    /// begins it with that host.
+    /// Undo a controller's addition or repair whose node does not start, if another host passes the checks. A
+    /// later round begins it with that host.
     #[non_exhaustive]
     Withdraw {
         /// The id of the operation.
@@ -61,7 +61,8 @@ pub enum Decision {
         /// The hosts that could take its place.
         others: Vec<HostName>,
     },
-    /// Fence the silent machine of a node that a controller has emptied, and resume its removal without that machine.
+    /// Fence the silent machine of a node that a controller has emptied, and resume its removal without that
+    /// machine.
     #[non_exhaustive]
     FinishRemoval {
         /// The id of the removal.
@@ -190,7 +191,8 @@ pub enum Wait {
     Budget,
     /// The last attempt has failed. The next one is due at this time.
     Retry(Timestamp),
-    /// This host is in [maintenance](super::Desired::maintenance), and has no live node. No node is removed meanwhile.
+    /// This host is in [maintenance](super::Desired::maintenance), and has no live node. No node is removed
+    /// meanwhile.
     Maintenance(HostName),
 }
 
@@ -225,18 +227,18 @@ impl fmt::Display for Wait {
 pub enum Report {
     /// A decision. One that takes no action is reported only if it differs from the last one.
     Decided(Decision),
-    /// An event of an operation that this controller runs. Watch its [warnings](Event::warning), because an operation can
-    /// succeed with some.
+    /// An event of an operation that this controller runs. Watch its [warnings](Event::warning), because an
+    /// operation can succeed with some.
     Event(Box<Event>),
-    /// A round has failed with this message, and is retried. The same message is not repeated. If the failure lasts, an alert
-    /// follows.
+    /// A round has failed with this message, and is retried. The same message is not repeated. If the failure
+    /// lasts, an alert follows.
     Failed(String),
     /// A person should act. Each cause is reported once, until it has cleared.
     Alert(Alert),
     /// The cause of an alert has passed.
     Cleared(Alert),
-    /// A warning of the plan that the controller is about to carry out. To forbid such plans, pass the name of its
-    /// [check](Finding::check) to [`ClusterBuilder::refuse`](crate::ClusterBuilder::refuse).
+    /// A warning of the plan that the controller is about to carry out. To forbid such plans, pass the name
+    /// of its [check](Finding::check) to [`ClusterBuilder::refuse`](crate::ClusterBuilder::refuse).
     PlanWarning(Finding),
 }
 

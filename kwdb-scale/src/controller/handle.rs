@@ -64,7 +64,8 @@ impl Handle {
         self.state().alerts.clone()
     }
 
-    /// Returns the last decision, or `None` before the first. While an operation runs, it is the one that began it.
+    /// Returns the last decision, or `None` before the first. While an operation runs, it is the one that
+    /// began it.
     pub fn last_decision(&self) -> Option<Decision> {
         self.state().last_decision.clone()
     }
@@ -74,25 +75,29 @@ impl Handle {
         self.state().last_round
     }
 
-    /// Returns the time since the [last round](Self::last_round), or since the controller was created. Use it in a health check.
+    /// Returns the time since the [last round](Self::last_round), or since the controller was created. Use it
+    /// in a health check.
     ///
-    /// Allow a quarter of an hour more than the [interval](super::Limits::interval), because a round may plan and wait for a fence.
+    /// Allow a quarter of an hour more than the [interval](super::Limits::interval), because a round may plan
+    /// and wait for a fence.
     pub fn since_last_round(&self) -> Duration {
         let last = self.last_round().unwrap_or(self.0.created);
         Duration::try_from(self.0.clock.now().duration_since(last)).unwrap_or_default()
     }
 
-    /// Makes the controller use `cluster` from its next decision on. It keeps its alerts, and the times that it has counted.
+    /// Makes the controller use `cluster` from its next decision on. It keeps its alerts, and the times that
+    /// it has counted.
     ///
-    /// Build `cluster` with the same store or directory of journals, and the same hooks and checks. Call this before you list a
-    /// new host. An operation that runs on the old handle is followed to its end, or shut down at the exit.
+    /// Build `cluster` with the same store or directory of journals, and the same hooks and checks. Call this
+    /// before you list a new host. An operation that runs on the old handle is followed to its end, or shut
+    /// down at the exit.
     ///
     /// If the future is dropped, nothing has changed.
     ///
     /// # Errors
-    /// Returns [`Error::Unreadable`] if `cluster` cannot be read, and [`Error::OtherCluster`] if it leads to another KWDB cluster.
-    /// Fails with [`ErrorReason::Closed`](crate::ErrorReason::Closed) if it is closed, or the controller has exited. The
-    /// controller then keeps the old handle.
+    /// Returns [`Error::Unreadable`] if `cluster` cannot be read, and [`Error::OtherCluster`] if it leads to
+    /// another KWDB cluster. Fails with [`ErrorReason::Closed`](crate::ErrorReason::Closed) if it is closed,
+    /// or the controller has exited. The controller then keeps the old handle.
     pub async fn set_cluster(&self, cluster: Cluster) -> Result<(), Error> {
         drop(cluster.0.admission.enter().await?);
         match self.cluster_id().await {
@@ -131,7 +136,8 @@ impl Handle {
         self.0.newest.borrow().clone()
     }
 
-    /// Returns the newest handle of the cluster, and drops the idle ones. The caller is not about to start an operation.
+    /// Returns the newest handle of the cluster, and drops the idle ones. The caller is not about to start an
+    /// operation.
     pub(super) fn switch_to_newest(&self) -> Cluster {
         let mut state = self.state();
         state.older.retain(|cluster| cluster.running_here().is_some());

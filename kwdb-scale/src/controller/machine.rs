@@ -74,8 +74,8 @@ impl MachineSigns {
         }
     }
 
-    /// Returns `true` if the node advertises a loopback address. A name that only resolves to one does not count, because
-    /// Debian resolves a machine's own name to 127.0.1.1.
+    /// Returns `true` if the node advertises a loopback address. A name that only resolves to one does not
+    /// count, because Debian resolves a machine's own name to 127.0.1.1.
     fn is_of_a_lab(&self) -> bool {
         let Some(name) = &self.name else { return false };
         name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

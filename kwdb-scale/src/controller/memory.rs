@@ -1,4 +1,5 @@
-//! What one controller has seen for itself. It is lost in a restart, which delays a repair, a removal or an alert. A fence that no journal shows is forgotten too, so the next one may come sooner.
+//! What one controller has seen for itself. It is lost in a restart, which delays a repair, a removal or an
+//! alert. A fence that no journal shows is forgotten too, so the next one may come sooner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +35,8 @@ pub(super) struct Memory {
     /// The localities of the spares that were inspected.
     pub(super) localities: BTreeMap<HostName, Locality>,
     pub(super) last_fence: Option<(Death, Timestamp)>,
-    /// The time since which each of these nodes has been due to go: it is live and missing from every list, or emptied and silent.
+    /// The time since which each of these nodes has been due to go: it is live and missing from every list,
+    /// or emptied and silent.
     pub(super) unlisted_since: BTreeMap<NodeId, Timestamp>,
     pub(super) failures: Vec<FailureStreak>,
     /// The alert about the list of members. It stands while the list is not compared with the cluster.
@@ -87,8 +89,8 @@ struct Watch {
 }
 
 impl Memory {
-    /// Counts the time since the last reading if both show the same node down alone. `observation` is `None` if the cluster
-    /// could not be read.
+    /// Counts the time since the last reading if both show the same node down alone. `observation` is `None`
+    /// if the cluster could not be read.
     pub(super) fn watch(&mut self, observation: Option<&Observation>, now: Timestamp, limits: &Limits) {
         let gap = Duration::try_from(now.duration_since(self.now)).unwrap_or_default();
         let gap = gap.min(limits.interval.saturating_mul(LONGEST_GAP));
@@ -185,7 +187,8 @@ impl Memory {
         limits: &Limits,
     ) -> Option<Alert> {
         let (since, mut earlier) = self.failure_of(action).map_or((now, 0), |last| (last.since, last.count));
-        // The lock of an instance that has died expires soon, and its operation should then be resumed at once.
+        // The lock of an instance that has died expires soon, and its operation should then be resumed at
+        // once.
         if matches!(error, Error::Busy(_)) {
             earlier = 0;
         }

@@ -1,7 +1,8 @@
 //! Keeps a cluster at its desired members, and replaces lost machines, without a person.
 //!
-//! A service implements [`Platform`], which names the desired members and receives the reports. If it also passes a [`Fence`] to
-//! [`Controller::fence`], lost machines are replaced. The [`Controller`] decides what to resume, when to retry, and when to call a person.
+//! A service implements [`Platform`], which names the desired members and receives the reports. If it also
+//! passes a [`Fence`] to [`Controller::fence`], lost machines are replaced. The [`Controller`] decides what
+//! to resume, when to retry, and when to call a person.
 //!
 //! ```no_run
 //! use std::error::Error;
@@ -70,8 +71,9 @@ use crate::error::Error;
 
 /// Keeps one cluster at its desired members. The [module](self) has an example.
 ///
-/// Several instances of a service may each run a controller, if their clusters share a [store](crate::ClusterBuilder::store).
-/// They need no leader: only one of them acts on a cause, and another resumes its operation if it dies.
+/// Several instances of a service may each run a controller, if their clusters share a
+/// [store](crate::ClusterBuilder::store). They need no leader: only one of them acts on a cause, and another
+/// resumes its operation if it dies.
 #[must_use = "a controller does nothing until it is run"]
 pub struct Controller {
     cluster: Cluster,
@@ -129,11 +131,11 @@ impl Controller {
         self.handle.clone()
     }
 
-    /// Runs rounds until `signal` completes, and then [closes](Cluster::close) the cluster's handle. It also returns if someone else
-    /// closes that handle, unless it was [replaced](Handle::set_cluster) before.
+    /// Runs rounds until `signal` completes, and then [closes](Cluster::close) the cluster's handle. It also
+    /// returns if someone else closes that handle, unless it was [replaced](Handle::set_cluster) before.
     ///
-    /// It returns once the running operation has stopped at a safe point. The next controller resumes that operation. A fence that
-    /// has begun is completed first, and its repair is recorded.
+    /// It returns once the running operation has stopped at a safe point. The next controller resumes that
+    /// operation. A fence that has begun is completed first, and its repair is recorded.
     ///
     /// If the future is dropped, the operation goes on as a task.
     ///
@@ -158,7 +160,8 @@ impl Controller {
                 // The round has reported its failure.
                 let _ = self.round().await;
 
-                // A simulated clock lets tokio's time pass here, so that a test can run this loop beside its own timers.
+                // A simulated clock lets tokio's time pass here, so that a test can run this loop beside its
+                // own timers.
                 let next_round = later(self.now(), self.limits.interval);
                 self.clock.await_deadline(next_round).await;
             }
@@ -172,12 +175,14 @@ impl Controller {
         }
     }
 
-    /// Runs one round, and returns its decision. If that is an action, it returns when the operation has ended or stopped.
+    /// Runs one round, and returns its decision. If that is an action, it returns when the operation has
+    /// ended or stopped.
     ///
-    /// Use this in place of [`run_until`](Self::run_until) if your service has a scheduler. Call it once in each
-    /// [`interval`](Limits::interval).
+    /// Use this in place of [`run_until`](Self::run_until) if your service has a scheduler. Call it once in
+    /// each [`interval`](Limits::interval).
     ///
-    /// If the future is dropped, the operation goes on as a task. A machine may then be fenced without a repair, until a later round.
+    /// If the future is dropped, the operation goes on as a task. A machine may then be fenced without a
+    /// repair, until a later round.
     ///
     /// ```no_run
     /// # async fn example(mut controller: kwdb_scale::controller::Controller) -> Result<(), kwdb_scale::Error> {
@@ -186,8 +191,9 @@ impl Controller {
     /// ```
     ///
     /// # Errors
-    /// Fails if it cannot decide, if the fence fails, or if the operation does not begin. The error is also reported, and a later round
-    /// tries again. An operation that stops is no error: a later round resumes it.
+    /// Fails if it cannot decide, if the fence fails, or if the operation does not begin. The error is also
+    /// reported, and a later round tries again. An operation that stops is no error: a later round resumes
+    /// it.
     pub async fn round(&mut self) -> Result<Decision, Error> {
         let span = tracing::info_span!("controller", cluster = self.cluster.label());
         self.run_round().instrument(span).await
@@ -195,8 +201,8 @@ impl Controller {
 
     /// Returns what a round would do now. It changes nothing and reports nothing.
     ///
-    /// Like a round, it counts the time for which a node has been down or unlisted. So a service can try the controller out by calling
-    /// only this. Dropping the future has no effect.
+    /// Like a round, it counts the time for which a node has been down or unlisted. So a service can try the
+    /// controller out by calling only this. Dropping the future has no effect.
     ///
     /// ```no_run
     /// # async fn example(mut controller: kwdb_scale::controller::Controller) -> Result<(), kwdb_scale::Error> {

@@ -5,7 +5,8 @@ use std::fmt;
 use kwdb_scale_core::assess::Finding;
 use kwdb_scale_core::topology::NodeId;
 
-/// The reason for an [`Alert::NotFenced`](super::Alert::NotFenced). `Display` also says how to have the node replaced.
+/// The reason for an [`Alert::NotFenced`](super::Alert::NotFenced). `Display` also says how to have the node
+/// replaced.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Objection {
@@ -15,7 +16,8 @@ pub enum Objection {
     OwnMachine,
     /// A step of the repair runs on that machine, as this warning says.
     Needed(Box<Finding>),
-    /// The node may still run, and the plan has this warning about zones, or about rows that only the node may have.
+    /// The node may still run, and the plan has this warning about zones, or about rows that only the node
+    /// may have.
     Risky(Box<Finding>),
     /// The node may still run, and the machine of this other node was fenced in the last seven days.
     RecentFence(NodeId),

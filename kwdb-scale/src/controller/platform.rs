@@ -13,23 +13,24 @@ use super::Report;
 use crate::change::Change;
 use crate::status::NodeStatus;
 
-/// The service behind a [`Controller`](super::Controller): it knows the desired members, and receives the reports.
+/// The service behind a [`Controller`](super::Controller): it knows the desired members, and receives the
+/// reports.
 #[async_trait]
 pub trait Platform: Send + Sync {
-    /// Returns the desired members. The controller calls this at least once in each round, and again just before a fence. It
-    /// waits for up to a minute. A round that cannot read the cluster or the journals does not call it, so renew
-    /// credentials elsewhere.
+    /// Returns the desired members. The controller calls this at least once in each round, and again just
+    /// before a fence. It waits for up to a minute. A round that cannot read the cluster or the journals does
+    /// not call it, so renew credentials elsewhere.
     ///
-    /// All instances of a service must give the same answer, so compute it from your inventory and from `overview`, and not
-    /// from a variable in memory.
+    /// All instances of a service must give the same answer, so compute it from your inventory and from
+    /// `overview`, and not from a variable in memory.
     ///
     /// # Errors
-    /// Return an error if you do not know the whole list, and never a part of it. The controller then only resumes
-    /// operations, and raises an alert if the error lasts.
+    /// Return an error if you do not know the whole list, and never a part of it. The controller then only
+    /// resumes operations, and raises an alert if the error lasts.
     async fn desired(&self, overview: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>>;
 
-    /// Receives a decision, an event or an alert. It must not block. The default does nothing; the controller also traces
-    /// its decisions and alerts.
+    /// Receives a decision, an event or an alert. It must not block. The default does nothing; the controller
+    /// also traces its decisions and alerts.
     fn report(&self, report: &Report) {
         let _ = report;
     }
@@ -40,15 +41,16 @@ pub trait Platform: Send + Sync {
 pub trait Fence: Send + Sync {
     /// Switches the machine of `host` off, and returns once it is off and will not start by itself.
     ///
-    /// **Cut the power, and never shut the machine down gracefully.** A node that is cut off from its peers can drop its
-    /// time-series tables during a shutdown.
+    /// **Cut the power, and never shut the machine down gracefully.** A node that is cut off from its peers
+    /// can drop its time-series tables during a shutdown.
     ///
-    /// **Keep its disks,** which may have the only copy of recent time-series rows. A person must be able to switch the
-    /// machine on again. The call may be repeated, and must succeed for a machine that is already off. The controller
-    /// waits for up to five minutes.
+    /// **Keep its disks,** which may have the only copy of recent time-series rows. A person must be able to
+    /// switch the machine on again. The call may be repeated, and must succeed for a machine that is already
+    /// off. The controller waits for up to five minutes.
     ///
     /// # Errors
-    /// Return an error unless the machine is known to be off. The controller then changes nothing, and tries again later.
+    /// Return an error unless the machine is known to be off. The controller then changes nothing, and tries
+    /// again later.
     async fn fence(&self, host: &HostName) -> Result<(), Box<dyn Error + Send + Sync>>;
 }
 
@@ -77,11 +79,14 @@ impl<T: Fence + ?Sized> Fence for Arc<T> {
 pub struct Overview {
     /// The nodes, oldest first. It includes those that are down or leaving, until they have no replicas left.
     ///
-    /// Their [`replicas`](NodeStatus::replicas) may be up to an hour old. Everything else was read in this round.
+    /// Their [`replicas`](NodeStatus::replicas) may be up to an hour old. Everything else was read in this
+    /// round.
     pub nodes: Vec<NodeStatus>,
-    /// The configured hosts that have never had a node, sorted by name. Those whose node has lately failed to start come last.
+    /// The configured hosts that have never had a node, sorted by name. Those whose node has lately failed to
+    /// start come last.
     pub new_hosts: Vec<HostName>,
-    /// The time since the end of the last operation that added a node, other than a repair. `None` if the journals have none.
+    /// The time since the end of the last operation that added a node, other than a repair. `None` if the
+    /// journals have none.
     ///
     /// The other nodes keep the files of the time-series ranges that they have handed over for up to 11 days.
     pub since_last_addition: Option<Duration>,
@@ -117,12 +122,13 @@ pub struct Desired {
 }
 
 impl Desired {
-    /// Asks for one node on each of these hosts, and for no other node. Missing hosts are added in this order.
+    /// Asks for one node on each of these hosts, and for no other node. Missing hosts are added in this
+    /// order.
     ///
-    /// You need not update the list after a repair. A spare stands for the host that it has replaced, for as long as you list
-    /// that host. If you list both, they count as one member, unless you have taken the spare out of
-    /// [`spares`](Self::spares): the old host is then added again, once a person has cleared it. Two entries never
-    /// count as one if each has a node or a replacement of its own.
+    /// You need not update the list after a repair. A spare stands for the host that it has replaced, for as
+    /// long as you list that host. If you list both, they count as one member, unless you have taken the
+    /// spare out of [`spares`](Self::spares): the old host is then added again, once a person has cleared it.
+    /// Two entries never count as one if each has a node or a replacement of its own.
     pub fn members<H: Into<HostName>>(hosts: impl IntoIterator<Item = H>) -> Self {
         Self {
             members: hosts.into_iter().map(Into::into).collect(),
@@ -134,37 +140,39 @@ impl Desired {
         }
     }
 
-    /// Sets the hosts that may replace a lost machine, in order of preference. Those that are in use or that fail the checks
-    /// are skipped, so the list need not change after a repair.
+    /// Sets the hosts that may replace a lost machine, in order of preference. Those that are in use or that
+    /// fail the checks are skipped, so the list need not change after a repair.
     pub fn spares<H: Into<HostName>>(self, hosts: impl IntoIterator<Item = H>) -> Self {
         Self { spares: hosts.into_iter().map(Into::into).collect(), ..self }
     }
 
-    /// Names the hosts that may be down on purpose. Name a host before its node is stopped, and until that is live again.
+    /// Names the hosts that may be down on purpose. Name a host before its node is stopped, and until that is
+    /// live again.
     ///
-    /// The controller does not fence, remove or add them, or use them as spares. An operation that has already begun goes on.
-    /// Their [`lost_after`](super::Limits::lost_after) begins when the maintenance ends. They still count as down, so no other
-    /// machine is fenced meanwhile.
+    /// The controller does not fence, remove or add them, or use them as spares. An operation that has
+    /// already begun goes on. Their [`lost_after`](super::Limits::lost_after) begins when the maintenance
+    /// ends. They still count as down, so no other machine is fenced meanwhile.
     pub fn maintenance<H: Into<HostName>>(self, hosts: impl IntoIterator<Item = H>) -> Self {
         Self { maintenance: hosts.into_iter().map(Into::into).collect(), ..self }
     }
 
     /// Sets the options of every change, by calling the methods of [`Change`] in `set`.
     ///
-    /// The controller never gives up data, and decides itself which machines are gone. So `old_data`, `short_replicas`,
-    /// `gone` and `take_over` have no effect here.
+    /// The controller never gives up data, and decides itself which machines are gone. So `old_data`,
+    /// `short_replicas`, `gone` and `take_over` have no effect here.
     pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
         let model = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
         let options = Options { old_data: OldData::default(), ..model.options };
         Self { options, extra_options: model.goal.extra_options(), ..self }
     }
 
-    /// Releases what a person has paused, stopped or undone. Each token comes from an [`Alert::Held`](super::Alert::Held).
-    /// The token of an [`Alert::LateJoin`](super::Alert::LateJoin) or an
+    /// Releases what a person has paused, stopped or undone. Each token comes from an
+    /// [`Alert::Held`](super::Alert::Held). The token of an [`Alert::LateJoin`](super::Alert::LateJoin) or an
     /// [`Alert::ZoneMajority`](super::Alert::ZoneMajority) only clears that alert.
     ///
-    /// The controller then resumes that operation, or starts its change again. A token covers one intervention, so it is
-    /// safe to keep old tokens in the list: if a person pauses the operation again, it is held again.
+    /// The controller then resumes that operation, or starts its change again. A token covers one
+    /// intervention, so it is safe to keep old tokens in the list: if a person pauses the operation again, it
+    /// is held again.
     pub fn released<T: Into<String>>(self, tokens: impl IntoIterator<Item = T>) -> Self {
         Self { released: tokens.into_iter().map(Into::into).collect(), ..self }
     }

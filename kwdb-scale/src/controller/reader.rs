@@ -51,8 +51,8 @@ impl Reader {
         self.last_scan = None;
     }
 
-    /// Reads the nodes. Only the ranges tell a removed node from a dead one that is leaving, so that comes from the last scan
-    /// as long as no node has joined, been marked, gone down or come back.
+    /// Reads the nodes. Only the ranges tell a removed node from a dead one that is leaving, so that comes
+    /// from the last scan as long as no node has joined, been marked, gone down or come back.
     pub(super) async fn read_nodes(
         &mut self,
         cluster: &Cluster,
@@ -79,7 +79,8 @@ impl Reader {
     }
 }
 
-/// Returns the localities that nodes would have on these hosts. A host that does not answer is left out, and fails the checks later.
+/// Returns the localities that nodes would have on these hosts. A host that does not answer is left out, and
+/// fails the checks later.
 pub(super) async fn read_localities(cluster: &Cluster, hosts: &[HostName]) -> Vec<(HostName, Locality)> {
     let localities = hosts
         .iter()

@@ -92,7 +92,8 @@ impl Loss<'_> {
     }
 }
 
-/// Returns the plan with the first host that has one, or else the error for the first host. Without hosts, it plans with `None`.
+/// Returns the plan with the first host that has one, or else the error for the first host. Without hosts, it
+/// plans with `None`.
 pub(super) async fn plan_with_any<T, F>(
     hosts: &[HostName],
     plan: impl Fn(Option<HostName>) -> F,

@@ -134,7 +134,8 @@ impl Controller {
         result
     }
 
-    /// Reports the events of an operation, and keeps watching the cluster. Fails if the operation is refused or yields.
+    /// Reports the events of an operation, and keeps watching the cluster. Fails if the operation is refused
+    /// or yields.
     async fn follow(&mut self, operation: &Operation, action: &Decision) -> Result<(), Error> {
         let interval = self.limits.interval;
         let mut events = operation.events();

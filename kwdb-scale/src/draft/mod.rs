@@ -28,8 +28,9 @@ const INSPECTION_DEADLINE: Duration = Duration::from_secs(20);
 
 /// A configuration generated from what the nodes of a running cluster report.
 ///
-/// [`spec`](Self::spec) is ready to use. `Display` prints a `cluster.toml` with comments on what could not be determined: paths that are
-/// relative or inside a container, how to reach the hosts, and what manages a node's process.
+/// [`spec`](Self::spec) is ready to use. `Display` prints a `cluster.toml` with comments on what could not be
+/// determined: paths that are relative or inside a container, how to reach the hosts, and what manages a
+/// node's process.
 ///
 /// ```no_run
 /// # async fn draft() -> Result<(), kwdb_scale::Error> {
@@ -55,9 +56,10 @@ pub struct Draft {
 }
 
 impl ClusterBuilder {
-    /// Generates a configuration by querying a running cluster, and by inspecting its hosts for what manages each node's process. Replaces
-    /// the hosts and defaults of the builder's configuration and keeps the rest, so seeds and credentials are enough. The seeds stay only
-    /// if no member answers at its own address.
+    /// Generates a configuration by querying a running cluster, and by inspecting its hosts for what manages
+    /// each node's process. Replaces the hosts and defaults of the builder's configuration and keeps the
+    /// rest, so seeds and credentials are enough. The seeds stay only if no member answers at its own
+    /// address.
     ///
     /// # Errors
     /// Returns the errors of [`build`](Self::build) and [`Cluster::observe`](crate::Cluster::observe).
@@ -77,8 +79,8 @@ impl ClusterBuilder {
         let first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
         observation.hosts = inspect_hosts(inspector.with_host_access_only().with_spec(first.clone())).await;
 
-        // The CA's key can be found only now: it needs sudo, and the certificate directory of a container on its
-        // machine.
+        // The CA's key can be found only now: it needs sudo, and the certificate directory of a container on
+        // its machine.
         let mut second = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
         keep_inspected_hosts(&mut second.host, first.host, &observation);
         if second.cluster.secure && second.certificates.is_none() && !second.host.is_empty() {
@@ -114,8 +116,8 @@ async fn addresses_of_this_machine(observation: &Observation) -> BTreeSet<Addres
     addresses
 }
 
-/// Keeps the hosts whose inspection succeeded. They get the names and SSH destinations of the first draft back,
-/// because the observation knows them by those names.
+/// Keeps the hosts whose inspection succeeded. They get the names and SSH destinations of the first draft
+/// back, because the observation knows them by those names.
 fn keep_inspected_hosts(hosts: &mut Vec<HostSpec>, first_draft: Vec<HostSpec>, observation: &Observation) {
     for (host, first) in hosts.iter_mut().zip(first_draft) {
         host.name = first.name;
@@ -128,7 +130,8 @@ fn keep_inspected_hosts(hosts: &mut Vec<HostSpec>, first_draft: Vec<HostSpec>, o
     });
 }
 
-/// Replaces what the observation knows of each host's certificate directory with the result of a newer inspection.
+/// Replaces what the observation knows of each host's certificate directory with the result of a newer
+/// inspection.
 fn update_certificate_facts(observation: &mut Observation, newer: &BTreeMap<HostName, Fact<HostFacts>>) {
     for (name, newer_facts) in newer {
         let Some(newer_machine) = newer_facts.known().and_then(|facts| facts.machine.as_deref()) else {
@@ -165,10 +168,11 @@ async fn inspect_hosts(builder: ClusterBuilder) -> BTreeMap<HostName, Fact<HostF
 }
 
 impl Draft {
-    /// Creates a draft from `spec`, replacing its hosts and defaults with the hosts of all nodes that are not removed. The observation's
-    /// [hosts](Observation::hosts) show what manages each node's process. `commands` are the nodes' start commands, as returned by
-    /// [`SqlSource::start_commands`](kwdb_scale_sql::SqlSource::start_commands). `is_here` returns `true` for an address of this machine.
-    /// All other hosts are configured for SSH.
+    /// Creates a draft from `spec`, replacing its hosts and defaults with the hosts of all nodes that are not
+    /// removed. The observation's [hosts](Observation::hosts) show what manages each node's process.
+    /// `commands` are the nodes' start commands, as returned by
+    /// [`SqlSource::start_commands`](kwdb_scale_sql::SqlSource::start_commands). `is_here` returns `true` for
+    /// an address of this machine. All other hosts are configured for SSH.
     pub fn of(
         mut spec: ClusterSpec,
         observation: &Observation,
@@ -215,7 +219,8 @@ impl Draft {
         self.spec
     }
 
-    /// Returns notes on what could not be determined, each with its host. A note without a host applies to all hosts.
+    /// Returns notes on what could not be determined, each with its host. A note without a host applies to
+    /// all hosts.
     pub fn open_questions(&self) -> impl Iterator<Item = (Option<&HostName>, &str)> {
         let of_hosts = self
             .spec
@@ -253,8 +258,8 @@ impl fmt::Display for Draft {
     }
 }
 
-/// Drafts a host for each node that is not removed. Also returns the nodes that are left out because they have
-/// no address of their own.
+/// Drafts a host for each node that is not removed. Also returns the nodes that are left out because they
+/// have no address of their own.
 fn draft_hosts(
     observation: &Observation,
     commands: &[StartCommand],
@@ -322,7 +327,8 @@ fn name_from_id(id: NodeId) -> HostName {
     HostName::new(format!("n{}", id.0))
 }
 
-/// Returns the names that the machines give themselves. A host keeps its name in `names` if its machine's is unknown or taken.
+/// Returns the names that the machines give themselves. A host keeps its name in `names` if its machine's is
+/// unknown or taken.
 fn machine_names(
     names: &BTreeMap<NodeId, HostName>,
     observation: &Observation,
@@ -397,7 +403,8 @@ fn extract_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
     }
 }
 
-/// Returns the most common value of a key, if it can be the default. `tables` are the hosts that it would affect.
+/// Returns the most common value of a key, if it can be the default. `tables` are the hosts that it would
+/// affect.
 fn choose_default(key: &str, tables: &[&mut Table]) -> Option<toml::Value> {
     let values: Vec<&toml::Value> = tables.iter().filter_map(|table| table.get(key)).collect();
     let occurrences = |value: &toml::Value| values.iter().filter(|other| **other == value).count();

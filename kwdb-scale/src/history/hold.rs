@@ -7,7 +7,8 @@ use super::initiator::is_controller;
 
 /// Returns a token if a person holds the operation. Each intervention has another token.
 pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -> Option<String> {
-    // The undo with which an operation gives way to a repair or to another host is nobody's wish, and does not end a person's pause.
+    // The undo with which an operation gives way to a repair or to another host is nobody's wish, and does
+    // not end a person's pause.
     let before_giving_way = records.split(|entry| gives_way(&entry.record)).next()?;
     let is_held = if before_giving_way.len() == records.len() {
         is_held(ledger)

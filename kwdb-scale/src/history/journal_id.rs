@@ -13,7 +13,8 @@ const LONGEST_ENCODED_NAME: usize = 180;
 /// The characters of a name that are percent-encoded in an id.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-').remove(b'@');
 
-/// Returns the id of a new journal. It includes the initiator, because a journal's records have no place for that.
+/// Returns the id of a new journal. It includes the initiator, because a journal's records have no place for
+/// that.
 ///
 /// Operations are ordered by id, so the new one sorts after `older` even if the clock has stepped back.
 pub(crate) fn new_journal_id(plan: &Plan, began: Timestamp, by: &str, older: &[String]) -> String {

@@ -56,7 +56,8 @@ pub struct Overlap {
     pub changed: Vec<Changed>,
 }
 
-/// The operations of one cluster, newest first. Operations that were interrupted before their first record are omitted.
+/// The operations of one cluster, newest first. Operations that were interrupted before their first record
+/// are omitted.
 #[derive(Clone, Debug, Default)]
 pub struct History(Vec<Entry>);
 
@@ -126,8 +127,8 @@ impl History {
         Ok(None)
     }
 
-    /// Returns the operation to look at first, apart from a running one: the newest if it is unfinished, and otherwise the one that ended
-    /// last.
+    /// Returns the operation to look at first, apart from a running one: the newest if it is unfinished, and
+    /// otherwise the one that ended last.
     pub fn last(&self) -> Option<&Past> {
         let unfinished = self.newest_unfinished().ok().flatten().filter(|past| !past.is_running);
         unfinished.or_else(|| {
@@ -135,7 +136,8 @@ impl History {
         })
     }
 
-    /// Returns all unfinished operations, newest first. An operation counts as finished if a newer one has carried out the same plan.
+    /// Returns all unfinished operations, newest first. An operation counts as finished if a newer one has
+    /// carried out the same plan.
     pub fn unfinished(&self) -> Vec<&Past> {
         let mut list = self.not_ended();
         list.retain(|past| !self.was_carried_out_later(past));
@@ -175,7 +177,8 @@ impl History {
         self.0.iter().take(position.unwrap_or(0))
     }
 
-    /// Returns the changes of newer operations that an undo of this one would revert, newest first. Empty if it can be undone.
+    /// Returns the changes of newer operations that an undo of this one would revert, newest first. Empty if
+    /// it can be undone.
     ///
     /// # Errors
     /// Returns [`Damaged`] if the journal of a newer operation cannot be read.

@@ -33,7 +33,8 @@ pub struct Outlook {
 pub enum Obstacle {
     /// Someone else has recommissioned this node. Prevents resuming.
     Recommissioned(NodeId),
-    /// A newer operation has carried out the plan, or has removed a node that this one adds. Prevents resuming.
+    /// A newer operation has carried out the plan, or has removed a node that this one adds. Prevents
+    /// resuming.
     Superseded,
     /// An undo would revert changes of a newer operation.
     Overlap(Box<Overlap>),
@@ -50,8 +51,8 @@ struct Choices {
 impl History {
     /// Returns the state of an operation and the possible actions. Performs no I/O.
     ///
-    /// The history records which operation is running. Without an observation, changes to the cluster since the journal's last record are
-    /// not considered.
+    /// The history records which operation is running. Without an observation, changes to the cluster since
+    /// the journal's last record are not considered.
     pub fn outlook(&self, past: &Past, observation: Option<&Observation>) -> Outlook {
         self.outlook_of(past.id(), past.ledger(), past.why(), observation)
     }
@@ -138,7 +139,8 @@ fn marked_nodes(ledger: &Ledger, observation: Option<&Observation>) -> Vec<NodeI
     recommissionable.into_iter().filter(|node| may_be_marked(ledger, observation, *node)).collect()
 }
 
-/// A node that the operation has asked to recommission counts as marked until the members or the journal show otherwise.
+/// A node that the operation has asked to recommission counts as marked until the members or the journal show
+/// otherwise.
 fn may_be_marked(ledger: &Ledger, observation: Option<&Observation>, node: NodeId) -> bool {
     let seen = observation.and_then(|observation| observation.nodes.get(&node)?.decommissioning.known());
     match seen {
@@ -208,7 +210,8 @@ fn list_cures(
     cures
 }
 
-/// Returns `true` if the last run has ended where it needs an answer from a machine. Otherwise a plain resume may well do.
+/// Returns `true` if the last run has ended where it needs an answer from a machine. Otherwise a plain resume
+/// may well do.
 fn has_looked_for_machines(ledger: &Ledger, why: Why) -> bool {
     let is_stopping = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Stop { .. }));
     why != Why::Interrupted && (is_stopping || ledger.cancel == Some(Cancel::Undo))

@@ -17,19 +17,22 @@ use crate::text;
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Why {
-    /// Its process [shut down](crate::Operation::shutdown), exited or was killed. Resume it. If it was being undone or suspended,
-    /// resuming completes that.
+    /// Its process [shut down](crate::Operation::shutdown), exited or was killed. Resume it. If it was being
+    /// undone or suspended, resuming completes that.
     Interrupted,
-    /// A person asked it to stop, and decides when it continues. **Data keeps moving**: its nodes stay marked, and KWDB empties them
-    /// without the guard. To stop that too, [suspend](crate::Cluster::suspend) the operation.
+    /// A person asked it to stop, and decides when it continues. **Data keeps moving**: its nodes stay
+    /// marked, and KWDB empties them without the guard. To stop that too, [suspend](crate::Cluster::suspend)
+    /// the operation.
     ///
-    /// Ctrl-C and [`Operation::stop`](crate::Operation::stop) lead here. `kwscale pause` leads to [`Suspended`](Self::Suspended).
+    /// Ctrl-C and [`Operation::stop`](crate::Operation::stop) lead here. `kwscale pause` leads to
+    /// [`Suspended`](Self::Suspended).
     Paused,
     /// It stopped by itself. Check the reason before you resume it.
     Stopped(StopReason),
     /// It is running, in this process or in another one that shares the lock.
     Running,
-    /// It was [suspended](crate::Operation::suspend): no data moves, and balancing is off until it is resumed or undone.
+    /// It was [suspended](crate::Operation::suspend): no data moves, and balancing is off until it is resumed
+    /// or undone.
     #[doc(alias = "pause")]
     Suspended,
 }
@@ -160,8 +163,8 @@ impl Past {
         &self.ledger
     }
 
-    /// Returns the warnings that its journal preserves: failed hooks, units that are not enabled, and streams that may
-    /// lack rows.
+    /// Returns the warnings that its journal preserves: failed hooks, units that are not enabled, and streams
+    /// that may lack rows.
     pub fn warnings(&self) -> Vec<Warning> {
         self.ledger.warnings()
     }
@@ -186,13 +189,14 @@ impl Past {
         self.last_seen
     }
 
-    /// Returns the time at which a step last ended or, for the most recent operation, at which data last moved. Resuming is not progress.
+    /// Returns the time at which a step last ended or, for the most recent operation, at which data last
+    /// moved. Resuming is not progress.
     pub fn last_progress(&self) -> Timestamp {
         self.last_progress
     }
 
-    /// Returns how long it has run, excluding the time between a stop and a resume. If it was interrupted, that is until
-    /// it was [last seen](Self::last_seen).
+    /// Returns how long it has run, excluding the time between a stop and a resume. If it was interrupted,
+    /// that is until it was [last seen](Self::last_seen).
     pub fn duration(&self) -> SignedDuration {
         self.running_time
     }
@@ -217,7 +221,8 @@ impl Past {
         if self.is_running { Some(Why::Running) } else { Why::from_ledger(&self.ledger) }
     }
 
-    /// Returns a stable name for its state: `running`, `done`, `undone`, `refused`, `yielded`, `stopped` or `cut_off`.
+    /// Returns a stable name for its state: `running`, `done`, `undone`, `refused`, `yielded`, `stopped` or
+    /// `cut_off`.
     pub fn result(&self) -> &'static str {
         match &self.ledger.ended {
             None if self.is_running => "running",
@@ -398,9 +403,9 @@ struct Summary<'a> {
     end: Option<&'a End>,
 }
 
-/// Writes a summary, as in `kwscale history`: `id`, `plan`, `cluster_id`, `goal`, `by`, `began`, `resumed`, `ended`, `seconds`,
-/// `result`, `message`, `warnings`, `steps_done`, `steps`, `why` and `end`. Adds `balancing_off_since` while it is
-/// suspended, and `failed_hooks` if it has ended in spite of them.
+/// Writes a summary, as in `kwscale history`: `id`, `plan`, `cluster_id`, `goal`, `by`, `began`, `resumed`,
+/// `ended`, `seconds`, `result`, `message`, `warnings`, `steps_done`, `steps`, `why` and `end`. Adds
+/// `balancing_off_since` while it is suspended, and `failed_hooks` if it has ended in spite of them.
 impl Serialize for Past {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Ledger { plan, cursor, ended, .. } = &self.ledger;

@@ -34,8 +34,8 @@ impl History {
         Ok(Self(entries))
     }
 
-    /// Returns `true` if this partial history needs the journal `id` to tell whether an older operation counts
-    /// as [unfinished](Self::unfinished). `not_ended` are its operations that have not ended.
+    /// Returns `true` if this partial history needs the journal `id` to tell whether an older operation
+    /// counts as [unfinished](Self::unfinished). `not_ended` are its operations that have not ended.
     fn needs_journal(&self, id: &str, not_ended: &[&Past]) -> bool {
         not_ended.iter().filter(|past| past.id() < id).any(|older| {
             // The id of a journal contains that of its plan.
@@ -103,8 +103,8 @@ impl History {
         self
     }
 
-    /// Reads the journals again that have no end although their operation does not run. It may have ended just
-    /// after the first read.
+    /// Reads the journals again that have no end although their operation does not run. It may have ended
+    /// just after the first read.
     pub(crate) async fn with_late_ends(mut self, journals: &dyn Journals) -> Self {
         for entry in &mut self.0 {
             if let Entry::Operation(past) = entry

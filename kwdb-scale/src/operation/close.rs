@@ -3,12 +3,12 @@
 use crate::cluster::Cluster;
 
 impl Cluster {
-    /// Shuts the running operation down, and keeps this handle and its clones from running another. Await this before your
-    /// process exits.
+    /// Shuts the running operation down, and keeps this handle and its clones from running another. Await
+    /// this before your process exits.
     ///
     /// From now on, a call that would start, resume, suspend or undo an operation fails with
-    /// [`ErrorReason::Closed`](crate::ErrorReason::Closed). If such a call is under way, this waits for it and shuts its
-    /// operation down. The handle can still read and plan.
+    /// [`ErrorReason::Closed`](crate::ErrorReason::Closed). If such a call is under way, this waits for it
+    /// and shuts its operation down. The handle can still read and plan.
     ///
     /// If the future is dropped after its first poll, the handle stays closed, but its operation may go on.
     ///
@@ -23,13 +23,14 @@ impl Cluster {
         self.shutdown().await;
     }
 
-    /// Calls [`Operation::shutdown`](crate::Operation::shutdown) on the operation that this handle or one of its clones runs.
-    /// Returns at once if there is none.
+    /// Calls [`Operation::shutdown`](crate::Operation::shutdown) on the operation that this handle or one of
+    /// its clones runs. Returns at once if there is none.
     ///
     /// The handle stays usable, so another task may resume the operation at once. A process that exits calls
     /// [`close`](Self::close) instead.
     ///
-    /// If the future is dropped after its first poll, the operation still stops, but may not have by the time your process exits.
+    /// If the future is dropped after its first poll, the operation still stops, but may not have by the time
+    /// your process exits.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) {

@@ -16,9 +16,11 @@ const OUTAGE_NOTICED: Duration = Duration::from_secs(60);
 
 /// # Progress, status and history
 impl Cluster {
-    /// Returns the progress of the running operation, or `None` if there is none. The operation may run in any process on this machine.
+    /// Returns the progress of the running operation, or `None` if there is none. The operation may run in
+    /// any process on this machine.
     ///
-    /// Use this where you cannot await. Otherwise use [`progress`](Self::progress), which also sees other machines.
+    /// Use this where you cannot await. Otherwise use [`progress`](Self::progress), which also sees other
+    /// machines.
     ///
     /// # Errors
     /// Returns [`Error::Port`] if the event log beside the operation lock cannot be read.
@@ -29,8 +31,9 @@ impl Cluster {
         }
     }
 
-    /// Returns the progress of the running operation, or `None` if there is none. The operation may run in any process on this
-    /// machine, or on another machine of the shared [store](crate::ClusterBuilder::store).
+    /// Returns the progress of the running operation, or `None` if there is none. The operation may run in
+    /// any process on this machine, or on another machine of the shared
+    /// [store](crate::ClusterBuilder::store).
     ///
     /// Use this to poll. To receive every change, use [`follow`](Self::follow).
     ///

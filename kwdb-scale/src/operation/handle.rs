@@ -17,12 +17,14 @@ use crate::error::Error;
 use crate::history::{Outlook, Why};
 use crate::progress::{Event, Events, SharedRun, Snapshot};
 
-/// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does not stop it.
+/// A handle of an operation that runs as a task. Clones refer to the same operation, and dropping them does
+/// not stop it.
 ///
-/// Call [`Cluster::close`] before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished) lists the operation at
-/// the next start, and does so after a crash too.
+/// Call [`Cluster::close`] before your process exits. [`Cluster::unfinished`](crate::Cluster::unfinished)
+/// lists the operation at the next start, and does so after a crash too.
 ///
-/// Core's [`Operation`](kwdb_scale_core::execute::Operation) of the same name is the executor inside this task. A service does not need it.
+/// Core's [`Operation`](kwdb_scale_core::execute::Operation) of the same name is the executor inside this
+/// task. A service does not need it.
 #[derive(Clone)]
 pub struct Operation(Arc<Handle>);
 
@@ -72,8 +74,8 @@ impl Operation {
         self.0.shared.live().snapshot.clone()
     }
 
-    /// Returns the warnings of this run so far, followed by those that the [journal](crate::Past::warnings) has from
-    /// earlier runs.
+    /// Returns the warnings of this run so far, followed by those that the [journal](crate::Past::warnings)
+    /// has from earlier runs.
     pub fn warnings(&self) -> Vec<Warning> {
         let live = self.0.shared.live();
         let mut earlier = live.ledger.warnings();
@@ -127,13 +129,15 @@ impl Operation {
         }
     }
 
-    /// Stops the operation, and waits until it has stopped. Nodes keep decommissioning, and the operation can be resumed.
+    /// Stops the operation, and waits until it has stopped. Nodes keep decommissioning, and the operation can
+    /// be resumed.
     ///
-    /// The stop waits for the current action, and for ranges that are dropping replicas. A second call stops at once.
+    /// The stop waits for the current action, and for ranges that are dropping replicas. A second call stops
+    /// at once.
     ///
     /// Use this when a person asks for a stop; `kwscale pause` is [`suspend`](Self::suspend).
-    /// [`Cluster::unfinished`](crate::Cluster::unfinished) then reports
-    /// [`Why::Paused`](crate::Why::Paused), so that a restarted service knows not to resume it. A service that exits calls
+    /// [`Cluster::unfinished`](crate::Cluster::unfinished) then reports [`Why::Paused`](crate::Why::Paused),
+    /// so that a restarted service knows not to resume it. A service that exits calls
     /// [`shutdown`](Self::shutdown) instead.
     ///
     /// If the future is dropped after its first poll, the operation still stops.
@@ -154,11 +158,12 @@ impl Operation {
         self.wait().await
     }
 
-    /// Stops the operation at the same safe point as [`stop`](Self::stop), so that your process can exit. The operation becomes
-    /// [`Why::Interrupted`](crate::Why::Interrupted), which a service resumes at its next start.
+    /// Stops the operation at the same safe point as [`stop`](Self::stop), so that your process can exit. The
+    /// operation becomes [`Why::Interrupted`](crate::Why::Interrupted), which a service resumes at its next
+    /// start.
     ///
-    /// Exiting without this loses no record, but it leaves ranges unguarded while they drop replicas. A running hook is cancelled, and is
-    /// repeated when the operation is resumed.
+    /// Exiting without this loses no record, but it leaves ranges unguarded while they drop replicas. A
+    /// running hook is cancelled, and is repeated when the operation is resumed.
     ///
     /// If the future is dropped after its first poll, the operation still stops.
     ///
@@ -178,15 +183,16 @@ impl Operation {
         self.wait().await
     }
 
-    /// Asks the operation to stop so that no more data moves. This is `kwscale pause`. Use [`wait`](Self::wait) to see it stop with
-    /// [`StopReason::Suspended`].
+    /// Asks the operation to stop so that no more data moves. This is `kwscale pause`. Use
+    /// [`wait`](Self::wait) to see it stop with [`StopReason::Suspended`].
     ///
-    /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores the rate. KWDB still repairs
-    /// ranges, and moves relational ones for constraints, localities or full disks. Before that it waits for ranges that are dropping replicas, and lets a node
-    /// finish whose drain or stop has begun.
+    /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores
+    /// the rate. KWDB still repairs ranges, and moves relational ones for constraints, localities or full
+    /// disks. Before that it waits for ranges that are dropping replicas, and lets a node finish whose drain
+    /// or stop has begun.
     ///
-    /// The request is not durable: it is lost if the process ends during the current action. [`Cluster::suspend_running`] waits until the
-    /// journal has it.
+    /// The request is not durable: it is lost if the process ends during the current action.
+    /// [`Cluster::suspend_running`] waits until the journal has it.
     ///
     /// This does not wait, and the request stands if the handle is dropped.
     ///
@@ -207,7 +213,8 @@ impl Operation {
         self.suspend_at(Timestamp::MIN)
     }
 
-    /// Like [`suspend`](Self::suspend), at a later time. The request is not durable: until it is due, it ends with this process.
+    /// Like [`suspend`](Self::suspend), at a later time. The request is not durable: until it is due, it ends
+    /// with this process.
     ///
     /// The request stands if the handle is dropped.
     ///
@@ -226,12 +233,14 @@ impl Operation {
         Ok(())
     }
 
-    /// Undoes the operation: recommissions nodes, and restores settings and the certificates of hosts that did not join. Stopped nodes stay
-    /// stopped.
+    /// Undoes the operation: recommissions nodes, and restores settings and the certificates of hosts that
+    /// did not join. Stopped nodes stay stopped.
     ///
-    /// If the operation has already stopped, this works like [`Cluster::undo`], and the snapshot of this handle keeps showing the stop.
+    /// If the operation has already stopped, this works like [`Cluster::undo`], and the snapshot of this
+    /// handle keeps showing the stop.
     ///
-    /// If the future is dropped after its first poll, a running operation is still undone. If it had stopped, see [`Cluster::undo`].
+    /// If the future is dropped after its first poll, a running operation is still undone. If it had stopped,
+    /// see [`Cluster::undo`].
     ///
     /// ```no_run
     /// # async fn example(operation: kwdb_scale::Operation) -> Result<(), Box<dyn std::error::Error>> {
@@ -289,7 +298,8 @@ impl Operation {
         Stopped { id, end, outlook, warnings: self.warnings().into(), cause: None }
     }
 
-    /// Works out what can be done after `end`. Does without the history or the cluster if they cannot be read.
+    /// Works out what can be done after `end`. Does without the history or the cluster if they cannot be
+    /// read.
     fn read_outlook<'a>(&'a self, id: &'a str, end: &'a End) -> BoxFuture<'a, Arc<Outlook>> {
         Box::pin(async move {
             let mut ledger = Ledger::clone(&self.ledger());

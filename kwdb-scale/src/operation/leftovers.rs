@@ -11,8 +11,8 @@ use crate::error::Error;
 use crate::history::{History, Past};
 
 impl Cluster {
-    /// Removes the certificates and private keys that interrupted operations left on reachable hosts. [`start`](Self::start) also does
-    /// this.
+    /// Removes the certificates and private keys that interrupted operations left on reachable hosts.
+    /// [`start`](Self::start) also does this.
     ///
     /// If the future is dropped, the remaining files stay until the next call.
     ///

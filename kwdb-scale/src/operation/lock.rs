@@ -23,7 +23,8 @@ const OTHERS_ARE_OUT: &str = "the store's lock keeps other machines out now";
 pub(crate) struct HeldLock(Arc<dyn LockGuard>);
 
 impl HeldLock {
-    /// Releases the lock for all clones. Dropping them does so too, but may not finish before the process exits.
+    /// Releases the lock for all clones. Dropping them does so too, but may not finish before the process
+    /// exits.
     pub(crate) async fn unlock(&self) {
         if let Err(error) = self.0.release().await {
             tracing::warn!(error = %error.chain(), "the operation lock is left to expire");

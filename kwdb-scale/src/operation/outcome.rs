@@ -11,7 +11,8 @@ use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::Outlook;
 
-/// The evidence that an operation reached its end state, as reported by the remaining members. For an undo, the list of what was restored.
+/// The evidence that an operation reached its end state, as reported by the remaining members. For an undo,
+/// the list of what was restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Proof {
     pub(super) lines: Vec<String>,
@@ -48,7 +49,8 @@ impl fmt::Display for Proof {
 
 /// An operation that did not reach its end state.
 ///
-/// `Display` prints the reason and what a person must do on one line. The details are in [`evidence`](Self::evidence).
+/// `Display` prints the reason and what a person must do on one line. The details are in
+/// [`evidence`](Self::evidence).
 #[derive(Clone)]
 pub struct Stopped {
     pub(super) id: String,
@@ -70,7 +72,8 @@ impl Stopped {
         &self.end
     }
 
-    /// Returns the reason for the stop. Returns `None` if the operation was undone, or completed before it could be undone.
+    /// Returns the reason for the stop. Returns `None` if the operation was undone, or completed before it
+    /// could be undone.
     pub fn reason(&self) -> Option<StopReason> {
         match &self.end {
             End::Stopped(stopped) => Some(stopped.reason),
@@ -78,7 +81,8 @@ impl Stopped {
         }
     }
 
-    /// Returns the facts behind the stop and what the operation has changed, one per line. After an undo, returns what was restored.
+    /// Returns the facts behind the stop and what the operation has changed, one per line. After an undo,
+    /// returns what was restored.
     pub fn evidence(&self) -> &[String] {
         match &self.end {
             End::Stopped(stopped) => &stopped.evidence,
@@ -91,7 +95,8 @@ impl Stopped {
         self.cause.as_deref()
     }
 
-    /// Returns the possible actions. If a person has to act before the operation can continue, that comes first.
+    /// Returns the possible actions. If a person has to act before the operation can continue, that comes
+    /// first.
     pub fn cures(&self) -> Vec<Cure> {
         self.cause.as_ref().map_or_else(|| self.outlook.cures.clone(), |cause| cause.cures())
     }

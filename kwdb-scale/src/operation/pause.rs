@@ -17,13 +17,14 @@ use crate::history::{Past, Why};
 const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task. This runs no hook, drain or stop.
-    /// For one that is running, use [`suspend_running`](Self::suspend_running).
+    /// [Suspends](Operation::suspend) an operation that was stopped or interrupted, as a task. This runs no
+    /// hook, drain or stop. For one that is running, use [`suspend_running`](Self::suspend_running).
     ///
-    /// The journal records the request before this returns. After a crash, resuming the operation completes the suspension.
+    /// The journal records the request before this returns. After a crash, resuming the operation completes
+    /// the suspension.
     ///
-    /// If the future is dropped, the task does not start and the lock is released. If the journal already has the request, the operation is
-    /// listed as [interrupted](Why::Interrupted).
+    /// If the future is dropped, the task does not start and the lock is released. If the journal already has
+    /// the request, the operation is listed as [interrupted](Why::Interrupted).
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), Box<dyn std::error::Error>> {
@@ -42,12 +43,13 @@ impl Cluster {
         self.run_again(past, Some(Purpose::Suspend), ResumeOptions::default()).await
     }
 
-    /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever process it runs. Another machine can be reached only through a shared
-    /// [store](crate::ClusterBuilder::store).
-    /// Returns when its journal has the request, which is after its current action, or when it has ended. No other operation is
-    /// paused in its place.
+    /// Asks a [running](Self::running) operation to [suspend](Operation::suspend) itself, in whichever
+    /// process it runs. Another machine can be reached only through a shared
+    /// [store](crate::ClusterBuilder::store). Returns when its journal has the request, which is after its
+    /// current action, or when it has ended. No other operation is paused in its place.
     ///
-    /// If the future is dropped after its first poll, the request stands, but it may not be in the journal yet.
+    /// If the future is dropped after its first poll, the request stands, but it may not be in the journal
+    /// yet.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
@@ -59,8 +61,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause)
-    /// if it removes dead nodes, is being undone, does not react, or is interrupted before it records the request.
+    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause) if it removes dead
+    /// nodes, is being undone, does not react, or is interrupted before it records the request.
     #[doc(alias = "pause")]
     pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
         may_suspend(past.ledger())?;

@@ -51,7 +51,8 @@ impl Plan {
     /// Checks that the operation of this plan could be [suspended](crate::Operation::suspend).
     ///
     /// # Errors
-    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause) if it removes dead nodes.
+    /// Returns [`Error::Port`] with [`CannotPause`](crate::ErrorReason::CannotPause) if it removes dead
+    /// nodes.
     pub fn may_suspend(&self) -> Result<(), Error> {
         must_be_no_repair(self)
     }

@@ -23,7 +23,8 @@ use crate::review::{CheckInputs, SharedRows};
 
 type WorkUnderLock<'a> = Box<dyn FnOnce(Arc<HeldLock>) -> BoxFuture<'a, Result<(), Error>> + Send + 'a>;
 
-/// The options of [`Cluster::resume_with`] and [`Cluster::undo_with`]. The default resumes the operation as it was planned.
+/// The options of [`Cluster::resume_with`] and [`Cluster::undo_with`]. The default resumes the operation as
+/// it was planned.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct ResumeOptions {
@@ -37,7 +38,8 @@ pub struct ResumeOptions {
 }
 
 impl ResumeOptions {
-    /// Records the initiator, such as a user of your service. The default is the user and machine that run this process.
+    /// Records the initiator, such as a user of your service. The default is the user and machine that run
+    /// this process.
     ///
     /// The history returns the first 64 characters as they were given. See [`Plan::by`](crate::Plan::by) for
     /// the reserved prefixes.
@@ -50,15 +52,17 @@ impl ResumeOptions {
         Self { ignore_streams: true, ..self }
     }
 
-    /// States that these machines will never come back, so that the operation no longer waits for them. Name leaving nodes
-    /// or new hosts of the operation, as [`Cure::ResumeIfGone`](crate::Cure::ResumeIfGone) does.
+    /// States that these machines will never come back, so that the operation no longer waits for them. Name
+    /// leaving nodes or new hosts of the operation, as [`Cure::ResumeIfGone`](crate::Cure::ResumeIfGone)
+    /// does.
     ///
-    /// For a leaving node, this replaces only the proof that its process has ended. The node must still be marked, empty
-    /// and down, and its [`removed`](crate::Hooks::removed) hook gets `is_gone`. On a new host, an undo leaves the
-    /// certificates and the installation.
+    /// For a leaving node, this replaces only the proof that its process has ended. The node must still be
+    /// marked, empty and down, and its [`removed`](crate::Hooks::removed) hook gets `is_gone`. On a new host,
+    /// an undo leaves the certificates and the installation.
     ///
-    /// The resume is refused if the operation does not have one of the machines, or if its node is live. Only an undo
-    /// accepts a new host, or a leaving node that is not marked, because the plan cannot be finished without those.
+    /// The resume is refused if the operation does not have one of the machines, or if its node is live. Only
+    /// an undo accepts a new host, or a leaving node that is not marked, because the plan cannot be finished
+    /// without those.
     pub fn gone<N: Into<NodeRef>>(self, machines: impl IntoIterator<Item = N>) -> Self {
         Self { gone: machines.into_iter().map(Into::into).collect(), ..self }
     }
@@ -70,8 +74,8 @@ impl Cluster {
     /// This also ends a pause that began after `past` was read. A service that resumes by itself should call
     /// [`Unfinished::resume`](crate::Unfinished::resume), which refuses then.
     ///
-    /// If the future is dropped, the task does not start and the lock is released. If the journal already has the request, the operation is
-    /// listed as [interrupted](Why::Interrupted), even if it was paused before.
+    /// If the future is dropped, the task does not start and the lock is released. If the journal already has
+    /// the request, the operation is listed as [interrupted](Why::Interrupted), even if it was paused before.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster, id: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -83,8 +87,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended. An undo that
-    /// has begun can also fail as [`undo`](Self::undo) does.
+    /// Returns [`Error::Busy`] while another operation runs, and [`Error::Ended`] if this one has ended. An
+    /// undo that has begun can also fail as [`undo`](Self::undo) does.
     pub async fn resume(&self, past: &Past) -> Result<Operation, Error> {
         self.resume_with(past, ResumeOptions::default()).await
     }
@@ -108,10 +112,11 @@ impl Cluster {
 
     /// Undoes an operation as a task. [`Operation::wait`] reports what was restored.
     ///
-    /// The journal records the request before this returns. After a crash, resuming the operation continues the undo.
+    /// The journal records the request before this returns. After a crash, resuming the operation continues
+    /// the undo.
     ///
-    /// If the future is dropped, the task does not start and the lock is released. If the journal already has the request, the operation is
-    /// listed as [interrupted](Why::Interrupted).
+    /// If the future is dropped, the task does not start and the lock is released. If the journal already has
+    /// the request, the operation is listed as [interrupted](Why::Interrupted).
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster, past: kwdb_scale::Past) -> Result<(), Box<dyn std::error::Error>> {
@@ -121,8 +126,9 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] with [`ErrorReason::UndoRefused`] if the undo would
-    /// revert changes of a newer operation, or with [`ErrorReason::JournalDamaged`] if those are unknown.
+    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Port`] with [`ErrorReason::UndoRefused`]
+    /// if the undo would revert changes of a newer operation, or with [`ErrorReason::JournalDamaged`] if
+    /// those are unknown.
     pub async fn undo(&self, past: &Past) -> Result<Operation, Error> {
         self.undo_with(past, ResumeOptions::default()).await
     }
@@ -155,7 +161,8 @@ impl Cluster {
         self.run_again_after(past, purpose, options, Box::new(|_| Box::pin(async { Ok(()) })))
     }
 
-    /// Like [`run_again`](Self::run_again), but does `work` under the lock first. If that fails, nothing is recorded.
+    /// Like [`run_again`](Self::run_again), but does `work` under the lock first. If that fails, nothing is
+    /// recorded.
     pub(crate) fn run_again_after<'a>(
         &'a self,
         past: &'a Past,
@@ -231,7 +238,8 @@ impl Cluster {
         })
     }
 
-    /// Fails if the operation was halted after it was listed. The caller holds the lock, so that cannot change.
+    /// Fails if the operation was halted after it was listed. The caller holds the lock, so that cannot
+    /// change.
     async fn must_be_as_listed(&self, listed: &Past) -> Result<(), Error> {
         let now =
             Past::read(&*self.0.journals, listed.id()).await.map_err(|e| Error::port("the journals", e))?;

@@ -30,12 +30,13 @@ use crate::review::{CheckInputs, SharedRows};
 impl Cluster {
     /// Starts a plan as a task. An empty plan completes immediately.
     ///
-    /// A plan that clears old data must be [approved](crate::Plan::approve) first. The task compares the cluster with the plan before it
-    /// changes anything. If they differ, [`Operation::wait`] returns
+    /// A plan that clears old data must be [approved](crate::Plan::approve) first. The task compares the
+    /// cluster with the plan before it changes anything. If they differ, [`Operation::wait`] returns
     /// [`StopReason::Refused`](kwdb_scale_core::execute::StopReason::Refused).
     ///
-    /// If the future is dropped, the task does not start and the lock is released. If the journal was already written, the operation is
-    /// listed as [interrupted](crate::Why::Interrupted). Once this returns, dropping the [`Operation`] does not stop it.
+    /// If the future is dropped, the task does not start and the lock is released. If the journal was already
+    /// written, the operation is listed as [interrupted](crate::Why::Interrupted). Once this returns,
+    /// dropping the [`Operation`] does not stop it.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), Box<dyn std::error::Error>> {
@@ -46,9 +47,10 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`] or [`Error::OtherCluster`]. Returns
-    /// [`Error::Refused`] if a check of the configuration or a [custom check](crate::ClusterBuilder::check) refuses; both run again here.
-    /// Unless it is a repair, a plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
+    /// Returns [`Error::Busy`] while another operation runs, [`Error::Consent`], [`Error::Unfinished`] or
+    /// [`Error::OtherCluster`]. Returns [`Error::Refused`] if a check of the configuration or a
+    /// [custom check](crate::ClusterBuilder::check) refuses; both run again here. Unless it is a repair, a
+    /// plan is also refused if it was made with other [hooks](crate::Hooks) than are configured now.
     pub async fn start(&self, order: impl Into<Start>) -> Result<Operation, Error> {
         self.start_order(order.into()).await
     }
@@ -57,7 +59,8 @@ impl Cluster {
         Box::pin(self.start_after(order, |_| async { Ok(()) }))
     }
 
-    /// Like [`start`](Self::start), but does `work` under the lock first. If that fails, no journal is written.
+    /// Like [`start`](Self::start), but does `work` under the lock first. If that fails, no journal is
+    /// written.
     pub(crate) async fn start_after<F>(
         &self,
         order: Start,
@@ -132,7 +135,8 @@ impl Cluster {
         Ok(Run { id, operation, lock, clock, means, began, progressed: began, by, notes })
     }
 
-    /// Checks whether a plan could be started now. Use it before you ask a person for confirmation. [`start`](Self::start) checks again.
+    /// Checks whether a plan could be started now. Use it before you ask a person for confirmation.
+    /// [`start`](Self::start) checks again.
     ///
     /// # Errors
     /// See [`start`](Self::start).
@@ -142,8 +146,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks that a plan may start, and takes the lock. With `compares_configuration`, also compares the configuration
-    /// with the cluster.
+    /// Checks that a plan may start, and takes the lock. With `compares_configuration`, also compares the
+    /// configuration with the cluster.
     fn check_and_lock<'a>(
         &'a self,
         order: &'a Start,
@@ -178,8 +182,8 @@ impl Cluster {
             self.0.access.check_can_certify(certified)?;
             self.check_again(&plan.request, &plan.findings, compares_configuration).await?;
 
-            // Read the journals under the lock, because a running operation's journal looks like an interrupted
-            // one's.
+            // Read the journals under the lock, because a running operation's journal looks like an
+            // interrupted one's.
             let lock = self.lock(&CoreOperation::lock_label(plan), is_repair).await?;
             let history = lock.unlock_on_error(self.check_history(&plan.cluster_id, is_repair)).await?;
             Ok((lock, history))
@@ -214,8 +218,8 @@ impl Cluster {
         Some(format!("the plan's hooks ({planned}) differ from the configured ones ({configured})"))
     }
 
-    /// Repeats the caller's checks and, if `compares_configuration` is `true`, the checks of the configuration. Their
-    /// refusals are returned as an error, before the operation and its preflight start.
+    /// Repeats the caller's checks and, if `compares_configuration` is `true`, the checks of the
+    /// configuration. Their refusals are returned as an error, before the operation and its preflight start.
     pub(super) async fn check_again(
         &self,
         request: &Request,

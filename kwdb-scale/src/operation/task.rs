@@ -115,7 +115,8 @@ impl Task {
         advance
     }
 
-    /// Completes the event logs and releases the lock, so that the caller may start another operation at once.
+    /// Completes the event logs and releases the lock, so that the caller may start another operation at
+    /// once.
     async fn close(self, end: &End) {
         if self.shared.live().snapshot.end.is_none() {
             self.publish(Progress::Ended { end: end.clone() });

@@ -14,8 +14,8 @@ use crate::journals::damage_error;
 impl Cluster {
     /// Lists the interrupted and stopped operations, newest first. Call it when your service starts.
     ///
-    /// [Running](Self::running) and refused operations are not listed. Use [`Unfinished::why`] to distinguish an operation that a person
-    /// paused from one that was interrupted.
+    /// [Running](Self::running) and refused operations are not listed. Use [`Unfinished::why`] to distinguish
+    /// an operation that a person paused from one that was interrupted.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -31,8 +31,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Fails if the cluster cannot be read, and with [`JournalDamaged`](crate::ErrorReason::JournalDamaged) if a
-    /// [recent](Self::recent_history) or unfinished journal cannot.
+    /// Fails if the cluster cannot be read, and with [`JournalDamaged`](crate::ErrorReason::JournalDamaged)
+    /// if a [recent](Self::recent_history) or unfinished journal cannot.
     pub async fn unfinished(&self) -> Result<Vec<Unfinished>, Error> {
         let cluster = self.id().await?;
         self.identify_store().await;

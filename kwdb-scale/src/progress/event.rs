@@ -59,7 +59,8 @@ pub struct Snapshot {
     /// The number of ranges on new nodes, and their number once the spread is even.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<(u64, u64)>,
-    /// The time at which a step last ended or data last moved, or else its start. `None` if an older release runs it.
+    /// The time at which a step last ended or data last moved, or else its start. `None` if an older release
+    /// runs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_progress: Option<Timestamp>,
     /// The estimated time until the replicas have moved, if known.

@@ -14,9 +14,9 @@ const REPEAT_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 
 /// Selects the events that are worth a line in a log, as `kwscale apply` does.
 ///
-/// An operation reports after every poll. The filter passes each step, action and note, an update of a count or a
-/// wait every five seconds, and an unchanged one once a minute. It leaves out details, and events whose text another
-/// event or the result has, such as [`Progress::Warning`].
+/// An operation reports after every poll. The filter passes each step, action and note, an update of a count
+/// or a wait every five seconds, and an unchanged one once a minute. It leaves out details, and events whose
+/// text another event or the result has, such as [`Progress::Warning`].
 ///
 /// ```no_run
 /// # async fn example(operation: kwdb_scale::Operation) {
@@ -38,7 +38,8 @@ pub struct EventFilter {
 }
 
 impl EventFilter {
-    /// Progress is shown in bytes only from this size on. Below it, the number of replicas determines the duration.
+    /// Progress is shown in bytes only from this size on. Below it, the number of replicas determines the
+    /// duration.
     #[doc(hidden)]
     pub const MIN_BYTES_SHOWN: u64 = 256 << 20;
 

@@ -19,8 +19,8 @@ use crate::spec::Resolved;
 impl Cluster {
     /// Compares the configuration with the cluster. A review includes these checks.
     ///
-    /// Finds hosts whose address is another name of a member's, and seeds that are not members. With a request, also checks the localities
-    /// and stores of the hosts that it concerns.
+    /// Finds hosts whose address is another name of a member's, and seeds that are not members. With a
+    /// request, also checks the localities and stores of the hosts that it concerns.
     pub(crate) async fn compare_configuration(
         &self,
         observation: &Observation,

@@ -43,7 +43,8 @@ impl Cluster {
         Error::Refused(refusal)
     }
 
-    /// Returns [`Review::first`](super::Review::first), and the hosts on which that operation may have started a node that has not joined.
+    /// Returns [`Review::first`](super::Review::first), and the hosts on which that operation may have
+    /// started a node that has not joined.
     pub(crate) async fn first_cure(&self, observation: &Observation) -> Option<(Cure, Vec<HostName>)> {
         if matches!(self.progress().await, Ok(Some(_))) {
             return Some((Cure::WAIT_FOR_RUNNING, Vec::new()));

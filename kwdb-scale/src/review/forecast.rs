@@ -23,7 +23,8 @@ const LARGEST_CLOCK_OFFSET: SignedDuration = SignedDuration::from_secs(10);
 const CLOCK_SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_millis(300);
 
 impl Cluster {
-    /// Estimates the cost of a plan. `observation` must be the one that the plan was based on, or a newer one.
+    /// Estimates the cost of a plan. `observation` must be the one that the plan was based on, or a newer
+    /// one.
     pub(crate) async fn estimate_cost(&self, observation: &Observation, plan: &Plan) -> Forecast {
         let mut measured = Measured::by(self.recent_removals(&plan.cluster_id).await);
         self.measure_data(observation, plan, &mut measured).await;

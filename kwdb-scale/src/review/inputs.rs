@@ -28,7 +28,8 @@ pub(crate) type SharedRows = Arc<OnceLock<Comparison>>;
 /// Supplies these inputs to core.
 pub(crate) struct CheckInputs {
     pub(crate) cluster: Cluster,
-    /// `false` if the caller's checks have just run. They may refuse while an operation is running, so they are not repeated within it.
+    /// `false` if the caller's checks have just run. They may refuse while an operation is running, so they
+    /// are not repeated within it.
     pub(crate) runs_checks: bool,
     /// The hosts that the change adds.
     pub(crate) joining: Vec<HostName>,
@@ -43,7 +44,8 @@ impl Caller for CheckInputs {
         self.cluster.add_own_details(observation, details).await;
         details.transient_errors.extend(self.awaited.transient_errors());
 
-        // This reads all journals. Checks ask how a removed node ended only to decide whether its data may be deleted.
+        // This reads all journals. Checks ask how a removed node ended only to decide whether its data may be
+        // deleted.
         if self.joining.iter().any(|host| has_old_data(observation, host)) {
             self.cluster.add_stopped_nodes(observation, details).await;
         }

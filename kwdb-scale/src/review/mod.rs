@@ -36,22 +36,25 @@ pub use request::ReviewRequest;
 pub struct Review {
     /// The change, with the configured hosts and hooks.
     pub request: Request,
-    /// The state of the cluster and its hosts. For the removal of dead nodes, it assumes that [`gives_way`](Self::gives_way) are undone.
+    /// The state of the cluster and its hosts. For the removal of dead nodes, it assumes that
+    /// [`gives_way`](Self::gives_way) are undone.
     pub observation: Observation,
     /// The nodes that join and leave, and the [findings](Self::findings) with their remedies.
     pub assessment: Assessment,
     /// The cures for the refusals. Empty if there is a plan.
     pub cures: Vec<Cure>,
-    /// The action that must precede any other change: to [wait](Cure::Wait) for a running operation, or to [resume](Cure::Resume) or
-    /// [undo](Cure::Undo) one that left a node marked or half started.
+    /// The action that must precede any other change: to [wait](Cure::Wait) for a running operation, or to
+    /// [resume](Cure::Resume) or [undo](Cure::Undo) one that left a node marked or half started.
     pub first: Option<Cure>,
     /// The unfinished operations that the removal of dead nodes undoes before it begins, newest first.
     pub gives_way: Vec<Past>,
     /// The plan. `None` if a check refuses the change.
     pub plan: Option<Plan>,
-    /// The bytes to move, the duration, and the disk usage afterwards. `None` if there is no plan, or it is empty.
+    /// The bytes to move, the duration, and the disk usage afterwards. `None` if there is no plan, or it is
+    /// empty.
     ///
-    /// The duration comes from recent removals if their journals are readable, and otherwise from the servers' settings.
+    /// The duration comes from recent removals if their journals are readable, and otherwise from the
+    /// servers' settings.
     pub forecast: Option<Forecast>,
 }
 
@@ -61,8 +64,8 @@ impl Review {
         &self.assessment.findings
     }
 
-    /// Returns a JSON object with `refused`, `findings`, `cures`, `first`, `gives_way` (the ids of those operations), `plan` and
-    /// `forecast`. The observation is left out, because it can be very large.
+    /// Returns a JSON object with `refused`, `findings`, `cures`, `first`, `gives_way` (the ids of those
+    /// operations), `plan` and `forecast`. The observation is left out, because it can be very large.
     pub fn to_json(&self) -> Value {
         json!({
             "refused": self.plan.is_none(),
@@ -88,8 +91,8 @@ impl Review {
 impl Cluster {
     /// Plans a change without modifying the cluster. Pass the plan to [`start`](Self::start).
     ///
-    /// Right after another change, use [`plan_within`](Self::plan_within), which waits for the cluster to settle. To show a
-    /// person the warnings and the cost first, use [`review`](Self::review).
+    /// Right after another change, use [`plan_within`](Self::plan_within), which waits for the cluster to
+    /// settle. To show a person the warnings and the cost first, use [`review`](Self::review).
     ///
     /// # Errors
     /// Returns [`Error::Refused`] with all reasons and their cures. See also [`review`](Self::review).
@@ -97,9 +100,11 @@ impl Cluster {
         self.plan_within(change, Duration::ZERO).await
     }
 
-    /// Plans a change, and retries for up to `patience` while all refusals are temporary, or no member answers.
+    /// Plans a change, and retries for up to `patience` while all refusals are temporary, or no member
+    /// answers.
     ///
-    /// Checks often refuse right after another change. For example, nodes report their disk usage only every 10 seconds.
+    /// Checks often refuse right after another change. For example, nodes report their disk usage only every
+    /// 10 seconds.
     ///
     /// # Errors
     /// See [`plan`](Self::plan).
@@ -110,7 +115,8 @@ impl Cluster {
 
     /// Checks and plans a change, and estimates its cost, without modifying the cluster.
     ///
-    /// Takes a [`Change`], or a [`ReviewRequest`] to wait for temporary refusals to clear. A refusal is part of the result, not an error.
+    /// Takes a [`Change`], or a [`ReviewRequest`] to wait for temporary refusals to clear. A refusal is part
+    /// of the result, not an error.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -126,8 +132,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Unreadable`] if the cluster cannot be [observed](Self::observe), and [`Error::Spec`] if certificates are requested
-    /// but the configuration does not allow making them.
+    /// Returns [`Error::Unreadable`] if the cluster cannot be [observed](Self::observe), and [`Error::Spec`]
+    /// if certificates are requested but the configuration does not allow making them.
     pub async fn review<'a>(&self, change: impl Into<ReviewRequest<'a>>) -> Result<Review, Error> {
         let ReviewRequest { change, patience, on_wait, rows } = change.into();
         let request = self.request_for(change)?;
@@ -143,8 +149,8 @@ impl Cluster {
             {
                 review.forecast = Some(self.estimate_cost(&review.observation, plan).await);
                 if plan.marks_dead_nodes() {
-                    // Observe again, because the review's observation assumes that these operations are already
-                    // undone.
+                    // Observe again, because the review's observation assumes that these operations are
+                    // already undone.
                     review.gives_way = self.operations_blocking_repair(&self.observe().await?).await;
                 }
             }

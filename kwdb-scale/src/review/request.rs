@@ -43,7 +43,8 @@ impl<'a> ReviewRequest<'a> {
         }
     }
 
-    /// Retries for up to `patience` while all refusals are temporary. No command runs on a host while SQL alone shows a refusal.
+    /// Retries for up to `patience` while all refusals are temporary. No command runs on a host while SQL
+    /// alone shows a refusal.
     pub fn patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }

@@ -1,8 +1,9 @@
 //! Proves that the replicas which remain after a stop have caught up.
 //!
-//! A restarted node is live and ready while it still waits for snapshots or replays logs, and a write that needs
-//! it for a quorum waits too. No gauge shows that in time, and idle followers stay in `StateProbe` for minutes.
-//! So a replica counts only once its leader sees it reach a commit index that was read a moment earlier.
+//! A restarted node is live and ready while it still waits for snapshots or replays logs, and a write that
+//! needs it for a quorum waits too. No gauge shows that in time, and idle followers stay in `StateProbe` for
+//! minutes. So a replica counts only once its leader sees it reach a commit index that was read a moment
+//! earlier.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,8 @@ use crate::error::Error;
 
 /// The number of ranges that are tested together. It limits the size of a reply, and so the memory.
 const RANGES_PER_BATCH: usize = 1000;
-/// The pauses in milliseconds before ranges are read again. Their sum is the time by which a follower may trail.
+/// The pauses in milliseconds before ranges are read again. Their sum is the time by which a follower may
+/// trail.
 const REREAD_PAUSES_MS: [u64; 4] = [20, 180, 800, 1000];
 /// The time within which a range that was woken elects a leader.
 const LONGEST_ELECTION: Duration = Duration::from_secs(10);
@@ -40,7 +42,8 @@ impl Cluster {
     ) -> Option<Untested> {
         let stores = LiveStores::new(observation, &answer.nodes);
 
-        // A node that has just restarted votes before its liveness is renewed, so one that seems down counts too.
+        // A node that has just restarted votes before its liveness is renewed, so one that seems down counts
+        // too.
         let stopping: Vec<&Node> = answer.nodes.iter().filter_map(|id| observation.nodes.get(id)).collect();
         let all_ranges = observation.ranges.known().into_iter().flatten();
         let ranges: Vec<&RangeRow> =
@@ -164,7 +167,8 @@ struct PendingRange<'a> {
 }
 
 impl PendingRange<'_> {
-    /// Records a report of the leader. Returns `true` if a quorum of remaining replicas has reached the target.
+    /// Records a report of the leader. Returns `true` if a quorum of remaining replicas has reached the
+    /// target.
     fn record(&mut self, progress: &RaftProgress, stores: &LiveStores<'_>) -> bool {
         let target = *self.target.get_or_insert(progress.commit);
 
@@ -199,8 +203,8 @@ impl LagSurvey<'_> {
         Ok(())
     }
 
-    /// Touches the ranges without a leader, because an idle one elects none by itself. Returns `false` if there are
-    /// none, or if that fails.
+    /// Touches the ranges without a leader, because an idle one elects none by itself. Returns `false` if
+    /// there are none, or if that fails.
     async fn wake_leaderless(&self, gateway: &Address) -> bool {
         let leaderless = Vec::from_iter(self.lag.leaderless.iter().copied());
         for batch in leaderless.chunks(RANGES_PER_BATCH) {
@@ -216,7 +220,8 @@ impl LagSurvey<'_> {
         !leaderless.is_empty()
     }
 
-    /// Reads the ranges until each has a quorum that has caught up, or the pauses run out. Adds the rest to `lag`.
+    /// Reads the ranges until each has a quorum that has caught up, or the pauses run out. Adds the rest to
+    /// `lag`.
     async fn test_batch(&mut self, ranges: &[&RangeRow]) -> Result<(), ReadFailure> {
         let mut pending: Vec<PendingRange<'_>> =
             ranges.iter().map(|range| PendingRange { range, target: None, behind: Vec::new() }).collect();
@@ -259,7 +264,8 @@ impl LagSurvey<'_> {
         }
         let replies = join_all(holders.values().map(|(node, ranges)| self.read_progress(node, ranges))).await;
 
-        // The source is absent only if it is so for all nodes. Otherwise one denial would hide what others report.
+        // The source is absent only if it is so for all nodes. Otherwise one denial would hide what others
+        // report.
         self.has_source |= replies.iter().any(|reply| !matches!(reply, Err(ReadFailure::NoSource(_))));
         let mut reports = Vec::new();
         for reply in replies {

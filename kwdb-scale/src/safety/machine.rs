@@ -7,7 +7,8 @@ use kwdb_scale_core::safety::ok_to_stop;
 use kwdb_scale_core::topology::NodeId;
 use serde::Serialize;
 
-/// The other nodes on the machines of those that [`Cluster::ok_to_stop`](crate::Cluster::ok_to_stop) was asked about.
+/// The other nodes on the machines of those that [`Cluster::ok_to_stop`](crate::Cluster::ok_to_stop) was
+/// asked about.
 ///
 /// Nodes share a machine if they advertise the same host, other than a loopback address.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -15,8 +16,8 @@ use serde::Serialize;
 pub struct SharedMachine {
     /// The nodes that run there, and were not named.
     pub other_nodes: Vec<NodeId>,
-    /// `true` if the answer is yes, and every range also keeps its quorum without the other nodes. Name all of them in one question
-    /// to test that the remaining replicas have caught up.
+    /// `true` if the answer is yes, and every range also keeps its quorum without the other nodes. Name all
+    /// of them in one question to test that the remaining replicas have caught up.
     pub may_all_stop: bool,
 }
 

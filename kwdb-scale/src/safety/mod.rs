@@ -1,6 +1,7 @@
 //! Answers whether nodes may be stopped, and whether their disks may be wiped.
 //!
-//! Core answers from an observation. These modules add what only the members and the hosts themselves can show.
+//! Core answers from an observation. These modules add what only the members and the hosts themselves can
+//! show.
 
 mod caught_up;
 mod machine;
@@ -27,7 +28,8 @@ use crate::error::Error;
 
 /// The answer of [`Cluster::ok_to_stop`] or [`Cluster::safe_to_wipe`].
 ///
-/// Dereferences to core's [`Answer`](CoreAnswer), which has [`is_yes`](CoreAnswer::is_yes), the objections and the evidence.
+/// Dereferences to core's [`Answer`](CoreAnswer), which has [`is_yes`](CoreAnswer::is_yes), the objections
+/// and the evidence.
 #[derive(Clone, Serialize)]
 #[must_use = "the answer may be no"]
 pub struct Answer {
@@ -52,7 +54,8 @@ pub enum Untested {
     Streams,
     /// A process may still use the directories of a node, whose host is not configured.
     Directories,
-    /// `VACUUM TS DATABASES` may run, because the query for it has failed. [`StopRequest::require_proof`] makes that a no.
+    /// `VACUUM TS DATABASES` may run, because the query for it has failed. [`StopRequest::require_proof`]
+    /// makes that a no.
     Vacuum,
 }
 
@@ -61,7 +64,8 @@ impl Answer {
         Self { yes: answer.is_yes(), answer, untested, shared_machine: None, observation }
     }
 
-    /// Returns the tests that were not possible. After an objection, further tests are neither tried nor listed.
+    /// Returns the tests that were not possible. After an objection, further tests are neither tried nor
+    /// listed.
     pub fn untested(&self) -> &[Untested] {
         &self.untested
     }

@@ -41,8 +41,8 @@ impl<'a> StopRequest<'a> {
         }
     }
 
-    /// Asks again for up to `patience` while the answer is no or no node answers. An objection that time does not
-    /// resolve, such as an enabled stream, ends the wait at once.
+    /// Asks again for up to `patience` while the answer is no or no node answers. An objection that time does
+    /// not resolve, such as an enabled stream, ends the wait at once.
     pub fn patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
@@ -52,8 +52,8 @@ impl<'a> StopRequest<'a> {
         Self { on_wait: Box::new(on_wait), ..self }
     }
 
-    /// Answers no if it cannot be tested whether the other replicas have caught up, or whether a vacuum runs. Use it to
-    /// restart nodes in turn.
+    /// Answers no if it cannot be tested whether the other replicas have caught up, or whether a vacuum runs.
+    /// Use it to restart nodes in turn.
     pub fn require_proof(self) -> Self {
         Self { requires_proof: true, ..self }
     }
@@ -83,14 +83,15 @@ impl fmt::Debug for StopRequest<'_> {
 
 /// # Asking before a reboot or a wipe
 impl Cluster {
-    /// Answers yes if every range can still commit writes when the nodes stop now, no removal needs them, no stream is enabled, and no
-    /// `VACUUM TS DATABASES` is known to run. Before a reboot, also see [`Answer::shared_machine`].
-    /// Changes nothing and takes no lock, so act on a yes at once, and from one place only.
-    /// If idle ranges have lost their leader, this wakes them and waits 10 s for their elections.
+    /// Answers yes if every range can still commit writes when the nodes stop now, no removal needs them, no
+    /// stream is enabled, and no `VACUUM TS DATABASES` is known to run. Before a reboot, also see
+    /// [`Answer::shared_machine`]. Changes nothing and takes no lock, so act on a yes at once, and from one
+    /// place only. If idle ranges have lost their leader, this wakes them and waits 10 s for their elections.
     ///
-    /// A replica counts towards a quorum only if its leader sees it caught up. That test needs the admin RPC. It is
-    /// skipped with `control = "command-line"`, if the RPC denies the credentials, or if a port of your own lacks
-    /// [`raft_progress`](kwdb_scale_core::ports::DecommissionControl::raft_progress). [`Answer::untested`] then says so.
+    /// A replica counts towards a quorum only if its leader sees it caught up. That test needs the admin RPC.
+    /// It is skipped with `control = "command-line"`, if the RPC denies the credentials, or if a port of your
+    /// own lacks [`raft_progress`](kwdb_scale_core::ports::DecommissionControl::raft_progress).
+    /// [`Answer::untested`] then says so.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -107,8 +108,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is not
-    /// configured or has no node.
+    /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is
+    /// not configured or has no node.
     pub async fn ok_to_stop<'a>(&self, request: impl Into<StopRequest<'a>>) -> Result<Answer, Error> {
         let StopRequest { nodes, ignores_streams, requires_proof, patience, mut on_wait } = request.into();
         let clock = self.ports().clock;
@@ -181,8 +182,9 @@ impl Cluster {
         objections.into_iter().flatten().collect()
     }
 
-    /// Objects while `VACUUM TS DATABASES` is known to run. A node that shuts down cannot read a table's descriptor,
-    /// so its vacuum takes the table for dropped, and erases the rows (kwdb_resolve.go, ts_vgroup.cpp).
+    /// Objects while `VACUUM TS DATABASES` is known to run. A node that shuts down cannot read a table's
+    /// descriptor, so its vacuum takes the table for dropped, and erases the rows (kwdb_resolve.go,
+    /// ts_vgroup.cpp).
     async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) -> Option<Untested> {
         let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
         let has_series =

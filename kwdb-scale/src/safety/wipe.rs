@@ -17,8 +17,8 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 
 impl Cluster {
-    /// Answers yes if the nodes are removed, the cluster needs nothing on their disks, and their hosts show that
-    /// no process uses those. A host's name stands for every node that ever ran there. Changes nothing.
+    /// Answers yes if the nodes are removed, the cluster needs nothing on their disks, and their hosts show
+    /// that no process uses those. A host's name stands for every node that ever ran there. Changes nothing.
     ///
     /// ```no_run
     /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -30,8 +30,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is not
-    /// configured or never had a node.
+    /// Returns [`Error::Unreadable`] if the cluster cannot be read, and [`Error::Port`] for a host that is
+    /// not configured or never had a node.
     pub async fn safe_to_wipe<N: Into<NodeRef>>(
         &self,
         nodes: impl IntoIterator<Item = N>,
@@ -59,8 +59,8 @@ impl Cluster {
         })
     }
 
-    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows. The disk of such
-    /// a node may have time-series rows that the cluster has lost.
+    /// Objects to each of the nodes that a repair has removed while other replicas lacked rows. The disk of
+    /// such a node may have time-series rows that the cluster has lost.
     async fn object_to_fuller_copies(
         &self,
         nodes: &[NodeId],
@@ -83,8 +83,8 @@ impl Cluster {
         Ok(to_keep.map(fuller_copy_objection).collect())
     }
 
-    /// Checks that the removed nodes are not running, and that no process uses their directories. A node that is
-    /// cut off from the network may run although the cluster considers it removed.
+    /// Checks that the removed nodes are not running, and that no process uses their directories. A node that
+    /// is cut off from the network may run although the cluster considers it removed.
     async fn confirm_on_hosts(
         &self,
         mut answer: CoreAnswer,
@@ -130,8 +130,8 @@ impl Cluster {
                 answer = answer.with_directories(observation, &facts);
             }
 
-            // A node that runs there was already reported with the directories. It may be another node, so do not
-            // advise stopping it.
+            // A node that runs there was already reported with the directories. It may be another node, so do
+            // not advise stopping it.
             let has_node = facts.users.known().is_some_and(|users| users.iter().any(DirectoryUser::is_node));
             if has_node || !hosts.nodes_on(host).is_empty() {
                 continue;

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::paths::{local_directory, path_to_read};
 
-/// The certificate authority (CA) that issues certificates for joining hosts: `[certificates]` in `cluster.toml`.
+/// The certificate authority (CA) that issues certificates for joining hosts: `[certificates]` in
+/// `cluster.toml`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]

@@ -33,7 +33,8 @@ impl ValidationError {
     }
 }
 
-/// An error in a cluster's configuration. The message gives the file and line, if any, the key, the reason and the remedy.
+/// An error in a cluster's configuration. The message gives the file and line, if any, the key, the reason
+/// and the remedy.
 pub struct SpecError {
     file: Option<PathBuf>,
     line: Option<usize>,

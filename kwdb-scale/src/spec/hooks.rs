@@ -20,10 +20,11 @@ use crate::hooks::{DEADLINE, HookResult, Hooks};
 /// The time that a command may take to end after its deadline.
 const TERMINATION_GRACE: Duration = Duration::from_secs(10);
 
-/// Commands that run on this machine, without a shell, as the [`Hooks`] of a cluster: `[hooks]` in `cluster.toml`.
+/// Commands that run on this machine, without a shell, as the [`Hooks`] of a cluster: `[hooks]` in
+/// `cluster.toml`.
 ///
-/// Each is a program with its arguments. It gets the node in the environment variables `KWSCALE_HOOK`, `KWSCALE_HOST`, `KWSCALE_NODE_ID`,
-/// `KWSCALE_ADDRESS`, `KWSCALE_SQL_ADDRESS` and `KWSCALE_GONE`.
+/// Each is a program with its arguments. It gets the node in the environment variables `KWSCALE_HOOK`,
+/// `KWSCALE_HOST`, `KWSCALE_NODE_ID`, `KWSCALE_ADDRESS`, `KWSCALE_SQL_ADDRESS` and `KWSCALE_GONE`.
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -50,7 +51,8 @@ impl fmt::Debug for HooksSpec {
 }
 
 impl HooksSpec {
-    /// Validates the commands. A program with a relative directory is resolved against `base`. Returns `None` if there is no command.
+    /// Validates the commands. A program with a relative directory is resolved against `base`. Returns `None`
+    /// if there is no command.
     pub(super) fn resolve(
         &self,
         base: &Path,

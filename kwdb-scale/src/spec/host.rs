@@ -66,7 +66,8 @@ pub enum OwnerKind {
     Container,
 }
 
-/// The configuration of a host: access to it, and its `kwbase` settings. Every field except `name` has a default.
+/// The configuration of a host: access to it, and its `kwbase` settings. Every field except `name` has a
+/// default.
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -77,7 +78,8 @@ pub struct HostSpec {
     /// Transport that runs the host's commands. Defaults to running them on this machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transport: Option<Transport>,
-    /// Destination as passed to `ssh`: `host`, `user@host` or an alias from the `ssh_config`. Defaults to the host's name.
+    /// Destination as passed to `ssh`: `host`, `user@host` or an alias from the `ssh_config`. Defaults to the
+    /// host's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ssh: Option<String>,
     /// User that runs commands. A local host ignores the value in `[defaults]`.
@@ -155,7 +157,8 @@ pub struct HostSpec {
     /// Directory that contains `deploy.sh`. This field and the next four apply only to [`Method::DeploySh`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub install_dir: Option<String>,
-    /// Directory in which `deploy.sh` expects `kaiwudb_certs.tar.gz`, with the CA's key, when the host joins. Defaults to `install_dir`.
+    /// Directory in which `deploy.sh` expects `kaiwudb_certs.tar.gz`, with the CA's key, when the host joins.
+    /// Defaults to `install_dir`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_dir: Option<String>,
     /// If `true`, the CA's key stays on hosts that have joined.
@@ -217,12 +220,14 @@ impl HostSpec {
         Self { transport: Some(Transport::Ssh), ssh: Some(destination.into()), ..Self::local(name, address) }
     }
 
-    /// Creates a host that is reached through a custom transport. See [`ClusterBuilder::transport`](crate::ClusterBuilder::transport).
+    /// Creates a host that is reached through a custom transport. See
+    /// [`ClusterBuilder::transport`](crate::ClusterBuilder::transport).
     pub fn custom(name: impl Into<HostName>, address: impl Into<Address>) -> Self {
         Self { transport: Some(Transport::Custom), ..Self::local(name, address) }
     }
 
-    /// Returns `defaults` without those that apply only to another transport, method or owner than the host's.
+    /// Returns `defaults` without those that apply only to another transport, method or owner than the
+    /// host's.
     fn applicable_defaults(&self, defaults: &Self) -> Self {
         let mut defaults = defaults.clone();
 

@@ -38,8 +38,9 @@ pub use store::StoreSpec;
 
 /// The configuration of a cluster: its credentials, timeouts and hosts.
 ///
-/// Every field corresponds to the key of the same name in `cluster.toml`. A service can also build this value in code, or store it as JSON
-/// in its own database. It never contains secrets, only the names of the files or environment variables that hold them.
+/// Every field corresponds to the key of the same name in `cluster.toml`. A service can also build this value
+/// in code, or store it as JSON in its own database. It never contains secrets, only the names of the files
+/// or environment variables that hold them.
 ///
 /// ```
 /// use kwdb_scale::{ClusterSpec, HostSpec};
@@ -89,11 +90,12 @@ pub struct ClusterSpec {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct AccessSpec {
-    /// Display name. Defaults to `cluster`. A configuration that is not read from a file needs either this or `journal`.
+    /// Display name. Defaults to `cluster`. A configuration that is not read from a file needs either this or
+    /// `journal`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// Id of the cluster, as `kwscale status` shows it. A seed that belongs to another cluster is then skipped. By default, the first
-    /// seed that answers decides.
+    /// Id of the cluster, as `kwscale status` shows it. A seed that belongs to another cluster is then
+    /// skipped. By default, the first seed that answers decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<ClusterId>,
     /// `true` to always use TLS, or `false` for a cluster started with `--insecure`.
@@ -110,8 +112,8 @@ pub struct AccessSpec {
     /// Interface used to decommission, drain and stop nodes and to count their replicas.
     #[serde(default, skip_serializing_if = "is_default")]
     pub control: Control,
-    /// Directory for the journals and the lock, which must not be shared with another cluster. Defaults to `kwscale-journal` next to
-    /// `cluster.toml`, or to `kwscale-journal/LABEL` if there is no file.
+    /// Directory for the journals and the lock, which must not be shared with another cluster. Defaults to
+    /// `kwscale-journal` next to `cluster.toml`, or to `kwscale-journal/LABEL` if there is no file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<PathBuf>,
 }
@@ -228,14 +230,16 @@ impl Source {
 }
 
 impl ClusterSpec {
-    /// Creates the configuration of an insecure cluster with these hosts. `label` is a display name, and must be unique to the cluster.
+    /// Creates the configuration of an insecure cluster with these hosts. `label` is a display name, and must
+    /// be unique to the cluster.
     pub fn insecure(label: impl Into<String>, hosts: impl IntoIterator<Item = HostSpec>) -> Self {
         let mut spec = Self { host: hosts.into_iter().collect(), ..Self::default() };
         spec.cluster.label = Some(label.into());
         spec
     }
 
-    /// Creates the configuration of a secure cluster with these hosts. `certs` is the directory with `ca.crt` and the client certificates.
+    /// Creates the configuration of a secure cluster with these hosts. `certs` is the directory with `ca.crt`
+    /// and the client certificates.
     pub fn secure(
         label: impl Into<String>,
         certs: impl Into<PathBuf>,
@@ -247,10 +251,12 @@ impl ClusterSpec {
         spec
     }
 
-    /// Reads a `cluster.toml` and validates it as [`ClusterBuilder::build`](crate::ClusterBuilder::build) does.
+    /// Reads a `cluster.toml` and validates it as [`ClusterBuilder::build`](crate::ClusterBuilder::build)
+    /// does.
     ///
     /// # Errors
-    /// Returns a [`SpecError`] with the file, the line, the reason and the remedy if the file is unreadable or invalid.
+    /// Returns a [`SpecError`] with the file, the line, the reason and the remedy if the file is unreadable
+    /// or invalid.
     pub fn read(file: impl AsRef<Path>) -> Result<Self, SpecError> {
         let (spec, source) = read(file.as_ref())?;
         let base = directory_of(&source.file);

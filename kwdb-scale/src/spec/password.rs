@@ -1,4 +1,5 @@
-//! Reading a password from the file or environment variable that the configuration names. `cluster.toml` never contains one.
+//! Reading a password from the file or environment variable that the configuration names. `cluster.toml`
+//! never contains one.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -17,7 +17,8 @@ pub(crate) fn local_directory(path: &Path) -> PathBuf {
     resolved
 }
 
-/// Resolves the path of something that is only read. `~/` is the home directory, unless `base` has such a path.
+/// Resolves the path of something that is only read. `~/` is the home directory, unless `base` has such a
+/// path.
 pub(super) fn path_to_read(base: &Path, path: &Path) -> PathBuf {
     let literal = base.join(path);
     match (path.strip_prefix("~"), std::env::home_dir()) {

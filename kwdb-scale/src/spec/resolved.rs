@@ -101,8 +101,8 @@ impl Resolved {
         Self::with_credentials(spec, base, file, false)
     }
 
-    /// Like [`from_spec`](Self::from_spec). If `has_credentials` is `true`, the caller supplies credentials in memory, so
-    /// the configuration need not name any.
+    /// Like [`from_spec`](Self::from_spec). If `has_credentials` is `true`, the caller supplies credentials
+    /// in memory, so the configuration need not name any.
     pub(crate) fn with_credentials(
         spec: &ClusterSpec,
         base: &Path,
@@ -208,7 +208,8 @@ impl Resolved {
     pub(crate) fn machine_of(&self, host: &HostName) -> String {
         match self.reach.get(host) {
             Some(Reach::Ssh { destination, .. }) => format!("ssh {destination}"),
-            // A custom transport may connect anywhere, so assume that each of its hosts is a separate machine.
+            // A custom transport may connect anywhere, so assume that each of its hosts is a separate
+            // machine.
             Some(Reach::Custom) => format!("custom {host}"),
             Some(Reach::Local { .. }) | None => "local".to_owned(),
         }

@@ -24,8 +24,8 @@ use tagged::{Tagged, with_way_out};
 pub(crate) struct Store {
     shared: Arc<dyn SharedStore>,
     local: Arc<dyn Journals>,
-    /// `true` if the caller chose `local` for new journals. An outage of the store is then tolerated, and only
-    /// repairs may start.
+    /// `true` if the caller chose `local` for new journals. An outage of the store is then tolerated, and
+    /// only repairs may start.
     pub(crate) is_bypassed: bool,
     owner: Arc<OnceLock<Owner>>,
     claim: Arc<Mutex<Weak<Claim>>>,

@@ -1,4 +1,5 @@
-//! A controller draws the same conclusions from the journals of older releases as the controller that wrote them.
+//! A controller draws the same conclusions from the journals of older releases as the controller that wrote
+//! them.
 //!
 //! Each folder in `tests/data/*/controller` has the journals of operations on n1 to n4. Never edit one.
 
@@ -14,7 +15,8 @@ use tempfile::TempDir;
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 const HOUR: Duration = Duration::from_secs(3600);
-/// The token that 60d1aeaa has offered for the removal that was undone. Services keep tokens in their inventory.
+/// The token that 60d1aeaa has offered for the removal that was undone. Services keep tokens in their
+/// inventory.
 const TOKEN: &str = "20261123T130456.764Z-1";
 
 struct Site(Desired);
@@ -44,7 +46,8 @@ struct Scene {
 }
 
 impl Scene {
-    /// Expects `world` in the state that the sample's operation has left, and moves its clock to that operation's end.
+    /// Expects `world` in the state that the sample's operation has left, and moves its clock to that
+    /// operation's end.
     async fn after(sample: &str, world: World) -> Self {
         // Journals are opened for writing, so the test uses a copy.
         let journals = tempfile::tempdir().unwrap();

@@ -263,7 +263,8 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
     assert!(estimates.iter().all(|eta| eta.as_secs() >= 10), "{estimates:?}");
 }
 
-/// Over 256 ranges are left, each copy takes longer than `stall_after`, and all of them longer than `empty_deadline`.
+/// Over 256 ranges are left, each copy takes longer than `stall_after`, and all of them longer than
+/// `empty_deadline`.
 #[tokio::test]
 async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let world = world(1, 4, RangeKind::Relational, 400, 512);

@@ -192,7 +192,8 @@ enum Held {
     Recommission,
 }
 
-/// Loses the first mark, or else the first recommission, on its way to the gateway. The link heals after 200 s.
+/// Loses the first mark, or else the first recommission, on its way to the gateway. The link heals after
+/// 200 s.
 #[derive(Debug)]
 struct HoldsFirstCall {
     world: World,

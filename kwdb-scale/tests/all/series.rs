@@ -12,7 +12,8 @@ use kwdb_scale_sim::model::ZoneTarget;
 use crate::large;
 use crate::spread::Run;
 
-/// Returns a settled cluster with a spare host, and small time-series tables. KWDB creates five ranges for each.
+/// Returns a settled cluster with a spare host, and small time-series tables. KWDB creates five ranges for
+/// each.
 fn with_tables(release: &str, nodes: u16, tables: u32) -> World {
     let world = World::started_with(Config::release(release), StartMode::MultiReplica, nodes);
     for table in 0..tables {

@@ -274,8 +274,8 @@ impl Log {
     pub(crate) fn capture(level: tracing::Level) -> (Self, impl Sized) {
         let log = Self::default();
         let writer = log.clone();
-        // If there is only one subscriber, `tracing` asks the current thread's subscriber whether a call site is
-        // enabled, and other tests' threads have none. A second subscriber avoids that.
+        // If there is only one subscriber, `tracing` asks the current thread's subscriber whether a call site
+        // is enabled, and other tests' threads have none. A second subscriber avoids that.
         let other = tracing::Dispatch::new(tracing_subscriber::fmt().finish());
         let subscriber = tracing_subscriber::fmt().with_max_level(level).with_writer(move || writer.clone());
         (log, (other, subscriber.finish().set_default()))

@@ -104,7 +104,8 @@ pub(crate) enum Action {
     /// Lets this many seconds pass.
     Wait(u64),
     Inject(Fault),
-    /// Cuts a link for this many seconds, at a moment that counts from now. It is skipped if it is not possible then.
+    /// Cuts a link for this many seconds, at a moment that counts from now. It is skipped if it is not
+    /// possible then.
     CutAt(Moment, Cut, u64),
     /// In the next run, calls of one kind fail for this many seconds, from the first of them on.
     FailCalls(Call, Flaw, u64),
@@ -223,8 +224,8 @@ pub(crate) enum Interruption {
     StoreFails(u64),
     /// Like `StoreFails`, and a pause falls due halfway.
     StoreFailsOverPause(u64),
-    /// The operators are cut off from the shared store for this many seconds. Someone takes the lock as soon as the
-    /// lease has expired.
+    /// The operators are cut off from the shared store for this many seconds. Someone takes the lock as soon
+    /// as the lease has expired.
     LockIsTakenOver(u64),
     /// A fault, which is skipped if it is not possible at that moment.
     By(Fault),

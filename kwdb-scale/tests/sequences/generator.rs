@@ -1,6 +1,7 @@
 //! Chooses a random cluster and random actions for it.
 //!
-//! The generator never calls the library: even a read takes virtual time, which a list of actions would not repeat.
+//! The generator never calls the library: even a read takes virtual time, which a list of actions would not
+//! repeat.
 
 use kwdb_scale::core::plan::Plan;
 use kwdb_scale::{Cure, Hook, NodeId};

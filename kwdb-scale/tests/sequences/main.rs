@@ -5,11 +5,12 @@
 //!
 //! 1. Coming to rest takes at most 20 actions.
 //! 2. We stop no node that has replicas, and touch no member's store.
-//! 3. Settings are as at the start and no live node is marked, unless the user asked for it or an ending named
-//!    that setting or node, and we have not touched it since.
-//! 4. A load balancer that follows the hooks has exactly the live members, unless an ending named that node and
-//!    hook, and no hook has run for the node since.
-//! 5. A refusal has changed nothing. After an accepted undo or pause, no further node is marked or stopped until the user resumes.
+//! 3. Settings are as at the start and no live node is marked, unless the user asked for it or an ending
+//!    named that setting or node, and we have not touched it since.
+//! 4. A load balancer that follows the hooks has exactly the live members, unless an ending named that node
+//!    and hook, and no hook has run for the node since.
+//! 5. A refusal has changed nothing. After an accepted undo or pause, no further node is marked or stopped
+//!    until the user resumes.
 //! 6. A lost member can be replaced, whatever is unfinished.
 //! 7. An operation that is done has reached its goal (`promise.rs`).
 //! 8. At least three members remain.
@@ -19,15 +20,19 @@
 //! 12. A holder of the lock that was replaced begins nothing but the guard's recommission (`store.rs`).
 //! 13. While a range names a gone store, it drops no live replica that it needs (`repairs.rs`).
 //! 14. A recommission that comes too late does not turn a removed node into a dead member.
-//! 15. A mark, a drain, a stop and the clearing of data rest on fresh liveness from two members (`timing.rs`).
-//! 16. If a member goes down while ranges drop replicas, the guard's recommission is sent in time (`timing.rs`).
-//! 17. No node joins beside a short replica, and no such change ends, without a refusal or a warning (`rows.rs`).
-//! 18. An ending lists our marks and settings, and only a forced one leaves ranges without the guard (`endings.rs`).
+//! 15. A mark, a drain, a stop and the clearing of data rest on fresh liveness from two members
+//!     (`timing.rs`).
+//! 16. If a member goes down while ranges drop replicas, the guard's recommission is sent in time
+//!     (`timing.rs`).
+//! 17. No node joins beside a short replica, and no such change ends, without a refusal or a warning
+//!     (`rows.rs`).
+//! 18. An ending lists our marks and settings, and only a forced one leaves ranges without the guard
+//!     (`endings.rs`).
 //!
 //! The default run must also reach each outcome in `outcomes.rs` several times.
 //!
-//! `controller/` holds two replicas of a controller to the same invariants, and to its own rules. `year/` judges a
-//! controller by what becomes of a site in a year.
+//! `controller/` holds two replicas of a controller to the same invariants, and to its own rules. `year/`
+//! judges a controller by what becomes of a site in a year.
 //!
 //! A seed repeats its run, because each run has one thread and paused time. To choose the seeds:
 //!
@@ -37,9 +42,9 @@
 //! KWDB_SCALE_SEEDS=0..200 cargo test --profile bench -p kwdb-scale --test sequences -- --ignored year
 //! ```
 //!
-//! With `KWDB_SCALE_VERBOSE=1` and `--nocapture`, the sequences that pass are printed too. With `KWDB_SCALE_LOGS=DIR`, each
-//! sequence writes its journal records and events to a file there. `diff -r` then shows whether a change has altered
-//! any behaviour.
+//! With `KWDB_SCALE_VERBOSE=1` and `--nocapture`, the sequences that pass are printed too. With
+//! `KWDB_SCALE_LOGS=DIR`, each sequence writes its journal records and events to a file there. `diff -r` then
+//! shows whether a change has altered any behaviour.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 

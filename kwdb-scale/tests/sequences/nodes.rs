@@ -12,7 +12,8 @@ use crate::action::Host;
 
 pub(crate) const FEWEST_MEMBERS: usize = 3;
 
-/// Time after which the library must know of a fault: the node's liveness has expired, and a poll has read it.
+/// Time after which the library must know of a fault: the node's liveness has expired, and a poll has read
+/// it.
 const TIME_TO_NOTICE: SignedDuration = SignedDuration::from_secs(20);
 
 #[derive(Clone, Debug)]

@@ -132,7 +132,8 @@ impl Scene {
         }
     }
 
-    /// Makes a call that has no journal. If it fails while the operators are cut off, repeats it after the heal.
+    /// Makes a call that has no journal. If it fails while the operators are cut off, repeats it after the
+    /// heal.
     pub(crate) async fn repeat_after_a_cut<T>(
         &self,
         call: impl AsyncFn() -> Result<T, Error>,

@@ -206,7 +206,8 @@ impl Probe {
         self.record().without_quorum = without_quorum;
     }
 
-    /// Blames us for each range that has lost its quorum, or a live replica that it needs, since the last check.
+    /// Blames us for each range that has lost its quorum, or a live replica that it needs, since the last
+    /// check.
     pub(crate) fn check_ranges(&self) {
         let now = self.world.cluster().ranges_without_quorum();
         let before = std::mem::replace(&mut self.record().without_quorum, now.clone());
@@ -446,7 +447,8 @@ impl Probe {
             }
         }
 
-        // An empty node that is cut off looks like one that was stopped, so an undo says that it stays removed.
+        // An empty node that is cut off looks like one that was stopped, so an undo says that it stays
+        // removed.
         if matches!(end, End::Undone(_)) {
             for node in
                 self.nodes().iter().filter(|node| node.is_cut_off && node.is_marked && node.replicas == 0)

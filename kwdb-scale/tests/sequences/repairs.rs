@@ -1,7 +1,7 @@
 //! Invariant 13: while a range names a gone store, it drops no live replica that it needs.
 //!
-//! There are two excuses: a member has failed or restarted since the last check before the mark, or the cluster does
-//! not let us lower `server.time_until_store_dead`.
+//! There are two excuses: a member has failed or restarted since the last check before the mark, or the
+//! cluster does not let us lower `server.time_until_store_dead`.
 
 use std::collections::BTreeSet;
 

@@ -158,8 +158,8 @@ fn check_end_state(scene: &Scene) -> Checked {
 }
 
 fn check_balancer(scene: &Scene, node: &Node) -> Checked {
-    // An address belongs to the newest node that had it. A node that is being emptied still serves clients, so
-    // it may be in the load balancer or not.
+    // An address belongs to the newest node that had it. A node that is being emptied still serves clients,
+    // so it may be in the load balancer or not.
     if !scene.setup.has(Feature::Hooks) || scene.has_successor(node) || node.is_leaving() {
         return Ok(());
     }

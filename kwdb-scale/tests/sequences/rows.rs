@@ -1,4 +1,5 @@
-//! Invariant 17: no node joins beside a short replica, and no such change ends, without a refusal or a warning.
+//! Invariant 17: no node joins beside a short replica, and no such change ends, without a refusal or a
+//! warning.
 
 use std::collections::BTreeSet;
 

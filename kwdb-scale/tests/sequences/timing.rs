@@ -49,7 +49,8 @@ impl Probe {
         }
     }
 
-    /// Fails if a member has been down for too long while ranges drop replicas for a mark of the running operation.
+    /// Fails if a member has been down for too long while ranges drop replicas for a mark of the running
+    /// operation.
     pub(crate) fn check_guard(&self) {
         let now = self.world.now();
         let Some(guarded_from) = self.record().timing.guarded_from else { return };

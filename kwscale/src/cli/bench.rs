@@ -11,9 +11,11 @@ use super::request::PaceArg;
 /// What is measured.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
-    /// Scale a real cluster in from four nodes to three, once with the documented commands and once with kwscale.
+    /// Scale a real cluster in from four nodes to three, once with the documented commands and once with
+    /// kwscale.
     ScaleIn(BenchArgs),
-    /// Scale a real cluster out from three nodes to four, once with the documented command and once with kwscale.
+    /// Scale a real cluster out from three nodes to four, once with the documented command and once with
+    /// kwscale.
     ScaleOut(BenchArgs),
     /// Replace a dead node of a real cluster, once with the documented commands and once with kwscale.
     Repair {
@@ -41,8 +43,8 @@ pub(crate) struct BenchArgs {
     /// after each run. Needs V3.2.0 or newer.
     #[arg(long, value_name = "N", conflicts_with = "secure", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) ts_tables: Option<u32>,
-    /// Fill each range with this much data, such as 128MiB. The fourth node of a scale-in gets a replica of all but one in twelve, or of three
-    /// time-series ranges in four.
+    /// Fill each range with this much data, such as 128MiB. The fourth node of a scale-in gets a replica of
+    /// all but one in twelve, or of three time-series ranges in four.
     #[arg(long, value_name = "BYTES", value_parser = range_size)]
     pub(crate) range_size: Option<u64>,
     /// Repeat both ways this many times, and report the median runs.

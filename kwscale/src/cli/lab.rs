@@ -57,13 +57,14 @@ pub(crate) struct UpArgs {
     /// The number of stores on each node.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     pub(crate) stores_per_node: u32,
-    /// Put the nodes into this many zones in turn, with --locality=zone=z1 and so on. Hosts of `lab add` continue the sequence.
+    /// Put the nodes into this many zones in turn, with --locality=zone=z1 and so on. Hosts of `lab add`
+    /// continue the sequence.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=30))]
     pub(crate) zones: Option<u32>,
     /// Start every node with this flag of kwbase too, such as --flag=--max-offset=1s. May be repeated.
     ///
-    /// In its value, {dir} is the host's own directory, {sql} a free address for --sql-addr, and n in such braces the host's number. --store
-    /// replaces the default stores.
+    /// In its value, {dir} is the host's own directory, {sql} a free address for --sql-addr, and n in such
+    /// braces the host's number. --store replaces the default stores.
     #[arg(long = "flag", value_name = "FLAG", allow_hyphen_values = true)]
     pub(crate) flags: Vec<String>,
     /// How many times faster than real time the simulated nodes run.

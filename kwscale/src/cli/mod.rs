@@ -72,11 +72,12 @@ pub(crate) enum Command {
     Init(InitArgs),
     /// Show the current or last operation, the nodes, range health and settings.
     Status {
-        /// Also show the output of deploy.sh, kw-status and decommission_progress on hosts that use deploy.sh.
+        /// Also show the output of deploy.sh, kw-status and decommission_progress on hosts that use
+        /// deploy.sh.
         #[arg(long)]
         deploy: bool,
-        /// Also compare the rows of all time-series replicas, for after a power cut. Exits with 5 if one is short,
-        /// and with 3 if some were not compared.
+        /// Also compare the rows of all time-series replicas, for after a power cut. Exits with 5 if one is
+        /// short, and with 3 if some were not compared.
         #[arg(long)]
         rows: bool,
         /// The directory of journals. The default is kwscale-journal beside cluster.toml.
@@ -185,7 +186,8 @@ pub(crate) struct ApplyArgs {
     /// The token that the plan printed. Required if the plan clears old data.
     #[arg(long, value_name = "TOKEN")]
     pub(crate) consent: Option<String>,
-    /// The directory of journals. The default is kwscale-journal beside cluster.toml. With a shared store, only --gone accepts this.
+    /// The directory of journals. The default is kwscale-journal beside cluster.toml. With a shared store,
+    /// only --gone accepts this.
     #[arg(long, value_name = "DIR")]
     pub(crate) journal: Option<PathBuf>,
     #[command(flatten)]
@@ -201,14 +203,15 @@ pub(crate) struct ResumeArgs {
     /// Continue although a stream is enabled. Its target will miss rows.
     #[arg(long, value_parser = ["ignore"], value_name = "ignore", hide_possible_values = true)]
     pub(crate) streams: Option<String>,
-    /// State that these machines will never come back, so that the operation no longer waits for them. Name leaving
-    /// nodes or, with --undo, new hosts.
+    /// State that these machines will never come back, so that the operation no longer waits for them. Name
+    /// leaving nodes or, with --undo, new hosts.
     #[arg(long, value_name = "NODE", value_delimiter = ',', num_args = 1..)]
     pub(crate) gone: Vec<String>,
     /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// The directory of journals, or the journal of an operation other than the newest: its file, or store:ID.
+    /// The directory of journals, or the journal of an operation other than the newest: its file, or
+    /// store:ID.
     #[arg(long, value_name = "DIR|FILE")]
     pub(crate) journal: Option<PathBuf>,
     #[command(flatten)]
@@ -230,7 +233,8 @@ pub(crate) struct RecommissionArgs {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("work").required(true))]
 pub(crate) struct ExecArgs {
-    /// Read the hosts from this file instead of cluster.toml: one HOST or HOST:PORT on each line. A # starts a comment.
+    /// Read the hosts from this file instead of cluster.toml: one HOST or HOST:PORT on each line. A # starts
+    /// a comment.
     #[arg(long, value_name = "FILE")]
     pub(crate) hosts_file: Option<PathBuf>,
     /// The SSH port of hosts that have none in the file.

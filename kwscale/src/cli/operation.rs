@@ -35,7 +35,8 @@ pub(crate) struct PauseArgs {
     /// Do not ask for confirmation if the pause makes ranges grow again.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// The directory of journals, or the journal of an older operation. The default is kwscale-journal beside cluster.toml.
+    /// The directory of journals, or the journal of an older operation. The default is kwscale-journal beside
+    /// cluster.toml.
     #[arg(long, value_name = "PATH")]
     pub(crate) journal: Option<PathBuf>,
 }

@@ -91,7 +91,8 @@ pub(crate) struct RequestOptions {
         help_heading = "Moving data"
     )]
     pub(crate) rate: Option<Rate>,
-    /// The number of nodes that leave at a time. The default is all of them, unless they are replaced one by one.
+    /// The number of nodes that leave at a time. The default is all of them, unless they are replaced one by
+    /// one.
     #[arg(long, global = true, value_name = "NODES", value_parser = parse_batch, help_heading = "Leaving nodes")]
     pub(crate) batch: Option<NonZeroU32>,
     /// What to do while a stream is enabled.
@@ -230,7 +231,8 @@ pub(crate) enum ChangeCommand {
         /// The nodes are dead, and their machines will never return. Name all dead nodes at once.
         #[arg(long)]
         gone: bool,
-        /// The nodes are already being decommissioned: adopt their mark and finish. States that no other run is still working on them.
+        /// The nodes are already being decommissioned: adopt their mark and finish. States that no other run
+        /// is still working on them.
         #[arg(long, conflicts_with = "gone")]
         take_over: bool,
     },

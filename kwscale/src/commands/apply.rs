@@ -76,7 +76,8 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         run_and_report(ui, global, &survey.journals, operation.clone(), args.journal.as_deref(), args.run)
             .await?;
 
-    // The cure for a new plan would be to recommission the node of the operation that this one has yielded to.
+    // The cure for a new plan would be to recommission the node of the operation that this one has yielded
+    // to.
     if exit == Exit::Refused && operation.ledger().yielded_to.is_empty() {
         advise_after_refusal(ui, &cluster, &survey, &plan, args).await;
     }

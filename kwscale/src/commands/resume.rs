@@ -116,7 +116,8 @@ fn check_until_and_undo(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &Resume
     Ok(())
 }
 
-/// Refuses to resume an operation that a newer one has superseded, because it would report a change that no longer holds.
+/// Refuses to resume an operation that a newer one has superseded, because it would report a change that no
+/// longer holds.
 fn must_not_be_superseded(survey: &Survey<'_>, past: &Past, args: &ResumeArgs) -> Result<(), Failure> {
     let outlook = survey.outlook(past);
     let is_superseded = outlook.obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Superseded));

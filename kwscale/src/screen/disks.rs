@@ -10,8 +10,8 @@ const MOST_LINES: usize = 6;
 const BAR: usize = 30;
 const LONGEST_NAME: usize = 18;
 
-/// Returns one line for each node that joins or leaves, and for the fullest of the others. A disk whose figure does not
-/// change is left out.
+/// Returns one line for each node that joins or leaves, and for the fullest of the others. A disk whose
+/// figure does not change is left out.
 ///
 /// In a bar, `#` is used now and afterwards, `+` is added, and `-` is freed.
 pub(crate) fn disks(disks: &[DiskUse]) -> Vec<String> {

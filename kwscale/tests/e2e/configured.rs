@@ -16,7 +16,8 @@ const FLAGS: [&str; 8] = [
     "--flag=--locality=region=east,rack=r{n}",
 ];
 
-/// Issues the certificates of the nodes and of the user `ops` from an intermediate CA, and has the running nodes reload theirs.
+/// Issues the certificates of the nodes and of the user `ops` from an intermediate CA, and has the running
+/// nodes reload theirs.
 const INTERMEDIATE: &str = r#"
 cd "$1/certs"
 issue() {

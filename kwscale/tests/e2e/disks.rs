@@ -1,4 +1,5 @@
-//! Disks that are full or read-only, and time-series disks that are mounted, linked, or set with `--ts-store`.
+//! Disks that are full or read-only, and time-series disks that are mounted, linked, or set with
+//! `--ts-store`.
 
 use crate::netns::{on, possible, up};
 use crate::support::Case;

@@ -32,7 +32,8 @@ fn replace_in_file(bench: &Bench, host: &str, path: &str, from: &str, to: &str) 
     fs::write(&path, text.replace(from, to)).unwrap();
 }
 
-/// The members run with the default of 500 ms. Host d1 has a unit, d2 has a container, and d3 is started as a plain process.
+/// The members run with the default of 500 ms. Host d1 has a unit, d2 has a container, and d3 is started as a
+/// plain process.
 pub(crate) async fn different_max_offset_is_refused_wherever_it_is_set() {
     let bench = bench(3, |index, standin, _| standin.container = index == 2);
     let unit = scripted(&bench, "d1");

@@ -1,11 +1,11 @@
 //! End-to-end tests of `kwscale` on clusters of real processes.
 //!
-//! The nodes are simulated. With `KWDB_SCALE_KWBASE=/path/to/kwbase` they are those of a real KWDB; cases that cannot run
-//! there are left out, and each is printed with the reason. `KWDB_SCALE_CONTROL=command-line` (or `rpc`, or `auto`) sets
-//! `control` in each `cluster.toml`, except in cases that set it themselves.
+//! The nodes are simulated. With `KWDB_SCALE_KWBASE=/path/to/kwbase` they are those of a real KWDB; cases
+//! that cannot run there are left out, and each is printed with the reason. `KWDB_SCALE_CONTROL=command-line`
+//! (or `rpc`, or `auto`) sets `control` in each `cluster.toml`, except in cases that set it themselves.
 //!
-//! The options are those of any Rust test program. Slow cases run only with `--ignored` or `--include-ignored`.
-//! `--show-output` also prints the output of the commands of cases that pass.
+//! The options are those of any Rust test program. Slow cases run only with `--ignored` or
+//! `--include-ignored`. `--show-output` also prints the output of the commands of cases that pass.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -106,7 +106,8 @@ const REAL_ONLY: &[Entry] = &[
     },
 ];
 
-/// The quick tier: one lab each for scale-out, scale-in and replace, and the cases that need no lab and no sshd.
+/// The quick tier: one lab each for scale-out, scale-in and replace, and the cases that need no lab and no
+/// sshd.
 const QUICK: &[Entry] = &[
     both("replace_adds_one_node_and_removes_another", change::replace_adds_one_node_and_removes_another),
     both(

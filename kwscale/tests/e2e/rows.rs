@@ -1,4 +1,5 @@
-//! Changes of a cluster that has time-series rows. Their tables need only SQL that every accepted release has.
+//! Changes of a cluster that has time-series rows. Their tables need only SQL that every accepted release
+//! has.
 
 use std::fs;
 
@@ -103,7 +104,8 @@ fn empty_version_files(case: &Case, lab: &TestLab<'_>, host: &str) {
     case.paste(&format!("truncate -c -s 0 {}/vg_*/TSVERSION-*", engine.display())).exit(0);
 }
 
-/// Counts the rows on each of three members. Then reads them without each member in turn, so that the leases move.
+/// Counts the rows on each of three members. Then reads them without each member in turn, so that the leases
+/// move.
 fn assert_every_replica_has_all_rows(case: &Case, lab: &TestLab<'_>) {
     let members = lab.status().members();
     for node in &members {

@@ -474,8 +474,8 @@ impl TestLab<'_> {
 
     /// Returns a loopback port that no other case uses, and a different one at each call.
     ///
-    /// It is from the middle of the lab's block, which a lab of up to ten nodes leaves unused. A port that the system has
-    /// chosen would be free for any other process as soon as we released it.
+    /// It is from the middle of the lab's block, which a lab of up to ten nodes leaves unused. A port that
+    /// the system has chosen would be free for any other process as soon as we released it.
     pub(crate) fn unused_port(&self) -> u16 {
         const AFTER_TEN_NODES: u16 = 30;
 

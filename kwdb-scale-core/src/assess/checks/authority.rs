@@ -207,8 +207,8 @@ fn retry_when_changed() -> Retry {
     Retry::WhenFactChanges(RETRY.to_owned())
 }
 
-/// Like [`trust_and_key_problems`], as lines of text, and also reports a key that could not be compared with the certificate.
-/// Empty if the CA and its key are verified.
+/// Like [`trust_and_key_problems`], as lines of text, and also reports a key that could not be compared with
+/// the certificate. Empty if the CA and its key are verified.
 pub(super) fn why_unverified(facts: &AuthorityFacts) -> Vec<String> {
     let place = &facts.place;
     let mut lines: Vec<String> = trust_and_key_problems(facts)
@@ -242,7 +242,8 @@ fn issuing_problems(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
     found
 }
 
-/// Returns a problem if the CA expires soon. A repair can still use it, because new certificates end with their CA.
+/// Returns a problem if the CA expires soon. A repair can still use it, because new certificates end with
+/// their CA.
 fn expiry_problem(cx: &Context<'_>, facts: &AuthorityFacts) -> Option<Problem> {
     let left = facts.not_after.duration_since(*cx.obs.server_time.known()?);
     if left >= EXPIRES_SOON {

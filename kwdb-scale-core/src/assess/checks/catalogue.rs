@@ -20,7 +20,8 @@ const INFO: Option<Severity> = Some(Severity::Info);
 const WARN: Option<Severity> = Some(Severity::Warn);
 const REFUSE: Option<Severity> = Some(Severity::Refuse);
 
-/// Placeholder for checks whose findings come from [`resolve`](crate::assess::resolve), the planner or the caller.
+/// Placeholder for checks whose findings come from [`resolve`](crate::assess::resolve), the planner or the
+/// caller.
 fn elsewhere(_: &Context<'_>) -> Vec<Problem> {
     Vec::new()
 }
@@ -2032,7 +2033,8 @@ static CATALOGUE: &[Check] = &[
     },
 ];
 
-/// Returns `true` if a check is about the cluster's health. Others refuse until the request, a host or the configuration changes.
+/// Returns `true` if a check is about the cluster's health. Others refuse until the request, a host or the
+/// configuration changes.
 pub(in crate::assess) fn is_health(name: &str) -> bool {
     CATALOGUE.iter().any(|check| check.name == name && check.is_about(Subject::Health))
 }

@@ -226,7 +226,8 @@ fn key_mode_faults(dir: &CertificateDirectory) -> Vec<String> {
     lines
 }
 
-/// Returns a fault unless the certificate identifies the user `node`, by its common name or a DNS name (security/auth.go).
+/// Returns a fault unless the certificate identifies the user `node`, by its common name or a DNS name
+/// (security/auth.go).
 fn name_fault(file: &str, certificate: &Certificate) -> Option<String> {
     let name = certificate.common_name.as_deref().unwrap_or("nobody");
     (name != "node" && !certificate.is_for("node"))

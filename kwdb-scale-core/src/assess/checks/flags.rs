@@ -135,7 +135,8 @@ fn cluster_name_conflict(
     Some(FlagConflict::Host { message, cure })
 }
 
-/// Describes where the operator changes a start flag: in the host's service, or in `key` of its configuration.
+/// Describes where the operator changes a start flag: in the host's service, or in `key` of its
+/// configuration.
 fn where_to_set(host: &HostFacts, key: &str) -> String {
     let name = &host.host;
     if host.by_service {
@@ -145,7 +146,8 @@ fn where_to_set(host: &HostFacts, key: &str) -> String {
     }
 }
 
-/// Returns a phrase such as `nodes 1, 2 run with` for the members that differ, and the flags of the first one.
+/// Returns a phrase such as `nodes 1, 2 run with` for the members that differ, and the flags of the first
+/// one.
 fn differing_members<'a>(
     members: &[(NodeId, &'a SharedFlags)],
     differs: impl Fn(&SharedFlags) -> bool,

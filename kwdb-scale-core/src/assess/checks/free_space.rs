@@ -1,5 +1,5 @@
-//! Checks the free space of disks. KWDB's own ratio ignores other files, such as backups, so it fills a disk until
-//! the node dies.
+//! Checks the free space of disks. KWDB's own ratio ignores other files, such as backups, so it fills a disk
+//! until the node dies.
 
 use super::Problem;
 use super::capacity::{FULL, store_load};

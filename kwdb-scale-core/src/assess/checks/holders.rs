@@ -219,8 +219,8 @@ pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Returns a problem if a leaving host that could not be inspected is configured to have the CA's key.
 fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
-    // If the machine is gone, the key is lost whether or not its node is removed, and `warn_key_on_dead_hosts`
-    // only warns.
+    // If the machine is gone, the key is lost whether or not its node is removed, and
+    // `warn_key_on_dead_hosts` only warns.
     if !is_configured_holder(cx, host) || cx.is_repair() {
         return None;
     }

@@ -26,7 +26,8 @@ fn os_release(facts: &HostFacts) -> Option<String> {
     Some(format!("{} {}", id.as_ref()?, version.as_deref().unwrap_or_default()).trim_end().to_owned())
 }
 
-/// Returns the members that can be copied to a bare host, the best first, or the reason why there is none and its cure.
+/// Returns the members that can be copied to a bare host, the best first, or the reason why there is none and
+/// its cure.
 pub(crate) fn models<'a>(
     hosts: &HostMap<'a>,
     request: &Request,
@@ -48,7 +49,8 @@ pub(crate) fn models<'a>(
     Ok(models)
 }
 
-/// Checks that a unit will run the host's node, and that commands run as root. The error is a reason and a cure.
+/// Checks that a unit will run the host's node, and that commands run as root. The error is a reason and a
+/// cure.
 fn check_host_allows_install(new: &HostFacts) -> Result<(), (String, String)> {
     let host = &new.host;
     let machine = new.machine.as_deref();

@@ -66,7 +66,8 @@ pub(super) fn check_zones_kept(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Returns `true` if a zone was the smallest, and does not outgrow all others. A dead node was then most likely in it.
+/// Returns `true` if a zone was the smallest, and does not outgrow all others. A dead node was then most
+/// likely in it.
 ///
 /// Among equal zones there is no gap to fill, because the dead node may have been the last of its own.
 fn fills_gap(before: usize, after: usize, others: &[usize]) -> bool {
@@ -226,8 +227,8 @@ pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message)]
 }
 
-/// Finds machines with several nodes whose localities do not set them apart from the other machines. KWDB may then
-/// put most replicas of a range on one machine.
+/// Finds machines with several nodes whose localities do not set them apart from the other machines. KWDB may
+/// then put most replicas of a range on one machine.
 ///
 /// Nodes on loopback addresses are ignored, because such a cluster has only one machine anyway.
 pub(super) fn find_shared_machines(cx: &Context<'_>) -> Vec<Problem> {

@@ -14,10 +14,11 @@ use crate::host_facts::{
 use crate::start_command::compose;
 use crate::topology::{HostName, NodeClass};
 
-/// The smallest `size=` that kwbase accepts for a store (`MinimumStoreSize`, base/store_spec.go). It does not check the disk itself.
+/// The smallest `size=` that kwbase accepts for a store (`MinimumStoreSize`, base/store_spec.go). It does not
+/// check the disk itself.
 pub(super) const MIN_STORE_BYTES: u64 = 640 << 20;
-/// The number of open files that kwbase requires, as (per store, for connections). `FILES_RECOMMENDED` is what it
-/// recommends (server/config_unix.go, storage/rocksdb.go).
+/// The number of open files that kwbase requires, as (per store, for connections). `FILES_RECOMMENDED` is
+/// what it recommends (server/config_unix.go, storage/rocksdb.go).
 const FILES_REQUIRED: (u64, u64) = (1_700, 256);
 const FILES_RECOMMENDED: (u64, u64) = (10_000, 5_000);
 /// The value of `vm.max_map_count` that KWDB's service sets (kaiwudb_install/utils/kaiwudb_install.sh).

@@ -1,5 +1,5 @@
-//! The type of a check, and of the problems that it finds. `catalogue.rs` lists the checks, and each other file
-//! has the functions of one subject.
+//! The type of a check, and of the problems that it finds. `catalogue.rs` lists the checks, and each other
+//! file has the functions of one subject.
 
 mod addresses;
 mod authority;

@@ -1,7 +1,7 @@
 //! Checks what the names in the addresses of nodes mean on the hosts that use them.
 //!
-//! A node joins as long as it can connect to one member. If the members cannot connect to it, it gets no range,
-//! and queries through it fail.
+//! A node joins as long as it can connect to one member. If the members cannot connect to it, it gets no
+//! range, and queries through it fail.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};

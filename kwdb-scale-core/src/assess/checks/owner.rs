@@ -332,7 +332,8 @@ fn check_leaving_owner(node: &Node, host: &HostName, facts: &HostFacts) -> Vec<P
     problems
 }
 
-/// Finds leaving nodes whose unit or container the lifecycle does not report, so that its stop is not verified.
+/// Finds leaving nodes whose unit or container the lifecycle does not report, so that its stop is not
+/// verified.
 pub(super) fn find_unreported_owners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for host in cx.leaving.iter().filter_map(|node| cx.hosts.host_of(node)) {

@@ -7,7 +7,8 @@ use crate::host_facts::{HostFacts, NodeProcess, Owner};
 use crate::observation::Node;
 use crate::request::Finish;
 
-/// Returns each leaving node that is alive and whose machine was inspected, with its process if that was found.
+/// Returns each leaving node that is alive and whose machine was inspected, with its process if that was
+/// found.
 fn leaving_processes<'a>(
     cx: &Context<'a>,
 ) -> impl Iterator<Item = (&'a Node, &'a HostFacts, Option<&'a NodeProcess>)> {

@@ -1,7 +1,7 @@
 //! Checks that a change cannot spread the loss of a short time-series replica.
 //!
-//! The lease holder sends each copy. A node that is marked first gives its leases away, so its removal copies good
-//! replicas. Any other move can copy the short replica, and then delete a good one.
+//! The lease holder sends each copy. A node that is marked first gives its leases away, so its removal copies
+//! good replicas. Any other move can copy the short replica, and then delete a good one.
 
 use std::collections::BTreeSet;
 

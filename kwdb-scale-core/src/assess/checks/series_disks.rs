@@ -181,8 +181,8 @@ fn check_member_room(
     Some(problem.cure(cure).retry(retry).warn_if(is_mild))
 }
 
-/// Finds members that could receive a time-series range although their disk is over the limit already. They need
-/// not be expected to receive one.
+/// Finds members that could receive a time-series range although their disk is over the limit already. They
+/// need not be expected to receive one.
 pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
     let ranges = cx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
     let all = ranges.iter().filter(|range| Data::of_range(range) == Data::Series).count() as u64;
@@ -205,8 +205,8 @@ pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Returns `true` if a refusal would only fill the members' disks further. KWDB repairs the ranges of a dead node
-/// by itself unless that is switched off, and without the new node all of that data goes to the members.
+/// Returns `true` if a refusal would only fill the members' disks further. KWDB repairs the ranges of a dead
+/// node by itself unless that is switched off, and without the new node all of that data goes to the members.
 fn relieves_members(cx: &Context<'_>) -> bool {
     cx.is_repair() && !cx.change.add.is_empty() && !super::settings::is_off(cx, TS_DEAD_REBALANCE)
 }
@@ -235,8 +235,8 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     )
 }
 
-/// Estimates the bytes that a new node writes to its time-series disk, from those of the leaving nodes or else
-/// of the members. Returns `None` if the disk needs no check, or if there is no node to compare with.
+/// Estimates the bytes that a new node writes to its time-series disk, from those of the leaving nodes or
+/// else of the members. Returns `None` if the disk needs no check, or if there is no node to compare with.
 fn bytes_to_fit_on_new_host(cx: &Context<'_>, series: &SeriesDisk<'_>) -> Option<u64> {
     let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
 

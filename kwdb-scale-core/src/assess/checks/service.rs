@@ -1,4 +1,5 @@
-//! Checks that a new node survives a logout and a reboot, and that the members can find each other afterwards.
+//! Checks that a new node survives a logout and a reboot, and that the members can find each other
+//! afterwards.
 
 use super::Problem;
 use super::subjects::{Joining, is_installed_by, joining_machines};
@@ -128,8 +129,8 @@ pub(super) fn check_survives_logout(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Returns `true` if nodes mount their compressed time-series data, with `sudo` unless they run as root.
 ///
-/// Releases before V3.0.0 empty the directory of a segment first, so its rows are unreadable if the mount fails
-/// (kwdbts2/mmap/src/utils/compress_utils.cpp).
+/// Releases before V3.0.0 empty the directory of a segment first, so its rows are unreadable if the mount
+/// fails (kwdbts2/mmap/src/utils/compress_utils.cpp).
 pub(super) fn mounts_segments(obs: &Observation) -> bool {
     obs.version().known().is_some_and(|version| *version < Version::new(3, 0, 0))
 }

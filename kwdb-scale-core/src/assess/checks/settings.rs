@@ -59,7 +59,8 @@ pub(crate) fn switches_rebalance_off(observation: &Observation, request: &Reques
     }
 }
 
-/// Returns `true` if a plan has to switch the repair of time-series ranges on. Their replicas would stay on dead stores otherwise.
+/// Returns `true` if a plan has to switch the repair of time-series ranges on. Their replicas would stay on
+/// dead stores otherwise.
 pub(crate) fn switches_repair_on(observation: &Observation, request: &Request) -> Result<bool, String> {
     Ok(request.operation.is_repair()
         && setting_value(observation, TS_DEAD_REBALANCE)?

@@ -1,4 +1,5 @@
-//! Warns of what the unit or container of a new node may do. The check `process-owner` refuses what is certain.
+//! Warns of what the unit or container of a new node may do. The check `process-owner` refuses what is
+//! certain.
 
 use super::Problem;
 use super::owner::accepted_start_line;
@@ -7,8 +8,8 @@ use crate::assess::Context;
 use crate::observation::Node;
 use crate::topology::{Address, NodeClass, with_port};
 
-/// Finds a `--join` without a member. Nothing connects to such an address, because that could send credentials
-/// to another cluster.
+/// Finds a `--join` without a member. Nothing connects to such an address, because that could send
+/// credentials to another cluster.
 pub(super) fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
     let members = Vec::from_iter(cx.obs.of_class(NodeClass::Member));
 

@@ -209,8 +209,8 @@ impl<'a> Candidate<'a> {
         self.attributes.iter().any(|store| group.allows(self.locality, Some(store)) == Some(true))
     }
 
-    /// Returns `true` if it may hold a replica: it satisfies one of the groups, or fewer replicas are constrained than needed
-    /// (`allocateConstraintsCheck`, allocator_scorer.go).
+    /// Returns `true` if it may hold a replica: it satisfies one of the groups, or fewer replicas are
+    /// constrained than needed (`allocateConstraintsCheck`, allocator_scorer.go).
     fn is_eligible(&self, groups: &[ConstraintGroup], factor: u32) -> bool {
         let counted = groups.iter().map(|g| g.count).sum::<Option<u32>>();
         groups.is_empty()

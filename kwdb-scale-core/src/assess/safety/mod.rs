@@ -103,7 +103,8 @@ impl Answer {
         answer
     }
 
-    /// The part of [`with_directories`](Self::with_directories) that must hold even if the data is only moved aside.
+    /// The part of [`with_directories`](Self::with_directories) that must hold even if the data is only moved
+    /// aside.
     pub(crate) fn with_users(mut self, observation: &Observation, host: &HostFacts) -> Self {
         let objections = directory_objections(observation, &self.nodes, host);
         if objections.is_empty() {

@@ -22,7 +22,8 @@ const MAX_LISTED_RANGES: usize = 10;
 
 /// Answers yes if every range would keep a live quorum when all of `nodes` stop now, together.
 ///
-/// The answer for a live member is also no while a mark makes ranges drop replicas, or while a marked node that is down has any.
+/// The answer for a live member is also no while a mark makes ranges drop replicas, or while a marked node
+/// that is down has any.
 ///
 /// A replica on a draining node counts as lost, because that node is about to stop. The answer is valid for
 /// the moment of the observation. It ignores streams: see [`ok_to_stop_with`].
@@ -65,7 +66,8 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
     answer
 }
 
-/// Objects while a removal needs every remaining member. This goes by the marks, because the removal may be another operator's.
+/// Objects while a removal needs every remaining member. This goes by the marks, because the removal may be
+/// another operator's.
 fn check_removals(answer: &mut Answer, obs: &Observation) {
     let leaving = Vec::from_iter(obs.of_class(NodeClass::Leaving));
     if leaving.is_empty() {
@@ -155,7 +157,8 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
     }
 }
 
-/// Like [`ok_to_stop`], but also answers no while a stream is enabled, because the stop of any node ends its capture.
+/// Like [`ok_to_stop`], but also answers no while a stream is enabled, because the stop of any node ends its
+/// capture.
 pub fn ok_to_stop_with(obs: &Observation, details: &Details, nodes: &[NodeId]) -> Answer {
     let mut answer = ok_to_stop(obs, nodes);
     let has_stopped =

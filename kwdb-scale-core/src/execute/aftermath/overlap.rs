@@ -1,6 +1,6 @@
 //! Finds the changes of a newer operation that undoing an older one would revert. Callers must check this
-//! before they undo any operation but the newest, because an [`Operation`](crate::execute::Operation) knows only its
-//! own journal.
+//! before they undo any operation but the newest, because an [`Operation`](crate::execute::Operation) knows
+//! only its own journal.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -68,8 +68,8 @@ impl Ledger {
             .collect()
     }
 
-    /// Returns the settings that the undo of an older operation must leave alone: those that this one has changed
-    /// for good, and the one that it still needs as a repair.
+    /// Returns the settings that the undo of an older operation must leave alone: those that this one has
+    /// changed for good, and the one that it still needs as a repair.
     #[doc(hidden)]
     pub fn lasting_settings(&self) -> impl Iterator<Item = &String> {
         self.saved.keys().filter(|name| match &self.ended {
@@ -79,7 +79,8 @@ impl Ledger {
         })
     }
 
-    /// Returns the record of `server.time_until_store_dead` if this repair has lowered it, and it is still low.
+    /// Returns the record of `server.time_until_store_dead` if this repair has lowered it, and it is still
+    /// low.
     #[doc(hidden)]
     pub fn lowered_dead_time(&self, observation: &Observation) -> Option<SavedSetting> {
         let saved = self.restorable().remove(TIME_UNTIL_DEAD)?;

@@ -12,7 +12,8 @@ use crate::topology::{Address, HostName, NodeId};
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Owed {
-    /// `joined` for a member, `leaving` for a marked node that is up, and `removed` for a marked node that is down.
+    /// `joined` for a member, `leaving` for a marked node that is up, and `removed` for a marked node that is
+    /// down.
     Hook(Hook),
     /// No hook may run, because it would act on the newer node that has the address now.
     Nothing {

@@ -68,16 +68,16 @@ impl Ledger {
         }
     }
 
-    /// Returns `true` if the operation has to [give way](crate::execute::Operation::give_way) before dead nodes are removed: it has changed
-    /// settings, or has marked a node that could take replicas.
+    /// Returns `true` if the operation has to [give way](crate::execute::Operation::give_way) before dead
+    /// nodes are removed: it has changed settings, or has marked a node that could take replicas.
     pub fn hinders_repair(&self, observation: &Observation) -> bool {
         !self.restorable().is_empty() || !self.needed_for_repair(observation).is_empty()
     }
 
     /// Returns the nodes that the operation recommissions when it gives way.
     ///
-    /// A node that is down stays marked, so that KWDB repairs its ranges. So does an empty, drained one, which takes no replicas until it is
-    /// restarted.
+    /// A node that is down stays marked, so that KWDB repairs its ranges. So does an empty, drained one,
+    /// which takes no replicas until it is restarted.
     pub(in crate::execute) fn needed_for_repair(&self, observation: &Observation) -> BTreeSet<NodeId> {
         let mut nodes = self.revocable_marks();
         nodes.retain(|id| observation.nodes.get(id).is_some_and(|node| self.could_take_replicas(node)));

@@ -1,16 +1,18 @@
 //! Protects the quorum of ranges that drop replicas because a mark has lowered the number of members.
 //!
-//! KWDB removes only replicas that it considers live (`RemoveTarget`, allocator.go). So if a remaining member is down
-//! or draining while a range shrinks, the range keeps that member's replica, and drops live ones. Ranges that keep their
-//! number of replicas need no protection, because KWDB swaps those one for one.
+//! KWDB removes only replicas that it considers live (`RemoveTarget`, allocator.go). So if a remaining member
+//! is down or draining while a range shrinks, the range keeps that member's replica, and drops live ones.
+//! Ranges that keep their number of replicas need no protection, because KWDB swaps those one for one.
 //!
-//! **The invariant:** whenever a remaining member is in trouble while ranges may drop replicas, each leaving node of the step that
-//! is marked and may be live is recommissioned. That needs only a roll call, from as few as one member. Only the
-//! first count of the ranges may come before it, for at most 2 s, because it often shows that no range shrinks. A member
-//! that was already dead in the plan is not in trouble, and only the nodes of `Ledger::revocable_marks` are recommissioned.
+//! **The invariant:** whenever a remaining member is in trouble while ranges may drop replicas, each leaving
+//! node of the step that is marked and may be live is recommissioned. That needs only a roll call, from as
+//! few as one member. Only the first count of the ranges may come before it, for at most 2 s, because it
+//! often shows that no range shrinks. A member that was already dead in the plan is not in trouble, and only
+//! the nodes of `Ledger::revocable_marks` are recommissioned.
 //!
-//! `machine/exit.rs` keeps a run from leaving the guard behind. **The marks of others are the exception:** a node that a person
-//! marks in the phase `Over` begins no new count, and if a person recommissions one node of a batch, the run stops.
+//! `machine/exit.rs` keeps a run from leaving the guard behind. **The marks of others are the exception:** a
+//! node that a person marks in the phase `Over` begins no new count, and if a person recommissions one node
+//! of a batch, the run stops.
 //!
 //! ```text
 //!  Marking ──► Counting ──► Dropping ◄──► Proving ──► Over
@@ -31,9 +33,10 @@
 //! | `Recommissioned` | the nodes are marked again. After a recommission of the guard, the members must first stay healthy for `act_deadline`, unless all marks have reappeared |
 //! | `Over` | its step does |
 //!
-//! A recommission takes `Dropping` and `Proving` back to `Counting`, which becomes `Recommissioned` when the journal shows it. An operation
-//! that has recommissioned its nodes for a pause resumes in `Recommissioned`. The third recommission stops the operation only once the
-//! witnesses see the marks cleared: while one remains, the guard is still needed.
+//! A recommission takes `Dropping` and `Proving` back to `Counting`, which becomes `Recommissioned` when the
+//! journal shows it. An operation that has recommissioned its nodes for a pause resumes in `Recommissioned`.
+//! The third recommission stops the operation only once the witnesses see the marks cleared: while one
+//! remains, the guard is still needed.
 //!
 //! | file | decides |
 //! |---|---|
@@ -42,8 +45,9 @@
 //! | `exposure.rs` | which marks may need the guard, by the journal alone |
 //! | `recovery.rs` | when a recommissioned node is marked again |
 //!
-//! This folder has the rules, and neither polls nor acts. `steps/marks/guarding.rs` passes it the facts of each
-//! poll, and turns its responses into requests, actions and messages. `io/watch.rs` takes roll calls beside a slow call.
+//! This folder has the rules, and neither polls nor acts. `steps/marks/guarding.rs` passes it the facts of
+//! each poll, and turns its responses into requests, actions and messages. `io/watch.rs` takes roll calls
+//! beside a slow call.
 
 mod exposure;
 mod phase;

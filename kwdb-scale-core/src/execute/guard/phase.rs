@@ -16,7 +16,8 @@ type Expirations = BTreeMap<NodeId, Timestamp>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::execute) enum Phase {
-    /// The step `mark` is under way. It ends when the members see the mark, or at once if a recommission is due.
+    /// The step `mark` is under way. It ends when the members see the mark, or at once if a recommission is
+    /// due.
     Marking,
     /// The nodes are marked, and the ranges have not been counted yet.
     Counting,
@@ -26,7 +27,8 @@ pub(in crate::execute) enum Phase {
         /// The lowest count so far, and the time when it was first seen.
         lowest: (usize, Timestamp),
     },
-    /// No range has surplus replicas. A member that has just died may still look live, so each must renew its liveness.
+    /// No range has surplus replicas. A member that has just died may still look live, so each must renew its
+    /// liveness.
     Proving(LivenessProof),
     /// The nodes are recommissioned, by the guard or for a pause, until they are marked again.
     Recommissioned(Recovering),
@@ -43,7 +45,8 @@ pub(in crate::execute) enum LivenessProof {
     Lacks(Expirations),
 }
 
-/// What the guard learns. One poll gives several inputs, in this order. A phase ignores those that do not concern it.
+/// What the guard learns. One poll gives several inputs, in this order. A phase ignores those that do not
+/// concern it.
 pub(in crate::execute) enum Input<'a> {
     /// The ranges were counted while the marks were set.
     Count(Shrinking, Timestamp),
@@ -78,7 +81,8 @@ pub(in crate::execute) enum Response {
 }
 
 impl Phase {
-    /// Returns the phase in which a step begins or is resumed. The journal has no counts, so they are repeated.
+    /// Returns the phase in which a step begins or is resumed. The journal has no counts, so they are
+    /// repeated.
     pub(in crate::execute) fn from_ledger(ledger: &Ledger) -> Self {
         match ledger.plan.steps.get(ledger.cursor) {
             Some(Step::Mark { .. }) => Self::Marking,
@@ -94,7 +98,8 @@ impl Phase {
             (phase, Input::RollCall(sighting)) => {
                 let Some(trouble) = phase.emergency(sighting) else { return Response::Nothing };
 
-                // The record of the recommission leads on to `Recommissioned`, unless the operation is being undone.
+                // The record of the recommission leads on to `Recommissioned`, unless the operation is being
+                // undone.
                 match phase {
                     Self::Marking => {}
                     Self::Recommissioned(recovering) => recovering.restart(),
@@ -114,7 +119,8 @@ impl Phase {
             (Self::Proving(proof), Input::Heartbeats { expirations: Some(expirations), troubles }) => {
                 let is_complete = proof.note_heartbeats(expirations);
 
-                // The roll call has found no node that can return, so waiting for a lost member protects nothing.
+                // The roll call has found no node that can return, so waiting for a lost member protects
+                // nothing.
                 let lost = troubles.iter().copied().find(|trouble| proof.is_broken_by(*trouble));
                 if is_complete || lost.is_some() {
                     *self = Self::Over;
@@ -162,7 +168,8 @@ impl Phase {
         })
     }
 
-    /// Returns `true` while the operation must keep running, because a node may be marked and ranges may drop replicas.
+    /// Returns `true` while the operation must keep running, because a node may be marked and ranges may drop
+    /// replicas.
     pub(in crate::execute) fn is_needed(&self, ledger: &Ledger) -> bool {
         match self {
             Self::Marking => {
@@ -206,7 +213,8 @@ impl LivenessProof {
         is_complete
     }
 
-    /// Returns `true` if ranges may have dropped replicas while the member was down. One that only drains does no harm now.
+    /// Returns `true` if ranges may have dropped replicas while the member was down. One that only drains
+    /// does no harm now.
     fn is_broken_by(&self, trouble: Trouble) -> bool {
         match self {
             Self::Needless => false,

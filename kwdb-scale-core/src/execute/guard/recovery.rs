@@ -1,7 +1,8 @@
 //! Decides when a recommissioned node is marked again.
 //!
-//! Each mark lets KWDB drop live replicas at the next failure. So the members must first stay healthy for a while, and the
-//! number of attempts is limited. The ledger counts those in `journal/retreats.rs`, so that a resume does not forget them.
+//! Each mark lets KWDB drop live replicas at the next failure. So the members must first stay healthy for a
+//! while, and the number of attempts is limited. The ledger counts those in `journal/retreats.rs`, so that a
+//! resume does not forget them.
 
 use jiff::{SignedDuration, Timestamp};
 

@@ -73,7 +73,8 @@ impl Sighting {
 
 /// Returns the remaining members that are down, cut off or draining, except those that were dead in the plan.
 pub(in crate::execute) fn find_troubles(ledger: &Ledger, call: &RollCall) -> Vec<Trouble> {
-    // Without a witness, every view is in doubt. Name the members that have such a view, not those that they accuse.
+    // Without a witness, every view is in doubt. Name the members that have such a view, not those that they
+    // accuse.
     let mut down = call.with_role(Role::CutOff);
     let position = if call.count_witnesses() > 0 { 0 } else { down.len() };
     down.splice(position..position, call.down_members());
@@ -102,7 +103,8 @@ fn may_be_marked(ledger: &Ledger, call: &RollCall, node: NodeId, timing: Timing)
     }
 }
 
-/// A miss in gossip is enough to act for a member, but not to give a leaving node up: its only peer may be the lost member.
+/// A miss in gossip is enough to act for a member, but not to give a leaving node up: its only peer may be
+/// the lost member.
 pub(in crate::execute) fn may_be_live(roster: &Roster, call: &RollCall, node: NodeId) -> bool {
     if call.count_witnesses() == 0 {
         return roster.is_leaving(node) || !roster.is_marked(node);

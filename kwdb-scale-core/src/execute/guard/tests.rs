@@ -1,4 +1,5 @@
-//! Feeds every kind of input to every phase that the guard can reach, and compares it with a model of the danger.
+//! Feeds every kind of input to every phase that the guard can reach, and compares it with a model of the
+//! danger.
 
 use jiff::{SignedDuration, Timestamp};
 

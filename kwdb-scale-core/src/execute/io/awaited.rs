@@ -25,7 +25,8 @@ impl Awaited {
         self.calls().open.keys().cloned().collect()
     }
 
-    /// Returns the errors so far that may not recur, for [`Details::transient_errors`](crate::details::Details::transient_errors).
+    /// Returns the errors so far that may not recur, for
+    /// [`Details::transient_errors`](crate::details::Details::transient_errors).
     #[doc(hidden)]
     pub fn transient_errors(&self) -> BTreeSet<String> {
         self.calls().transient_errors.clone()

@@ -21,13 +21,13 @@ struct CancelCell {
 
 /// A handle that stops, undoes or suspends an operation from any thread. A running action is finished first.
 ///
-/// A request is lost if the process ends before the operation has journalled it. See [`Operation::resume_to`](crate::execute::Operation::resume_to)
-/// for a durable one.
+/// A request is lost if the process ends before the operation has journalled it. See
+/// [`Operation::resume_to`](crate::execute::Operation::resume_to) for a durable one.
 ///
 /// A stop also waits for ranges that are dropping replicas because a node is marked. If a member went down
 /// during that time, KWDB would drop live replicas, which only a running operation can prevent. The wait
-/// takes seconds, or minutes without access to the replicate queues ([`Ports::queue`](crate::execute::Ports::queue)).
-/// A second [`Cancel::Leave`] stops at once.
+/// takes seconds, or minutes without access to the replicate queues
+/// ([`Ports::queue`](crate::execute::Ports::queue)). A second [`Cancel::Leave`] stops at once.
 #[derive(Clone, Default)]
 pub struct Canceller(Arc<CancelCell>);
 
@@ -48,10 +48,13 @@ impl Canceller {
         self.0.waker.wake();
     }
 
-    /// Asks the operation to stop at `when` with [`StopReason::Suspended`](crate::execute::StopReason::Suspended), after which no more data moves. The earliest time counts.
+    /// Asks the operation to stop at `when` with
+    /// [`StopReason::Suspended`](crate::execute::StopReason::Suspended), after which no more data moves. The
+    /// earliest time counts.
     ///
-    /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores the rate. Before that it waits
-    /// for ranges that drop replicas, and for a drain or a stop that has begun. The removal of dead nodes ignores this request.
+    /// The operation switches balancing off, recommissions the live nodes that it is emptying, and restores
+    /// the rate. Before that it waits for ranges that drop replicas, and for a drain or a stop that has
+    /// begun. The removal of dead nodes ignores this request.
     pub fn suspend_at(&self, when: Timestamp) {
         let mut asked = self.0.suspend_at.lock().unwrap_or_else(PoisonError::into_inner);
         *asked = Some(asked.map_or(when, |before| before.min(when)));
@@ -59,8 +62,8 @@ impl Canceller {
         self.0.waker.wake();
     }
 
-    /// Asks the operation to stop at the same point as [`Cancel::Leave`], but with [`StopReason::Shutdown`](crate::execute::StopReason::Shutdown).
-    /// Repeating the request has no effect.
+    /// Asks the operation to stop at the same point as [`Cancel::Leave`], but with
+    /// [`StopReason::Shutdown`](crate::execute::StopReason::Shutdown). Repeating the request has no effect.
     pub fn shutdown(&self) {
         self.0.shutdown.store(true, Ordering::SeqCst);
         self.0.waker.wake();

@@ -1,10 +1,11 @@
 //! Counts the rows of time-series replicas, and confirms each difference before it reports one.
 //!
-//! A healthy replica can trail its range for a moment, for seconds after a restart, and for longer while it waits for
-//! a snapshot. So a suspect must fail three more rounds, and its leader must not see it behind.
+//! A healthy replica can trail its range for a moment, for seconds after a restart, and for longer while it
+//! waits for a snapshot. So a suspect must fail three more rounds, and its leader must not see it behind.
 //!
-//! On V3.2.1, a count crashes a node whose stored counts are zeroed and whose block headers are cut short. Its liveness
-//! shows that only seconds later, so after an error the pass continues only if each node that was asked still answers.
+//! On V3.2.1, a count crashes a node whose stored counts are zeroed and whose block headers are cut short.
+//! Its liveness shows that only seconds later, so after an error the pass continues only if each node that
+//! was asked still answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -39,7 +40,8 @@ pub struct Compare<'a> {
     pub ports: &'a Ports,
     /// Yields the port that can ask the leaders of ranges. It is awaited only if a replica seems short.
     pub control: BoxFuture<'a, Arc<dyn DecommissionControl>>,
-    /// The time for the first pass. A confirmation then gets three rounds. With `None`, all ranges are compared.
+    /// The time for the first pass. A confirmation then gets three rounds. With `None`, all ranges are
+    /// compared.
     pub budget: Option<SignedDuration>,
     /// Gets the number of ranges that were counted, and the number of all.
     pub on_progress: &'a mut (dyn FnMut(usize, usize) + Send),
@@ -373,7 +375,8 @@ impl Standing {
         if let Self::Short(replicas) = self { replicas } else { &[] }
     }
 
-    /// Returns the standing of a suspect range after one more round. Only a replica that fails again stays short.
+    /// Returns the standing of a suspect range after one more round. Only a replica that fails again stays
+    /// short.
     fn followed_by(&self, round: Self) -> Self {
         if matches!(round, Self::Skipped(_)) {
             return Self::Skipped(Skip::Unconfirmed);

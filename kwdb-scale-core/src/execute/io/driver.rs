@@ -55,7 +55,8 @@ pub(super) struct Driver {
     pub listeners: Vec<mpsc::UnboundedSender<Progress>>,
     pub hook_runner: Option<Arc<dyn HookRunner>>,
     pub caller: Option<Arc<dyn Caller>>,
-    /// Undoes the displaced operations, and returns notes and warnings. The mutex only makes the future `Sync`.
+    /// Undoes the displaced operations, and returns notes and warnings. The mutex only makes the future
+    /// `Sync`.
     pub make_way: Mutex<Option<BoxFuture<'static, Vec<Progress>>>>,
     ports: Ports,
     lock: Box<dyn LockGuard>,
@@ -351,7 +352,8 @@ async fn poll_and_check(
     Input::Checked(looked, Box::new((observation, assessment)))
 }
 
-/// Performs an action. Also returns the members that were sent the guard's recommission, and have not answered.
+/// Performs an action. Also returns the members that were sent the guard's recommission, and have not
+/// answered.
 async fn act(ports: &Ports, machine: &Machine, order: &Order) -> (Result<ActResult, PortError>, Vec<NodeId>) {
     if machine.is_guard_action(&order.act) {
         return recommission_through_any(ports, machine, order).await;
@@ -373,7 +375,8 @@ async fn act(ports: &Ports, machine: &Machine, order: &Order) -> (Result<ActResu
     (result, Vec::new())
 }
 
-/// Tries further members while our credentials are rejected, as by the sudo of one host. Such a call has done nothing.
+/// Tries further members while our credentials are rejected, as by the sudo of one host. Such a call has done
+/// nothing.
 async fn act_through_accepting_member(
     ports: &Ports,
     machine: &Machine,

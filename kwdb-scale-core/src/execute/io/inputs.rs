@@ -41,7 +41,8 @@ pub trait Caller: Send + Sync {
     /// Runs the caller's own checks.
     async fn check(&self, observation: &Observation, request: &Request) -> Vec<Finding>;
 
-    /// Compares the rows of time-series replicas for a plan, or returns the result of an earlier attempt at that plan.
+    /// Compares the rows of time-series replicas for a plan, or returns the result of an earlier attempt at
+    /// that plan.
     async fn compare_rows(&self, _observation: &Observation, _budget: SignedDuration) -> Option<Comparison> {
         None
     }
@@ -50,7 +51,8 @@ pub trait Caller: Send + Sync {
     fn refuses(&self, check: &str) -> bool;
 }
 
-/// Gathers the remaining inputs for an observation that was made for `request`, and runs the checks of planning.
+/// Gathers the remaining inputs for an observation that was made for `request`, and runs the checks of
+/// planning.
 #[doc(hidden)]
 pub async fn check_for_plan(
     ports: &Ports,
@@ -65,7 +67,8 @@ pub async fn check_for_plan(
     gather_and_check(ports, observation, details, &checks, policy, Some(caller)).await
 }
 
-/// Completes the SQL observation of a poll as planning does, and runs the checks. `replies` include the queries of [`Details`].
+/// Completes the SQL observation of a poll as planning does, and runs the checks. `replies` include the
+/// queries of [`Details`].
 pub(super) async fn check_in_poll(
     ports: &Ports,
     observation: &mut Observation,

@@ -65,7 +65,8 @@ pub struct ObserveOptions {
 #[error("the cluster cannot be read{}", summarize_errors(.tried))]
 #[non_exhaustive]
 pub struct ObserveError {
-    /// The gateways that were tried, with their errors. If the members reject us, those without an answer are left out.
+    /// The gateways that were tried, with their errors. If the members reject us, those without an answer are
+    /// left out.
     pub tried: Vec<(Address, PortErrorKind, String)>,
     /// The last error.
     #[source]
@@ -107,8 +108,8 @@ fn summarize_errors(tried: &[(Address, PortErrorKind, String)]) -> String {
     summary
 }
 
-/// Strips the gateway's address from the start of an error message. A transient error also loses the hint at its
-/// end, because the summary has one for all of them.
+/// Strips the gateway's address from the start of an error message. A transient error also loses the hint at
+/// its end, because the summary has one for all of them.
 fn bare_message<'a>(text: &'a str, kind: PortErrorKind, gateway: &Address) -> &'a str {
     let text = text.strip_prefix(gateway.as_str()).map_or(text, |rest| rest.trim_start_matches(": "));
     if kind.is_transient() { text.split(" (").next().unwrap_or(text) } else { text }
@@ -116,8 +117,8 @@ fn bare_message<'a>(text: &'a str, kind: PortErrorKind, gateway: &Address) -> &'
 
 impl ObserveError {
     fn new(mut failures: Vec<(Address, PortError)>, rules: &SeedRules) -> Self {
-        // The last error decides whether a caller waits. A host without a node must not hide a rejection by the
-        // members, and one stranger must not hide members that may return.
+        // The last error decides whether a caller waits. A host without a node must not hide a rejection by
+        // the members, and one stranger must not hide members that may return.
         let lasting = Vec::from_iter(
             failures.iter().map(|(_, error)| error.kind()).filter(|kind| !kind.is_transient()),
         );
@@ -153,8 +154,8 @@ impl ObserveError {
 /// With a request, also inspects the joining hosts, the hosts of all nodes and the control host, and tests
 /// the connections between the joining hosts and the members.
 ///
-/// Read-only. A node that leaves or is cut off serves as the gateway only if no other seed answers. If you have [`Ports`],
-/// [`Ports::observe`] is shorter.
+/// Read-only. A node that leaves or is cut off serves as the gateway only if no other seed answers. If you
+/// have [`Ports`], [`Ports::observe`] is shorter.
 ///
 /// # Errors
 /// [`ObserveError`] if no seed answers the first query. Any other failure becomes an unknown fact in the
@@ -240,8 +241,8 @@ fn may_be_stranger(facts: &dyn FactSource, rules: &SeedRules, observation: &Obse
     rules.cluster_id.is_none() && addresses.filter(|address| seeds.contains(address)).count() < 2
 }
 
-/// Observes only the nodes and their stores, through one gateway. It scans no range, so it cannot tell whether a marked node
-/// that is down is removed.
+/// Observes only the nodes and their stores, through one gateway. It scans no range, so it cannot tell
+/// whether a marked node that is down is removed.
 ///
 /// # Errors
 /// As [`observe`].
@@ -256,8 +257,8 @@ pub async fn observe_nodes(facts: &dyn FactSource, rules: &SeedRules) -> Result<
     Ok(Observation::build(&primary, &replies, BTreeMap::new()))
 }
 
-/// Takes a roll call of all live members. Returns `true` if most members are witnesses, each of them sees `lost` alone
-/// down, and no answer sees it live.
+/// Takes a roll call of all live members. Returns `true` if most members are witnesses, each of them sees
+/// `lost` alone down, and no answer sees it live.
 #[doc(hidden)]
 pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation, lost: NodeId) -> bool {
     let members = observation.of_class(NodeClass::Member);
@@ -357,7 +358,8 @@ async fn choose_primary(turns: &mut Turns<'_, Greeting>, rules: &SeedRules) -> R
         }
     }
 
-    // This falls back to a node that leaves or is cut off. The checks then report that no remaining member answered.
+    // This falls back to a node that leaves or is cut off. The checks then report that no remaining member
+    // answered.
     match answered.into_iter().min_by_key(|(fitness, ..)| *fitness) {
         Some((_, address, replies)) => Ok(Primary { address, replies, skipped }),
         None => Err(ObserveError::new(failures, rules)),
@@ -441,7 +443,8 @@ fn count_views(replies: &[Reply]) -> usize {
     replies.iter().filter(|reply| reply.query == Query::Liveness && reply.result.is_ok()).count()
 }
 
-/// Adds what SQL does not show to an observation: the hosts, the connections between them, the CA, and what to install.
+/// Adds what SQL does not show to an observation: the hosts, the connections between them, the CA, and what
+/// to install.
 ///
 /// With a clock, reading the CA has a deadline.
 pub(super) async fn observe_hosts(
@@ -544,7 +547,8 @@ async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, ob
     }
 }
 
-/// Reads the [`Details`] of an observed cluster through the same gateway. A query that fails gives an unknown fact.
+/// Reads the [`Details`] of an observed cluster through the same gateway. A query that fails gives an unknown
+/// fact.
 pub async fn observe_details(facts: &dyn FactSource, observation: &Observation) -> Details {
     let gateway = &observation.gateway;
     let awaited = Awaited::default();

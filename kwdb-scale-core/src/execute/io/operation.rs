@@ -104,7 +104,8 @@ impl Operation {
     /// [`advance`](Self::advance), so dropping the operation before then leaves nothing to resume.
     ///
     /// # Errors
-    /// [`ExecuteError::EmptyPlan`], [`ExecuteError::Unsound`], [`ExecuteError::Consent`], [`ExecuteError::Lock`].
+    /// [`ExecuteError::EmptyPlan`], [`ExecuteError::Unsound`], [`ExecuteError::Consent`],
+    /// [`ExecuteError::Lock`].
     pub async fn begin(plan: Plan, ports: Ports) -> Result<Self, ExecuteError> {
         Self::begin_with_consent(plan, ports, None).await
     }
@@ -144,8 +145,9 @@ impl Operation {
     /// Resumes the operation that the journal records.
     ///
     /// # Errors
-    /// [`ExecuteError::Ended`] when it is done, undone or refused, [`ExecuteError::OutOfOrder`], [`ExecuteError::Journal`],
-    /// [`ExecuteError::Lock`], and [`ExecuteError::Unsound`] if the journal's plan does not pass [`check`].
+    /// [`ExecuteError::Ended`] when it is done, undone or refused, [`ExecuteError::OutOfOrder`],
+    /// [`ExecuteError::Journal`], [`ExecuteError::Lock`], and [`ExecuteError::Unsound`] if the journal's plan
+    /// does not pass [`check`].
     pub async fn resume(ports: Ports) -> Result<Self, ExecuteError> {
         Self::resume_with(ports, Record::Resumed).await
     }
@@ -163,7 +165,8 @@ impl Operation {
         Self::resume_with(ports, Record::ResumedBy { by: by.into(), seen }).await
     }
 
-    /// Like [`resume_by`](Self::resume_by), but only to undo or suspend the operation. The journal records that before this returns.
+    /// Like [`resume_by`](Self::resume_by), but only to undo or suspend the operation. The journal records
+    /// that before this returns.
     ///
     /// # Errors
     /// As [`resume`](Self::resume).
@@ -228,7 +231,8 @@ impl Operation {
         self.driver.hook_runner = Some(runner);
     }
 
-    /// Lets the operation continue while streams are enabled, like [`Streams::Ignore`](crate::request::Streams::Ignore) in its request.
+    /// Lets the operation continue while streams are enabled, like
+    /// [`Streams::Ignore`](crate::request::Streams::Ignore) in its request.
     ///
     /// The journal records this, so it also holds after later interruptions.
     pub fn ignore_streams(&mut self) {
@@ -237,19 +241,21 @@ impl Operation {
 
     /// States that these machines will never come back, so that the operation no longer waits for them.
     ///
-    /// For a leaving node, this replaces only the proof that its process has ended. The node must still be marked, empty
-    /// and down. For a new host, an undo no longer removes certificates or an installation there.
+    /// For a leaving node, this replaces only the proof that its process has ended. The node must still be
+    /// marked, empty and down. For a new host, an undo no longer removes certificates or an installation
+    /// there.
     pub fn state_gone(&mut self, machines: Vec<NodeRef>) {
         self.driver.machine.state_gone(machines);
     }
 
-    /// Undoes the operation so that dead nodes can be removed. Unlike [`Cancel::Undo`](crate::execute::Cancel::Undo), this leaves nodes marked that are down.
+    /// Undoes the operation so that dead nodes can be removed. Unlike
+    /// [`Cancel::Undo`](crate::execute::Cancel::Undo), this leaves nodes marked that are down.
     pub fn give_way(&mut self) {
         self.driver.machine.give_way();
     }
 
-    /// Makes a repair await `undo` after its preflight has passed, and before its first step. `undo` must make `others`
-    /// [give way](Purpose::GiveWay). A repair that is refused leaves them alone.
+    /// Makes a repair await `undo` after its preflight has passed, and before its first step. `undo` must
+    /// make `others` [give way](Purpose::GiveWay). A repair that is refused leaves them alone.
     #[doc(hidden)]
     pub fn displace(&mut self, others: Vec<Ledger>, undo: BoxFuture<'static, Vec<Progress>>) {
         self.driver.machine.displace(others);
@@ -299,7 +305,8 @@ impl Operation {
     /// Does work for about `budget`, so that one loop can hold many operations. An action or a hook that the
     /// operation waits for is finished even if that takes longer; each has its own deadline.
     ///
-    /// If a port panics, the operation stops with [`StopReason::Panicked`](crate::execute::StopReason::Panicked).
+    /// If a port panics, the operation stops with
+    /// [`StopReason::Panicked`](crate::execute::StopReason::Panicked).
     pub async fn advance(&mut self, budget: Duration) -> Advance {
         self.driver.advance(budget).await
     }

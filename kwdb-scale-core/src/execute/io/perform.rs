@@ -62,8 +62,8 @@ fn is_quick(query: &Query) -> bool {
     )
 }
 
-/// Runs one query. A quick query or a lease lookup times out early if `others_answered` is set, which means that
-/// another member has answered all its queries. The gateway's own `round_trip` extends the timeout.
+/// Runs one query. A quick query or a lease lookup times out early if `others_answered` is set, which means
+/// that another member has answered all its queries. The gateway's own `round_trip` extends the timeout.
 async fn fetch(
     ports: &Ports,
     gateway: &Address,

@@ -56,7 +56,8 @@ pub(super) async fn test_connections(
     join_all(attempts).await.into_iter().flatten().collect()
 }
 
-/// Looks up on each host the names that its node connects to and listens at, and adds the results to its facts.
+/// Looks up on each host the names that its node connects to and listens at, and adds the results to its
+/// facts.
 pub(super) async fn resolve_names(
     lifecycle: &dyn NodeLifecycle,
     hosts: &mut BTreeMap<HostName, Fact<HostFacts>>,

@@ -28,7 +28,8 @@ pub struct SeedRules {
 }
 
 impl SeedRules {
-    /// Returns an error if the answer to [`Query::Cluster`](crate::rows::Query::Cluster) is that of another cluster.
+    /// Returns an error if the answer to [`Query::Cluster`](crate::rows::Query::Cluster) is that of another
+    /// cluster.
     pub(super) fn reject_other_cluster(&self, answer: &Answer) -> Option<PortError> {
         let Rows::Cluster(row) = &answer.rows else { return None };
         let wanted = self.cluster_id.as_ref().filter(|wanted| **wanted != row.cluster_id)?;
@@ -40,8 +41,8 @@ impl SeedRules {
         Some(PortError::new(PortErrorKind::Config, message))
     }
 
-    /// Returns `true` if other seeds would fail in the same way. A server certificate that has expired or lacks a
-    /// name is not such an error, because it affects only one member.
+    /// Returns `true` if other seeds would fail in the same way. A server certificate that has expired or
+    /// lacks a name is not such an error, because it affects only one member.
     pub(super) fn affects_every_seed(&self, kind: PortErrorKind) -> bool {
         // A seed that rejects the login may be of another cluster.
         self.cluster_id.is_none()
@@ -56,7 +57,8 @@ impl SeedRules {
     }
 }
 
-/// Asks seeds in their order, and does not wait long for one that is silent. Dropping it cancels the open questions.
+/// Asks seeds in their order, and does not wait long for one that is silent. Dropping it cancels the open
+/// questions.
 pub(super) struct Turns<'a, T> {
     rules: &'a SeedRules,
     unasked: VecDeque<BoxFuture<'a, (T, Address)>>,
@@ -77,7 +79,8 @@ impl<'a, T> Turns<'a, T> {
         Self { rules, unasked: questions.collect(), open: FuturesUnordered::new() }
     }
 
-    /// Asks one more seed, and another after each silence, until any has answered. Returns `None` when all have.
+    /// Asks one more seed, and another after each silence, until any has answered. Returns `None` when all
+    /// have.
     pub(super) async fn next_answer(&mut self) -> Option<(T, Address)> {
         loop {
             self.open.extend(self.unasked.pop_front());
@@ -99,7 +102,8 @@ impl<'a, T> Turns<'a, T> {
 
     /// Runs `work` before it cancels the open questions.
     ///
-    /// A cancelled query loses its connection. After a death, a new login can take so long that a healthy member seems silent.
+    /// A cancelled query loses its connection. After a death, a new login can take so long that a healthy
+    /// member seems silent.
     pub(super) async fn keep_open_during<R>(self, work: impl Future<Output = R>) -> R {
         match select(pin!(work), self.open.count()).await {
             Either::Left((result, _)) => result,

@@ -42,7 +42,8 @@ impl Answers {
     }
 }
 
-/// Awaits `work` while watching the members. If their answers show an emergency first, abandons `work` and returns them.
+/// Awaits `work` while watching the members. If their answers show an emergency first, abandons `work` and
+/// returns them.
 ///
 /// Work that ends within the first interval causes no further query.
 pub(super) async fn unless_emergency<T>(

@@ -1,10 +1,11 @@
 //! Decides whether a run may leave its step, and with it the [guard](crate::execute::guard).
 //!
-//! A stop, a shutdown, a pause, a failed mark and a new round of checks all ask [`may_leave`]. If the answer is no,
-//! they wait until no range drops replicas. Ranges are counted only while the journal shows all nodes marked, so a
-//! mark that is incomplete or has failed is taken back instead.
+//! A stop, a shutdown, a pause, a failed mark and a new round of checks all ask [`may_leave`]. If the answer
+//! is no, they wait until no range drops replicas. Ranges are counted only while the journal shows all nodes
+//! marked, so a mark that is incomplete or has failed is taken back instead.
 //!
-//! A second request, a lost lock, a failed journal and the deadlines do not ask. Their endings name the danger.
+//! A second request, a lost lock, a failed journal and the deadlines do not ask. Their endings name the
+//! danger.
 
 use jiff::Timestamp;
 

@@ -1,7 +1,7 @@
 //! Keeps an action from resting on old liveness.
 //!
-//! A scan, a host, the journal or the lock can take long after the members have answered. The action is then held
-//! while they are asked again. It begins if nothing has changed, however long that one round trip takes.
+//! A scan, a host, the journal or the lock can take long after the members have answered. The action is then
+//! held while they are asked again. It begins if nothing has changed, however long that one round trip takes.
 
 use jiff::{SignedDuration, Timestamp};
 

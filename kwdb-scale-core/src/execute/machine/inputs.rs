@@ -97,7 +97,8 @@ impl Machine {
         self.state.enter(Stage::Step, at);
     }
 
-    /// Abandons the current poll or sleep for a request of the caller. The outcome of an action is recorded first.
+    /// Abandons the current poll or sleep for a request of the caller. The outcome of an action is recorded
+    /// first.
     fn interrupt(&mut self, at: Timestamp) -> Transition<'_> {
         self.turn = Turn::Sync;
         self.sleep = None;

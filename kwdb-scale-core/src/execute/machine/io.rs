@@ -56,8 +56,8 @@ pub(in crate::execute) enum Output {
     AwaitHook,
     /// Undo the operations that block a repair. Then report [`Input::MadeWay`].
     MakeWay,
-    /// Compare the rows of time-series replicas. Then report [`Input::Compared`], or [`Event::Woke`] if a request of
-    /// the caller or the time of a pause comes first.
+    /// Compare the rows of time-series replicas. Then report [`Input::Compared`], or [`Event::Woke`] if a
+    /// request of the caller or the time of a pause comes first.
     Compare {
         gateway: Address,
         budget: SignedDuration,

@@ -1,8 +1,8 @@
 //! The state machine, which makes every decision of an operation. It uses no async code, no clock and no I/O.
 //!
 //! A driver calls [`Machine::next_output`], performs the output, and passes what it has learned to
-//! [`Machine::handle`]. Inside, a [`Transition`] changes the state and queues effects, and the machine releases
-//! them one by one, as far as the [`Permit`] allows.
+//! [`Machine::handle`]. Inside, a [`Transition`] changes the state and queues effects, and the machine
+//! releases them one by one, as far as the [`Permit`] allows.
 
 mod adapter;
 mod exit;

@@ -1,8 +1,8 @@
 //! Decides whether an operation may wait for a shared store that is down.
 //!
-//! An outage begins where a failure of any other journal or lock would stop the run. The steps keep polling until
-//! one has something to record. Its effects are then held, and only the members are watched. The run stops as
-//! soon as the cluster needs attention, so that a person or a repair can take over.
+//! An outage begins where a failure of any other journal or lock would stop the run. The steps keep polling
+//! until one has something to record. Its effects are then held, and only the members are watched. The run
+//! stops as soon as the cluster needs attention, so that a person or a repair can take over.
 
 use jiff::Timestamp;
 

@@ -44,7 +44,8 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
     }
 }
 
-/// Takes the roll call of a poll, and updates the choice of gateways. Returns the members that are live again.
+/// Takes the roll call of a poll, and updates the choice of gateways. Returns the members that are live
+/// again.
 pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) -> BTreeSet<NodeId> {
     let call = RollCall::new(&state.members(), &looked.replies);
     update_backoffs(state, at, &call, looked);
@@ -58,7 +59,8 @@ pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) 
     returned
 }
 
-/// Avoids each member for a while that is no witness, or cannot read the ranges. Clears the backoff of the others.
+/// Avoids each member for a while that is no witness, or cannot read the ranges. Clears the backoff of the
+/// others.
 fn update_backoffs(state: &mut State, at: Timestamp, call: &RollCall, looked: &Looked) {
     let asked = state.members().into_iter().filter(|member| call.role(member.node).is_some());
     let asked = BTreeSet::from_iter(asked.map(|member| member.sql_address.clone()));
@@ -171,7 +173,8 @@ pub(super) fn believed<'a>(state: &State, call: &RollCall, looked: &'a Looked) -
 
 /// Builds the observation of a poll, through the first witness.
 ///
-/// Its other views include those of members that are no witnesses, because any of them may see a gone node live.
+/// Its other views include those of members that are no witnesses, because any of them may see a gone node
+/// live.
 pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
     let call = RollCall::new(&state.members(), &looked.replies);
     let is_believed =

@@ -47,7 +47,8 @@ impl Machine {
         }
     }
 
-    /// Returns the failure of the journal or of the lock. An outage counts only if nothing worse has happened.
+    /// Returns the failure of the journal or of the lock. An outage counts only if nothing worse has
+    /// happened.
     fn find_failure(
         &mut self,
         at: Timestamp,
@@ -189,8 +190,8 @@ impl Machine {
             ..Stopped::new(StopReason::Journal, message)
         });
 
-        // The stop's evidence has the recommission. Make the ledger agree with the journal, so that the caller
-        // is not advised to resume.
+        // The stop's evidence has the recommission. Make the ledger agree with the journal, so that the
+        // caller is not advised to resume.
         self.state.ledger.withdrawn.clear();
     }
 

@@ -141,7 +141,8 @@ impl Transition<'_> {
         self.poll();
     }
 
-    /// Ends a sleep with a poll. During a rest that is only a roll call, unless something has ended the sleep early.
+    /// Ends a sleep with a poll. During a rest that is only a roll call, unless something has ended the sleep
+    /// early.
     fn wake(&mut self) {
         if !self.state.schedule.is_only_roll_call_due(self.at) {
             return self.poll();

@@ -14,7 +14,8 @@ use crate::util::time::later;
 const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);
 const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_millis(20);
 
-/// Returns the time limit of the current stage, including the time that interrupted actions and late calls need to end.
+/// Returns the time limit of the current stage, including the time that interrupted actions and late calls
+/// need to end.
 pub(super) fn time_limit(state: &State) -> SignedDuration {
     let mut limit = match state.stage {
         Stage::Step => limits::deadline(state),

@@ -1,8 +1,8 @@
 //! Marks and recommissions that have had no answer, and may still arrive.
 //!
-//! A call that a cut link holds up reaches its member after the heal, and KWDB writes the mark unconditionally. A late
-//! recommission would then clear a newer mark, and a late mark would outlast an undo. So such a call counts as over
-//! only when its member has been a witness for one action's deadline.
+//! A call that a cut link holds up reaches its member after the heal, and KWDB writes the mark
+//! unconditionally. A late recommission would then clear a newer mark, and a late mark would outlast an undo.
+//! So such a call counts as over only when its member has been a witness for one action's deadline.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +90,8 @@ impl LateCalls {
         self.0.keys().filter(|(other, _)| *other == call).map(|(_, member)| *member).collect()
     }
 
-    /// Forgets each `call` whose member is still away after it has been awaited for `patience`. Returns those members.
+    /// Forgets each `call` whose member is still away after it has been awaited for `patience`. Returns those
+    /// members.
     pub(in crate::execute) fn give_up(
         &mut self,
         at: Timestamp,

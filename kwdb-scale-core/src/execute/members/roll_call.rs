@@ -1,7 +1,7 @@
 //! Decides which members a poll believes.
 //!
-//! A member that is cut off from its peers still answers us, from gossip that no longer changes. So a member is a
-//! *witness* only if all of this holds:
+//! A member that is cut off from its peers still answers us, from gossip that no longer changes. So a member
+//! is a *witness* only if all of this holds:
 //!
 //! 1. It is live in its own answer.
 //! 2. It and another such member see each other live, unless there is no other.
@@ -115,8 +115,8 @@ impl RollCall {
         self.sightings().any(|(node, seen)| seen.is_live == Some(true) && down.contains(&node))
     }
 
-    /// Returns `true` if most members are witnesses, each of them sees `lost` alone down, and no answer sees it live.
-    /// `others` are all members but `lost`.
+    /// Returns `true` if most members are witnesses, each of them sees `lost` alone down, and no answer sees
+    /// it live. `others` are all members but `lost`.
     pub(in crate::execute) fn proves_sole_loss(&self, lost: NodeId, others: &BTreeSet<NodeId>) -> bool {
         let has_majority = 2 * self.count_witnesses() > others.len() + 1;
 
@@ -132,7 +132,8 @@ impl RollCall {
         has_majority && self.views.iter().all(agrees)
     }
 
-    /// Returns `true` unless the members that answer both times report the same nodes, epochs, liveness and marks.
+    /// Returns `true` unless the members that answer both times report the same nodes, epochs, liveness and
+    /// marks.
     pub(in crate::execute) fn has_changed_since(&self, earlier: &Self) -> bool {
         let pairs = self.views.iter().filter_map(|(member, view)| Some((view, earlier.views.get(member)?)));
         let mut pairs = pairs.peekable();

@@ -1,6 +1,7 @@
 //! The members of the cluster as the latest polls show them.
 //!
-//! Other operations may have added and removed nodes since a plan was made, so an operation does not rely on its plan for these.
+//! Other operations may have added and removed nodes since a plan was made, so an operation does not rely on
+//! its plan for these.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Decides when to ask servers to process ranges before their scanner does. See [`Pace`].
 //!
-//! Small ranges cost the servers work, so they are requested a few at a time, and fewer when the cluster is busy. Large ranges are limited
-//! by KWDB's rate for copies, and [`receivers`] chooses them.
+//! Small ranges cost the servers work, so they are requested a few at a time, and fewer when the cluster is
+//! busy. Large ranges are limited by KWDB's rate for copies, and [`receivers`] chooses them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -219,7 +219,8 @@ impl Nudges {
         let Sender { at, obs, .. } = *sender;
 
         self.back_off_if_slow(at, sender.looked.quickest);
-        // In a repair, each lease that leaves a dead node queues its range, so the queues grow although the servers are idle.
+        // In a repair, each lease that leaves a dead node queues its range, so the queues grow although the
+        // servers are idle.
         if sender.gone.is_empty() {
             self.back_off_if_queues_grow(at, obs, leaving);
         }
@@ -318,7 +319,8 @@ impl Nudges {
         (self.asked > 0).then(|| format!("{} requests to process a range{of_them}", self.asked))
     }
 
-    /// Counts the answers of a poll. Each answer allows one more concurrent request, and an error halves them.
+    /// Counts the answers of a poll. Each answer allows one more concurrent request, and an error halves
+    /// them.
     fn record_answers(&mut self, sender: &mut Sender<'_>) {
         self.forget_ended_copies(sender);
 

@@ -1,8 +1,9 @@
 //! Decides whether a range may be requested at all.
 //!
 //! A request bypasses KWDB's switches for time-series ranges, which only its scanner tests (`shouldQueue`,
-//! replicate_queue.go). And the server keeps changing a requested range until nothing is left to do, so a request
-//! that begins by dropping a replica may continue with a copy. These rules therefore hold for every request.
+//! replicate_queue.go). And the server keeps changing a requested range until nothing is left to do, so a
+//! request that begins by dropping a replica may continue with a copy. These rules therefore hold for every
+//! request.
 
 use super::receivers::possible_receivers;
 use super::requests::Sender;
@@ -59,7 +60,8 @@ fn switches_allow(obs: &Observation, gone: &[NodeId], row: &MoveRow) -> bool {
         || holders.iter().any(|node| node.decommissioning == Fact::Known(true) || gone.contains(&node.id))
 }
 
-/// Tests the disk of a store. A separate time-series disk is tested by the plan, because KWDB does not report it.
+/// Tests the disk of a store. A separate time-series disk is tested by the plan, because KWDB does not report
+/// it.
 fn has_room(store: &Store, row: &MoveRow) -> bool {
     Disk::from_store(&store.status, None)
         .zip(row.bytes)

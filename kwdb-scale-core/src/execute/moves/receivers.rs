@@ -2,7 +2,8 @@
 //!
 //! Two properties of KWDB shape the choice:
 //!
-//! * A store receives one snapshot at a time, and the others wait for it (`reserveSnapshot`, store_snapshot.go).
+//! * A store receives one snapshot at a time, and the others wait for it (`reserveSnapshot`,
+//!   store_snapshot.go).
 //! * When a store's own replicate queue reaches a range that a request is copying, it assumes that the
 //!   learner is abandoned, removes it, and starts again (`AllocatorRemoveLearner`, replicate_queue.go). A
 //!   request is therefore sent only if that is unlikely to happen.
@@ -31,7 +32,8 @@ const SCAN_ROUND: f64 = 600.0;
 pub(in crate::execute) struct Speed(u64);
 
 impl Speed {
-    /// Returns KWDB's limit for the copies that balance ranges onto `filling`, or for all others if that is empty.
+    /// Returns KWDB's limit for the copies that balance ranges onto `filling`, or for all others if that is
+    /// empty.
     pub(in crate::execute) fn from_settings(obs: &Observation, filling: &[StoreId]) -> Self {
         Self(obs.rate(if filling.is_empty() { RECOVERY_RATE } else { REBALANCE_RATE }))
     }
@@ -68,7 +70,8 @@ pub(in crate::execute) struct Choice {
 /// Chooses which of the `wanted` ranges to request now. `rows` lists all running copies, and `ours` has the
 /// earlier choices that have not ended.
 ///
-/// If `filling` names stores, only they are expected to receive, and there is at most one choice for each of them at a time.
+/// If `filling` names stores, only they are expected to receive, and there is at most one choice for each of
+/// them at a time.
 pub(in crate::execute) fn choose(
     mut wanted: Vec<&MoveRow>,
     rows: &[MoveRow],

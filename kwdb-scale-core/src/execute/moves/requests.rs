@@ -25,7 +25,8 @@ use crate::rows::{Query, Rows};
 use crate::topology::{Address, NodeId, RangeId};
 use crate::util::time::later;
 
-/// The deadline of a request, not counting the copies that it is expected to wait for. KWDB's own queue allows the same.
+/// The deadline of a request, not counting the copies that it is expected to wait for. KWDB's own queue
+/// allows the same.
 pub(in crate::execute) const DEADLINE: SignedDuration = SignedDuration::from_mins(5);
 /// The pauses before another request for the same range, by the result of the last one.
 const AFTER_ANSWER: SignedDuration = SignedDuration::from_millis(500);

@@ -1,8 +1,8 @@
 //! Wakes idle ranges whose leader has died, so that their elections overlap.
 //!
-//! A list of lease holders would wait 5 to 10 s for each of them in turn. So a repair touches the ranges of its dead
-//! nodes when it starts, and lists only those that have answered. Any operation touches the ranges of a list that
-//! has failed.
+//! A list of lease holders would wait 5 to 10 s for each of them in turn. So a repair touches the ranges of
+//! its dead nodes when it starts, and lists only those that have answered. Any operation touches the ranges
+//! of a list that has failed.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ use crate::util::time::later;
 
 /// The pause before a range is touched again. No election is shorter.
 const PAUSE: SignedDuration = SignedDuration::from_secs(5);
-/// Maximum number of ranges in a touch. It leaves room for those that are being copied, or enter the next list.
+/// Maximum number of ranges in a touch. It leaves room for those that are being copied, or enter the next
+/// list.
 const MAX_TOUCHED: u32 = 2 * MAX_LISTED;
 /// After this many touches, a range is listed anyway. It may only be too far away to answer in time.
 const MOST_TOUCHES: u32 = 4;

@@ -41,7 +41,8 @@ pub(in crate::execute) struct Urgent {
     /// Earliest time of the next lookup. A lookup scans the meta ranges, so lookups may take at most half of
     /// the time.
     list_next: Option<Timestamp>,
-    /// Ranges that were requested in this round. The caller's list of wanted ranges may be older than their requests.
+    /// Ranges that were requested in this round. The caller's list of wanted ranges may be older than their
+    /// requests.
     seen: BTreeSet<RangeId>,
 }
 
@@ -156,8 +157,8 @@ impl Urgent {
     }
 }
 
-/// Returns the lease holders of the listed ranges that may be requested now. Ranges that are being copied have no
-/// entry. Nor have large time-series ranges, because nothing here limits the copies for one receiver.
+/// Returns the lease holders of the listed ranges that may be requested now. Ranges that are being copied
+/// have no entry. Nor have large time-series ranges, because nothing here limits the copies for one receiver.
 fn requestable_leases(sender: &Sender<'_>) -> BTreeMap<RangeId, Option<StoreId>> {
     let relational =
         sender.looked.replies.iter().filter_map(|reply| match &reply.result.as_ref().ok()?.rows {

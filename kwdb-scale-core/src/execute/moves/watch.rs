@@ -165,7 +165,8 @@ impl DrainWatch {
         self.copies.update(at, left);
     }
 
-    /// Like [`record_copies`](Self::record_copies), for a list that was cut off after the ranges with a learner.
+    /// Like [`record_copies`](Self::record_copies), for a list that was cut off after the ranges with a
+    /// learner.
     pub(in crate::execute) fn record_some_copies(&mut self, at: Timestamp, some: &[RangeRow]) {
         self.copies.update_partly(at, some);
     }

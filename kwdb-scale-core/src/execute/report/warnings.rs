@@ -7,8 +7,8 @@ use crate::journal::{Ledger, StopReason};
 use crate::warning::{Warning, WarningKind};
 
 impl Ledger {
-    /// Returns the warnings that the journal preserves: failed hooks, units that are not enabled, streams that may lack
-    /// rows, and short replicas.
+    /// Returns the warnings that the journal preserves: failed hooks, units that are not enabled, streams
+    /// that may lack rows, and short replicas.
     pub fn warnings(&self) -> Vec<Warning> {
         let mut warnings = Vec::from_iter(hook::failures(self));
         warnings.extend(self.not_enabled.iter().map(|host| enable::warning(self, host)));

@@ -46,7 +46,8 @@ impl Clearance {
             || (self.has_gap && !self.is_rechecked)
     }
 
-    /// Returns how long the cluster has been too unhealthy for the first action. The first call starts the timer.
+    /// Returns how long the cluster has been too unhealthy for the first action. The first call starts the
+    /// timer.
     pub(in crate::execute) fn unfit_for(&mut self, at: Timestamp) -> SignedDuration {
         at.duration_since(*self.unfit_since.get_or_insert(at))
     }

@@ -1,7 +1,7 @@
 //! Machines that are lost while an operation still needs them.
 //!
-//! Silence proves nothing, so an operation waits for such a machine until the caller states that it is gone. That
-//! replaces the proof that an emptied node has exited, and spares an undo the cleaning of a new host.
+//! Silence proves nothing, so an operation waits for such a machine until the caller states that it is gone.
+//! That replaces the proof that an emptied node has exited, and spares an undo the cleaning of a new host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +53,8 @@ impl State {
 }
 
 impl Ledger {
-    /// Returns the machines without which the operation cannot end, unless the caller states that they are gone.
-    /// `removed` are the nodes that are marked, empty and down.
+    /// Returns the machines without which the operation cannot end, unless the caller states that they are
+    /// gone. `removed` are the nodes that are marked, empty and down.
     #[doc(hidden)]
     pub fn awaited_machines(&self, removed: &BTreeSet<NodeId>) -> Vec<NodeRef> {
         if self.cancel == Some(Cancel::Undo) {

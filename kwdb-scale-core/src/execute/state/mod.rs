@@ -87,7 +87,8 @@ pub struct State {
     pub(super) deferred_stop: Option<Stopped>,
     /// The action that waits for a new roll call, because its facts are old.
     pub(super) held_order: Option<Box<Order>>,
-    /// The observation and the findings of the last poll, if the driver has gathered the inputs of checks for it.
+    /// The observation and the findings of the last poll, if the driver has gathered the inputs of checks for
+    /// it.
     pub(super) checked: Option<Box<(Observation, Assessment)>>,
 }
 
@@ -186,7 +187,8 @@ impl State {
         self.ending.is_undoing() && self.stage == Stage::Step
     }
 
-    /// Returns `true` while the guard needs the operation to keep running. An undo has yet to recommission its nodes.
+    /// Returns `true` while the guard needs the operation to keep running. An undo has yet to recommission
+    /// its nodes.
     pub(super) fn is_guarding(&self) -> bool {
         !matches!(self.stage, Stage::Suspend | Stage::Continue | Stage::Recheck)
             && self.guard.is_needed(&self.ledger)
@@ -204,7 +206,8 @@ impl State {
 
     /// Returns `true` if rows are to be compared before the next poll.
     ///
-    /// That never delays the guard, a request of the caller, or the mark of a repair, whose plan has compared them.
+    /// That never delays the guard, a request of the caller, or the mark of a repair, whose plan has compared
+    /// them.
     pub(super) fn is_comparison_due(&self) -> bool {
         let follows_plan =
             matches!(self.ending.course, Course::Finish | Course::PauseAt(_)) && self.ending.halt.is_none();
@@ -339,8 +342,8 @@ impl State {
     }
 }
 
-/// Returns the pause after a scan of the meta ranges, so that scans take a tenth of the time. It has a limit: one slow scan must
-/// not put the operation to sleep for hours.
+/// Returns the pause after a scan of the meta ranges, so that scans take a tenth of the time. It has a limit:
+/// one slow scan must not put the operation to sleep for hours.
 pub(super) fn scan_pause(state: &State) -> SignedDuration {
     let nine_times = state.schedule.last_scan().checked_mul(9).unwrap_or(SignedDuration::MAX);
     nine_times.min(state.policy().stall_after / 2)

@@ -7,7 +7,8 @@ use crate::observation::Observation;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::execute) struct OtherOperations {
-    /// The operations to undo once this repair passes its preflight. The preflight assumes that they are already undone.
+    /// The operations to undo once this repair passes its preflight. The preflight assumes that they are
+    /// already undone.
     displaced: Vec<Ledger>,
     /// The records of what this repair takes over from them. They precede the first step.
     inheritance: Vec<Record>,

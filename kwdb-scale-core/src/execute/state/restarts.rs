@@ -17,7 +17,8 @@ struct LastStart {
 }
 
 impl Restarts {
-    /// Notes when a node's process has started. Returns `true` if that is later than an earlier poll has shown.
+    /// Notes when a node's process has started. Returns `true` if that is later than an earlier poll has
+    /// shown.
     ///
     /// `has_run_before` tells whether the first start that this run sees is a restart too.
     pub(in crate::execute) fn note_start(

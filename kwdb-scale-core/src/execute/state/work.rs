@@ -1,4 +1,5 @@
-//! The state that each step keeps between its polls. It is not journalled, so a resumed step starts without it.
+//! The state that each step keeps between its polls. It is not journalled, so a resumed step starts without
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -135,7 +136,8 @@ pub(in crate::execute) struct Rounds {
     pub is_over: bool,
     /// The stores of the new nodes that lack ranges.
     pub filling: Vec<StoreId>,
-    /// Number of replicas on the new nodes for each range that was offered since the last scan, or is still being requested.
+    /// Number of replicas on the new nodes for each range that was offered since the last scan, or is still
+    /// being requested.
     pub before: BTreeMap<RangeId, usize>,
     /// The ranges whose requests were answered since the last scan.
     pub answered: Vec<RangeId>,
@@ -211,14 +213,14 @@ pub(in crate::execute) struct Moves {
     pub to_request: Vec<RangeId>,
     /// The ranges in `to_request` have too many replicas, not too few.
     pub only_drops: bool,
-    /// Ranges with a surplus voter and a dead one. A lease holder that is unaware of the dead store would drop a live
-    /// replica.
+    /// Ranges with a surplus voter and a dead one. A lease holder that is unaware of the dead store would
+    /// drop a live replica.
     pub need_aware_holder: BTreeSet<RangeId>,
 }
 
 impl Moves {
-    /// Adds a query for the lease holders of the ranges in `to_request`, and of those on `stores`, to a poll. Leaves
-    /// out the ranges that may have no leader, because the list would wait for them.
+    /// Adds a query for the lease holders of the ranges in `to_request`, and of those on `stores`, to a poll.
+    /// Leaves out the ranges that may have no leader, because the list would wait for them.
     pub(in crate::execute) fn query_lease_holders(
         &self,
         at: Timestamp,

@@ -5,8 +5,8 @@
 //!
 //! The step also ends, and reports the counts, if the spread has not improved for the policy's time and no
 //! range is being copied, or if its deadline passes. Neither is a failure: the node has joined, and KWDB
-//! keeps balancing. Only a copy that finishes is progress, and copies that fail are named in a warning. While a
-//! member is down the counts prove nothing, so the step waits for it.
+//! keeps balancing. Only a copy that finishes is progress, and copies that fail are named in a warning. While
+//! a member is down the counts prove nothing, so the step waits for it.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -38,8 +38,8 @@ const LEASE_THRESHOLD: f64 = 0.05;
 /// The difference in leases that the allocator always tolerates (`shouldTransferLeaseWithoutStats`,
 /// allocator.go).
 const LEASE_TOLERANCE: f64 = 5.0;
-/// The time without progress after which a spread that is nearly even has settled. For any other, the copies are
-/// watched from then on.
+/// The time without progress after which a spread that is nearly even has settled. For any other, the copies
+/// are watched from then on.
 const SETTLES_AFTER: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
 
 pub(super) fn build_poll(state: &State, work: &Balancing, at: Timestamp) -> Look {
@@ -147,8 +147,8 @@ fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
 
 /// Records the unevenness of the counts, and returns the time since the last progress.
 ///
-/// In a busy cluster the counts keep changing as ranges split and merge. So progress is a more even spread, or a
-/// watched copy that has finished.
+/// In a busy cluster the counts keep changing as ranges split and merge. So progress is a more even spread,
+/// or a watched copy that has finished.
 fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> SignedDuration {
     let (least, since) = work.best.get_or_insert((uneven, ctx.at));
     if uneven + RANGE_TOLERANCE < *least || work.stalled.as_ref().is_some_and(Copies::has_succeeded) {
@@ -352,7 +352,8 @@ fn report_spread_progress(
     Some(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
 }
 
-/// Returns the share to report. That is the last one, until the new nodes have passed it or it is off by more than an eighth.
+/// Returns the share to report. That is the last one, until the new nodes have passed it or it is off by more
+/// than an eighth.
 ///
 /// A store counts a replica for a while after it has moved, so the computed share wavers.
 fn steady_share(reported: Option<u64>, computed: u64, ranges: u64) -> u64 {
@@ -408,7 +409,8 @@ fn mean(values: impl Iterator<Item = u64> + Clone) -> f64 {
 
 /// Returns `true` if every value is within `threshold` times the mean, or within `least`, of the mean.
 ///
-/// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one with `round`: down for ranges, and up for leases.
+/// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one with `round`: down for
+/// ranges, and up for leases.
 #[allow(clippy::cast_precision_loss)]
 fn within(
     values: impl Iterator<Item = u64> + Clone,

@@ -1,4 +1,5 @@
-//! Waits until marked nodes are empty, while the [guard](crate::execute::guard) protects the ranges that drop replicas.
+//! Waits until marked nodes are empty, while the [guard](crate::execute::guard) protects the ranges that drop
+//! replicas.
 
 use jiff::Timestamp;
 

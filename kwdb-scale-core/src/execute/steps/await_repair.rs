@@ -1,8 +1,8 @@
 //! Waits until the other nodes have replaced the replicas of dead nodes whose machines will not come back.
 //!
-//! Their mark is never cleared meanwhile, because a dead node would count as a member again and the repair would
-//! stop. If another member goes down, we stop sending ranges to the replicate queues and wait for it. A dead node
-//! that comes back is emptied like any leaving node, but this operation never stops it.
+//! Their mark is never cleared meanwhile, because a dead node would count as a member again and the repair
+//! would stop. If another member goes down, we stop sending ranges to the replicate queues and wait for it. A
+//! dead node that comes back is emptied like any leaving node, but this operation never stops it.
 
 use std::collections::BTreeSet;
 
@@ -218,9 +218,9 @@ impl Ranges {
         ranges
     }
 
-    /// Returns the ranges to offer for requests, which are not being copied. Relational ranges with surplus voters
-    /// go before all others, unless they may have to wait for a member. Time-series ranges hold no other range up,
-    /// because they may be left to KWDB.
+    /// Returns the ranges to offer for requests, which are not being copied. Relational ranges with surplus
+    /// voters go before all others, unless they may have to wait for a member. Time-series ranges hold no
+    /// other range up, because they may be left to KWDB.
     fn to_send(&self, rows: &[RangeRow], are_all_aware: bool) -> Vec<RangeId> {
         let is_idle = |range: &&RangeRow| !self.being_copied.contains(&range.range_id);
         let surplus = rows.iter().filter(|range| self.surplus.contains(&range.range_id));

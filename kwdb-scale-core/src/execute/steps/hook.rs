@@ -217,7 +217,8 @@ fn is_superseded(ledger: &Ledger, run: &HookRun) -> bool {
     run.hook == Hook::Leaving && ledger.hook(Hook::Joined, run.node).is_some()
 }
 
-/// Only a repair and an undo continue past a failed hook. Any other operation that is past one has skipped it.
+/// Only a repair and an undo continue past a failed hook. Any other operation that is past one has skipped
+/// it.
 fn was_skipped(ledger: &Ledger, run: &HookRun) -> bool {
     if continues_past_failures(ledger) {
         return false;

@@ -23,7 +23,8 @@ pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
         return poll_gateways(state, at, &[Query::Liveness, Query::Nodes, Query::Stores], &[Query::Liveness]);
     }
 
-    // This also opens the connections that the guard needs. After a cut, a login can hang even on a healthy member.
+    // This also opens the connections that the guard needs. After a cut, a login can hang even on a healthy
+    // member.
     let mut look = poll_gateways(state, at, &health_queries(), &[Query::Liveness]);
     for member in state.rested_gateways(at) {
         look.add(&member.sql_address, Query::Liveness);

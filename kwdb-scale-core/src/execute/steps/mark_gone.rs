@@ -3,10 +3,10 @@
 //! A dead node is marked only if no member sees it live, its host shows no process, and every range has a
 //! live majority.
 //!
-//! A mark can lower the number of replicas that ranges need. A member that is [`unaware`] of the dead stores would
-//! then drop live replicas and keep the dead one. So such a mark waits until every member counts the stores as dead,
-//! and the step before it lowers `server.time_until_store_dead` to keep that wait short. The same setting ends the wait
-//! for a node that [bars marks](barring_marks).
+//! A mark can lower the number of replicas that ranges need. A member that is [`unaware`] of the dead stores
+//! would then drop live replicas and keep the dead one. So such a mark waits until every member counts the
+//! stores as dead, and the step before it lowers `server.time_until_store_dead` to keep that wait short. The
+//! same setting ends the wait for a node that [bars marks](barring_marks).
 
 use std::collections::BTreeSet;
 
@@ -188,8 +188,8 @@ fn describe_moved_replicas(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> S
     format!("{TIME_UNTIL_DEAD} is restored; while it was low, {moved}")
 }
 
-/// Lowers the setting if the plan says so and the mark would wait for it. Returns `None` when there is nothing more to
-/// try, because a failure must not stop the repair.
+/// Lowers the setting if the plan says so and the mark would wait for it. Returns `None` when there is
+/// nothing more to try, because a failure must not stop the repair.
 fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
     let would_wait = !unaware(ctx.obs, nodes).is_empty() || !barring_marks(ctx.obs).is_empty();
     let is_needed = would_wait && is_dead_time_high(ctx.obs);

@@ -1,5 +1,5 @@
-//! The logic of the steps, each in the file of its name. For each step, `build_poll` lists what to read, and `decide`
-//! turns the results into a verdict.
+//! The logic of the steps, each in the file of its name. For each step, `build_poll` lists what to read, and
+//! `decide` turns the results into a verdict.
 //!
 //! [`stages`] has the preflight, the pause and the undo. [`vocabulary`] has the types and helpers that all of
 //! these use. Each other folder has the rules of one subject.

@@ -253,8 +253,8 @@ fn last_count_or_stop(ctx: &Ctx<'_>, node: NodeId) -> Option<(Act, ActResult)> {
     })
 }
 
-/// Returns `true` if this poll began soon after the final count. Its own length does not matter, because it counts
-/// the replicas too, and a slow poll would otherwise outdate every count.
+/// Returns `true` if this poll began soon after the final count. Its own length does not matter, because it
+/// counts the replicas too, and a slow poll would otherwise outdate every count.
 fn is_count_recent(ctx: &Ctx<'_>) -> bool {
     let times = ctx.state.timers.acted_at().zip(ctx.state.witnesses.asked_at());
     times.is_some_and(|(counted, asked)| asked.duration_since(counted) < CONFIRMATION_LASTS)
@@ -330,7 +330,8 @@ fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     )
 }
 
-/// Returns `true` for a while after a stop without an answer, unless the host shows that the node runs on without one.
+/// Returns `true` for a while after a stop without an answer, unless the host shows that the node runs on
+/// without one.
 fn may_still_stop(ctx: &Ctx<'_>, node: NodeId) -> bool {
     let is_command_over = ctx.state.interrupted.over().contains(&(Act::Stop { node }, None));
     let is_running = ctx.looked.processes.get(&node) == Some(&ProcessState::Running);

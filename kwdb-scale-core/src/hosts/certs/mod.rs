@@ -242,7 +242,8 @@ fn leaf_faults(
     faults
 }
 
-/// Returns `true` if a certificate has expired, or expires soon although its CA could issue one that lasts longer.
+/// Returns `true` if a certificate has expired, or expires soon although its CA could issue one that lasts
+/// longer.
 fn expires_too_soon(certificate: &Certificate, ca: Option<&Certificate>, now: Timestamp) -> bool {
     let left = certificate.not_after.duration_since(now);
     let ends_with_ca =

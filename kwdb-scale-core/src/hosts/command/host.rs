@@ -403,8 +403,8 @@ impl KwbaseHost {
         listeners
     }
 
-    /// Returns `true` if the host is configured for the installer's container: a unit runs it, and all paths but the program's are the
-    /// machine's.
+    /// Returns `true` if the host is configured for the installer's container: a unit runs it, and all paths
+    /// but the program's are the machine's.
     #[doc(hidden)]
     pub fn has_program_in_image(&self) -> bool {
         self.program == PROGRAM_IN_CONTAINER

@@ -152,7 +152,8 @@ impl KwbaseHost {
         self.kwbase_command("version", ["version"].map(String::from))
     }
 
-    /// `kwbase node status`. `gateway` is a SQL address. The command fails there with 57P01 once that node drains.
+    /// `kwbase node status`. `gateway` is a SQL address. The command fails there with 57P01 once that node
+    /// drains.
     pub fn node_status(
         &self,
         gateway: &Address,
@@ -218,7 +219,8 @@ impl KwbaseHost {
         self.csv_client_command("node drain", args, node)
     }
 
-    /// `kwbase quit` of the node at `node`: drains it for at most `drain_wait` and ends its process either way.
+    /// `kwbase quit` of the node at `node`: drains it for at most `drain_wait` and ends its process either
+    /// way.
     pub fn quit(&self, node: &Address, drain_wait: Option<Duration>) -> Result<CommandLine, CommandError> {
         let mut args = vec!["quit".to_owned()];
         args.extend(drain_wait.map(drain_wait_flag));
@@ -283,7 +285,8 @@ impl KwbaseHost {
         Ok(seeds)
     }
 
-    /// Returns the flags of `start` for the addresses on which the node listens, and those that it advertises.
+    /// Returns the flags of `start` for the addresses on which the node listens, and those that it
+    /// advertises.
     fn address_flags(&self, version: Option<Version>) -> Vec<String> {
         let brpc = Capabilities::of(version).brpc_addr.then(|| self.brpc_addr_or_default());
         let listen = match self.rpc_address() {
@@ -433,8 +436,8 @@ fn drain_wait_flag(wait: Duration) -> String {
 
 /// Returns the value of `--listen-addr`, with an explicit wildcard if brpc needs one.
 ///
-/// KWDB replaces a missing host or `0.0.0.0` in `--brpc-addr` with the host of `--listen-addr`. If that is missing
-/// too, the node joins and then panics, because its time-series engine cannot parse the address.
+/// KWDB replaces a missing host or `0.0.0.0` in `--brpc-addr` with the host of `--listen-addr`. If that is
+/// missing too, the node joins and then panics, because its time-series engine cannot parse the address.
 pub(crate) fn listen_address_for_brpc(listen: Option<Address>, brpc: Option<&Address>) -> Option<Address> {
     const WILDCARD: &str = "0.0.0.0";
 

@@ -120,8 +120,9 @@ pub(super) fn shared_flags(text: &str, environment: Option<&str>) -> Fact<Shared
 
 /// Returns the words that the container's shell makes of the line that starts kwbase.
 ///
-/// docker-compose replaces `$KAIWUDB_START_ARG` from its own environment, in which the installer does not set it. Only
-/// `$$KAIWUDB_START_ARG` reaches the shell, which has the variable from the environment file. Other variables stay unexpanded.
+/// docker-compose replaces `$KAIWUDB_START_ARG` from its own environment, in which the installer does not set
+/// it. Only `$$KAIWUDB_START_ARG` reaches the shell, which has the variable from the environment file. Other
+/// variables stay unexpanded.
 fn expand_start_line(file: &Compose, environment: Option<&str>) -> Vec<String> {
     let value = environment.map(|text| Environment::from_file(text).get("KAIWUDB_START_ARG").to_owned());
     let expand = |word: String| match (word.as_str(), &value) {

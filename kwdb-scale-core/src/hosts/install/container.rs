@@ -7,7 +7,8 @@ use crate::topology::{Address, join_address, with_port};
 
 /// Mounts the host's directories and publishes its ports in the compose file `text`.
 ///
-/// `model` is the model's command in its container. `own` has the machine's paths and ports; the result has the container's.
+/// `model` is the model's command in its container. `own` has the machine's paths and ports; the result has
+/// the container's.
 pub(super) fn adapt(text: &mut String, model: &Arguments, mut own: Flags) -> Result<Flags, String> {
     for (flag, target) in [("store", STORE), ("certs-dir", CERTS)] {
         if let Some((_, values)) = own.iter().find(|(name, _)| name == flag) {

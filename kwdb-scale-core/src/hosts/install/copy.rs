@@ -16,7 +16,8 @@ use crate::ports::{Command, HostTransport, PortError, PortErrorKind};
 /// The number of bytes that one read and one write command move. Starting a command costs as much as moving
 /// several MiB.
 const PIECE: u64 = 8 << 20;
-/// Number of pieces that are copied concurrently. With pieces of 16 MiB, the process needs over 150 MiB of memory.
+/// Number of pieces that are copied concurrently. With pieces of 16 MiB, the process needs over 150 MiB of
+/// memory.
 const IN_FLIGHT: usize = 2;
 /// A transport returns output as text, so a piece is read in Base64. A failure shows in the length.
 const READ: &str = r#"dd if="$1" iflag=nofollow,skip_bytes,count_bytes bs=128K skip="$2" count="$3" status=none | base64 -w0"#;
@@ -76,7 +77,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         Ok(())
     }
 
-    /// Writes the image to an archive on the model, because the output of `docker save` cannot be read in pieces.
+    /// Writes the image to an archive on the model, because the output of `docker save` cannot be read in
+    /// pieces.
     pub(super) async fn save_image(&self, container: &NewContainer) -> Result<(), PortError> {
         if !self.has_image(container).await? {
             self.model.run_model_script(&["save", &self.archive_path(container), &container.image]).await?;

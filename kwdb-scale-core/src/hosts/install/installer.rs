@@ -127,7 +127,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         })
     }
 
-    /// Returns the files and links of the host that equal those of the recipe. `found` is the reply to `look`.
+    /// Returns the files and links of the host that equal those of the recipe. `found` is the reply to
+    /// `look`.
     async fn equal_files(&self, recipe: &Recipe, found: &Reply<'_>) -> Result<Vec<String>, PortError> {
         let theirs = BTreeMap::from_iter(found.all('F').zip(found.all('=')));
         let mut ours =

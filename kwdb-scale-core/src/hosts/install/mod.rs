@@ -1,9 +1,11 @@
 //! Installs KWDB on a bare host by copying a member, which is called the model.
 //!
-//! `model` reads the member and `service` parses its unit. `recipe` derives the new host's files, which `unit` and `container` adapt.
-//! `obstacles` finds what is in their way, `installer` performs the actions, and `copy` moves programs and images.
+//! `model` reads the member and `service` parses its unit. `recipe` derives the new host's files, which
+//! `unit` and `container` adapt. `obstacles` finds what is in their way, `installer` performs the actions,
+//! and `copy` moves programs and images.
 //!
-//! The contents of files stay in memory: they travel on standard input and output, and no type that holds them implements `Debug`.
+//! The contents of files stay in memory: they travel on standard input and output, and no type that holds
+//! them implements `Debug`.
 
 mod container;
 mod copy;

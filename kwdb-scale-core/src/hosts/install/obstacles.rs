@@ -17,7 +17,8 @@ fn obstacle(what: impl Into<String>, cure: impl Into<String>) -> Obstacle {
     Obstacle { what: what.into(), cure: cure.into() }
 }
 
-/// Tests as `user` that the unit's `command` can run its program, and use its directories and keys. A test that fails is an obstacle too.
+/// Tests as `user` that the unit's `command` can run its program, and use its directories and keys. A test
+/// that fails is an obstacle too.
 pub(crate) async fn before_start<H: HostTransport + ?Sized>(
     host: &Remote<'_, H>,
     user: &str,
@@ -161,7 +162,8 @@ pub(super) fn unmet_settings(file: &Compose, engine: &Reply<'_>) -> Vec<Obstacle
     obstacles
 }
 
-/// Returns an obstacle unless `free` bytes on `host` hold an image twice, as Docker needs it, and leave 1 GiB.
+/// Returns an obstacle unless `free` bytes on `host` hold an image twice, as Docker needs it, and leave
+/// 1 GiB.
 pub(super) fn no_room(host: &str, image: u64, free: Option<u64>) -> Option<Obstacle> {
     let needed = image.saturating_mul(2).saturating_add(1 << 30);
     if free.is_some_and(|free| free >= needed) {
@@ -176,7 +178,8 @@ pub(super) fn no_room(host: &str, image: u64, free: Option<u64>) -> Option<Obsta
     ))
 }
 
-/// Returns the obstacles among the paths that exist. `found` is the reply to `look`, and `equal` has the files that equal ours.
+/// Returns the obstacles among the paths that exist. `found` is the reply to `look`, and `equal` has the
+/// files that equal ours.
 pub(super) fn conflicts(
     paths: &BTreeMap<String, PathKind>,
     found: &Reply<'_>,

@@ -7,7 +7,8 @@ use crate::hosts::command::{KwbaseHost, PORT, Security, listen_address_for_brpc}
 use crate::start_command::Arguments;
 use crate::topology::{Address, is_wildcard_host, join_address, with_port};
 
-/// The punctuation that needs no quotes in a unit. A container's shell leaves a wildcard alone, since no file is named like a flag.
+/// The punctuation that needs no quotes in a unit. A container's shell leaves a wildcard alone, since no file
+/// is named like a flag.
 const PLAIN: &str = "._-:/,=@+%[]*?";
 
 /// Flags that need keys which are not copied, or that name the model in a way that is not adapted.
@@ -34,7 +35,8 @@ pub(super) fn is_local(address: &Address) -> bool {
     is_wildcard_host(&host) || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Returns the flags that differ from host to host. The configuration decides, and the model fills in addresses that it leaves out.
+/// Returns the flags that differ from host to host. The configuration decides, and the model fills in
+/// addresses that it leaves out.
 ///
 /// Fails only for a fault in the configuration of `host`.
 pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Result<Flags, String> {

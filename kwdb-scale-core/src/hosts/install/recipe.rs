@@ -30,7 +30,8 @@ pub(super) struct Recipe {
     pub(super) command: String,
 }
 
-/// Returns the directories of the machine that a node uses. Those below a store are left out: kwbase creates them, and a new store is empty.
+/// Returns the directories of the machine that a node uses. Those below a store are left out: kwbase creates
+/// them, and a new store is empty.
 pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> impl Iterator<Item = &str> {
     let flags: &[&str] = if in_container {
         &["certs-dir"]
@@ -46,7 +47,8 @@ pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> imp
     arguments.stores().chain(others.filter(is_own).map(|path| path.trim_end_matches('/')))
 }
 
-/// Returns the mode of a copy that belongs to root. The node's user may read and run what the model's owner could, through its group.
+/// Returns the mode of a copy that belongs to root. The node's user may read and run what the model's owner
+/// could, through its group.
 fn root_mode(mode: u32) -> u32 {
     let owners = (mode >> 6) & 0o5;
     0o200 | owners << 6 | owners << 3 | mode & 0o5
@@ -140,7 +142,8 @@ fn add_service_files(texts: &mut Vec<Text>, service: &Service, unit: &str) -> Re
     Ok(())
 }
 
-/// Copies a file that only systemd or docker-compose reads, as root. It is private unless the original is public.
+/// Copies a file that only systemd or docker-compose reads, as root. It is private unless the original is
+/// public.
 fn copy_for_root(file: &Text, path: String) -> Text {
     let is_public = file.mode & 0o004 != 0;
     let mode = if is_public { 0o644 } else { 0o600 };
@@ -254,7 +257,8 @@ fn adapt_script(text: &str, arguments: &Arguments, host: &KwbaseHost) -> String 
     text.split_inclusive('\n').map(|line| flags::replace(line, &own, &[])).collect()
 }
 
-/// Returns the address at which a client beside the node reaches it: loopback, unless it listens on one host only.
+/// Returns the address at which a client beside the node reaches it: loopback, unless it listens on one host
+/// only.
 fn local_sql_address(arguments: &Arguments, host: &KwbaseHost) -> Option<Address> {
     let sql = host.sql_address()?;
     let listener = arguments.get("sql-addr").map(Address::new).filter(|at| !at.host().is_empty());

@@ -62,7 +62,8 @@ impl Service {
         self.compose_file.as_ref().map(|file| Compose::parse(&file.text))
     }
 
-    /// Returns the words of the start command, with its variables expanded. In a container, its paths are the container's.
+    /// Returns the words of the start command, with its variables expanded. In a container, its paths are the
+    /// container's.
     pub(super) fn command(&self) -> Vec<String> {
         let mut environment = Environment::default();
         for (value, _) in self.directive_values("Environment") {
@@ -146,7 +147,8 @@ impl Service {
             .collect()
     }
 
-    /// Returns the path of kwbase. Fails unless the unit runs it directly, or runs the installer's compose file.
+    /// Returns the path of kwbase. Fails unless the unit runs it directly, or runs the installer's compose
+    /// file.
     pub(super) fn program(&self) -> Result<String, String> {
         let (start, place) = self.directive_values("ExecStart").pop().ok_or("its unit has no ExecStart")?;
         if let Some(file) = self.compose()

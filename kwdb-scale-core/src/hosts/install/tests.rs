@@ -456,7 +456,8 @@ fn environment_files_are_found_by_both_names_of_the_property() {
     }
 }
 
-/// Plans of 4ed72f8 have no `command`, `limits` or `existing`, and set `vm.max_map_count` in a file of their own.
+/// Plans of 4ed72f8 have no `command`, `limits` or `existing`, and set `vm.max_map_count` in a file of their
+/// own.
 #[tokio::test]
 async fn an_installation_that_an_older_version_planned_is_finished_and_removed() {
     const SYSCTL: &str = "/etc/sysctl.d/60-kaiwudb.conf";

@@ -1,7 +1,7 @@
 //! Adapts the unit of a member, its drop-ins and its environment files to a new host.
 //!
-//! The files are edited as text. The command that results is then expanded again and compared with what was intended, so a spelling that
-//! the editor does not know causes a refusal and never a wrong node.
+//! The files are edited as text. The command that results is then expanded again and compared with what was
+//! intended, so a spelling that the editor does not know causes a refusal and never a wrong node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,7 +153,8 @@ fn verify_flags(
     ))
 }
 
-/// Returns the start command without `--join`. A value is shown only if the configuration or the command line itself has it.
+/// Returns the start command without `--join`. A value is shown only if the configuration or the command line
+/// itself has it.
 fn redacted_command(service: &Service, own: &Flags, options: &Arguments) -> String {
     let command = service.command();
     let written = Arguments::parse(&service.written_command());
@@ -181,7 +182,8 @@ fn may_be_secret(flag: &str, value: &str) -> bool {
 }
 
 impl Adapted {
-    /// Gives the commands of the unit the new host's programs, and refuses the directives that are not known to be safe.
+    /// Gives the commands of the unit the new host's programs, and refuses the directives that are not known
+    /// to be safe.
     fn adapt_directives(&mut self, tools: &Tools) -> Result<(), String> {
         let Self { service, max_map_count, missing, .. } = self;
         let mut require_tool = |name: &'static str| {

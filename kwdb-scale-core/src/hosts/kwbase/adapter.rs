@@ -49,8 +49,8 @@ pub struct Kwbase<H: HostTransport + ?Sized> {
     cluster_name: ClusterName,
     /// The result of the last inspection of each host, which an operation makes just before a start.
     pub(super) logouts: Arc<Mutex<BTreeMap<HostName, Logout>>>,
-    /// The installation of each host that was last compared with its model. That is too slow for every part of
-    /// a copy.
+    /// The installation of each host that was last compared with its model. That is too slow for every part
+    /// of a copy.
     verified: Arc<Mutex<BTreeMap<HostName, Installation>>>,
 }
 
@@ -116,8 +116,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self
     }
 
-    /// Sets the source from which the members' `--cluster-name` is read. Without one, commands have the name only if it is in the
-    /// `extra_flags` of the host on which they run.
+    /// Sets the source from which the members' `--cluster-name` is read. Without one, commands have the name
+    /// only if it is in the `extra_flags` of the host on which they run.
     #[must_use]
     pub fn with_facts(mut self, facts: Arc<dyn FactSource>) -> Self {
         self.cluster_name.facts = Some(facts);
@@ -278,7 +278,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self.find_running_command_if(host, what, groups, |_| true).await
     }
 
-    /// Like [`find_running_command`](Self::find_running_command), but counts only processes whose words `accept` accepts.
+    /// Like [`find_running_command`](Self::find_running_command), but counts only processes whose words
+    /// `accept` accepts.
     async fn find_running_command_if(
         &self,
         host: &KwbaseHost,

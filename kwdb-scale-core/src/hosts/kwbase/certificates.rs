@@ -1,5 +1,5 @@
-//! [`CertificateControl`] over a [`HostTransport`]: certificates are made by the configured issuer and installed with a
-//! shell on the new host.
+//! [`CertificateControl`] over a [`HostTransport`]: certificates are made by the configured issuer and
+//! installed with a shell on the new host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

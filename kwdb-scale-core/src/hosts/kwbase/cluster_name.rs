@@ -16,7 +16,8 @@ pub(super) struct ClusterName {
 impl ClusterName {
     /// Returns the name in the flags of `host`, or else the one with which the gateway was started.
     ///
-    /// Returns `None` if the name cannot be read. If the cluster has one, kwbase then fails and names it, and a retry reads it again.
+    /// Returns `None` if the name cannot be read. If the cluster has one, kwbase then fails and names it, and
+    /// a retry reads it again.
     pub(super) async fn get(&self, host: &KwbaseHost, via: &Gateway) -> Option<String> {
         if let Some(name) =
             host.extra_flags.iter().rev().find_map(|flag| flag.strip_prefix("--cluster-name="))

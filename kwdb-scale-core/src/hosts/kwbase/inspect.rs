@@ -133,7 +133,8 @@ fn add_unprobed_exports(found: &mut Report, configured: &[String]) {
     }
 }
 
-/// Returns the RPC and brpc listen addresses. The command of an existing unit takes precedence over the configuration.
+/// Returns the RPC and brpc listen addresses. The command of an existing unit takes precedence over the
+/// configuration.
 fn peer_listeners(host: &KwbaseHost, unit_command: &[String]) -> Vec<Address> {
     if !host.owner.is_service() || unit_command.is_empty() {
         return host.listen_addr.iter().chain(&host.brpc_addr).cloned().collect();

@@ -46,7 +46,8 @@ fn tail_argv(file: String) -> [String; 5] {
     ["sh".to_owned(), "-c".to_owned(), SCRIPT.to_owned(), "sh".to_owned(), file]
 }
 
-/// Picks the last lines and the last warnings. KWDB logs statistics every few seconds, which would hide the cause.
+/// Picks the last lines and the last warnings. KWDB logs statistics every few seconds, which would hide the
+/// cause.
 fn excerpt(log: &str) -> Vec<String> {
     let text = output::last_lines(log, usize::MAX);
     // These lines repeat the command line and the environment, which may contain secrets.

@@ -14,8 +14,8 @@ use crate::ports::{PortError, PortErrorKind, StopNode};
 use crate::start_command::Arguments;
 use crate::topology::Address;
 
-/// Arguments: the [places](users::places) of the node's directories, its DNS name (may be empty), its first store,
-/// and the command line that asks the owner, if any; its answer is item `O`.
+/// Arguments: the [places](users::places) of the node's directories, its DNS name (may be empty), its first
+/// store, and the command line that asks the owner, if any; its answer is item `O`.
 const SCRIPT: &str = include_str!("running.sh");
 
 /// Returns the command. It runs on the machine itself, which also sees the processes of

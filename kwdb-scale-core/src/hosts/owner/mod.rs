@@ -135,7 +135,8 @@ pub(crate) fn start_argv(host: &KwbaseHost, watch_seconds: u64) -> Vec<String> {
     script_argv(START_SCRIPT, owner_arguments(host).into_iter().chain(more))
 }
 
-/// Returns the command line that prints the last output of a unit or container (`log`), or enables a unit (`enable`).
+/// Returns the command line that prints the last output of a unit or container (`log`), or enables a unit
+/// (`enable`).
 pub(crate) fn action_argv(host: &KwbaseHost, action: &str) -> Vec<String> {
     script_argv(START_SCRIPT, owner_arguments(host).into_iter().chain([action.to_owned()]))
 }

@@ -33,7 +33,8 @@ impl Launch {
         Self { words, ..Self::default() }
     }
 
-    /// Returns the parts of the command that are compared with the configuration, with the paths that kwbase will use.
+    /// Returns the parts of the command that are compared with the configuration, with the paths that kwbase
+    /// will use.
     pub(crate) fn start_line(&self) -> Option<StartLine> {
         let mut line = StartLine::from_command(&self.words)?;
         if self.directory.is_none() || line.has_variables {
@@ -67,7 +68,8 @@ impl Launch {
         }
     }
 
-    /// Parses the `ExecStart` of a unit, as its file or `systemctl show` has it. `environment` is the unit's, or the reason why it is unknown.
+    /// Parses the `ExecStart` of a unit, as its file or `systemctl show` has it. `environment` is the unit's,
+    /// or the reason why it is unknown.
     pub(crate) fn of_unit(exec_start: &str, environment: Result<Environment, String>) -> Self {
         let words = split(exec_start.split_once("argv[]=").map_or(exec_start, |(_, argv)| argv));
         match environment {
@@ -76,7 +78,8 @@ impl Launch {
         }
     }
 
-    /// Parses the `.Path`, `.Args` and `.Config.Env` of a container, which are JSON values separated by spaces.
+    /// Parses the `.Path`, `.Args` and `.Config.Env` of a container, which are JSON values separated by
+    /// spaces.
     pub(crate) fn of_container(json: &str) -> Self {
         let strings = |value: Value| match value {
             Value::String(word) => vec![word],
@@ -97,7 +100,8 @@ impl Launch {
         Self::new(environment.expand(words))
     }
 
-    /// Returns the command of the container that a unit runs. Unless `is_inside`, its paths and ports are the machine's.
+    /// Returns the command of the container that a unit runs. Unless `is_inside`, its paths and ports are the
+    /// machine's.
     fn of_compose(file: &Compose, facts: &Facts<'_>, is_inside: bool) -> Self {
         let unit = unit_environment(facts);
         let other =
@@ -109,7 +113,8 @@ impl Launch {
         Self { words, doubt, directory: None }
     }
 
-    /// Reads the command of the unit from the probe's answer. `is_inside` is `true` if a prefix leads into the node's container.
+    /// Reads the command of the unit from the probe's answer. `is_inside` is `true` if a prefix leads into
+    /// the node's container.
     pub(super) fn read_unit(facts: &Facts<'_>, is_inside: bool) -> Self {
         let mut launch = match compose_file(facts) {
             Some(file) => Self::of_compose(&file, facts, is_inside),
@@ -126,7 +131,8 @@ impl Launch {
     }
 }
 
-/// Returns the directory in which a unit starts kwbase. It is unknown behind another program, which may change it.
+/// Returns the directory in which a unit starts kwbase. It is unknown behind another program, which may
+/// change it.
 fn working_directory(facts: &Facts<'_>, command: &[String]) -> Option<String> {
     if !file_name(command.first()?).starts_with("kwbase") {
         return None;

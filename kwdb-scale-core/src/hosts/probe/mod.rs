@@ -85,7 +85,8 @@ const MAY_ROOT: &str = include_str!("may_root.sh");
 const OUTSIDE: &str = include_str!("outside.sh");
 
 /// The inner part. Arguments: the program, the certificate directory, the CA's key file and the host's DNS
-/// name (these three may be empty), the number of the following directories that must be empty, and the directories.
+/// name (these three may be empty), the number of the following directories that must be empty, and the
+/// directories.
 ///
 /// It finds temporary certificate directories by the names that `certs::install` and `certs::on_host` give
 /// them.

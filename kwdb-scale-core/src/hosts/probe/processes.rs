@@ -17,12 +17,12 @@ const START_SUBCOMMANDS: [&str; 3] = ["start", "start-single-replica", "start-si
 /// [`SEES_ALL`](super::SEES_ALL) must precede it.
 pub(crate) const PROCESSES: &str = include_str!("processes.sh");
 
-/// Reports the user, the working directory and the limits of each process in `nodes`, and the container or unit
-/// that its control group names.
+/// Reports the user, the working directory and the limits of each process in `nodes`, and the container or
+/// unit that its control group names.
 ///
-/// A unit owns a node that is its main process or runs under its start script, or if it has no main process and runs
-/// kwbase. Any other service, such as cron or a supervisor, is reported apart, because stopping it would end more
-/// than the node. The container in which the script itself runs does not count.
+/// A unit owns a node that is its main process or runs under its start script, or if it has no main process
+/// and runs kwbase. Any other service, such as cron or a supervisor, is reported apart, because stopping it
+/// would end more than the node. The container in which the script itself runs does not count.
 pub(super) const KEPT: &str = include_str!("kept.sh");
 
 /// Returns the arguments of each node by its pid, from the item of [`PROCESSES`]. An argument with a line
@@ -106,7 +106,8 @@ impl ProcessItems<'_> {
         values.find(|(pid, _)| pid.parse() == Ok(self.pid)).map(|(_, value)| text(value))
     }
 
-    /// Returns the process's lines of an item that has a file in `/proc` and `separator` at the start of each.
+    /// Returns the process's lines of an item that has a file in `/proc` and `separator` at the start of
+    /// each.
     fn lines(&self, key: &str, separator: char) -> impl Iterator<Item = &str> {
         let table = self.items.iter().find_map(|item| item.strip_prefix(key)).unwrap_or_default();
         let rows = table.lines().filter_map(move |line| line.split_once(separator));

@@ -1,4 +1,5 @@
-//! Answers "may we copy this file as root?". Only what is listed here is allowed: no further mounts, devices or rights.
+//! Answers "may we copy this file as root?". Only what is listed here is allowed: no further mounts, devices
+//! or rights.
 
 use super::items::{Mount, Port};
 use super::yaml::{Fault, Field, Node, Value};

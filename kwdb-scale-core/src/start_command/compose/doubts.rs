@@ -1,4 +1,5 @@
-//! Answers "do we know how this node starts?". Only what can change the command, its paths or its ports is doubted.
+//! Answers "do we know how this node starts?". Only what can change the command, its paths or its ports is
+//! doubted.
 
 use std::path::Path;
 

@@ -114,8 +114,9 @@ impl Compose {
 
     /// Returns the words of the start command.
     ///
-    /// docker-compose replaces `$NAME` from `unit`, its own environment. Only `$$NAME` reaches the container's shell, which has the
-    /// variables of `file`, the environment file. Without that text they stay unexpanded.
+    /// docker-compose replaces `$NAME` from `unit`, its own environment. Only `$$NAME` reaches the
+    /// container's shell, which has the variables of `file`, the environment file. Without that text they
+    /// stay unexpanded.
     pub(crate) fn command(&self, unit: &Environment, file: Option<&str>) -> Vec<String> {
         let line = self.command_line();
         if unit.grows_too_much(&line) {
@@ -156,7 +157,8 @@ impl Compose {
         assignments
     }
 
-    /// Returns the values that a copy would inherit, by key. The command, the ports and the machine's side of a mount are left out.
+    /// Returns the values that a copy would inherit, by key. The command, the ports and the machine's side of
+    /// a mount are left out.
     pub(crate) fn settings(&self) -> BTreeMap<String, String> {
         let mut settings = BTreeMap::new();
         for field in self.service().iter().flat_map(|service| service.node.fields()) {
@@ -248,7 +250,8 @@ impl<'a> ComposeCommand<'a> {
             .then_some(Self { program, action })
     }
 
-    /// Returns `true` if a unit with this `ExecStart` and this `WorkingDirectory` runs the installer's container.
+    /// Returns `true` if a unit with this `ExecStart` and this `WorkingDirectory` runs the installer's
+    /// container.
     pub(crate) fn starts_node(command: &'a str, directory: Option<&str>) -> bool {
         Self::parse(command).is_some_and(|command| command.action == "up")
             && directory.is_some_and(|directory| directory.trim_end_matches('/') == DIRECTORY)

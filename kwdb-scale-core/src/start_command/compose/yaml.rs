@@ -127,7 +127,8 @@ impl Node {
         })
     }
 
-    /// Returns the bytes of `source` that spell this scalar, without quotes. `None` if they contain an escape.
+    /// Returns the bytes of `source` that spell this scalar, without quotes. `None` if they contain an
+    /// escape.
     pub(super) fn place_in(&self, source: &str) -> Option<Range<usize>> {
         let Value::Scalar(text, style) = &self.value else { return None };
 

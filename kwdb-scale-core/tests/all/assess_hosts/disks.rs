@@ -124,7 +124,8 @@ fn refusals(scene: &Scene, goal: Goal) -> Vec<String> {
     scene.assess(goal).refusals().map(|f| f.message.clone()).collect()
 }
 
-/// Returns three members with `used` GiB on each time-series disk, and a new host whose disk has `used_there` GiB in use.
+/// Returns three members with `used` GiB on each time-series disk, and a new host whose disk has `used_there`
+/// GiB in use.
 fn three_and_a_new_host(used: u64, used_there: u64) -> Scene {
     let mut scene = Scene::new();
     scene.cluster.remove(4);
@@ -395,7 +396,8 @@ fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
     scene.assert_join_refused("host-writable", &[STORE, "kaiwudb"]);
 }
 
-/// Returns six members in the zones 1, 2, 0, 1, 2, 0, with a range on each set of three members from different zones.
+/// Returns six members in the zones 1, 2, 0, 1, 2, 0, with a range on each set of three members from
+/// different zones.
 fn six_members(locality: impl Fn(u32) -> String) -> Scene {
     let mut scene = Scene::new();
     scene.cluster = Cluster::new(6);

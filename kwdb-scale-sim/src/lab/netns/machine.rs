@@ -148,7 +148,8 @@ impl<'a> Machine<'a> {
         })
     }
 
-    /// Returns the command that runs [`SETUP`] in new namespaces. `kwbase` is the real one, if the lab has one.
+    /// Returns the command that runs [`SETUP`] in new namespaces. `kwbase` is the real one, if the lab has
+    /// one.
     fn boot_command(&self, tools: &Tools, executable: &Path, kwbase: Option<&Path>) -> Command {
         // Use a new session, so that Ctrl-C in the caller's terminal does not reach the host.
         let mut command = Command::new(&tools.setsid);

@@ -2,8 +2,8 @@
 //! view of this machine's files, its own processes and an sshd. Needs Linux and root.
 //!
 //! The only changes to this machine are namespaces, one network interface and the lab's directory. A host
-//! sees this machine's files through an overlay that captures its writes. The directories of `PRIVATE_DIRS` are stored
-//! under `hosts/NAME/root` in the lab's directory.
+//! sees this machine's files through an overlay that captures its writes. The directories of `PRIVATE_DIRS`
+//! are stored under `hosts/NAME/root` in the lab's directory.
 
 mod machine;
 mod network;

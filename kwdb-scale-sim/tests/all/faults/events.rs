@@ -134,7 +134,8 @@ async fn node_recommissioned_by_another_user_is_not_marked_again() {
 #[tokio::test]
 async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     let scene = Scene::remove_one_of_five().await;
-    // The stop is sent after about 81 s. A node that joins in the last second before it cannot be seen in time.
+    // The stop is sent after about 81 s. A node that joins in the last second before it cannot be seen in
+    // time.
     for (second, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
         let case = format!("killed at {second} s, another there {gap} s later");
         let mut trial = scene.new_trial();

@@ -274,7 +274,8 @@ fn program_check(env: &BTreeMap<String, String>) -> String {
     PROGRAM.replacen("PATH", &path, 1)
 }
 
-/// Builds the line for the login shell. It runs the script `text`, through sudo if needed, with `name` as `$0`.
+/// Builds the line for the login shell. It runs the script `text`, through sudo if needed, with `name` as
+/// `$0`.
 fn login_shell_line(
     name: &str,
     mark: &str,

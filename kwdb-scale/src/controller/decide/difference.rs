@@ -1,7 +1,7 @@
 //! Compares the desired members with the nodes of the cluster.
 //!
-//! An entry of the list leads to the node on its host, and to the replacements of the nodes that were there before.
-//! Each node stands for one entry, and as many entries as possible get one.
+//! An entry of the list leads to the node on its host, and to the replacements of the nodes that were there
+//! before. Each node stands for one entry, and as many entries as possible get one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +72,8 @@ impl Situation<'_> {
         nodes
     }
 
-    /// Returns a node and its replacements in turn, up to one that has not left. `None` if there is no such one.
+    /// Returns a node and its replacements in turn, up to one that has not left. `None` if there is no such
+    /// one.
     fn succession<'a>(&'a self, mut node: &'a Node) -> Option<Vec<&'a Node>> {
         let mut nodes = vec![node];
         while has_left(node) {
@@ -94,7 +95,8 @@ impl Situation<'_> {
     }
 }
 
-/// Gives an entry its first node that is free, or whose entry can take another. Returns `false` if there is none.
+/// Gives an entry its first node that is free, or whose entry can take another. Returns `false` if there is
+/// none.
 fn assign<'a>(
     entry: &'a Entry<'a>,
     assigned: &mut BTreeMap<NodeId, &'a Entry<'a>>,

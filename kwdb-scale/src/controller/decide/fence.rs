@@ -30,8 +30,8 @@ pub(in crate::controller) struct Fences {
 }
 
 impl Fences {
-    /// Returns the reason against a fence for a plan with these findings. `may_run` says that the node's host shows
-    /// its process, or that another machine has answered.
+    /// Returns the reason against a fence for a plan with these findings. `may_run` says that the node's host
+    /// shows its process, or that another machine has answered.
     pub(in crate::controller) fn objection(&self, findings: &[Finding], may_run: bool) -> Option<Objection> {
         let warning_of = |checks: &[&str]| {
             let mut warnings = findings.iter().filter(|finding| finding.severity == Severity::Warn);

@@ -35,7 +35,8 @@ pub(super) fn is_by_controller(past: &Past) -> bool {
     past.by().is_some_and(initiator::is_controller)
 }
 
-/// Returns the nodes whose machines were fenced for an operation. A controller calls a machine gone only after its fence.
+/// Returns the nodes whose machines were fenced for an operation. A controller calls a machine gone only
+/// after its fence.
 pub(super) fn fenced_nodes(past: &Past) -> Vec<NodeId> {
     if !past.by().is_some_and(|by| by.starts_with(initiator::CONTROLLER)) {
         return Vec::new();
@@ -73,7 +74,8 @@ impl Situation<'_> {
         expiration.is_some_and(|end| *end > past.last_record())
     }
 
-    /// Returns `true` if the spare of a repair that was undone is a member, and has not got a place of its own since.
+    /// Returns `true` if the spare of a repair that was undone is a member, and has not got a place of its
+    /// own since.
     pub(super) fn has_stand_in(&self, node: NodeId) -> bool {
         let members = self.observation.members();
         let unlisted = self.compare_members().unlisted;
@@ -90,7 +92,8 @@ impl Situation<'_> {
         Some(Alert::Held { operation: past.id().to_owned(), goal: past.goal(), token })
     }
 
-    /// Returns the nodes that were fenced in the last `period`. A repair that is resumed in vain does not count anew.
+    /// Returns the nodes that were fenced in the last `period`. A repair that is resumed in vain does not
+    /// count anew.
     pub(super) fn fenced_within(&self, period: Duration) -> BTreeSet<NodeId> {
         let recent = self.history.operations().filter(|past| self.now < later(past.last_progress(), period));
         recent.flat_map(fenced_nodes).collect()

@@ -36,7 +36,8 @@ impl Situation<'_> {
             return Err(Alert::TooManyRemovals { hosts, allowed });
         }
 
-        // Additions come first, so that a swap of hosts never shrinks the cluster, even if the new host is unfit.
+        // Additions come first, so that a swap of hosts never shrinks the cluster, even if the new host is
+        // unfit.
         if !missing.is_empty() {
             return Ok(self.additions(&missing));
         }

@@ -1,11 +1,11 @@
 //! Decides what a controller does next. Nothing here performs I/O or reads a clock.
 //!
 //! Three questions are asked separately: about nodes that are down (`nodes.rs`), about unfinished operations
-//! (`operations.rs`), and about the list of members (`members.rs`). Each gives a [`Decision`]. The first action among
-//! them is taken, and each call for a person becomes an alert.
+//! (`operations.rs`), and about the list of members (`members.rs`). Each gives a [`Decision`]. The first
+//! action among them is taken, and each call for a person becomes an alert.
 //!
-//! `difference.rs` compares the list with the nodes, `spares.rs` chooses hosts, `fence.rs` judges the plan before a
-//! fence, and `withdrawal.rs` gives a bad host up. `silence.rs` and `zones.rs` only raise alerts.
+//! `difference.rs` compares the list with the nodes, `spares.rs` chooses hosts, `fence.rs` judges the plan
+//! before a fence, and `withdrawal.rs` gives a bad host up. `silence.rs` and `zones.rs` only raise alerts.
 
 mod difference;
 mod fence;
@@ -91,7 +91,8 @@ pub(super) fn decide(situation: &Situation<'_>) -> Conclusion {
     }
 }
 
-/// Decides while the desired members or the journals are unknown, so that `situation` has placeholders for them.
+/// Decides while the desired members or the journals are unknown, so that `situation` has placeholders for
+/// them.
 ///
 /// It only resumes operations, and reports nodes that are down. All other alerts stay as they are.
 pub(super) fn decide_in_part(situation: &Situation<'_>) -> Conclusion {

@@ -14,7 +14,8 @@ use crate::cure::Cure;
 use crate::history::{Past, Why};
 
 impl Situation<'_> {
-    /// Returns a decision for each unfinished operation. Only the newest is resumed; the others wait for their turn.
+    /// Returns a decision for each unfinished operation. Only the newest is resumed; the others wait for
+    /// their turn.
     pub(super) fn decide_on_operations(&self) -> Vec<Decision> {
         let mut decisions = Vec::new();
         for past in self.history.unfinished() {
@@ -27,8 +28,8 @@ impl Situation<'_> {
         decisions
     }
 
-    /// Returns `true` if an unfinished operation must come before any change. One that waits for a person does not, once a
-    /// newer operation has ended.
+    /// Returns `true` if an unfinished operation must come before any change. One that waits for a person
+    /// does not, once a newer operation has ended.
     pub(super) fn is_operation_in_the_way(&self, decisions: &[Decision]) -> bool {
         let is_ours = |decision: &Decision| {
             !matches!(decision, Decision::CallPerson(Alert::Held { .. } | Alert::Unfinished { .. }))
@@ -64,8 +65,8 @@ impl Situation<'_> {
         Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })
     }
 
-    /// Returns `true` if a node has run since its repair began, and is not marked. That repair would remove it at its
-    /// next reboot.
+    /// Returns `true` if a node has run since its repair began, and is not marked. That repair would remove
+    /// it at its next reboot.
     pub(super) fn has_lost_node_returned(&self, past: &Past) -> bool {
         // The cluster's clock may be ahead of ours. A lag is ignored, because a slow reading looks the same.
         let lead = self.observation.server_time.known().map(|time| time.duration_since(self.now));
@@ -90,7 +91,8 @@ impl Situation<'_> {
         }
     }
 
-    /// Returns the fence that would end a controller's removal, if that lacks only the proof that its empty node has exited.
+    /// Returns the fence that would end a controller's removal, if that lacks only the proof that its empty
+    /// node has exited.
     pub(super) fn fence_for_silent_node(&self) -> Option<(NodeId, Decision)> {
         let past = self.history.unfinished().into_iter().next().filter(|past| is_by_controller(past))?;
         let ledger = past.ledger();

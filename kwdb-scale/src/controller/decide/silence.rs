@@ -34,7 +34,8 @@ impl Situation<'_> {
         alerts
     }
 
-    /// Returns the one alert for members that fail in turn. It stands until they have all stayed up for a while.
+    /// Returns the one alert for members that fail in turn. It stands until they have all stayed up for a
+    /// while.
     fn alert_for_turns(&self, is_dealt_with: bool) -> Option<Alert> {
         let mut times = self.memory.lone_outages.by_node();
         times.retain(|id, _| self.observation.nodes.get(id).is_some_and(|node| !self.is_being_removed(node)));

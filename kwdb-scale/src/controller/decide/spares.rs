@@ -8,8 +8,8 @@ use kwdb_scale_core::topology::{HostName, Locality, NodeClass};
 use super::Situation;
 
 impl Situation<'_> {
-    /// Returns the hosts that may replace a lost node, the best first. They are empty if it needs no replacement, and `None`
-    /// if it needs one and no spare is free.
+    /// Returns the hosts that may replace a lost node, the best first. They are empty if it needs no
+    /// replacement, and `None` if it needs one and no spare is free.
     pub(super) fn spares_for(&self, lost: &Node) -> Option<Vec<HostName>> {
         if self.has_stand_in(lost.id) {
             return Some(Vec::new());
@@ -42,7 +42,8 @@ impl Situation<'_> {
         self.sorted_by_zone(spares, lost)
     }
 
-    /// Puts the hosts of the lost node's zone first, or those of the smallest zone if gossip has forgotten the node.
+    /// Puts the hosts of the lost node's zone first, or those of the smallest zone if gossip has forgotten
+    /// the node.
     fn sorted_by_zone(&self, mut hosts: Vec<HostName>, lost: &Node) -> Vec<HostName> {
         let none = Locality::from("");
         let locality_of = |host: &HostName| self.memory.localities.get(host).unwrap_or(&none);
@@ -56,7 +57,8 @@ impl Situation<'_> {
         hosts
     }
 
-    /// Returns the number of live members that share each tier of a locality, from the widest to the narrowest.
+    /// Returns the number of live members that share each tier of a locality, from the widest to the
+    /// narrowest.
     fn zone_sizes(&self, locality: &Locality) -> Vec<usize> {
         let members = self.observation.of_class(NodeClass::Member).filter_map(|node| node.locality.known());
         let common = Vec::from_iter(members.map(|other| count_common_tiers(locality, other)));

@@ -18,10 +18,11 @@ use crate::cure::Cure;
 use crate::error::{Error, ErrorReason};
 
 impl Cluster {
-    /// Recommissions nodes, waits until the cluster confirms it, and runs the [`joined`](crate::Hooks::joined) hook for each.
+    /// Recommissions nodes, waits until the cluster confirms it, and runs the
+    /// [`joined`](crate::Hooks::joined) hook for each.
     ///
-    /// If an operation decommissioned the nodes, its changes to cluster settings stay in force. A resume does not mark the nodes again,
-    /// but stops with [`StopReason::Recommissioned`].
+    /// If an operation decommissioned the nodes, its changes to cluster settings stay in force. A resume does
+    /// not mark the nodes again, but stops with [`StopReason::Recommissioned`].
     /// [`Recommission`](crate::Recommission) also undoes that operation, as `kwscale recommission` does.
     ///
     /// If the future is dropped, some marks may be cleared and some hooks not run. It is safe to call again.
@@ -33,10 +34,11 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Refused`] for an emptied node that is down, which would become a
-    /// dead member. To find that out, the call waits for the next heartbeat of an emptied node, for up to 15 s.
-    /// Returns [`Error::Port`] if a node is unknown, or is still decommissioning at the
-    /// policy's deadline for actions. It also returns that if the hook fails or cannot be run, and the nodes are recommissioned then.
+    /// Returns [`Error::Busy`] while an operation runs, and [`Error::Refused`] for an emptied node that is
+    /// down, which would become a dead member. To find that out, the call waits for the next heartbeat of an
+    /// emptied node, for up to 15 s. Returns [`Error::Port`] if a node is unknown, or is still
+    /// decommissioning at the policy's deadline for actions. It also returns that if the hook fails or cannot
+    /// be run, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
         // A broken lock must not prevent a recommission. A running operation stops when it sees the cleared
         // mark.
@@ -91,7 +93,8 @@ impl Cluster {
 
     /// Refuses nodes that would become dead members. Returns the last observation.
     ///
-    /// A node that has just died still counts as live, so an emptied one must first renew its liveness record.
+    /// A node that has just died still counts as live, so an emptied one must first renew its liveness
+    /// record.
     pub(super) async fn check_recommission(
         &self,
         first: Observation,
@@ -120,8 +123,8 @@ impl Cluster {
         }
     }
 
-    /// Stops each unfinished operation that has no outcome for its mark of one of `nodes`. Once the mark is cleared, a
-    /// resume could not tell that it had been set.
+    /// Stops each unfinished operation that has no outcome for its mark of one of `nodes`. Once the mark is
+    /// cleared, a resume could not tell that it had been set.
     async fn stop_unanswered_marks(&self, observation: &Observation, nodes: &[NodeId]) -> Result<(), Error> {
         let Some(cluster) = observation.cluster_id.known() else { return Ok(()) };
         let history = self.read_recent_history().await?.only(cluster);

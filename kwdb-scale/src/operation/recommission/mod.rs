@@ -23,8 +23,8 @@ use marks::{is_marked, list_ids};
 
 /// Keeps nodes that are being decommissioned, as `kwscale recommission` does.
 ///
-/// If an unfinished operation has marked only these nodes, it is undone, so that its settings are restored and
-/// nobody resumes it. Other marks are cleared with [`Cluster::recommission`].
+/// If an unfinished operation has marked only these nodes, it is undone, so that its settings are restored
+/// and nobody resumes it. Other marks are cleared with [`Cluster::recommission`].
 ///
 /// ```no_run
 /// # async fn example(cluster: kwdb_scale::Cluster) -> Result<(), kwdb_scale::Error> {
@@ -66,8 +66,8 @@ impl Recommission {
     /// Works out how to keep the nodes. Changes nothing.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] for an emptied node that is down, and [`Error::Port`] for an unknown node or host. Journals that
-    /// cannot be read only cause a warning.
+    /// Returns [`Error::Refused`] for an emptied node that is down, and [`Error::Port`] for an unknown node
+    /// or host. Journals that cannot be read only cause a warning.
     pub async fn plan<N: Into<NodeRef>>(
         cluster: &Cluster,
         nodes: impl IntoIterator<Item = N>,
@@ -131,12 +131,14 @@ impl Recommission {
         &self.warnings
     }
 
-    /// Returns the operation that has marked other nodes as well. It is not undone, and cannot be resumed afterwards.
+    /// Returns the operation that has marked other nodes as well. It is not undone, and cannot be resumed
+    /// afterwards.
     pub fn strands(&self) -> Option<&Past> {
         self.strands.as_ref()
     }
 
-    /// Starts the undo, if there is one, so that you can follow its events. Otherwise [`run`](Self::run) starts it.
+    /// Starts the undo, if there is one, so that you can follow its events. Otherwise [`run`](Self::run)
+    /// starts it.
     ///
     /// # Errors
     /// See [`Cluster::undo`].
@@ -156,10 +158,12 @@ impl Recommission {
         Ok(self.undo.clone())
     }
 
-    /// Completes the undo, and clears the other marks. If the future is dropped, an undo that has started continues.
+    /// Completes the undo, and clears the other marks. If the future is dropped, an undo that has started
+    /// continues.
     ///
     /// # Errors
-    /// See [`Cluster::undo`] and [`Cluster::recommission`]. Also returns [`Error::Port`] if the undo stops early.
+    /// See [`Cluster::undo`] and [`Cluster::recommission`]. Also returns [`Error::Port`] if the undo stops
+    /// early.
     pub async fn run(mut self) -> Result<Recommissioned, Error> {
         for warning in &self.warnings {
             trace_warning(warning);

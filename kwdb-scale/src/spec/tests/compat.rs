@@ -1,7 +1,7 @@
 //! Tests that a `cluster.toml` of an older version still loads completely and has the same meaning.
 //!
-//! `tests/data` has a directory for each commit that changed the file format, named after that commit. Never edit those files: if a test
-//! fails, change the code.
+//! `tests/data` has a directory for each commit that changed the file format, named after that commit. Never
+//! edit those files: if a test fails, change the code.
 
 use std::fs;
 use std::path::Path;

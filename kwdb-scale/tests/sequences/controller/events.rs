@@ -357,7 +357,8 @@ impl Run<'_> {
         self.site.timeline.run_until(Box::pin(pausing)).await;
     }
 
-    /// Undoes the newest unfinished operation. A repair cannot be paused, so the person kills the service first.
+    /// Undoes the newest unfinished operation. A repair cannot be paused, so the person kills the service
+    /// first.
     async fn undo(&mut self) {
         if self.random.one_in(2) {
             Box::pin(self.pause()).await;

@@ -35,7 +35,8 @@ impl Run<'_> {
         self.site.state().maintenance = None;
     }
 
-    /// Cuts a node off from its peers, and sometimes from the controllers too. Its host still shows the process.
+    /// Cuts a node off from its peers, and sometimes from the controllers too. Its host still shows the
+    /// process.
     pub(super) async fn hang_a_node(&mut self, length: Duration) {
         let Some(node) = self.choose_victim() else { return };
         self.add_spare();
@@ -84,7 +85,8 @@ impl Run<'_> {
             self.scene.reinstall(node.machine());
             assert!(self.scene.world.restart(node.host.name.as_str()));
 
-            // No operation runs a hook for this node, so whoever has reinstalled it updates the load balancer.
+            // No operation runs a hook for this node, so whoever has reinstalled it updates the load
+            // balancer.
             self.scene.probe.record().balancer.insert(node.host.address);
             self.pass(MINUTE).await;
         }

@@ -1,8 +1,8 @@
 //! Two replicas of a controller on a shared store, for simulated days.
 //!
-//! Random events (`events.rs`) happen to the cluster, the site (`site.rs`) and the replicas. The invariants of the
-//! sequences must hold, and so must the controller's rules (`rules.rs`). When the events end, the cluster must reach the
-//! desired members, or an alert must name a cause that really exists.
+//! Random events (`events.rs`) happen to the cluster, the site (`site.rs`) and the replicas. The invariants
+//! of the sequences must hold, and so must the controller's rules (`rules.rs`). When the events end, the
+//! cluster must reach the desired members, or an alert must name a cause that really exists.
 
 mod events;
 mod machines;

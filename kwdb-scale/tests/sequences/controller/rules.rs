@@ -1,4 +1,5 @@
-//! Judges each fence, start and resume of a controller by the rules in the guide, from what the test knows to be true.
+//! Judges each fence, start and resume of a controller by the rules in the guide, from what the test knows to
+//! be true.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

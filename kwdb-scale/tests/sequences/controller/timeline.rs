@@ -1,6 +1,7 @@
 //! Lets several tasks sleep on the virtual clock of one world.
 //!
-//! A running operation advances that clock itself. When no task can run, the test jumps to the end of the next sleep.
+//! A running operation advances that clock itself. When no task can run, the test jumps to the end of the
+//! next sleep.
 
 use std::collections::BTreeSet;
 use std::pin::pin;

@@ -1,7 +1,8 @@
 //! A site lives through a year with a controller, and is judged by the outcome.
 //!
-//! Each month has a patch, a deploy and an incident (`incidents.rs`). A person answers alerts as `docs/controller.md`
-//! says (`person.rs`). The oracle (`oracle.rs`) knows only the site (`site.rs`) and the model.
+//! Each month has a patch, a deploy and an incident (`incidents.rs`). A person answers alerts as
+//! `docs/controller.md` says (`person.rs`). The oracle (`oracle.rs`) knows only the site (`site.rs`) and the
+//! model.
 
 mod incidents;
 mod oracle;

@@ -1,7 +1,7 @@
 //! Judges a year. Once an incident has settled:
 //!
-//! 1. The cluster has as many live members as the site wants. It survives the loss of a zone if it did before, unless
-//!    the person has released that alert.
+//! 1. The cluster has as many live members as the site wants. It survives the loss of a zone if it did
+//!    before, unless the person has released that alert.
 //! 2. No node was removed, unless the site asked for that, or it was down for an hour outside maintenance.
 //! 3. Each alert had a cause, paged once in each process, and cleared after the manual's cure.
 

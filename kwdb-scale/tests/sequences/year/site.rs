@@ -49,7 +49,8 @@ pub(super) struct State {
     /// A lost node has returned in this incident, after its spare had joined.
     pub(super) has_needless_spare: bool,
     pub(super) must_survive_zone: bool,
-    /// The kinds of the alerts that this process has raised in this incident, each with the time of the person's last look.
+    /// The kinds of the alerts that this process has raised in this incident, each with the time of the
+    /// person's last look.
     pub(super) pages: BTreeMap<&'static str, Timestamp>,
 }
 

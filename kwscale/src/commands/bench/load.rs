@@ -92,7 +92,8 @@ pub(super) struct Latencies {
     reads: Vec<Sample>,
 }
 
-/// The 99th percentiles of the client's latency, and its slowest statements. They are not measured on a secure cluster.
+/// The 99th percentiles of the client's latency, and its slowest statements. They are not measured on a
+/// secure cluster.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Percentiles {
     /// Of reads and writes together.
@@ -129,7 +130,8 @@ fn p99_ms<'a>(samples: impl Iterator<Item = &'a Sample>, end: Option<Instant>) -
     durations.get(durations.len() * 99 / 100).map(|took| took.as_secs_f64() * 1000.0)
 }
 
-/// Alternately writes and reads a row until `is_over` is set. Returns the number of rows written, and the latencies.
+/// Alternately writes and reads a row until `is_over` is set. Returns the number of rows written, and the
+/// latencies.
 pub(super) async fn client(
     session: &Session,
     sensors: Option<Sensors>,

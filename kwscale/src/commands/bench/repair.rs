@@ -151,8 +151,8 @@ async fn kill_last_member(ui: &Ui, rig: &Rig<'_>) -> Result<usize, Failure> {
     Ok(leases)
 }
 
-/// Touches each range through one of its holders. After a restart, the first replica to be asked often takes the
-/// lease. No statement moves that of a time-series range.
+/// Touches each range through one of its holders. After a restart, the first replica to be asked often takes
+/// the lease. No statement moves that of a time-series range.
 async fn share_leases(rig: &Rig<'_>) -> Result<(), Failure> {
     let observation = rig.cluster.observe().await?;
     let all = observation.ranges.known().ok_or_else(|| Failure::other("the ranges cannot be listed"))?;

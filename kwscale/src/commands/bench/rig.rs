@@ -51,8 +51,8 @@ pub(super) struct Rig<'a> {
 }
 
 impl<'a> Rig<'a> {
-    /// Fills the lab in `args.dir`, waits until nothing moves, and copies its stores. With `has_spare`, adds a
-    /// host that can join.
+    /// Fills the lab in `args.dir`, waits until nothing moves, and copies its stores. With `has_spare`, adds
+    /// a host that can join.
     pub(super) async fn prepare(
         ui: &Ui,
         args: &'a BenchArgs,
@@ -145,7 +145,8 @@ impl<'a> Rig<'a> {
         finished(&program, &[&["--cluster", file.as_str()], arguments].concat()).await
     }
 
-    /// Returns the forecast of a change with the benchmark's options, and a future that runs `kwscale plan` and `kwscale apply`.
+    /// Returns the forecast of a change with the benchmark's options, and a future that runs `kwscale plan`
+    /// and `kwscale apply`.
     pub(super) async fn plan(
         &self,
         change: Change,
@@ -173,7 +174,8 @@ impl<'a> Rig<'a> {
     }
 
     /// Runs `work` while the client runs and the ranges are polled. Passes each list of ranges to `see`,
-    /// which returns the delay before the next poll. Then proves the time-series rows. A secure cluster has no client.
+    /// which returns the delay before the next poll. Then proves the time-series rows. A secure cluster has
+    /// no client.
     pub(super) async fn watch<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,

@@ -20,8 +20,8 @@ const RANGES_OF_TABLE: u64 = 5;
 const DEVICES: u64 = 500;
 const ROWS_OF_SMALL_TABLE: u64 = 2000;
 const ROWS_AT_ONCE: u64 = 250;
-/// The size of the random waveform in each row of a large table. It does not compress, so the files are as large
-/// as `--range-size` says.
+/// The size of the random waveform in each row of a large table. It does not compress, so the files are as
+/// large as `--range-size` says.
 const WAVEFORM: u64 = 4000;
 /// The time of the first row, in milliseconds since 1970.
 const FIRST_READING: u64 = 1_760_000_000_000;
@@ -107,7 +107,8 @@ impl Sensors {
         )
     }
 
-    /// Proves that the lease holders return the rows that were loaded and the `written` ones of the client. Returns their total.
+    /// Proves that the lease holders return the rows that were loaded and the `written` ones of the client.
+    /// Returns their total.
     ///
     /// The other replicas are not read. Their counters must agree, but a counter can miss a loss.
     ///
@@ -132,8 +133,8 @@ impl Sensors {
     async fn prove_once(self, session: &Session, cluster: &Cluster, expected: u64) -> Result<(), Failure> {
         check_counts(&count_replicas(session, cluster).await?, expected)?;
 
-        // The counts of replicas and a plain `count(*)` come from statistics, which can outlast lost rows. The
-        // condition makes the lease holders read the rows.
+        // The counts of replicas and a plain `count(*)` come from statistics, which can outlast lost rows.
+        // The condition makes the lease holders read the rows.
         let mut read = 0;
         for table in 0..self.tables {
             read += session.number(&format!("SELECT count(*) FROM plant.t{table} WHERE rpm >= 0")).await?;
@@ -160,7 +161,8 @@ async fn series_ranges(cluster: &Cluster) -> Result<Vec<RangeRow>, Failure> {
     Ok(ranges)
 }
 
-/// Gives each of the four nodes about three quarters of the ranges. KWDB alone may leave the last one with hardly any.
+/// Gives each of the four nodes about three quarters of the ranges. KWDB alone may leave the last one with
+/// hardly any.
 async fn place_evenly(session: &Session, cluster: &Cluster) -> Result<(), Failure> {
     let stores = 1..=HOSTS as u32;
     for (range, from) in series_ranges(cluster).await?.iter().zip(stores.clone().cycle()) {
@@ -168,7 +170,8 @@ async fn place_evenly(session: &Session, cluster: &Cluster) -> Result<(), Failur
             continue;
         };
 
-        // KWDB balances meanwhile. If the target has the range already, `relocate_range` would only drop a replica.
+        // KWDB balances meanwhile. If the target has the range already, `relocate_range` would only drop a
+        // replica.
         let statement = format!(
             "SELECT relocate_range(range_id, {from}, {to}) FROM kwdb_internal.ranges_no_leases \
              WHERE range_id = {} AND {from} = ANY (replicas) AND {to} <> ALL (replicas || learner_replicas)",
@@ -185,7 +188,8 @@ async fn place_evenly(session: &Session, cluster: &Cluster) -> Result<(), Failur
     Ok(())
 }
 
-/// Returns the id of each range, and the rows on each of its replicas. `count(*)` would read only the lease holder.
+/// Returns the id of each range, and the rows on each of its replicas. `count(*)` would read only the lease
+/// holder.
 async fn count_replicas(session: &Session, cluster: &Cluster) -> Result<Vec<(u64, Vec<u64>)>, Failure> {
     let mut counts = Vec::new();
     for range in series_ranges(cluster).await? {

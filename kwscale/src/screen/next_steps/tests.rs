@@ -24,7 +24,8 @@ enum Then {
     MemberDied,
 }
 
-/// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead node that is **g**one.
+/// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead
+/// node that is **g**one.
 const TABLE: [(Option<StopReason>, [&str; 5]); 15] = [
     (None, ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Refused), ["", "", "p", "", ""]),

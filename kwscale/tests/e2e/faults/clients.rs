@@ -44,7 +44,8 @@ impl Clients {
         Self { sensors, keep_going, written }
     }
 
-    /// Proves that the lease holders return each acknowledged row once. Returns the number of rows of each kind.
+    /// Proves that the lease holders return each acknowledged row once. Returns the number of rows of each
+    /// kind.
     pub(crate) fn stop_and_prove(self, lab: &TestLab<'_>) -> u64 {
         drop(self.keep_going);
         let written = self.written.join().unwrap();

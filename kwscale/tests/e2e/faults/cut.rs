@@ -22,7 +22,8 @@ pub(crate) enum Cut {
 }
 
 impl Cut {
-    /// Drops the packets for some seconds, while the ranges are judged. `has_lost_node` says that another node is down.
+    /// Drops the packets for some seconds, while the ranges are judged. `has_lost_node` says that another
+    /// node is down.
     pub(super) fn hold(&self, case: &Case, lab: &TestLab<'_>, seconds: usize, has_lost_node: bool) {
         let hosts = self.begin(case, lab);
 

@@ -75,7 +75,8 @@ pub(super) struct Voters {
     /// The number of voters and of live voters that each range had in the last sample.
     counts: BTreeMap<RangeId, (usize, usize)>,
     without_quorum: BTreeSet<RangeId>,
-    /// The ranges that have shrunk from five voters to fewer than three live ones, with the time of the sample before.
+    /// The ranges that have shrunk from five voters to fewer than three live ones, with the time of the
+    /// sample before.
     weakened: BTreeMap<RangeId, Duration>,
     sampled_at: Duration,
     /// The ranges that have had five voters.

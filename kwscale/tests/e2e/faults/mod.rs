@@ -1,8 +1,8 @@
 //! Random changes and faults on a lab, beside clients.
 //!
 //! A seed chooses a few rounds (`round.rs`). In each, another process makes a change with the library
-//! (`operator.rs`), while this one injects a fault. The operator then follows our cures, and `judge.rs` reads the
-//! result from the servers' tables. Only real nodes have rows, which `clients.rs` writes and proves.
+//! (`operator.rs`), while this one injects a fault. The operator then follows our cures, and `judge.rs` reads
+//! the result from the servers' tables. Only real nodes have rows, which `clients.rs` writes and proves.
 
 mod clients;
 mod cut;

@@ -62,8 +62,8 @@ async fn start(cluster: &Cluster, change: Change) -> Result<Operation, Error> {
     cluster.start(plan).await
 }
 
-/// Waits until the operation has reached a percentage of its steps, or has ended. Steps that only change a setting
-/// take no time, so they do not count.
+/// Waits until the operation has reached a percentage of its steps, or has ended. Steps that only change a
+/// setting take no time, so they do not count.
 async fn await_step(operation: &Operation, percent: usize) {
     let ledger = operation.ledger();
     let numbered = (1..).zip(&ledger.plan.steps);

@@ -189,7 +189,8 @@ pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
     ]);
     assert!(!shown.stdout.contains(SECRET));
 
-    // A directory that closes after the plan stops the operation before the start, so that an undo still removes everything.
+    // A directory that closes after the plan stops the operation before the start, so that an undo still
+    // removes everything.
     let before = fleet.root("db4", STATE);
     killed_at(&fleet, "apply plan.json", "make certificates");
     fleet.root("db4", "chmod 500 /var/lib/kaiwudb; chmod 700 /usr/local/kaiwudb");

@@ -46,7 +46,8 @@ struct Fleet<'a> {
 }
 
 impl<'a> Fleet<'a> {
-    /// Boots the hosts, starts the cluster, and runs `kwscale init`. Returns `None` outside of CI if the image is missing.
+    /// Boots the hosts, starts the cluster, and runs `kwscale init`. Returns `None` outside of CI if the
+    /// image is missing.
     fn up(case: &'a Case, layout: Layout) -> Option<Self> {
         if !image().join(".packages").exists() || !rustix::process::geteuid().is_root() {
             let why = format!(

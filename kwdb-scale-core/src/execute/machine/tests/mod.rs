@@ -37,7 +37,8 @@ fn stop_reason(end: &End) -> Option<StopReason> {
     }
 }
 
-/// Runs a plan through the public [`step`]. Returns its records, and what it waited for after its last action.
+/// Runs a plan through the public [`step`]. Returns its records, and what it waited for after its last
+/// action.
 fn run_with_step(mut world: World, plan: Plan, before_action: fn(&mut World)) -> (Vec<Record>, Vec<String>) {
     let mut state = State::new(plan);
     let mut next = Some(Event::Start);

@@ -143,7 +143,8 @@ impl World {
         }
     }
 
-    /// Returns five nodes that each have every range. Without one of them, the ranges need only three replicas.
+    /// Returns five nodes that each have every range. Without one of them, the ranges need only three
+    /// replicas.
     pub(crate) fn with_factor_of_five() -> Self {
         Self { factor: 5, ranges: vec![vec![1, 2, 3, 4, 5]; 6], ..Self::new(5) }
     }

@@ -9,7 +9,8 @@
 //! sample:
 //!
 //! * The order of the ranges is pseudo-random, and small ranges do not overtake more than a few large ones.
-//! * Time-series ranges come first, up to their exact share. There may be only five, which hold most of the data.
+//! * Time-series ranges come first, up to their exact share. There may be only five, which hold most of the
+//!   data.
 //! * If those cannot be requested, [`Pace::Tail`] requests nothing until KWDB has moved them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +39,8 @@ const TRIAL_RANGES: usize = 16;
 /// Number of consecutive rounds without a move after which requests end. At the default interval they outlast
 /// the 5 s for which KWDB avoids a store after a failed copy.
 const MAX_FUTILE_ROUNDS: u32 = 5;
-/// Number of large ranges for each new store that small ones may overtake, including those that are being copied.
+/// Number of large ranges for each new store that small ones may overtake, including those that are being
+/// copied.
 const LARGE_AHEAD: usize = 2;
 
 /// Returns `true` if the next poll has to list the ranges for a new round.
@@ -101,7 +103,8 @@ pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing)
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }
 
-/// Returns `true` if requests are known to be harmless. They bypass the switches of the replicate queue (`ManuallyEnqueue`, store.go).
+/// Returns `true` if requests are known to be harmless. They bypass the switches of the replicate queue
+/// (`ManuallyEnqueue`, store.go).
 fn are_requests_harmless(ctx: &Ctx<'_>) -> bool {
     let obs = ctx.obs;
     let ledger = &ctx.state.ledger;
@@ -117,14 +120,15 @@ fn are_requests_harmless(ctx: &Ctx<'_>) -> bool {
 
 /// Returns `true` for a marked node that was removed earlier, or that this operation removes.
 ///
-/// Most polls do not list the ranges, without which a removed node looks like one that died while it was leaving.
+/// Most polls do not list the ranges, without which a removed node looks like one that died while it was
+/// leaving.
 fn has_left(plan: &Plan, node: &Node) -> bool {
     let was_removed = plan.fingerprint.nodes.get(&node.id).is_none_or(|n| n.class == NodeClass::Removed);
     node.decommissioning == Fact::Known(true) && (was_removed || plan.leaving(node.id).is_some())
 }
 
-/// Evaluates the last round. Returns the number of replicas that requests can still bring to the new nodes, and
-/// the ranges to request next.
+/// Evaluates the last round. Returns the number of replicas that requests can still bring to the new nodes,
+/// and the ranges to request next.
 ///
 /// Returns `None` if the poll has not listed the ranges, or a new node has not reported its stores.
 fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64, Vec<RangeId>)> {
@@ -195,8 +199,8 @@ fn score_last_round(rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
     rounds.futile = Some(if has_moved { 0 } else { rounds.futile.unwrap_or(0) + 1 });
 }
 
-/// Returns `true` if the new nodes lack no more than KWDB itself leaves. It compares a holder only with the stores
-/// that could replace it, so a fourth node stops at 93 % of its share (allocator_scorer.go).
+/// Returns `true` if the new nodes lack no more than KWDB itself leaves. It compares a holder only with the
+/// stores that could replace it, so a fourth node stops at 93 % of its share (allocator_scorer.go).
 fn is_near_share(lacking: u64, ranges: &[RangeRow], new: &[&Node]) -> bool {
     let held: usize = ranges.iter().map(|range| replicas_on(new, range)).sum();
     lacking <= TRIAL_RANGES.max(held / 10) as u64

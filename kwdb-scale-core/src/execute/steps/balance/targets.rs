@@ -33,7 +33,8 @@ impl Threshold {
         self.0 > 0.25
     }
 
-    /// Returns the fewest ranges with which the allocator leaves a store alone (`shouldRebalance`, allocator_scorer.go).
+    /// Returns the fewest ranges with which the allocator leaves a store alone (`shouldRebalance`,
+    /// allocator_scorer.go).
     pub(in crate::execute) fn fewest_tolerated(self, target: f64) -> u64 {
         (target - (target * self.0).max(RANGE_TOLERANCE)).floor().max(0.0) as u64
     }

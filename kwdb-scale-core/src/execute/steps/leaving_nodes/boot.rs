@@ -1,4 +1,5 @@
-//! Asks systemd whether a removed node will start again. `systemctl disable` succeeds even where it has no effect.
+//! Asks systemd whether a removed node will start again. `systemctl disable` succeeds even where it has no
+//! effect.
 
 use crate::execute::event::Look;
 use crate::execute::state::State;

@@ -48,7 +48,8 @@ pub(in crate::execute) fn planned_stores(plan: &Plan, nodes: &[NodeId]) -> BTree
     nodes.iter().filter_map(|n| plan.leaving(*n)).flat_map(|l| l.stores.iter().copied()).collect()
 }
 
-/// Returns a poll with the queries of the proof. `first` goes to the first member, and must include the liveness.
+/// Returns a poll with the queries of the proof. `first` goes to the first member, and must include the
+/// liveness.
 pub(in crate::execute) fn build_poll(
     state: &State,
     work: &Removal,
@@ -93,7 +94,8 @@ pub(in crate::execute) fn block_unless_marked(
     Some(verdict::wait_or_time_out(ctx, format!("{needed} members to confirm that {name} is still marked")))
 }
 
-/// Returns a verdict if one of `nodes` had our mark in an earlier run, and has none now. It must not be marked again.
+/// Returns a verdict if one of `nodes` had our mark in an earlier run, and has none now. It must not be
+/// marked again.
 pub(in crate::execute) fn block_if_recommissioned(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let mut marked = nodes.iter().copied().filter(|node| ctx.state.ledger.confirmed_marks.contains(node));
@@ -234,7 +236,8 @@ fn report_replicas(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left
     }
 }
 
-/// Records the size of the `replicas` that are left, if this poll has read it, and reports it if it has changed.
+/// Records the size of the `replicas` that are left, if this poll has read it, and reports it if it has
+/// changed.
 fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replicas: u64) {
     let plan = ctx.plan();
     let has_blocks = work.sizes.record_blocks(ctx.looked, nodes);

@@ -10,8 +10,9 @@ use crate::warning::{Warning, WarningKind};
 
 /// Returns a wait while a `call` for `nodes` may still arrive.
 ///
-/// A member may never return, so the wait ends with a warning after half of the policy's `join_deadline`. By default
-/// that is several times as long as a closed connection repeats its packets. A repair is not kept waiting at all.
+/// A member may never return, so the wait ends with a warning after half of the policy's `join_deadline`. By
+/// default that is several times as long as a closed connection repeats its packets. A repair is not kept
+/// waiting at all.
 pub(in crate::execute) fn await_arrival(ctx: &mut Ctx<'_>, call: Call, nodes: &[NodeId]) -> Option<Verdict> {
     let patience = if ctx.state.ending.gives_way() {
         SignedDuration::ZERO

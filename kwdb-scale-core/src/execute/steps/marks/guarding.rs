@@ -1,7 +1,7 @@
 //! Passes the facts of each poll to the [guard](crate::execute::guard), and carries out its responses.
 //!
-//! Ranges that must drop or regain replicas are sent to their replicate queues. Time-series ranges that may not be
-//! requested wait up to 20 minutes for KWDB's scanner.
+//! Ranges that must drop or regain replicas are sent to their replicate queues. Time-series ranges that may
+//! not be requested wait up to 20 minutes for KWDB's scanner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +106,8 @@ fn has_last_action_worked(state: &State) -> bool {
     }
 }
 
-/// Passes the rest of a poll to the guard. Returns `None` if the nodes are marked, so that the step can go on.
+/// Passes the rest of a poll to the guard. Returns `None` if the nodes are marked, so that the step can go
+/// on.
 pub(in crate::execute) fn decide(
     ctx: &mut Ctx<'_>,
     work: &mut Emptying,
@@ -174,7 +175,8 @@ fn stop_if_stalled(ctx: &Ctx<'_>) -> Option<Verdict> {
     Some(Verdict::stop_with(StopReason::Stalled, message, Vec::new(), vec![next]))
 }
 
-/// Counts the ranges that have yet to drop replicas, if this poll has read them, and schedules the next count.
+/// Counts the ranges that have yet to drop replicas, if this poll has read them, and schedules the next
+/// count.
 fn pass_count(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     let Some(Step::AwaitEmpty { nodes }) = ctx.state.current_step() else { return };
     if !ctx.state.guard.needs_counts() || !nodes.iter().all(|node| ctx.state.roster.is_marked(*node)) {
@@ -320,8 +322,8 @@ fn give_up(ctx: &Ctx<'_>, errands: &Errands, recommissioned: &str) -> Verdict {
     Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), next)
 }
 
-/// Requests the ranges that have dropped replicas and need them back. Omits ranges that have all their voters, even if
-/// one is down, because the queue cannot help them.
+/// Requests the ranges that have dropped replicas and need them back. Omits ranges that have all their
+/// voters, even if one is down, because the queue cannot help them.
 fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     let health = range_health(ctx.obs, ctx.obs.counted_members(), &BTreeSet::new());
     let need: BTreeMap<RangeId, u32> =
@@ -362,7 +364,8 @@ fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems
     Verdict::Wait(format!("the cluster to be healthy, to mark {leaving} again ({first})"))
 }
 
-/// Warns of each recommissioned node that has proven dead, because it is a dead member now. Returns those warnings.
+/// Warns of each recommissioned node that has proven dead, because it is a dead member now. Returns those
+/// warnings.
 fn warn_of_dead_returnees(ctx: &mut Ctx<'_>) -> Vec<String> {
     let mut dead = recommissioned_nodes(ctx);
     dead.retain(|node| is_dead(ctx, *node));

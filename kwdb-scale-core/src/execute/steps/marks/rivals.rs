@@ -25,8 +25,8 @@ use crate::util::time::later;
 /// A mark that appears more than this long after ours is not part of a race, because an operation would have
 /// seen ours first.
 const RACE_WINDOW: SignedDuration = SignedDuration::from_mins(2);
-/// Time after our mark in which a rival's mark may still be on its way. That rival yields within moments, so we poll
-/// at intervals of [`QUICK_POLL`] to see it.
+/// Time after our mark in which a rival's mark may still be on its way. That rival yields within moments, so
+/// we poll at intervals of [`QUICK_POLL`] to see it.
 const GOSSIP_WINDOW: SignedDuration = SignedDuration::from_secs(3);
 const QUICK_POLL: SignedDuration = SignedDuration::from_secs(1);
 /// Time that the other operation has to recommission its nodes.

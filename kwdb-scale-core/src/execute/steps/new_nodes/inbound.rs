@@ -113,7 +113,8 @@ fn effect_of_blocked_port(service: Service) -> &'static str {
     }
 }
 
-/// Returns `true` if the node is known to listen on the port of `address`. Docker listens on a published port even if the node does not.
+/// Returns `true` if the node is known to listen on the port of `address`. Docker listens on a published port
+/// even if the node does not.
 fn node_listens(facts: &HostFacts, address: &Address) -> bool {
     let mut ports = facts.setup.mapping.iter().flat_map(|mapping| &mapping.ports);
     let is_published = ports.any(|(outside, _)| Some(*outside) == address.port());

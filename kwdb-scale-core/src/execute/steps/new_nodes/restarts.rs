@@ -1,4 +1,5 @@
-//! Watches new nodes for restarts. A node that crashes and is restarted before its liveness expires looks healthy in every poll.
+//! Watches new nodes for restarts. A node that crashes and is restarted before its liveness expires looks
+//! healthy in every poll.
 
 use crate::diagnosis::Diagnosis;
 use crate::execute::steps::vocabulary::names::name;
@@ -49,7 +50,8 @@ pub(in crate::execute) fn problem(ctx: &Ctx<'_>) -> Option<String> {
         .then(|| format!("{advice}; a new node must stay up for {probation:#} after a restart"))
 }
 
-/// Holds back the end of an emptied node that is live, while a new node keeps restarting. An undo may still need it.
+/// Holds back the end of an emptied node that is live, while a new node keeps restarting. An undo may still
+/// need it.
 pub(in crate::execute) fn keep_live_node(ctx: &mut Ctx<'_>, node: NodeId) -> Option<Verdict> {
     let problem = problem(ctx)?;
     if ctx.obs.nodes.get(&node)?.is_available == Fact::Known(false) {

@@ -46,8 +46,8 @@ pub(in crate::execute) fn add_inspection(work: &Started, step: Option<&Step>, lo
     look.logs = vec![host.clone()];
 }
 
-/// Returns `true` if two consecutive inspections found no process and no listener. One is not enough, because a command that is about to
-/// begin shows nothing.
+/// Returns `true` if two consecutive inspections found no process and no listener. One is not enough, because
+/// a command that is about to begin shows nothing.
 pub(in crate::execute) fn has_exited(
     ctx: &mut Ctx<'_>,
     work: &mut Started,

@@ -1,7 +1,8 @@
 //! Suspends an operation so that no more data moves, and continues it later.
 //!
-//! Recommissioning alone is not enough, because KWDB would then balance replicas back onto the node. So balancing is switched off first.
-//! Nodes that are proven empty stay marked, because nothing of theirs moves any more.
+//! Recommissioning alone is not enough, because KWDB would then balance replicas back onto the node. So
+//! balancing is switched off first. Nodes that are proven empty stay marked, because nothing of theirs moves
+//! any more.
 
 use jiff::Timestamp;
 
@@ -153,7 +154,8 @@ pub(in crate::execute) fn build_continuation_poll(state: &State, is_checked: boo
     build_poll(state, at)
 }
 
-/// Returns `true` if the recommission of a suspension was recorded but did not happen, so that no new mark is needed.
+/// Returns `true` if the recommission of a suspension was recorded but did not happen, so that no new mark is
+/// needed.
 fn is_still_marked(ctx: &Ctx<'_>) -> bool {
     let is_marked = |node: &NodeId| mark_state(ctx.looked, *node, ctx.state.views_needed()) == MarkState::Set;
     ctx.state
@@ -163,7 +165,8 @@ fn is_still_marked(ctx: &Ctx<'_>) -> bool {
         .any(|act| matches!(act, Act::Recommission { nodes } if nodes.iter().all(is_marked)))
 }
 
-/// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the suspension.
+/// Repeats the checks if nodes will be marked, and then sets balancing and the rate as they were before the
+/// suspension.
 pub(in crate::execute) fn decide_continuation(
     ctx: &mut Ctx<'_>,
     polls: &mut u32,

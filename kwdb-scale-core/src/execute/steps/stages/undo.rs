@@ -386,7 +386,8 @@ fn is_serving(views: &[GatewayView<'_>], node: NodeId, needed: usize) -> bool {
             .all(|(row, now)| row.expiration.is_some_and(|e| e > *now) && row.draining == Some(false))
 }
 
-/// Returns a warning for each live node whose mark the undo does not clear, unless it was stopped or taken over.
+/// Returns a warning for each live node whose mark the undo does not clear, unless it was stopped or taken
+/// over.
 fn running_marked_nodes(state: &State) -> impl Iterator<Item = Warning> {
     let ledger = &state.ledger;
     let repaired = ledger.removed_gone();

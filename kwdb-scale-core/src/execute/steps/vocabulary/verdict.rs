@@ -73,7 +73,8 @@ pub(in crate::execute) struct Ctx<'a> {
     pub state: &'a mut State,
     /// The poll, without the answers of members that are no witnesses.
     pub looked: &'a Looked,
-    /// Facts from the first witness. Its `other_views` have every other answer, which may only forbid an action.
+    /// Facts from the first witness. Its `other_views` have every other answer, which may only forbid an
+    /// action.
     pub obs: &'a Observation,
     /// The findings of this poll's checks, if the driver has run them.
     pub assessment: Option<Assessment>,
@@ -93,7 +94,8 @@ impl Ctx<'_> {
 
     /// Returns the findings of the checks that this poll was made for.
     ///
-    /// If the caller drives the machine itself, they are run on the inputs that a [`Look`](crate::execute::Look) can ask for.
+    /// If the caller drives the machine itself, they are run on the inputs that a
+    /// [`Look`](crate::execute::Look) can ask for.
     pub(in crate::execute) fn assess(&mut self, checks: &Checks) -> Assessment {
         self.assessment.take().unwrap_or_else(|| {
             let details = Details { stopped: checks.stopped.clone(), ..self.details() };
@@ -287,7 +289,8 @@ pub(in crate::execute) fn require_host_facts<'a>(
     }
 }
 
-/// Returns the addresses at which something listens on `host`, or the verdict that waits until they are known.
+/// Returns the addresses at which something listens on `host`, or the verdict that waits until they are
+/// known.
 pub(in crate::execute) fn require_listeners<'a>(
     ctx: &mut Ctx<'a>,
     host: &HostName,

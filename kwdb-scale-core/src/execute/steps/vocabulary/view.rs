@@ -62,7 +62,8 @@ impl<'a> GatewayView<'a> {
         })
     }
 
-    /// Returns the value that KWDB shows for a setting. The outer `None` means that the gateway has not answered.
+    /// Returns the value that KWDB shows for a setting. The outer `None` means that the gateway has not
+    /// answered.
     pub(in crate::execute) fn setting(&self, name: &str) -> Option<Option<&'a str>> {
         self.setting_by(|query| matches!(query, Query::Settings(_)), name)
     }

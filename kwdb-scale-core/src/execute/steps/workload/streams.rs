@@ -40,7 +40,8 @@ pub(in crate::execute) fn block_if_enabled(ctx: &mut Ctx<'_>) -> Option<Verdict>
     Some(Verdict::stop_with(StopReason::Streams, message, Vec::new(), next))
 }
 
-/// Records the streams that this poll has read, if they changed. A stream keeps the gap that it had when it was first seen.
+/// Records the streams that this poll has read, if they changed. A stream keeps the gap that it had when it
+/// was first seen.
 pub(in crate::execute) fn record_gaps(ctx: &mut Ctx<'_>) {
     let Some(Fact::Known(streams)) = ctx.details().streams else { return };
     let known = &ctx.state.ledger.stream_gaps;

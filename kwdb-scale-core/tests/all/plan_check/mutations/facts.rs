@@ -219,8 +219,8 @@ pub(super) const FACTS: &[Mutation] = &[
         name: "a zone wants more than live",
         valid: scale_in,
         mutate: |world| {
-            // Two of six members leave, so a replication factor of 5 falls to 3. Only 3 of the remaining 4 are
-            // live.
+            // Two of six members leave, so a replication factor of 5 falls to 3. Only 3 of the remaining 4
+            // are live.
             let observed = node(world, 4);
             observed.class = NodeClass::Dead;
             observed.is_available = Fact::Known(false);
