@@ -1,9 +1,10 @@
 //! The state of a cluster and of its operations.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, join, join_all, select};
+use futures_util::future::{BoxFuture, Either, join_all, select};
 use jiff::Timestamp;
 use kwdb_scale_core::assess::{Finding, Severity};
 use kwdb_scale_core::diagnosis::{Clue, Diagnosis, diagnose};
@@ -18,6 +19,7 @@ use kwdb_scale_core::rows::StoreRow;
 use kwdb_scale_core::shrinking::shrinking;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId, RangeId, StoreId};
 use serde::Serialize;
+use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -26,6 +28,8 @@ use crate::progress::{NOT_SHARED, Snapshot};
 
 /// Time for which the status waits for the host of a dead node.
 const HOST_DEADLINE: Duration = Duration::from_secs(3);
+/// Time for the inspection of a host that has answered.
+const INSPECTION_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The state of a cluster and of its operations, as `kwscale status` prints it.
 ///
@@ -232,7 +236,8 @@ impl Cluster {
     /// updates [`NodeStatus::diagnosis`]. Adds a [finding](Status::findings) if another machine answers for
     /// such a host.
     ///
-    /// This takes up to three seconds. It asks the hosts because a node that is cut off accepts no SQL login.
+    /// This waits three seconds for a silent host, and up to ten for a slow one. It asks the hosts because a
+    /// node that is cut off accepts no SQL login.
     pub async fn find_cut_off_nodes(&self, status: &mut Status, observation: &Observation) {
         let sick = status.nodes.iter_mut().filter(|node| node.diagnosis.is_some());
         let mismatches = join_all(sick.map(|node| self.diagnose_on_host(node, observation))).await;
@@ -245,7 +250,7 @@ impl Cluster {
 
     /// Updates the diagnosis of a node, unless another machine answers for its host.
     async fn diagnose_on_host(&self, node: &mut NodeStatus, observation: &Observation) -> Option<Mismatch> {
-        let (mut clue, facts) = join(self.ask_host(observation, node.id), self.inspect_host(node)).await;
+        let (mut clue, facts) = self.ask_and_inspect_host(node, observation).await;
         if let Some((facts, address)) = facts.as_ref().zip(node.address.as_deref())
             && let Some(mismatch) = Mismatch::find(observation, facts, &address.into())
         {
@@ -263,12 +268,31 @@ impl Cluster {
         None
     }
 
+    /// Does both at once. Only the inspection shows whose machine has answered, so it may outlast an answer.
+    async fn ask_and_inspect_host(
+        &self,
+        node: &NodeStatus,
+        observation: &Observation,
+    ) -> (Option<Clue>, Option<HostFacts>) {
+        let question = pin!(self.ask_host(observation, node.id));
+        let inspection = pin!(self.inspect_host(node));
+
+        match select(question, inspection).await {
+            Either::Left((clue, inspection)) if shows_process(clue).is_some() => (clue, inspection.await),
+            Either::Left((Some(Clue::HostSilent), _)) => (Some(Clue::HostSilent), None),
+            Either::Left((clue, inspection)) => {
+                (clue, timeout(HOST_DEADLINE, inspection).await.ok().flatten())
+            }
+            Either::Right((facts, question)) => (question.await, facts),
+        }
+    }
+
     async fn inspect_host(&self, node: &NodeStatus) -> Option<HostFacts> {
         // A simulation may have a mock that expects no inspection here.
         self.0.access.real()?;
 
         let host = node.host.as_ref()?;
-        tokio::time::timeout(HOST_DEADLINE, self.ports().lifecycle.inspect(host)).await.ok()?.ok()
+        timeout(INSPECTION_DEADLINE, self.ports().lifecycle.inspect(host)).await.ok()?.ok()
     }
 
     /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.

@@ -1,5 +1,7 @@
 //! Mistakes that come from copying `cluster.toml` or a unit.
 
+use kwdb_scale_core::diagnosis::Diagnosis;
+
 use super::{Fleet, Layout};
 use crate::support::{Case, Out};
 
@@ -27,12 +29,26 @@ impl Fleet<'_> {
         self.start(&["ssh", "db2", &line]).end(self.case)
     }
 
+    /// Repeats a command while it takes db4 for silent. On a busy machine, a login can outlast the wait of
+    /// `status`.
+    fn run_until_host_answers(&self, entry: &str, command: &str) -> Out {
+        let silence = Diagnosis::HostSilent.describe(&["db4 (node 4)"]);
+        let mut out = None;
+        self.case.until("the host of db4 answers", 60, || {
+            !out.insert(self.run_with_entry(entry, command)).stdout.contains(&silence)
+        });
+        out.unwrap()
+    }
+
     /// Runs a command with each entry. It must exit with 3 for the `refused` machines, and otherwise with 0.
     #[track_caller]
     fn try_entries(&self, command: &str, refused: &[Machine]) {
         for (entry, machine) in ENTRIES {
-            let out =
-                self.run_with_entry(entry, command).exit(if refused.contains(&machine) { 3 } else { 0 });
+            let out = self.run_until_host_answers(entry, command).exit(if refused.contains(&machine) {
+                3
+            } else {
+                0
+            });
             let text = out.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
 
             assert_eq!(text.contains("that of node 2"), machine == Machine::OfNode2, "{out}");
@@ -63,6 +79,7 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
     fleet.root("db4", "systemctl kill -s KILL kaiwudb");
     fleet.plan("scale-in db4 --gone");
     fleet.try_entries("status", &[]);
+    slow_machine_is_identified(&fleet);
     fleet.try_entries("check scale-in db4 --gone", &[]);
 
     let (local, _) = ENTRIES[0];
@@ -74,6 +91,17 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
     // Behind NAT, a machine has only its store to show.
     fleet.root("adm", "mkdir /var/lib/kaiwudb.node-4");
     fleet.run_with_entry("ssh = \"adm\"", "safe-to-wipe db4").exit(0);
+}
+
+/// The inspection of db2 takes longer than `status` waits for a silent host.
+fn slow_machine_is_identified(fleet: &Fleet<'_>) {
+    const DF: &str = "/usr/local/bin/df";
+    // Only the first call is slow.
+    let script = r#"#!/bin/sh\nmkdir /tmp/slow && sleep 3\nexec /bin/df "$@""#;
+    fleet.root("db2", &format!("printf '{script}' >{DF}; chmod +x {DF}"));
+
+    fleet.run_until_host_answers("ssh = \"db2\"", "status").exit(0).says(&["that of node 2"]);
+    fleet.root("db2", &format!("rm {DF}"));
 }
 
 fn copied_unit_is_judged(fleet: &Fleet<'_>) {
