@@ -317,14 +317,18 @@ impl Ledger {
         matches!(&self.last, Some((Act::Mark { .. }, ActResult::Done(_) | ActResult::Counted(_))))
     }
 
+    /// Returns `true` if the last action was a recommission that failed.
+    pub(crate) fn has_recommission_failed(&self) -> bool {
+        matches!(self.last, Some((Act::Recommission { .. }, ActResult::Failed { .. })))
+    }
+
     /// Returns `true` if the operation has stopped because members keep failing while its nodes are marked.
     /// Each further mark can cost live replicas, so let a person resume it.
     pub fn has_guard_given_up(&self) -> bool {
         let has_stopped =
             matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::GateClosed);
-        let has_failed = matches!(self.last, Some((Act::Recommission { .. }, ActResult::Failed { .. })));
         has_stopped
-            && !has_failed
+            && !self.has_recommission_failed()
             && self.retreats.are_too_many()
             && !self.withdrawn.is_empty()
             && self.purpose().is_none()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kwdb_scale::core::execute::{End, StopReason};
 use kwdb_scale::core::ports::{PortErrorKind, Ports};
 use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Call, Config, Fault, Faulty, SimHost, TableSpec, Which, World};
@@ -178,8 +179,8 @@ async fn events_of_a_crashed_operation_end() {
     assert!(tokio::time::timeout(Duration::from_secs(60), read_all).await.is_ok());
 }
 
-#[tokio::test(start_paused = true)]
-async fn failing_recommission_warns_once_and_its_node_stays_listed() {
+/// Starts to remove n5 of five nodes. n3 dies at the mark, and every recommission fails.
+async fn start_with_failing_guard(error: PortErrorKind) -> Operation {
     let world = World::started(5);
     let is_marked =
         |model: &Model| model.membership_status(NodeId(5)) == Some(MembershipStatus::Decommissioning);
@@ -188,7 +189,7 @@ async fn failing_recommission_warns_once_and_its_node_stays_listed() {
     });
 
     let control = Faulty::new(&world, Arc::new(world.control()));
-    let control = Arc::new(control.with(Call::Recommission, Which::All, Fault::Fail(PortErrorKind::Denied)));
+    let control = Arc::new(control.with(Call::Recommission, Which::All, Fault::Fail(error)));
     let builder = ClusterBuilder::simulated(&world).ports(move |ports| Ports {
         control: control.clone(),
         queue: None,
@@ -197,7 +198,30 @@ async fn failing_recommission_warns_once_and_its_node_stays_listed() {
     let cluster = builder.build().await.unwrap();
 
     let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
-    let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
+    cluster.start(plan).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_does_not_repeat_the_recommission_that_the_guard_gave_up() {
+    let operation = start_with_failing_guard(PortErrorKind::Deadline).await;
+    until(&operation, |now| kinds(&now.warnings).contains(&WarningKind::RecommissionFailed)).await;
+
+    operation.suspend().unwrap();
+    let stopped = operation.wait().await.unwrap_err();
+
+    assert!(
+        matches!(stopped.end(), End::Stopped(stop) if stop.reason == StopReason::GateClosed),
+        "{stopped}"
+    );
+    assert!(kinds(stopped.warnings()).contains(&WarningKind::PauseMissed));
+    assert_eq!(operation.ledger().suspended, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_recommission_warns_once_and_its_node_stays_listed() {
+    let operation = start_with_failing_guard(PortErrorKind::Denied).await;
+
+    let stopped = operation.wait().await.unwrap_err();
 
     let failures =
         stopped.warnings().iter().filter(|warning| warning.kind == WarningKind::RecommissionFailed);

@@ -38,6 +38,8 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
 
     match verdict {
         Verdict::Done(_) | Verdict::Yield(_) => return false,
+        // A pause needs the recommission that the guard has just given up.
+        Verdict::Stop(_) if state.is_guarding() && state.ledger.has_recommission_failed() => return false,
         // An operation whose node was recommissioned can only be undone.
         Verdict::Stop(stopped) => return stopped.reason != StopReason::Recommissioned,
         Verdict::Act(Act::Mark { .. }) => return true,
