@@ -4,11 +4,12 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use kwdb_scale::{Cluster, Operation, Outlook, WarningKind};
-use kwdb_scale_core::execute::{End, Ledger, StopReason};
+use kwdb_scale_core::execute::{End, StopReason};
 use kwdb_scale_core::plan::Plan as CorePlan;
 use kwdb_scale_core::ports::Means;
 
 use super::history;
+use super::unwatched;
 use super::watch;
 use crate::cli::{EventsArg, Global, RunArgs};
 use crate::failure::{Exit, Failure};
@@ -157,24 +158,12 @@ fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), 
         }
 
         signals.next().await;
-        warn_of_unguarded_marks(&ui, &operation.ledger());
+        if let Some(warning) = unwatched::warning_from_journal(&operation.ledger()) {
+            ui.say(format_args!("{warning}. Keep every member up, and run `kwscale resume` at once"));
+        }
         std::process::exit(i32::from(Exit::Stopped as u8));
     });
     Ok(())
-}
-
-/// Says what an immediate exit leaves behind. There is no time to ask the cluster.
-fn warn_of_unguarded_marks(ui: &Ui, ledger: &Ledger) {
-    let marked = Vec::from_iter(ledger.guarded_marks().iter().map(ToString::to_string));
-    if marked.is_empty() {
-        return;
-    }
-
-    ui.say(format_args!(
-        "warning: nothing guards the mark of {} now: if ranges are shrinking while any member is down, KWDB \
-         drops live replicas; keep every member up, and run `kwscale resume` at once",
-        marked.join(", ")
-    ));
 }
 
 /// Returns a sentence about the method that decommissions and stops the plan's nodes, or checks that new

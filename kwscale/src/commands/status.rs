@@ -62,7 +62,8 @@ pub(crate) async fn status(
                 if record.running.is_none()
                     && let Some(warning) = unwatched::warning_from_journal(past.ledger())
                 {
-                    ui.say(warning);
+                    let advice = "If the nodes are off, start all members together, and resume at once";
+                    ui.say(format_args!("{warning}. {advice}"));
                 }
             }
 

@@ -56,7 +56,7 @@ pub(crate) fn warning(nodes: &[NodeId], ranges: usize, down: &[NodeId]) -> Strin
     )
 }
 
-/// Returns the warning for an unfinished operation whose cluster cannot be read.
+/// Describes the danger that an unfinished operation may have left, without asking the cluster.
 pub(crate) fn warning_from_journal(ledger: &Ledger) -> Option<String> {
     let nodes = ledger.guarded_marks();
     if nodes.is_empty() || !ledger.plan.drops_replicas() {
@@ -65,7 +65,7 @@ pub(crate) fn warning_from_journal(ledger: &Ledger) -> Option<String> {
 
     Some(format!(
         "warning: node {} may be marked, and ranges may still be shrinking. KWDB then removes live replicas while any \
-         member is down. If the nodes are off, start all members together, and resume at once",
+         member is down",
         ids(&nodes)
     ))
 }
