@@ -62,7 +62,9 @@ pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFa
     let (own, members) = match (&host.start_flags, member_flags(obs, details)) {
         (Some(Fact::Unknown(why)), _) => {
             let message = format!("the start flags of host {name} are unknown: {why}");
-            let cure = if host.by_service {
+            let cure = if host.setup.needs_reload {
+                "run systemctl daemon-reload"
+            } else if host.by_service {
                 "let its unit or container run kwbase directly, with the flags on the command line or in \
                  a readable environment file"
             } else {

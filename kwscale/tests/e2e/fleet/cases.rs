@@ -238,7 +238,8 @@ pub(crate) fn a_node_without_a_unit_outlives_the_login(case: &Case) {
     fleet.root("db4", "sed -i 's,/usr/sbin/sysctl,,' /etc/systemd/system/kaiwudb.service; systemctl daemon-reload; systemctl enable kaiwudb");
     check().exit(3).says(&["ExecStartPre=+/usr/sbin/sysctl"]);
     fleet.root("db4", "echo >>/etc/systemd/system/kaiwudb.service");
-    check().exit(3).says(&["daemon-reload", "changed on disk"]);
+    let out = check().exit(3).says(&["daemon-reload", "changed on disk"]);
+    assert!(!out.stdout.contains("run kwbase directly"), "{out}");
 
     fleet.ops("sed -i '/^owner/d' cluster.toml").exit(0);
     check().exit(3).says(&["has no owner", "--install"]);
