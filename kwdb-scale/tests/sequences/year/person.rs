@@ -63,6 +63,7 @@ impl Year<'_> {
         let operation = if cures.contains(&Cure::Resume(id.to_owned())) {
             self.cluster.resume(past).await?
         } else {
+            self.site.state().undone_spares.extend(past.ledger().joined.keys().cloned());
             self.cluster.undo(past).await?
         };
         operation.wait().await.unwrap();

@@ -39,6 +39,8 @@ pub(super) struct State {
     pub(super) released: Vec<String>,
     /// The old and the new host of each swap in this incident.
     pub(super) swaps: Vec<(Host, Host)>,
+    /// The hosts that had joined in a repair that the person has undone in this incident.
+    pub(super) undone_spares: Vec<HostName>,
 
     /// The machines that are broken or fenced.
     pub(super) lost: Vec<Host>,
@@ -95,6 +97,7 @@ impl Site {
         let mut state = self.state();
         state.must_survive_zone = survives_zone;
         state.swaps.clear();
+        state.undone_spares.clear();
         state.has_needless_spare = false;
         state.pages.clear();
         if !state.keeps_used_spares {
@@ -117,6 +120,7 @@ impl Platform for Site {
         let mut members = names(&state.members);
         if self.listing == Listing::FromOverview {
             members = overview.hosts();
+            members.retain(|host| !state.undone_spares.contains(host));
             for (old, new) in &state.swaps {
                 members.retain(|host| ![old.name(), new.name()].contains(host));
                 members.push(new.name());
