@@ -22,5 +22,4 @@ pub(crate) mod safety;
 pub(crate) mod status;
 pub(crate) mod unfinished;
 mod until;
-mod unwatched;
 pub(crate) mod watch;

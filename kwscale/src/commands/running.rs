@@ -8,15 +8,15 @@ use kwdb_scale_core::execute::{End, StopReason};
 use kwdb_scale_core::plan::Plan as CorePlan;
 use kwdb_scale_core::ports::Means;
 
-use super::history;
-use super::unwatched;
 use super::watch;
 use crate::cli::{EventsArg, Global, RunArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, open_with};
+use crate::screen::history;
 use crate::screen::next_steps::NextSteps;
 use crate::screen::outcome::{self, exit_of};
 use crate::screen::suggested_commands::{command, command_in};
+use crate::screen::unwatched;
 use crate::signals::{StopSignal, StopSignals};
 use crate::terminal::Ui;
 use crate::when::clock;

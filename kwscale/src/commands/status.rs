@@ -1,25 +1,28 @@
 //! `status` and `observe`: print the state of the cluster. They change nothing.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::fs::Permissions;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use kwdb_scale::{Cluster, RowStatus, Status};
+use kwdb_scale::{Cluster, Cure, Past, RowStatus, Status};
 use kwdb_scale_core::kwbase::parse::StatusRow;
+use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
-use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::history::{Record, describe_running};
-use super::{rows, unwatched};
+use super::history::Record;
+use super::rows;
+use super::unfinished::Survey;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::{configured_journal_dir, open, open_with};
 use crate::screen::Names;
-use crate::screen::status::{Report, ids};
+use crate::screen::deploy_status::{DeployStatus, print_deploy_statuses};
+use crate::screen::history::describe_running;
+use crate::screen::status::Report;
+use crate::screen::unwatched::{self, WayToFinish};
 use crate::terminal::Ui;
 
 /// The parts of a status that are read only on request.
@@ -151,7 +154,7 @@ fn warn_of_unguarded_decommission(
     is_locked: bool,
 ) {
     let advice = |nodes: &[NodeId]| {
-        let way = unwatched::way_to_finish(&record.survey, status, nodes);
+        let way = way_to_finish(&record.survey, status, nodes);
         unwatched::advice(record.survey.global, journal, nodes, way)
     };
 
@@ -173,12 +176,20 @@ fn warn_of_unguarded_decommission(
     }
 }
 
-fn print_deploy_statuses(ui: &Ui, statuses: &BTreeMap<HostName, DeployStatus>) {
-    for (host, status) in statuses {
-        ui.print(format_args!("\n{host} according to its deploy.sh (for information only)\n{status}"));
-    }
-    if statuses.is_empty() {
-        ui.say("kwscale: no configured host has method = \"deploy.sh\"");
+fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayToFinish {
+    let resumes = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
+    let newest = survey.newest_unfinished().ok().flatten().filter(resumes);
+
+    let is_down = status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some());
+
+    if newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
+        if is_down { WayToFinish::OnlyResume } else { WayToFinish::Resume }
+    } else if is_down {
+        WayToFinish::Gone
+    } else if status.members >= MIN_MEMBERS && status.nodes.iter().all(|node| node.down_since.is_none()) {
+        WayToFinish::TakeOver
+    } else {
+        WayToFinish::None
     }
 }
 
@@ -196,21 +207,6 @@ async fn warn_of_local_operations(ui: &Ui, global: &Global, cluster: &Cluster) {
 /// Prints how the last operation ended, and how to continue it.
 fn print_last(ui: &Ui, record: &Record<'_>) {
     ui.show(format_args!("{}\n\n", record.last_text()));
-}
-
-/// The status that `deploy.sh` and its helpers report on one host, or the reason why it is unavailable.
-#[derive(Serialize)]
-#[serde(rename_all = "snake_case")]
-enum DeployStatus {
-    Unknown(String),
-    Known {
-        running: Option<bool>,
-        decommission_progress: Option<u64>,
-        /// Nodes that `cluster --status` lists.
-        cluster_status: Vec<NodeId>,
-        /// Nodes that `kw-status` lists.
-        kw_status: Vec<NodeId>,
-    },
 }
 
 async fn read_deploy_statuses(cluster: &Cluster) -> BTreeMap<HostName, DeployStatus> {
@@ -233,33 +229,6 @@ async fn read_deploy_statuses(cluster: &Cluster) -> BTreeMap<HostName, DeploySta
         (host, status)
     };
     futures_util::future::join_all(hosts.map(ask)).await.into_iter().collect()
-}
-
-impl fmt::Display for DeployStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (running, progress, cluster, kw) = match self {
-            Self::Unknown(why) => return write!(f, "  unknown: {why}"),
-            Self::Known { running, decommission_progress, cluster_status, kw_status } => {
-                (running, decommission_progress, cluster_status, kw_status)
-            }
-        };
-
-        let running = match running {
-            Some(true) => "KWDB runs",
-            Some(false) => "KWDB does not run",
-            None => "does not say whether KWDB runs",
-        };
-        let listed = |nodes: &[NodeId]| match nodes {
-            [] => "nothing".to_owned(),
-            nodes => format!("nodes {}", ids(nodes)),
-        };
-
-        writeln!(f, "  status                 {running}")?;
-        writeln!(f, "  cluster --status       lists {}", listed(cluster))?;
-        writeln!(f, "  kw-status              lists {}", listed(kw))?;
-        let progress = progress.map_or("nothing".to_owned(), |left| format!("{left} replicas left"));
-        write!(f, "  decommission_progress  {progress}")
-    }
 }
 
 pub(crate) async fn observe(ui: &Ui, global: &Global, output: Option<&Path>) -> Result<Exit, Failure> {

@@ -4,10 +4,11 @@ use kwdb_scale::{Cluster, Event, Events, Snapshot};
 use kwdb_scale_core::execute::Progress;
 use serde_json::json;
 
-use super::history::{Record, describe_running};
+use super::history::Record;
 use crate::cli::{EventsArg, Global, WatchArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::open_with;
+use crate::screen::history::{describe_running, short_replicas};
 use crate::screen::outcome::{self, exit_of};
 use crate::screen::progress;
 use crate::terminal::Ui;
@@ -78,7 +79,7 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
             for gap in &past.ledger().stream_gaps {
                 ui.show(gap);
             }
-            for warning in super::history::short_replicas(past) {
+            for warning in short_replicas(past) {
                 ui.show(warning);
             }
         }

@@ -1,8 +1,11 @@
 //! What `kwscale` prints. Each file is named by what it shows, and [`crate::terminal`] writes the text.
 
 mod change;
+pub(crate) mod deploy_status;
 mod disks;
 mod findings;
+pub(crate) mod history;
+pub(crate) mod hosts;
 mod names;
 pub(crate) mod next_steps;
 pub(crate) mod outcome;
@@ -12,6 +15,7 @@ pub(crate) mod suggested_commands;
 pub(crate) mod suggested_options;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod unwatched;
 
 pub(crate) use change::{NO_LABEL, cluster_name, plan, question};
 pub(crate) use disks::disks;

@@ -2,15 +2,12 @@
 
 use std::path::Path;
 
-use kwdb_scale::{Cure, Past, Status};
 use kwdb_scale_core::execute::Ledger;
-use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::NodeId;
 
-use super::unfinished::Survey;
+use super::status::ids;
+use super::suggested_commands::{command, command_in, recommission};
 use crate::cli::Global;
-use crate::screen::status::ids;
-use crate::screen::suggested_commands::{command, command_in, recommission};
 
 /// The way to finish a decommission.
 #[derive(Clone, Copy)]
@@ -23,23 +20,6 @@ pub(crate) enum WayToFinish {
     Gone,
     /// A member is down, or too few members remain.
     None,
-}
-
-pub(crate) fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayToFinish {
-    let resumes = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
-    let newest = survey.newest_unfinished().ok().flatten().filter(resumes);
-
-    let is_down = status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some());
-
-    if newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
-        if is_down { WayToFinish::OnlyResume } else { WayToFinish::Resume }
-    } else if is_down {
-        WayToFinish::Gone
-    } else if status.members >= MIN_MEMBERS && status.nodes.iter().all(|node| node.down_since.is_none()) {
-        WayToFinish::TakeOver
-    } else {
-        WayToFinish::None
-    }
 }
 
 pub(crate) fn warning(nodes: &[NodeId], ranges: usize, down: &[NodeId]) -> String {

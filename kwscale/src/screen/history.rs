@@ -1,0 +1,144 @@
+//! Renders operations: the table of `kwscale history`, and the result and the steps of one.
+
+use kwdb_scale::{History, Past, PastStep, Resumption, Snapshot, Warning, WarningKind, Why, in_words};
+use kwdb_scale_core::execute::{End, StopReason};
+
+use super::outcome::stop_causes;
+use crate::terminal::text::{Size, cut, width};
+use crate::terminal::{column_width, table};
+use crate::when::{clock, date_and_time};
+
+/// Formats a table with a row for each operation. On a terminal, the goals are truncated to fit.
+pub(crate) fn operations_table(history: &History, page: Option<Size>) -> String {
+    const HEADER: [&str; 6] = ["", "began", "took", "by", "operation", "result"];
+    const GOAL: usize = 4;
+    const SHORTEST_GOAL: usize = 16;
+
+    let count = history.operations().count();
+    let mut rows = Vec::new();
+    for (index, past) in history.operations().enumerate() {
+        rows.push(vec![
+            (count - index).to_string(),
+            clock(past.began()),
+            in_words(past.duration()),
+            // The last user knows most about the operation's state.
+            last_user(past).unwrap_or("?").to_owned(),
+            past.goal(),
+            state_label(past).to_owned(),
+        ]);
+    }
+
+    if let Some(page) = page {
+        let table_width = table(&HEADER, &rows).lines().map(width).max().unwrap_or(0);
+        let excess = table_width.saturating_sub(page.columns);
+        let goal_width = column_width(&rows, GOAL).saturating_sub(excess).max(SHORTEST_GOAL);
+        for goal in rows.iter_mut().filter_map(|row| row.get_mut(GOAL)) {
+            *goal = cut(goal, goal_width);
+        }
+    }
+    table(&HEADER, &rows)
+}
+
+/// Describes how an operation ended or stopped, when, and who ran it.
+pub(crate) fn describe_result(past: &Past) -> String {
+    let ledger = past.ledger();
+    let at = clock(past.ended().unwrap_or(past.last_seen()));
+    let by = describe_users(past).map(|people| format!("; {people}")).unwrap_or_default();
+    let mut text = format!("{}: {} {at}", past.goal(), state_label(past));
+    let is_unfinished = past.why().is_some();
+    if is_unfinished {
+        text.push_str(&format!(" with {} of {} steps done{by}", ledger.cursor, ledger.plan.steps.len()));
+    } else {
+        text.push_str(&format!(" after {}{by}", in_words(past.duration())));
+    }
+
+    if let Some(End::Stopped(stopped)) = &past.ledger().ended {
+        text.push_str(&format!("\n  {}", stopped.message));
+        for line in stop_causes(stopped, past.ledger()) {
+            text.push_str(&format!("\n    {}", line.replace('\n', "\n    ")));
+        }
+    }
+    if !is_unfinished {
+        for line in ledger.failed_hooks() {
+            text.push_str(&format!("\n  {line}"));
+        }
+    }
+    if let Some(since) = past.balancing_off_since() {
+        text.push_str(&format!(
+            "\n  balancing is off since {}, until the operation is resumed or undone",
+            clock(since)
+        ));
+    }
+
+    text
+}
+
+/// Describes the progress of a running operation, its user and its start time.
+pub(crate) fn describe_running(snapshot: &Snapshot) -> String {
+    let by = snapshot.by.as_deref().unwrap_or("somebody");
+    format!("{snapshot}; {by} since {}", clock(snapshot.since))
+}
+
+/// Names the user who began an operation, and the user who last resumed it if they differ.
+fn describe_users(past: &Past) -> Option<String> {
+    match (past.by(), last_user(past).filter(|last| Some(*last) != past.by())) {
+        (Some(began), Some(last)) => Some(format!("{began}, resumed by {last}")),
+        (None, Some(last)) => Some(format!("resumed by {last}")),
+        (began, None) => began.map(str::to_owned),
+    }
+}
+
+/// Returns the user who last resumed an operation, or else the one who began it.
+fn last_user(past: &Past) -> Option<&str> {
+    past.resumed().last().and_then(|resumed| resumed.by.as_deref()).or(past.by())
+}
+
+/// Returns the state of an operation for text output. Unlike JSON, it distinguishes `paused` from `stopped`.
+fn state_label(past: &Past) -> &'static str {
+    match (past.why(), &past.ledger().ended) {
+        (Some(Why::Running), _) => "running",
+        (_, None) => "cut off",
+        (_, Some(End::Stopped(stopped))) if stopped.reason == StopReason::Suspended => "paused",
+        _ => past.result(),
+    }
+}
+
+/// Returns the times of an operation, its steps and its warnings about rows. The text begins with a newline.
+pub(crate) fn describe_times_and_steps(past: &Past) -> String {
+    let mut text = format!("\nbegan {}", date_and_time(past.began()));
+    if let Some(ended) = past.ended()
+        && past.why() != Some(Why::Running)
+    {
+        text.push_str(&format!(", ended {}", date_and_time(ended)));
+    }
+    text.push_str(&format!(", ran {}\n", in_words(past.duration())));
+    for Resumption { at, by, .. } in past.resumed() {
+        let by = by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+        text.push_str(&format!("resumed {}{by}\n", date_and_time(*at)));
+    }
+    text.push('\n');
+
+    if !past.steps().is_empty() {
+        text.push_str(&steps_table(past.steps()));
+        text.push('\n');
+    }
+
+    text.extend(past.ledger().stream_gaps.iter().map(|gap| format!("{gap}\n")));
+    text.extend(short_replicas(past).map(|warning| format!("{warning}\n")));
+    text
+}
+
+/// Returns the warnings of an operation about replicas that lack rows.
+pub(crate) fn short_replicas(past: &Past) -> impl Iterator<Item = Warning> {
+    past.warnings().into_iter().filter(|warning| warning.kind == WarningKind::ShortReplica)
+}
+
+fn steps_table(steps: &[PastStep]) -> String {
+    let mut rows = Vec::new();
+    for (index, step) in steps.iter().enumerate() {
+        let took = in_words(step.took);
+        let took = if step.ended.is_some() { took } else { format!("{took}, not done") };
+        rows.push(vec![(index + 1).to_string(), date_and_time(step.began), took, step.what.clone()]);
+    }
+    table(&["", "began", "took", "step"], &rows)
+}
