@@ -310,6 +310,7 @@ impl ClusterBuilder {
         self.assemble().await
     }
 
+    /// Does the work of [`build`](Self::build), in a boxed future.
     fn assemble(mut self) -> BoxFuture<'static, Result<Cluster, Error>> {
         Box::pin(async move {
             for name in &self.extras.refuse {
@@ -374,6 +375,7 @@ impl ClusterBuilder {
 
     /// Returns the caller's journals or else `default`, combined with the shared store if there is one.
     fn choose_journals(&mut self, default: Arc<dyn Journals>) -> Arc<dyn Journals> {
+        // If the caller has chosen journals, new operations go there and not into the shared store.
         let is_bypassed = self.journals.is_some();
         let local = self.journals.take().unwrap_or(default);
         let Some(shared) = self.store.take() else { return local };
@@ -383,6 +385,7 @@ impl ClusterBuilder {
         Arc::new(store)
     }
 
+    /// Validates the configuration, and applies its defaults. An error names its line if there is a file.
     fn resolve(&self) -> Result<Resolved, Error> {
         let file = self.source.as_ref().map(|source| source.file.as_path());
         let is_absolute = self.spec.cluster.journal.as_deref().is_some_and(Path::is_absolute);

@@ -147,6 +147,7 @@ impl Cluster {
         self.0.extras.store.as_ref()?.shared()
     }
 
+    /// Puts in the lock of the shared store, if there is one, and then applies the caller's wrappers.
     fn customize_ports(&self, mut ports: Ports) -> Ports {
         if let Some(store) = &self.0.extras.store {
             ports.lock = store.lock(ports.lock);
@@ -267,6 +268,7 @@ impl Cluster {
         self.await_observation(observing, awaited).await
     }
 
+    /// Awaits `observing` until the configured deadline. After a timeout, `awaited` names the silent hosts.
     async fn await_observation(
         &self,
         observing: impl Future<Output = Result<Observation, ObserveError>>,

@@ -79,6 +79,8 @@ impl Cure {
         Self::of_remedies(assessment.remedies(finding), finding, observation, request)
     }
 
+    /// Converts the remedies of a finding to cures. A wait replaces them if the finding passes by itself, and
+    /// the detour of removing dead nodes instead comes last.
     fn of_remedies(
         remedies: &[Remedy],
         finding: &Finding,
@@ -102,7 +104,8 @@ impl Cure {
         cures
     }
 
-    /// Returns `None` for a remedy that needs a person.
+    /// Converts a remedy to a cure. Returns `None` if it needs a person, lacks a free host, or changes
+    /// nothing.
     fn of_remedy(remedy: &Remedy, observation: &Observation, request: &Request) -> Option<Self> {
         let goal = &request.operation;
         let map = HostMap::new(observation, &request.inventory);

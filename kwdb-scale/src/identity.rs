@@ -112,7 +112,8 @@ impl Cluster {
         })
     }
 
-    /// One journal of this cluster makes it the owner. Otherwise, the cluster of the newest journal is.
+    /// Finds out whose journals a store holds. One journal of this cluster makes it the owner, and otherwise
+    /// the cluster of the newest journal is. Returns `None` if there is none, or if a read fails.
     async fn find_owner(&self, journals: &dyn Journals) -> Option<Owner> {
         let configured = self.configured_addresses();
         let mut own_id = None;

@@ -71,6 +71,7 @@ impl Cluster {
         })
     }
 
+    /// Counts and compares the rows of time-series replicas, for at most `budget` if that is given.
     pub(crate) async fn compare_rows_within(
         &self,
         observation: &Observation,

@@ -248,7 +248,8 @@ impl Cluster {
         }
     }
 
-    /// Updates the diagnosis of a node, unless another machine answers for its host.
+    /// Asks a node's host, and updates its diagnosis. If another machine answers, returns that mismatch
+    /// instead.
     async fn diagnose_on_host(&self, node: &mut NodeStatus, observation: &Observation) -> Option<Mismatch> {
         let (mut clue, facts) = self.ask_and_inspect_host(node, observation).await;
         if let Some((facts, address)) = facts.as_ref().zip(node.address.as_deref())
@@ -258,7 +259,7 @@ impl Cluster {
         }
 
         if node.class == NodeClass::Dead {
-            node.is_cut_off = shows_process(clue);
+            node.is_cut_off = whether_process_runs(clue);
         }
         // The disks may show why it has ended. KWDB's own figures are older than that.
         if clue == Some(Clue::ProcessEnded) {
@@ -268,7 +269,8 @@ impl Cluster {
         None
     }
 
-    /// Does both at once. Only the inspection shows whose machine has answered, so it may outlast an answer.
+    /// Asks a host whether its node runs, and inspects it at the same time. Only the inspection shows whose
+    /// machine has answered, so it is awaited in full after a clear answer, and briefly after an unclear one.
     async fn ask_and_inspect_host(
         &self,
         node: &NodeStatus,
@@ -278,7 +280,9 @@ impl Cluster {
         let inspection = pin!(self.inspect_host(node));
 
         match select(question, inspection).await {
-            Either::Left((clue, inspection)) if shows_process(clue).is_some() => (clue, inspection.await),
+            Either::Left((clue, inspection)) if whether_process_runs(clue).is_some() => {
+                (clue, inspection.await)
+            }
             Either::Left((Some(Clue::HostSilent), _)) => (Some(Clue::HostSilent), None),
             Either::Left((clue, inspection)) => {
                 (clue, timeout(HOST_DEADLINE, inspection).await.ok().flatten())
@@ -297,9 +301,10 @@ impl Cluster {
 
     /// Asks the host of a node whether its process runs. Returns `None` if the host does not say so in time.
     pub(crate) async fn is_running(&self, observation: &Observation, node: NodeId) -> Option<bool> {
-        shows_process(self.ask_host(observation, node).await)
+        whether_process_runs(self.ask_host(observation, node).await)
     }
 
+    /// Returns whether a node's process runs, has ended, or has a silent host. `None` if that stays unclear.
     async fn ask_host(&self, observation: &Observation, node: NodeId) -> Option<Clue> {
         let node = &probe_target(observation, &HostMap::new(observation, &self.inventory()), node)?;
         let ports = self.ports();
@@ -310,6 +315,7 @@ impl Cluster {
             Either::Left((Ok(ProcessState::Stopped), _)) => return Some(Clue::ProcessEnded),
             Either::Left((Ok(ProcessState::Unknown), _)) => false,
             Either::Left((Err(error), _)) => error.kind().is_transient(),
+            // The deadline has passed.
             Either::Right(_) => true,
         };
         (is_silent && node.host.is_some()).then_some(Clue::HostSilent)
@@ -356,6 +362,7 @@ impl Cluster {
         status.running = running;
     }
 
+    /// Returns the leaving nodes if ranges are dropping replicas while no operation holds the lock.
     async fn unwatched_decommission(&self, observation: &Observation) -> Option<Unwatched> {
         let ranges = shrinking(observation).known().map_or(0, |found| found.ranges.len());
         // If the lock cannot be read, assume that no operation guards these ranges.
@@ -455,6 +462,8 @@ impl Unknowns {
         self.value_of(None, what, fact)
     }
 
+    /// Returns the value of a fact, or notes why it is unknown. Facts of one node with the same reason share
+    /// a note.
     fn value_of<T>(&mut self, node: Option<NodeId>, what: &'static str, fact: Fact<T>) -> Option<T> {
         let why = match fact {
             Fact::Known(value) => return Some(value),
@@ -478,7 +487,7 @@ impl Unknowns {
     }
 }
 
-fn shows_process(clue: Option<Clue>) -> Option<bool> {
+fn whether_process_runs(clue: Option<Clue>) -> Option<bool> {
     match clue? {
         Clue::ProcessRuns => Some(true),
         Clue::ProcessEnded => Some(false),

@@ -128,7 +128,9 @@ impl Access {
     pub(crate) fn fallback_warning(&self, means: Option<&Means>) -> Option<Warning> {
         let Means::CommandLine { why, .. } = means? else { return None };
         let real = self.real()?;
-        if real.resolved.control != Control::Auto || !real.rpc_credentials().as_ref().is_none_or(is_usable) {
+        if real.resolved.control != Control::Auto
+            || !real.rpc_credentials().as_ref().is_none_or(can_configure_tls)
+        {
             return None;
         }
 
@@ -303,7 +305,9 @@ impl Real {
         let Some(dir) = &self.resolved.certs else { return self.credentials.clone() };
         let in_directory = Secure::certs_dir(dir, "root");
         let secure = match &self.credentials {
-            Some(given) if !is_usable(&in_directory) && is_root(given) => given.clone(),
+            Some(given) if !can_configure_tls(&in_directory) && has_certificate_of_root(given) => {
+                given.clone()
+            }
             _ => in_directory,
         };
 
@@ -338,11 +342,11 @@ impl Real {
     }
 }
 
-fn is_usable(credentials: &Secure) -> bool {
+fn can_configure_tls(credentials: &Secure) -> bool {
     credentials.client_config().is_ok()
 }
 
-fn is_root(credentials: &Secure) -> bool {
+fn has_certificate_of_root(credentials: &Secure) -> bool {
     credentials
         .client_certificate()
         .is_some_and(|certificate| certificate.common_name.as_deref() == Some("root"))
@@ -523,6 +527,8 @@ mod tests {
             certs::create(directory, &["127.0.0.1"], &["root", "app"]).unwrap();
         }
 
+        // Each case has the configured directory, the user of the given credentials, and the directory in
+        // which the RPC should look for the certificate of root.
         for (configured, user, expected) in
             [(&missing, "root", &given), (&other, "root", &other), (&missing, "app", &missing)]
         {

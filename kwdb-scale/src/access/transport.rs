@@ -79,6 +79,7 @@ impl Hosts {
     }
 }
 
+/// Returns `true` for a host with SSH or sudo. The SSH crate also implements sudo on this machine.
 fn needs_ssh_crate(reach: &Reach) -> bool {
     matches!(reach, Reach::Ssh { .. }) || reach.sudo().is_some()
 }
@@ -214,7 +215,8 @@ mod ssh {
         config
     }
 
-    /// Returns the privilege that commands run with. `sudo` is as in [`Reach::sudo`].
+    /// Returns the privilege that commands run with. `sudo` is `None` without sudo, `Some(None)` for root,
+    /// and otherwise names the user.
     fn privilege_for(sudo: Option<&Option<String>>, password: Option<&Secret>) -> Privilege {
         match (sudo, password) {
             (None, _) => Privilege::AsIs,
@@ -237,6 +239,7 @@ mod ssh {
             _ => SshHost::this_machine(),
         };
         let host = host.privilege(privilege);
+        // This transport is built only to validate the host.
         SshTransport::new([(name.clone(), host.clone())])?;
         Ok(host)
     }

@@ -22,15 +22,18 @@ use crate::operation::{HeldLock, Operation, ResumeOptions};
 use crate::review::SharedRows;
 
 impl Controller {
+    /// Resumes an operation. If a controller was undoing it, the undo does not wait for hopeless new hosts.
     pub(super) async fn resume(&self, appraisal: &Appraisal, id: &str) -> Result<Operation, Error> {
         let past = appraisal.operation(id)?;
         let mut options = appraisal.resume_options();
         if past.withdrawn_at.is_some() {
-            options = options.gone(self.hosts_to_leave(appraisal, past).await);
+            options = options.gone(self.hosts_to_give_up(appraisal, past).await);
         }
         self.cluster.resume_with(past, options).await
     }
 
+    /// Undoes the operation `id`, whose new node does not start, if one of the hosts `others` would do
+    /// instead.
     pub(super) async fn withdraw(
         &self,
         appraisal: &Appraisal,
@@ -48,15 +51,16 @@ impl Controller {
                 self.cluster.review_once(&request, rows).await?.into_plan()
             }
         });
+        // The plan only proves that another host passes the checks. A later round begins the change.
         drop(self.unless_outdated(appraisal, planned.await).await?);
 
-        let options = appraisal.resume_options().gone(self.hosts_to_leave(appraisal, past).await);
+        let options = appraisal.resume_options().gone(self.hosts_to_give_up(appraisal, past).await);
         self.cluster.undo_with(past, options).await
     }
 
     /// Returns the new hosts for which an undo would wait in vain: they are silent, or their process runs and
     /// does not join.
-    async fn hosts_to_leave(&self, appraisal: &Appraisal, past: &Past) -> Vec<HostName> {
+    async fn hosts_to_give_up(&self, appraisal: &Appraisal, past: &Past) -> Vec<HostName> {
         let plan = &past.ledger().plan;
         let hosts = HostMap::new(&appraisal.observation, &plan.request.inventory);
 
@@ -71,6 +75,7 @@ impl Controller {
         left
     }
 
+    /// Plans and starts a change that needs no fence, unless the journals have changed since the decision.
     pub(super) async fn start_change(
         &self,
         appraisal: &Appraisal,
@@ -87,6 +92,7 @@ impl Controller {
             .await
     }
 
+    /// Plans the repair of a lost node, switches its machine off under the lock, and starts the plan.
     pub(super) async fn start_repair(
         &mut self,
         appraisal: &Appraisal,
@@ -101,11 +107,11 @@ impl Controller {
 
         let cluster = self.cluster.clone();
         let starting = cluster.start_after(plan.by(initiator(CONTROLLER)), |lock| async move {
-            self.fence_under(&*lock, appraisal, node, host, route).await?;
+            self.fence_under_lock(&*lock, appraisal, node, host, route).await?;
             self.memory.last_fence = only_death(&appraisal.observation).map(|death| (death, self.now()));
 
-            // A journal would tell every replica that the machine is off. Its preflight then runs all checks
-            // again.
+            // Fail before the journal is written, because all controllers take that as proof that the
+            // machine is off. The other checks are repeated by the preflight.
             if still_runs && self.cluster.is_running(&appraisal.observation, node).await == Some(true) {
                 return Err(repair::ineffective_fence_error(host));
             }
@@ -114,6 +120,7 @@ impl Controller {
         starting.await
     }
 
+    /// Switches off the silent machine of an emptied node, and resumes the removal `id` without it.
     pub(super) async fn finish_removal(
         &self,
         appraisal: &Appraisal,
@@ -122,13 +129,14 @@ impl Controller {
         host: &HostName,
     ) -> Result<Operation, Error> {
         let fence = |lock: Arc<HeldLock>| {
-            async move { self.fence_under(&*lock, appraisal, node, host, Route::Trusted).await }.boxed()
+            async move { self.fence_under_lock(&*lock, appraisal, node, host, Route::Trusted).await }.boxed()
         };
         let options = appraisal.resume_options().gone([node]);
         self.cluster.run_again_after(appraisal.operation(id)?, None, options, Box::new(fence)).await
     }
 
-    async fn fence_under(
+    /// Switches a machine off, unless the journals have changed or its maintenance has begun meanwhile.
+    async fn fence_under_lock(
         &self,
         lock: &dyn LockGuard,
         appraisal: &Appraisal,
@@ -146,8 +154,8 @@ impl Controller {
         repair::fence(&self.cluster, &**fence, lock, &appraisal.observation, node, host, route).await
     }
 
-    /// Keeps the work of a faster replica from counting as a failure. Its operation makes checks refuse the
-    /// same change.
+    /// Returns `planned`, but replaces its error with `Outdated` if the journals have changed. A faster
+    /// controller may have begun the same change, and the refusal that follows is no failure.
     async fn unless_outdated<T>(&self, appraisal: &Appraisal, planned: Result<T, Error>) -> Result<T, Error> {
         if planned.is_err() {
             self.cluster.must_have_revision(&appraisal.revision).await?;
@@ -168,6 +176,7 @@ impl Appraisal {
     }
 }
 
+/// Returns the name for the journal: the prefix `role`, followed by this process's user and machine.
 fn initiator(role: &str) -> String {
     format!("{role}{}", operator())
 }

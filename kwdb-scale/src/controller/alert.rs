@@ -178,7 +178,7 @@ impl Alert {
         Error::port("the repair has not begun", error.with_source(Cause(self)).with_tag(reason))
     }
 
-    /// Returns the alert for an action that fails.
+    /// Returns the alert that [`into_error`](Self::into_error) has put into the error, or else `Failing`.
     pub(super) fn of_failure(action: Option<&Decision>, error: &Error) -> Self {
         match error.source().and_then(|port| port.source()?.downcast_ref()) {
             Some(Cause(alert)) => alert.clone(),
@@ -202,6 +202,7 @@ impl Alert {
         }
     }
 
+    /// Returns what tells this alert from others of its kind, such as a host or an operation.
     fn subject(&self) -> Option<String> {
         Some(match self {
             Self::SeveralDown(_) => return None,

@@ -26,7 +26,8 @@ pub(super) struct Appraisal {
 }
 
 impl Appraisal {
-    /// Fails if a fact is unknown. Only a resume does not depend on the desired members.
+    /// Fails if the journals or the desired members are unknown. An action still passes, because it can then
+    /// only be a resume, which does not depend on the desired members.
     pub(super) fn unless_incomplete(self) -> Result<Self, Error> {
         match self.unknown {
             Some(error) if !self.conclusion.decision.is_action() => Err(error),
@@ -36,7 +37,7 @@ impl Appraisal {
 }
 
 impl Controller {
-    /// Decides. An action is decided on a complete observation.
+    /// Decides. If the result is an action, decides again on a fresh scan of all ranges.
     pub(super) fn appraise(&mut self) -> BoxFuture<'_, Result<Appraisal, Error>> {
         Box::pin(async move {
             let appraisal = self.appraise_once().await?;
@@ -54,6 +55,8 @@ impl Controller {
         })
     }
 
+    /// Reads the journals, the nodes and the desired members, updates the memory, and decides. Fails only if
+    /// the nodes cannot be read; other errors go into `Appraisal::unknown`.
     async fn appraise_once(&mut self) -> Result<Appraisal, Error> {
         self.cluster = self.handle.switch_to_newest();
 
@@ -108,6 +111,7 @@ impl Controller {
         Ok(Appraisal { conclusion, observation, history, revision, desired, unknown })
     }
 
+    /// Returns the view of the cluster from which the service computes the desired members.
     pub(super) fn overview(&self, observation: &Observation, history: &History) -> Overview {
         let cluster = &self.cluster;
         let Status { mut nodes, mut new_hosts, removed_running, .. } =
@@ -126,8 +130,8 @@ impl Controller {
         Overview { nodes, new_hosts, since_last_addition }
     }
 
-    /// Returns the time to compare with journals, which other clocks have written. A new clock starts at the
-    /// wall clock's time.
+    /// Returns the wall clock's time, to compare with journals. It asks a new clock, because the controller's
+    /// own does not follow a step of the wall clock.
     fn wall_time(&self) -> Timestamp {
         self.cluster.ports().clock.now()
     }

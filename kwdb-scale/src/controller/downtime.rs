@@ -32,6 +32,7 @@ impl Downtime {
             self.total += gap;
         }
 
+        // The same expiration means that there was no heartbeat, so the last spell continues.
         let earlier = self.spells.pop_if(|spell| spell.expired == expired);
         let length = earlier.map_or(gap, |spell| spell.length + gap);
         self.spells.push(Spell { expired, length, last_seen: now });
@@ -89,6 +90,7 @@ impl LoneOutages {
         self.0.retain(|reading| reading.node != node);
     }
 
+    /// Returns for how long each node has been the only one that was down.
     pub(super) fn by_node(&self) -> BTreeMap<NodeId, Duration> {
         let mut times = BTreeMap::new();
         for reading in &self.0 {

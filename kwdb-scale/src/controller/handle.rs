@@ -99,14 +99,15 @@ impl Handle {
     /// another KWDB cluster. Fails with [`ErrorReason::Closed`](crate::ErrorReason::Closed) if it is closed,
     /// or the controller has exited. The controller then keeps the old handle.
     pub async fn set_cluster(&self, cluster: Cluster) -> Result<(), Error> {
+        // This only checks that the new handle is not closed.
         drop(cluster.0.admission.enter().await?);
         match self.cluster_id().await {
             Some(id) => cluster.must_be_cluster(&id).await?,
-            // The old credentials have never worked.
+            // The old handle has never read an id to compare with, so only check that the new one works.
             None => drop(cluster.id().await?),
         }
 
-        let _passing = self.0.admission.enter().await?;
+        let _delays_close = self.0.admission.enter().await?;
         let mut state = self.state();
         state.older.push(self.0.newest.send_replace(cluster));
         Ok(())
@@ -136,8 +137,8 @@ impl Handle {
         self.0.newest.borrow().clone()
     }
 
-    /// Returns the newest handle of the cluster, and drops the idle ones. The caller is not about to start an
-    /// operation.
+    /// Returns the newest handle of the cluster, and drops the older ones that run nothing. Do not call it
+    /// while an operation is being started, whose handle would still look idle.
     pub(super) fn switch_to_newest(&self) -> Cluster {
         let mut state = self.state();
         state.older.retain(|cluster| cluster.running_here().is_some());

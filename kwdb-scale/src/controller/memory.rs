@@ -67,6 +67,7 @@ pub(super) fn deaths(observation: &Observation) -> Vec<Death> {
     observation.nodes.values().filter(|node| node.class != NodeClass::Removed).filter_map(death_of).collect()
 }
 
+/// Returns the newer live member that has the address of `node`.
 fn successor_of(node: &Node, observation: &Observation) -> Option<NodeId> {
     let at_address = observation.at_address(node.address.known()?);
     at_address
@@ -128,13 +129,14 @@ impl Memory {
         self.downtimes.get(&node)
     }
 
+    /// Records that the cluster could not be read. If that lasts, a node's time down is counted anew.
     fn note_blindness(&mut self) {
         let since = *self.blind_since.get_or_insert(self.now);
         if self.now > later(since, LONGEST_BLINDNESS) {
             self.watch = None;
         }
 
-        // Any node may be rebooting.
+        // Any node may be rebooting, and unlisted only for that reason, so the grace periods begin anew.
         self.unlisted_since.clear();
     }
 
@@ -163,6 +165,7 @@ impl Memory {
         self.last_fence.is_some_and(|(fenced, _)| fenced == death)
     }
 
+    /// Records since when each of `nodes` has been due to go, and forgets all others.
     pub(super) fn note_unlisted(&mut self, nodes: &BTreeSet<NodeId>) {
         self.unlisted_since.retain(|node, _| nodes.contains(node));
         for node in nodes {
@@ -170,6 +173,7 @@ impl Memory {
         }
     }
 
+    /// Returns the current failures of an action. `None` as the action stands for reading the facts.
     pub(super) fn failure_of(&self, action: Option<&Decision>) -> Option<&FailureStreak> {
         self.failures.iter().find(|failure| failure.action.as_ref() == action)
     }

@@ -70,7 +70,7 @@ impl Reader {
         must_show_all_nodes(&observation)?;
         if let Some(node) = observation.of_class(NodeClass::Unknown).next() {
             let why = node.replicas.why_unknown().unwrap_or("its liveness record is incomplete");
-            return Err(unknown(&format!("whether {} is a member", node.id), why));
+            return Err(unknown_fact_error(&format!("whether {} is a member", node.id), why));
         }
 
         observation.ranges = Fact::unknown("a controller keeps no ranges");
@@ -97,24 +97,24 @@ pub(super) async fn inspect(cluster: &Cluster, host: &HostName) -> Option<HostFa
 /// Fails unless the observation has every node with its address. A host would seem to have no node otherwise.
 fn must_show_all_nodes(observation: &Observation) -> Result<(), Error> {
     if let Some(why) = observation.membership.why_unknown().or(observation.cluster_id.why_unknown()) {
-        return Err(unknown("the list of nodes", why));
+        return Err(unknown_fact_error("the list of nodes", why));
     }
 
     // Such a node answers only if no other does, and its old gossip shows every node as down.
     if deaths(observation).iter().any(|death| observation.gateway_node == Fact::Known(death.node)) {
         let why = format!("{} is cut off from its peers, and no other node answers", observation.gateway);
-        return Err(unknown("the list of live nodes", &why));
+        return Err(unknown_fact_error("the list of live nodes", &why));
     }
 
     for node in observation.nodes.values().filter(|node| node.decommissioning.known() != Some(&true)) {
         if let Some(why) = node.address.why_unknown() {
-            return Err(unknown(&format!("the address of {}", node.id), why));
+            return Err(unknown_fact_error(&format!("the address of {}", node.id), why));
         }
     }
     Ok(())
 }
 
-fn unknown(what: &str, why: &str) -> Error {
+fn unknown_fact_error(what: &str, why: &str) -> Error {
     Error::unreadable(PortErrorKind::Unreachable, format!("{what} is unknown: {why}"))
 }
 

@@ -54,6 +54,8 @@ impl Loss<'_> {
         planning.await
     }
 
+    /// Plans a repair as if the machine were off already. Fails if it is refused, or if a fence could do
+    /// harm.
     async fn plan_change(
         &self,
         cluster: &Cluster,
@@ -67,7 +69,8 @@ impl Loss<'_> {
         let is_other_machine = mismatch.as_ref().is_some_and(|mismatch| mismatch.is_other_node());
         let route = if is_other_machine { Route::Wrong } else { Route::Trusted };
 
-        // If the members see the node live, the second assessment refuses too.
+        // If the only refusal is that the node still runs, the checks are repeated below as if its machine
+        // were off. They refuse again if the members see the node live.
         let still_runs = review.assessment.refused()
             && review.assessment.refusals().all(|finding| finding.check == "gone-down");
         let mut findings = review.assessment.findings.clone();
@@ -112,6 +115,7 @@ where
     result
 }
 
+/// Returns `true` if planning with another new host could avoid this error.
 fn may_depend_on_host(error: &Error) -> bool {
     matches!(error, Error::Refused(_) | Error::Spec(_)) || error.reason() == Some(ErrorReason::FenceRefused)
 }
@@ -164,6 +168,7 @@ pub(super) async fn fence(
         return Err(Error::port(what, error));
     }
 
+    // This fails if the lock was lost during the checks above.
     lock.lapses().map_err(|error| Error::port(what, error))?;
     service::switch_off(fence, host).await?;
     lock.shorten();

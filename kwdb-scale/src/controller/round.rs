@@ -22,6 +22,7 @@ impl Controller {
         self.clock.now()
     }
 
+    /// Decides and acts. If the decision turns out to be outdated, decides again, up to a limit.
     pub(super) fn run_round(&mut self) -> BoxFuture<'_, Result<Decision, Error>> {
         Box::pin(async move {
             let mut decisions = 0;
@@ -81,6 +82,8 @@ impl Controller {
         appraisal.unless_incomplete()
     }
 
+    /// Counts a failure of `action`, or of reading if that is `None`. Reports it if it is new, and raises its
+    /// alert once that is due.
     fn note_failure(&mut self, action: Option<&Decision>, error: &Error) {
         if error.reason() == Some(ErrorReason::Closed) {
             return;
@@ -145,6 +148,7 @@ impl Controller {
             match tokio::time::timeout(interval, events.next()).await {
                 Ok(Some(event)) => self.reporter.report(Report::Event(Box::new(event))),
                 Ok(None) => break,
+                // No event has come within the interval.
                 Err(_) => {}
             }
 

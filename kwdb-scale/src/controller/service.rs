@@ -21,7 +21,8 @@ pub(super) async fn ask_desired(platform: &dyn Platform, overview: &Overview) ->
     })
 }
 
-/// Asks again, because planning may have taken minutes.
+/// Fails if the service has put the host into maintenance. It is asked again, because planning may have taken
+/// minutes.
 pub(super) async fn must_not_be_in_maintenance(
     platform: &dyn Platform,
     overview: &Overview,

@@ -58,6 +58,7 @@ pub(crate) fn observed(nodes: &[(u32, &str)]) -> Observation {
     Observation::build(&gateway, &replies, BTreeMap::new())
 }
 
+/// Returns the start command of node `id`, with the environment of a start in the background.
 fn command(id: u32, line: &str) -> StartCommand {
     StartCommand::new(NodeId(id), line.split(' '), ["KWBASE_BACKGROUND_RESTART=1"])
 }
@@ -95,11 +96,11 @@ fn settings_that_most_hosts_share_become_defaults() {
     let addresses: Vec<String> = (1..=30).map(|i| format!("db{i}.example.com:26257")).collect();
     let nodes: Vec<(u32, &str)> = (1..).zip(addresses.iter().map(String::as_str)).collect();
     let start = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --ts-store /ts --brpc-addr=:27257 --listen-addr=0.0.0.0:26257";
-    let more = |i: &u32| if *i == 7 { "--cache=2GiB" } else { "--cache=1GiB" };
+    let cache_flag = |i: &u32| if *i == 7 { "--cache=2GiB" } else { "--cache=1GiB" };
     let commands: Vec<StartCommand> = nodes
         .iter()
         .map(|(i, address)| {
-            command(*i, &format!("{start} {} --advertise-addr={address} --join=db1:26257", more(i)))
+            command(*i, &format!("{start} {} --advertise-addr={address} --join=db1:26257", cache_flag(i)))
         })
         .collect();
 
@@ -121,6 +122,8 @@ fn settings_that_most_hosts_share_become_defaults() {
 #[test]
 fn values_that_cannot_be_determined_become_comments() {
     let nodes = [(1, "10.0.0.1:26257"), (4, "10.0.0.4:26257"), (6, "10.0.0.6:26257")];
+    // Node 1 has relative paths and a password, node 4 has the program path of KWDB's image, and node 6
+    // reports no start command.
     let start = "start --insecure --brpc-addr=:27257";
     let commands = [
         command(
@@ -164,6 +167,7 @@ fn values_that_cannot_be_determined_become_comments() {
 /// The owner of a node comes from the inspection of its host.
 #[test]
 fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
+    // Drafts one host whose inspection shows only its node's process, with the extra fields in `owner`.
     let draft_with_owner = |owner: serde_json::Value| {
         let unknown = json!({"unknown": "not asked"});
         let mut process = json!({
@@ -248,6 +252,7 @@ fn locality_is_a_default_only_if_all_hosts_agree() {
     assert_eq!(default_for(["zone=a"; 3]), Some("zone=a".into()));
 }
 
+/// Nodes 1 and 2 have the same address. Whichever is dead, the host gets the store of the other.
 #[test]
 fn host_describes_the_live_node_at_its_address() {
     let commands = [1, 2].map(|id| command(id, &format!("kwbase start --store=/disk{id}")));

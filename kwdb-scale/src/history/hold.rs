@@ -5,15 +5,16 @@ use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Purpose, Reco
 use super::Why;
 use super::initiator::is_controller;
 
-/// Returns a token if a person holds the operation. Each intervention has another token.
+/// Returns a token if a person has paused, stopped or undone the operation. It includes the number of such
+/// interventions, so that releasing one does not release the next.
 pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -> Option<String> {
     // The undo with which an operation gives way to a repair or to another host is nobody's wish, and does
     // not end a person's pause.
     let before_giving_way = records.split(|entry| gives_way(&entry.record)).next()?;
     let is_held = if before_giving_way.len() == records.len() {
-        is_held(ledger)
+        is_halted_by_person(ledger)
     } else {
-        is_held(&Ledger::replay(before_giving_way.iter().map(|entry| &entry.record)).ok()?)
+        is_halted_by_person(&Ledger::replay(before_giving_way.iter().map(|entry| &entry.record)).ok()?)
     };
 
     // The time at the beginning of an id is unique.
@@ -22,6 +23,7 @@ pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -
     is_held.then(|| format!("{time}-{interventions}"))
 }
 
+/// Returns `true` for a record of an undo that makes way for a repair, or for another host.
 fn gives_way(record: &Record) -> bool {
     matches!(record, Record::GaveWay | Record::ResumedTo { purpose: Purpose::GiveWay, .. })
         || is_withdrawal(record)
@@ -32,6 +34,7 @@ pub(super) fn is_withdrawal(record: &Record) -> bool {
     matches!(record, Record::ResumedTo { purpose: Purpose::Undo, by, .. } if is_controller(by))
 }
 
+/// Returns `true` for a request to pause, stop or undo, and for a stop that follows from one.
 fn is_intervention(record: &Record) -> bool {
     match record {
         Record::CancelAsked { .. } | Record::SuspensionDue | Record::ResumedTo { .. } => true,
@@ -42,12 +45,15 @@ fn is_intervention(record: &Record) -> bool {
     }
 }
 
-fn is_held(ledger: &Ledger) -> bool {
-    // The request has come too late.
+/// Returns `true` if a person has undone the operation, stopped it (`Why::Paused`), paused it so that no data
+/// moves (`Why::Suspended`), or recommissioned one of its nodes.
+fn is_halted_by_person(ledger: &Ledger) -> bool {
+    // If the operation has completed, a request to halt it came too late to count.
     if matches!(ledger.ended, Some(End::Done(_))) {
         return false;
     }
 
+    // An operation also undoes itself when it yields to another one.
     let is_undone_by_person = ledger.cancel == Some(Cancel::Undo) && ledger.yielded_to.is_empty();
     let why = Why::from_ledger(ledger);
     is_undone_by_person

@@ -47,6 +47,7 @@ fn encode_name(by: &str) -> String {
     }
 }
 
+/// Returns the name that follows the plan's id in a journal id. Older ids have none.
 pub(super) fn initiator_in_id(id: &str, plan: &Plan) -> Option<String> {
     let (_, encoded) = id.split_once(&format!("{}-", plan.id))?;
     (!encoded.is_empty()).then(|| truncate_name(&percent_decode_str(encoded).decode_utf8_lossy()))

@@ -200,6 +200,8 @@ impl History {
         names
     }
 
+    /// Returns the operations after `id` whose changes an undo of `ledger` would revert, or the first newer
+    /// journal that cannot be read.
     pub(crate) fn overlaps(&self, id: &str, ledger: &Ledger) -> Result<Vec<Overlap>, &Damaged> {
         let mut overlaps = Vec::new();
         for entry in self.newer_than(id) {

@@ -57,6 +57,8 @@ impl History {
         self.outlook_of(past.id(), past.ledger(), past.why(), observation)
     }
 
+    /// Like [`outlook`](Self::outlook), for a ledger that may be newer than the history's. `why` is `None` if
+    /// the operation has ended or was refused.
     pub(crate) fn outlook_of(
         &self,
         id: &str,
@@ -81,6 +83,7 @@ impl History {
         outlook
     }
 
+    /// Works out whether an operation that neither runs nor has ended can be resumed, undone, or both.
     fn outlook_of_unfinished(
         &self,
         id: &str,
@@ -122,6 +125,8 @@ impl History {
         }
     }
 
+    /// Returns `true` if a newer operation has removed a node that this one adds, or has made it obsolete, so
+    /// that the history no longer lists it as unfinished.
     fn is_superseded(&self, id: &str, ledger: &Ledger, removed: &BTreeSet<NodeId>) -> bool {
         // After a failure of the journal, the operation may not be in the history.
         if self.get(id).is_none() {
@@ -134,13 +139,14 @@ impl History {
     }
 }
 
+/// Returns the nodes that an undo would recommission.
 fn marked_nodes(ledger: &Ledger, observation: Option<&Observation>) -> Vec<NodeId> {
     let recommissionable = &ledger.recommissionable() - &nodes_of_class(observation, NodeClass::Removed);
     recommissionable.into_iter().filter(|node| may_be_marked(ledger, observation, *node)).collect()
 }
 
-/// A node that the operation has asked to recommission counts as marked until the members or the journal show
-/// otherwise.
+/// Returns `true` if the journal says that the node is still marked. If the operation has asked to
+/// recommission it, what the members show takes precedence.
 fn may_be_marked(ledger: &Ledger, observation: Option<&Observation>, node: NodeId) -> bool {
     let seen = observation.and_then(|observation| observation.nodes.get(&node)?.decommissioning.known());
     match seen {

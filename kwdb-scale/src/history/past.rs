@@ -275,6 +275,7 @@ impl Past {
         }
     }
 
+    /// Marks the operation as running, and counts the time since it was last seen as running time.
     pub(super) fn note_running(&mut self, now: Timestamp) {
         self.is_running = true;
         let unseen = now.duration_since(self.last_seen).max(SignedDuration::ZERO);
@@ -300,6 +301,7 @@ fn is_halt(record: &Record) -> bool {
     }
 }
 
+/// Returns the number of runs that have failed since the current step began.
 fn count_failures(records: &[JournalRecord]) -> usize {
     let mut failures = 0;
     for entry in records {
@@ -357,7 +359,8 @@ fn running_time_and_steps(ledger: &Ledger, records: &[JournalRecord]) -> (Signed
     (ran, steps)
 }
 
-/// Returns until when the operation is known to have run before a record that was written at `at`.
+/// Returns until when the operation is known to have run before a record that was written at `at`. Before a
+/// resume, that is when the earlier run was last seen, if the record says so.
 fn ran_until(record: &Record, at: Timestamp) -> Option<Timestamp> {
     match record {
         Record::ResumedBy { seen, .. } | Record::ResumedTo { seen, .. } => *seen,

@@ -73,7 +73,9 @@ impl Cluster {
         reader.follow().map_err(|e| self.event_log_error(&e))
     }
 
-    /// Prefers the store, because an operation of this machine may have lost the lock.
+    /// Returns what the store has, or else what `local` finds. The store comes first, because an operation of
+    /// this machine may have lost the lock. Its error counts only if nothing is found, and it is not
+    /// bypassed.
     fn shared_or_local<T>(
         &self,
         shared: Result<Option<T>, PortError>,

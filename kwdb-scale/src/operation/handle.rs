@@ -97,6 +97,7 @@ impl Operation {
     pub fn events(&self) -> Events {
         let (sender, rest) = mpsc::unbounded_channel();
         let mut live = self.0.shared.live();
+        // Only the first subscriber gets the events since the beginning.
         let first = match live.backlog.take() {
             None => live.snapshot.clone(),
             Some(backlog) => {
@@ -323,6 +324,7 @@ impl Operation {
         })
     }
 
+    /// Waits for the task to report its end. If the task was aborted, returns a stop that says so.
     async fn await_end(&self) -> End {
         let mut ended = self.0.shared.ended.clone();
         let end = ended.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());

@@ -32,6 +32,7 @@ impl Cluster {
             return Ok(Vec::new());
         }
 
+        // The text labels the lock for other processes. This is no repair.
         let lock = self.lock("what older operations have left", false).await?;
         // Read the history again under the lock, because another process may have run an operation meanwhile.
         let history = lock.unlock_on_error(async { self.history_of(&self.id().await?).await }).await?;
@@ -40,6 +41,8 @@ impl Cluster {
         Ok(leftovers)
     }
 
+    /// Tries to remove the certificate files of unfinished operations, and returns the result for each host
+    /// that had some. The caller holds the lock.
     pub(super) async fn remove_leftovers(&self, history: &History) -> Vec<Leftover> {
         let ports = self.ports();
         let mut found = Vec::new();

@@ -9,7 +9,8 @@ use crate::cure::Cure;
 use crate::error::Error;
 use crate::history::Past;
 
-/// Refuses the statement if it is evidently false, or if it does not let the operation end.
+/// Checks a caller's statement that `machines` will never come back. Refuses it if it is evidently false, or
+/// if it does not let the operation end.
 pub(super) fn check_gone(
     machines: &[NodeRef],
     past: &Past,

@@ -66,7 +66,7 @@ impl Cluster {
     #[doc(alias = "pause")]
     pub async fn suspend_running(&self, past: &Past) -> Result<(), Error> {
         may_suspend(past.ledger())?;
-        if let Some(operation) = self.running_here_as(past) {
+        if let Some(operation) = self.handle_if_running_here(past) {
             operation.suspend()?;
         } else if self.runs_elsewhere(past).await? {
             self.must_own_operation(past).await?;
@@ -85,7 +85,7 @@ impl Cluster {
     async fn await_pause_record(&self, past: &Past) -> Result<(), Error> {
         loop {
             // Ask before reading the journal, so that the last records of an operation are not missed.
-            let is_running = self.running_here_as(past).is_some()
+            let is_running = self.handle_if_running_here(past).is_some()
                 || matches!(self.progress().await, Ok(Some(running)) if running.id == past.id());
             let now =
                 Past::read(&*self.0.journals, past.id()).await.map_err(|e| Error::port("the journals", e))?;
@@ -106,7 +106,7 @@ impl Cluster {
         }
     }
 
-    fn running_here_as(&self, past: &Past) -> Option<Operation> {
+    fn handle_if_running_here(&self, past: &Past) -> Option<Operation> {
         self.running_here().filter(|operation| operation.id() == past.id())
     }
 
@@ -114,6 +114,7 @@ impl Cluster {
         Ok(self.recent_history().await?.get(past.id()).is_some_and(|now| now.why() == Some(Why::Running)))
     }
 
+    /// Asks another process on this machine to pause, by creating a file. That confirms by removing it.
     async fn ask_other_process(&self) -> Result<(), Error> {
         let directory = self
             .journal_directory()

@@ -171,7 +171,7 @@ impl Cluster {
         work: WorkUnderLock<'a>,
     ) -> BoxFuture<'a, Result<Operation, Error>> {
         Box::pin(async move {
-            let _passing = self.0.admission.enter().await?;
+            let _delays_close = self.0.admission.enter().await?;
             let by = options.by.unwrap_or_else(operator);
             let ledger = past.ledger();
             self.must_be_cluster(&ledger.plan.cluster_id).await?;
@@ -182,7 +182,8 @@ impl Cluster {
 
             let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
             if ends_pause && let Some(request) = ledger.next_removal() {
-                self.check_again(&request, &[], true).await?;
+                let compares_configuration = true;
+                self.check_again(&request, &[], compares_configuration).await?;
             }
 
             // A recommission during an outage of the store undoes the operation that set the mark.

@@ -74,8 +74,9 @@ impl Cluster {
             return Ok(Operation::already_done(order.plan, Timestamp::now(), self));
         }
 
-        let _passing = self.0.admission.enter().await?;
-        let (lock, history) = self.check_and_lock(&order, true).await?;
+        let _delays_close = self.0.admission.enter().await?;
+        let compares_configuration = true;
+        let (lock, history) = self.check_and_lock(&order, compares_configuration).await?;
         lock.unlock_on_error(work(lock.clone())).await?;
         let run = lock.unlock_on_error(self.create_run(order, &history, lock.clone())).await?;
         Ok(Operation::spawn(run, self))
@@ -89,7 +90,7 @@ impl Cluster {
             notes.extend(leftover.warning().map(|warning| Progress::Warning { warning }));
         }
 
-        // Any other change than a repair has been refused for these two.
+        // Only a repair gets here with a damaged journal or with changed hooks.
         if let Err(damaged) = history.newest_unfinished() {
             let text = format!(
                 "the journal {} cannot be read, so check by hand what its operation has changed; this repair \
@@ -141,7 +142,8 @@ impl Cluster {
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn may_start(&self, order: &Start) -> Result<(), Error> {
-        let (lock, _) = self.check_and_lock(order, false).await?;
+        let compares_configuration = false;
+        let (lock, _) = self.check_and_lock(order, compares_configuration).await?;
         lock.unlock().await;
         Ok(())
     }
@@ -252,6 +254,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns `true` if there is a shared store, but the caller has chosen another place for new journals.
     pub(super) fn bypasses_store(&self) -> bool {
         self.0.extras.store.as_ref().is_some_and(|store| store.is_bypassed)
     }

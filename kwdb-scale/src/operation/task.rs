@@ -65,6 +65,8 @@ impl Task {
         let _ = ended.send(Some(end));
     }
 
+    /// Advances the operation in slices of time until it ends. Notifies `ask_store_now` whenever the store
+    /// should be polled for a request to pause.
     async fn run(&mut self, ask_store_now: &Notify) -> End {
         let mut events = self.operation.events();
         let mut budget = TIME_SLICE;

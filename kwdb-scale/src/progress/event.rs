@@ -111,6 +111,7 @@ impl Snapshot {
         self.ended.map(|ended| ended.duration_since(self.since))
     }
 
+    /// Updates the snapshot with an event that has happened at `at`.
     pub(crate) fn apply(&mut self, at: Timestamp, progress: &Progress) {
         if self.is_advanced_by(progress) {
             self.last_progress = Some(at);
@@ -373,6 +374,7 @@ mod tests {
         snapshot.apply(at, &Progress::Replicas { left: 31, of: 58, per_minute: 15.0, eta });
         let reason = WaitReason::Replicas { nodes: Vec::new(), left: 31 };
         snapshot.apply(at, &Progress::WaitReason { reason });
+        // A wait with the text of its `WaitReason` is the usual one, and is not shown.
         snapshot.apply(at, &waits("31 replicas to move"));
         let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left, about 2 min";
         assert_eq!(snapshot.to_string(), line);

@@ -70,6 +70,7 @@ impl EventFilter {
             Progress::Bytes { .. } => "bytes".to_owned(),
             Progress::TimeSeriesBytes { .. } => "time-series bytes".to_owned(),
             Progress::Spread { .. } => "spread".to_owned(),
+            // Waits have the same subject if their texts begin alike, apart from numbers.
             Progress::Waiting { .. } => text.chars().filter(|c| !c.is_ascii_digit()).take(24).collect(),
             _ => return true,
         };

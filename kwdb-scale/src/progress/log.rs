@@ -84,6 +84,8 @@ impl Writer {
         Ok(())
     }
 
+    /// Appends an event, and first restarts a log that is full. The snapshot is kept current for that
+    /// restart.
     fn write(&mut self, event: &Event) {
         match event {
             Event::Snapshot(snapshot) => self.snapshot = snapshot.clone(),
@@ -216,7 +218,7 @@ mod tests {
         Reader::open(directory).unwrap()?.snapshot().unwrap().map(|snapshot| snapshot.to_string())
     }
 
-    async fn rest(mut events: Events) -> Vec<String> {
+    async fn remaining_lines(mut events: Events) -> Vec<String> {
         let mut lines = Vec::new();
         while let Some(event) = events.next().await {
             lines.push(event.to_string());
@@ -236,7 +238,7 @@ mod tests {
         drop(writer);
         assert_eq!(progress_line(dir.path()), None);
         assert!(Reader::open(dir.path()).unwrap().is_none());
-        let lines = rest(events).await;
+        let lines = remaining_lines(events).await;
         assert_eq!(lines, ["scale-in of n5: comparing the cluster with the plan", "[2/4] do 2"]);
     }
 
@@ -250,7 +252,7 @@ mod tests {
         drop(writer);
         let mut next = Writer::create(dir.path(), beginning()).unwrap();
         next.write(&step(1));
-        assert_eq!(rest(events).await.last().unwrap(), "done");
+        assert_eq!(remaining_lines(events).await.last().unwrap(), "done");
         assert!(progress_line(dir.path()).unwrap().contains("step 1"));
     }
 
@@ -261,16 +263,18 @@ mod tests {
         writer.write(&step(3));
         let long = "x".repeat(9_000);
         let mut most = 0;
+        // This writes more than twice the limit.
         for _ in 0..300 {
             writer.write(&note(&long));
             most = most.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
         }
         assert!((LONGEST_LOG..LONGEST_LOG + 20_000).contains(&most), "{most}");
+        // The step's own event is gone, but readers and followers still learn of it from the snapshot.
         assert!(progress_line(dir.path()).unwrap().contains("step 3 of 4, do 3"));
         let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
         drop(writer);
-        let lines = rest(events).await;
+        let lines = remaining_lines(events).await;
         assert_eq!((lines[1].as_str(), lines.last().unwrap().as_str()), ("[3/4] do 3", "done"));
     }
 

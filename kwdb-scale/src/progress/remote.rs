@@ -35,7 +35,8 @@ pub(crate) async fn record(
         match store.append_events(&lines).await {
             Ok(()) => lines.clear(),
             Err(error) => {
-                // A repair may get the lock later. After the run, a lock would be that of the next operation.
+                // The store takes events only from the holder of its lock, which a repair may become later.
+                // So retry, but not after the run, when the lock may be that of the next operation.
                 tracing::debug!(error = %error.chain(), "other machines cannot follow this operation now");
                 if events.is_closed() {
                     return;
@@ -121,6 +122,7 @@ impl Reader {
         Ok(replay::running_snapshot(self.read_if_running().await?))
     }
 
+    /// Subscribes to the running operation, if any. The events end if the store is down for `patience`.
     pub(crate) async fn follow(mut self, patience: Duration) -> Result<Option<Events>, PortError> {
         self.patience = patience;
         self.await_first_event().await?;
@@ -146,6 +148,8 @@ fn outage_warning(error: &PortError) -> [Event; 2] {
 }
 
 impl Source for Reader {
+    /// Returns the new events, and `true` if more may come. If the store is down, warns once, and goes on for
+    /// as long as the patience lasts.
     async fn poll(&mut self) -> (Vec<Event>, bool) {
         let (events, is_running) = match self.try_poll().await {
             Ok(polled) => polled,

@@ -96,6 +96,7 @@ fn configured_host(host: &KwbaseHost, spec: &Resolved, observation: &Observation
     configured
 }
 
+/// Detects a flag that is written `--name value` in place of `--name=value`.
 fn has_space_in_name(flag: &str) -> bool {
     flag.split('=').next().is_some_and(|name| name.contains(char::is_whitespace))
 }
@@ -136,9 +137,11 @@ mod tests {
     use crate::Change;
     use crate::draft::tests::observed;
 
+    const NO_FINDINGS: [&str; 0] = [];
+
     /// Returns the findings for a new host with the TOML `keys`, when the three members have the locality
     /// `of_members`.
-    async fn findings(keys: &str, of_members: Option<&str>) -> Vec<String> {
+    async fn findings_for_new_host(keys: &str, of_members: Option<&str>) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");
         let host = "[[host]]\nname = \"n4\"\ntransport = \"local\"\nlisten_addr = \"127.0.0.4:1\"";
@@ -158,9 +161,9 @@ mod tests {
     #[tokio::test]
     async fn warns_if_locality_tiers_or_their_order_differ_from_the_members() {
         let members = Some("region=a,zone=b");
-        assert_eq!(findings("locality = \"region=x,zone=y\"", members).await, [""; 0]);
-        assert_eq!(findings("", None).await, [""; 0], "KWDB makes the same tier up for all");
-        assert_eq!(findings("locality = \"region=NODE4\"", None).await, [""; 0]);
+        assert_eq!(findings_for_new_host("locality = \"region=x,zone=y\"", members).await, NO_FINDINGS);
+        assert_eq!(findings_for_new_host("", None).await, NO_FINDINGS, "KWDB makes the same tier up for all");
+        assert_eq!(findings_for_new_host("locality = \"region=NODE4\"", None).await, NO_FINDINGS);
         for (keys, has) in [
             ("locality = \"zone=y,region=x\"", "the locality tiers zone, region"),
             ("locality = \"region=x\"", "the locality tiers region"),
@@ -169,17 +172,17 @@ mod tests {
             let warning = format!(
                 "warning [locality-tiers] host n4 has {has}, but the members have the locality tiers region, zone"
             );
-            assert_eq!(findings(keys, members).await, [warning]);
+            assert_eq!(findings_for_new_host(keys, members).await, [warning]);
         }
     }
 
     #[tokio::test]
     async fn refuses_ts_store_count_that_differs_from_store_count() {
         let with = async |series: &str| {
-            findings(&format!("stores = [\"/a\", \"/b\"]\nts_store = [{series}]"), None).await
+            findings_for_new_host(&format!("stores = [\"/a\", \"/b\"]\nts_store = [{series}]"), None).await
         };
-        assert_eq!(with("").await, [""; 0]);
-        assert_eq!(with("\"/c\", \"/d\"").await, [""; 0]);
+        assert_eq!(with("").await, NO_FINDINGS);
+        assert_eq!(with("\"/c\", \"/d\"").await, NO_FINDINGS);
         for wrong in ["\"/c\"", "\"/c\", \"/d\", \"/e\""] {
             let message = with(wrong).await.concat();
             assert!(message.starts_with("refused [host-ts-store] host n4 has "), "{wrong}: {message}");

@@ -78,6 +78,8 @@ impl Cluster {
         None
     }
 
+    /// Returns those of `ranges` that would lack a quorum of replicas that have caught up. Ranges without a
+    /// leader are woken and tested again, unless a lagging node already decides the answer.
     async fn find_lag(
         &self,
         observation: &Observation,
@@ -151,7 +153,7 @@ impl<'a> LiveStores<'a> {
         range.replicas.iter().filter_map(|store| Some((*store, *self.nodes.get(store)?)))
     }
 
-    /// A draining node is about to stop too.
+    /// Returns `true` if the node is neither asked to stop nor draining, which means that it is about to.
     fn stays_up(&self, node: &Node) -> bool {
         !self.stopping.contains(&node.id) && node.draining == Fact::Known(false)
     }
@@ -312,6 +314,7 @@ impl Lag {
         self.by_node.is_empty() && self.leaderless.is_empty() && self.moved == 0
     }
 
+    /// Counts a range without a proven quorum by its cause: no leader, moved replicas, or lagging nodes.
     fn add(&mut self, range: PendingRange<'_>) {
         if range.target.is_none() {
             self.leaderless.insert(range.range.range_id);
@@ -363,9 +366,14 @@ mod tests {
         let stores = LiveStores::new(&observation, &[NodeId(1)]);
         let range = observation.ranges.known().unwrap().first().unwrap();
 
-        let matched = [1, 2, 4].map(|store| (StoreId(store), 9));
+        // Node 1 is to stop. The range was listed on stores 1 to 3, but has moved from store 3 to store 4.
+        let term = 1;
+        let commit = 9;
+        let matched = [1, 2, 4].map(|store| (StoreId(store), commit));
         let mut pending = PendingRange { range, target: None, behind: Vec::new() };
-        assert!(!pending.record(&RaftProgress::new(range.range_id, 1, 9, matched.into()), &stores));
+        let report = RaftProgress::new(range.range_id, term, commit, matched.into());
+        let has_quorum = pending.record(&report, &stores);
+        assert!(!has_quorum);
 
         let mut lag = Lag::default();
         lag.add(pending);

@@ -129,6 +129,7 @@ impl Cluster {
         }
     }
 
+    /// Answers once, without waiting. Each further test runs only while the answer is still yes.
     fn ok_to_stop_now<'a>(
         &'a self,
         names: &'a [NodeRef],
@@ -184,7 +185,7 @@ impl Cluster {
 
     /// Objects while `VACUUM TS DATABASES` is known to run. A node that shuts down cannot read a table's
     /// descriptor, so its vacuum takes the table for dropped, and erases the rows (kwdb_resolve.go,
-    /// ts_vgroup.cpp).
+    /// ts_vgroup.cpp). Returns `Some` if the query fails, unless the source of facts does not support it.
     async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) -> Option<Untested> {
         let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
         let has_series =

@@ -95,7 +95,7 @@ impl Cluster {
         let via =
             observation.of_class(NodeClass::Member).find_map(|node| observation.gateway_of(node, &inventory));
         let Some(via) = via else {
-            answer.objections.push(no_member_address());
+            answer.objections.push(no_member_address_objection());
             return answer;
         };
         let lifecycle = self.ports().lifecycle;
@@ -123,7 +123,7 @@ impl Cluster {
                 }
             };
             if let Some(mismatch) = Mismatch::find(observation, &facts, address) {
-                answer.objections.push(other_machine(&mismatch));
+                answer.objections.push(other_machine_objection(&mismatch));
                 continue;
             }
             if inspected.insert(host) {
@@ -172,7 +172,7 @@ fn with_failure(answer: CoreAnswer, node: NodeId, host: &HostName, error: &PortE
     answer
 }
 
-fn other_machine(mismatch: &Mismatch) -> Finding {
+fn other_machine_objection(mismatch: &Mismatch) -> Finding {
     let mut cure = mismatch.cure();
     if !mismatch.is_other_node() {
         cure.push_str(
@@ -184,7 +184,7 @@ fn other_machine(mismatch: &Mismatch) -> Finding {
         .retry(Retry::NeedsPerson)
 }
 
-fn no_member_address() -> Finding {
+fn no_member_address_objection() -> Finding {
     let message = "the hosts cannot be checked, because the cluster reports no address of a member";
     Finding::new(Question::SafeToWipe.name(), Severity::Refuse, message)
         .cure("try again when the addresses can be read")

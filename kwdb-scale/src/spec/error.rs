@@ -28,6 +28,7 @@ pub(crate) struct ValidationError {
 }
 
 impl ValidationError {
+    /// Returns a function for `map_err` that adds `place` to a message.
     pub(crate) fn at(place: Place) -> impl FnOnce(String) -> Self {
         |what| Self { place, what }
     }

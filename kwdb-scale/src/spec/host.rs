@@ -308,7 +308,7 @@ impl HostSpec {
         self.resolve_kwbase(HostName::new(self.display_name()), Path::new("/"), None)
     }
 
-    /// Returns the name for messages. Every host has a name once it is [validated](super::Resolved::of).
+    /// Returns the name for messages. Every host has a name once it is [validated](super::Resolved::from_spec).
     fn display_name(&self) -> &str {
         self.name.as_ref().map_or("?", HostName::as_str)
     }
@@ -324,6 +324,7 @@ impl HostSpec {
             )?;
         }
 
+        // The outer option says whether sudo is used. The inner one is its user, where `None` is root.
         let sudo = match self.sudo.clone() {
             None | Some(Sudo::Root(false)) => None,
             Some(Sudo::Root(true)) => Some(None),

@@ -265,9 +265,11 @@ impl ClusterSpec {
     }
 }
 
-/// Reads and parses a `cluster.toml`. [`Resolved::of`] validates the values.
+/// Reads and parses a `cluster.toml`. [`Resolved::from_spec`] validates the values.
 pub(crate) fn read(file: &Path) -> Result<(ClusterSpec, Source), SpecError> {
-    let text = read_text_up_to(file, 4).map_err(|e| match e.kind() {
+    const LIMIT_MIB: u64 = 4;
+
+    let text = read_text_up_to(file, LIMIT_MIB).map_err(|e| match e.kind() {
         io::ErrorKind::InvalidData => SpecError::in_file(file, None, e.to_string()),
         _ => SpecError::unreadable(file, e),
     })?;

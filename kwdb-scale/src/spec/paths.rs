@@ -2,8 +2,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
-/// Makes a directory absolute, if possible. Hosts accept no `..`, so a path with one is resolved. Others keep
-/// their links, which the user may point elsewhere later.
+/// Makes a directory absolute, if possible. Each `..` is resolved, because hosts accept none. Symbolic links
+/// are otherwise kept, because the user may point them elsewhere later.
 pub(crate) fn local_directory(path: &Path) -> PathBuf {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
 
@@ -41,6 +41,7 @@ mod tests {
         assert_eq!(path_to_read(base.path(), path), base.path().join(path));
     }
 
+    /// A symbolic link is followed only if `..` comes after it.
     #[test]
     fn only_a_parent_directory_is_resolved() {
         let scratch = tempfile::tempdir().unwrap();

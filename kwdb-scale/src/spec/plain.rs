@@ -205,6 +205,7 @@ fn suggest_boolean(key: &str, value: &str) -> String {
     format!("`{key}` is true or false, without quotes{write}")
 }
 
+/// Returns `true` if the parser's `message` suggests that `value` is a list without its brackets.
 fn needs_brackets(message: &str, value: &str) -> bool {
     let has_several_strings = value.contains("\",") && !value.ends_with(',');
     message.ends_with(", expected a sequence")
@@ -217,6 +218,8 @@ fn suggest_list(key: &str, value: &str) -> String {
     format!("expected a list: write `{key} = [{value}]`")
 }
 
+/// Returns `true` if the parser's `message` suggests that `value` is a badly written string, or a list of
+/// them.
 fn needs_strings(message: &str, value: &str) -> bool {
     const BADLY_QUOTED: [&str; 5] = [
         "string values must be quoted",

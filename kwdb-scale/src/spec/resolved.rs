@@ -245,10 +245,11 @@ fn shell_word_in(path: &Path) -> Option<&str> {
         .map(|(_, part)| part)
 }
 
+/// Returns a message and a cure for each setting that is valid, but probably not meant.
 fn find_doubts(spec: &ClusterSpec, base: &Path) -> Vec<(String, String)> {
     let mut doubts = Vec::new();
 
-    // With their home directories, two users would get two locks.
+    // `~` and `$` are not expanded on purpose: two users would get two directories, and so two locks.
     if let Some(journal) = &spec.cluster.journal
         && let Some(word) = shell_word_in(journal)
     {

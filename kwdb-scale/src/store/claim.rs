@@ -23,6 +23,7 @@ impl Claim {
 
     /// Takes the lock unless the repair has it. Fails if other machines are not kept out now.
     pub(crate) async fn hold_lock(&self, store: &dyn SharedStore) -> Result<(), PortError> {
+        // `lapses` fails while the lease is expired, and with `Denied` once someone else has taken the lock.
         let lease = self.guard().as_ref().map(|guard| guard.lapses());
         match lease {
             None => {

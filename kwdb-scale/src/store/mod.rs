@@ -76,6 +76,7 @@ impl Store {
         self.claim.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
 
+    /// Returns the sorted ids of both lists. An error of the shared store is ignored while that is bypassed.
     fn merge_ids(
         &self,
         local: Vec<String>,
@@ -139,6 +140,8 @@ impl OperationLock for Lock {
         Ok(Box::new(Tagged(guard)))
     }
 
+    /// Takes the store's lock. If the store is bypassed, takes this machine's lock first, and does without
+    /// the store's if that fails for another reason than a holder.
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
         let Some(local) = &self.fallback else {
             let guard = self.shared.acquire_for_repair(label).await.map_err(with_way_out)?;

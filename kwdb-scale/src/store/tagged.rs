@@ -11,7 +11,7 @@ use kwdb_scale_core::ports::{FromStore, Journal, LockGuard, PortError};
 const WAY_OUT: &str = "until the store is back, you can only remove dead nodes and recommission, with a local \
                        journal directory (--journal DIR, or ClusterBuilder::journals_in)";
 
-/// Adds to an outage what can still be done.
+/// If the error is an outage of the store, appends advice on what can still be done.
 pub(super) fn with_way_out(error: PortError) -> PortError {
     if !error.kind().is_transient() {
         return error;

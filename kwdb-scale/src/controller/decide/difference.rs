@@ -25,6 +25,7 @@ struct Entry<'a> {
 }
 
 impl Situation<'_> {
+    /// Matches each desired host with a node, and returns the hosts and the nodes that are left over.
     pub(super) fn compare_members(&self) -> Difference {
         let mut hosts = Vec::from_iter(BTreeSet::from_iter(&self.desired.members));
         // If entries compete for a node, the host that had a node last gets it.
@@ -47,12 +48,15 @@ impl Situation<'_> {
         Difference { missing, unlisted }
     }
 
+    /// Returns a host with the nodes that can stand for it: each node that it has had or, if that has left,
+    /// its latest replacement.
     fn entry_for<'a>(&self, host: &'a HostName) -> Entry<'a> {
         let ever_there = self.nodes_ever_on(host).into_iter();
         Entry { host, nodes: ever_there.filter_map(|node| Some(self.succession(node)?.pop()?.id)).collect() }
     }
 
-    /// A reused machine can be listed once for itself, and again for the spare that has replaced it earlier.
+    /// Returns an entry for each repetition of a host in the list, which only replacements can fill. A reused
+    /// machine can be listed once for itself, and again for the spare that has replaced it earlier.
     fn repeated_entries(&self) -> Vec<Entry<'_>> {
         let mut seen = BTreeSet::new();
         let repeated = self.desired.members.iter().filter(|host| !seen.insert(*host));
@@ -85,7 +89,8 @@ impl Situation<'_> {
         Some(nodes)
     }
 
-    /// Returns `true` if a host and the spare that has replaced it count as one member.
+    /// Returns `true` if a host and the spare that has replaced it count as one member. They do unless that
+    /// spare is now listed as a member only.
     fn shares_a_spare(&self, host: &HostName) -> bool {
         let Some(nodes) = self.nodes_ever_on(host).first().and_then(|node| self.succession(node)) else {
             return false;

@@ -51,6 +51,7 @@ impl Fences {
 }
 
 impl Situation<'_> {
+    /// Returns the earlier fences that matter for the one node that is down. Empty without such a node.
     pub(super) fn earlier_fences(&self) -> Fences {
         let Some(death) = only_death(self.observation) else { return Fences::default() };
 

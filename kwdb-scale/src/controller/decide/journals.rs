@@ -69,13 +69,14 @@ impl Situation<'_> {
         self.hold_of(newest)
     }
 
+    /// Returns `true` if the node has been live after the last record of `past`.
     fn has_run_since(&self, node: NodeId, past: &Past) -> bool {
         let expiration = self.observation.nodes.get(&node).and_then(|node| node.expiration.known());
         expiration.is_some_and(|end| *end > past.last_record())
     }
 
-    /// Returns `true` if the spare of a repair that was undone is a member, and has not got a place of its
-    /// own since.
+    /// Returns `true` if `node` needs no new spare, because that of an undone repair is still a member. That
+    /// spare no longer counts once the list names it and `node` has run again.
     pub(super) fn has_stand_in(&self, node: NodeId) -> bool {
         let members = self.observation.members();
         let unlisted = self.compare_members().unlisted;
@@ -122,6 +123,8 @@ impl Situation<'_> {
     }
 }
 
+/// Returns the node that has taken the place of `node` in an operation. Its leaving nodes and its new hosts
+/// are paired by position.
 fn replacement_in(past: &Past, node: NodeId) -> Option<NodeId> {
     let plan = &past.ledger().plan;
     let position = plan.change.remove.iter().position(|old| *old == node)?;

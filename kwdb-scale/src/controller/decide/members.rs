@@ -9,7 +9,8 @@ use crate::controller::limits::later;
 use crate::controller::{Alert, Decision, Wait};
 
 impl Situation<'_> {
-    /// Returns one decision, or several additions of which all but the last keep failing.
+    /// Returns what brings the cluster closer to the desired members. That is one decision, except that an
+    /// addition which keeps failing is followed by that of the next host.
     pub(super) fn decide_on_members(&self) -> Vec<Decision> {
         let changes = self.next_changes().unwrap_or_else(|alert| vec![Decision::CallPerson(alert)]);
         match self.wait_before_change() {
@@ -18,6 +19,7 @@ impl Situation<'_> {
         }
     }
 
+    /// Returns the additions or the removal that the list asks for, or the alert that forbids them.
     fn next_changes(&self) -> Result<Vec<Decision>, Alert> {
         if let Some(damage) = self.damage() {
             return Err(damage);
@@ -52,11 +54,13 @@ impl Situation<'_> {
         first_hold.map_or(Ok(vec![Decision::Nothing]), Err)
     }
 
+    /// Returns the additions to try for the `missing` hosts, or the one reason why none is possible.
     fn additions(&self, missing: &[HostName]) -> Vec<Decision> {
         let usable =
             Vec::from_iter(missing.iter().filter(|host| self.why_not_added(host).is_none()).cloned());
         if usable.is_empty() {
             let reasons = missing.iter().filter_map(|host| self.why_not_added(host));
+            // A call for a person is preferred to a wait.
             return Vec::from_iter(reasons.min_by_key(|reason| matches!(reason, Decision::Wait(_))));
         }
         if self.additions_left() == 0 {
@@ -92,6 +96,7 @@ impl Situation<'_> {
         }
     }
 
+    /// Returns the wait that is left after the last operation, or after attempts that have changed nothing.
     fn wait_before_change(&self) -> Option<Wait> {
         let effective = self.history.operations().filter(|past| !came_to_nothing(past));
         if let Some(ended) = effective.map(|past| past.last_record()).max() {

@@ -75,6 +75,7 @@ struct Needs {
     is_running: bool,
 }
 
+/// Chooses the most urgent decision that is possible now, and collects the alerts.
 pub(super) fn decide(situation: &Situation<'_>) -> Conclusion {
     let needs = situation.find_needs();
     let possible =
@@ -138,6 +139,7 @@ fn most_urgent(decisions: Vec<Decision>) -> Decision {
 }
 
 impl Situation<'_> {
+    /// Decides separately on nodes that are down, on unfinished operations, and on the list of members.
     fn find_needs(&self) -> Needs {
         let is_running = self.history.operations().any(|past| past.why() == Some(Why::Running));
         let on_nodes = self.decide_on_nodes();
@@ -155,6 +157,7 @@ impl Situation<'_> {
         Needs { decisions, on_nodes, on_members, difference: self.compare_members(), is_running }
     }
 
+    /// Collects every cause that needs a person now.
     fn alerts(&self, needs: &Needs) -> Vec<Alert> {
         let mut alerts = Vec::from_iter(needs.decisions.iter().filter_map(alert_of));
         alerts.extend(self.members_alert(needs));
@@ -176,6 +179,8 @@ impl Situation<'_> {
         alerts
     }
 
+    /// Returns the alert about the list of members. If this round has not decided on the list, the earlier
+    /// alert stands.
     fn members_alert(&self, needs: &Needs) -> Option<Alert> {
         match (&needs.on_members, &self.memory.members_alert) {
             (Some(decision), _) => alert_of(decision),
@@ -185,6 +190,7 @@ impl Situation<'_> {
         }
     }
 
+    /// Returns the actions that have failed and may still be needed, so that their failures are remembered.
     fn still_failing(&self, needs: &Needs) -> Vec<Decision> {
         let does_list_wait = needs.on_members.is_none();
         let may_be_needed = |action: &&Decision| match action {
@@ -198,8 +204,10 @@ impl Situation<'_> {
         failed.filter(may_be_needed).cloned().collect()
     }
 
+    /// Returns the nodes whose grace period runs: unlisted live members, and an emptied node whose machine is
+    /// silent.
     fn nodes_due_to_go(&self, needs: &Needs) -> BTreeSet<NodeId> {
-        // An inventory may list only the machines that run.
+        // A node that is down does not count, because an inventory may list only the machines that run.
         let mut nodes = &needs.difference.unlisted & &self.observation.members();
         nodes.extend(self.fence_for_silent_node().map(|(node, _)| node));
         nodes
@@ -220,6 +228,7 @@ impl Situation<'_> {
     }
 }
 
+/// Returns the decision until a retry is due: to call a person if there is an alert, and otherwise to wait.
 fn await_retry(at: Timestamp, alert: Option<Alert>) -> Decision {
     alert.map_or(Decision::Wait(Wait::Retry(at)), Decision::CallPerson)
 }

@@ -18,6 +18,7 @@ use crate::history::Past;
 const LONGEST_LAPSE: Duration = Duration::from_secs(60);
 
 impl Situation<'_> {
+    /// Decides about the nodes that are down. Only a node that is down alone can be repaired.
     pub(super) fn decide_on_nodes(&self) -> Decision {
         let down = deaths(self.observation);
         let lasting = down.iter().filter(|death| self.has_lasted(death, LONGEST_LAPSE));
@@ -46,6 +47,7 @@ impl Situation<'_> {
         self.memory.host_in_maintenance(self.observation.nodes.get(&node)?, self.inventory)
     }
 
+    /// Returns `true` if the node has been down for `time`, by the cluster's clock.
     pub(super) fn has_lasted(&self, death: &Death, time: Duration) -> bool {
         self.observation.server_time.known().is_some_and(|now| *now >= later(death.expired, time))
     }
@@ -56,6 +58,7 @@ impl Situation<'_> {
         Some(Alert::Decommissioning(node.id))
     }
 
+    /// Decides whether to wait for the one node that is down, or to remove it. `Err` needs a person.
     fn decide_on_death(&self, death: Death) -> Result<Decision, Alert> {
         let node = self.observation.nodes.get(&death.node).ok_or(Alert::UnknownHost(death.node))?;
         if self.is_left_to_an_operation(node) {
@@ -131,6 +134,7 @@ impl Situation<'_> {
         alerts
     }
 
+    /// Returns `true` unless it is known that no node is being upgraded, and that all run the same build.
     fn is_upgrade_unfinished(&self, lost: &Node) -> bool {
         let mut builds = BTreeSet::new();
         for node in self.observation.nodes.values().filter(|node| node.class != NodeClass::Removed) {

@@ -37,6 +37,7 @@ impl Situation<'_> {
         decisions.iter().any(is_ours) || matches!(self.history.newest_unfinished(), Ok(Some(_)))
     }
 
+    /// Returns an alert if the controller must not resume this operation by itself.
     fn why_left_to_a_person(&self, past: &Past) -> Option<Alert> {
         let why = past.why().filter(|why| *why != Why::Running)?;
 
@@ -47,19 +48,22 @@ impl Situation<'_> {
         }
 
         let ledger = past.ledger();
-        let goes_on = ledger.cancel != Some(Cancel::Undo) && !ledger.is_suspending();
+        let would_go_forward = ledger.cancel != Some(Cancel::Undo) && !ledger.is_suspending();
         let is_newest =
             matches!(self.history.newest_unfinished(), Ok(Some(newest)) if newest.id() == past.id());
         let is_abandoned = !is_newest && !is_by_controller(past);
         let needs_consent = ledger.plan.consent().is_some();
 
         let mut cures = self.history.outlook(past, Some(self.observation)).cures;
-        if goes_on && self.has_lost_node_returned(past) {
+        if would_go_forward && self.has_lost_node_returned(past) {
             cures.retain(|cure| matches!(cure, Cure::Undo(_)));
         }
 
         let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
-        if can_resume && !ledger.has_guard_given_up() && !(goes_on && (is_abandoned || needs_consent)) {
+        if can_resume
+            && !ledger.has_guard_given_up()
+            && !(would_go_forward && (is_abandoned || needs_consent))
+        {
             return None;
         }
         Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })
@@ -79,6 +83,7 @@ impl Situation<'_> {
         })
     }
 
+    /// Resumes an operation. If it has stopped by itself, each resume without progress lengthens the delay.
     fn resume_when_due(&self, past: &Past) -> Decision {
         let resume = Decision::Resume(past.id().to_owned());
         match past.why() {
@@ -111,7 +116,8 @@ impl Situation<'_> {
             .then(|| (node, Decision::FinishRemoval { operation: past.id().to_owned(), node, host }))
     }
 
-    /// Returns a way to end an operation that resumes do not end, once that is due.
+    /// Returns the action that ends a stuck operation, once it is due: to fence the silent machine of an
+    /// emptied node, or to give up a host whose node does not start.
     pub(super) fn decide_on_way_out(&self) -> Option<Decision> {
         let Some((node, fence)) = self.fence_for_silent_node() else { return self.decide_on_withdrawal() };
         let since = self.memory.unlisted_since.get(&node)?;

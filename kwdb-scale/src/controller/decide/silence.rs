@@ -37,23 +37,26 @@ impl Situation<'_> {
     /// Returns the one alert for members that fail in turn. It stands until they have all stayed up for a
     /// while.
     fn alert_for_turns(&self, is_dealt_with: bool) -> Option<Alert> {
-        let mut times = self.memory.lone_outages.by_node();
-        times.retain(|id, _| self.observation.nodes.get(id).is_some_and(|node| !self.is_being_removed(node)));
-        let last_seen =
-            times.keys().filter_map(|node| Some((self.memory.downtime(*node)?.last_seen()?, *node)));
+        let mut time_down_alone = self.memory.lone_outages.by_node();
+        time_down_alone
+            .retain(|id, _| self.observation.nodes.get(id).is_some_and(|node| !self.is_being_removed(node)));
+        let last_seen = time_down_alone
+            .keys()
+            .filter_map(|node| Some((self.memory.downtime(*node)?.last_seen()?, *node)));
         let (last_seen, last_node) = last_seen.max()?;
         if self.memory.now >= later(last_seen, self.limits.alert_after) {
             return None;
         }
 
+        // The node is part of the alert's key, so keep the one that a standing alert names.
         let (node, was_raised) =
             match self.memory.raised.iter().find(|alert| matches!(alert, Alert::Down { .. })) {
                 Some(Alert::Down { node, others, .. }) => (*node, !others.is_empty()),
                 _ => (last_node, false),
             };
-        let is_due =
-            !is_dealt_with && times.values().sum::<Duration>() >= self.limits.longest_silence() / 4 * 3;
-        if times.len() < 2 || !(is_due || was_raised) {
+        let is_due = !is_dealt_with
+            && time_down_alone.values().sum::<Duration>() >= self.limits.longest_silence() / 4 * 3;
+        if time_down_alone.len() < 2 || !(is_due || was_raised) {
             return None;
         }
 
@@ -61,7 +64,7 @@ impl Situation<'_> {
             node,
             host: self.hosts.host_of(self.observation.nodes.get(&node)?).cloned(),
             diagnosis: Diagnosis::Restarting,
-            others: times.into_keys().filter(|other| *other != node).collect(),
+            others: time_down_alone.into_keys().filter(|other| *other != node).collect(),
         })
     }
 
@@ -69,11 +72,13 @@ impl Situation<'_> {
         node.class == NodeClass::Removed || self.is_left_to_an_operation(node)
     }
 
+    /// Returns an alert if a node has been down too long, or if its earlier alert must stand because it keeps
+    /// crashing. `death` is `None` while it is up, and `others` are the other alerts of this round.
     fn alert_for_downtime(&self, node: &Node, death: Option<&Death>, others: &[Alert]) -> Option<Alert> {
         let downtime = self.memory.downtime(node.id)?;
         let host = self.hosts.host_of(node).cloned();
-        let is_named = host.clone().is_some_and(|host| others.contains(&Alert::Fenced(host)));
-        if is_named || self.is_left_to_an_operation(node) {
+        let is_reported_as_fenced = host.clone().is_some_and(|host| others.contains(&Alert::Fenced(host)));
+        if is_reported_as_fenced || self.is_left_to_an_operation(node) {
             return None;
         }
 
@@ -97,6 +102,7 @@ impl Situation<'_> {
         is_mostly_down || self.has_lasted(death, self.limits.longest_silence())
     }
 
+    /// Returns `true` if the node has been down several times, and the last time is recent.
     fn may_crash_again(&self, downtime: &Downtime) -> bool {
         let is_recent = |seen| self.memory.now < later(seen, self.limits.alert_after);
         downtime.has_several_spells() && downtime.last_seen().is_some_and(is_recent)

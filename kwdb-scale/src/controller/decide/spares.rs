@@ -33,6 +33,8 @@ impl Situation<'_> {
         (!hosts.is_empty()).then_some(hosts)
     }
 
+    /// Returns the usable spares, best zone first. Within a zone, those that have had a node or are listed as
+    /// members come last.
     fn free_spares(&self, lost: &Node) -> Vec<HostName> {
         let mut spares = self.usable_hosts(&self.desired.spares);
         spares.retain(|host| self.inventory.hosts.contains_key(host));

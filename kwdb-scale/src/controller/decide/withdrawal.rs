@@ -13,7 +13,7 @@ use crate::history::{History, Past, Why};
 
 const WITHDRAWALS_PER_DAY: usize = 2;
 /// The number of runs that must have failed. Failures that follow each other quickly need one more.
-const FAILURES: usize = 2;
+const MIN_FAILED_RUNS: usize = 2;
 
 /// Returns the new host of a controller's operation if that has repeatedly failed to start a node there.
 fn failing_host(past: &Past) -> Option<&HostName> {
@@ -25,7 +25,7 @@ fn failing_host(past: &Past) -> Option<&HostName> {
     };
 
     let goes_on = ledger.admitted && ledger.cancel.is_none() && past.hold_token().is_none();
-    (is_by_controller(past) && goes_on && past.failures >= FAILURES).then_some(host)
+    (is_by_controller(past) && goes_on && past.failures >= MIN_FAILED_RUNS).then_some(host)
 }
 
 /// Returns the host of each operation that was withdrawn in the last day.
@@ -45,8 +45,8 @@ impl Situation<'_> {
         let past = self.history.unfinished().into_iter().next()?;
         let host = failing_host(past)?;
 
-        let has_lasted =
-            past.failures > FAILURES || self.now >= later(past.last_progress(), self.limits.alert_after);
+        let has_lasted = past.failures > MIN_FAILED_RUNS
+            || self.now >= later(past.last_progress(), self.limits.alert_after);
         let has_budget = hosts_left_out(self.history, self.now).count() < WITHDRAWALS_PER_DAY;
         let has_node = !self.hosts.nodes_on(host).is_empty();
         if !has_lasted
@@ -71,10 +71,12 @@ impl Situation<'_> {
     fn candidates_for(&self, past: &Past) -> Option<Vec<HostName>> {
         let Some(lost) = past.ledger().plan.gone().pop() else {
             let difference = self.compare_members();
+            // This is an addition. A list that asks for more removals than the budget allows is not believed.
             let is_believed = difference.unlisted.len() <= self.removals_left();
             return is_believed.then(|| self.usable_hosts(&difference.missing));
         };
 
+        // This is a repair, whose lost node must still be the only one that is down.
         only_death(self.observation).filter(|death| death.node == lost)?;
         self.spares_for(self.observation.nodes.get(&lost)?)
     }

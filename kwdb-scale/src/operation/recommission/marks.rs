@@ -58,6 +58,8 @@ impl Cluster {
         result
     }
 
+    /// Recommissions the nodes, waits until the cluster shows it, and runs their hooks. Journals are written
+    /// only with `has_lock`.
     fn clear_marks<'a>(&'a self, nodes: &'a [NodeId], has_lock: bool) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let ports = self.ports();

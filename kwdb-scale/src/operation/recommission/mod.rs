@@ -103,6 +103,8 @@ impl Recommission {
         Ok(planned)
     }
 
+    /// Chooses to undo the operation that has marked the named nodes. If it has marked others too, it is only
+    /// recorded as stranded, with a warning.
     fn choose_undo(&mut self, history: &History, observation: &Observation) -> Result<(), Error> {
         let named = &self.marked | &self.not_marked;
         let Some(past) = find_operation(history, &named)? else { return Ok(()) };
@@ -181,6 +183,7 @@ impl Recommission {
             self.cluster.recommission(&self.to_clear).await?;
         }
 
+        // A node that is still marked after the undo was already told to stop.
         let mut going = self.marked.clone();
         going.retain(|id| !self.to_clear.contains(id));
         if !going.is_empty() {
@@ -198,11 +201,12 @@ impl Recommission {
     }
 }
 
+/// Returns a warning if the node is down or drained, which a recommission does not cure.
 fn find_warning(observation: &Observation, id: NodeId) -> Option<Warning> {
     let node = observation.nodes.get(&id)?;
     let expiration = node.expiration.known().zip(observation.server_time.known());
 
-    // A node that has drained before its end keeps that flag.
+    // Test this first, because a node that was drained before it went down keeps its draining flag.
     if expiration.is_some_and(|(end, now)| end <= now) {
         return Some(ended_repair_warning(id));
     }

@@ -11,6 +11,7 @@ const MINIMAL: &str =
 const SECURE: &str = "[cluster]\nsecure = true\ncerts = \"c\"\n[[host]]\nname = \"n1\"\n\
                       listen_addr = \"10.0.0.1:26257\"\n";
 
+/// Both hosts are local and use the cluster's directory, until n2 gets its own directory or machine.
 #[test]
 fn detects_hosts_that_share_a_certificate_directory() {
     let more = "[[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\n";
@@ -20,6 +21,11 @@ fn detects_hosts_that_share_a_certificate_directory() {
         let config = parse(&format!("{SECURE}{more}{own}")).unwrap();
         assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), None, "{own}");
     }
+}
+
+/// The file is `/c/cluster.toml`.
+#[test]
+fn local_ca_key_is_resolved_against_the_file_but_not_assumed_to_be_there() {
     let config = parse(&format!("{SECURE}[certificates]\nca_key = \"safe/ca.key\"\n")).unwrap();
     // The configured location of the CA's key is verified by the checks, not assumed.
     let inventory = config.inventory();
@@ -30,6 +36,7 @@ fn detects_hosts_that_share_a_certificate_directory() {
     assert_eq!(certificates.ca_crt, Path::new("/c/safe/ca.crt"));
 }
 
+/// Parses and validates `text` as the file `/c/cluster.toml`.
 fn parse(text: &str) -> Result<Resolved, String> {
     let (spec, source) =
         super::parse(Path::new("/c/cluster.toml"), text.to_owned()).map_err(|e| e.to_string())?;
@@ -37,6 +44,7 @@ fn parse(text: &str) -> Result<Resolved, String> {
         .map_err(|wrong| source.error(wrong).to_string())
 }
 
+/// The file is `/c/cluster.toml`, and has only the host n1 at 10.0.0.1:26257.
 #[test]
 fn minimal_file_gets_defaults() {
     let config = parse(MINIMAL).unwrap();
@@ -79,6 +87,7 @@ fn toml_errors_have_readable_messages() {
     }
 }
 
+/// `MINIMAL` has five lines.
 #[test]
 fn unknown_key_is_reported_with_its_line() {
     for (text, line, key) in [
@@ -161,6 +170,7 @@ fn resolves_transport_destination_and_sudo_of_each_host() {
     assert_eq!(config.ssh.config.as_deref(), Some(Path::new("/c/ssh_config")));
     assert_eq!(config.reach[&HostName::new("n1")], Reach::Local { sudo: None });
     let ssh = |destination: &str, sudo| Reach::Ssh { destination: destination.to_owned(), sudo };
+    // The inner option of `sudo` is the user to become.
     assert_eq!(config.reach[&HostName::new("n2")], ssh("ops@db2", Some(Some("kaiwudb".to_owned()))));
     assert_eq!(config.reach[&HostName::new("n3")], ssh("n3", None));
 }
@@ -196,6 +206,7 @@ fn validates_method_and_owner_of_hosts() {
     }
 }
 
+/// The file is `/c/cluster.toml`.
 #[test]
 fn relative_certs_path_is_resolved_against_the_file() {
     let text = MINIMAL.replace("secure = false", "secure = true\ncerts = \"certs\"");
@@ -218,6 +229,7 @@ fn configuration_round_trips_through_toml_and_json() {
     assert_eq!(toml::from_str::<ClusterSpec>(&text).unwrap(), spec, "{text}");
     let json = serde_json::to_string(&spec).unwrap();
     assert_eq!(serde_json::from_str::<ClusterSpec>(&json).unwrap(), spec, "{json}");
+    // JSON and values from code are validated as a file is.
     let error = serde_json::from_str::<ClusterSpec>(&json.replace("samples", "smaples")).unwrap_err();
     assert!(error.to_string().contains("smaples"), "{error}");
     spec.policy.samples = 0;
@@ -232,6 +244,7 @@ fn defaults_apply_unless_a_host_overrides_them() {
                 [[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n\
                 [[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\ntransport = \"local\"\ncache = \"1GiB\"\nenv = { B = \"2\" }\n";
     let config = parse(text).unwrap();
+    // `Some(None)` is sudo to root.
     assert_eq!(config.reach[&HostName::new("n1")], Reach::Ssh { destination: "n1".into(), sudo: Some(None) });
     assert_eq!(
         config.reach[&HostName::new("n2")],
@@ -242,6 +255,7 @@ fn defaults_apply_unless_a_host_overrides_them() {
     assert_eq!((first.cache.as_deref(), second.cache.as_deref()), (Some("2GiB"), Some("1GiB")));
     assert_eq!((first.stores[0].path.as_str(), second.stores[0].path.as_str()), ("/d", "/d"));
     assert_eq!((second.env["A"].as_str(), second.env["B"].as_str()), ("1", "2"));
+    // A name cannot have a default.
     let error = parse(&text.replace("[defaults]\n", "[defaults]\nname = \"x\"\n")).unwrap_err();
     assert!(error.contains("line 3: [defaults]: name"), "{error}");
 }
@@ -264,6 +278,7 @@ fn example_file_in_the_docs_is_a_valid_production_configuration() {
     }
 }
 
+/// `MINIMAL` has five lines.
 #[test]
 fn host_without_a_name_is_reported_with_its_line() {
     let error = parse(&format!("{MINIMAL}[[host]]\nlisten_addr = \"10.0.0.2:26257\"\n")).unwrap_err();
