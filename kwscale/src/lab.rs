@@ -95,6 +95,7 @@ pub(crate) fn cluster_file(info: &LabInfo) -> PathBuf {
 /// lab's ranges are small.
 pub(crate) fn policy(speed: f64, real: bool) -> Policy {
     let base = Policy::default();
+    // Simulated nodes get `secs` divided by their speed, but at least `least` seconds.
     let scaled = |secs: f64, least: f64| {
         let secs = if real { secs } else { (secs / speed.max(0.001)).max(least) };
         // Whole milliseconds are easier to read.
@@ -191,6 +192,7 @@ fn append_policy_keys(text: &mut String, policy: &Policy) {
     }
 }
 
+/// Returns the `[[host]]` table of a host as text. `info.net` is set if hosts are network namespaces.
 fn host_table(info: &LabInfo, host: &LabHost) -> String {
     let mut keys: Vec<(&str, Value)> = vec![("name", host.name.as_str().into())];
     let path = |path: &Path| Value::from(path.display().to_string());
@@ -286,10 +288,13 @@ mod tests {
 
     #[test]
     fn lab_intervals_shrink_with_speed_but_stay_positive() {
-        let slow = policy(1.0, false);
-        let fast = policy(20.0, false);
+        let simulated = |speed| policy(speed, false);
+        let real = |speed| policy(speed, true);
+
+        let slow = simulated(1.0);
+        let fast = simulated(20.0);
         assert!(fast.poll < slow.poll && fast.settled_after < slow.settled_after);
-        assert!(policy(1e9, false).poll.is_positive());
-        assert_eq!(policy(20.0, true).poll, SignedDuration::from_secs(1));
+        assert!(simulated(1e9).poll.is_positive());
+        assert_eq!(real(20.0).poll, SignedDuration::from_secs(1));
     }
 }

@@ -25,6 +25,8 @@ pub(crate) fn until(text: &str) -> Result<Timestamp, String> {
     })
 }
 
+/// Parses a timestamp, a duration from `now`, a local date and time, or a time of day, which means its next
+/// occurrence.
 fn parse_until_in(zone: &TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
     if let Ok(exact) = text.parse() {
         return Some(exact);
@@ -94,6 +96,7 @@ mod tests {
 
     #[test]
     fn clock_shows_the_date_only_if_it_is_not_today() {
+        // In this zone, a day begins at 16:00 UTC.
         let zone = TimeZone::posix("CST-8").unwrap();
         let at: Timestamp = "2026-12-21T18:14:00Z".parse().unwrap();
         let on = |now: &str| clock_in(&zone, at, now.parse().unwrap());

@@ -5,7 +5,8 @@ use clap::{Command, CommandFactory as _};
 use super::Cli;
 
 /// The everyday commands, which are listed first.
-const FIRST: [&str; 8] = ["status", "check", "plan", "apply", "watch", "pause", "resume", "history"];
+const EVERYDAY_COMMANDS: [&str; 8] =
+    ["status", "check", "plan", "apply", "watch", "pause", "resume", "history"];
 
 /// A page shows the first example that begins with its command.
 const EXAMPLES: &[&str] = &[
@@ -47,6 +48,7 @@ const EXAMPLES: &[&str] = &[
     "bench repair --kwbase ./kwbase --dir bench",
 ];
 
+/// Returns clap's definition of the command line, with its help pages arranged.
 pub(super) fn command() -> Command {
     let command =
         Cli::command().mut_subcommand("plan", hide_ineffective_options).mut_subcommand("check", |check| {
@@ -54,8 +56,8 @@ pub(super) fn command() -> Command {
         });
 
     command.mut_subcommands(|command| {
-        let rank = FIRST.iter().position(|name| *name == command.get_name());
-        let rank = rank.unwrap_or(FIRST.len() + command.get_display_order());
+        let rank = EVERYDAY_COMMANDS.iter().position(|name| *name == command.get_name());
+        let rank = rank.unwrap_or(EVERYDAY_COMMANDS.len() + command.get_display_order());
         with_examples(command.display_order(rank), "")
     })
 }
@@ -70,6 +72,8 @@ fn hide_ineffective_options(mut command: Command) -> Command {
     command
 }
 
+/// Adds an example to the help of a command and of its subcommands. `parents` are the words before its name,
+/// such as `"lab "`.
 fn with_examples(mut command: Command, parents: &str) -> Command {
     let path = format!("{parents}{} ", command.get_name());
     if let Some(example) = EXAMPLES.iter().find(|example| example.starts_with(&path)) {

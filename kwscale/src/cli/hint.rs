@@ -110,6 +110,7 @@ fn validated_command(command: &[impl AsRef<str>], kept: &[&str], typed: &[String
     (!line.contains(char::is_control)).then_some((line, cli))
 }
 
+/// Suggests the command that the unknown subcommand `wrong` probably means. `typed` are all arguments.
 fn tips_for_subcommand(wrong: &str, typed: &[String]) -> Vec<String> {
     let (words, _) = extract_options(&["--cluster"], typed);
     let mut parts = words.splitn(2, |word| word == wrong);
@@ -222,6 +223,7 @@ fn insert_with_option(mut words: Vec<String>) -> Option<Vec<String>> {
     Some(words)
 }
 
+/// Says what to write in place of the unknown argument `wrong`. `words` are all arguments.
 fn tips_for_unknown_argument(wrong: &str, words: &[String]) -> Vec<String> {
     // `apply` was given a change, such as `scale-in n4`, instead of a plan file.
     if !wrong.starts_with('-')
@@ -300,7 +302,7 @@ mod tests {
     use super::*;
 
     /// Returns the error message, with tips, for an invalid command line.
-    fn told(line: &str) -> String {
+    fn error_with_tips(line: &str) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let error =
             Cli::try_parse_from(std::iter::once("kwscale".to_owned()).chain(words.clone())).unwrap_err();
@@ -356,8 +358,8 @@ mod tests {
             ("init --seed 10.0.0.1", "such as 10.0.0.1:26257"),
             ("undo", "kwscale resume --undo"),
         ] {
-            let told = told(line);
-            assert!(told.contains(tip), "{line}: {told}");
+            let message = error_with_tips(line);
+            assert!(message.contains(tip), "{line}: {message}");
         }
     }
 
@@ -374,17 +376,17 @@ mod tests {
             "replace n3 n4 n7",
             "plan replace n3",
         ] {
-            let told = told(line);
-            let tips: Vec<&str> = told.lines().filter(|line| line.contains("tip:")).collect();
-            assert!(matches!(tips[..], [tip] if tip.ends_with(" --help")), "{line}: {told}");
+            let message = error_with_tips(line);
+            let tips: Vec<&str> = message.lines().filter(|line| line.contains("tip:")).collect();
+            assert!(matches!(tips[..], [tip] if tip.ends_with(" --help")), "{line}: {message}");
         }
     }
 
     #[test]
     fn gives_no_tip_for_unrelated_commands_or_control_characters() {
-        assert!(!told("node drain 4").contains("scale-in"), "a drained node stays a member");
-        assert!(!told("lab remove n4").contains("plan"));
-        assert!(!told("frobnicate").contains("tip"));
-        assert!(!told("scale-in a\u{1b}[31mb").contains('\u{1b}'));
+        assert!(!error_with_tips("node drain 4").contains("scale-in"), "a drained node stays a member");
+        assert!(!error_with_tips("lab remove n4").contains("plan"));
+        assert!(!error_with_tips("frobnicate").contains("tip"));
+        assert!(!error_with_tips("scale-in a\u{1b}[31mb").contains('\u{1b}'));
     }
 }

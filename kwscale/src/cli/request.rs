@@ -263,6 +263,7 @@ pub(crate) enum ChangeCommand {
 }
 
 impl ChangeCommand {
+    /// Returns the goal that the subcommand names, without the options of the request.
     pub(crate) fn operation(&self) -> Goal {
         let hosts = |names: &[String]| names_in(names).into_iter().map(HostName::new).collect();
         let refs = |names: &[String]| names_in(names).iter().map(|n| NodeRef::parse(n)).collect();

@@ -86,7 +86,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     Ok(exit)
 }
 
-/// Spares the user a question about a plan that was carried out already, which its preflight would refuse.
+/// Fails if the plan was carried out already. The user would otherwise confirm it, only to see it refused.
 async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -> Result<(), Failure> {
     let mut runs = survey.history.operations().filter(|past| past.ledger().plan.id == plan.id);
     let Some(done) = runs.find(|past| matches!(past.ledger().ended, Some(End::Done(_)))) else {

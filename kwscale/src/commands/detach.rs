@@ -130,6 +130,7 @@ fn command_surviving_logout(program: PathBuf) -> Result<Command, Failure> {
         ));
     }
 
+    // The prefix is the command, if one is needed, under which a process survives the logout.
     let Some((first, rest)) = fate.prefix().split_first() else { return Ok(Command::new(program)) };
     let mut command = Command::new(first);
     command.args(rest).arg(program);
@@ -223,12 +224,12 @@ fn launch_failure(what: &str, error: &std::io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{a_snapshot, global, keep};
+    use crate::screen::tests::{a_snapshot, assert_screen, global};
 
     #[test]
     fn detach_message_matches_snapshots() {
         let watch = command_in(&global(), None, "watch");
         let log = Path::new("kwscale-journal/operation.log");
-        keep("detached", |_| started_text(&a_snapshot(), &watch, log));
+        assert_screen("detached", |_| started_text(&a_snapshot(), &watch, log));
     }
 }

@@ -26,15 +26,15 @@ use crate::terminal::Ui;
 const PASSPHRASE: &str = "KWSCALE_KEY_PASSPHRASE";
 /// Deadline for the hosts to confirm that interrupted commands have ended. The transports time out sooner,
 /// unless a connection is stuck.
-const ENDING: Duration = Duration::from_secs(30);
+const TERMINATION_DEADLINE: Duration = Duration::from_secs(30);
 /// Limit for each of a command's standard output and standard error, per host. The output of all hosts may be
 /// in memory at once.
 const OUTPUT_MIB: usize = 4;
 /// Maximum size of a script or file. One copy of it is held in memory.
-const LARGEST: u64 = 256 << 20;
+const MAX_INPUT_BYTES: u64 = 256 << 20;
 /// A longer script goes to the host's shell on standard input instead of as an argument. Linux limits an
 /// argument to 128 KiB, and each quote takes four bytes once escaped.
-const LONGEST_TEXT: usize = 24 << 10;
+const LONGEST_INLINE_SCRIPT: usize = 24 << 10;
 
 /// The task for every host.
 enum Work {
@@ -50,8 +50,8 @@ struct Outcome {
 }
 
 pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Exit, Failure> {
-    let work = work(args)?;
-    let (fleet, hosts) = fleet(global, args).await?;
+    let work = work_from_args(args)?;
+    let (fleet, hosts) = transport_and_hosts(global, args).await?;
     let json = args.json || ui.json();
     let total = hosts.len();
     let mut worst = Exit::Done;
@@ -80,7 +80,7 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
                 worst = exit;
             }
         }
-        if outcome.ends_here() && round < args.rounds {
+        if outcome.ends_rounds() && round < args.rounds {
             lost += 1;
         }
         if json { ui.print(outcome.json(round)) } else { outcome.print(ui) }
@@ -98,7 +98,7 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
 async fn wait_for_ends(ui: &Ui, fleet: &dyn HostTransport, mut signals: StopSignals) {
     ui.say("kwscale: interrupted; ending the commands (interrupt again to exit at once)");
     let idle = tokio::select! {
-        idle = tokio::time::timeout(ENDING, fleet.wait_idle()) => idle.ok(),
+        idle = tokio::time::timeout(TERMINATION_DEADLINE, fleet.wait_idle()) => idle.ok(),
         _ = signals.next() => None,
     };
     match idle {
@@ -122,14 +122,14 @@ fn rounds<'a>(
             if round > rounds {
                 return None;
             }
-            let outcome = one(fleet, host, work).await;
-            let next = if outcome.ends_here() { rounds } else { round };
-            Some(((round, outcome), next + 1))
+            let outcome = run_round(fleet, host, work).await;
+            let last_done = if outcome.ends_rounds() { rounds } else { round };
+            Some(((round, outcome), last_done + 1))
         }
     })
 }
 
-async fn one(fleet: &dyn HostTransport, host: HostName, work: &Work) -> Outcome {
+async fn run_round(fleet: &dyn HostTransport, host: HostName, work: &Work) -> Outcome {
     let begun = Instant::now();
     let result = match work {
         Work::Run(command) => fleet.run(&host, command).await.map(Some),
@@ -144,7 +144,7 @@ impl Outcome {
     fn exit(&self) -> Exit {
         use PortErrorKind as Kind;
         match &self.result {
-            Ok(Some(output)) if cut(output) => Exit::Failed,
+            Ok(Some(output)) if exceeded_output_limit(output) => Exit::Failed,
             Ok(output) if output.as_ref().is_none_or(|o| o.end.success()) => Exit::Done,
             Ok(_) => Exit::Failed,
             Err(e) => match e.kind() {
@@ -158,7 +158,7 @@ impl Outcome {
     }
 
     /// Returns `true` if further rounds would fail in the same way.
-    fn ends_here(&self) -> bool {
+    fn ends_rounds(&self) -> bool {
         matches!(self.exit(), Exit::Refused | Exit::Usage)
     }
 
@@ -175,11 +175,11 @@ impl Outcome {
             Ok(Some(output)) if !output.end.success() => {
                 let why = output.end.to_string();
                 if !above {
-                    return Some(plain(&why));
+                    return Some(escape_controls(&why));
                 }
                 (why, "read what it printed above")
             }
-            Ok(Some(output)) if cut(output) => (
+            Ok(Some(output)) if exceeded_output_limit(output) => (
                 format!("its output was cut at {OUTPUT_MIB} MiB"),
                 "reduce its output, or redirect it to a file on the host",
             ),
@@ -193,7 +193,9 @@ impl Outcome {
                          key to an agent"
                     }
                     // These errors already include their remedy.
-                    Kind::Authentication | Kind::Config | Kind::Unsupported => return Some(plain(&why)),
+                    Kind::Authentication | Kind::Config | Kind::Unsupported => {
+                        return Some(escape_controls(&why));
+                    }
                     Kind::ConnectionLost => "it may have completed: check the host before trying again",
                     Kind::Deadline => "give a longer --deadline, or a command that terminates",
                     Kind::NotFound => "create or install it there, or name another",
@@ -203,14 +205,15 @@ impl Outcome {
                 (why, cure)
             }
         };
-        Some(plain(&format!("{why}; cure: {cure}")))
+        Some(escape_controls(&format!("{why}; cure: {cure}")))
     }
 
     /// Prints the output and the error, with the host's name on every line.
     fn print(&self, ui: &Ui) {
         let host = &self.host;
         let prefixed = |text: &str| {
-            let lines = text.split_terminator('\n').map(|line| format!("{host}: {}\n", plain(line)));
+            let lines =
+                text.split_terminator('\n').map(|line| format!("{host}: {}\n", escape_controls(line)));
             lines.collect::<String>()
         };
         if let Ok(Some(output)) = &self.result {
@@ -220,9 +223,9 @@ impl Outcome {
             if !output.stderr.is_empty() {
                 ui.say(prefixed(&output.stderr).trim_end_matches('\n'));
             }
-            if cut(output) && !output.end.success() {
+            if exceeded_output_limit(output) && !output.end.success() {
                 ui.say(format_args!("{host}: its output was cut at {OUTPUT_MIB} MiB"));
-            } else if output.truncated && !cut(output) {
+            } else if output.truncated && !exceeded_output_limit(output) {
                 ui.say(format_args!(
                     "{host}: the command ended, but something that it started holds its output open: what that prints is not shown"
                 ));
@@ -257,13 +260,13 @@ impl Outcome {
 
 /// Returns `true` if the output exceeded the limit. `truncated` is also set if the output was still open when
 /// the command ended, as when it started a daemon. That is not a failure.
-fn cut(output: &CommandOutput) -> bool {
+fn exceeded_output_limit(output: &CommandOutput) -> bool {
     // Replacing invalid UTF-8 never shortens the output, so its length can be compared with the limit.
     output.truncated && output.stdout.len().max(output.stderr.len()) >= OUTPUT_MIB << 20
 }
 
 /// Escapes control characters other than tabs, so that a line cannot manipulate the terminal.
-fn plain(text: &str) -> String {
+fn escape_controls(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.strip_suffix('\r').unwrap_or(text).chars() {
         match c {
@@ -276,7 +279,7 @@ fn plain(text: &str) -> String {
 }
 
 /// Builds the task from the arguments. Local errors are thus reported before any host is contacted.
-fn work(args: &ExecArgs) -> Result<Work, Failure> {
+fn work_from_args(args: &ExecArgs) -> Result<Work, Failure> {
     let deadline = Duration::try_from(args.deadline)
         .map_err(|_| Failure::usage(format!("--deadline {:#} is not a positive duration", args.deadline)))?;
     let command = |argv: &[&str]| {
@@ -284,9 +287,9 @@ fn work(args: &ExecArgs) -> Result<Work, Failure> {
         Command { output_cap: OUTPUT_MIB << 20, ..command }
     };
     if let Some(script) = &args.script {
-        let script = read_once("the script", script)?;
+        let script = read_to_limit("the script", script)?;
         return Ok(Work::Run(match String::from_utf8(script) {
-            Ok(text) if text.len() <= LONGEST_TEXT && !text.contains('\0') => {
+            Ok(text) if text.len() <= LONGEST_INLINE_SCRIPT && !text.contains('\0') => {
                 command(&["sh", "-c", &text, "sh"])
             }
             other => {
@@ -296,7 +299,7 @@ fn work(args: &ExecArgs) -> Result<Work, Failure> {
         }));
     }
     if let Some(file) = &args.put {
-        let (content, mode) = read("the file", file)?;
+        let (content, mode) = read_with_mode("the file", file)?;
         let path = args.to.clone().unwrap_or_default();
         // A relative path would depend on the login directory, which is different with sudo.
         if !path.starts_with('/') || path.ends_with('/') || path.contains('\0') {
@@ -319,43 +322,46 @@ fn work(args: &ExecArgs) -> Result<Work, Failure> {
 }
 
 /// Returns the content and the permission bits of a local file.
-fn read(what: &str, path: &Path) -> Result<(Vec<u8>, u32), Failure> {
+fn read_with_mode(what: &str, path: &Path) -> Result<(Vec<u8>, u32), Failure> {
     use std::os::unix::fs::PermissionsExt as _;
     let shown = path.display();
     let found = std::fs::metadata(path).map_err(|e| Failure::unreadable(what, path, &e))?;
     if !found.is_file() && !found.is_dir() {
         return Err(Failure::usage(format!("{what} {shown} is not a regular file: name one")));
     }
-    Ok((read_once(what, path)?, found.permissions().mode() & 0o777))
+    Ok((read_to_limit(what, path)?, found.permissions().mode() & 0o777))
 }
 
 /// Reads a file, pipe or terminal to its end. Blocks until the writer closes a pipe. Ctrl-C still works
 /// meanwhile, because the signal handlers are installed later.
-fn read_once(what: &str, path: &Path) -> Result<Vec<u8>, Failure> {
+fn read_to_limit(what: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     use std::io::Read as _;
     let mut content = Vec::new();
     let reading = std::fs::File::open(path).and_then(|file| {
         let size = file.metadata()?.len();
-        if size <= LARGEST {
+        if size <= MAX_INPUT_BYTES {
             // Read one byte more than the limit, to detect input that exceeds it.
-            file.take(LARGEST + 1).read_to_end(&mut content)?;
+            file.take(MAX_INPUT_BYTES + 1).read_to_end(&mut content)?;
         }
         Ok(size)
     });
     let size = reading.map_err(|e| Failure::unreadable(what, path, &e))?;
-    if size > LARGEST || content.len() as u64 > LARGEST {
+    if size > MAX_INPUT_BYTES || content.len() as u64 > MAX_INPUT_BYTES {
         let shown = path.display();
         return Err(Failure::usage(format!(
-            "{what} {shown} has more than {LARGEST} bytes: use a smaller one"
+            "{what} {shown} has more than {MAX_INPUT_BYTES} bytes: use a smaller one"
         )));
     }
     Ok(content)
 }
 
 /// Returns the transport, and the hosts of `--hosts-file` or else of `cluster.toml`, in file order.
-async fn fleet(global: &Global, args: &ExecArgs) -> Result<(Arc<dyn HostTransport>, Vec<HostName>), Failure> {
+async fn transport_and_hosts(
+    global: &Global,
+    args: &ExecArgs,
+) -> Result<(Arc<dyn HostTransport>, Vec<HostName>), Failure> {
     let Some(file) = &args.hosts_file else {
-        let or = |e: Error| {
+        let suggest_hosts_file = |e: Error| {
             let is_of_ssh =
                 matches!(&e, Error::Port { error, .. } if error.kind() != PortErrorKind::NotFound);
             let mut failure = Failure::from(e);
@@ -364,9 +370,9 @@ async fn fleet(global: &Global, args: &ExecArgs) -> Result<(Arc<dyn HostTranspor
             }
             failure
         };
-        let builder = ClusterBuilder::read(&global.cluster).map_err(or)?;
+        let builder = ClusterBuilder::read(&global.cluster).map_err(suggest_hosts_file)?;
         let names = builder.spec().host.iter().filter_map(|host| host.name.clone()).collect();
-        return Ok((builder.build_transport().await.map_err(or)?, names));
+        return Ok((builder.build_transport().await.map_err(suggest_hosts_file)?, names));
     };
     let targets = hosts_file::read(file)?;
     let user = user(args)?;
@@ -380,7 +386,7 @@ async fn fleet(global: &Global, args: &ExecArgs) -> Result<(Arc<dyn HostTranspor
         }
     };
     if let Some(key) = &args.key {
-        readable("the key file", key)?;
+        must_be_readable("the key file", key)?;
     } else if std::env::var_os("SSH_AUTH_SOCK").is_none() {
         return Err(Failure::usage("no way to log in: give --key FILE, or start an SSH agent"));
     }
@@ -398,6 +404,7 @@ fn user(args: &ExecArgs) -> Result<String, Failure> {
     user.ok_or_else(|| Failure::usage("the user to log in as is not known: give --user NAME"))
 }
 
+/// Returns the key at `path`, with the certificate beside it and the passphrase from the environment, if any.
 fn key_file(path: &Path) -> KeyFile {
     let mut beside = path.as_os_str().to_owned();
     beside.push("-cert.pub");
@@ -414,7 +421,7 @@ fn key_file(path: &Path) -> KeyFile {
 
 fn host_keys(files: &[PathBuf]) -> Result<HostKeyPolicy, Failure> {
     for file in files {
-        readable("the known_hosts file", file)?;
+        must_be_readable("the known_hosts file", file)?;
     }
     Ok(if files.is_empty() {
         HostKeyPolicy::default_files()
@@ -425,7 +432,7 @@ fn host_keys(files: &[PathBuf]) -> Result<HostKeyPolicy, Failure> {
 
 /// Checks that a file is readable, because otherwise every host would fail. Rejects pipes, because the file
 /// is read again for each connection.
-fn readable(what: &str, path: &Path) -> Result<(), Failure> {
+fn must_be_readable(what: &str, path: &Path) -> Result<(), Failure> {
     use std::os::unix::fs::FileTypeExt as _;
     let shown = path.display();
     // Check the type first, because opening a named pipe blocks until it has a writer.
@@ -447,14 +454,18 @@ mod tests {
 
     use super::*;
 
-    fn of(result: Result<Option<CommandOutput>, PortError>) -> Outcome {
+    /// The argument of `Outcome::failure` if the command's output is printed above the error.
+    const BELOW_OUTPUT: bool = true;
+
+    fn outcome_of(result: Result<Option<CommandOutput>, PortError>) -> Outcome {
         Outcome { host: "h".into(), result, took: Duration::from_millis(1500) }
     }
 
+    /// Returns the outcome of a command that has printed `out`.
     fn ended(end: CommandEnd) -> Outcome {
         let stdout = "out\n".to_owned();
         let stderr = String::new();
-        of(Ok(Some(CommandOutput { end, stdout, stderr, truncated: false })))
+        outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated: false })))
     }
 
     #[test]
@@ -462,14 +473,14 @@ mod tests {
         assert_eq!(ended(CommandEnd::Exit(0)).exit(), Exit::Done);
         assert_eq!(ended(CommandEnd::Exit(3)).exit(), Exit::Failed);
         assert_eq!(ended(CommandEnd::Signal(9)).exit(), Exit::Failed);
-        let error = |kind| of(Err(PortError::new(kind, "why")));
+        let error = |kind| outcome_of(Err(PortError::new(kind, "why")));
         assert_eq!(error(PortErrorKind::Deadline).exit(), Exit::Failed);
         assert_eq!(error(PortErrorKind::Authentication).exit(), Exit::Refused);
-        let failure = error(PortErrorKind::Unreachable).failure(true).unwrap();
+        let failure = error(PortErrorKind::Unreachable).failure(BELOW_OUTPUT).unwrap();
         assert!(failure.starts_with("why; cure: ") && !failure.contains('\n'), "{failure}");
         // These errors already include their remedy.
         for kind in [PortErrorKind::Authentication, PortErrorKind::Config, PortErrorKind::Unsupported] {
-            assert_eq!(error(kind).failure(true).unwrap(), "why");
+            assert_eq!(error(kind).failure(BELOW_OUTPUT).unwrap(), "why");
         }
     }
 
@@ -477,9 +488,9 @@ mod tests {
     fn unreadable_files_are_usage_errors_with_advice() {
         let none = Path::new("/nonexistent/file");
         let cases = [
-            read_once("the script", none).err(),
-            read("the file", none).err(),
-            readable("the key file", none).err(),
+            read_to_limit("the script", none).err(),
+            read_with_mode("the file", none).err(),
+            must_be_readable("the key file", none).err(),
             host_keys(&[none.to_owned()]).err(),
             hosts_file::read(none).err(),
         ];
@@ -499,20 +510,21 @@ mod tests {
         let printed = |end, length, truncated| {
             let stdout = "x".repeat(length);
             let stderr = String::new();
-            of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
+            outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
         };
         let cap = OUTPUT_MIB << 20;
         let success = CommandEnd::Exit(0);
         let cut = printed(success, cap, true);
         assert_eq!(cut.exit(), Exit::Failed);
         assert_eq!(cut.json(1)["truncated"], true);
-        let failure = cut.failure(true).unwrap();
+        let failure = cut.failure(BELOW_OUTPUT).unwrap();
         assert!(failure.starts_with("its output was cut at 4 MiB; cure: "), "{failure}");
         // The command's own failure takes precedence over the truncation.
-        let failure = printed(CommandEnd::Exit(7), cap, true).failure(true).unwrap();
+        let failure = printed(CommandEnd::Exit(7), cap, true).failure(BELOW_OUTPUT).unwrap();
         assert!(failure.starts_with("exit code 7"), "{failure}");
+        // Truncation below the limit means that a child has kept the pipe open.
         let open = printed(success, cap - 1, true);
-        assert_eq!((open.exit(), open.failure(true)), (Exit::Done, None));
+        assert_eq!((open.exit(), open.failure(BELOW_OUTPUT)), (Exit::Done, None));
         assert_eq!(printed(success, cap, false).exit(), Exit::Done);
     }
 
@@ -533,23 +545,25 @@ mod tests {
                 pipe.write_all(b"true\n").unwrap();
             }
         });
-        assert!(read_once("the script", &pipe).unwrap() == b"true\n".repeat(30_000));
+        assert!(read_to_limit("the script", &pipe).unwrap() == b"true\n".repeat(30_000));
         writer.join().unwrap();
 
-        let failure = read("the file", &pipe).unwrap_err().to_string();
+        let failure = read_with_mode("the file", &pipe).unwrap_err().to_string();
         assert!(failure.contains("pipe is not a regular file"), "{failure}");
         for what in ["the key file", "the known_hosts file"] {
-            let failure = readable(what, &pipe).unwrap_err();
+            let failure = must_be_readable(what, &pipe).unwrap_err();
             assert_eq!(failure.exit, Exit::Usage);
             assert!(failure.to_string().contains("write it to a file"), "{failure}");
         }
-        assert!(readable("the known_hosts file", Path::new("/dev/null")).is_ok());
+        assert!(must_be_readable("the known_hosts file", Path::new("/dev/null")).is_ok());
 
         // Even the script must have an end, and must not be a directory.
-        let failure = read_once("the script", Path::new("/dev/zero")).unwrap_err();
+        let failure = read_to_limit("the script", Path::new("/dev/zero")).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         assert!(failure.to_string().contains("/dev/zero has more than"), "{failure}");
-        for read in [read_once("the script", dir.path()).err(), read("the file", dir.path()).err()] {
+        for read in
+            [read_to_limit("the script", dir.path()).err(), read_with_mode("the file", dir.path()).err()]
+        {
             let failure = read.unwrap().to_string();
             assert!(failure.contains("s a directory"), "{failure}");
         }
@@ -565,7 +579,7 @@ mod tests {
         let own = format!("{}/src/commands/exec.rs", env!("CARGO_MANIFEST_DIR"));
         let to = |path: &str| {
             let line = ["exec", "--put", &own, &format!("--to={path}")];
-            work(&<Line as clap::Parser>::try_parse_from(line).unwrap().args).err()
+            work_from_args(&<Line as clap::Parser>::try_parse_from(line).unwrap().args).err()
         };
         assert!(to("/srv/f").is_none());
         for path in ["srv/f", "f", "./f", "~/f", "-f", "", "/srv/"] {
@@ -580,7 +594,7 @@ mod tests {
     fn error_refers_to_the_commands_output_only_if_there_is_any() {
         let mut outcome = ended(CommandEnd::Exit(3));
         assert!(outcome.printed());
-        assert_eq!(outcome.failure(true).unwrap(), "exit code 3; cure: read what it printed above");
+        assert_eq!(outcome.failure(BELOW_OUTPUT).unwrap(), "exit code 3; cure: read what it printed above");
         if let Ok(Some(output)) = &mut outcome.result {
             output.stdout.clear();
         }
@@ -590,8 +604,8 @@ mod tests {
 
     #[test]
     fn escapes_control_characters_in_host_output() {
-        assert_eq!(plain("a\tb\r"), "a\tb");
-        assert_eq!(plain("\u{1b}[2Jx\ry\u{7f}\u{9b}"), "\\u{1b}[2Jx\\ry\\u{7f}\\u{9b}");
+        assert_eq!(escape_controls("a\tb\r"), "a\tb");
+        assert_eq!(escape_controls("\u{1b}[2Jx\ry\u{7f}\u{9b}"), "\\u{1b}[2Jx\\ry\\u{7f}\\u{9b}");
     }
 
     #[test]

@@ -126,6 +126,7 @@ impl<'a> Record<'a> {
         self.survey.actions(past, self.journal_argument(past).as_deref())
     }
 
+    /// Returns the JSON form of an operation.
     pub(crate) fn entry(&self, past: &Past) -> Entry {
         Entry {
             past: past.clone(),
@@ -263,10 +264,10 @@ mod tests {
     use kwdb_scale::ClusterSpec;
 
     use super::*;
-    use crate::screen::tests::{a_ledger, a_snapshot, global, keep, sample};
+    use crate::screen::tests::{a_ledger, a_snapshot, assert_screen, global, sample};
 
     /// Replaces the digits of dates and times with zeros, because they depend on the machine's time zone.
-    fn timeless(text: &str) -> String {
+    fn with_zeroed_times(text: &str) -> String {
         let is_time = |word: &str| {
             word.bytes().take(2).all(|b| b.is_ascii_digit())
                 && (word.get(2..3) == Some(":") || word.get(4..5) == Some("-"))
@@ -279,6 +280,7 @@ mod tests {
     async fn history_output_matches_snapshots() {
         let dir = tempfile::tempdir().unwrap();
         let mut spec = ClusterSpec::insecure("orders", []);
+        // Only journals are read, so the seed is never contacted.
         spec.cluster.seeds = Some(vec!["127.0.0.1:1".into()]);
         let cluster = Cluster::builder(spec).directory(dir.path()).build().await.unwrap();
         let journals = JournalPlace::new(&cluster, None);
@@ -297,13 +299,15 @@ mod tests {
 
         let global = global();
         let record = Record::read(&global, None, &cluster).await.unwrap();
-        keep("history", |size| timeless(&operations_table(&record.survey.history, Some(size))));
+        assert_screen("history", |size| {
+            with_zeroed_times(&operations_table(&record.survey.history, Some(size)))
+        });
 
         let directory = cluster.journal_directory().unwrap().to_str().unwrap();
         let details = details_text(&record, find_operation(&record, "2").unwrap()).replace(directory, "j");
-        keep("history_of_one", |_| timeless(&details));
+        assert_screen("history_of_one", |_| with_zeroed_times(&details));
 
-        keep("status_after_a_crash", |_| timeless(&record.last_text()));
-        keep("status_while_one_runs", |_| timeless(&describe_running(&a_snapshot())));
+        assert_screen("status_after_a_crash", |_| with_zeroed_times(&record.last_text()));
+        assert_screen("status_while_one_runs", |_| with_zeroed_times(&describe_running(&a_snapshot())));
     }
 }

@@ -83,13 +83,15 @@ fn split_host_and_port(text: &str) -> Result<(&str, Option<&str>), &'static str>
 /// Reads and parses the file. An error names the file, the line, the reason and the remedy.
 pub(crate) fn read(path: &Path) -> Result<Vec<Target>, Failure> {
     let shown = path.display();
-    let text = read_text_up_to(path, 4).map_err(|e| match e.kind() {
+    let limit_mib = 4;
+    let text = read_text_up_to(path, limit_mib).map_err(|e| match e.kind() {
         ErrorKind::InvalidData => Failure::usage(format!("the file of hosts {shown}: {e}")),
         _ => Failure::unreadable("the file of hosts", path, &e),
     })?;
     parse(&text).map_err(|why| Failure::usage(format!("{shown}{why}")))
 }
 
+/// Parses the text of the file. An error is worded to follow the file's name.
 fn parse(text: &str) -> Result<Vec<Target>, String> {
     let mut seen = BTreeMap::new();
     let mut targets = Vec::new();

@@ -66,7 +66,7 @@ fn initial_spec(args: &InitArgs, dir: &Path) -> ClusterSpec {
 
 /// Returns `path` relative to `dir` if it is inside it, and as an absolute path otherwise.
 fn relative_to(dir: &Path, path: &Path) -> PathBuf {
-    // A shell leaves this alone after `--certs=`.
+    // A shell does not expand `~` after `--certs=`. Keep it, because it is expanded when the file is read.
     if path.starts_with("~") && !path.exists() {
         return path.to_owned();
     }
@@ -95,6 +95,7 @@ fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
 }
 
 fn warn_of_gaps(ui: &Ui, args: &InitArgs, draft: &Draft) {
+    // A draft keeps its seeds only if no member answers at its own address.
     if draft.spec().cluster.seeds.is_some() {
         ui.say(format_args!(
             "warning: no member answers at its own address, so only status and history work through {}; \
@@ -168,10 +169,12 @@ pub(crate) fn completions(ui: &Ui, args: &CompletionsArgs) -> Result<Exit, Failu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{global, keep};
+    use crate::screen::tests::{assert_screen, global};
 
     #[test]
     fn init_output_matches_snapshots() {
-        keep("init", |_| result_and_advice(&global(), &["db1", "db2", "db3"], ["db3"].into()).join("\n"));
+        assert_screen("init", |_| {
+            result_and_advice(&global(), &["db1", "db2", "db3"], ["db3"].into()).join("\n")
+        });
     }
 }

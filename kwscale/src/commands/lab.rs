@@ -352,6 +352,7 @@ async fn rekey(ui: &Ui, args: &LabNode) -> Result<Exit, Failure> {
     act_on_host(ui, args, "rekeyed", Lab::rekey).await
 }
 
+/// Calls `what` for the host that `args` names, and reports it with the participle `how`, such as `healed`.
 async fn act_on_host(
     ui: &Ui,
     args: &LabNode,
@@ -364,6 +365,7 @@ async fn act_on_host(
     report_done(ui, &args.name, how)
 }
 
+/// Reports a success, such as `n2 killed`. In JSON, `how` is the key and `what` is its value.
 fn report_done(ui: &Ui, what: &str, how: &str) -> Result<Exit, Failure> {
     if ui.json() {
         ui.print_json(&json!({"schema": "kwscale.lab/v1", how: what}))?;

@@ -81,6 +81,7 @@ pub(crate) async fn plan(
     planned
 }
 
+/// Plans the change, saves the plan if `-o` is given, and prints it. After a refusal, prints the findings.
 async fn make_plan(
     ui: &Ui,
     global: &Global,
@@ -212,7 +213,8 @@ pub(crate) fn show(ui: &Ui, file: &Path) -> Result<Exit, Failure> {
     if ui.json() {
         ui.print(plan.to_json().map_err(|e| Failure::other(e.to_string()))?);
     } else {
-        print_plan(ui, &plan, &cluster_name(None), &[], 1);
+        let lines_for_prompt = 1;
+        print_plan(ui, &plan, &cluster_name(None), &[], lines_for_prompt);
     }
     Ok(Exit::Done)
 }
@@ -229,7 +231,8 @@ fn forecast_lines(forecast: &Forecast) -> Vec<String> {
     forecast.to_string().lines().map(str::to_owned).collect()
 }
 
-/// Returns the review that shows what a plan would do now. Planning has counted the rows, and the start does.
+/// Returns the request to review a plan's change again, without comparing the rows of replicas. Planning has
+/// compared them, and the start does so again.
 pub(super) fn review_without_rows(plan: &Plan) -> ReviewRequest<'static> {
     ReviewRequest::new(change_of(plan)).reusing(Some(Comparison::default()))
 }

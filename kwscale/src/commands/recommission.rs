@@ -94,15 +94,15 @@ async fn explain_refusal(global: &Global, cluster: &Cluster, refusal: Error) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{a_ledger, keep};
+    use crate::screen::tests::{ALL_RECORDS, a_ledger, assert_screen};
 
     #[test]
     fn recommission_output_matches_snapshots() {
-        let ledger = a_ledger("memory/journal-undone.jsonl", usize::MAX);
+        let ledger = a_ledger("memory/journal-undone.jsonl", ALL_RECORDS);
         let Some(kwdb_scale_core::execute::End::Undone(undone)) = &ledger.ended else {
             panic!("{:?}", ledger.ended)
         };
-        keep("recommission", |_| {
+        assert_screen("recommission", |_| {
             undo_and_result_texts(undone, &ledger.plan.change.remove).map(Option::unwrap).join("\n")
         });
     }

@@ -40,7 +40,7 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     let past = match find_operation_to_resume(&survey, named).await {
         Ok(past) => past,
         Err(missing) => {
-            // The operation may be in a store that is left alone.
+            // A store that belongs to another cluster is not searched. That is then the better error.
             cluster.check_store().await?;
             return Err(missing);
         }
@@ -198,6 +198,7 @@ async fn resume_detached(
     detach(ui, global, cluster, words, args.journal.as_deref(), None).await
 }
 
+/// Reads the cluster's operations, and asks the cluster no more than a resume needs.
 async fn survey_for_resume<'a>(
     global: &'a Global,
     cluster: &Cluster,

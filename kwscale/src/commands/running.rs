@@ -44,8 +44,8 @@ pub(super) async fn open_with_journals(
     given: Option<&Path>,
 ) -> Result<(Cluster, JournalPlace), Failure> {
     let cluster = open_with(global, given).await?;
-    // This decides where the journals are. It must not refuse a repair, and the library refuses anything
-    // else.
+    // The check finds out whether the store is this cluster's, and so where the journals are. Its error
+    // must not refuse a repair, and the library repeats it for any other change.
     let _ = cluster.check_store().await;
     let journals = JournalPlace::new(&cluster, given);
     Ok((cluster, journals))

@@ -176,6 +176,7 @@ fn warn_of_unguarded_decommission(
     }
 }
 
+/// Chooses the advice for finishing the decommission of `nodes`, which no running operation guards.
 fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayToFinish {
     let resumes = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
     let newest = survey.newest_unfinished().ok().flatten().filter(resumes);
@@ -330,6 +331,7 @@ mod tests {
         assert!(link.is_symlink());
         write_atomically(Path::new("/dev/null"), "three").unwrap();
         assert!(!std::fs::metadata("/dev/null").unwrap().is_file());
+        // A directory and a dangling link are refused.
         assert!(write_atomically(dir.path(), "four").is_err());
         let astray = dir.path().join("astray");
         std::os::unix::fs::symlink(dir.path().join("nowhere"), &astray).unwrap();

@@ -87,6 +87,7 @@ impl<'a> Survey<'a> {
         self.observation = (!self.history.unfinished().is_empty()).then(|| observation.clone());
     }
 
+    /// Returns the argument of `--journal` that names the operation: its file, or `store:ID`.
     pub(crate) fn path(&self, past: &Past) -> PathBuf {
         self.journals.path(past.id())
     }

@@ -21,7 +21,8 @@ pub(crate) fn cluster_name(label: Option<&str>) -> String {
         .map_or_else(|| "the cluster".to_owned(), |label| format!("'{label}'"))
 }
 
-/// Renders a plan's purpose, steps, forecast and findings.
+/// Renders a plan's purpose, steps, forecast and findings, each finding with at most `evidence` lines of
+/// evidence.
 pub(crate) fn plan(
     plan: &Plan,
     cluster: &str,
@@ -132,6 +133,8 @@ fn append_steps(text: &mut String, plan: &Plan, short: Option<&Shortening<'_>>) 
     }
 }
 
+/// Appends the findings that fit, and counts the rest. Standing notes, which every change of this kind has,
+/// are shown only with `verbose`.
 fn append_findings(
     text: &mut String,
     plan: &Plan,

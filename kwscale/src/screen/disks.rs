@@ -7,7 +7,7 @@ use kwdb_scale_core::forecast::{DiskUse, Role};
 use crate::terminal::text::{cut, safe, width};
 
 const MOST_LINES: usize = 6;
-const BAR: usize = 30;
+const BAR_CELLS: usize = 30;
 const LONGEST_NAME: usize = 18;
 
 /// Returns one line for each node that joins or leaves, and for the fullest of the others. A disk whose
@@ -27,6 +27,7 @@ pub(crate) fn disks(disks: &[DiskUse]) -> Vec<String> {
     shown.into_iter().map(|disk| disk_line(disk, name_width)).collect()
 }
 
+/// Formats a disk as `db1 [###++...]  40% ->  50%`. A separate disk for time-series data ends with `(ts)`.
 fn disk_line(disk: &DiskUse, name_width: usize) -> String {
     let name = short_name(disk);
     let padding = " ".repeat(name_width - width(&name));
@@ -42,7 +43,11 @@ fn disk_line(disk: &DiskUse, name_width: usize) -> String {
         Role::Stays => "",
     };
     let series = if disk.directory.is_some() { " (ts)" } else { "" };
-    format!("  {name}{padding} [{bar:.<BAR$}] {:>3}% -> {:>3}%{role}{series}", disk.now, disk.after.min(999))
+    format!(
+        "  {name}{padding} [{bar:.<BAR_CELLS$}] {:>3}% -> {:>3}%{role}{series}",
+        disk.now,
+        disk.after.min(999)
+    )
 }
 
 /// Returns the name of the disk's host, or else of its node, truncated to fit.
@@ -52,7 +57,7 @@ fn short_name(disk: &DiskUse) -> String {
 }
 
 fn percent_to_cells(percent: u32) -> usize {
-    (percent.min(100) as usize * BAR + 50) / 100
+    (percent.min(100) as usize * BAR_CELLS + 50) / 100
 }
 
 #[cfg(test)]
@@ -65,6 +70,8 @@ mod tests {
         serde_json::from_value(json!({ "host": host, "role": role, "now": now, "after": after })).unwrap()
     }
 
+    /// The figures are percent used, now and afterwards. db4 does not change, and db3 is not among the two
+    /// fullest that stay, so both are left out.
     #[test]
     fn disk_bars_show_added_and_freed_space() {
         let all = [
@@ -87,6 +94,7 @@ mod tests {
     #[test]
     fn many_long_names_fit_six_lines_of_eighty_columns() {
         let mut all = vec![disk(&"long-name.".repeat(9), "leaves", 100, 0); 9];
+        // The only disk that stays must be shown, even with a forecast of 1400 %.
         all.push(disk("db1", "stays", 90, 1400));
         let lines = disks(&all);
         assert!(lines.len() == 6 && lines[5].contains("db1"), "{lines:#?}");

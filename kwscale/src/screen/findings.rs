@@ -93,7 +93,7 @@ impl Checked<'_> {
         }
     }
 
-    /// With fewer than three members, every zone lacks nodes too.
+    /// Returns `true` for a finding that zones lack nodes, if too few members remain anyway.
     fn only_repeats_another(&self, finding: &Finding) -> bool {
         let has_too_few_members =
             |other: &Finding| other.check == "members-remain" && other.severity == Severity::Refuse;
@@ -112,7 +112,8 @@ fn omitted_findings_line(severity: Severity, omitted: usize, total: usize) -> St
     format!("{omitted}{more} {what}: --verbose shows {them}\n")
 }
 
-/// Appends `texts` until one does not fit. Returns the number that were omitted.
+/// Appends `texts` until one does not fit, and returns the number that were omitted. `fits` gets the index of
+/// each, and the whole text with it appended.
 pub(super) fn add_what_fits(
     text: &mut String,
     texts: impl ExactSizeIterator<Item = String>,

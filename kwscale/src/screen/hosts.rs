@@ -229,11 +229,11 @@ fn describe_certificates(dir: &CertificateDirectory) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::keep;
+    use crate::screen::tests::assert_screen;
 
     #[test]
     fn host_report_matches_snapshots() {
         let facts = serde_json::from_str(include_str!("../../tests/data/host-of-a-lab.json")).unwrap();
-        keep("hosts", |_| host_section(&"n2".into(), &facts));
+        assert_screen("hosts", |_| host_section(&"n2".into(), &facts));
     }
 }

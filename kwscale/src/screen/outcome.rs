@@ -229,8 +229,9 @@ mod tests {
     use kwdb_scale::{Cure, Outlook};
 
     use super::*;
-    use crate::screen::tests::{a_ledger, global, keep};
+    use crate::screen::tests::{ALL_RECORDS, a_ledger, assert_screen, global};
 
+    /// Renders `end` for an operation that took 192 s, with at most `evidence` lines about a stop.
     fn ending(ledger: &Ledger, end: &End, evidence: usize) -> String {
         let mut outlook = Outlook::default();
         if matches!(end, End::Stopped(_)) {
@@ -246,26 +247,28 @@ mod tests {
 
     #[test]
     fn operation_results_match_snapshots() {
-        let done = a_ledger("memory/journal-scale-out.jsonl", usize::MAX);
+        let done = a_ledger("memory/journal-scale-out.jsonl", ALL_RECORDS);
         let proof = End::Done(done.notes.clone());
-        keep("ending", |_| ending(&done, &proof, usize::MAX));
+        assert_screen("ending", |_| ending(&done, &proof, usize::MAX));
         let text = ending(&done, &proof, usize::MAX);
         assert!(text.starts_with("done in 3 min 12 s: ") && text.lines().count() == 2, "{text}");
 
-        let cut = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", usize::MAX);
+        let cut = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         let stopped = |reason, message: &str, why: Vec<String>| {
             let evidence = [why, cut.standing(reason)].concat();
             End::Stopped(Stopped { reason, message: message.to_owned(), evidence, next: Vec::new() })
         };
         let end = stopped(StopReason::Cancelled, "on request; nothing was undone", Vec::new());
-        keep("stop_on_request", |_| ending(&cut, &end, usize::MAX));
+        assert_screen("stop_on_request", |_| ending(&cut, &end, usize::MAX));
 
         let ranges: Vec<String> = (60..90)
             .map(|range| format!("r{range} at /Table/{range} of shop.orders on s1, s2, s6"))
             .collect();
         let message = "30 replicas on node 6 have not moved for 10m; no other store takes them";
         let end = stopped(StopReason::Stalled, message, ranges);
-        keep("stop_stalled", |size| render_to_fit(Some(size), 1, |evidence| ending(&cut, &end, evidence)));
+        assert_screen("stop_stalled", |size| {
+            render_to_fit(Some(size), 1, |evidence| ending(&cut, &end, evidence))
+        });
     }
 
     #[test]

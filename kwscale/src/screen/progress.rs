@@ -92,6 +92,7 @@ impl TerminalDisplay {
         self.bar.println(wrap(&safe(text), columns));
     }
 
+    /// Updates the status line with an event, or prints the event above it if it should stay visible.
     fn show_event(&mut self, event: &Event, columns: usize) {
         // Skip the initial snapshot: the step events repeat its content.
         let Event::Progress { progress, .. } = event else { return };
@@ -126,7 +127,7 @@ impl TerminalDisplay {
                 self.activity = None;
             }
             Progress::Detail { .. } if !self.verbose => {}
-            // A note or the result tells the same.
+            // A note or the result has the text of each warning too.
             Progress::Warning { .. } => {}
             // The title of the step already says this.
             Progress::Acting { act: Act::Mark { .. } | Act::MarkGone { .. } } => {}

@@ -38,7 +38,8 @@ const MOVABLE_COLUMNS: [&str; 5] = ["build", "locality", "draining", "available"
 pub(crate) struct Report<'a>(pub(crate) &'a Status);
 
 impl Report<'_> {
-    /// Returns a table of nodes, followed by a summary of ranges and settings.
+    /// Returns a table of nodes, followed by a summary of ranges and settings. `is_busy` says that an
+    /// operation holds the lock.
     pub(crate) fn text(&self, global: &Global, is_busy: bool, verbose: bool) -> String {
         self.text_at(global, is_busy, verbose, stdout_size().map(|page| page.columns))
     }
@@ -226,6 +227,7 @@ impl Report<'_> {
     }
 }
 
+/// Turns a start command of `kwbase`, such as `start-single-replica`, into the name of its mode.
 fn describe_start_mode(command: &str) -> &str {
     if command == "start" { "multi-replica" } else { command.trim_start_matches("start-") }
 }
@@ -376,10 +378,11 @@ mod tests {
     use kwdb_scale_core::policy::Policy;
 
     use super::*;
-    use crate::screen::tests::{a_plan, global, sample};
+    use crate::screen::tests::{a_plan, sample, status_text};
 
     #[test]
     fn status_offers_to_remove_dead_nodes_together_where_every_quorum_and_three_members_remain() {
+        // The sample has five members, of which two die.
         let mut observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
         let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
         for id in [3, 4] {
@@ -393,19 +396,23 @@ mod tests {
         // No command may be offered to stop this node: it would be refused while members are down.
         status.removed_running.push(NodeId(6));
 
-        for (unavailable, first, offers) in
-            [(0, NodeClass::Member, 1), (1, NodeClass::Member, 0), (0, NodeClass::Removed, 0)]
-        {
-            status.nodes[0].class = first;
-            status.ranges.as_mut().unwrap().unavailable = unavailable;
-
-            let text = Report(&status).text_at(&global(), false, false, None);
+        let assert_offers = |status: &Status, count: usize| {
+            let text = status_text(status, None);
             assert!(text.contains("n3 (node 3), n4 (node 4) are down"), "{text}");
-            assert_eq!(
-                ["kwscale", "scale-in 3 4 --gone"].map(|words| text.matches(words).count()),
-                [offers; 2],
-                "{text}"
-            );
-        }
+            assert_eq!(text.matches("scale-in 3 4 --gone").count(), count, "{text}");
+            assert_eq!(text.matches("kwscale").count(), count, "no other command is offered: {text}");
+        };
+
+        // Three members remain, and every range has its quorum.
+        status.ranges.as_mut().unwrap().unavailable = 0;
+        assert_offers(&status, 1);
+
+        let mut without_quorum = status.clone();
+        without_quorum.ranges.as_mut().unwrap().unavailable = 1;
+        assert_offers(&without_quorum, 0);
+
+        let mut with_two_members = status;
+        with_two_members.nodes[0].class = NodeClass::Removed;
+        assert_offers(&with_two_members, 0);
     }
 }

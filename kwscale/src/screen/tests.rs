@@ -21,6 +21,7 @@ use crate::terminal::text::{Size, render_to_fit, safe, width, wrap};
 /// The smallest terminal that the output must fit without scrolling, and a wide one.
 const SIZES: [Size; 2] = [Size { columns: 80, lines: 24 }, Size { columns: 120, lines: 40 }];
 
+/// Reads a file that the release c5fa08c wrote.
 pub(crate) fn sample(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/compat/c5fa08c").join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
@@ -29,6 +30,9 @@ pub(crate) fn sample(name: &str) -> String {
 pub(crate) fn a_plan(name: &str) -> Plan {
     Plan::from_json(&sample(name)).unwrap()
 }
+
+/// Makes `a_ledger` replay a whole journal.
+pub(crate) const ALL_RECORDS: usize = usize::MAX;
 
 /// Replays up to `records` records of a sample journal.
 pub(crate) fn a_ledger(name: &str, records: usize) -> Ledger {
@@ -50,9 +54,16 @@ pub(crate) fn global() -> Global {
     Global { cluster: PathBuf::from("orders.toml"), format: Format::Text, verbose: false }
 }
 
+/// Renders a status while no operation runs, without `--verbose`.
+pub(crate) fn status_text(status: &kwdb_scale::Status, columns: Option<usize>) -> String {
+    let is_busy = false;
+    let verbose = false;
+    Report(status).text_at(&global(), is_busy, verbose, columns)
+}
+
 /// Renders a screen for both terminal sizes, asserts that it fits, and compares it with its snapshot.
 #[track_caller]
-pub(crate) fn keep(name: &str, write: impl Fn(Size) -> String) {
+pub(crate) fn assert_screen(name: &str, write: impl Fn(Size) -> String) {
     for size in SIZES {
         let text = wrap(&safe(&write(size)), size.columns);
         let is_command = |line: &str| line.trim_start().starts_with("kwscale ");
@@ -74,13 +85,15 @@ fn plans_match_snapshots() {
         ("plan_certificates", "memory/plan-certificates.json"),
     ] {
         let made = a_plan(file);
-        keep(name, |size| {
-            render_to_fit(Some(size), 4, |evidence| {
+        assert_screen(name, |size| {
+            let lines_for_apply_command = 4;
+            render_to_fit(Some(size), lines_for_apply_command, |evidence| {
                 plan(&made, &cluster_name(Some("orders")), &[], false, evidence)
             })
         });
     }
     let made = a_plan("lab/plan-scale-in.json");
+    // Verbose output has the general notes too, and so does not point to `--verbose`.
     let verbose = plan(&made, &cluster_name(None), &[], true, usize::MAX);
     assert!(verbose.contains("info [note-rejoin]") && !verbose.contains("--verbose"), "{verbose}");
 }
@@ -103,7 +116,7 @@ fn confirmation_prompts_match_snapshots() {
         }
         let forecast = ["moves 4.2 GiB of data; the fullest disk is then 61 % full", "takes about 12 min"];
         let forecast = forecast.map(str::to_owned);
-        keep(name, |size| {
+        assert_screen(name, |size| {
             let (text, question) = question(
                 &made,
                 Path::new("plan.json"),
@@ -186,11 +199,12 @@ fn refusals_match_snapshots() {
         render_to_fit(Some(size), 1, |evidence| checked.text(evidence))
     };
 
-    keep("refusal", |size| screen(&findings, size));
+    assert_screen("refusal", |size| screen(&findings, size));
     let many: Vec<Finding> = std::iter::repeat_n(findings, 4).flatten().collect();
-    keep("refusal_for_many_reasons", |size| screen(&many, size));
+    assert_screen("refusal_for_many_reasons", |size| screen(&many, size));
 }
 
+/// `observation` has five live members. In `after`, node 5 is removed.
 #[test]
 fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
     let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
@@ -203,7 +217,7 @@ fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
         ("safe_to_wipe_yes", safe_to_wipe_with(&after, &Default::default(), &of(&[5]))),
         ("safe_to_wipe_no", safe_to_wipe_with(&observation, &Default::default(), &of(&[4]))),
     ] {
-        keep(name, |_| answer(&given, &names));
+        assert_screen(name, |_| answer(&given, &names));
     }
 }
 
@@ -212,21 +226,17 @@ fn status_matches_snapshots() {
     let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
     let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
     let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
-    keep("status", |size| Report(&status).text_at(&global(), false, false, Some(size.columns)));
-    assert!(Report(&status).text_at(&global(), false, false, None).contains("locality"));
+    assert_screen("status", |size| status_text(&status, Some(size.columns)));
+    assert!(status_text(&status, None).contains("locality"));
     let mut observation = observation;
     let node = observation.nodes.get_mut(&NodeId(3)).unwrap();
     node.class = NodeClass::Dead;
     node.is_live = Fact::Known(false);
     let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
-    keep("status_with_a_dead_node", |size| {
-        Report(&status).text_at(&global(), false, false, Some(size.columns))
-    });
+    assert_screen("status_with_a_dead_node", |size| status_text(&status, Some(size.columns)));
     for id in [4, 5] {
         observation.nodes.get_mut(&NodeId(id)).unwrap().class = NodeClass::Removed;
     }
     let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
-    keep("status_with_removed_nodes", |size| {
-        Report(&status).text_at(&global(), false, false, Some(size.columns))
-    });
+    assert_screen("status_with_removed_nodes", |size| status_text(&status, Some(size.columns)));
 }

@@ -22,6 +22,8 @@ pub(crate) enum WayToFinish {
     None,
 }
 
+/// Warns that nothing guards the decommission of `nodes`, while `ranges` ranges have yet to drop replicas.
+/// `down` are the dead members.
 pub(crate) fn warning(nodes: &[NodeId], ranges: usize, down: &[NodeId]) -> String {
     let danger = match down {
         [] => "If a member goes down now, KWDB removes live replicas".to_owned(),
@@ -72,17 +74,22 @@ pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{a_ledger, global, keep};
+    use crate::screen::tests::{ALL_RECORDS, a_ledger, assert_screen, global};
 
     #[test]
     fn dead_member_is_not_called_a_possibility() {
-        let text = warning(&[NodeId(5)], 38, &[NodeId(3)]);
+        let leaving = [NodeId(5)];
+        let shrinking_ranges = 38;
+        let dead = [NodeId(3)];
+
+        let text = warning(&leaving, shrinking_ranges, &dead);
         assert!(text.contains("now, because node 3 is down") && !text.contains("If a member"), "{text}");
     }
 
+    /// The journal ends while a node is marked. A plan shrinks ranges if it has the finding `factor-shrinks`.
     #[test]
     fn journal_warns_only_if_its_mark_shrinks_ranges() {
-        let mut ledger = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", usize::MAX);
+        let mut ledger = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         for (check, warns) in [("factor-shrinks", true), ("another", false)] {
             for finding in &mut std::sync::Arc::make_mut(&mut ledger.plan).findings {
                 finding.check = check.to_owned();
@@ -94,6 +101,6 @@ mod tests {
     #[test]
     fn advice_to_resume_or_take_over_matches_snapshots() {
         let text = |way| warning(&[NodeId(5)], 38, &[]) + &advice(&global(), None, &[NodeId(5)], way);
-        keep("unwatched", |_| [WayToFinish::Resume, WayToFinish::TakeOver].map(text).join("\n\n"));
+        assert_screen("unwatched", |_| [WayToFinish::Resume, WayToFinish::TakeOver].map(text).join("\n\n"));
     }
 }

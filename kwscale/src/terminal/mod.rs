@@ -103,17 +103,17 @@ impl Ui {
 
     /// Prints text to standard output. On a terminal, long lines are wrapped.
     pub(crate) fn show(&self, text: impl Display) {
-        self.write(&for_screen(&text.to_string(), self.stdout_size(), self.colour_out));
+        self.write_stdout(&for_screen(&text.to_string(), self.stdout_size(), self.colour_out));
     }
 
     /// Prints text to standard output without wrapping, and adds a final newline if it lacks one.
     pub(crate) fn print(&self, text: impl Display) {
         let text = text.to_string();
         let text = if self.stdout_size().is_some() { safe(&text) } else { text };
-        self.write(&text);
+        self.write_stdout(&text);
     }
 
-    fn write(&self, text: &str) {
+    fn write_stdout(&self, text: &str) {
         let end = if text.ends_with('\n') { "" } else { "\n" };
         let mut out = std::io::stdout().lock();
         let written = write!(out, "{text}{end}").and_then(|()| out.flush());
@@ -257,6 +257,8 @@ mod tests {
         assert_eq!(table(&["id", "class"], &rows), "id  class\n1   member\n10  ?\n");
     }
 
+    /// Without a size, the output is a pipe, and is only escaped. `refusedly` is no severity, and gets no
+    /// colour.
     #[test]
     fn colours_and_wraps_text_only_for_a_terminal() {
         let text = "refused [x] a\u{1b}[2J b\nrefusedly\n";
@@ -270,6 +272,7 @@ mod tests {
 
     #[test]
     fn clips_the_middle_of_a_very_long_line() {
+        // About 1,500 characters are kept at each end of the line.
         let text = clip_long_lines(&format!("short\nerror: {}; cure\nshort", "数".repeat(1_000_000)));
         assert!(
             text.starts_with("short\nerror: 数")

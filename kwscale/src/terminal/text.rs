@@ -52,6 +52,8 @@ pub(crate) fn wrap(text: &str, columns: usize) -> String {
     out
 }
 
+/// Appends one wrapped line to `out`. Its continuations are aligned after a list number or the leading
+/// columns of a table, and are otherwise indented by two more spaces.
 fn wrap_line(line: &str, columns: usize, out: &mut String) {
     let (prefix, rest) = split_prefix(line);
     let indent = if prefix.trim().is_empty() { width(prefix) + 2 } else { width(prefix) };

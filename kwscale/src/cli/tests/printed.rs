@@ -28,6 +28,7 @@ fn read_from_file(dir: &Path, text: &str) -> [Option<SignedDuration>; 3] {
 proptest! {
     #![proptest_config(property::config(256))]
 
+    /// Every printed form of a duration is accepted by options and by the file. Rounding may cost a quarter.
     #[test]
     fn durations(seconds in prop_oneof![1..200_i64, 200..90_000_i64, 90_000..30_000_000_i64]) {
         let dir = tempfile::tempdir().unwrap();
@@ -42,6 +43,7 @@ proptest! {
         }
     }
 
+    /// A printed size is accepted as a size and as a rate. Rounding may cost about 5 %.
     #[test]
     fn sizes(digits in 1024..2048_u64, power in 10..30) {
         let bytes = digits << power;
@@ -53,6 +55,7 @@ proptest! {
         }
     }
 
+    /// Every printed form of a time is accepted by `--until`, and means the same minute.
     #[test]
     fn times(minutes in prop_oneof![5..1_440_i64, 1_440..500_000_i64]) {
         let at = Timestamp::now() + SignedDuration::from_mins(minutes);
@@ -62,6 +65,7 @@ proptest! {
     }
 }
 
+/// A list that is printed as `n3, n5` can be pasted, with or without quotes.
 #[test]
 fn lists_of_names() {
     for names in [&["n3,", "n5"][..], &["n3, n5"]] {

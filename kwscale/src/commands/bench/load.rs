@@ -13,11 +13,12 @@ use super::session::Session;
 use crate::failure::Failure;
 
 /// The size of a row. Its text repeats, so that the stores stay small.
-const ROW: u64 = 8192;
+const ROW_BYTES: u64 = 8192;
 const ROWS_AT_ONCE: u64 = 128;
 /// The client's pause between two statements.
 const THINKING: Duration = Duration::from_millis(50);
 
+/// Runs statements with `kwbase sql` on the lab's first node.
 fn sql(lab: &Lab, statements: &[String]) -> Result<(), LabError> {
     let host = format!(
         "--host={}",
@@ -33,7 +34,7 @@ fn relocate(lab: &Lab, statement: String) -> Result<(), LabError> {
     run().or_else(|_| run()).or_else(|_| run())
 }
 
-fn store(node: u64) -> String {
+fn store_id_subquery(node: u64) -> String {
     format!("(SELECT store_id FROM kwdb_internal.kv_store_status WHERE node_id = {node})")
 }
 
@@ -43,8 +44,8 @@ pub(super) fn spread_leases(lab: &Lab, ranges: u32, range_size: u64) -> Result<(
     let statement = |range: u64| {
         format!(
             "ALTER TABLE big EXPERIMENTAL_RELOCATE LEASE SELECT {}, {}",
-            store(range % 3 + 1),
-            range * (range_size / ROW)
+            store_id_subquery(range % 3 + 1),
+            range * (range_size / ROW_BYTES)
         )
     };
     (0..u64::from(ranges)).try_for_each(|range| relocate(lab, statement(range)))
@@ -54,20 +55,21 @@ pub(super) fn spread_leases(lab: &Lab, ranges: u32, range_size: u64) -> Result<(
 pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<(), LabError> {
     let sql = |statements: &[String]| sql(lab, statements);
     sql(&["CREATE TABLE client (k INT PRIMARY KEY, v INT)".to_owned()])?;
-    let Some(rows) = range_size.map(|bytes| bytes / ROW) else { return Ok(()) };
+    let Some(rows) = range_size.map(|bytes| bytes / ROW_BYTES) else { return Ok(()) };
     let ranges = u64::from(ranges);
     sql(&[
         "CREATE TABLE big (k INT PRIMARY KEY, v STRING)".to_owned(),
         format!("ALTER TABLE big SPLIT AT SELECT generate_series(0, {}) * {rows}", ranges - 1),
     ])?;
     for range in 0..ranges {
+        // Two replicas rotate over nodes 1 to 3. A fourth node gets the third of 11 ranges in 12.
         let is_on_fourth = lab.info().hosts.len() > 3 && range % 12 != 11;
         let nodes = [range % 3 + 1, (range + 1) % 3 + 1, if is_on_fourth { 4 } else { (range + 2) % 3 + 1 }];
         relocate(
             lab,
             format!(
                 "ALTER TABLE big EXPERIMENTAL_RELOCATE SELECT ARRAY[{}], {}",
-                nodes.map(store).join(", "),
+                nodes.map(store_id_subquery).join(", "),
                 range * rows
             ),
         )?;

@@ -90,7 +90,8 @@ async fn make_lab(ui: &Ui, args: &BenchArgs, nodes: usize, signals: &mut StopSig
     made.map(drop)
 }
 
-/// Runs both methods `--runs` times. Returns the median run of each by `key`, and all runs.
+/// Runs both methods `--runs` times. Returns the median run of the documented commands, that of kwscale, and
+/// all pairs of runs. `key` gives the seconds by which runs are ranked.
 async fn compare<W: Clone>(
     ui: &Ui,
     rig: &Rig<'_>,

@@ -21,8 +21,8 @@ pub(super) struct Finished {
 
 /// Runs a program to its end. Dropping the future kills it.
 pub(super) async fn finished(program: &Path, arguments: &[&str]) -> Result<Finished, Failure> {
-    let said = || format!("{} {}", program.display(), arguments.join(" "));
-    let failed = |e: std::io::Error| Failure::other(format!("{} cannot be run: {e}", said()));
+    let command_line = || format!("{} {}", program.display(), arguments.join(" "));
+    let failed = |e: std::io::Error| Failure::other(format!("{} cannot be run: {e}", command_line()));
     let mut command = tokio::process::Command::new(program);
     command
         .args(arguments)
@@ -32,39 +32,44 @@ pub(super) async fn finished(program: &Path, arguments: &[&str]) -> Result<Finis
         .kill_on_drop(true);
     let mut child = command.spawn().map_err(failed)?;
     let mut noticed = None;
-    let mut printed = String::new();
-    let mut told = String::new();
+    let mut stdout_text = String::new();
+    let mut stderr_text = String::new();
     let stdout = child.stdout.take();
     let stderr = child.stderr.take();
-    let telling = async {
+    let reading_stderr = async {
         match stderr {
-            Some(mut stderr) => stderr.read_to_string(&mut told).await,
+            Some(mut stderr) => stderr.read_to_string(&mut stderr_text).await,
             None => Ok(0),
         }
     };
-    let printing = async {
+    let reading_stdout = async {
         let Some(stdout) = stdout else { return Ok(()) };
         let mut lines = BufReader::new(stdout).lines();
         while let Some(line) = lines.next_line().await? {
             if let Ok(Progress::Replicas { left: 0, .. }) = serde_json::from_str(&line) {
                 noticed.get_or_insert_with(Instant::now);
             }
-            printed.push_str(&line);
-            printed.push('\n');
+            stdout_text.push_str(&line);
+            stdout_text.push('\n');
         }
         Ok(())
     };
     let reading = async {
-        tokio::try_join!(printing, telling)?;
+        tokio::try_join!(reading_stdout, reading_stderr)?;
         child.wait().await
     };
     let status = timeout(LONGEST, reading).await;
-    let status = status
-        .map_err(|_| Failure::other(format!("{} did not end within {} s", said(), LONGEST.as_secs())))?;
+    let status = status.map_err(|_| {
+        Failure::other(format!("{} did not end within {} s", command_line(), LONGEST.as_secs()))
+    })?;
     let status = status.map_err(failed)?;
     if status.success() {
         Ok(Finished { at: Instant::now(), noticed })
     } else {
-        Err(Failure::other(format!("{} ended with {status}:\n{printed}{}", said(), told.trim_end())))
+        Err(Failure::other(format!(
+            "{} ended with {status}:\n{stdout_text}{}",
+            command_line(),
+            stderr_text.trim_end()
+        )))
     }
 }

@@ -67,8 +67,14 @@ struct Report {
 
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     let key = Measurement::least_at_risk_s;
-    let (documented, kwscale, runs) =
-        compare(ui, rig, async || documented(ui, rig).await, async || ours(ui, rig).await, key).await?;
+    let (documented, kwscale, runs) = compare(
+        ui,
+        rig,
+        async || measure_documented(ui, rig).await,
+        async || measure_kwscale(ui, rig).await,
+        key,
+    )
+    .await?;
 
     let ratio = kwscale.at_risk_s.map(|ours| ours / documented.least_at_risk_s());
     let schema = "kwscale.bench-repair/v1";
@@ -100,7 +106,7 @@ impl Report {
 }
 
 /// Runs the steps of KWDB's manual: `start --join` and `node decommission`.
-async fn documented(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
+async fn measure_documented(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let leases = kill_last_member(ui, rig).await?;
 
     let host = format!("--host={}", rig.first.address);
@@ -108,16 +114,17 @@ async fn documented(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
         rig.start_last().await?;
         rig.kwbase(&["node", "decommission", &rig.members.to_string(), &host]).await.map(drop)
     };
-    watched(rig, leases, async { timeout(LONGEST_BASELINE, commands).await.unwrap_or(Ok(())) }).await
+    measure_during(rig, leases, async { timeout(LONGEST_BASELINE, commands).await.unwrap_or(Ok(())) }).await
 }
 
-async fn ours(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
+/// Kills a member and replaces it with kwscale. Fails if that leaves a setting changed.
+async fn measure_kwscale(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let before = rig.cluster.observe().await?.settings;
     let leases = kill_last_member(ui, rig).await?;
 
     let change = Change::replace([rig.members.to_string().as_str()], [rig.last.name.as_str()]).gone();
     let (_, apply) = rig.plan(change).await?;
-    let measurement = watched(rig, leases, apply).await?;
+    let measurement = measure_during(rig, leases, apply).await?;
 
     let after = rig.cluster.observe().await?.settings;
     if after != before {
@@ -128,7 +135,7 @@ async fn ours(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
     Ok(measurement)
 }
 
-/// In a lab, a store has the id of its node.
+/// Returns the store of the last member. In a lab, a store has the id of its node.
 fn last_store(rig: &Rig<'_>) -> StoreId {
     StoreId(rig.members as u32)
 }
@@ -171,6 +178,7 @@ async fn share_leases(rig: &Rig<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Picks one replica by the range's id, so that the picks are spread over the stores.
 fn chosen_holder(range: &RangeRow) -> Option<StoreId> {
     let turn = (range.range_id.0 as usize).checked_rem(range.replicas.len())?;
     range.replicas.get(turn).copied()
@@ -184,6 +192,7 @@ async fn top_up_leases(rig: &Rig<'_>) -> Result<(), Failure> {
 
     let movable =
         rows.iter().filter(|row| row.lease_store != Some(store) && row.range.table.as_deref() == Some("kv"));
+    // In a start key, the row's primary key follows `/1/`, the id of the primary index.
     let keys = movable.filter_map(|row| Some(row.range.start_key.split_once("/1/")?.1));
     let moves = Vec::from_iter(keys.take(missing).map(|key| format!("({}, {key})", store.0)));
     if moves.is_empty() {
@@ -213,7 +222,7 @@ fn count_leases(rig: &Rig<'_>, rows: &[MoveRow]) -> usize {
 }
 
 /// Runs `work`, and counts the live replicas of each range meanwhile.
-async fn watched<T>(
+async fn measure_during<T>(
     rig: &Rig<'_>,
     leases: usize,
     work: impl Future<Output = Result<T, Failure>>,

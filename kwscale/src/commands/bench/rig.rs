@@ -31,7 +31,7 @@ const REVIEW_PATIENCE: Duration = Duration::from_secs(60);
 /// The cluster counts as settled once its replica counts have not changed for this long.
 const SETTLED: Duration = Duration::from_secs(30);
 /// Deadline for a started cluster to accept the change.
-const FIT: &str = "5m";
+const HEALTH_DEADLINE: &str = "5m";
 
 pub(super) struct Rig<'a> {
     ui: Ui,
@@ -75,7 +75,7 @@ impl<'a> Rig<'a> {
             return Err(Failure::other("the cluster has no hosts"));
         };
         let file = lab::cluster_file(&info);
-        let control = control_file(&info);
+        let control = rpc_cluster_file(&info);
         let text = std::fs::read_to_string(&file)
             .map_err(|e| Failure::other(format!("{} cannot be read: {e}", file.display())))?;
         std::fs::write(&control, text.replacen("[cluster]\n", "[cluster]\ncontrol = \"rpc\"\n", 1))
@@ -93,7 +93,7 @@ impl<'a> Rig<'a> {
             Self { ui: *ui, args, sensors, info, cluster, first, last, members, ranges, bytes: None };
         rig.bytes = rig.bytes_on_last().await?;
         stop(&rig.info).await?;
-        copy(&rig.stores(), &copy_of(&rig.info), false).await?;
+        copy(&rig.stores(), &backup_directory(&rig.info), Direction::Save).await?;
         Ok(rig)
     }
 
@@ -110,7 +110,7 @@ impl<'a> Rig<'a> {
     /// Restarts the members from the copy, and waits until the change would be accepted.
     pub(super) async fn restore(&self) -> Result<(), Failure> {
         stop(&self.info).await?;
-        copy(&self.stores(), &copy_of(&self.info), true).await?;
+        copy(&self.stores(), &backup_directory(&self.info), Direction::Restore).await?;
         start(&self.info, &self.cluster, self.members).await?;
         if let Some(range_size) = self.args.relational_range_size() {
             let dir = self.info.dir.clone();
@@ -118,7 +118,9 @@ impl<'a> Rig<'a> {
             blocking(move || load::spread_leases(&Lab::open(&dir)?, count, range_size)).await?;
         }
         let change = if self.members < self.info.hosts.len() { "scale-out" } else { "scale-in" };
-        self.kwscale(&["check", "--wait-healthy", FIT, change, self.last.name.as_str()]).await.map(drop)
+        self.kwscale(&["check", "--wait-healthy", HEALTH_DEADLINE, change, self.last.name.as_str()])
+            .await
+            .map(drop)
     }
 
     /// Runs `kwbase` with the flag for the cluster's security.
@@ -141,7 +143,7 @@ impl<'a> Rig<'a> {
     async fn kwscale(&self, arguments: &[&str]) -> Result<Finished, Failure> {
         let program = std::env::current_exe()
             .map_err(|e| Failure::other(format!("cannot find the path of this program: {e}")))?;
-        let file = control_file(&self.info).display().to_string();
+        let file = rpc_cluster_file(&self.info).display().to_string();
         finished(&program, &[&["--cluster", file.as_str()], arguments].concat()).await
     }
 
@@ -221,17 +223,18 @@ impl<'a> Rig<'a> {
 
 /// Removes the files that a benchmark adds to its lab.
 pub(super) fn remove_files(info: &LabInfo) {
-    let _ = std::fs::remove_dir_all(copy_of(info));
-    for file in [control_file(info), plan_file(info)] {
+    let _ = std::fs::remove_dir_all(backup_directory(info));
+    for file in [rpc_cluster_file(info), plan_file(info)] {
         let _ = std::fs::remove_file(file);
     }
 }
 
-fn copy_of(info: &LabInfo) -> PathBuf {
+fn backup_directory(info: &LabInfo) -> PathBuf {
     info.dir.join("copy")
 }
 
-fn control_file(info: &LabInfo) -> PathBuf {
+/// Returns the path of a copy of the lab's `cluster.toml` that requires the admin RPC.
+fn rpc_cluster_file(info: &LabInfo) -> PathBuf {
     info.dir.join("bench.toml")
 }
 
@@ -290,7 +293,7 @@ async fn start(info: &LabInfo, cluster: &Cluster, members: usize) -> Result<(), 
     let begun = Instant::now();
     while begun.elapsed() < LONGEST {
         if let Ok(observation) = cluster.observe().await
-            && is_well(&observation, members)
+            && is_healthy_and_settled(&observation, members)
         {
             return Ok(());
         }
@@ -299,18 +302,27 @@ async fn start(info: &LabInfo, cluster: &Cluster, members: usize) -> Result<(), 
     Err(Failure::other("the cluster did not come back from its copy"))
 }
 
-fn is_well(observation: &Observation, members: usize) -> bool {
+fn is_healthy_and_settled(observation: &Observation, members: usize) -> bool {
     let live =
         observation.of_class(NodeClass::Member).filter(|n| n.is_healthy() == Fact::Known(true)).count();
     let health = range_health(observation, observation.counted_members(), &BTreeSet::new());
     live == members && matches!(health, Fact::Known(h) if h.is_good() && h.with_learners == 0)
 }
 
-/// Copies the stores into `dir`, or `back` from there.
-async fn copy(stores: &[PathBuf], dir: &Path, back: bool) -> Result<(), Failure> {
+#[derive(Clone, Copy)]
+enum Direction {
+    Save,
+    Restore,
+}
+
+/// Saves the stores into `dir`, or restores them from there.
+async fn copy(stores: &[PathBuf], dir: &Path, direction: Direction) -> Result<(), Failure> {
     for (i, store) in stores.iter().enumerate() {
         let aside = dir.join(i.to_string());
-        let (from, to) = if back { (aside, store.clone()) } else { (store.clone(), aside) };
+        let (from, to) = match direction {
+            Direction::Save => (store.clone(), aside),
+            Direction::Restore => (aside, store.clone()),
+        };
         let copied = tokio::task::spawn_blocking(move || {
             if to.exists() {
                 std::fs::remove_dir_all(&to)?;

@@ -14,8 +14,9 @@ use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
 use crate::failure::Failure;
 use crate::terminal::Ui;
 
-/// Once at most this many replicas are left, the ranges are polled at this shorter interval.
-const CLOSE: (u64, Duration) = (32, Duration::from_millis(200));
+/// Once at most this many replicas are left, the ranges are polled at `FAST_POLL`.
+const FEW_REPLICAS: u64 = 32;
+const FAST_POLL: Duration = Duration::from_millis(200);
 
 /// The measurements of one scale-in. Times are in seconds since its start.
 #[derive(Clone, Debug, Serialize)]
@@ -58,7 +59,8 @@ struct Report {
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     let key = |way: &Measurement| way.empty_s.unwrap_or(way.whole_s);
     let (documented, kwscale, runs) =
-        compare(ui, rig, async || documented(rig).await, async || ours(rig).await, key).await?;
+        compare(ui, rig, async || measure_documented(rig).await, async || measure_kwscale(rig).await, key)
+            .await?;
     let ratio = kwscale.whole_s / documented.whole_s.max(f64::MIN_POSITIVE);
     let ranges = rig.ranges;
     let bytes = rig.bytes;
@@ -113,7 +115,7 @@ impl Report {
 }
 
 /// Runs `work`, and counts the replicas on the leaving node meanwhile.
-async fn watched(
+async fn measure_during(
     rig: &Rig<'_>,
     work: impl Future<Output = Result<Finished, Failure>>,
 ) -> Result<Measurement, Failure> {
@@ -133,7 +135,7 @@ async fn watched(
             empty.get_or_insert_with(Instant::now);
         }
         fewest = ranges.iter().map(|r| r.replicas.len()).chain(fewest).min();
-        if left <= CLOSE.0 && empty.is_none() { CLOSE.1 } else { POLL }
+        if left <= FEW_REPLICAS && empty.is_none() { FAST_POLL } else { POLL }
     };
     let work = async { Ok((work.await?, Instant::now())) };
     let ((told, ended), latencies) = rig.watch(work, see).await?;
@@ -151,7 +153,7 @@ async fn watched(
 }
 
 /// Runs the steps of KWDB's manual: `node decommission`, `node status` and `quit`.
-async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
+async fn measure_documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let host = format!("--host={}", rig.first.address);
     let leaving = format!("--host={}", rig.last.address);
     let work = async {
@@ -160,10 +162,10 @@ async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
         rig.kwbase(&["quit", &leaving]).await?;
         Ok(told)
     };
-    watched(rig, work).await
+    measure_during(rig, work).await
 }
 
-async fn ours(rig: &Rig<'_>) -> Result<Measurement, Failure> {
+async fn measure_kwscale(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let (forecast, apply) = rig.plan(Change::remove([HOSTS.to_string().as_str()])).await?;
-    Ok(Measurement { forecast: Some(forecast), ..watched(rig, apply).await? })
+    Ok(Measurement { forecast: Some(forecast), ..measure_during(rig, apply).await? })
 }

@@ -54,7 +54,8 @@ struct Report {
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     let key = |way: &Measurement| way.spread_s.unwrap_or(f64::INFINITY);
     let (documented, kwscale, runs) =
-        compare(ui, rig, async || documented(rig).await, async || ours(rig).await, key).await?;
+        compare(ui, rig, async || measure_documented(rig).await, async || measure_kwscale(rig).await, key)
+            .await?;
     let ratio = kwscale.spread_s.zip(documented.spread_s).map(|(ours, theirs)| ours / theirs);
     let schema = "kwscale.bench-scale-out/v1";
     let report = Report { schema, ranges: rig.ranges, documented, kwscale, ratio, runs };
@@ -101,7 +102,7 @@ impl Report {
 
 /// Runs `work`, and tracks the replicas until the cluster settles. `rate` is the rate limit that `work` sets,
 /// if any.
-async fn watched<T>(
+async fn measure_during<T>(
     rig: &Rig<'_>,
     rate: Option<u64>,
     work: impl Future<Output = Result<T, Failure>>,
@@ -147,12 +148,12 @@ async fn watched<T>(
 }
 
 /// Runs the step of KWDB's manual: `kwbase start --join`.
-async fn documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
-    watched(rig, None, rig.start_last()).await
+async fn measure_documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
+    measure_during(rig, None, rig.start_last()).await
 }
 
-async fn ours(rig: &Rig<'_>) -> Result<Measurement, Failure> {
+async fn measure_kwscale(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let (forecast, apply) = rig.plan(Change::add([rig.last.name.as_str()])).await?;
     let rate = rig.args.rate.map(|rate| rate.bytes_per_second());
-    Ok(Measurement { forecast: Some(forecast), ..watched(rig, rate, apply).await? })
+    Ok(Measurement { forecast: Some(forecast), ..measure_during(rig, rate, apply).await? })
 }

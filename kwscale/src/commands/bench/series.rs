@@ -205,6 +205,8 @@ async fn count_replicas(session: &Session, cluster: &Cluster) -> Result<Vec<(u64
     Ok(counts)
 }
 
+/// Fails unless the replicas of each range agree, and the ranges add up to `expected` rows. `counts` has the
+/// id of each range, and the rows on each of its replicas.
 fn check_counts(counts: &[(u64, Vec<u64>)], expected: u64) -> Result<(), Failure> {
     if let Some((range, rows)) = counts.iter().find(|(_, rows)| rows.iter().min() != rows.iter().max()) {
         return Err(Failure::other(format!("the replicas of range {range} differ: they have {rows:?} rows")));
@@ -223,6 +225,7 @@ mod tests {
 
     #[test]
     fn proof_fails_if_the_counter_of_any_replica_is_wrong() {
+        // Of 12 rows, range 1 has 5, so each replica of range 2 must have 7.
         let passes = |rows: [u64; 3]| check_counts(&[(1, vec![5, 5, 5]), (2, rows.into())], 12).is_ok();
 
         assert!(passes([7, 7, 7]));

@@ -67,7 +67,8 @@ impl NextSteps {
     }
 }
 
-/// Gives no whole command, because only the operator can choose the new host.
+/// Says how to remove dead nodes. It gives no whole command, because only the operator can choose the new
+/// host.
 fn advise_repair(dead: &[NodeRef]) -> String {
     let names = Vec::from_iter(dead.iter().map(|node| quote(&as_argument(node)).to_string())).join(" ");
     format!(

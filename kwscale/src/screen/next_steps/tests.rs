@@ -26,7 +26,7 @@ enum Then {
 
 /// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead
 /// node that is **g**one.
-const TABLE: [(Option<StopReason>, [&str; 5]); 15] = [
+const EXPECTED_ACTIONS: [(Option<StopReason>, [&str; 5]); 15] = [
     (None, ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Refused), ["", "", "p", "", ""]),
     (Some(StopReason::Cancelled), ["ru", "u", "r", "r", "rug"]),
@@ -45,7 +45,7 @@ const TABLE: [(Option<StopReason>, [&str; 5]); 15] = [
 ];
 
 /// Returns a world in which n5 is marked, and the journal of the operation up to that point.
-async fn marked() -> (World, Vec<Record>) {
+async fn scale_in_after_its_mark() -> (World, Vec<Record>) {
     let world = World::started(5);
     let plan = Cluster::simulated(&world)
         .plan_within(Change::remove(["n5"]), Duration::from_secs(600))
@@ -60,7 +60,8 @@ async fn marked() -> (World, Vec<Record>) {
     (world, ports.journal.records().await.unwrap().into_iter().map(|record| record.record).collect())
 }
 
-async fn with_journals(world: &World, all: Vec<Vec<Record>>, lock: MemLock) -> Cluster {
+/// Returns a cluster with one journal for each list of records. Their ids are `0`, `1` and so on.
+async fn cluster_with_journals(world: &World, all: Vec<Vec<Record>>, lock: MemLock) -> Cluster {
     let journals = MemJournals::default();
     for (id, records) in all.into_iter().enumerate() {
         let journal = journals.open(&id.to_string()).await.unwrap();
@@ -83,9 +84,11 @@ fn letters(cures: &[Cure]) -> String {
     cures.iter().map(letter).collect()
 }
 
+/// Stops a scale-in for each reason, and lets each event follow. The expected actions are letters: a person,
+/// resume, undo, and replace a node that is gone.
 #[tokio::test]
 async fn the_library_and_the_program_offer_the_same_actions() {
-    let (original, records) = marked().await;
+    let (original, records) = scale_in_after_its_mark().await;
     let cases =
         [Then::Nothing, Then::Recommissioned, Then::NewerOperation, Then::UndoStarted, Then::MemberDied];
     for (column, then) in cases.into_iter().enumerate() {
@@ -98,7 +101,7 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             }
             _ => {}
         }
-        for (reason, expected) in TABLE {
+        for (reason, expected) in EXPECTED_ACTIONS {
             let mut ours = records.clone();
             ours.extend(
                 matches!(then, Then::UndoStarted).then_some(Record::CancelAsked { how: Cancel::Undo }),
@@ -110,7 +113,8 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             ours.extend(stopped.map(|stopped| Record::Ended { end: End::Stopped(stopped) }));
             let newer = matches!(then, Then::NewerOperation).then(|| records.clone());
             let cluster =
-                with_journals(&world, [ours].into_iter().chain(newer).collect(), MemLock::default()).await;
+                cluster_with_journals(&world, [ours].into_iter().chain(newer).collect(), MemLock::default())
+                    .await;
             let case = format!("{reason:?} and {then:?}");
             let expected = expected[column];
 
@@ -136,23 +140,27 @@ async fn the_library_and_the_program_offer_the_same_actions() {
 
 #[test]
 fn expected_actions_cover_every_stop_reason_in_the_schema() {
+    /// Finds the schema's list of stop reasons, which is the `enum` that contains `gate_closed`.
     fn reasons(schema: &Value) -> Option<&Vec<Value>> {
         let own = schema["enum"].as_array().filter(|words| words.contains(&"gate_closed".into()));
         let children = schema.as_object().into_iter().flat_map(|object| object.values());
         own.or_else(|| children.chain(schema.as_array().into_iter().flatten()).find_map(reasons))
     }
     let schema: Value = serde_json::from_str(include_str!("journal-v1.schema.json")).unwrap();
-    let ours: Vec<Value> =
-        TABLE.iter().filter_map(|(reason, _)| *reason).map(|reason| serde_json::json!(reason)).collect();
+    let ours: Vec<Value> = EXPECTED_ACTIONS
+        .iter()
+        .filter_map(|(reason, _)| *reason)
+        .map(|reason| serde_json::json!(reason))
+        .collect();
     assert_eq!(reasons(&schema), Some(&ours));
 }
 
 #[tokio::test]
 async fn operation_counts_as_running_while_another_process_holds_its_lock() {
-    let (world, records) = marked().await;
+    let (world, records) = scale_in_after_its_mark().await;
     let Record::Begun { plan } = records[0].clone() else { panic!("a journal starts with its plan") };
     let lock = MemLock::default();
-    let cluster = with_journals(&world, vec![records], lock.clone()).await;
+    let cluster = cluster_with_journals(&world, vec![records], lock.clone()).await;
     let why = async || cluster.history().await.unwrap().get("0").unwrap().why();
 
     let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
