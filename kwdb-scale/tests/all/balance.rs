@@ -6,12 +6,12 @@ use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{Change, Cluster, NodeId, Operation, PastStep};
 
-use crate::large::{until, world};
+use crate::large::{Layout, until};
 use crate::suspend::newest;
 
-/// Adds n4 to three nodes with time-series ranges of `mib` MiB, and returns when the wait for balance begins.
-async fn balancing(mib: u64) -> (World, Cluster, Operation) {
-    let world = world(1, 3, RangeKind::TimeSeries, 100, mib);
+/// Adds n4 to three nodes with time-series ranges, and returns when step 2, the wait for balance, begins.
+async fn add_n4_until_it_balances(range_mib: u64) -> (World, Cluster, Operation) {
+    let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 100, range_mib }.settled();
     world.add_host(SimHost::numbered(4));
 
     let cluster = Cluster::simulated(&world);
@@ -20,18 +20,20 @@ async fn balancing(mib: u64) -> (World, Cluster, Operation) {
     (world, cluster, operation)
 }
 
-async fn wait_for_balance(cluster: &Cluster) -> PastStep {
+/// Returns the record of the wait for balance, which is the second step of the newest operation.
+async fn balance_step(cluster: &Cluster) -> PastStep {
     newest(cluster).await.steps().get(1).unwrap().clone()
 }
 
 #[tokio::test]
 async fn copies_that_fail_are_named_and_are_no_progress() {
-    let (world, cluster, operation) = balancing(512).await;
+    let range_mib = 512;
+    let (world, cluster, operation) = add_n4_until_it_balances(range_mib).await;
     world.cluster().refuse_series(NodeId(4), true);
     operation.wait().await.unwrap();
 
     // Failed copies do not prolong the wait. It gives up, and the scale-out is still done.
-    let step = wait_for_balance(&cluster).await;
+    let step = balance_step(&cluster).await;
     assert!(step.took.as_mins() < 60, "{step:?}");
     assert!(
         step.note.as_ref().unwrap().contains("not balanced, because copies to n4 (node 4) fail"),
@@ -42,12 +44,13 @@ async fn copies_that_fail_are_named_and_are_no_progress() {
 #[tokio::test]
 async fn wait_names_a_member_that_died_and_continues_when_it_is_back() {
     for (host, cause) in [("n2", "n2 (node 2) is down"), ("n4", "n4 (node 4) is down")] {
-        let (world, cluster, operation) = balancing(64).await;
+        let range_mib = 64;
+        let (world, cluster, operation) = add_n4_until_it_balances(range_mib).await;
         world.kill(host);
 
         let stopped = operation.wait().await.unwrap_err();
         assert!(stopped.to_string().contains(cause), "{stopped}");
-        assert_eq!(wait_for_balance(&cluster).await.ended, None);
+        assert_eq!(balance_step(&cluster).await.ended, None);
 
         world.restart(host);
         world.advance(Duration::from_secs(10));

@@ -16,8 +16,7 @@ use kwdb_scale_sim::model::TableSpec;
 
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Returns five members and the empty host n6.
-fn world() -> World {
+fn five_members_and_empty_n6() -> World {
     let world = World::started(5);
     world.add_host(SimHost::numbered(6));
     world
@@ -32,6 +31,7 @@ async fn start_removing_n5(cluster: &Cluster) -> Operation {
     remove_until_marked(cluster, &["n5"]).await
 }
 
+/// Starts removing `hosts`, and returns when the first step has marked them as decommissioning.
 async fn remove_until_marked(cluster: &Cluster, hosts: &[&str]) -> Operation {
     let operation = cluster.start(plan(cluster, Change::remove(hosts.iter().copied())).await).await.unwrap();
     let mut events = operation.events();
@@ -52,7 +52,7 @@ async fn wait_until_n6_listens(world: &World, operation: &Operation) {
 
 #[tokio::test]
 async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
 
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
     let mut events = operation.events();
@@ -73,6 +73,7 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     operation.wait().await.unwrap();
     assert!(cluster.unfinished().await.unwrap().is_empty());
 
+    // The history names the signer, or else `user@machine`.
     let history = cluster.history().await.unwrap();
     let [newest, oldest] = history.operations().collect::<Vec<_>>().try_into().unwrap();
     assert_eq!(newest.by(), Some("张伟 / night shift"));
@@ -90,13 +91,13 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
 
 #[tokio::test]
 async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     let cluster = Cluster::simulated(&world);
 
     let stopped = start_removing_n5(&cluster).await.stop().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::Cancelled));
     assert!(stopped.cures().contains(&Cure::Resume(stopped.id().to_owned())));
-    assert_eq!(format!("{stopped:?}"), stopped.to_string(), "main prints it");
+    assert_eq!(format!("{stopped:?}"), stopped.to_string(), "`main` prints errors with `Debug`");
 
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     assert_eq!((paused.why(), paused.past().id()), (Why::Paused, stopped.id()));
@@ -129,7 +130,7 @@ fn service_runtime() -> tokio::runtime::Runtime {
 /// Dropping the runtime simulates a killed process: the task ends without recording anything.
 #[test]
 fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
     let first_life = service_runtime();
     let operation = first_life.block_on(start_removing_n5(&cluster));
     drop(first_life);
@@ -152,7 +153,7 @@ fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
 /// to clear or stop it.
 #[test]
 fn crash_during_a_join_is_cured_by_resuming() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     let first_life = service_runtime();
 
     first_life.block_on(async {
@@ -181,7 +182,7 @@ fn crash_during_a_join_is_cured_by_resuming() {
 
 #[tokio::test]
 async fn undo_keeps_a_node_that_joined_and_then_died_as_a_member() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     let address = SimHost::numbered(6).address;
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
@@ -219,7 +220,7 @@ async fn undo_does_not_recommission_an_empty_node_that_is_down() {
 
 #[tokio::test]
 async fn wait_returns_an_error_if_the_operation_was_undone() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
     let operation = start_removing_n5(&cluster).await;
 
     operation.undo().await.unwrap();
@@ -229,7 +230,7 @@ async fn wait_returns_an_error_if_the_operation_was_undone() {
 
 #[tokio::test]
 async fn handle_can_undo_its_stopped_operation_once_the_lock_is_free() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
     let operation = start_removing_n5(&cluster).await;
     operation.stop().await.unwrap_err();
 
@@ -250,7 +251,7 @@ async fn handle_can_undo_its_stopped_operation_once_the_lock_is_free() {
 #[test]
 fn errors_have_readable_debug_output_and_keep_their_cause() {
     let error = Plan::from_json("{}").unwrap_err();
-    assert_eq!(format!("{error:?}"), error.to_string(), "main prints it");
+    assert_eq!(format!("{error:?}"), error.to_string(), "`main` prints errors with `Debug`");
 
     let error = kwdb_scale::ClusterSpec::read("no/such/cluster.toml").unwrap_err();
     assert_eq!(error.io_error().map(std::io::Error::kind), Some(std::io::ErrorKind::NotFound));
@@ -258,7 +259,7 @@ fn errors_have_readable_debug_output_and_keep_their_cause() {
 
 #[tokio::test]
 async fn second_operation_is_refused_as_busy() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
     let second = plan(&cluster, Change::add(["n6"])).await;
     let running = start_removing_n5(&cluster).await;
 
@@ -271,18 +272,24 @@ async fn second_operation_is_refused_as_busy() {
 async fn refusal_has_cures_and_writes_no_journal() {
     let world = World::started(3);
     let cluster = Cluster::simulated(&world);
+
+    // Fewer than three members would remain.
     let refused = cluster.plan(Change::remove(["n3"])).await.unwrap_err();
-    assert_eq!(format!("{refused:?}"), refused.to_string(), "main prints it");
+    assert_eq!(format!("{refused:?}"), refused.to_string(), "`main` prints errors with `Debug`");
     assert!(refused.to_json()["findings"].as_array().is_some_and(|findings| !findings.is_empty()));
     assert!(refused.cures().iter().any(|cure| matches!(cure, Cure::Person(_))), "{refused}");
+    assert_eq!(cluster.history().await.unwrap().operations().count(), 0);
+}
 
-    // If the node to replace is dead, the cure is a change that can be planned and run.
-    let world = self::world();
+#[tokio::test]
+async fn refused_replacement_of_a_dead_node_has_a_cure_that_runs_and_no_journal() {
+    let world = five_members_and_empty_n6();
     world.advance(Duration::from_secs(600));
     let cluster = Cluster::simulated(&world);
     world.cluster().kill_node(&SimHost::numbered(4).address);
     world.advance(Duration::from_secs(60));
 
+    // The change does not state that n4 is gone.
     let refused = cluster.plan(Change::replace(["n4"], ["n6"])).await.unwrap_err();
     let cures = refused.cures();
     let cure = cures
@@ -296,7 +303,7 @@ async fn refusal_has_cures_and_writes_no_journal() {
 
 #[tokio::test]
 async fn empty_plan_completes_without_a_journal() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
     let plan = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5"])).await.unwrap();
     assert!(plan.is_empty());
 
@@ -308,7 +315,7 @@ async fn empty_plan_completes_without_a_journal() {
 #[tokio::test]
 async fn builder_uses_custom_checks_and_journals() {
     let journals = Arc::new(MemJournals::default());
-    let world = world();
+    let world = five_members_and_empty_n6();
     let is_frozen = Arc::new(AtomicBool::new(true));
     let builder_with_freeze_check = || {
         let is_frozen = is_frozen.clone();
@@ -336,6 +343,7 @@ async fn builder_uses_custom_checks_and_journals() {
     is_frozen.store(false, Ordering::Relaxed);
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 
+    // A second handle with other options reads the same journals.
     let strict =
         builder_with_freeze_check().refuse(&["disk-unknown", "disk-projected"]).build().await.unwrap();
     assert_eq!(strict.history().await.unwrap().operations().count(), 1, "the journals are shared");
@@ -346,7 +354,7 @@ async fn builder_uses_custom_checks_and_journals() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     world.advance(Duration::from_secs(600));
     let cluster = Cluster::simulated(&world);
     let operation = start_removing_n5(&cluster).await;
@@ -356,6 +364,7 @@ async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed), "{stopped}");
     assert!(stopped.to_string().contains("restart it with its existing store; then resume"), "{stopped}");
 
+    // The undo clears the way for the repair, and after that the scale-in works.
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     paused.undo().await.unwrap().wait().await.unwrap();
 
@@ -393,6 +402,7 @@ fn password_file_is_read_only_once() {
         sender.send(service_runtime().block_on(Cluster::open(&file)).unwrap_err().to_string())
     });
 
+    // The password was read, and only the missing certificates make the opening fail.
     let error = receiver.recv_timeout(Duration::from_secs(60)).expect("it waits for a second password");
     assert!(error.contains("none/ca.crt"), "{error}");
 }
@@ -409,7 +419,7 @@ async fn example_file_in_the_docs_lacks_only_its_certificates() {
 
 #[tokio::test]
 async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     // Make the copies slow, so that the leaving node holds data throughout the test.
     let bytes_per_range = 200 * world.cluster().config().timings.snapshot_bytes_per_second;
     world
@@ -423,10 +433,12 @@ async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
         other => panic!("two removals at once: {other:?}"),
     };
 
+    // While the first removal is stopped, the cure for a second one is to resume it.
     start_removing_n5(&cluster).await.stop().await.unwrap_err();
     let [left] = cluster.unfinished().await.unwrap().try_into().unwrap();
     assert_eq!(cures().await[0], Cure::Resume(left.past().id().to_owned()));
 
+    // While it runs, the cure is to wait.
     let operation = left.resume().await.unwrap();
     assert_eq!(cluster.running().unwrap().unwrap().id, operation.id());
     assert!(cluster.unfinished().await.unwrap().is_empty());
@@ -437,7 +449,7 @@ async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
 
 #[tokio::test]
 async fn custom_refusal_has_a_cure_and_misspelled_check_names_are_rejected() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     let builder = || ClusterBuilder::simulated(&world);
     let error = builder().refuse(&["disk-unknwon"]).build().await.unwrap_err().to_string();
     assert!(error.contains("did you mean disk-unknown?"), "{error}");
@@ -465,7 +477,7 @@ async fn planning_a_replacement_waits_until_the_node_counts_as_dead() {
 
 #[tokio::test]
 async fn plan_says_that_only_the_new_node_can_delay_a_repair() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     world.advance(PATIENCE);
     assert!(world.kill("n3"));
     let cluster = Cluster::simulated(&world);
@@ -485,7 +497,7 @@ async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
     const MEMBERS: u32 = 5;
 
     // An import refuses every change for the next two minutes.
-    let world = world();
+    let world = five_members_and_empty_n6();
     let job = world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
     let ends = world.now() + SignedDuration::from_mins(2);
     world.at(ends, move |cluster| cluster.set_job_status(job, "succeeded"));
@@ -539,7 +551,7 @@ async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_cha
 
 #[tokio::test]
 async fn undo_after_a_failed_node_stop_reports_the_recommission() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     let hosts = Faulty::new(&world, world.ports().lifecycle).with(
         Call::Stop,
         Which::All,
@@ -562,7 +574,7 @@ async fn undo_after_a_failed_node_stop_reports_the_recommission() {
 
 #[tokio::test]
 async fn new_operation_sorts_newest_after_the_clock_steps_back() {
-    let world = world();
+    let world = five_members_and_empty_n6();
     let journals = Arc::new(MemJournals::default());
     let cluster = ClusterBuilder::simulated(&world).journals(journals.clone()).build().await.unwrap();
     let first = start_removing_n5(&cluster).await;
@@ -576,6 +588,8 @@ async fn new_operation_sorts_newest_after_the_clock_steps_back() {
 
     let second = start_removing_n5(&cluster).await;
     second.stop().await.unwrap_err();
+
+    // The new id is one millisecond after the latest one.
     assert!(second.id().starts_with("21000101T000000.000Z-"), "{}", second.id());
     assert_eq!(cluster.history().await.unwrap().newest_unfinished().unwrap().unwrap().id(), second.id());
 }
@@ -589,7 +603,8 @@ async fn hosts_behind_custom_ports_need_no_transport() {
     let error = builder().build().await.unwrap_err();
     assert!(error.to_string().contains("ClusterBuilder::transport"));
 
-    let agent = world().ports().lifecycle;
+    // With a port of our own for the hosts, the same configuration is accepted.
+    let agent = five_members_and_empty_n6().ports().lifecycle;
     let with_agent =
         builder().ports(move |ports| kwdb_scale::core::ports::Ports { lifecycle: agent.clone(), ..ports });
     let cluster = with_agent.build().await.unwrap();

@@ -17,12 +17,12 @@ const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 const HOUR: Duration = Duration::from_secs(3600);
 /// The token that 60d1aeaa has offered for the removal that was undone. Services keep tokens in their
 /// inventory.
-const TOKEN: &str = "20261123T130456.764Z-1";
+const RELEASE_TOKEN: &str = "20261123T130456.764Z-1";
 
-struct Site(Desired);
+struct FixedList(Desired);
 
 #[async_trait]
-impl Platform for Site {
+impl Platform for FixedList {
     async fn desired(&self, _: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
         Ok(self.0.clone())
     }
@@ -70,7 +70,7 @@ impl Scene {
         limits.remove_after = minute;
         limits.additions_per_day = 1;
 
-        let site = Site(desired.spares(["n5", "n6"]));
+        let site = FixedList(desired.spares(["n5", "n6"]));
         let mut controller = Controller::new(self.cluster.clone(), site).fence(NoPowerSwitch).limits(limits);
         controller.decide().await.unwrap();
         self.world.advance(minute);
@@ -93,6 +93,7 @@ async fn perform(world: &World, change: Change) {
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 
+/// In the recorded journals, an older release has fenced n3 and replaced it with n5.
 #[tokio::test]
 async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() {
     let world = four_nodes_and_three_free_hosts();
@@ -114,6 +115,7 @@ async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() 
     assert_eq!(scene.decide(members()).await, repair);
 }
 
+/// In the recorded journals, an older release has added n7. The limit is one addition a day.
 #[tokio::test]
 async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
     let world = four_nodes_and_three_free_hosts();
@@ -132,6 +134,7 @@ async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
     assert_eq!(scene.decide(with_n5()).await, Decision::Add("n5".into()));
 }
 
+/// In the recorded journals, an older release began to remove n4, and a person undid that.
 #[tokio::test]
 async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
     let scene = Scene::after("60d1aeaa/controller/undone-removal", four_nodes_and_three_free_hosts()).await;
@@ -140,13 +143,14 @@ async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
 
     let decision = scene.decide(without_n4()).await;
     let Decision::CallPerson(Alert::Held { operation, token, .. }) = &decision else { panic!("{decision}") };
-    assert_eq!((operation.as_str(), token.as_str()), (scene.operation.id(), TOKEN));
+    assert_eq!((operation.as_str(), token.as_str()), (scene.operation.id(), RELEASE_TOKEN));
 
     // The undo has given the day's only removal back.
     let removal = Decision::Remove { node: NodeId(4), host: "n4".into() };
-    assert_eq!(scene.decide(without_n4().released([TOKEN])).await, removal);
+    assert_eq!(scene.decide(without_n4().released([RELEASE_TOKEN])).await, removal);
 }
 
+/// In the recorded journals, an older release began to replace n3 with n5, and gave that up.
 #[tokio::test]
 async fn old_withdrawal_is_no_hold_and_its_spare_is_not_tried_again() {
     let world = four_nodes_and_three_free_hosts();
@@ -158,6 +162,7 @@ async fn old_withdrawal_is_no_hold_and_its_spare_is_not_tried_again() {
     assert_eq!(scene.decide(Desired::members(["n1", "n2", "n3", "n4"])).await, repair);
 }
 
+/// In the recorded journals, an older release has replaced n3 with n5, and then n2 with n3.
 #[tokio::test]
 async fn reused_machine_of_an_old_repair_stands_for_the_host_that_it_has_replaced() {
     let world = four_nodes_and_three_free_hosts();
@@ -171,6 +176,8 @@ async fn reused_machine_of_an_old_repair_stands_for_the_host_that_it_has_replace
     perform(&world, Change::replace(["n2"], ["n3"]).gone()).await;
 
     let scene = Scene::after("f3ebab84/controller/reused-spare", world).await;
+
+    // A list may name a lost host or its successor.
     for list in [["n1", "n2", "n3", "n4"], ["n1", "n2", "n4", "n5"], ["n1", "n3", "n4", "n5"]] {
         assert_eq!(scene.decide(Desired::members(list)).await, Decision::Nothing, "{list:?}");
     }

@@ -8,10 +8,10 @@ use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::sim::World;
 use kwdb_scale::{Change, Cluster, Cure, Unfinished};
 
-use crate::large::{self, PATIENCE, until};
+use crate::large::{Layout, PATIENCE, until};
 
-fn world() -> World {
-    large::world(1, 4, RangeKind::Relational, 20, 64)
+fn four_members() -> World {
+    Layout { members: 4, kind: RangeKind::Relational, ranges: 20, range_mib: 64 }.settled()
 }
 
 /// Begins to remove n4, and stops while its replicas move.
@@ -24,7 +24,7 @@ async fn stopped_removal(cluster: &Cluster) -> Unfinished {
 
 #[tokio::test]
 async fn separate_steps_of_planning_agree_with_a_review() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&four_members());
     let review = cluster.review(Change::remove(["n4"])).await.unwrap();
     let plan = review.plan.unwrap();
 
@@ -42,10 +42,12 @@ async fn separate_steps_of_planning_agree_with_a_review() {
 
 #[tokio::test]
 async fn observe_within_waits_until_a_change_is_accepted() {
-    let world = world();
+    let world = four_members();
     let cluster = Cluster::simulated(&world);
     let request = cluster.request(Change::remove(["n4"]).gone()).unwrap();
     world.kill("n4");
+
+    // A node that has just died still counts as live for some seconds.
     assert!(cluster.plan(Change::remove(["n4"]).gone()).await.is_err());
 
     let observation = cluster.observe_within(&request, PATIENCE, |_| {}).await.unwrap();
@@ -54,7 +56,7 @@ async fn observe_within_waits_until_a_change_is_accepted() {
 
 #[tokio::test]
 async fn described_reports_a_leaving_node_without_a_host() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&four_members());
     let mut request = cluster.request(Change::remove(["4"])).unwrap();
     request.inventory.hosts.remove(&"n4".into());
 
@@ -64,7 +66,7 @@ async fn described_reports_a_leaving_node_without_a_host() {
 
 #[tokio::test]
 async fn stopped_removal_comes_first_and_gives_way_to_a_repair() {
-    let world = world();
+    let world = four_members();
     let cluster = Cluster::simulated(&world);
     let stopped = stopped_removal(&cluster).await;
     assert!(matches!(cluster.comes_first(&cluster.observe().await.unwrap()).await, Some(Cure::Resume(_))));
@@ -77,7 +79,7 @@ async fn stopped_removal_comes_first_and_gives_way_to_a_repair() {
 
 #[tokio::test]
 async fn resume_by_records_the_name() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&four_members());
     let stopped = stopped_removal(&cluster).await;
     let operation = cluster.resume_by(stopped.past(), "first").await.unwrap();
     assert_eq!(operation.snapshot().by.as_deref(), Some("first"));
@@ -89,7 +91,7 @@ async fn resume_by_records_the_name() {
 
 #[tokio::test]
 async fn resume_ignoring_streams_finishes_while_a_stream_is_enabled() {
-    let world = world();
+    let world = four_members();
     let cluster = Cluster::simulated(&world);
     let stopped = stopped_removal(&cluster).await;
     world.cluster().set_stream("s", true);

@@ -24,13 +24,14 @@ fn address(host: u16) -> Address {
     SimHost::numbered(host).address
 }
 
-fn settled(members: u16) -> World {
+fn settled_members(members: u16) -> World {
     let world = World::started(members);
     world.cluster().create_table(TableSpec::new("app", "rows", 30)).unwrap();
     world.advance(15 * MINUTE);
     world
 }
 
+/// Kills the node of a host if it runs, and starts it again with n1 and n3 to join.
 fn restart(model: &mut Model, host: u16) {
     model.kill_node(&address(host));
     let start = SimHost::numbered(host).node_start(StartMode::MultiReplica, vec![address(1), address(3)]);
@@ -41,30 +42,30 @@ fn restart(model: &mut Model, host: u16) {
 struct Condition {
     cause: fn(&World),
     /// The words for a caller that asks the host: the status and a plan.
-    with_host: &'static str,
+    words_with_host: &'static str,
     /// The words for a caller that does not: an operation and a controller.
-    without_host: &'static str,
+    words_without_host: &'static str,
     /// `None` if the cure is a removal.
     cure: Option<fn(&World)>,
 }
 
-const CONDITIONS: [Condition; 6] = [
+const FAILURES_OF_N2: [Condition; 6] = [
     Condition {
         cause: |world| assert!(world.kill("n2")),
-        with_host: "is down: its process has ended",
-        without_host: "is down",
+        words_with_host: "is down: its process has ended",
+        words_without_host: "is down",
         cure: Some(|world| assert!(world.restart("n2"))),
     },
     Condition {
         cause: |world| assert!(world.cut_off("n2")),
-        with_host: "it is cut off or frozen",
-        without_host: "is down",
+        words_with_host: "it is cut off or frozen",
+        words_without_host: "is down",
         cure: Some(World::heal),
     },
     Condition {
         cause: |world| assert!(world.cluster().freeze_node(&address(2), true)),
-        with_host: "it is cut off or frozen",
-        without_host: "is down",
+        words_with_host: "it is cut off or frozen",
+        words_without_host: "is down",
         cure: Some(|world| restart(&mut world.cluster(), 2)),
     },
     Condition {
@@ -72,14 +73,14 @@ const CONDITIONS: [Condition; 6] = [
             world.cut_off("n2");
             world.cluster().cut(Link::Host(address(2)));
         },
-        with_host: "its host does not answer",
-        without_host: "is down",
+        words_with_host: "its host does not answer",
+        words_without_host: "is down",
         cure: Some(World::heal),
     },
     Condition {
         cause: |world| assert!(world.cluster().stall_disk(&address(2))),
-        with_host: "its disk has stalled",
-        without_host: "its disk has stalled",
+        words_with_host: "its disk has stalled",
+        words_without_host: "its disk has stalled",
         cure: Some(|world| restart(&mut world.cluster(), 2)),
     },
     Condition {
@@ -89,12 +90,13 @@ const CONDITIONS: [Condition; 6] = [
             assert!(world.cluster().wipe_store(&host.store_key(host.stores.first().unwrap())));
             restart(&mut world.cluster(), 2);
         },
-        with_host: "node 5 has taken its address",
-        without_host: "node 5 has taken its address",
+        words_with_host: "node 5 has taken its address",
+        words_without_host: "node 5 has taken its address",
         cure: None,
     },
 ];
 
+/// Returns the id and the diagnosis of each node that the status finds fault with.
 async fn diagnoses(cluster: &Cluster) -> Vec<(u32, Diagnosis)> {
     let observation = cluster.observe().await.unwrap();
     let mut status = cluster.status_of(&observation).await;
@@ -104,16 +106,19 @@ async fn diagnoses(cluster: &Cluster) -> Vec<(u32, Diagnosis)> {
 
 #[tokio::test(start_paused = true)]
 async fn status_and_plan_name_the_cause_and_its_cure_works() {
-    for Condition { cause, with_host, cure, .. } in CONDITIONS {
-        let world = settled(4);
+    for Condition { cause, words_with_host, cure, .. } in FAILURES_OF_N2 {
+        let world = settled_members(4);
         let cluster = Cluster::simulated(&world);
         cause(&world);
         world.advance(MINUTE);
 
-        let [(2, diagnosis)] = diagnoses(&cluster).await[..] else { panic!("{with_host}") };
-        assert!(diagnosis.describe(&["n2"]).contains(with_host), "{with_host}: {diagnosis:?}");
+        let [(2, diagnosis)] = diagnoses(&cluster).await[..] else { panic!("{words_with_host}") };
+        assert!(diagnosis.describe(&["n2"]).contains(words_with_host), "{words_with_host}: {diagnosis:?}");
         let refusal = cluster.plan(Change::remove(["n4"])).await.unwrap_err().to_string();
-        assert!(refusal.contains(with_host) && refusal.contains(diagnosis.cure()), "{with_host}: {refusal}");
+        assert!(
+            refusal.contains(words_with_host) && refusal.contains(diagnosis.cure()),
+            "{words_with_host}: {refusal}"
+        );
 
         if let Some(cure) = cure {
             cure(&world);
@@ -122,22 +127,22 @@ async fn status_and_plan_name_the_cause_and_its_cure_works() {
             cluster.start(plan).await.unwrap().wait().await.unwrap();
         }
         world.advance(15 * MINUTE);
-        assert_eq!(diagnoses(&cluster).await, [], "{with_host}");
-        assert!(cluster.status().await.unwrap().ranges.unwrap().good, "{with_host}");
+        assert_eq!(diagnoses(&cluster).await, [], "{words_with_host}");
+        assert!(cluster.status().await.unwrap().ranges.unwrap().good, "{words_with_host}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn answers_on_stops_and_wipes_give_the_same_account() {
-    for Condition { cause, without_host, .. } in CONDITIONS {
-        let world = settled(4);
+    for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
+        let world = settled_members(4);
         let cluster = Cluster::simulated(&world);
         cause(&world);
         world.advance(MINUTE);
         let diagnosis = diagnose(&cluster.observe().await.unwrap(), NodeId(2), None).unwrap();
 
         let stop = cluster.ok_to_stop(["n3", "n4"]).await.unwrap().to_string();
-        assert!(stop.contains(without_host), "{stop}");
+        assert!(stop.contains(words_without_host), "{stop}");
         let wipe = cluster.safe_to_wipe([NodeId(2)]).await.unwrap().to_string();
         assert!(wipe.contains(diagnosis.cure()), "{wipe}");
     }
@@ -146,7 +151,7 @@ async fn answers_on_stops_and_wipes_give_the_same_account() {
 /// A real node is in this state for some seconds of its shutdown.
 #[tokio::test(start_paused = true)]
 async fn removal_of_an_empty_node_that_gossip_misses_is_refused_only_for_a_while() {
-    let world = settled(4);
+    let world = settled_members(4);
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(Change::remove(["n4"]).finish(Finish::LeaveDrained)).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -161,7 +166,9 @@ async fn removal_of_an_empty_node_that_gossip_misses_is_refused_only_for_a_while
 
 /// Causes a failure just after the last node is marked. Returns the notes, waits and end of that scale-in.
 async fn lines_of_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
-    let world = settled(members);
+    let world = settled_members(members);
+
+    // Without move requests, the scale-in lasts long enough to meet the failure.
     let builder = ClusterBuilder::simulated(&world).ports(|ports| Ports { queue: None, ..ports });
     let cluster = builder.build().await.unwrap();
     let plan = cluster.plan(Change::remove([NodeId(members.into())])).await.unwrap();
@@ -192,10 +199,10 @@ async fn lines_of_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn operation_names_the_same_cause() {
-    for Condition { cause, without_host, .. } in CONDITIONS {
+    for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
         let lines = lines_of_scale_in(4, cause).await;
-        let names_cause = |line: &&String| line.contains("n2 (node 2)") && line.contains(without_host);
-        assert!(lines.iter().filter(names_cause).count() >= 2, "{without_host}: {:?}", lines.last());
+        let names_cause = |line: &&String| line.contains("n2 (node 2)") && line.contains(words_without_host);
+        assert!(lines.iter().filter(names_cause).count() >= 2, "{words_without_host}: {:?}", lines.last());
     }
 }
 
@@ -212,8 +219,8 @@ impl Platform for NoList {
 
 #[tokio::test(start_paused = true)]
 async fn controller_names_the_same_cause() {
-    for Condition { cause, without_host, .. } in CONDITIONS {
-        let world = settled(4);
+    for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
+        let world = settled_members(4);
         let mut limits = Limits::default();
         limits.lost_after = 15 * MINUTE;
         let mut controller = Controller::new(Cluster::simulated(&world), Arc::new(NoList)).limits(limits);
@@ -226,24 +233,25 @@ async fn controller_names_the_same_cause() {
 
         let alert = controller.alerts().iter().find(|alert| matches!(alert, Alert::Down { .. }));
         assert!(
-            alert.is_some_and(|alert| alert.to_string().contains(without_host)),
-            "{without_host}: {alert:?}"
+            alert.is_some_and(|alert| alert.to_string().contains(words_without_host)),
+            "{words_without_host}: {alert:?}"
         );
     }
 }
 
-fn split(world: &World) {
+fn split_off_n1_and_n2(world: &World) {
     world.cluster().cut(Link::Split(vec![address(1), address(2)]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn split_is_named_from_either_side() {
-    let world = settled(5);
+    let world = settled_members(5);
     let cluster = Cluster::simulated(&world);
-    split(&world);
+    split_off_n1_and_n2(&world);
     world.advance(Duration::from_secs(6));
 
-    // A login hangs on the smaller side, so only a connection that is open shows this.
+    // From the smaller side, at once and a minute later. A login hangs there, so the test sends the first
+    // three queries (cluster, liveness, nodes) as an open connection would.
     let gateway = address(1);
     for _ in 0..2 {
         let mut replies = Vec::new();
@@ -256,6 +264,8 @@ async fn split_is_named_from_either_side() {
         assert_eq!(diagnose(&observation, NodeId(3), None), Some(Diagnosis::NoMajority));
         world.advance(MINUTE);
     }
+
+    // From the larger side.
     assert_eq!(diagnoses(&cluster).await, [(1, Diagnosis::CutOff), (2, Diagnosis::CutOff)]);
 
     world.heal();
@@ -266,9 +276,9 @@ async fn split_is_named_from_either_side() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn operation_blames_no_healthy_member_for_a_split() {
-    // Only the first has a guard.
+    // Only a scale-in from five members makes ranges drop replicas, and so runs under the guard.
     for members in [5, 6] {
-        let lines = lines_of_scale_in(members, split).await;
+        let lines = lines_of_scale_in(members, split_off_n1_and_n2).await;
         for line in &lines {
             assert!((3..=6).all(|node| !line.contains(&format!("(node {node}) is down"))), "{line}");
             assert!(!line.contains("add a host"), "{line}");
@@ -280,7 +290,7 @@ async fn operation_blames_no_healthy_member_for_a_split() {
 }
 
 /// Restarts n5 every 20 s for 80 minutes, while `is_due` holds.
-fn keep_restarting(world: &World, is_due: fn(&Model) -> bool) {
+fn keep_restarting_n5_while(world: &World, is_due: fn(&Model) -> bool) {
     let begin = world.now() + Duration::from_secs(5);
     for time in 0..240 {
         world.at(begin + time * Duration::from_secs(20), move |model| {
@@ -293,11 +303,13 @@ fn keep_restarting(world: &World, is_due: fn(&Model) -> bool) {
 
 #[tokio::test(start_paused = true)]
 async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
-    let world = settled(4);
+    let world = settled_members(4);
     world.add_host(SimHost::numbered(5));
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(Change::replace(["n4"], ["n5"])).await.unwrap();
-    keep_restarting(&world, |model| model.process(&address(5)).is_some_and(|process| process.node.is_some()));
+    keep_restarting_n5_while(&world, |model| {
+        model.process(&address(5)).is_some_and(|process| process.node.is_some())
+    });
 
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
     assert!(stopped.to_string().contains("n5 (node 5) keeps restarting"), "{stopped}");
@@ -317,23 +329,25 @@ async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
 #[tokio::test(start_paused = true)]
 async fn old_node_keeps_serving_if_the_new_one_begins_to_restart_after_the_mark() {
     for drains in [false, true] {
-        let world = settled(3);
+        let world = settled_members(3);
         world.add_host(SimHost::numbered(5));
         let cluster = Cluster::simulated(&world);
         let change = Change::replace(["n2"], ["n5"]).drain(drains).pace(kwdb_scale::Pace::Server);
         let plan = cluster.plan(change).await.unwrap();
-        keep_restarting(&world, |model| model.membership_status(NodeId(2)) != Some(MembershipStatus::Live));
+        keep_restarting_n5_while(&world, |model| {
+            model.membership_status(NodeId(2)) != Some(MembershipStatus::Live)
+        });
 
         let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
         assert!(stopped.to_string().contains("n5 (node 4) keeps restarting"), "{stopped}");
         assert!(stopped.cures().iter().any(|cure| matches!(cure, kwdb_scale::Cure::Undo(_))));
-        assert_eq!(world.cluster().gateway(&address(2)), Ok(NodeId(2)));
+        assert_eq!(world.cluster().gateway(&address(2)), Ok(NodeId(2)), "n2 still serves clients");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn tables_without_a_quorum_are_named_first() {
-    let world = settled(5);
+    let world = settled_members(5);
     let cluster = Cluster::simulated(&world);
     world.kill("n4");
     world.kill("n5");
@@ -349,11 +363,12 @@ async fn tables_without_a_quorum_are_named_first() {
 
 #[tokio::test(start_paused = true)]
 async fn corrupt_store_is_cured_by_moving_it_aside() {
-    let world = settled(3);
+    let world = settled_members(3);
     let cluster = Cluster::simulated(&world);
     world.kill("n3");
     world.advance(MINUTE);
 
+    // The dead node is to be replaced on its own host, which still has the old store.
     let change = || Change::replace([NodeId(3)], ["n3"]).gone();
     let refusal = cluster.plan(change()).await.unwrap_err().to_string();
     assert!(refusal.contains("move it aside"), "{refusal}");

@@ -23,8 +23,13 @@ fn set_flags(world: &World, host: u16, flags: &str) {
     world.cluster().set_start_flags(&address(host), flags.known().unwrap().clone());
 }
 
+struct StartFlags<'a> {
+    of_members: &'a str,
+    of_new_hosts: &'a str,
+}
+
 /// Returns three members, and the empty hosts n4 and n5.
-fn world(of_members: &str, of_new_hosts: &str) -> World {
+fn three_members(StartFlags { of_members, of_new_hosts }: StartFlags<'_>) -> World {
     let world = World::new(Config::default());
     (1..=3).for_each(|host| set_flags(&world, host, of_members));
     world.start_all(&StartMode::MultiReplica, (1..=3).map(SimHost::numbered).collect());
@@ -35,7 +40,7 @@ fn world(of_members: &str, of_new_hosts: &str) -> World {
     world
 }
 
-fn findings(assessment: &Assessment) -> Vec<(&str, Severity)> {
+fn findings_on_flags(assessment: &Assessment) -> Vec<(&str, Severity)> {
     let of_flags =
         assessment.findings.iter().filter(|f| f.check.contains("flags") || f.check.contains("raft"));
     of_flags.map(|f| (f.check.as_str(), f.severity)).collect()
@@ -57,10 +62,15 @@ async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
         ("--use-raft-store", "", warned),
     ] {
         for (members, new) in [(one, other), (other, one)] {
-            let cluster = Cluster::simulated(&world(members, new));
+            let world = three_members(StartFlags { of_members: members, of_new_hosts: new });
+            let cluster = Cluster::simulated(&world);
             for change in [Change::add(["n4"]), Change::replace(["n3"], ["n4"])] {
                 let assessment = cluster.review(change).await.unwrap().assessment;
-                assert_eq!(findings(&assessment), Vec::from_iter(expected), "{members:?} and {new:?}");
+                assert_eq!(
+                    findings_on_flags(&assessment),
+                    Vec::from_iter(expected),
+                    "{members:?} and {new:?}"
+                );
             }
         }
     }
@@ -68,7 +78,8 @@ async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
 
 #[tokio::test]
 async fn unreadable_start_flags_refuse_and_unreported_ones_warn() {
-    let cluster = Cluster::simulated(&world("", ""));
+    let world = three_members(StartFlags { of_members: "", of_new_hosts: "" });
+    let cluster = Cluster::simulated(&world);
     let Review { request, mut observation, .. } = cluster.review(Change::add(["n4"])).await.unwrap();
     let details = cluster.details(&observation).await;
 
@@ -81,13 +92,17 @@ async fn unreadable_start_flags_refuse_and_unreported_ones_warn() {
         };
         host.start_flags = flags;
 
-        assert_eq!(findings(&assess_with(&observation, &details, &request, cluster.policy())), [expected]);
+        assert_eq!(
+            findings_on_flags(&assess_with(&observation, &details, &request, cluster.policy())),
+            [expected]
+        );
     }
 }
 
 #[tokio::test]
 async fn flags_that_change_after_the_preflight_stop_the_join() {
-    let world = world("--max-offset=250ms", "--max-offset=250ms");
+    let world =
+        three_members(StartFlags { of_members: "--max-offset=250ms", of_new_hosts: "--max-offset=250ms" });
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(Change::add(["n4", "n5"]), PATIENCE).await.unwrap();
 
@@ -107,7 +122,7 @@ async fn flags_that_change_after_the_preflight_stop_the_join() {
 
 #[test]
 fn simulated_members_crash_when_a_node_with_another_max_offset_starts() {
-    let world = world("--max-offset=250ms", "");
+    let world = three_members(StartFlags { of_members: "--max-offset=250ms", of_new_hosts: "" });
 
     let start = SimHost::numbered(4).node_start(StartMode::MultiReplica, vec![address(1)]);
     world.cluster().start_node(start).unwrap();

@@ -57,6 +57,7 @@ async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
         "{replicas} replicas came: {forecast:?}"
     );
 
+    // A list of the present members changes nothing.
     let nothing = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await.unwrap();
     assert!(nothing.is_empty());
     let forecast = forecast::forecast(&cluster.observe().await.unwrap(), &nothing, None);

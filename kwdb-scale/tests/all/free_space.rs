@@ -11,7 +11,7 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, Finding, NodeId, Severity, War
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-fn severity(findings: &[Finding]) -> Option<Severity> {
+fn severity_of_disk_check(findings: &[Finding]) -> Option<Severity> {
     findings.iter().filter(|finding| finding.check == "disk-free").map(|finding| finding.severity).max()
 }
 
@@ -40,11 +40,12 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
         world.add_host(SimHost::numbered(5));
         world.advance(Duration::from_secs(120));
         let cluster = with_free_space(&world, free).await;
-        let check = async |change: Change| severity(cluster.review(change).await.unwrap().findings());
+        let check =
+            async |change: Change| severity_of_disk_check(cluster.review(change).await.unwrap().findings());
 
         assert_eq!(check(Change::remove(["n4"])).await, in_removal);
         assert_eq!(check(Change::add(["n5"])).await, otherwise);
-        assert_eq!(severity(&cluster.status().await.unwrap().findings), otherwise);
+        assert_eq!(severity_of_disk_check(&cluster.status().await.unwrap().findings), otherwise);
 
         world.kill("n4");
         world.advance(Duration::from_secs(60));

@@ -36,7 +36,7 @@ struct Recorder {
 }
 
 impl Recorder {
-    fn new(world: &World, faults: &[(Hook, Fault)]) -> Self {
+    fn with_faults(world: &World, faults: &[(Hook, Fault)]) -> Self {
         let calls = Mutex::default();
         let faults = Mutex::new(faults.to_vec());
         Self {
@@ -49,8 +49,10 @@ impl Recorder {
         }
     }
 
+    /// Acts out the hook's fault, if it has one. Unless that fails, records a line such as "removed n4 down".
     async fn call(&self, hook: Hook, node: &HookNode) -> HookResult {
-        let fault = self.faults.lock().unwrap().iter().find(|fault| fault.0 == hook).map(|fault| fault.1);
+        let fault =
+            self.faults.lock().unwrap().iter().find(|(faulty, _)| *faulty == hook).map(|(_, fault)| *fault);
         match fault {
             Some(Fault::Fails) => return Err("503 from the balancer".into()),
             Some(Fault::Panics) => panic!("a bug"),
@@ -60,6 +62,7 @@ impl Recorder {
             }
             None => {}
         }
+
         let model = self.world.cluster();
         let state = match (model.listening(&node.address), model.replica_count(node.id)) {
             (false, _) => " down",
@@ -103,7 +106,7 @@ impl HookRunner for Recorder {
 }
 
 /// Returns four members and two empty hosts.
-fn world() -> World {
+fn four_members_and_two_empty_hosts() -> World {
     let world = World::started(4);
     (5..=6).for_each(|n| world.add_host(SimHost::numbered(n)));
     world
@@ -118,21 +121,23 @@ async fn start(cluster: &Cluster, change: Change) -> Operation {
     cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
 }
 
-fn is_listening(world: &World, n: u16) -> bool {
-    world.cluster().listening(&SimHost::numbered(n).address)
+fn is_listening(world: &World, host: &str) -> bool {
+    let address = world.host(&host.into()).unwrap().address;
+    world.cluster().listening(&address)
 }
 
 fn replace_n4_with_n5() -> Change {
     Change::replace(["n4"], ["n5"])
 }
 
-const REPLACED: &str = "joined n5, leaving n4 empty, removed n4 down";
+const CALLS_OF_A_REPLACEMENT: &str = "joined n5, leaving n4 empty, removed n4 down";
 
 #[tokio::test]
 async fn hooks_run_after_join_before_stop_and_after_removal() {
     let replace_two = || Change::replace(["n3", "n4"], ["n5", "n6"]);
     let drains = Options { drain: true, ..Options::default() };
 
+    // Each call is recorded as its hook, its host, and whether the node was empty or down then.
     for (change, calls) in [
         (
             replace_two().options(drains),
@@ -147,7 +152,8 @@ async fn hooks_run_after_join_before_stop_and_after_removal() {
             "leaving n4 empty",
         ),
     ] {
-        let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world(), &[])).await;
+        let world = four_members_and_two_empty_hosts();
+        let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &[])).await;
         start(&cluster, change).await.wait().await.unwrap();
         assert_eq!(recorder.calls(), calls);
     }
@@ -161,9 +167,11 @@ async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
         (Hook::Leaving, Fault::Blocks, "deadline of 20ms"),
         (Hook::Removed, Fault::Fails, "503"),
     ] {
-        let world = world();
-        let faulty =
-            Recorder { deadline: Duration::from_millis(20), ..Recorder::new(&world, &[(hook, fault)]) };
+        let world = four_members_and_two_empty_hosts();
+        let faulty = Recorder {
+            deadline: Duration::from_millis(20),
+            ..Recorder::with_faults(&world, &[(hook, fault)])
+        };
         let (cluster, recorder) = cluster_with_hooks(faulty).await;
 
         let stopped = start(&cluster, replace_n4_with_n5()).await.wait().await.unwrap_err();
@@ -181,19 +189,21 @@ async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
             Some(progressed),
             "a resume is no progress"
         );
-        assert_eq!(is_listening(&world, 4), hook != Hook::Removed);
+
+        // Only the hook `removed` comes after the stop of n4.
+        assert_eq!(is_listening(&world, "n4"), hook != Hook::Removed);
 
         // Once the hook works, the operation finishes.
         recorder.faults.lock().unwrap().clear();
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
-        assert_eq!(recorder.calls(), REPLACED);
+        assert_eq!(recorder.calls(), CALLS_OF_A_REPLACEMENT);
     }
 }
 
 #[tokio::test]
 async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
-    let world = world();
-    let with_hooks = cluster_with_hooks(Recorder::new(&world, &[])).await.0;
+    let world = four_members_and_two_empty_hosts();
+    let with_hooks = cluster_with_hooks(Recorder::with_faults(&world, &[])).await.0;
     let without_hooks = Cluster::simulated(&world);
 
     for (planner, starter) in [(&with_hooks, &without_hooks), (&without_hooks, &with_hooks)] {
@@ -210,25 +220,24 @@ async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
 
 #[tokio::test]
 async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
-    let world = world();
+    let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) =
-        cluster_with_hooks(Recorder::new(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
+        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     recorder.blocked.notified().await;
 
     // A person clears the mark while the hook blocks.
-    let is_marked = false;
-    crate::take_over::mark(&world, 4, is_marked).await;
+    crate::take_over::recommission_by_hand(&world, NodeId(4)).await;
     recorder.release.notify_one();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Recommissioned));
     operation.undo().await.unwrap();
-    assert!(is_listening(&world, 4) && recorder.calls().ends_with("joined n4"), "{}", recorder.calls());
+    assert!(is_listening(&world, "n4") && recorder.calls().ends_with("joined n4"), "{}", recorder.calls());
 }
 
 #[tokio::test]
 async fn undo_recommissions_while_a_hook_runs_and_reports_a_failed_hook() {
-    let world = world();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::new(
+    let world = four_members_and_two_empty_hosts();
+    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(
         &world,
         &[(Hook::Leaving, Fault::Blocks), (Hook::Joined, Fault::Fails)],
     ))
@@ -251,8 +260,9 @@ async fn undo_recommissions_while_a_hook_runs_and_reports_a_failed_hook() {
 
 #[tokio::test]
 async fn pause_finishes_removing_a_node_whose_leaving_hook_has_started() {
+    let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) =
-        cluster_with_hooks(Recorder::new(&world(), &[(Hook::Leaving, Fault::Blocks)])).await;
+        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
     let operation = start(&cluster, Change::replace(["n3", "n4"], ["n5", "n6"]).one_by_one()).await;
     recorder.blocked.notified().await;
 
@@ -269,34 +279,35 @@ async fn pause_finishes_removing_a_node_whose_leaving_hook_has_started() {
 async fn a_pause_of_a_stopped_operation_runs_no_hook_and_stops_no_node() {
     let world = World::started(5);
     let (cluster, recorder) =
-        cluster_with_hooks(Recorder::new(&world, &[(Hook::Leaving, Fault::Fails)])).await;
+        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Leaving, Fault::Fails)])).await;
     start(&cluster, Change::remove(["n4", "n5"])).await.wait().await.unwrap_err();
 
     // The hook would work now, if the pause ran it.
     recorder.faults.lock().unwrap().clear();
     let paused = cluster.suspend(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
     assert_eq!((paused.reason(), recorder.calls()), (Some(StopReason::Suspended), String::new()));
-    assert!(is_listening(&world, 4) && is_listening(&world, 5));
+    assert!(is_listening(&world, "n4") && is_listening(&world, "n5"));
 }
 
 #[tokio::test]
 async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
+    let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) =
-        cluster_with_hooks(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
+        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Joined, Fault::Fails)])).await;
     start(&cluster, Change::add(["n5"])).await.wait().await.unwrap_err();
     let older = newest(&cluster).await;
 
     start(&cluster, Change::remove(["n5"])).await.wait().await.unwrap();
 
-    let proof = cluster.resume(&older).await.unwrap().wait().await.unwrap().to_string();
-    assert!(!proof.contains("so do its work by hand"), "{proof}");
+    let report = cluster.resume(&older).await.unwrap().wait().await.unwrap().to_string();
+    assert!(!report.contains("so do its work by hand"), "{report}");
     assert_eq!(recorder.calls(), "leaving n5 empty, removed n5 down");
 }
 
 #[tokio::test]
 async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
-    let world = world();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::new(
+    let world = four_members_and_two_empty_hosts();
+    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(
         &world,
         &[(Hook::Joined, Fault::Blocks), (Hook::Leaving, Fault::Fails)],
     ))
@@ -308,6 +319,7 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
     until(&operation, |now| now.waiting_for.as_ref().is_some_and(|what| what.contains("hook"))).await;
     assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
 
+    // After a crash, `joined` no longer blocks. The failure of `leaving` is only reported.
     cluster.simulate_crash().await;
     recorder.release.notify_one();
     let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
@@ -317,8 +329,8 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
 
 #[tokio::test]
 async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
-    let world = world();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world, &[])).await;
+    let world = four_members_and_two_empty_hosts();
+    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &[])).await;
 
     // The machine of n4 returns with an empty store.
     assert!(world.kill("n4"));
@@ -335,20 +347,24 @@ async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
-    let scene = world();
+    let scene = four_members_and_two_empty_hosts();
     let change =
         replace_n4_with_n5().options(Options { await_balance: false, drain: true, ..Options::default() });
-    let plan =
-        cluster_with_hooks(Recorder::new(&scene, &[])).await.0.plan_within(change, PATIENCE).await.unwrap();
+    let (cluster, _) = cluster_with_hooks(Recorder::with_faults(&scene, &[])).await;
+    let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
 
     let mut repeated = 0;
-    for (record, writes) in (2..).flat_map(|record| [(record, false), (record, true)]) {
+    for (record, stores_last_record) in (2..).flat_map(|record| [(record, false), (record, true)]) {
         let world = scene.fork();
         let ports = world.ports();
-        let recorder = Arc::new(Recorder::new(&world, &[]));
+        let recorder = Arc::new(Recorder::with_faults(&world, &[]));
 
         // Run until the journal crashes, before or after it has written the record.
-        let journal = Arc::new(Crashing { inner: ports.journal.clone(), left: record.into(), writes });
+        let journal = Arc::new(Crashing {
+            inner: ports.journal.clone(),
+            appends_left: record.into(),
+            stores_last_record,
+        });
         let mut operation =
             execute::Operation::begin(Plan::clone(&plan), Ports { journal, ..ports.clone() }).await.unwrap();
         operation.set_hooks(recorder.clone());
@@ -361,9 +377,11 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
         assert!(matches!(operation.run().await, End::Done(_)), "record {record}");
 
         let calls = &mut *recorder.calls.lock().unwrap();
+
+        // A run without a crash calls three hooks.
         repeated += calls.len() - 3;
         calls.dedup();
-        assert_eq!(calls.join(", "), REPLACED, "record {record}");
+        assert_eq!(calls.join(", "), CALLS_OF_A_REPLACEMENT, "record {record}");
     }
 
     assert_eq!(repeated, 3, "each hook runs again only if its end was not recorded");
@@ -371,9 +389,9 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
 
 #[tokio::test]
 async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() {
-    let world = world();
+    let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) =
-        cluster_with_hooks(Recorder::new(&world, &[(Hook::Removed, Fault::Fails)])).await;
+        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Removed, Fault::Fails)])).await;
     start(&cluster, Change::remove(["n4"])).await.wait().await.unwrap_err();
     let old = newest(&cluster).await;
 
@@ -382,15 +400,16 @@ async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() 
     world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
     start(&cluster, Change::add(["n4"])).await.wait().await.unwrap();
 
-    let proof = cluster.resume(&old).await.unwrap().wait().await.unwrap().to_string();
-    assert!(proof.contains("removed hook for n4 (node 4) was skipped: node 5 has its address"), "{proof}");
+    let report = cluster.resume(&old).await.unwrap().wait().await.unwrap().to_string();
+    assert!(report.contains("removed hook for n4 (node 4) was skipped: node 5 has its address"), "{report}");
     assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
 }
 
 #[tokio::test]
 async fn recommission_runs_the_joined_hook() {
+    let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) =
-        cluster_with_hooks(Recorder::new(&world(), &[(Hook::Joined, Fault::Fails)])).await;
+        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Joined, Fault::Fails)])).await;
     let options = Options { finish: kwdb_scale::Finish::LeaveDrained, ..Options::default() };
     start(&cluster, Change::remove(["n4"]).options(options)).await.wait().await.unwrap();
 
@@ -404,10 +423,10 @@ async fn recommission_runs_the_joined_hook() {
 
 #[tokio::test]
 async fn undo_after_the_node_has_stopped_runs_the_removed_hook() {
-    let world = world();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world, &[])).await;
+    let world = four_members_and_two_empty_hosts();
+    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &[])).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
-    until(&operation, |_| !is_listening(&world, 4)).await;
+    until(&operation, |_| !is_listening(&world, "n4")).await;
 
     operation.undo().await.unwrap();
     assert_eq!(recorder.calls(), "leaving n4 empty, removed n4 down");
@@ -415,8 +434,8 @@ async fn undo_after_the_node_has_stopped_runs_the_removed_hook() {
 
 #[tokio::test]
 async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
-    let world = world();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world, &[])).await;
+    let world = four_members_and_two_empty_hosts();
+    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &[])).await;
     assert!(world.kill("n4"));
     world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
     world.advance(Duration::from_secs(30));
@@ -428,7 +447,7 @@ async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
 
     let plan = cluster.plan_within(Change::remove([NodeId(4)]).gone(), PATIENCE).await.unwrap();
     assert_eq!(plan.host_of(NodeId(4)), None);
-    let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
-    assert!(!proof.contains("host n4") && !proof.contains("--join"), "{proof}");
+    let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    assert!(!report.contains("host n4") && !report.contains("--join"), "{report}");
     assert_eq!(recorder.calls(), "joined n4");
 }

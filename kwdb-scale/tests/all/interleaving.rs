@@ -44,20 +44,38 @@ impl Journal for Crashing {
     }
 }
 
-/// Returns an operation that was interrupted after `steps` steps.
-pub(crate) async fn interrupted(world: &World, change: Change, steps: usize) -> Past {
+/// The last step that a removal finishes before it is interrupted.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum After {
+    Mark,
+    Emptying,
+    /// Only for a removal that drains.
+    Drain,
+    /// Only for a removal that does not drain.
+    Stop,
+}
+
+impl After {
+    fn steps_done(self) -> usize {
+        match self {
+            Self::Mark => 1,
+            Self::Emptying => 2,
+            Self::Drain | Self::Stop => 3,
+        }
+    }
+}
+
+/// Runs a removal until it crashes after the given step, and returns the unfinished operation.
+pub(crate) async fn interrupted(world: &World, change: Change, after: After) -> Past {
+    let steps = after.steps_done();
     let crash = move |ports: Ports| Ports {
         journal: Arc::new(Crashing { inner: ports.journal.clone(), steps }),
         ..ports
     };
     let cluster = ClusterBuilder::simulated(world).ports(crash).build().await.unwrap();
-    cluster
-        .start(cluster.plan_within(change, PATIENCE).await.unwrap())
-        .await
-        .unwrap()
-        .wait()
-        .await
-        .unwrap_err();
+
+    let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap_err();
     newest(&cluster).await
 }
 
@@ -66,8 +84,7 @@ async fn resumed_operation_completes_after_all_its_gateways_were_replaced() {
     let world = World::started(4);
     (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
     let cluster = Cluster::simulated(&world);
-    let steps_done = 2;
-    let past = interrupted(&world, Change::remove(["n4"]), steps_done).await;
+    let past = interrupted(&world, Change::remove(["n4"]), After::Emptying).await;
 
     run_with_other_journals(&world, Change::replace(["n1", "n2", "n3"], ["n5", "n6", "n7"]).one_by_one())
         .await;
@@ -80,8 +97,7 @@ async fn resumed_operation_completes_after_all_its_gateways_were_replaced() {
 async fn resumed_operation_completes_after_a_dead_member_was_removed() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
-    let steps_done = 3;
-    let past = interrupted(&world, Change::remove(["n5"]), steps_done).await;
+    let past = interrupted(&world, Change::remove(["n5"]), After::Stop).await;
 
     world.kill("n2");
     world.advance(Duration::from_secs(30));
@@ -115,8 +131,7 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
     let world = World::started(5);
     let cluster = Cluster::simulated(&world);
     let in_turn = Options { batch: std::num::NonZeroU32::new(1), ..Options::default() };
-    let steps_done = 2;
-    let past = interrupted(&world, Change::remove(["n4", "n5"]).options(in_turn), steps_done).await;
+    let past = interrupted(&world, Change::remove(["n4", "n5"]).options(in_turn), After::Emptying).await;
 
     // n5 is not marked yet. Once n3 has left too, only n1 and n2 would remain.
     run_with_other_journals(&world, Change::remove(["n3"])).await;
@@ -133,17 +148,17 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
 async fn scale_in_with_drain_stops_for_a_dead_member_and_allows_its_replacement() {
     let drains = Change::remove(["n5"]).options(Options { drain: true, ..Options::default() });
     // The member is lost before the drain, or after it.
-    for steps in [2, 3] {
+    for after in [After::Emptying, After::Drain] {
         let world = World::started(5);
         world.add_host(SimHost::numbered(6));
         let cluster = Cluster::simulated(&world);
-        let past = interrupted(&world, drains.clone(), steps).await;
+        let past = interrupted(&world, drains.clone(), after).await;
         world.kill("n2");
         world.advance(Duration::from_secs(30));
 
         let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
-        let is_before_drain = steps == 2;
+        let is_before_drain = after == After::Emptying;
         let n5_serves = world.cluster().gateway(&SimHost::numbered(5).address).is_ok();
         assert_eq!(n5_serves, is_before_drain);
 
@@ -176,8 +191,7 @@ async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
     world.advance(PATIENCE);
     assert!(world.kill("n5"));
     world.advance(Duration::from_secs(30));
-    let steps_done = 2;
-    let past = interrupted(&world, Change::remove(["n5"]).gone(), steps_done).await;
+    let past = interrupted(&world, Change::remove(["n5"]).gone(), After::Emptying).await;
 
     world.restart("n5");
     world.advance(Duration::from_secs(30));
@@ -195,6 +209,8 @@ async fn removed_node_is_not_recommissioned() {
     run_with_other_journals(&world, Change::remove(["n4"])).await;
 
     let cluster = Cluster::simulated(&world);
+
+    // The cure is a new change, since the old node cannot return.
     let refusal = cluster.recommission(&[NodeId(4)]).await.unwrap_err();
     assert!(matches!(refusal.cures()[..], [Cure::Plan(_)]), "{refusal}");
     assert_eq!(cluster.observe().await.unwrap().counted_members(), 3);

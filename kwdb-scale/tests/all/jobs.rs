@@ -10,7 +10,7 @@ use kwdb_scale::{Change, Cluster, Error, Operation, Severity};
 
 use crate::large::PATIENCE;
 
-async fn jobs_refuse(cluster: &Cluster, host: &str) -> bool {
+async fn jobs_refuse_removal_of(cluster: &Cluster, host: &str) -> bool {
     let plan = cluster.plan(Change::remove([host])).await;
     matches!(plan, Err(Error::Refused(refusal)) if refusal.reasons().any(|finding| finding.check == "jobs"))
 }
@@ -20,15 +20,16 @@ async fn export_job_blocks_changes_until_all_members_report_that_it_has_ended() 
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
     let job = world.cluster().add_job("EXPORT", "running", "export");
-    assert!(jobs_refuse(&cluster, "n6").await);
+    assert!(jobs_refuse_removal_of(&cluster, "n6").await);
 
     // An interrupted export keeps the status "running". A member that does not answer may still run it.
     world.cluster().interrupt_export(job);
     let without_n2 = world.fork();
     assert!(without_n2.kill("n2"));
     without_n2.advance(Duration::from_secs(20));
-    assert!(jobs_refuse(&Cluster::simulated(&without_n2), "n6").await);
+    assert!(jobs_refuse_removal_of(&Cluster::simulated(&without_n2), "n6").await);
 
+    // With all members up, it is known that none runs the export.
     assert_eq!(cluster.status().await.unwrap().jobs_running, Some(0));
     // During the second change, the removed node does not answer.
     for host in ["n6", "n5"] {

@@ -11,7 +11,7 @@ use kwdb_scale_sim::model::{Config, Security};
 
 /// Starts a node on n4 whose certificate the members reject, and calls `meanwhile` a minute later. Returns
 /// the reason for the stop, its text, and the seconds until it.
-async fn stop_of_stranded_join(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
+async fn join_with_rejected_certificate(meanwhile: impl FnOnce(&World)) -> (StopReason, String, i64) {
     let signed_by = |ca: &str, number| SimHost {
         security: Security::Ca(ca.into()),
         node_certificate: true,
@@ -38,7 +38,9 @@ async fn stop_of_stranded_join(meanwhile: impl FnOnce(&World)) -> (StopReason, S
 
 #[tokio::test]
 async fn join_times_out_and_shows_the_log_of_the_node() {
-    let (reason, text, seconds) = stop_of_stranded_join(|_| {}).await;
+    let do_nothing = |_: &World| {};
+
+    let (reason, text, seconds) = join_with_rejected_certificate(do_nothing).await;
 
     assert_eq!(reason, StopReason::Deadline, "{text}");
     assert!(seconds > 15 * 60, "it gave up after only {seconds} s: {text}");
@@ -47,9 +49,10 @@ async fn join_times_out_and_shows_the_log_of_the_node() {
 
 #[tokio::test]
 async fn join_fails_early_if_the_node_process_exits() {
-    let kill_n4 = |world: &World| assert!(world.cluster().kill_node(&SimHost::numbered(4).address));
+    let kill_n4_after_a_minute =
+        |world: &World| assert!(world.cluster().kill_node(&SimHost::numbered(4).address));
 
-    let (reason, text, seconds) = stop_of_stranded_join(kill_n4).await;
+    let (reason, text, seconds) = join_with_rejected_certificate(kill_n4_after_a_minute).await;
 
     assert_eq!(reason, StopReason::ActFailed, "{text}");
     assert!(seconds < 90, "the exit at 60 s was noticed only at {seconds} s: {text}");

@@ -31,6 +31,7 @@ fn with_control(builder: ClusterBuilder, control: &Control) -> ClusterBuilder {
     builder.ports(move |ports| Ports { control: control.clone(), ..ports })
 }
 
+/// Returns the `decommissioning` flag of the leaving node, if this is an answer on liveness.
 fn mark_in(answer: &mut Answer) -> Option<&mut bool> {
     let Rows::Liveness(rows) = &mut answer.rows else { return None };
     rows.iter_mut().find(|row| row.node_id == LEAVING)?.decommissioning.as_mut()
@@ -93,6 +94,8 @@ async fn recommission_is_not_repeated_while_its_effect_spreads() {
 async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
     let world = World::started(5);
     world.kill("n5");
+
+    // The first mark takes effect but reports an error, and the members show it only seconds later.
     let fault = Fault::LoseAnswer(PortErrorKind::CommandFailed);
     let control = Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::Nth(1), fault));
 
@@ -119,6 +122,7 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
             }
         });
 
+        // The queue records the time of each request to move a range.
         let times = requests.clone();
         let clock = world.clone();
         let mut queue = MockReplicateQueue::new();

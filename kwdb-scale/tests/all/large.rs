@@ -14,28 +14,46 @@ use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Event, ReviewRequest};
 
+/// How long a plan may wait for a refusal to pass.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Returns a settled cluster with a table of `ranges` ranges of `mib` MiB each.
-pub(crate) fn world(seed: u64, nodes: u16, kind: RangeKind, ranges: u32, mib: u64) -> World {
-    world_with(Config { seed, store_capacity: 1 << 44, ..Config::default() }, nodes, kind, ranges, mib)
+/// A cluster with one table, `app.large`.
+#[derive(Clone, Copy)]
+pub(crate) struct Layout {
+    pub(crate) members: u16,
+    pub(crate) kind: RangeKind,
+    pub(crate) ranges: u32,
+    pub(crate) range_mib: u64,
 }
 
-pub(crate) fn world_with(config: Config, nodes: u16, kind: RangeKind, ranges: u32, mib: u64) -> World {
-    let world = World::started_with(config, StartMode::MultiReplica, nodes);
-    world
-        .cluster()
-        .create_table(TableSpec {
-            kind,
-            bytes_per_range: mib << 20,
-            ..TableSpec::new("app", "large", ranges)
-        })
-        .unwrap();
-    let mut moved = u64::MAX;
-    while std::mem::replace(&mut moved, world.cluster().replicas_added()) != moved {
-        world.advance(Duration::from_secs(1800));
+impl Layout {
+    /// Starts the cluster with ample disks, and returns it once no replica moves any more.
+    pub(crate) fn settled(self) -> World {
+        self.settled_with_seed(1)
     }
-    world
+
+    pub(crate) fn settled_with_seed(self, seed: u64) -> World {
+        const TIB: u64 = 1 << 40;
+        self.settled_with(Config { seed, store_capacity: 16 * TIB, ..Config::default() })
+    }
+
+    pub(crate) fn settled_with(self, config: Config) -> World {
+        let Self { members, kind, ranges, range_mib } = self;
+        let world = World::started_with(config, StartMode::MultiReplica, members);
+        let table =
+            TableSpec { kind, bytes_per_range: range_mib << 20, ..TableSpec::new("app", "large", ranges) };
+        world.cluster().create_table(table).unwrap();
+
+        // The cluster has settled when half an hour passes without a new replica.
+        loop {
+            let added_before = world.cluster().replicas_added();
+            world.advance(Duration::from_secs(1800));
+            let added_after = world.cluster().replicas_added();
+            if added_after == added_before {
+                return world;
+            }
+        }
+    }
 }
 
 /// Lets a running operation continue until its progress meets a condition.
@@ -46,7 +64,8 @@ pub(crate) async fn until(operation: &kwdb_scale::Operation, holds: impl Fn(&kwd
     }
 }
 
-pub(crate) fn settings(world: &World) -> Vec<Option<String>> {
+/// Returns the time budget of a copy and the two copy rates, followed by the three settings of balancing.
+pub(crate) fn rate_and_balance_settings(world: &World) -> Vec<Option<String>> {
     let balancing = ["range_rebalance_threshold", "load_based_rebalancing", "ts_consider_rebalance.enabled"]
         .map(|name| format!("kv.allocator.{name}"));
     let names =
@@ -58,15 +77,23 @@ fn remove_n4_at(pace: Pace) -> Change {
     Change::remove(["n4"]).options(Options { pace, ..Options::default() })
 }
 
-/// Returns the seconds until n4 is empty in a copy of `world`, and the bytes of the interrupted copies.
-async fn measure_emptying(world: &World, change: Change) -> (f64, u64) {
+struct Emptying {
+    seconds: f64,
+    /// The bytes of the copies that were interrupted.
+    bytes_abandoned: u64,
+}
+
+/// Applies a change to a copy of `world`, and measures the emptying of n4.
+async fn measure_emptying(world: &World, change: Change) -> Emptying {
     let world = world.fork();
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
     let began = world.now();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+
     let model = world.cluster();
-    (model.empty_since(NodeId(4)).unwrap().duration_since(began).as_secs_f64(), model.bytes_abandoned())
+    let seconds = model.empty_since(NodeId(4)).unwrap().duration_since(began).as_secs_f64();
+    Emptying { seconds, bytes_abandoned: model.bytes_abandoned() }
 }
 
 /// Returns the lower bound for emptying n4, in seconds: the time that the busiest receiver needs to copy its
@@ -85,7 +112,12 @@ async fn least_seconds_to_empty(world: &World) -> f64 {
         .unwrap()
         .iter()
         .filter(|range| range.table.as_deref() == Some("large") && is_on(range, 4));
-    (1..=3).map(|node| ranges.clone().filter(|range| !is_on(range, node)).count()).max().unwrap() as f64 * 8.0
+
+    // A node can receive only the ranges that it lacks, and copies 16 MiB/s.
+    let most_copies =
+        (1..=3).map(|node| ranges.clone().filter(|range| !is_on(range, node)).count()).max().unwrap();
+    let seconds_per_copy = 8.0;
+    most_copies as f64 * seconds_per_copy
 }
 
 #[tokio::test]
@@ -97,12 +129,13 @@ async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
     let mut raised_rate = 0.0;
 
     for seed in 1..=5 {
-        let world = world(seed, 4, RangeKind::Relational, 12, 128);
+        let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 12, range_mib: 128 }
+            .settled_with_seed(seed);
         lower_bound += least_seconds_to_empty(&world).await;
-        server_pace += measure_emptying(&world, remove_n4_at(Pace::Server)).await.0;
-        default_pace += measure_emptying(&world, remove_n4_at(Pace::Tail)).await.0;
+        server_pace += measure_emptying(&world, remove_n4_at(Pace::Server)).await.seconds;
+        default_pace += measure_emptying(&world, remove_n4_at(Pace::Tail)).await.seconds;
         raised_rate +=
-            measure_emptying(&world, remove_n4_at(Pace::Full).rate("1GiB".parse().unwrap())).await.0;
+            measure_emptying(&world, remove_n4_at(Pace::Full).rate("1GiB".parse().unwrap())).await.seconds;
     }
 
     let seconds = format!(
@@ -118,9 +151,10 @@ async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
 async fn move_requests_do_not_restart_copies_of_large_ranges() {
     for (seed, pace) in [(1, Pace::Tail), (2, Pace::Tail), (3, Pace::Full)] {
         let range_mib = 500;
-        let world = world(seed, 4, RangeKind::Relational, 4, range_mib);
+        let world =
+            Layout { members: 4, kind: RangeKind::Relational, ranges: 4, range_mib }.settled_with_seed(seed);
 
-        let (_, abandoned) = measure_emptying(&world, remove_n4_at(pace)).await;
+        let abandoned = measure_emptying(&world, remove_n4_at(pace)).await.bytes_abandoned;
 
         assert!(abandoned < range_mib << 20, "seed {seed}: {abandoned} bytes");
     }
@@ -149,6 +183,8 @@ impl ReplicateQueue for Recorded {
         else {
             panic!()
         };
+
+        // The operation gets five seconds to notice that a liveness record has expired.
         let is_down =
             rows.iter().any(|row| row.expiration.unwrap() + SignedDuration::from_secs(5) < self.world.now());
         self.requests.lock().unwrap().push((range, is_down));
@@ -158,7 +194,7 @@ impl ReplicateQueue for Recorded {
 
 #[tokio::test]
 async fn no_move_is_requested_while_a_member_is_down() {
-    let world = world(1, 7, RangeKind::TimeSeries, 30, 64);
+    let world = Layout { members: 7, kind: RangeKind::TimeSeries, ranges: 30, range_mib: 64 }.settled();
     world
         .cluster()
         .create_table(TableSpec { bytes_per_range: 128 << 20, ..TableSpec::new("app", "rows", 200) })
@@ -190,10 +226,10 @@ async fn no_move_is_requested_while_a_member_is_down() {
 
 #[tokio::test]
 async fn raised_rate_does_not_shorten_the_copy_timeout_and_is_restored() {
-    let world = world(1, 4, RangeKind::TimeSeries, 2, 8 << 10);
+    let world = Layout { members: 4, kind: RangeKind::TimeSeries, ranges: 2, range_mib: 8 * 1024 }.settled();
     world.add_host(SimHost::numbered(5));
     let cluster = Cluster::simulated(&world);
-    let before = settings(&world);
+    let before = rate_and_balance_settings(&world);
 
     let plan =
         cluster.plan_within(Change::add(["n5"]).rate("1500MiB".parse().unwrap()), PATIENCE).await.unwrap();
@@ -203,12 +239,12 @@ async fn raised_rate_does_not_shorten_the_copy_timeout_and_is_restored() {
     assert!(plan.steps.starts_with(&first_steps), "{plan}");
 
     cluster.start(plan).await.unwrap().wait().await.unwrap();
-    assert_eq!(settings(&world), before);
+    assert_eq!(rate_and_balance_settings(&world), before);
 }
 
 #[tokio::test]
 async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
-    let world = world(1, 4, RangeKind::Relational, 4, 1);
+    let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 4, range_mib: 1 }.settled();
     world.cluster().kill_node(&SimHost::numbered(4).address);
     world.advance(Duration::from_secs(60));
     let cluster = Cluster::simulated(&world);
@@ -227,7 +263,8 @@ async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
 async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
     // The rate limits only the copies of relational ranges.
     for (kind, saves) in [(RangeKind::Relational, true), (RangeKind::TimeSeries, false)] {
-        let cluster = Cluster::simulated(&world(1, 4, kind, 200, 512));
+        let world = Layout { members: 4, kind, ranges: 200, range_mib: 512 }.settled();
+        let cluster = Cluster::simulated(&world);
 
         let review =
             cluster.review(ReviewRequest::new(remove_n4_at(Pace::Tail)).patience(PATIENCE)).await.unwrap();
@@ -243,7 +280,7 @@ async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
 #[tokio::test]
 async fn estimated_time_left_accounts_for_remaining_bytes() {
     let range_mib = 500;
-    let world = world(1, 4, RangeKind::Relational, 4, range_mib);
+    let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 4, range_mib }.settled();
     let cluster = Cluster::simulated(&world);
     let operation =
         cluster.start(cluster.plan_within(remove_n4_at(Pace::Full), PATIENCE).await.unwrap()).await.unwrap();
@@ -267,7 +304,7 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
 /// `empty_deadline`.
 #[tokio::test]
 async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
-    let world = world(1, 4, RangeKind::Relational, 400, 512);
+    let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 400, range_mib: 512 }.settled();
     let plan = Cluster::simulated(&world).plan_within(remove_n4_at(Pace::Server), PATIENCE).await.unwrap();
 
     // At this rate, one copy takes longer than `stall_after`.

@@ -11,12 +11,14 @@ use crate::large::PATIENCE;
 
 /// A lock that is released too slowly to be acquired a second time.
 #[derive(Debug, Default)]
-struct SlowRelease(AtomicBool);
+struct SlowRelease {
+    was_acquired: AtomicBool,
+}
 
 #[async_trait]
 impl OperationLock for SlowRelease {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        if self.0.swap(true, Ordering::Relaxed) {
+        if self.was_acquired.swap(true, Ordering::Relaxed) {
             return Err(PortError::new(PortErrorKind::Denied, "the lock is still held"));
         }
         MemLock::default().acquire(label).await

@@ -42,6 +42,7 @@ struct Removal {
     interrupted: String,
 }
 
+/// Removes a host, and returns the text of its journal: whole, and cut off as by a crash.
 async fn remove(world: &World, host: &str) -> Removal {
     let cluster = Cluster::simulated(world);
     let plan = cluster.plan_within(Change::remove([host]), PATIENCE).await.unwrap();

@@ -14,22 +14,24 @@ use crate::large::until;
 
 /// Records `is_gone` of each `removed` hook.
 #[derive(Debug, Default)]
-struct Removals(Mutex<Vec<bool>>);
+struct Removals {
+    were_gone: Mutex<Vec<bool>>,
+}
 
 #[async_trait]
 impl Hooks for Removals {
     async fn removed(&self, node: &HookNode) -> HookResult {
-        self.0.lock().unwrap().push(node.is_gone);
+        self.were_gone.lock().unwrap().push(node.is_gone);
         Ok(())
     }
 }
 
-fn lose(world: &World, host: u16) {
+fn lose_machine(world: &World, host: u16) {
     world.kill(&format!("n{host}"));
     world.cluster().cut(Link::Host(SimHost::numbered(host).address));
 }
 
-async fn resume_without(cluster: &Cluster, machine: &str) -> Result<kwdb_scale::Operation, Error> {
+async fn resume_stating_gone(cluster: &Cluster, machine: &str) -> Result<kwdb_scale::Operation, Error> {
     cluster.unfinished().await?.remove(0).resume_with(ResumeOptions::default().gone([machine])).await
 }
 
@@ -47,11 +49,11 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     operation.stop().await.unwrap_err();
 
     for live_or_staying in ["n4", "n3"] {
-        assert!(matches!(resume_without(&cluster, live_or_staying).await, Err(Error::Refused(_))));
+        assert!(matches!(resume_stating_gone(&cluster, live_or_staying).await, Err(Error::Refused(_))));
     }
 
     // Silence alone never ends the operation.
-    lose(&world, 4);
+    lose_machine(&world, 4);
     let operation = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
     let warnings = operation.warnings();
@@ -62,9 +64,9 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     let cure = Cure::ResumeIfGone { id: operation.id(), machines: vec![NodeRef::from("n4")] };
     assert!(stopped.outlook().cures.contains(&cure), "{:?}", stopped.outlook());
 
-    resume_without(&cluster, "n4").await.unwrap().wait().await.unwrap();
+    resume_stating_gone(&cluster, "n4").await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), None);
-    assert_eq!(*removals.0.lock().unwrap(), [true]);
+    assert_eq!(*removals.were_gone.lock().unwrap(), [true]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,10 +81,10 @@ async fn only_an_undo_accepts_the_loss_of_a_new_machine() {
     let operation = cluster.start(plan).await.unwrap();
     until(&operation, |_| world.cluster().replica_count(NodeId(4)) > 0).await;
     operation.stop().await.unwrap_err();
-    lose(&world, 4);
+    lose_machine(&world, 4);
     world.advance(Duration::from_secs(30));
 
-    let refusal = resume_without(&cluster, "n4").await.unwrap_err();
+    let refusal = resume_stating_gone(&cluster, "n4").await.unwrap_err();
     assert_eq!(refusal.cures(), [Cure::Undo(operation.id())]);
 
     let unfinished = cluster.unfinished().await.unwrap().remove(0);

@@ -25,26 +25,29 @@ fn address(host: u16) -> Address {
     SimHost::numbered(host).address
 }
 
-fn settled(members: u16) -> World {
+fn settled_members(members: u16) -> World {
     let world = World::started(members);
     world.cluster().create_table(TableSpec::new("app", "rows", 30)).unwrap();
     world.advance(seconds(900));
     world
 }
 
-fn is_marked(model: &Model, node: u32) -> bool {
+fn is_marked(model: &Model, node: NodeId) -> bool {
     use MembershipStatus::{Decommissioned, Decommissioning};
-    matches!(model.membership_status(NodeId(node)), Some(Decommissioning | Decommissioned))
+    matches!(model.membership_status(node), Some(Decommissioning | Decommissioned))
 }
 
 /// The first time at which something was true of the model.
 #[derive(Clone, Default)]
-pub(crate) struct Moment(Arc<OnceLock<Timestamp>>);
+pub(crate) struct Moment {
+    at: Arc<OnceLock<Timestamp>>,
+}
 
 impl Moment {
+    /// Returns a moment that comes when `condition` first holds.
     fn when(world: &World, condition: impl Fn(&Model) -> bool + Send + 'static) -> Self {
         let moment = Self::default();
-        let time = moment.0.clone();
+        let time = moment.at.clone();
         world.when(condition, move |model| time.set(model.now()).unwrap());
         moment
     }
@@ -52,24 +55,24 @@ impl Moment {
     /// Returns the first moment after this one at which a condition holds.
     fn then(&self, world: &World, condition: impl Fn(&Model) -> bool + Send + 'static) -> Self {
         let earlier = self.clone();
-        Self::when(world, move |model| earlier.0.get().is_some() && condition(model))
+        Self::when(world, move |model| earlier.at.get().is_some() && condition(model))
     }
 
     pub(crate) fn has_come(&self) -> bool {
-        self.0.get().is_some()
+        self.at.get().is_some()
     }
 
     fn time(&self) -> Timestamp {
-        *self.0.get().expect("the moment has not come")
+        *self.at.get().expect("the moment has not come")
     }
 
     /// Cuts a link from this moment on, for a while.
     fn cut(&self, world: &World, link: Link, length: Duration) {
         let [began, ended] = [self.clone(), self.clone()];
         let healed = link.clone();
-        world.when(move |_| began.0.get().is_some(), move |model| model.cut(link));
+        world.when(move |_| began.at.get().is_some(), move |model| model.cut(link));
         world.when(
-            move |model| ended.0.get().is_some_and(|at| model.now() >= *at + length),
+            move |model| ended.at.get().is_some_and(|at| model.now() >= *at + length),
             move |model| model.heal(&healed),
         );
     }
@@ -80,7 +83,7 @@ async fn connect(world: &World, change_ports: impl Fn(Ports) -> Ports + Send + S
 }
 
 /// Without requests, ranges take minutes to drop their replicas.
-fn without_requests(ports: Ports) -> Ports {
+fn without_move_requests(ports: Ports) -> Ports {
     Ports { queue: None, ..ports }
 }
 
@@ -89,7 +92,7 @@ async fn start(cluster: &Cluster, change: Change) -> Operation {
 }
 
 /// Follows an operation until it is done. Returns the text of its notes and waits, each with its time.
-async fn finish(operation: Operation) -> Vec<(Timestamp, String)> {
+async fn lines_until_done(operation: Operation) -> Vec<(Timestamp, String)> {
     let mut events = operation.events();
     let mut lines = Vec::new();
     while let Some(event) = events.next().await {
@@ -104,7 +107,7 @@ async fn finish(operation: Operation) -> Vec<(Timestamp, String)> {
     lines
 }
 
-fn first_time(lines: &[(Timestamp, String)], words: &str) -> Option<Timestamp> {
+fn time_of_first_line_with(lines: &[(Timestamp, String)], words: &str) -> Option<Timestamp> {
     lines.iter().find(|(_, line)| line.contains(words)).map(|(at, _)| *at)
 }
 
@@ -113,8 +116,8 @@ fn first_time(lines: &[(Timestamp, String)], words: &str) -> Option<Timestamp> {
 async fn guard_acts_at_once_whichever_member_is_cut_off() {
     // The victim loses its peers. A hidden member is healthy, but we cannot reach it.
     for (victim, hidden) in [(1, None), (2, None), (4, None), (3, Some(1))] {
-        let world = settled(5);
-        let marked = Moment::when(&world, |model| is_marked(model, 5));
+        let world = settled_members(5);
+        let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
         marked.cut(&world, Link::Peers(address(victim)), seconds(120));
         if let Some(gateway) = hidden {
             marked.cut(&world, Link::Node(address(gateway)), seconds(120));
@@ -123,40 +126,46 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
         let victim = NodeId(victim.into());
         let down =
             marked.then(&world, move |model| model.membership_status(victim) != Some(MembershipStatus::Live));
-        let cleared = marked.then(&world, |model| !is_marked(model, 5));
-        let lines =
-            finish(start(&connect(&world, without_requests).await, Change::remove(["n5"])).await).await;
+        let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
+
+        let cluster = connect(&world, without_move_requests).await;
+        let lines = lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
 
         let delay = cleared.time().duration_since(down.time());
         assert!(delay <= SignedDuration::from_secs(5), "{victim}: {delay:#}");
         for (_, line) in lines.iter().filter(|(_, line)| line.contains(" is down")) {
             assert!(line.contains(&format!("({victim}) is down")), "{victim}: {line}");
         }
-        assert!(first_time(&lines, &format!("({victim}) was missing, and is live again")).is_some());
+        assert!(
+            time_of_first_line_with(&lines, &format!("({victim}) was missing, and is live again")).is_some()
+        );
     }
 }
 
+/// At the mark of n5, n3 is cut off and n5 drops out of gossip. n5 is still live, so its mark is cleared.
 #[tokio::test(start_paused = true)]
 async fn guard_recommissions_a_leaving_node_that_only_gossip_misses() {
-    let world = settled(5);
-    let marked = Moment::when(&world, |model| is_marked(model, 5));
+    let world = settled_members(5);
+    let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
     marked.cut(&world, Link::Peers(address(3)), seconds(120));
-    world.when(|model| is_marked(model, 5), |model| model.miss_in_gossip(NodeId(5), seconds(30)));
+    world.when(|model| is_marked(model, NodeId(5)), |model| model.miss_in_gossip(NodeId(5), seconds(30)));
 
-    let cleared = marked.then(&world, |model| !is_marked(model, 5));
-    let lines = finish(start(&connect(&world, without_requests).await, Change::remove(["n5"])).await).await;
+    let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
+
+    let cluster = connect(&world, without_move_requests).await;
+    let lines = lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
     assert!(cleared.time() < marked.time() + seconds(10));
-    assert_eq!(first_time(&lines, "down too"), None);
+    assert_eq!(time_of_first_line_with(&lines, "down too"), None);
 }
 
 /// Cuts n3 off for a minute at each of the next marks of n5, and returns the moments of those marks.
-pub(crate) fn fail_a_member_at_each_mark(world: &World, times: usize) -> Vec<Moment> {
+pub(crate) fn cut_off_n3_at_each_mark_of_n5(world: &World, times: usize) -> Vec<Moment> {
     let mut marks = Vec::new();
     let mut cleared = Moment::when(world, |_| true);
     for _ in 0..times {
-        let marked = cleared.then(world, |model| is_marked(model, 5));
+        let marked = cleared.then(world, |model| is_marked(model, NodeId(5)));
         marked.cut(world, Link::Peers(address(3)), seconds(60));
-        cleared = marked.then(world, |model| !is_marked(model, 5));
+        cleared = marked.then(world, |model| !is_marked(model, NodeId(5)));
         marks.push(marked);
     }
     marks
@@ -164,9 +173,10 @@ pub(crate) fn fail_a_member_at_each_mark(world: &World, times: usize) -> Vec<Mom
 
 #[tokio::test(start_paused = true)]
 async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark() {
-    let world = settled(5);
-    let marks = fail_a_member_at_each_mark(&world, 4);
-    let cluster = connect(&world, without_requests).await;
+    let world = settled_members(5);
+    let failures = 4;
+    let marks = cut_off_n3_at_each_mark_of_n5(&world, failures);
+    let cluster = connect(&world, without_move_requests).await;
 
     let mut operation = start(&cluster, Change::remove(["n5"])).await;
     for marks_so_far in [3, 4] {
@@ -174,7 +184,7 @@ async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark()
         assert_eq!(stopped.reason(), Some(kwdb_scale::StopReason::GateClosed));
         assert!(stopped.to_string().contains("n3 (node 3) has failed"), "{stopped}");
         assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), marks_so_far);
-        assert!(!is_marked(&world.cluster(), 5));
+        assert!(!is_marked(&world.cluster(), NodeId(5)));
 
         operation = cluster.resume(cluster.history().await.unwrap().last().unwrap()).await.unwrap();
     }
@@ -204,9 +214,10 @@ struct HoldsFirstCall {
 impl HoldsFirstCall {
     async fn connect(world: &World, held: Held) -> Cluster {
         let control = Arc::new(Self { world: world.clone(), held, has_held: false.into() });
-        connect(world, move |ports| Ports { control: control.clone(), ..without_requests(ports) }).await
+        connect(world, move |ports| Ports { control: control.clone(), ..without_move_requests(ports) }).await
     }
 
+    /// Cuts the link to the gateway for 200 s, if this is the first call of the kind to hold.
     fn cut_once(&self, via: &Gateway, call: Held) {
         if call == self.held && !self.has_held.swap(true, Ordering::Relaxed) {
             let link = Link::Node(via.address.clone());
@@ -237,16 +248,16 @@ impl DecommissionControl for HoldsFirstCall {
 
 #[tokio::test(start_paused = true)]
 async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
-    let world = settled(5);
-    let marked = Moment::when(&world, |model| is_marked(model, 5));
+    let world = settled_members(5);
+    let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
     marked.cut(&world, Link::Peers(address(3)), seconds(40));
     let down =
         marked.then(&world, |model| model.membership_status(NodeId(3)) != Some(MembershipStatus::Live));
-    let cleared = marked.then(&world, |model| !is_marked(model, 5));
-    let marked_again = cleared.then(&world, |model| is_marked(model, 5));
+    let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
+    let marked_again = cleared.then(&world, |model| is_marked(model, NodeId(5)));
 
     let cluster = HoldsFirstCall::connect(&world, Held::Recommission).await;
-    finish(start(&cluster, Change::remove(["n5"])).await).await;
+    lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
 
     assert!(cleared.time() <= down.time() + seconds(6));
 
@@ -256,7 +267,7 @@ async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
 
 #[tokio::test(start_paused = true)]
 async fn undo_outlasts_a_late_mark() {
-    let world = settled(4);
+    let world = settled_members(4);
     let cluster = HoldsFirstCall::connect(&world, Held::Mark).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     until(&operation, |snapshot| snapshot.replicas.is_some()).await;
@@ -265,17 +276,18 @@ async fn undo_outlasts_a_late_mark() {
 
     // Wait until the link has healed, so that the held mark can arrive.
     world.advance(seconds(300));
-    assert!(!is_marked(&world.cluster(), 4));
+    assert!(!is_marked(&world.cluster(), NodeId(4)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
-    let world = settled(4);
+    let world = settled_members(4);
     let lost_answer = Fault::LoseAnswer(PortErrorKind::ConnectionLost);
     let control =
         Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::All, lost_answer));
     let cluster =
-        connect(&world, move |ports| Ports { control: control.clone(), ..without_requests(ports) }).await;
+        connect(&world, move |ports| Ports { control: control.clone(), ..without_move_requests(ports) })
+            .await;
 
     // The undo gets less time than a late mark may take to arrive.
     let mut plan = CorePlan::clone(&cluster.plan(Change::remove(["n4"])).await.unwrap());
@@ -287,7 +299,7 @@ async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
 
     let interrupted = cluster.unfinished().await.unwrap().remove(0);
     interrupted.undo().await.unwrap().wait().await.unwrap();
-    assert!(!is_marked(&world.cluster(), 4));
+    assert!(!is_marked(&world.cluster(), NodeId(4)));
 }
 
 fn lose_n5(world: &World) {
@@ -301,8 +313,10 @@ fn remove_lost_n5() -> Change {
 
 #[tokio::test(start_paused = true)]
 async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
-    let world = settled(5);
+    let world = settled_members(5);
     lose_n5(&world);
+
+    // Each look at a node's process takes 23 s, and n3 is cut off in the meantime.
     let slow = Faulty::new(&world, world.ports().lifecycle);
     let slow = Arc::new(slow.with(Call::Process, Which::All, Fault::Delay(seconds(23))));
     let cluster = connect(&world, move |ports| Ports { lifecycle: slow.clone(), ..ports }).await;
@@ -312,8 +326,8 @@ async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
     let outage = seconds(200);
     let lost = Moment::when(&world, move |model| model.now() >= during_poll);
     lost.cut(&world, Link::Peers(address(3)), outage);
-    let marked = Moment::when(&world, |model| is_marked(model, 5));
-    finish(cluster.start(plan).await.unwrap()).await;
+    let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
+    lines_until_done(cluster.start(plan).await.unwrap()).await;
 
     assert!(marked.time() >= during_poll + outage);
 }
@@ -322,7 +336,7 @@ async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
 async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
     let mut times = Vec::new();
     for drops in [false, true] {
-        let world = settled(5);
+        let world = settled_members(5);
         world.add_host(SimHost::numbered(6));
         if drops {
             world.cluster().cut(Link::Host(address(5)));
@@ -332,7 +346,7 @@ async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
 
         let began = world.now();
         let change = Change::replace(["n5"], ["n6"]).gone().await_balance(false);
-        finish(start(&Cluster::simulated(&world), change).await).await;
+        lines_until_done(start(&Cluster::simulated(&world), change).await).await;
         times.push(world.now().duration_since(began).as_secs());
     }
 
@@ -342,16 +356,21 @@ async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
 
 #[tokio::test(start_paused = true)]
 async fn member_with_old_gossip_is_named_and_does_not_hide_the_mark() {
-    let world = settled(6);
+    let world = settled_members(6);
     lose_n5(&world);
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(remove_lost_n5()).await.unwrap();
 
     let began = world.now();
-    Moment::when(&world, |_| true).cut(&world, Link::Peers(address(3)), seconds(300));
-    let lines = finish(cluster.start(plan).await.unwrap()).await;
 
-    assert!(first_time(&lines, "n3 (node 3)").is_some_and(|at| at < began + seconds(30)), "{lines:#?}");
+    // From now on, n3 still answers us but hears nothing from its peers.
+    Moment::when(&world, |_| true).cut(&world, Link::Peers(address(3)), seconds(300));
+    let lines = lines_until_done(cluster.start(plan).await.unwrap()).await;
+
+    assert!(
+        time_of_first_line_with(&lines, "n3 (node 3)").is_some_and(|at| at < began + seconds(30)),
+        "{lines:#?}"
+    );
     assert!(!lines.iter().any(|(at, line)| line.contains("to agree") && *at > began + seconds(30)));
 }
 
@@ -389,7 +408,7 @@ impl FactSource for SlowScans {
 #[tokio::test(start_paused = true)]
 async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
     for fails_once in [true, false] {
-        let world = settled(3);
+        let world = settled_members(3);
         world.add_host(SimHost::numbered(4));
         let scans = Arc::new(SlowScans {
             world: world.clone(),
@@ -400,8 +419,9 @@ async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
 
         let facts = scans.clone();
         let cluster =
-            connect(&world, move |ports| Ports { facts: facts.clone(), ..without_requests(ports) }).await;
-        finish(start(&cluster, Change::add(["n4"])).await).await;
+            connect(&world, move |ports| Ports { facts: facts.clone(), ..without_move_requests(ports) })
+                .await;
+        lines_until_done(start(&cluster, Change::add(["n4"])).await).await;
 
         // A gap holds one scan of 20 or 30 s, but never two.
         let reads = scans.liveness_reads.lock().unwrap();
@@ -412,51 +432,56 @@ async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_link_does_not_starve_a_scale_in() {
-    let world = settled(4);
+    let world = settled_members(4);
     let plan = Cluster::simulated(&world).plan(Change::remove(["n4"])).await.unwrap();
 
+    // From the 30th query on, each takes six seconds. The scale-in must still finish.
     let slow = Faulty::new(&world, Arc::new(world.facts()));
     let slow = Arc::new(slow.with(Call::Fetch, Which::From(30), Fault::Delay(seconds(6))));
     let cluster = connect(&world, move |ports| Ports { facts: slow.clone(), ..ports }).await;
-    finish(cluster.start(plan).await.unwrap()).await;
+    lines_until_done(cluster.start(plan).await.unwrap()).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn failed_stop_is_reported_and_repeated_soon_after_the_heal() {
-    let world = settled(4);
+    let world = settled_members(4);
+
+    // From the moment that n4 is empty, we cannot reach it to stop it.
     let emptied = Moment::when(&world, |model| model.replica_count(NodeId(4)) == 0);
     let outage = seconds(100);
     emptied.cut(&world, Link::Node(address(4)), outage);
 
-    let lines = finish(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+    let lines = lines_until_done(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
 
     let healed = emptied.time() + outage;
-    assert!(first_time(&lines, "did not answer in time").is_some_and(|at| at < healed));
+    assert!(time_of_first_line_with(&lines, "did not answer in time").is_some_and(|at| at < healed));
     assert!(world.now() < healed + seconds(100), "{lines:#?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn operator_that_is_cut_off_does_not_blame_the_cluster() {
-    let world = settled(4);
-    let marked = Moment::when(&world, |model| is_marked(model, 4));
+    let world = settled_members(4);
+    let marked = Moment::when(&world, |model| is_marked(model, NodeId(4)));
     for host in 1..=4 {
         marked.cut(&world, Link::Host(address(host)), seconds(120));
     }
 
-    let lines = finish(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+    let lines = lines_until_done(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
 
-    assert!(first_time(&lines, "this machine may be cut off").is_some(), "{lines:#?}");
-    assert_eq!(first_time(&lines, " is down"), None);
+    assert!(time_of_first_line_with(&lines, "this machine may be cut off").is_some(), "{lines:#?}");
+    assert_eq!(time_of_first_line_with(&lines, " is down"), None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn wait_for_witnesses_names_the_missing_members() {
-    let world = settled(4);
-    let marked = Moment::when(&world, |model| is_marked(model, 4));
+    let world = settled_members(4);
+
+    // From the mark on, n1 cannot reach its peers, and we cannot reach n2.
+    let marked = Moment::when(&world, |model| is_marked(model, NodeId(4)));
     marked.cut(&world, Link::Peers(address(1)), seconds(120));
     marked.cut(&world, Link::Node(address(2)), seconds(120));
 
-    let lines = finish(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+    let lines = lines_until_done(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
 
     let names_both = |line: &String| {
         line.contains("n1 (node 1) answers, but is not live") && line.contains("n2 (node 2) does not answer")
@@ -466,7 +491,7 @@ async fn wait_for_witnesses_names_the_missing_members() {
 
 #[tokio::test(start_paused = true)]
 async fn member_that_is_cut_off_is_not_believed_and_not_called_dead() {
-    let world = settled(5);
+    let world = settled_members(5);
     world.cut_off("n1");
     world.advance(seconds(30));
     let cluster = Cluster::simulated(&world);

@@ -10,12 +10,12 @@ use kwdb_scale::sim::{Call, Config, Fault, Faulty, SimHost, Which, World};
 use kwdb_scale::{Address, Answer, Cluster, ClusterBuilder, NodeId, StopRequest, Untested, async_trait};
 use kwdb_scale_sim::model::ZoneTarget;
 
-use crate::large::{PATIENCE, world};
-use crate::repair::with_sleeping_ranges;
+use crate::large::{Layout, PATIENCE};
+use crate::repair::members_with_dead_n3_and_sleeping_ranges;
 
 /// Returns a cluster in which n3 is live again, but needs minutes for its snapshots.
-fn n3_lags(kind: RangeKind) -> World {
-    let world = world(1, 3, kind, 5, 1024);
+fn n3_lags_on_five_ranges(kind: RangeKind) -> World {
+    let world = Layout { members: 3, kind, ranges: 5, range_mib: 1024 }.settled();
     world.kill("n3");
     world.advance(Duration::from_secs(60));
     world.restart("n3");
@@ -23,30 +23,30 @@ fn n3_lags(kind: RangeKind) -> World {
     world
 }
 
-fn unwritable_without(world: &World, host: &str) -> usize {
+fn unwritable_ranges_without(world: &World, host: &str) -> usize {
     let world = world.fork();
     world.kill(host);
     world.cluster().unwritable_ranges()
 }
 
-async fn ask_through(world: &World, control: impl DecommissionControl + 'static) -> Answer {
+async fn ask_to_stop_n2_through(world: &World, control: impl DecommissionControl + 'static) -> Answer {
     let control = Arc::new(control);
     let builder =
         ClusterBuilder::simulated(world).ports(move |ports| Ports { control: control.clone(), ..ports });
     builder.build().await.unwrap().ok_to_stop(["n2"]).await.unwrap()
 }
 
-async fn ask_with_failure(world: &World, calls: Which, kind: PortErrorKind) -> Answer {
+async fn ask_while_range_status_fails(world: &World, calls: Which, kind: PortErrorKind) -> Answer {
     let control = Faulty::new(world, Arc::new(world.control())).with(Call::Status, calls, Fault::Fail(kind));
-    ask_through(world, control).await
+    ask_to_stop_n2_through(world, control).await
 }
 
 #[tokio::test]
 async fn answer_is_no_until_the_restarted_node_has_caught_up() {
     for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
-        let world = n3_lags(kind);
+        let world = n3_lags_on_five_ranges(kind);
         let cluster = Cluster::simulated(&world);
-        assert_eq!(unwritable_without(&world, "n2"), 5);
+        assert_eq!(unwritable_ranges_without(&world, "n2"), 5);
 
         let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
         assert!(
@@ -61,7 +61,7 @@ async fn answer_is_no_until_the_restarted_node_has_caught_up() {
         // A service asks from a task of its own.
         let wait = async move { cluster.ok_to_stop(StopRequest::new(["n2"]).patience(PATIENCE)).await };
         assert!(tokio::spawn(wait).await.unwrap().unwrap().is_yes());
-        assert_eq!(unwritable_without(&world, "n2"), 0);
+        assert_eq!(unwritable_ranges_without(&world, "n2"), 0);
     }
 }
 
@@ -88,19 +88,20 @@ async fn node_that_is_down_is_not_asked() {
 
 #[tokio::test]
 async fn answer_says_if_catching_up_cannot_be_tested() {
-    let world = n3_lags(RangeKind::Relational);
+    let world = n3_lags_on_five_ranges(RangeKind::Relational);
 
     // n3 lags, but the answer is yes: without the ranges' status, nothing shows that.
     for answer in [
-        ask_through(&world, world.control().without_status()).await,
-        ask_with_failure(&world, Which::All, PortErrorKind::Denied).await,
-        ask_with_failure(&world, Which::All, PortErrorKind::Authentication).await,
+        ask_to_stop_n2_through(&world, world.control().without_status()).await,
+        ask_while_range_status_fails(&world, Which::All, PortErrorKind::Denied).await,
+        ask_while_range_status_fails(&world, Which::All, PortErrorKind::Authentication).await,
     ] {
         assert!(answer.is_yes() && answer.to_string().contains("caught up was not tested"), "{answer}");
         assert_eq!(answer.untested(), [Untested::CatchingUp]);
     }
 }
 
+/// The test of catching up is skipped if every member denies access. These failures are not of that kind.
 #[tokio::test]
 async fn any_other_failure_of_the_test_means_no() {
     let world = World::started(3);
@@ -110,7 +111,7 @@ async fn any_other_failure_of_the_test_means_no() {
         (Which::Nth(2), PortErrorKind::Deadline),
         (Which::Nth(1), PortErrorKind::Denied),
     ] {
-        let answer = ask_with_failure(&world, calls, kind).await;
+        let answer = ask_while_range_status_fails(&world, calls, kind).await;
         assert!(
             !answer.is_yes() && answer.to_string().contains("caught up is unknown"),
             "{kind:?}: {answer}"
@@ -130,7 +131,7 @@ async fn wait_ends_at_once_if_time_cannot_help() {
 
 #[tokio::test]
 async fn idle_ranges_without_a_leader_are_woken() {
-    let world = with_sleeping_ranges(3);
+    let world = members_with_dead_n3_and_sleeping_ranges(3);
     world.restart("n3");
     world.advance(Duration::from_secs(20));
     assert!(world.cluster().sleeping_ranges() > 50);
@@ -141,9 +142,10 @@ async fn idle_ranges_without_a_leader_are_woken() {
 
 #[tokio::test]
 async fn node_that_seems_down_may_be_the_one_that_keeps_ranges_writable() {
-    let world = n3_lags(RangeKind::Relational);
+    let world = n3_lags_on_five_ranges(RangeKind::Relational);
     assert_eq!(world.cluster().unwritable_ranges(), 0);
 
+    // n2 runs, but its liveness record looks expired.
     let before_first_heartbeat = Fault::Falsify(Arc::new(|_, answer| {
         let Rows::Liveness(rows) = &mut answer.rows else { return };
         let n2 = rows.iter_mut().find(|row| row.node_id == NodeId(2)).unwrap();
@@ -181,7 +183,7 @@ async fn required_proof_that_is_impossible_means_no_at_once() {
 
 #[tokio::test]
 async fn answer_is_no_until_a_vacuum_has_ended() {
-    let world = world(1, 3, RangeKind::TimeSeries, 5, 1);
+    let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 5, range_mib: 1 }.settled();
     let cluster = Cluster::simulated(&world);
     world.cluster().run_vacuum(Duration::from_secs(100));
 
@@ -196,7 +198,7 @@ async fn answer_is_no_until_a_vacuum_has_ended() {
 async fn answer_is_no_while_a_removal_needs_every_member() {
     // Either ranges shrink from five replicas to three, or they lack the replica of a dead node.
     for (members, is_dead) in [(5, false), (4, true)] {
-        let world = world(1, members, RangeKind::Relational, 20, 1);
+        let world = Layout { members, kind: RangeKind::Relational, ranges: 20, range_mib: 1 }.settled();
         let cluster = Cluster::simulated(&world);
         let leaving = NodeId(members.into());
         if is_dead {
@@ -240,30 +242,33 @@ async fn answer_names_the_other_nodes_of_the_machine() {
 
 /// Fails the query for the running statements.
 #[derive(Debug)]
-struct HiddenStatements(Arc<dyn FactSource>, PortErrorKind);
+struct HiddenStatements {
+    inner: Arc<dyn FactSource>,
+    error: PortErrorKind,
+}
 
 #[async_trait]
 impl FactSource for HiddenStatements {
     fn seeds(&self) -> Vec<Address> {
-        self.0.seeds()
+        self.inner.seeds()
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<rows::Answer, PortError> {
         if *query == Query::Statements {
-            return Err(PortError::new(self.1, "no statements"));
+            return Err(PortError::new(self.error, "no statements"));
         }
-        self.0.fetch(gateway, query).await
+        self.inner.fetch(gateway, query).await
     }
 }
 
 #[tokio::test]
 async fn failed_query_for_a_vacuum_is_untested_unless_it_is_unsupported() {
-    let world = world(1, 3, RangeKind::TimeSeries, 5, 1);
+    let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 5, range_mib: 1 }.settled();
     for (kind, untested) in
         [(PortErrorKind::Deadline, &[Untested::Vacuum][..]), (PortErrorKind::Unsupported, &[])]
     {
         let hide = move |ports: Ports| Ports {
-            facts: Arc::new(HiddenStatements(ports.facts.clone(), kind)),
+            facts: Arc::new(HiddenStatements { inner: ports.facts.clone(), error: kind }),
             ..ports
         };
         let cluster = ClusterBuilder::simulated(&world).ports(hide).build().await.unwrap();

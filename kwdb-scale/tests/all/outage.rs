@@ -10,6 +10,7 @@ use kwdb_scale::sim::{MemJournals, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, NodeId, StopReason, Stopped, async_trait};
 use kwdb_scale_sim::model::MembershipStatus;
 
+use crate::interleaving::{After, interrupted};
 use crate::large::PATIENCE;
 
 const N2: &str = "127.0.0.1:26258";
@@ -18,8 +19,9 @@ const N2: &str = "127.0.0.1:26258";
 #[derive(Debug, Default)]
 struct State {
     /// The error of appends. `Deadline` stands for one that never returns.
-    journal: Option<PortErrorKind>,
-    lease: Option<PortErrorKind>,
+    journal_error: Option<PortErrorKind>,
+    lease_error: Option<PortErrorKind>,
+    /// How often the lease has expired and been renewed.
     lapses: u32,
     /// The length of a lease that cannot be extended.
     fixed_lease: Option<Duration>,
@@ -30,8 +32,10 @@ struct State {
     intent: Option<Act>,
 }
 
+/// Runs before each record is appended, and may break the store or change the cluster.
 type Script = fn(&mut State, &Record, &World);
 
+/// A journal and a leased lock that fail as their [`State`] says.
 #[derive(Clone, Debug)]
 struct Store {
     world: World,
@@ -45,7 +49,7 @@ impl Store {
         self.state.lock().unwrap()
     }
 
-    fn is_marked(&self) -> bool {
+    fn is_n5_marked(&self) -> bool {
         self.world.cluster().membership_status(NodeId(5)) == Some(MembershipStatus::Decommissioning)
     }
 }
@@ -54,12 +58,14 @@ impl Store {
 impl Journal for Store {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
         (self.script)(&mut self.state(), &record.record, &self.world);
-        let failure = self.state().journal;
+        let failure = self.state().journal_error;
         match failure {
             Some(PortErrorKind::Deadline) => std::future::pending().await,
             Some(kind) => return Err(PortError::new(kind, "the store is down")),
             None => {}
         }
+
+        // An action counts as done when an outcome other than a failure follows its intent.
         match (&record.record, &mut *self.state()) {
             (Record::Intent { act, .. }, state) => state.intent = Some(act.clone()),
             (Record::Outcome { result: kwdb_scale::core::execute::ActResult::Failed { .. }, .. }, _) => {}
@@ -95,6 +101,8 @@ impl LockGuard for Store {
         if self.state().fixed_lease.is_some() {
             return Err(PortError::new(PortErrorKind::Unsupported, "a fixed lease"));
         }
+
+        // An expired lease cannot be extended.
         self.lapses()?;
         assert!(!std::mem::replace(&mut self.state().is_extended, true), "the last extension was kept");
         Ok(())
@@ -106,7 +114,7 @@ impl LockGuard for Store {
 
     fn lapses(&self) -> Result<u32, PortError> {
         let state = self.state();
-        state.lease.map_or(Ok(state.lapses), |kind| Err(PortError::new(kind, "the lease has expired")))
+        state.lease_error.map_or(Ok(state.lapses), |kind| Err(PortError::new(kind, "the lease has expired")))
     }
 
     async fn release(&self) -> Result<(), PortError> {
@@ -116,10 +124,11 @@ impl LockGuard for Store {
 }
 
 /// Removes one of five nodes, which makes the system ranges drop replicas.
-async fn scale_in(script: Script) -> (Store, Result<(), Stopped>) {
+async fn remove_n5_with(script: Script) -> (Store, Result<(), Stopped>) {
     let world = World::started(5);
     world.cluster().create_table(TableSpec::new("app", "rows", 100)).unwrap();
     world.advance(Duration::from_secs(900));
+
     let store = Store { world: world.clone(), state: Arc::default(), script, journal: None };
     let shared = store.clone();
     let builder = ClusterBuilder::simulated(&world).ports(move |ports| Ports {
@@ -128,16 +137,17 @@ async fn scale_in(script: Script) -> (Store, Result<(), Stopped>) {
         ..ports
     });
     let cluster = builder.build().await.unwrap();
+
     let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
     let result = cluster.start(plan).await.unwrap().wait().await;
     (store, result.map(drop))
 }
 
-fn is_marked(record: &Record) -> bool {
+fn ends_mark_step(record: &Record) -> bool {
     matches!(record, Record::StepDone { step: 0, .. })
 }
 
-fn is_stop(record: &Record) -> bool {
+fn announces_stop(record: &Record) -> bool {
     matches!(record, Record::Intent { act: Act::Stop { .. }, .. })
 }
 
@@ -146,7 +156,7 @@ async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
     // The store itself asserts that each extension is given back before the next.
     let no_fault: Script = |_, _, _| {};
 
-    let (store, result) = scale_in(no_fault).await;
+    let (store, result) = remove_n5_with(no_fault).await;
 
     result.unwrap();
     assert!(store.state().is_released);
@@ -155,12 +165,12 @@ async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
 #[tokio::test]
 async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs() {
     let too_short: Script = |state, _, _| state.fixed_lease = Some(Duration::from_secs(5 * 60));
-    let (_, result) = scale_in(too_short).await;
+    let (_, result) = remove_n5_with(too_short).await;
     let stopped = result.unwrap_err();
     assert!(stopped.to_string().contains("make it last 12m 30s"), "{stopped}");
 
     let long_enough: Script = |state, _, _| state.fixed_lease = Some(Duration::from_secs(13 * 60));
-    let (_, result) = scale_in(long_enough).await;
+    let (_, result) = remove_n5_with(long_enough).await;
     result.unwrap();
 }
 
@@ -168,30 +178,32 @@ async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs(
 async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
     // In each script, node 2 dies as soon as the leaving node is marked.
     let journal_hangs: Script = |state, record, world| {
-        if is_marked(record) {
-            state.journal = Some(PortErrorKind::Deadline);
+        if ends_mark_step(record) {
+            state.journal_error = Some(PortErrorKind::Deadline);
             world.cluster().kill_node(&N2.into());
         }
     };
     let store_is_down: Script = |state, record, world| {
-        if is_marked(record) {
-            state.journal = Some(PortErrorKind::Unreachable);
-            state.lease = Some(PortErrorKind::Unreachable);
+        if ends_mark_step(record) {
+            state.journal_error = Some(PortErrorKind::Unreachable);
+            state.lease_error = Some(PortErrorKind::Unreachable);
             world.cluster().kill_node(&N2.into());
         }
     };
     let journal_is_full: Script = |state, record, world| match record {
-        _ if is_marked(record) => drop(world.cluster().kill_node(&N2.into())),
-        Record::Intent { act: Act::Recommission { .. }, .. } => state.journal = Some(PortErrorKind::Other),
+        _ if ends_mark_step(record) => drop(world.cluster().kill_node(&N2.into())),
+        Record::Intent { act: Act::Recommission { .. }, .. } => {
+            state.journal_error = Some(PortErrorKind::Other)
+        }
         _ => {}
     };
 
     for script in [journal_hangs, store_is_down, journal_is_full] {
-        let (store, result) = scale_in(script).await;
+        let (store, result) = remove_n5_with(script).await;
 
         let stopped = result.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::Journal), "{stopped}");
-        assert!(stopped.to_string().contains("were recommissioned") && !store.is_marked(), "{stopped}");
+        assert!(stopped.to_string().contains("were recommissioned") && !store.is_n5_marked(), "{stopped}");
         let state = stopped.evidence().join("\n");
         assert!(state.contains("(node 5) was recommissioned") && !state.contains("stays marked"), "{state}");
         assert!(matches!(stopped.cures()[..], [kwdb_scale::Cure::Undo(_)]), "{:?}", stopped.cures());
@@ -201,47 +213,52 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
 #[tokio::test]
 async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replicas() {
     let fails_after_mark: Script = |state, record, _| {
-        if is_marked(record) {
-            state.journal = Some(PortErrorKind::Unreachable);
+        if ends_mark_step(record) {
+            state.journal_error = Some(PortErrorKind::Unreachable);
         }
     };
 
-    let (store, result) = scale_in(fails_after_mark).await;
+    let (store, result) = remove_n5_with(fails_after_mark).await;
 
     assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
-    assert!(Cluster::simulated(&store.world).status().await.unwrap().unwatched.is_none());
+    assert!(
+        Cluster::simulated(&store.world).status().await.unwrap().unwatched.is_none(),
+        "ranges still drop replicas"
+    );
     assert!(matches!(store.state().done[..], [Act::Mark { .. }]));
 }
 
 #[tokio::test]
 async fn operation_that_has_lost_the_lock_does_not_even_recommission() {
     // n2 dies after the mark. The journal then answers `Denied`, which means that a rival has the lock.
-    let (store, result) = scale_in(|state, record, world| match record {
-        _ if is_marked(record) => drop(world.cluster().kill_node(&N2.into())),
-        Record::Intent { act: Act::Recommission { .. }, .. } => state.journal = Some(PortErrorKind::Denied),
+    let (store, result) = remove_n5_with(|state, record, world| match record {
+        _ if ends_mark_step(record) => drop(world.cluster().kill_node(&N2.into())),
+        Record::Intent { act: Act::Recommission { .. }, .. } => {
+            state.journal_error = Some(PortErrorKind::Denied)
+        }
         _ => {}
     })
     .await;
 
     assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
-    assert!(store.is_marked());
+    assert!(store.is_n5_marked());
 }
 
 #[tokio::test]
 async fn no_action_begins_while_the_lease_is_expired_or_lost() {
     let expires: Script = |state, record, _| {
-        if is_stop(record) {
-            state.lease = Some(PortErrorKind::Unreachable);
+        if announces_stop(record) {
+            state.lease_error = Some(PortErrorKind::Unreachable);
         }
     };
     let is_lost: Script = |state, record, _| {
-        if is_stop(record) {
-            state.lease = Some(PortErrorKind::Denied);
+        if announces_stop(record) {
+            state.lease_error = Some(PortErrorKind::Denied);
         }
     };
 
     for script in [expires, is_lost] {
-        let (store, result) = scale_in(script).await;
+        let (store, result) = remove_n5_with(script).await;
 
         assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
         assert!(store.world.cluster().listening(&kwdb_scale::sim::SimHost::numbered(5).address));
@@ -251,8 +268,8 @@ async fn no_action_begins_while_the_lease_is_expired_or_lost() {
 #[tokio::test]
 async fn action_from_before_a_lapse_is_decided_again() {
     // While the holder is frozen, someone recommissions the node that it is about to stop.
-    let (store, result) = scale_in(|state, record, world| {
-        if is_stop(record) && state.lapses == 0 {
+    let (store, result) = remove_n5_with(|state, record, world| {
+        if announces_stop(record) && state.lapses == 0 {
             state.lapses = 1;
             world.cluster().recommission(&N2.into(), &[NodeId(5)]).unwrap();
             world.advance(Duration::from_secs(60));
@@ -264,11 +281,11 @@ async fn action_from_before_a_lapse_is_decided_again() {
 
     // If nothing has changed during the lapse, the operation finishes.
     let only_lapses: Script = |state, record, _| {
-        if is_stop(record) {
+        if announces_stop(record) {
             state.lapses = 1;
         }
     };
-    let (_, result) = scale_in(only_lapses).await;
+    let (_, result) = remove_n5_with(only_lapses).await;
     result.unwrap();
 }
 
@@ -280,6 +297,7 @@ async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
     forged.steps.remove(1);
     plan = forged.into();
 
+    // The journal begins with the plan that lacks a step.
     let journal = world.journals().open("1").await.unwrap();
     for (seq, record) in (1..).zip([Record::Begun { plan: Box::new((*plan).clone()) }, Record::Admitted]) {
         journal.append(&JournalRecord { seq, at: world.now(), record }).await.unwrap();
@@ -327,7 +345,7 @@ async fn status_reads_a_finished_journal_only_once() {
 #[tokio::test]
 async fn replica_that_shares_only_the_lock_says_that_it_cannot_follow() {
     let world = World::started(4);
-    let past = crate::interleaving::interrupted(&world, Change::remove(["n4"]), 1).await;
+    let past = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
 
     // The lock makes the operation look as if another machine ran it.
     let _elsewhere = world.lock().acquire(&past.ledger().plan.id).await.unwrap();

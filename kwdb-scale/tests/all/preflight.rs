@@ -31,7 +31,7 @@ struct Watched {
 }
 
 impl Watched {
-    fn see(&self, read: String) {
+    fn record(&self, read: String) {
         self.reads.seen.lock().unwrap().insert(read);
     }
 }
@@ -43,7 +43,7 @@ impl FactSource for Watched {
     }
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
-        self.see(format!("{query:?}"));
+        self.record(format!("{query:?}"));
         self.inner.facts.fetch(gateway, query).await
     }
 }
@@ -55,7 +55,7 @@ impl NodeLifecycle for Watched {
     }
 
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
-        self.see(format!("inspect {host}"));
+        self.record(format!("inspect {host}"));
         self.inner.lifecycle.inspect(host).await
     }
 
@@ -65,7 +65,7 @@ impl NodeLifecycle for Watched {
         to: &[Address],
         deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
-        self.see(format!("reach {host} {to:?}"));
+        self.record(format!("reach {host} {to:?}"));
         if self.reads.firewall_drops.load(Ordering::Relaxed) {
             return Ok(vec![Fact::Known(PortState::NoAnswer); to.len()]);
         }
@@ -73,7 +73,7 @@ impl NodeLifecycle for Watched {
     }
 
     async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.see(format!("check_stop {}", node.node));
+        self.record(format!("check_stop {}", node.node));
         if self.reads.stop_fails.load(Ordering::Relaxed) {
             return Err(PortError::new(PortErrorKind::CommandFailed, "kwbase is broken"));
         }
@@ -109,14 +109,14 @@ async fn cluster_that_records_reads() -> (Cluster, Arc<Reads>) {
     (ClusterBuilder::simulated(&world).ports(wrap).build().await.unwrap(), reads)
 }
 
-fn replace() -> Change {
+fn replace_n4_with_n5() -> Change {
     Change::replace(["n4"], ["n5"])
 }
 
 #[tokio::test]
 async fn preflight_repeats_every_read_of_planning() {
     let (cluster, reads) = cluster_that_records_reads().await;
-    let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
+    let plan = cluster.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
     let planned = std::mem::take(&mut *reads.seen.lock().unwrap());
     assert!(planned.contains("check_stop node 4"), "{planned:?}");
 
@@ -132,7 +132,7 @@ async fn preflight_repeats_every_read_of_planning() {
 async fn preflight_refuses_if_stopping_or_connectivity_broke_after_planning() {
     for check in ["stop-works", "host-reach"] {
         let (cluster, reads) = cluster_that_records_reads().await;
-        let plan = cluster.plan_within(replace(), PATIENCE).await.unwrap();
+        let plan = cluster.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
 
         let fault = if check == "stop-works" { &reads.stop_fails } else { &reads.firewall_drops };
         fault.store(true, Ordering::Relaxed);

@@ -26,6 +26,7 @@ async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
             continue;
         }
 
+        // After the recommission, the operation can only be undone.
         cluster.recommission(&[NodeId(4)]).await.unwrap();
         let resumed = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
         assert!(resumed.wait().await.is_err(), "{events_before_crash}");
@@ -39,14 +40,14 @@ async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
 
 #[tokio::test]
 async fn emptied_node_that_has_just_died_is_not_recommissioned() {
-    for undoes in [false, true] {
+    for plans_first in [false, true] {
         let world = World::started(4);
         let cluster = Cluster::simulated(&world);
         let plan = cluster.plan(Change::remove(["n4"]).finish(Finish::LeaveDrained)).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
         world.kill("n4");
 
-        let result = if undoes {
+        let result = if plans_first {
             Recommission::plan(&cluster, ["n4"]).await.map(drop)
         } else {
             cluster.recommission(&[NodeId(4)]).await
@@ -58,14 +59,15 @@ async fn emptied_node_that_has_just_died_is_not_recommissioned() {
 
 #[tokio::test]
 async fn repair_of_another_operator_is_not_ended_without_a_warning() {
-    assert_warning_for_dead_node(World::started(4)).await;
+    assert_recommission_of_dead_n4_warns(World::started(4)).await;
 
     let drained = World::started(4);
     drained.cluster().drain(&SimHost::numbered(4).address).unwrap();
-    assert_warning_for_dead_node(drained).await;
+    assert_recommission_of_dead_n4_warns(drained).await;
 }
 
-async fn assert_warning_for_dead_node(world: World) {
+/// Kills n4 and marks it by hand. Asserts that no cure advises a recommission, and that planning one warns.
+async fn assert_recommission_of_dead_n4_warns(world: World) {
     world.add_host(SimHost::numbered(5));
     world.kill("n4");
     world.advance(Duration::from_secs(30));

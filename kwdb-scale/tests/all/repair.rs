@@ -18,11 +18,11 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, NodeId, Op
 use crate::large::{PATIENCE, until};
 
 /// After this long, gossip has forgotten the stores of a dead node.
-const LATE: Duration = Duration::from_secs(150);
+const UNTIL_GOSSIP_FORGETS: Duration = Duration::from_secs(150);
 const STORE_OF_N3: StoreId = StoreId(13);
 
 /// Returns a settled cluster with the table `app.rows`, and the spare hosts n8 and n9.
-fn settled(members: u16) -> World {
+fn settled_members(members: u16) -> World {
     let world = World::started(members);
     world.cluster().create_table(TableSpec::new("app", "rows", 90)).unwrap();
     world.add_host(SimHost::numbered(8));
@@ -33,7 +33,7 @@ fn settled(members: u16) -> World {
 
 fn lose_n3(world: World) -> World {
     world.kill("n3");
-    world.advance(LATE);
+    world.advance(UNTIL_GOSSIP_FORGETS);
     world
 }
 
@@ -45,7 +45,7 @@ fn replace_n3() -> Change {
 async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
     // n7 has the wrong release. Without it, three members remain only in a cluster of four.
     for (members, is_offered) in [(4, true), (3, false)] {
-        let world = lose_n3(settled(members));
+        let world = lose_n3(settled_members(members));
         world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(7) });
         let cluster = Cluster::simulated(&world);
 
@@ -63,7 +63,7 @@ async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
 
 #[tokio::test]
 async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
-    let world = settled(4);
+    let world = settled_members(4);
     world.cluster().set_build(NodeId(3), "V3.1.0");
     world.cluster().set_upgrading(NodeId(3), true);
     world.cluster().set_setting(TIME_UNTIL_DEAD, "3h").unwrap();
@@ -92,7 +92,7 @@ async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
 
 #[tokio::test]
 async fn live_members_on_two_releases_only_warn_a_repair() {
-    let world = settled(3);
+    let world = settled_members(3);
     world.cluster().set_build(NodeId(1), "V3.2.0");
     let cluster = Cluster::simulated(&lose_n3(world));
 
@@ -107,7 +107,7 @@ async fn has_finding(cluster: &Cluster, check: &str) -> bool {
 
 #[tokio::test]
 async fn plan_warns_of_a_dead_time_that_was_left_low_or_cannot_be_lowered() {
-    let world = lose_n3(settled(4));
+    let world = lose_n3(settled_members(4));
     let cluster = Cluster::simulated(&world);
 
     world.cluster().set_setting(TIME_UNTIL_DEAD, "2m").unwrap();
@@ -121,7 +121,7 @@ async fn plan_warns_of_a_dead_time_that_was_left_low_or_cannot_be_lowered() {
     assert!(!has_finding(&cluster, "dead-time-fixed").await);
 }
 
-async fn with_failing_queries(world: &World, kind: PortErrorKind) -> Cluster {
+async fn with_first_queries_failing(world: &World, kind: PortErrorKind) -> Cluster {
     let mut facts = Faulty::new(world, Arc::new(world.facts()));
     for call in 1..=20 {
         facts = facts.with(Call::Fetch, Which::Nth(call), Fault::Fail(kind));
@@ -135,13 +135,13 @@ async fn with_failing_queries(world: &World, kind: PortErrorKind) -> Cluster {
 
 #[tokio::test]
 async fn patient_plan_outlasts_silent_members_but_not_wrong_credentials() {
-    let world = lose_n3(settled(3));
+    let world = lose_n3(settled_members(3));
 
-    let silent = with_failing_queries(&world, PortErrorKind::Deadline).await;
+    let silent = with_first_queries_failing(&world, PortErrorKind::Deadline).await;
     assert!(matches!(silent.plan(replace_n3()).await, Err(Error::Unreadable(_))));
     assert!(silent.plan_within(replace_n3(), PATIENCE).await.is_ok());
 
-    let denied = with_failing_queries(&world, PortErrorKind::Authentication).await;
+    let denied = with_first_queries_failing(&world, PortErrorKind::Authentication).await;
     assert!(matches!(denied.plan_within(replace_n3(), PATIENCE).await, Err(Error::Unreadable(_))));
 }
 
@@ -154,11 +154,15 @@ fn ranges_on_n3(world: &World) -> Vec<RangeRow> {
 
 /// Records the ranges that are requested.
 #[derive(Debug)]
-struct Requests(Arc<dyn ReplicateQueue>, Mutex<Vec<RangeId>>);
+struct Requests {
+    inner: Arc<dyn ReplicateQueue>,
+    ranges: Mutex<Vec<RangeId>>,
+}
 
 impl Requests {
+    /// Returns a handle on the cluster, and the record of its requests to move ranges.
     async fn watch(world: &World) -> (Cluster, Arc<Self>) {
-        let requests = Arc::new(Self(world.ports().queue.unwrap(), Mutex::default()));
+        let requests = Arc::new(Self { inner: world.ports().queue.unwrap(), ranges: Mutex::default() });
         let queue = requests.clone();
         let builder = ClusterBuilder::simulated(world)
             .ports(move |ports| Ports { queue: Some(queue.clone()), ..ports });
@@ -166,7 +170,7 @@ impl Requests {
     }
 
     fn so_far(&self) -> Vec<RangeId> {
-        self.1.lock().unwrap().clone()
+        self.ranges.lock().unwrap().clone()
     }
 }
 
@@ -179,14 +183,14 @@ impl ReplicateQueue for Requests {
         range: RangeId,
         deadline: Duration,
     ) -> Result<Enqueued, PortError> {
-        self.1.lock().unwrap().push(range);
-        self.0.enqueue(via, node, range, deadline).await
+        self.ranges.lock().unwrap().push(range);
+        self.inner.enqueue(via, node, range, deadline).await
     }
 }
 
 #[tokio::test]
 async fn ranges_of_a_dropped_database_are_requested_last() {
-    let world = settled(3);
+    let world = settled_members(3);
     // The dropped ranges have the lower ids, and would fill a list.
     for (database, ranges) in [("trial", 260), ("live", 20)] {
         let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new(database, "series", ranges) };
@@ -211,8 +215,8 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
 }
 
 /// Returns a cluster in which n3 has just died, and has left many ranges asleep.
-pub(crate) fn with_sleeping_ranges(members: u16) -> World {
-    let world = settled(members);
+pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
+    let world = settled_members(members);
     world.cluster().split("app", "rows", 300);
     world.advance(Duration::from_secs(1800));
     world.cluster().leave_idle("app", "rows");
@@ -223,7 +227,7 @@ pub(crate) fn with_sleeping_ranges(members: u16) -> World {
 
 #[tokio::test]
 async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
-    let world = with_sleeping_ranges(3);
+    let world = members_with_dead_n3_and_sleeping_ranges(3);
     let (cluster, requests) = Requests::watch(&world).await;
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
     assert!(world.cluster().sleeping_ranges() > 50);
@@ -233,14 +237,14 @@ async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
     assert_eq!(world.cluster().sleeping_ranges(), 0);
 
     operation.wait().await.unwrap();
-    assert!(requests.so_far().len() > 300, "KWDB's scanner has done the work");
+    assert!(requests.so_far().len() > 300, "our requests must move the ranges, not KWDB's scanner");
 }
 
 #[tokio::test]
 async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
     let mut ends = Vec::new();
     for growth in [0, 100] {
-        let world = lose_n3(settled(3));
+        let world = lose_n3(settled_members(3));
         let readings = AtomicUsize::new(0);
         let grow_queues = Fault::Falsify(Arc::new(move |_, answer| {
             if let Rows::Stores(stores) = &mut answer.rows {
@@ -259,13 +263,13 @@ async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
         ends.push(world.now());
     }
 
-    // This is virtual time.
+    // Both repairs end at the same virtual time.
     assert_eq!(ends.first(), ends.last());
 }
 
 #[tokio::test]
 async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
-    let world = with_sleeping_ranges(4);
+    let world = members_with_dead_n3_and_sleeping_ranges(4);
     world.restart("n3");
 
     // A touched range that has no lease was asleep.
@@ -289,6 +293,7 @@ async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
     until(&operation, |_| most_woken.load(Ordering::Relaxed) > 20).await;
 }
 
+/// Returns the time after which KWDB counts a silent store as dead.
 fn dead_time(world: &World) -> String {
     world.cluster().setting(TIME_UNTIL_DEAD).unwrap().to_owned()
 }
@@ -321,7 +326,7 @@ impl FactSource for Yielding {
 }
 
 /// Starts the replacement of n3 among four members, and returns when only system ranges wait for the mark.
-async fn waiting_for_mark(world: &World, cluster: &Cluster) -> Operation {
+async fn replace_n3_until_the_mark_waits(world: &World, cluster: &Cluster) -> Operation {
     let operation = start(cluster, replace_n3()).await;
     until(&operation, |_| ranges_on_n3(world).iter().all(|range| range.database.as_deref() != Some("app")))
         .await;
@@ -341,7 +346,7 @@ async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
         (4, replace_n3(), "90s", false),
         (5, remove_n3(), "30m", false),
     ] {
-        let world = lose_n3(settled(members));
+        let world = lose_n3(settled_members(members));
         world.cluster().set_setting(TIME_UNTIL_DEAD, configured_dead_time).unwrap();
 
         let plan = Cluster::simulated(&world).plan(change).await.unwrap();
@@ -353,7 +358,7 @@ async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
 
 #[tokio::test]
 async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
-    let world = lose_n3(settled(4));
+    let world = lose_n3(settled_members(4));
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(replace_n3()).await.unwrap();
     world.cluster().set_setting(TIME_UNTIL_DEAD, "90s").unwrap();
@@ -365,7 +370,7 @@ async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
 
 #[tokio::test]
 async fn no_time_is_estimated_from_the_copies_before_the_mark() {
-    let world = lose_n3(settled(4));
+    let world = lose_n3(settled_members(4));
     let cluster = Yielding::cluster(&world).await;
     let operation = start(&cluster, replace_n3()).await;
 
@@ -383,23 +388,26 @@ async fn no_time_is_estimated_from_the_copies_before_the_mark() {
 
 #[tokio::test]
 async fn tables_are_repaired_while_the_mark_waits() {
-    let world = settled(4);
+    let world = settled_members(4);
     let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 200) };
     world.cluster().create_table(series).unwrap();
     world.advance(Duration::from_secs(1800));
     world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let world = lose_n3(world);
 
-    waiting_for_mark(&world, &Yielding::cluster(&world).await).await.wait().await.unwrap();
+    // This returns only if all tables leave n3 before it is marked.
+    let operation = replace_n3_until_the_mark_waits(&world, &Yielding::cluster(&world).await).await;
+
+    operation.wait().await.unwrap();
     assert_eq!(world.cluster().take_weakened_ranges(), [].into());
     assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None);
 }
 
 #[tokio::test]
 async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_again() {
-    let world = lose_n3(settled(4));
+    let world = lose_n3(settled_members(4));
     let cluster = Yielding::cluster(&world).await;
-    let operation = waiting_for_mark(&world, &cluster).await;
+    let operation = replace_n3_until_the_mark_waits(&world, &cluster).await;
 
     world.restart("n3");
     let evidence = operation.wait().await.unwrap_err().evidence().join("\n");
@@ -416,7 +424,7 @@ async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_ag
 
 #[tokio::test]
 async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
-    let world = lose_n3(settled(4));
+    let world = lose_n3(settled_members(4));
     let denial = Fault::Fail(PortErrorKind::Denied);
     let settings =
         Arc::new(Faulty::new(&world, world.ports().settings).with(Call::SetSetting, Which::All, denial));
@@ -424,6 +432,7 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
         ClusterBuilder::simulated(&world).ports(move |ports| Ports { settings: settings.clone(), ..ports });
     let operation = start(&builder.build().await.unwrap(), replace_n3()).await;
 
+    // Collect the notes up to the mark.
     let mut notes = String::new();
     let mut events = operation.events();
     loop {
@@ -434,18 +443,19 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
             _ => {}
         }
     }
-    assert!(ranges_on_n3(&world).len() > 50, "the mark has waited");
+    assert!(ranges_on_n3(&world).len() > 50, "the mark must not wait for the copies");
     assert!(notes.contains("SET CLUSTER SETTING server.time_until_store_dead = '2m0s';"), "{notes}");
 }
 
 #[tokio::test]
 async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
     for is_undone in [false, true] {
-        let world = lose_n3(settled(4));
+        let world = lose_n3(settled_members(4));
         world.cluster().set_setting(TIME_UNTIL_DEAD, "20m").unwrap();
         let cluster = Yielding::cluster(&world).await;
-        waiting_for_mark(&world, &cluster).await.stop().await.unwrap_err();
+        replace_n3_until_the_mark_waits(&world, &cluster).await.stop().await.unwrap_err();
 
+        // The first repair has stopped with the dead time lowered. A second one uses another spare.
         let later = start(&cluster, Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await;
         until(&later, |_| !later.ledger().started.is_empty()).await;
         assert_eq!(dead_time(&world), "2m0s");
@@ -459,12 +469,12 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
 
 #[tokio::test]
 async fn stop_and_status_say_that_the_dead_time_is_low() {
-    let world = lose_n3(settled(4));
+    let world = lose_n3(settled_members(4));
     let cluster = Yielding::cluster(&world).await;
     let is_reported =
         async || cluster.status().await.unwrap().findings.iter().any(|finding| finding.check == "gone-known");
 
-    let operation = waiting_for_mark(&world, &cluster).await;
+    let operation = replace_n3_until_the_mark_waits(&world, &cluster).await;
     let stopped = operation.stop().await.unwrap_err();
     assert!(stopped.evidence().iter().any(|line| line.contains("from 30m0s to 2m0s")));
     assert!(is_reported().await);
@@ -477,7 +487,7 @@ async fn stop_and_status_say_that_the_dead_time_is_low() {
 
 #[tokio::test]
 async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
-    let world = lose_n3(settled(5));
+    let world = lose_n3(settled_members(5));
     let polls = Arc::new(AtomicUsize::new(0));
     let counter = polls.clone();
     let count_polls = Fault::Falsify(Arc::new(move |query, answer| {
@@ -511,8 +521,9 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
 
 #[tokio::test]
 async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
-    let world = lose_n3(settled(4));
-    let abandoned = world.cluster().leave_learners(STORE_OF_N3, 10);
+    let world = lose_n3(settled_members(4));
+    let learners = 10;
+    let abandoned = world.cluster().leave_learners(STORE_OF_N3, learners);
     let (cluster, requests) = Requests::watch(&world).await;
 
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
@@ -525,7 +536,9 @@ async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
 
 #[tokio::test]
 async fn node_that_dies_while_ranges_grow_can_be_removed() {
-    let world = settled(6);
+    let world = settled_members(6);
+
+    // Every range begins to grow to five replicas just as n6 dies.
     let default_zone = kwdb_scale_sim::model::ZoneTarget::Range("default".to_owned());
     world.cluster().configure_zone(default_zone, Some(5), None).unwrap();
     world.kill("n6");

@@ -19,13 +19,14 @@ struct Site {
     world: World,
     /// The handle of the first replica.
     store: MemStore,
+    /// Two replicas of a service, each with its own connection to the store.
     first: Cluster,
     second: Cluster,
 }
 
 impl Site {
     /// Starts six nodes, of which KWDB needs minutes to empty one. No range drops replicas meanwhile.
-    async fn new() -> Self {
+    async fn with_two_services() -> Self {
         let world = World::started(6);
         world.cluster().create_table(TableSpec::new("app", "rows", 200)).unwrap();
         world.advance(Duration::from_secs(900));
@@ -37,14 +38,14 @@ impl Site {
     }
 
     /// Starts a scale-in on the first replica, and returns when it only waits.
-    async fn waiting_scale_in(&self) -> Operation {
+    async fn start_removing_n6(&self) -> Operation {
         let plan = self.first.plan_within(Change::remove(["n6"]).pace(Pace::Server), PATIENCE).await.unwrap();
         let operation = self.first.start(plan).await.unwrap();
-        self.let_run(&operation, 10).await;
+        self.let_run_for_seconds(&operation, 10).await;
         operation
     }
 
-    async fn let_run(&self, operation: &Operation, seconds: u64) {
+    async fn let_run_for_seconds(&self, operation: &Operation, seconds: u64) {
         let until = self.world.now() + Duration::from_secs(seconds);
         while self.world.now() < until {
             assert_eq!(operation.snapshot().end, None);
@@ -56,28 +57,28 @@ impl Site {
         self.world.now()..self.world.now() + Duration::from_secs(seconds)
     }
 
-    fn is_marked(&self) -> bool {
+    fn is_n6_marked(&self) -> bool {
         self.world.cluster().membership_status(NodeId(6)) == Some(MembershipStatus::Decommissioning)
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn replica_sees_and_pauses_the_operation_of_the_other() {
-    let site = Site::new().await;
-    let operation = site.waiting_scale_in().await;
+    let site = Site::with_two_services().await;
+    let operation = site.start_removing_n6().await;
     assert_eq!(site.second.progress().await.unwrap().unwrap().id, operation.id());
-    assert!(site.is_marked());
+    assert!(site.is_n6_marked());
 
     let history = site.second.history().await.unwrap();
     site.second.suspend_running(history.get(&operation.id()).unwrap()).await.unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
-    assert!(!site.is_marked());
+    assert!(!site.is_n6_marked());
 }
 
 #[tokio::test(start_paused = true)]
 async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
-    let site = Site::new().await;
-    let operation = site.waiting_scale_in().await;
+    let site = Site::with_two_services().await;
+    let operation = site.start_removing_n6().await;
     let mut snapshot = operation.snapshot();
     snapshot.id = "the next operation".to_owned();
     let first_line = Event::Snapshot(snapshot).to_json().to_string();
@@ -102,11 +103,12 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn replaced_holder_reports_no_state_and_points_to_the_status() {
-    let site = Site::new().await;
-    let replaced = site.waiting_scale_in().await;
+    let site = Site::with_two_services().await;
+    let replaced = site.start_removing_n6().await;
 
+    // The first service loses its lease, and the second takes the operation over.
     site.store.cut_off_during(site.next_seconds(30));
-    site.let_run(&replaced, SECONDS_TO_LOSE_LEASE).await;
+    site.let_run_for_seconds(&replaced, SECONDS_TO_LOSE_LEASE).await;
     let resumed = site.second.unfinished().await.unwrap().remove(0).resume().await.unwrap();
 
     let stopped = replaced.wait().await.unwrap_err();
@@ -117,12 +119,12 @@ async fn replaced_holder_reports_no_state_and_points_to_the_status() {
 
 #[tokio::test(start_paused = true)]
 async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
-    let site = Site::new().await;
-    let operation = site.waiting_scale_in().await;
+    let site = Site::with_two_services().await;
+    let operation = site.start_removing_n6().await;
     site.store.fail_during(site.next_seconds(1200));
 
     // Just before the store returns, n6 is empty but has not been stopped.
-    site.let_run(&operation, 1190).await;
+    site.let_run_for_seconds(&operation, 1190).await;
     let node = site.first.observe().await.unwrap().nodes.remove(&NodeId(6)).unwrap();
     assert_eq!((node.replicas.known(), node.is_live.known()), (Some(&0), Some(&true)));
 
@@ -132,17 +134,17 @@ async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
 
 #[tokio::test(start_paused = true)]
 async fn pause_that_falls_due_in_an_outage_happens_after_it() {
-    let site = Site::new().await;
-    let operation = site.waiting_scale_in().await;
+    let site = Site::with_two_services().await;
+    let operation = site.start_removing_n6().await;
     site.store.fail_during(site.next_seconds(60));
     operation.suspend_at(site.next_seconds(45).end).unwrap();
 
     // The pause is overdue, and the store is still down.
-    site.let_run(&operation, 55).await;
-    assert!(site.is_marked());
+    site.let_run_for_seconds(&operation, 55).await;
+    assert!(site.is_n6_marked());
 
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
-    assert!(!site.is_marked());
+    assert!(!site.is_n6_marked());
 }
 
 #[tokio::test(start_paused = true)]
@@ -157,10 +159,10 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
     ];
 
     for (disturb, why) in cases {
-        let site = Site::new().await;
-        let operation = site.waiting_scale_in().await;
+        let site = Site::with_two_services().await;
+        let operation = site.start_removing_n6().await;
         site.store.fail_during(site.next_seconds(3600));
-        site.let_run(&operation, 50).await;
+        site.let_run_for_seconds(&operation, 50).await;
         disturb(&site.world);
 
         let stopped = operation.wait().await.unwrap_err();
@@ -172,10 +174,10 @@ async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_wait_for_the_store() {
     for seconds_into_outage in [1, 25, 50] {
-        let site = Site::new().await;
-        let operation = site.waiting_scale_in().await;
+        let site = Site::with_two_services().await;
+        let operation = site.start_removing_n6().await;
         site.store.fail_during(site.next_seconds(300));
-        site.let_run(&operation, seconds_into_outage).await;
+        site.let_run_for_seconds(&operation, seconds_into_outage).await;
 
         assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Journal));
         assert!(site.second.history().await.is_err(), "the store is still down");
@@ -184,11 +186,11 @@ async fn shutdown_does_not_wait_for_the_store() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
-    let site = Site::new().await;
+    let site = Site::with_two_services().await;
     site.world.kill("n6");
     let plan = site.first.plan_within(Change::remove(["n6"]).gone(), PATIENCE).await.unwrap();
     let repair = site.first.start(plan).await.unwrap();
-    site.let_run(&repair, 3).await;
+    site.let_run_for_seconds(&repair, 3).await;
     site.store.fail_during(site.next_seconds(300));
 
     let stopped = repair.wait().await.unwrap_err();
@@ -197,7 +199,7 @@ async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
 
 #[tokio::test(start_paused = true)]
 async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_loss() {
-    let site = Site::new().await;
+    let site = Site::with_two_services().await;
     let builder = ClusterBuilder::simulated(&site.world).store(site.store.clone());
     let local = builder.journals(Arc::new(MemJournals::default())).build().await.unwrap();
     let other = site.store.connect();
@@ -210,16 +212,16 @@ async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_los
     let mut events = repair.events();
 
     // The store returns, and the repair takes its lock.
-    site.let_run(&repair, 11).await;
+    site.let_run_for_seconds(&repair, 11).await;
     tokio::time::advance(Duration::from_secs(1)).await;
-    site.let_run(&repair, 5).await;
+    site.let_run_for_seconds(&repair, 5).await;
     assert!(other.acquire("a scale-out").await.is_err());
 
     // The repair loses the lock to another process, and still finishes.
     site.store.cut_off_during(site.next_seconds(30));
-    site.let_run(&repair, SECONDS_TO_LOSE_LEASE).await;
+    site.let_run_for_seconds(&repair, SECONDS_TO_LOSE_LEASE).await;
     let _taken = other.acquire("a scale-out").await.unwrap();
-    site.let_run(&repair, 10).await;
+    site.let_run_for_seconds(&repair, 10).await;
     tokio::time::advance(Duration::from_secs(1)).await;
     repair.wait().await.unwrap();
 

@@ -11,7 +11,7 @@ use kwdb_scale::{
 };
 use kwdb_scale_sim::memory::MemStore;
 
-use crate::interleaving::interrupted;
+use crate::interleaving::{After, interrupted};
 use crate::large::PATIENCE;
 use crate::suspend::newest;
 
@@ -40,7 +40,7 @@ async fn review_names_the_unfinished_operation_to_resume_or_to_undo_first() {
     let world = World::started(6);
     world.add_host(SimHost::numbered(7));
     let cluster = Cluster::simulated(&world);
-    let past = interrupted(&world, Change::remove(["n6"]), 1).await;
+    let past = interrupted(&world, Change::remove(["n6"]), After::Mark).await;
     let review = cluster.review(Change::add(["n7"])).await.unwrap();
     assert_eq!(review.first, Some(Cure::Resume(past.id().to_owned())));
 
@@ -58,11 +58,11 @@ async fn review_names_the_unfinished_operation_to_resume_or_to_undo_first() {
 async fn undo_that_would_revert_a_newer_operation_fails_with_undo_refused() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
-    let older = interrupted(&world, Change::remove(["n4"]), 1).await;
+    let older = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
 
     // A person clears the mark, and a newer operation sets it again.
     cluster.recommission(&[world.node_on("n4").unwrap()]).await.unwrap();
-    interrupted(&world, Change::remove(["n4"]), 1).await;
+    interrupted(&world, Change::remove(["n4"]), After::Mark).await;
 
     let error = cluster.undo(&older).await.unwrap_err();
     assert!(matches!(error, Error::Port { .. }), "{error}");
@@ -71,15 +71,15 @@ async fn undo_that_would_revert_a_newer_operation_fails_with_undo_refused() {
 
 /// A lock that another operator always gets first, and uses to mark `n4`.
 #[derive(Debug)]
-struct Overtaken {
+struct LockAfterRivalMarksN4 {
     inner: Arc<dyn OperationLock>,
     world: World,
 }
 
 #[async_trait]
-impl OperationLock for Overtaken {
+impl OperationLock for LockAfterRivalMarksN4 {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        interrupted(&self.world, Change::remove(["n4"]), 1).await;
+        interrupted(&self.world, Change::remove(["n4"]), After::Mark).await;
         self.inner.acquire(label).await
     }
 }
@@ -87,11 +87,11 @@ impl OperationLock for Overtaken {
 #[tokio::test]
 async fn undo_is_refused_if_a_newer_operation_runs_just_before_it_gets_the_lock() {
     let world = World::started(4);
-    let older = interrupted(&world, Change::remove(["n4"]), 1).await;
+    let older = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
     Cluster::simulated(&world).recommission(&[world.node_on("n4").unwrap()]).await.unwrap();
 
     let builder = ClusterBuilder::simulated(&world).ports(move |ports| {
-        let lock = Overtaken { inner: ports.lock, world: world.clone() };
+        let lock = LockAfterRivalMarksN4 { inner: ports.lock, world: world.clone() };
         Ports { lock: Arc::new(lock), ..ports }
     });
     let error = builder.build().await.unwrap().undo(&older).await.unwrap_err();
@@ -150,7 +150,7 @@ async fn unreadable_journal_fails_with_journal_damaged() {
 async fn resume_options_set_the_initiator_and_ignore_streams() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
-    let past = interrupted(&world, Change::remove(["n4"]), 1).await;
+    let past = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
     world.cluster().set_stream("s", true);
 
     let options = ResumeOptions::default().by("autoscaler: 100% full").ignore_streams();

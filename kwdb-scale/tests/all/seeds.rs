@@ -62,6 +62,7 @@ impl FactSource for SlowLogins {
     }
 }
 
+/// Each login takes a second, and has to be repeated if its query is cancelled.
 #[tokio::test(start_paused = true)]
 async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     let world = World::started(3);
@@ -123,6 +124,8 @@ async fn repair_warns_of_a_member_that_is_asked_in_vain() {
     let world = World::started(5);
     world.kill("n5");
     world.advance(Duration::from_secs(60));
+
+    // n4 is live, but we cannot ask it whether n5 is down.
     world.cluster().cut(Link::Node(SimHost::numbered(4).address));
 
     let review = Cluster::simulated(&world).review(Change::remove(["n5"]).gone()).await.unwrap();

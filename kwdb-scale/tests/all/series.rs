@@ -9,20 +9,30 @@ use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, NodeId, Pace, Redistribution};
 use kwdb_scale_sim::model::ZoneTarget;
 
-use crate::large;
+use crate::large::Layout;
 use crate::spread::Run;
 
-/// Returns a settled cluster with a spare host, and small time-series tables. KWDB creates five ranges for
-/// each.
-fn with_tables(release: &str, nodes: u16, tables: u32) -> World {
-    let world = World::started_with(Config::release(release), StartMode::MultiReplica, nodes);
-    for table in 0..tables {
-        let spec = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", &format!("t{table}"), 5) };
-        world.cluster().create_table(spec).unwrap();
+/// A cluster with small time-series tables. KWDB creates five ranges for each.
+struct SeriesCluster {
+    release: &'static str,
+    members: u16,
+    tables: u32,
+}
+
+impl SeriesCluster {
+    /// Returns the settled cluster, with an empty host that has the next number.
+    fn with_empty_host(self) -> World {
+        let Self { release, members, tables } = self;
+        let world = World::started_with(Config::release(release), StartMode::MultiReplica, members);
+        for table in 0..tables {
+            let spec =
+                TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", &format!("t{table}"), 5) };
+            world.cluster().create_table(spec).unwrap();
+        }
+        world.add_host(SimHost::numbered(members + 1));
+        world.advance(Duration::from_secs(1800));
+        world
     }
-    world.add_host(SimHost::numbered(nodes + 1));
-    world.advance(Duration::from_secs(1800));
-    world
 }
 
 async fn removal_warns(world: &World, check: &str) -> bool {
@@ -32,9 +42,10 @@ async fn removal_warns(world: &World, check: &str) -> bool {
 
 #[tokio::test]
 async fn plan_warns_if_moves_would_double_rows() {
+    // Only a rule that keeps duplicates can double rows, and only if there is a time-series table.
     for (tables, rule, warns) in [(1, "keep.experimental", true), (1, "override", false), (0, "keep", false)]
     {
-        let world = with_tables("V3.2.1", 4, tables);
+        let world = SeriesCluster { release: "V3.2.1", members: 4, tables }.with_empty_host();
         world.cluster().set_setting("ts.dedup.rule", rule).unwrap();
         assert_eq!(removal_warns(&world, "ts-duplicates").await, warns, "{tables} tables, {rule}");
     }
@@ -43,7 +54,8 @@ async fn plan_warns_if_moves_would_double_rows() {
 #[tokio::test]
 async fn plan_of_a_scale_out_says_how_disk_space_returns() {
     for (release, tables) in [("V3.1.0", 1), ("V3.0.0", 1), ("V3.2.1", 0)] {
-        let cluster = Cluster::simulated(&with_tables(release, 3, tables));
+        let world = SeriesCluster { release, members: 3, tables }.with_empty_host();
+        let cluster = Cluster::simulated(&world);
         let plan = cluster.plan(Change::add(["n4"])).await.unwrap();
 
         let findings = format!("{:?}", plan.findings);
@@ -57,7 +69,7 @@ async fn plan_of_a_scale_out_says_how_disk_space_returns() {
 #[ignore = "slow"]
 async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
     for (release, advises) in [("V3.1.0", true), ("V3.2.0", false)] {
-        let world = with_tables(release, 4, 2);
+        let world = SeriesCluster { release, members: 4, tables: 2 }.with_empty_host();
         assert_eq!(removal_warns(&world, "ts-release").await, advises);
 
         // No remaining node accepts time-series ranges, so the removal stalls.
@@ -74,30 +86,32 @@ async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
 }
 
 /// Asserts that a change takes at most half of the time that KWDB needs alone, and as long as forecast.
-async fn assert_faster(world: &World, change: Change) {
+async fn assert_requests_halve_the_time(world: &World, change: Change) {
     let alone = Run::new(world, change.clone().pace(Pace::Server)).await.finish().await.seconds();
     let run = Run::new(world, change.clone().pace(Pace::Full)).await.finish().await;
 
-    let figures = format!("{change:?}: {} s, forecast {} s, alone {alone} s", run.seconds(), run.forecast);
+    let figures =
+        format!("{change:?}: {} s, forecast {} s, alone {alone} s", run.seconds(), run.forecast_seconds);
     assert!(run.series_requests() > 20 && run.seconds() <= 0.5 * alone, "{figures}");
-    assert!((0.5..=2.0).contains(&(run.forecast / run.seconds())), "{figures}");
+    assert!((0.5..=2.0).contains(&(run.forecast_seconds / run.seconds())), "{figures}");
 }
 
 #[tokio::test]
 async fn requests_speed_up_a_scale_in_and_a_repair() {
-    let world = with_tables("V3.2.1", 4, 20);
-    assert_faster(&world, Change::remove(["n4"])).await;
-    assert_faster(&world, Change::remove(["n4"]).redistribution(Redistribution::OffDuring)).await;
+    let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 20 }.with_empty_host();
+    assert_requests_halve_the_time(&world, Change::remove(["n4"])).await;
+    assert_requests_halve_the_time(&world, Change::remove(["n4"]).redistribution(Redistribution::OffDuring))
+        .await;
 
     world.kill("n4");
     world.advance(Duration::from_secs(30));
-    assert_faster(&world, Change::remove(["n4"]).gone()).await;
+    assert_requests_halve_the_time(&world, Change::remove(["n4"]).gone()).await;
 }
 
 #[tokio::test]
 async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
     for (release, is_requested) in [("V3.1.0", false), ("V3.2.0", true)] {
-        let world = with_tables(release, 5, 10);
+        let world = SeriesCluster { release, members: 5, tables: 10 }.with_empty_host();
 
         // With four members left, these ranges shrink from five replicas to three.
         world.cluster().configure_zone(ZoneTarget::Database("ts".to_owned()), Some(5), None).unwrap();
@@ -110,32 +124,35 @@ async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
 
 #[tokio::test]
 async fn no_copy_is_requested_before_v3_2() {
-    let run = Run::new(&with_tables("V3.1.0", 4, 10), Change::remove(["n4"]).pace(Pace::Full)).await;
+    let world = SeriesCluster { release: "V3.1.0", members: 4, tables: 10 }.with_empty_host();
+    let run = Run::new(&world, Change::remove(["n4"]).pace(Pace::Full)).await;
     assert_eq!(run.finish().await.series_requests(), 0);
 }
 
 #[tokio::test]
 async fn no_repair_is_requested_while_it_is_switched_off() {
-    let world = large::world(1, 4, RangeKind::TimeSeries, 300, 32);
+    let world = Layout { members: 4, kind: RangeKind::TimeSeries, ranges: 300, range_mib: 32 }.settled();
     world.kill("n4");
     world.advance(Duration::from_secs(30));
 
     for is_on in [true, false] {
         let mut run = Run::new(&world, Change::remove(["n4"]).gone().pace(Pace::Full)).await;
-        run.continue_for(20).await;
+
+        // KWDB's repair of time-series ranges is switched in mid-run. The operation gets 5 s to notice.
+        run.continue_for_seconds(20).await;
         run.world.cluster().set_setting(TS_DEAD_REBALANCE, &is_on.to_string()).unwrap();
-        run.continue_for(5).await;
+        run.continue_for_seconds(5).await;
 
         let before = run.series_requests();
-        run.continue_for(20).await;
+        run.continue_for_seconds(20).await;
         assert_eq!(run.series_requests() > before, is_on);
     }
 }
 
 #[tokio::test]
 async fn requests_speed_up_a_scale_out_unless_redistribution_is_off() {
-    let world = with_tables("V3.2.1", 3, 40);
-    assert_faster(&world, Change::add(["n4"])).await;
+    let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 40 }.with_empty_host();
+    assert_requests_halve_the_time(&world, Change::add(["n4"])).await;
 
     let change = Change::add(["n4"]).pace(Pace::Full).redistribution(Redistribution::OffDuring);
     assert_eq!(Run::new(&world, change).await.finish().await.series_requests(), 0);
@@ -150,7 +167,7 @@ fn add_dropped_table(world: &World) {
 
 #[tokio::test]
 async fn plan_warns_if_ranges_of_a_dropped_database_have_to_move() {
-    let world = with_tables("V3.2.1", 4, 1);
+    let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 1 }.with_empty_host();
     assert!(!removal_warns(&world, "ts-dropped").await);
 
     add_dropped_table(&world);
@@ -159,7 +176,7 @@ async fn plan_warns_if_ranges_of_a_dropped_database_have_to_move() {
 
 #[tokio::test]
 async fn scale_out_requests_no_range_of_a_dropped_database() {
-    let world = with_tables("V3.2.1", 3, 0);
+    let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 0 }.with_empty_host();
     add_dropped_table(&world);
 
     let run = Run::new(&world, Change::add(["n4"]).pace(Pace::Full)).await;

@@ -11,17 +11,26 @@ use kwdb_scale::core::topology::{Address, StoreId};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Event, Forecast, NodeId, Pace};
 
-use crate::large;
+use crate::large::Layout;
 
 const COMPRESSION: u64 = 32;
 const RANGE_MIB: u64 = 64;
 
-/// Returns a settled cluster whose only table has this many time-series ranges.
-fn sensors(nodes: u16, ranges: u32) -> World {
-    let world = large::world(1, nodes, RangeKind::TimeSeries, ranges, RANGE_MIB);
-    world.cluster().set_series_compression(COMPRESSION.try_into().unwrap());
-    world.add_host(SimHost::numbered(nodes + 1));
-    world
+/// A cluster whose only table has compressed time-series data.
+struct SeriesCluster {
+    members: u16,
+    ranges: u32,
+}
+
+impl SeriesCluster {
+    /// Returns the settled cluster, with an empty host that has the next number.
+    fn with_empty_host(self) -> World {
+        let Self { members, ranges } = self;
+        let world = Layout { members, kind: RangeKind::TimeSeries, ranges, range_mib: RANGE_MIB }.settled();
+        world.cluster().set_series_compression(COMPRESSION.try_into().unwrap());
+        world.add_host(SimHost::numbered(members + 1));
+        world
+    }
 }
 
 fn rows(world: &World, query: &Query) -> Rows {
@@ -39,7 +48,7 @@ fn ranges_on_n4(world: &World, kind: RangeKind) -> Vec<MoveRow> {
     ranges.into_iter().filter(|row| row.range.kind == kind).collect()
 }
 
-fn logical_on_n4(world: &World, kind: RangeKind) -> u64 {
+fn uncompressed_bytes_on_n4(world: &World, kind: RangeKind) -> u64 {
     ranges_on_n4(world, kind).iter().filter_map(|row| row.bytes).sum()
 }
 
@@ -48,17 +57,19 @@ fn used_on_old_nodes(world: &World) -> u64 {
     stores.iter().filter(|row| row.node_id != NodeId(4)).map(|row| row.used.unwrap()).sum()
 }
 
+/// What becomes of the queries for blocks, which measure the compressed size of time-series data.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fault {
-    BlocksHang,
-    BlocksAreUnsupported,
+enum Blocks {
+    AreRead,
+    Hang,
+    AreUnsupported,
 }
 
 /// Records the queries, and lets some fail.
 #[derive(Debug)]
 struct Facts {
     inner: Arc<dyn FactSource>,
-    fault: Option<Fault>,
+    blocks: Blocks,
     asked: Mutex<Vec<Query>>,
 }
 
@@ -70,9 +81,9 @@ impl FactSource for Facts {
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         self.asked.lock().unwrap().push(query.clone());
-        match (self.fault, query) {
-            (Some(Fault::BlocksHang), Query::Blocks(_)) => std::future::pending().await,
-            (Some(Fault::BlocksAreUnsupported), Query::Blocks(_)) => {
+        match (self.blocks, query) {
+            (Blocks::Hang, Query::Blocks(_)) => std::future::pending().await,
+            (Blocks::AreUnsupported, Query::Blocks(_)) => {
                 Err(PortError::new(PortErrorKind::Unsupported, "no such query"))
             }
             _ => self.inner.fetch(gateway, query).await,
@@ -82,13 +93,13 @@ impl FactSource for Facts {
 
 impl Facts {
     /// Returns the number of queries for blocks since the last call.
-    fn take_blocks(&self) -> usize {
+    fn take_count_of_block_queries(&self) -> usize {
         self.asked.lock().unwrap().drain(..).filter(|query| matches!(query, Query::Blocks(_))).count()
     }
 }
 
-async fn watched(world: &World, fault: Option<Fault>) -> (Cluster, Arc<Facts>) {
-    let facts = Arc::new(Facts { inner: world.ports().facts, fault, asked: Mutex::default() });
+async fn cluster_that_records_queries(world: &World, blocks: Blocks) -> (Cluster, Arc<Facts>) {
+    let facts = Arc::new(Facts { inner: world.ports().facts, blocks, asked: Mutex::default() });
     let shared = facts.clone();
     let builder =
         ClusterBuilder::simulated(world).ports(move |ports| Ports { facts: shared.clone(), ..ports });
@@ -132,14 +143,14 @@ fn assert_near(found: u64, expected: u64) {
 async fn plan_gives_the_bytes_that_are_sent_for_each_kind() {
     // The larger cluster is measured by a sample.
     for ranges in [20, 1500] {
-        let world = sensors(4, ranges);
+        let world = SeriesCluster { members: 4, ranges }.with_empty_host();
         let forecast = forecast(&Cluster::simulated(&world), Change::remove(["n4"])).await;
 
-        let series = logical_on_n4(&world, RangeKind::TimeSeries) / COMPRESSION;
+        let series = uncompressed_bytes_on_n4(&world, RangeKind::TimeSeries) / COMPRESSION;
         assert_near(*forecast.time_series_bytes.known().unwrap(), series);
         assert_near(
             *forecast.relational_bytes.known().unwrap(),
-            logical_on_n4(&world, RangeKind::Relational),
+            uncompressed_bytes_on_n4(&world, RangeKind::Relational),
         );
         assert!(!forecast.is_upper_bound, "{forecast}");
     }
@@ -147,59 +158,60 @@ async fn plan_gives_the_bytes_that_are_sent_for_each_kind() {
 
 #[tokio::test]
 async fn progress_gives_the_bytes_that_are_sent_and_measures_them_once() {
-    let world = sensors(4, 40);
-    let sent = logical_on_n4(&world, RangeKind::TimeSeries) / COMPRESSION;
-    let (cluster, facts) = watched(&world, None).await;
+    let world = SeriesCluster { members: 4, ranges: 40 }.with_empty_host();
+    let sent = uncompressed_bytes_on_n4(&world, RangeKind::TimeSeries) / COMPRESSION;
+    let (cluster, facts) = cluster_that_records_queries(&world, Blocks::AreRead).await;
 
     let (events, _) = apply(&cluster, Change::remove(["n4"])).await;
 
     let (total, is_upper_bound) = reported_total(&events);
     assert_near(total, sent);
     assert!(!is_upper_bound);
-    assert_eq!(facts.take_blocks(), 1);
+    assert_eq!(facts.take_count_of_block_queries(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
-    for fault in [Fault::BlocksHang, Fault::BlocksAreUnsupported] {
-        let world = sensors(4, 40);
-        let (cluster, facts) = watched(&world, Some(fault)).await;
+    for blocks in [Blocks::Hang, Blocks::AreUnsupported] {
+        let world = SeriesCluster { members: 4, ranges: 40 }.with_empty_host();
+        let (cluster, facts) = cluster_that_records_queries(&world, blocks).await;
 
         let forecast = forecast(&cluster, Change::remove(["n4"])).await;
-        assert!(forecast.to_string().starts_with("moves at most "), "{fault:?}: {forecast}");
+        assert!(forecast.to_string().starts_with("moves at most "), "{blocks:?}: {forecast}");
         assert_near(
             *forecast.time_series_bytes.known().unwrap(),
-            logical_on_n4(&world, RangeKind::TimeSeries),
+            uncompressed_bytes_on_n4(&world, RangeKind::TimeSeries),
         );
-        assert_eq!(facts.take_blocks(), 1);
+        assert_eq!(facts.take_count_of_block_queries(), 1);
 
         let (events, _) = apply(&cluster, Change::remove(["n4"])).await;
         let (_, is_upper_bound) = reported_total(&events);
-        assert!(is_upper_bound, "{fault:?}");
-        assert_eq!(facts.take_blocks(), 1, "{fault:?}");
+        assert!(is_upper_bound, "{blocks:?}");
+        assert_eq!(facts.take_count_of_block_queries(), 1, "{blocks:?}");
     }
 }
 
 #[tokio::test]
 async fn repair_does_not_wait_for_measurements() {
-    let world = sensors(4, 40);
+    let world = SeriesCluster { members: 4, ranges: 40 }.with_empty_host();
     world.kill("n4");
     world.advance(Duration::from_secs(30));
-    let (cluster, facts) = watched(&world, None).await;
+    let (cluster, facts) = cluster_that_records_queries(&world, Blocks::AreRead).await;
 
     assert!(forecast(&cluster, Change::remove(["n4"]).gone()).await.is_upper_bound);
     let (events, _) = apply(&cluster, Change::remove(["n4"]).gone()).await;
 
     let (_, is_upper_bound) = reported_total(&events);
     assert!(is_upper_bound);
-    assert_eq!(facts.take_blocks(), 0);
+    assert_eq!(facts.take_count_of_block_queries(), 0);
 }
 
 #[tokio::test]
 async fn scale_out_ends_with_the_shares_of_time_series_data() {
-    let world = sensors(3, 20);
+    let world = SeriesCluster { members: 3, ranges: 20 }.with_empty_host();
     let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
 
+    // The ending gives the shares that each node holds / leads. All 20 ranges have the same size.
     let held = ranges_on_n4(&world, RangeKind::TimeSeries);
     let led = held.iter().filter(|row| row.lease_store == Some(store_of_n4(&world))).count();
     let percent_per_range = 5;
@@ -214,7 +226,8 @@ async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_t
     for (disk_gib, is_advised) in [(20, true), (2000, false)] {
         let config =
             Config { seed: 1, store_capacity: disk_gib << 30, store_foreign: 0, ..Config::default() };
-        let world = large::world_with(config, 3, RangeKind::TimeSeries, 20, RANGE_MIB);
+        let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 20, range_mib: RANGE_MIB }
+            .settled_with(config);
         world.cluster().set_series_compression(COMPRESSION.try_into().unwrap());
         world.add_host(SimHost::numbered(4));
 
@@ -224,7 +237,7 @@ async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_t
         world.cluster().create_table(table).unwrap();
         let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
 
-        // The large range has five sixths of the bytes.
+        // The large range has five sixths of the bytes, so one node leads at least 83 %.
         assert!((83..=100).any(|led| ending.contains(&format!("% / {led} %"))), "{ending}");
         assert_eq!(ending.contains("Even out bytes by hand"), is_advised, "{ending}");
     }
@@ -233,13 +246,13 @@ async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_t
 #[tokio::test]
 async fn simulated_node_frees_the_files_of_moved_ranges_only_after_the_set_time() {
     let kept_for = Duration::from_secs(2 * 3600);
-    let world = sensors(3, 20);
+    let world = SeriesCluster { members: 3, ranges: 20 }.with_empty_host();
     world.cluster().keep_series_files(kept_for);
     let before = used_on_old_nodes(&world);
 
     apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
     world.advance(kept_for / 2);
-    let moved = logical_on_n4(&world, RangeKind::TimeSeries);
+    let moved = uncompressed_bytes_on_n4(&world, RangeKind::TimeSeries);
     assert!(moved > 0);
     assert!(used_on_old_nodes(&world) > before - moved / 2);
 
@@ -249,16 +262,19 @@ async fn simulated_node_frees_the_files_of_moved_ranges_only_after_the_set_time(
 
 #[tokio::test]
 async fn ending_does_not_speak_of_space_if_no_time_series_range_has_moved() {
-    let world = sensors(3, 20);
+    let world = SeriesCluster { members: 3, ranges: 20 }.with_empty_host();
+
+    // KWDB does not balance time-series ranges, so n4 gets none.
     world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"])).await;
 
+    // The ending gives the shares of the time-series bytes that each node holds / leads.
     assert!(ending.contains("n4 0 % / 0 %") && !ending.contains("space"), "{ending}");
 }
 
 #[tokio::test]
 async fn ending_is_silent_without_time_series_data() {
-    let world = large::world(1, 3, RangeKind::Relational, 20, 1);
+    let world = Layout { members: 3, kind: RangeKind::Relational, ranges: 20, range_mib: 1 }.settled();
     world.add_host(SimHost::numbered(4));
     let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"])).await;
 

@@ -21,23 +21,23 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::large::{PATIENCE, until};
 use crate::suspend::newest;
 
-fn world() -> World {
+fn four_members_and_empty_n5() -> World {
     let world = World::started(4);
     world.add_host(SimHost::numbered(5));
     world
 }
 
-/// Implements only the required methods, and `wrapped` if `forwards` is set. Panics in `stop`.
+/// Implements only the required methods, and optionally `wrapped`. Panics in `stop`.
 #[derive(Debug)]
 struct Wrapper {
     inner: Arc<dyn NodeLifecycle>,
-    forwards: bool,
+    implements_wrapped: bool,
 }
 
 #[async_trait]
 impl NodeLifecycle for Wrapper {
     fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
-        self.forwards.then(|| self.inner.clone())
+        self.implements_wrapped.then(|| self.inner.clone())
     }
 
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
@@ -61,9 +61,9 @@ impl NodeLifecycle for Wrapper {
     }
 }
 
-async fn cluster_with_wrapped_lifecycle(world: &World, forwards: bool) -> Cluster {
+async fn cluster_with_wrapped_lifecycle(world: &World, implements_wrapped: bool) -> Cluster {
     let wrap = move |ports: Ports| Ports {
-        lifecycle: Arc::new(Wrapper { inner: ports.lifecycle, forwards }),
+        lifecycle: Arc::new(Wrapper { inner: ports.lifecycle, implements_wrapped }),
         ..ports
     };
     ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
@@ -71,23 +71,26 @@ async fn cluster_with_wrapped_lifecycle(world: &World, forwards: bool) -> Cluste
 
 #[tokio::test]
 async fn lifecycle_wrapper_without_wrapped_causes_a_warning() {
-    for forwards in [true, false] {
-        let world = world();
-        let cluster = cluster_with_wrapped_lifecycle(&world, forwards).await;
+    for implements_wrapped in [true, false] {
+        let world = four_members_and_empty_n5();
+        let cluster = cluster_with_wrapped_lifecycle(&world, implements_wrapped).await;
 
         let plan = cluster.plan(Change::add(["n5"])).await.unwrap();
 
         // Without `wrapped`, the optional test of connectivity does not reach the inner port.
         let warns =
             plan.findings.iter().any(|it| it.check == "host-reach-untested" && it.severity == Severity::Warn);
-        assert_eq!(warns, !forwards);
+        assert_eq!(warns, !implements_wrapped);
     }
 }
 
 #[tokio::test]
 async fn panic_in_a_port_stops_the_operation_as_panicked() {
-    let world = world();
-    let cluster = cluster_with_wrapped_lifecycle(&world, true).await;
+    let world = four_members_and_empty_n5();
+
+    // The wrapper panics with "a bug" when it is asked to stop a node.
+    let implements_wrapped = true;
+    let cluster = cluster_with_wrapped_lifecycle(&world, implements_wrapped).await;
 
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
@@ -105,7 +108,7 @@ async fn panic_in_a_port_stops_the_operation_as_panicked() {
 
 #[tokio::test]
 async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_nodes() {
-    let world = world();
+    let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     assert!(world.kill("n3"));
     world.advance(Duration::from_secs(30));
@@ -118,7 +121,7 @@ async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_node
         assert!(matches!(error.cures().first(), Some(Cure::PlanIfGone(_))), "{error}");
     }
 
-    // A list without the dead node needs `gone`.
+    // A list without the dead node needs `gone`, which survives a round trip through JSON.
     let members = Vec::from_iter(["n1", "n2", "n5"].map(String::from));
     let change: Change = serde_json::from_value(json!(Change::members(&members).gone())).unwrap();
     assert!(matches!(cluster.plan(Change::members(&members)).await, Err(Error::Refused(_))));
@@ -134,7 +137,7 @@ async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_node
 
 #[tokio::test]
 async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
-    let world = world();
+    let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     let other_instance = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
@@ -167,7 +170,7 @@ async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
 
 #[tokio::test]
 async fn async_custom_check_can_refuse_a_change() {
-    let builder = ClusterBuilder::simulated(&world()).check_async(|_, _| async {
+    let builder = ClusterBuilder::simulated(&four_members_and_empty_n5()).check_async(|_, _| async {
         tokio::task::yield_now().await;
         vec![Finding::new("budget", Severity::Refuse, "not paid for")]
     });
@@ -206,7 +209,7 @@ impl DecommissionControl for SlowControl {
 #[tokio::test]
 async fn virtual_clock_waits_for_a_slow_custom_port() {
     let slow = |ports: Ports| Ports { control: Arc::new(SlowControl(ports.control)), ..ports };
-    let cluster = ClusterBuilder::simulated(&world()).ports(slow).build().await.unwrap();
+    let cluster = ClusterBuilder::simulated(&four_members_and_empty_n5()).ports(slow).build().await.unwrap();
 
     // If virtual time ran on while the port sleeps, the mark would miss its deadline.
     cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
@@ -225,7 +228,7 @@ async fn error_sources_can_be_downcast() {
     assert_eq!(cause::<std::io::Error>(&error).unwrap().kind(), std::io::ErrorKind::NotFound);
 
     // A requested stop has no cause, but an undo that cannot get the lock has one.
-    let world = world();
+    let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     until(&operation, |now| now.replicas.is_some()).await;
@@ -289,7 +292,7 @@ impl Log {
 #[tokio::test]
 async fn steps_are_logged_within_the_span_of_the_caller() {
     let (log, _guard) = Log::capture(tracing::Level::DEBUG);
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&four_members_and_empty_n5());
 
     let plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
     cluster.start(plan).instrument(tracing::info_span!("request")).await.unwrap().wait().await.unwrap();

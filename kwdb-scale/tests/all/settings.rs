@@ -9,7 +9,7 @@ use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Finding, Severity, as
 
 use crate::large::{PATIENCE, until};
 
-fn scale_in() -> Change {
+fn remove_n4_at_64_mib() -> Change {
     Change::remove(["n4"]).rate("64MiB".parse().unwrap())
 }
 
@@ -42,7 +42,7 @@ async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
         };
         let cluster = ClusterBuilder::simulated(&world).ports(wrap).build().await.unwrap();
 
-        let plan = cluster.plan_within(scale_in(), PATIENCE).await.unwrap();
+        let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
 
         let model = world.cluster();
@@ -57,7 +57,7 @@ async fn plan_and_undo_report_the_current_rate_settings() {
     world.cluster().set_setting(RECOVERY_RATE, "32 MiB").unwrap();
     let cluster = Cluster::simulated(&world);
 
-    let plan = cluster.plan_within(scale_in(), PATIENCE).await.unwrap();
+    let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
     let finding = |check: &str| plan.findings.iter().find(|finding| finding.check == check).unwrap().clone();
     assert!(finding("rate-restored").message.contains(&format!("{REBALANCE_RATE} = 16 MiB")));
     let warning = finding("rate-not-default");
@@ -80,7 +80,8 @@ async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal()
     let world = World::started(4);
     world.add_host(SimHost::numbered(5));
     let cluster = Cluster::simulated(&world);
-    let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
+    let operation =
+        cluster.start(cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap()).await.unwrap();
     operation.suspend().unwrap();
     operation.wait().await.unwrap_err();
 
@@ -98,15 +99,15 @@ async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal()
 
     let plan = other.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(cure(&plan.findings).contains(reset));
-    let proof = other.start(plan).await.unwrap().wait().await.unwrap().to_string();
-    assert!(proof.contains("warning: not balanced"), "{proof}");
+    let report = other.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    assert!(report.contains("warning: not balanced"), "{report}");
 }
 
 #[tokio::test]
 async fn setting_that_someone_else_has_changed_is_not_restored() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
-    let plan = cluster.plan_within(scale_in(), PATIENCE).await.unwrap();
+    let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
     let operation = cluster.start(plan).await.unwrap();
     until(&operation, |_| !operation.ledger().marked.is_empty()).await;
 

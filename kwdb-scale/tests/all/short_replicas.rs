@@ -79,12 +79,14 @@ impl FactSource for Source {
     }
 }
 
+/// Creates the time-series table `plant.meters`, and lets its ranges spread.
 pub(crate) fn create_meters(world: &World) {
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "meters", RANGES as u32) };
     world.cluster().create_table(table).unwrap();
     world.advance(15 * MINUTE);
 }
 
+/// A cluster with a time-series table, whose counts of rows a test can see and disturb.
 struct Plant {
     world: World,
     source: Arc<Source>,
@@ -93,7 +95,7 @@ struct Plant {
 
 impl Plant {
     /// Starts members with the table `plant.meters`. The host n9 is free.
-    async fn new(members: u16) -> Self {
+    async fn with_members(members: u16) -> Self {
         Self::on(World::started(members)).await
     }
 
@@ -108,8 +110,8 @@ impl Plant {
         Self { cluster: builder.build().await.unwrap(), world, source }
     }
 
-    fn lose_rows(&self, node: u32) {
-        self.world.cluster().lose_rows(NodeId(node));
+    fn lose_rows(&self, node: NodeId) {
+        self.world.cluster().lose_rows(node);
     }
 
     async fn finding(&self, change: Change, check: &str) -> Finding {
@@ -118,7 +120,7 @@ impl Plant {
         finding.unwrap_or_else(|| panic!("{:#?}", review.findings())).clone()
     }
 
-    async fn severity(&self, change: Change) -> Severity {
+    async fn severity_of_row_check(&self, change: Change) -> Severity {
         self.finding(change, "replica-rows").await.severity
     }
 
@@ -143,11 +145,13 @@ impl Plant {
         self.cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap()
     }
 
+    /// Returns the [`short_nodes`] of the last operation in the history.
     async fn warned_in_history(&self) -> BTreeSet<Option<NodeId>> {
         short_nodes(&self.cluster.history().await.unwrap().last().unwrap().warnings())
     }
 }
 
+/// Returns the node of each warning of short replicas, or `None` for a warning that names no node.
 fn short_nodes(warnings: &[Warning]) -> BTreeSet<Option<NodeId>> {
     warnings
         .iter()
@@ -159,8 +163,8 @@ fn short_nodes(warnings: &[Warning]) -> BTreeSet<Option<NodeId>> {
 #[tokio::test(start_paused = true)]
 async fn scale_out_is_refused_and_its_cure_restores_every_replica() {
     for members in [3, 4] {
-        let plant = Plant::new(members).await;
-        plant.lose_rows(3);
+        let plant = Plant::with_members(members).await;
+        plant.lose_rows(NodeId(3));
 
         let refusal = plant.cluster.plan(Change::add(["n9"])).await.unwrap_err();
         let text = refusal.to_string();
@@ -177,18 +181,18 @@ async fn scale_out_is_refused_and_its_cure_restores_every_replica() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_cure_passes_and_no_advice_contradicts_it() {
-    let plant = Plant::new(5).await;
-    plant.lose_rows(3);
+    let plant = Plant::with_members(5).await;
+    plant.lose_rows(NodeId(3));
     let replace = |old| Change::replace([old], ["n9"]);
     let safely = |change: Change| change.redistribution(Redistribution::OffDuring);
 
     // The cure takes out only n3, and lets no balancing copy its short replicas meanwhile.
     for change in [Change::remove(["n1"]), Change::remove(["n1", "n3"]), replace("n3"), safely(replace("n1"))]
     {
-        assert_eq!(plant.severity(change.clone()).await, Severity::Refuse, "{change:?}");
+        assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Refuse, "{change:?}");
     }
     for change in [Change::remove(["n3"]), safely(replace("n3"))] {
-        assert_eq!(plant.severity(change.clone()).await, Severity::Warn, "{change:?}");
+        assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Warn, "{change:?}");
     }
 
     // Balancing is off already, and no finding may advise switching it on.
@@ -199,11 +203,11 @@ async fn only_the_cure_passes_and_no_advice_contradicts_it() {
 
 #[tokio::test(start_paused = true)]
 async fn join_that_adds_replicas_is_no_cure() {
-    let plant = Plant::new(4).await;
+    let plant = Plant::with_members(4).await;
 
     // A fifth member would let each range grow from three replicas to five.
     plant.world.cluster().configure_zone(ZoneTarget::Database("plant".into()), Some(5), None).unwrap();
-    plant.lose_rows(3);
+    plant.lose_rows(NodeId(3));
 
     let change = Change::replace(["n3"], ["n9"]).redistribution(Redistribution::OffDuring);
     let finding = plant.finding(change, "replica-rows").await;
@@ -213,9 +217,9 @@ async fn join_that_adds_replicas_is_no_cure() {
 
 #[tokio::test(start_paused = true)]
 async fn several_short_nodes_need_an_override_and_the_loss_then_spreads() {
-    let plant = Plant::new(3).await;
-    plant.lose_rows(2);
-    plant.lose_rows(3);
+    let plant = Plant::with_members(3).await;
+    plant.lose_rows(NodeId(2));
+    plant.lose_rows(NodeId(3));
     let change = || Change::replace(["n1"], ["n9"]).await_balance(false);
 
     let refusal = plant.cluster.plan(change()).await.unwrap_err();
@@ -233,8 +237,8 @@ async fn several_short_nodes_need_an_override_and_the_loss_then_spreads() {
 
 #[tokio::test(start_paused = true)]
 async fn replacement_with_balancing_is_not_reported_as_the_cure() {
-    let plant = Plant::new(3).await;
-    plant.lose_rows(3);
+    let plant = Plant::with_members(3).await;
+    plant.lose_rows(NodeId(3));
 
     let change = Change::replace(["n3"], ["n9"]).await_balance(false).short_replicas(ShortReplicas::Ignore);
     let proof = plant.start(change).await.wait().await.unwrap();
@@ -251,23 +255,25 @@ fn repair_drops_the_override() {
 
 #[tokio::test(start_paused = true)]
 async fn doubled_rows_and_a_take_over_only_cause_a_warning() {
-    let plant = Plant::new(4).await;
-    plant.lose_rows(3);
+    let plant = Plant::with_members(4).await;
+    plant.lose_rows(NodeId(3));
 
+    // If duplicates are kept, unequal counts need not mean a loss.
     plant.world.cluster().set_setting("ts.dedup.rule", "keep.experimental").unwrap();
-    assert_eq!(plant.severity(Change::add(["n9"])).await, Severity::Warn);
+    assert_eq!(plant.severity_of_row_check(Change::add(["n9"])).await, Severity::Warn);
     plant.world.cluster().reset_setting("ts.dedup.rule").unwrap();
 
+    // A decommission that was begun by hand moves replicas already.
     plant.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
     plant.world.advance(Duration::from_secs(2));
-    assert_eq!(plant.severity(Change::remove(["n4"]).take_over()).await, Severity::Warn);
+    assert_eq!(plant.severity_of_row_check(Change::remove(["n4"]).take_over()).await, Severity::Warn);
 }
 
 #[tokio::test(start_paused = true)]
 async fn loss_after_the_plan_refuses_the_start() {
-    let plant = Plant::new(3).await;
+    let plant = Plant::with_members(3).await;
     let plan = plant.cluster.plan(Change::add(["n9"])).await.unwrap();
-    plant.lose_rows(2);
+    plant.lose_rows(NodeId(2));
 
     let stopped = plant.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::Refused));
@@ -277,7 +283,7 @@ async fn loss_after_the_plan_refuses_the_start() {
 
 #[tokio::test(start_paused = true)]
 async fn loss_during_a_change_is_in_its_last_lines_and_its_history() {
-    let plant = Plant::new(3).await;
+    let plant = Plant::with_members(3).await;
     plant.world.when(|model| model.replica_count(NodeId(4)) > 0, |model| model.lose_rows(NodeId(2)));
 
     let proof = plant.start(Change::add(["n9"]).await_balance(true)).await.wait().await.unwrap();
@@ -288,9 +294,9 @@ async fn loss_during_a_change_is_in_its_last_lines_and_its_history() {
 
 #[tokio::test(start_paused = true)]
 async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
-    let plant = Plant::new(4).await;
+    let plant = Plant::with_members(4).await;
     plant.crash_during_scale_in().await;
-    plant.lose_rows(2);
+    plant.lose_rows(NodeId(2));
 
     // Crash again as soon as the resume has found the loss.
     let mut events = plant.resume().await.events();
@@ -311,7 +317,7 @@ async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn count_that_crashes_a_node_costs_no_quorum() {
-    let plant = Plant::new(5).await;
+    let plant = Plant::with_members(5).await;
 
     // Each of these nodes crashes when its rows are counted.
     for node in 2..=5 {
@@ -320,6 +326,8 @@ async fn count_that_crashes_a_node_costs_no_quorum() {
 
     let first = plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison;
     assert!(first.to_string().contains("files are damaged"), "{first}");
+
+    // Further comparisons must not crash enough nodes to cost a quorum.
     for _ in 0..4 {
         assert!(!plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison.are_all_equal());
         plant.world.advance(Duration::from_secs(5));
@@ -329,8 +337,8 @@ async fn count_that_crashes_a_node_costs_no_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_that_needs_every_member_compares_only_at_its_end() {
-    let plant = Plant::new(3).await;
-    plant.lose_rows(2);
+    let plant = Plant::with_members(3).await;
+    plant.lose_rows(NodeId(2));
     plant.world.kill("n3");
     plant.world.advance(MINUTE);
     let repair = || Change::replace(["n3"], ["n9"]).gone().await_balance(false);
@@ -345,22 +353,22 @@ async fn repair_that_needs_every_member_compares_only_at_its_end() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_warns_even_if_all_replicas_end_up_equally_short() {
-    let plant = Plant::new(4).await;
+    let plant = Plant::with_members(4).await;
     plant.world.kill("n3");
     plant.world.advance(UNTIL_REPLICATED_AGAIN);
-    plant.lose_rows(2);
+    plant.lose_rows(NodeId(2));
 
     let plan = plant.cluster.plan(Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await.unwrap();
     assert!(format!("{:?}", plan.findings).contains("start it instead if you can"), "{:#?}", plan.findings);
 
     // After the plan, the others lose the same rows, so no comparison can find a difference.
-    plant.lose_rows(1);
-    plant.lose_rows(4);
+    plant.lose_rows(NodeId(1));
+    plant.lose_rows(NodeId(4));
     plant.source.take_counts();
     let proof = plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), RANGES, "only its end compares");
     assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
-    assert_eq!(plant.warned_in_history().await, [None].into());
+    assert_eq!(plant.warned_in_history().await, [None].into(), "the warning names no node");
 
     let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
     assert!(!answer.is_yes() && answer.to_string().contains("best copy"), "{answer}");
@@ -368,7 +376,7 @@ async fn repair_warns_even_if_all_replicas_end_up_equally_short() {
 
 #[tokio::test(start_paused = true)]
 async fn answer_on_wiping_says_if_the_history_is_unknown() {
-    let plant = Plant::new(4).await;
+    let plant = Plant::with_members(4).await;
     plant.start(Change::remove(["n4"])).await.wait().await.unwrap();
 
     let mut journals = MockJournals::new();
@@ -381,7 +389,7 @@ async fn answer_on_wiping_says_if_the_history_is_unknown() {
 
 #[tokio::test(start_paused = true)]
 async fn each_stage_compares_once_and_a_status_does_not() {
-    let plant = Plant::new(4).await;
+    let plant = Plant::with_members(4).await;
     plant.cluster.status().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), 0);
 
@@ -396,7 +404,7 @@ async fn each_stage_compares_once_and_a_status_does_not() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_pass_covers_every_node_and_claims_no_more() {
-    let plant = Plant::new(5).await;
+    let plant = Plant::with_members(5).await;
     plant.source.set(Counting::Takes(Duration::from_secs(2)));
 
     // A plan has time for only five counts, and chooses them to cover all five nodes.
@@ -417,12 +425,13 @@ async fn slow_pass_covers_every_node_and_claims_no_more() {
 
 #[tokio::test(start_paused = true)]
 async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
+    // Either the release cannot count the rows of a replica, or the count fails or hangs.
     for (release, counting) in
         [("V3.0.0", Counting::Works), ("V3.2.1", Counting::Fails), ("V3.2.1", Counting::Hangs)]
     {
         let plant =
             Plant::on(World::started_with(Config::release(release), StartMode::MultiReplica, 3)).await;
-        plant.lose_rows(3);
+        plant.lose_rows(NodeId(3));
         plant.source.set(counting);
 
         let rows = plant.cluster.compare_rows(|_, _| {}).await.unwrap();
@@ -435,6 +444,7 @@ async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
+    // The large table makes n3 slow to catch up.
     let world = World::started(3);
     world
         .cluster()
@@ -459,7 +469,7 @@ async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
 #[tokio::test(start_paused = true)]
 async fn pause_and_undo_abandon_a_comparison() {
     for is_undo in [false, true] {
-        let plant = Plant::new(4).await;
+        let plant = Plant::with_members(4).await;
         plant.crash_during_scale_in().await;
         plant.source.set(Counting::Hangs);
         let operation = plant.resume().await;
@@ -480,7 +490,7 @@ async fn pause_and_undo_abandon_a_comparison() {
 
 #[tokio::test(start_paused = true)]
 async fn resume_compares_only_once_no_range_drops_replicas() {
-    let plant = Plant::new(5).await;
+    let plant = Plant::with_members(5).await;
     plant.crash_during_scale_in().await;
     plant.world.advance(Duration::from_secs(1));
     let count_shrinking =

@@ -13,17 +13,27 @@ use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Pace, StopReason};
 
-use crate::large::{PATIENCE, world};
+use crate::large::{Layout, PATIENCE};
+
+#[derive(Clone, Copy)]
+struct TableSize {
+    ranges: u32,
+    range_mib: u64,
+}
 
 /// Returns three settled nodes with a relational table named `large`, and the spare hosts n4 and n5.
-fn three_members(seed: u64, ranges: u32, mib: u64) -> World {
-    let world = world(seed, 3, RangeKind::Relational, ranges, mib);
+fn three_members(size: TableSize) -> World {
+    three_members_with_seed(1, size)
+}
+
+fn three_members_with_seed(seed: u64, TableSize { ranges, range_mib }: TableSize) -> World {
+    let world = Layout { members: 3, kind: RangeKind::Relational, ranges, range_mib }.settled_with_seed(seed);
     (4..=5).for_each(|n| world.add_host(SimHost::numbered(n)));
     world
 }
 
-fn add_table(world: &World, name: &str, kind: RangeKind, ranges: u32, mib: u64) {
-    let table = TableSpec { kind, bytes_per_range: mib << 20, ..TableSpec::new("more", name, ranges) };
+fn add_table(world: &World, name: &str, kind: RangeKind, TableSize { ranges, range_mib }: TableSize) {
+    let table = TableSpec { kind, bytes_per_range: range_mib << 20, ..TableSpec::new("more", name, ranges) };
     world.cluster().create_table(table).unwrap();
     world.advance(Duration::from_secs(1800));
 }
@@ -55,11 +65,14 @@ struct Recorder {
 }
 
 /// Keeps a request in [`Recorder::open`] until it is answered or cancelled.
-struct Open<'a>(&'a Recorder, RangeId);
+struct Open<'a> {
+    recorder: &'a Recorder,
+    range: RangeId,
+}
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        self.0.open.lock().unwrap().retain(|row| row.range_id != self.1);
+        self.recorder.open.lock().unwrap().retain(|row| row.range_id != self.range);
     }
 }
 
@@ -75,13 +88,21 @@ impl ReplicateQueue for Recorder {
         let row = ranges(&self.world).into_iter().find(|row| row.range_id == range).unwrap();
         let beside = self.open.lock().unwrap().clone();
         self.open.lock().unwrap().push(row.clone());
-        let _open = Open(self, range);
+        let _open = Open { recorder: self, range };
         self.requests.lock().unwrap().push(Request { at: self.world.now(), range: row, beside });
         match &self.answer {
             Some(answer) => Ok(answer.clone()),
             None => self.world.ports().queue.unwrap().enqueue(via, node, range, deadline).await,
         }
     }
+}
+
+/// How the admin RPC treats our requests to move a range.
+#[derive(Clone, Copy, PartialEq)]
+enum Rpc {
+    Works,
+    AnswersWithoutMoving,
+    IsMissing,
 }
 
 /// A change that runs on a copy of a cluster.
@@ -91,36 +112,39 @@ pub(crate) struct Run {
     queue: Arc<Recorder>,
     began: Timestamp,
     added_before: u64,
-    pub(crate) forecast: f64,
+    pub(crate) forecast_seconds: f64,
     warnings: Vec<String>,
 }
 
 impl Run {
     pub(crate) async fn new(world: &World, change: Change) -> Self {
-        Self::with(world, change, None, true).await
+        Self::with(world, change, Rpc::Works).await
     }
 
-    async fn add(world: &World, pace: Pace) -> Self {
+    async fn add_n4(world: &World, pace: Pace) -> Self {
         Self::new(world, Change::add(["n4"]).pace(pace)).await
     }
 
-    async fn with(world: &World, change: Change, answer: Option<Enqueued>, has_rpc: bool) -> Self {
+    /// Plans and begins a change on a copy of `world`, and records its requests to move ranges.
+    async fn with(world: &World, change: Change, rpc: Rpc) -> Self {
         let world = world.fork();
         let cluster = Cluster::simulated(&world);
         let plan = cluster.plan_within(change.clone(), PATIENCE).await.unwrap();
         let forecast = cluster.review(change).await.unwrap().forecast.unwrap();
+
         let queue = Arc::new(Recorder {
             world: world.clone(),
-            answer,
+            answer: (rpc == Rpc::AnswersWithoutMoving).then_some(Enqueued::Processed),
             requests: Mutex::default(),
             open: Mutex::default(),
         });
-        let ports = Ports { queue: has_rpc.then(|| queue.clone() as _), ..world.ports() };
+        let ports = Ports { queue: (rpc != Rpc::IsMissing).then(|| queue.clone() as _), ..world.ports() };
+
         let added_before = world.cluster().replicas_added();
         Self {
             warnings: plan.findings.iter().map(|finding| finding.check.clone()).collect(),
             operation: Operation::begin(Plan::clone(&plan), ports).await.unwrap(),
-            forecast: forecast.duration.known().unwrap().as_secs_f64(),
+            forecast_seconds: forecast.duration.known().unwrap().as_secs_f64(),
             began: world.now(),
             added_before,
             queue,
@@ -142,14 +166,14 @@ impl Run {
         self.seconds()
     }
 
-    async fn until_n4_has(&mut self, replicas: u64) -> f64 {
+    async fn until_n4_has_replicas(&mut self, replicas: u64) -> f64 {
         self.until(|run| run.world.cluster().replica_count(NodeId(4)) >= replicas).await
     }
 
-    /// Continues until n4 has 90 % of its share.
-    async fn spread(&mut self) -> f64 {
+    /// Continues until n4 has 90 % of its share, which is three quarters of the ranges.
+    async fn seconds_until_n4_is_filled(&mut self) -> f64 {
         let ranges = self.world.cluster().range_count() as u64;
-        self.until_n4_has(ranges * 3 / 4 * 9 / 10).await
+        self.until_n4_has_replicas(ranges * 3 / 4 * 9 / 10).await
     }
 
     pub(crate) async fn finish(mut self) -> Self {
@@ -158,31 +182,32 @@ impl Run {
         self
     }
 
+    /// Returns the number of replicas that were copied since the start.
     fn moves(&self) -> f64 {
         (self.world.cluster().replicas_added() - self.added_before) as f64
     }
 
-    fn count(&self, is_counted: impl Fn(&Request) -> bool) -> usize {
+    fn count_requests(&self, is_counted: impl Fn(&Request) -> bool) -> usize {
         self.queue.requests.lock().unwrap().iter().filter(|request| is_counted(request)).count()
     }
 
     fn requests(&self) -> usize {
-        self.count(|_| true)
+        self.count_requests(|_| true)
     }
 
     /// Counts the requests for a range of `table` that were sent while another one for it was open.
     fn overlapping_requests(&self, table: &str) -> usize {
-        self.count(|request| {
-            is_of(&request.range, table) && request.beside.iter().any(|open| is_of(open, table))
+        self.count_requests(|request| {
+            is_of_table(&request.range, table) && request.beside.iter().any(|open| is_of_table(open, table))
         })
     }
 
     pub(crate) fn series_requests(&self) -> usize {
-        self.count(|request| request.range.kind == RangeKind::TimeSeries)
+        self.count_requests(|request| request.range.kind == RangeKind::TimeSeries)
     }
 
     /// Continues for some simulated seconds, unless the operation ends before.
-    pub(crate) async fn continue_for(&mut self, seconds: u64) {
+    pub(crate) async fn continue_for_seconds(&mut self, seconds: u64) {
         let until = self.world.now() + Duration::from_secs(seconds);
         while self.world.now() < until {
             if let Advance::Ended(_) = self.operation.advance(Duration::from_secs(3)).await {
@@ -192,33 +217,33 @@ impl Run {
     }
 
     /// Counts the ranges of a table on n4.
-    fn on_n4(&self, table: &str) -> usize {
+    fn ranges_on_n4(&self, table: &str) -> usize {
         let Rows::Stores(stores) =
             self.world.cluster().rows(&SimHost::numbered(1).address, &Query::Stores).unwrap().rows
         else {
             panic!()
         };
         let store = stores.iter().find(|row| row.node_id == NodeId(4)).unwrap().store_id;
-        ranges(&self.world).iter().filter(|r| is_of(r, table) && r.replicas.contains(&store)).count()
+        ranges(&self.world).iter().filter(|r| is_of_table(r, table) && r.replicas.contains(&store)).count()
     }
 }
 
-fn is_of(range: &RangeRow, table: &str) -> bool {
+fn is_of_table(range: &RangeRow, table: &str) -> bool {
     range.table.as_deref() == Some(table)
 }
 
 #[tokio::test]
 async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_forecast() {
-    let world = three_members(1, 300, 0);
+    let world = three_members(TableSize { ranges: 300, range_mib: 0 });
 
     let mut results = Vec::new();
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
-        let mut run = Run::add(&world, pace).await;
-        let spread = run.spread().await;
+        let mut run = Run::add_n4(&world, pace).await;
+        let spread = run.seconds_until_n4_is_filled().await;
         let run = run.finish().await;
 
         let took = run.seconds();
-        let forecast = run.forecast;
+        let forecast = run.forecast_seconds;
         assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
         let first = run.queue.requests.lock().unwrap().first().map(|r| r.at.duration_since(run.began));
         results.push((spread, run.moves(), first));
@@ -240,7 +265,8 @@ async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_fo
 async fn full_pace_applies_to_balancing_after_replace_and_members() {
     // n4 has few replicas, so that its successor gets most of its share by balancing.
     let join = Change::add(["n4"]).await_balance(false);
-    let world = Run::new(&three_members(1, 300, 0), join).await.finish().await.world;
+    let world = three_members(TableSize { ranges: 300, range_mib: 0 });
+    let world = Run::new(&world, join).await.finish().await.world;
 
     for change in [Change::replace(["n4"], ["n5"]), Change::members(["n1", "n2", "n3", "n4", "n5"])] {
         let mut run = Run::new(&world, change.clone().pace(Pace::Full)).await;
@@ -265,23 +291,25 @@ async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_sha
     let mut requests = 0;
 
     for seed in 1..=4 {
-        let world = three_members(seed, 12, 128);
-        let mut run = Run::add(&world, Pace::Server).await;
-        server_seconds += run.spread().await;
-        server_share += run.finish().await.on_n4("large");
+        let world = three_members_with_seed(seed, TableSize { ranges: 12, range_mib: 128 });
+        let mut run = Run::add_n4(&world, Pace::Server).await;
+        server_seconds += run.seconds_until_n4_is_filled().await;
+        server_share += run.finish().await.ranges_on_n4("large");
 
-        let mut run = Run::add(&world, Pace::Full).await;
-        full_seconds += run.spread().await;
+        let mut run = Run::add_n4(&world, Pace::Full).await;
+        full_seconds += run.seconds_until_n4_is_filled().await;
         let run = run.finish().await;
-        requests += run.count(|r| is_of(&r.range, "large"));
+        requests += run.count_requests(|r| is_of_table(&r.range, "large"));
         assert_eq!(run.overlapping_requests("large"), 0);
-        full_share += run.on_n4("large");
+        full_share += run.ranges_on_n4("large");
     }
 
     let figures = format!(
         "{full_seconds} s against {server_seconds} s, {full_share} large ranges against {server_share}"
     );
     println!("{figures}");
+
+    // The full pace may take 20 % longer than KWDB alone, and give n4 20 % fewer large ranges.
     assert!(requests > 0, "{figures}");
     assert!(full_seconds <= 1.2 * server_seconds, "{figures}");
     assert!(full_share * 10 >= server_share * 8, "{figures}");
@@ -290,13 +318,17 @@ async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_sha
 #[tokio::test]
 async fn rebalance_rate_decides_which_ranges_count_as_large() {
     // At this rate, even a range of 4 MiB takes seconds to copy.
-    let world = three_members(1, 300, 4);
+    let world = three_members(TableSize { ranges: 300, range_mib: 4 });
     world.cluster().set_setting(REBALANCE_RATE, "1MiB").unwrap();
 
-    let mut run = Run::add(&world, Pace::Full).await;
-    run.until_n4_has(60).await;
+    let mut run = Run::add_n4(&world, Pace::Full).await;
+    run.until_n4_has_replicas(60).await;
 
-    assert!(run.count(|r| is_of(&r.range, "large")) > 0 && run.forecast > 900.0, "{} s", run.forecast);
+    assert!(
+        run.count_requests(|r| is_of_table(&r.range, "large")) > 0 && run.forecast_seconds > 900.0,
+        "{} s",
+        run.forecast_seconds
+    );
     assert_eq!(run.overlapping_requests("large"), 0);
 }
 
@@ -305,39 +337,41 @@ async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_b
     let config = Config { version: "V3.1.0".to_owned(), ..Config::default() };
     let world = World::started_with(config, StartMode::MultiReplica, 3);
     world.add_host(SimHost::numbered(4));
-    add_table(&world, "large", RangeKind::Relational, 200, 0);
-    add_table(&world, "series", RangeKind::TimeSeries, 60, 0);
+    add_table(&world, "large", RangeKind::Relational, TableSize { ranges: 200, range_mib: 0 });
+    add_table(&world, "series", RangeKind::TimeSeries, TableSize { ranges: 60, range_mib: 0 });
 
     let mut shares = Vec::new();
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
-        let run = Run::add(&world, pace).await.finish().await;
-        shares.push(run.on_n4("series"));
+        let run = Run::add_n4(&world, pace).await.finish().await;
+        shares.push(run.ranges_on_n4("series"));
 
-        assert_eq!(run.count(|r| r.range.kind == RangeKind::TimeSeries), 0);
+        assert_eq!(run.count_requests(|r| r.range.kind == RangeKind::TimeSeries), 0);
         assert_eq!(run.warnings.contains(&"ts-pace".to_owned()), pace == Pace::Full);
         if pace == Pace::Full {
             assert!(run.requests() > 100);
         }
         let took = run.seconds();
-        let forecast = run.forecast;
+        let forecast = run.forecast_seconds;
         assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
     }
 
     println!("time-series ranges on the new node: {shares:?}");
     let [server, tail, full] = shares[..] else { panic!() };
+
+    // Of the share that KWDB alone gives n4, the default pace keeps 90 %, and the full pace 40 %.
     assert!(tail * 10 >= server * 9 && full * 5 >= server * 2, "{shares:?}");
 }
 
 #[tokio::test]
 async fn new_node_gets_its_share_of_a_single_time_series_table() {
     for seed in 1..=6 {
-        let world = three_members(seed, 1, 0);
-        add_table(&world, "series", RangeKind::TimeSeries, 5, 0);
+        let world = three_members_with_seed(seed, TableSize { ranges: 1, range_mib: 0 });
+        add_table(&world, "series", RangeKind::TimeSeries, TableSize { ranges: 5, range_mib: 0 });
         for pace in [Pace::Tail, Pace::Full] {
-            let run = Run::add(&world, pace).await.finish().await;
+            let run = Run::add_n4(&world, pace).await.finish().await;
 
             // Each of four nodes should hold three quarters of the five ranges.
-            assert!(run.on_n4("series") >= 4, "seed {seed}, {pace:?}: {}", run.on_n4("series"));
+            assert!(run.ranges_on_n4("series") >= 4, "seed {seed}, {pace:?}: {}", run.ranges_on_n4("series"));
             assert!(!run.warnings.contains(&"ts-pace".to_owned()));
         }
     }
@@ -345,8 +379,8 @@ async fn new_node_gets_its_share_of_a_single_time_series_table() {
 
 #[tokio::test]
 async fn large_time_series_ranges_are_requested_one_at_a_time_whatever_the_rate() {
-    let world = three_members(1, 1, 0);
-    add_table(&world, "series", RangeKind::TimeSeries, 20, 32);
+    let world = three_members(TableSize { ranges: 1, range_mib: 0 });
+    add_table(&world, "series", RangeKind::TimeSeries, TableSize { ranges: 20, range_mib: 32 });
 
     let change = Change::add(["n4"]).pace(Pace::Full).rate("1GiB".parse().unwrap());
     let run = Run::new(&world, change).await.finish().await;
@@ -365,8 +399,8 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
     config.timings.snapshot_bytes_per_second = 256 << 10;
     let world = World::started_with(config, StartMode::MultiReplica, 3);
     world.add_host(SimHost::numbered(4));
-    add_table(&world, "rows", RangeKind::Relational, 40, 1);
-    let mut run = Run::add(&world, Pace::Full).await;
+    add_table(&world, "rows", RangeKind::Relational, TableSize { ranges: 40, range_mib: 1 });
+    let mut run = Run::add_n4(&world, Pace::Full).await;
 
     let mut learners_seen = 0;
     while run.seconds() < 90.0 {
@@ -378,7 +412,7 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
         // The executor cannot know of a learner that appeared after it last listed the ranges.
         let is_known =
             |r: &Request| r.at > since + Duration::from_secs(2) && before.contains(&r.range.range_id);
-        assert_eq!(run.count(|r| is_known(r) && !r.range.learners.is_empty()), 0);
+        assert_eq!(run.count_requests(|r| is_known(r) && !r.range.learners.is_empty()), 0);
         learners_seen += before.len();
     }
 
@@ -389,17 +423,18 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
 async fn no_move_is_requested_in_a_single_replica_cluster() {
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
     world.add_host(SimHost::numbered(4));
-    add_table(&world, "rows", RangeKind::Relational, 100, 0);
+    add_table(&world, "rows", RangeKind::Relational, TableSize { ranges: 100, range_mib: 0 });
 
-    let run = Run::add(&world, Pace::Full).await.finish().await;
+    let run = Run::add_n4(&world, Pace::Full).await.finish().await;
 
     assert_eq!(run.requests(), 0);
 }
 
 #[tokio::test]
 async fn no_move_is_requested_while_balancing_is_off() {
-    let mut run = Run::add(&three_members(1, 600, 0), Pace::Full).await;
-    run.until_n4_has(50).await;
+    let world = three_members(TableSize { ranges: 600, range_mib: 0 });
+    let mut run = Run::add_n4(&world, Pace::Full).await;
+    run.until_n4_has_replicas(50).await;
 
     // So high a threshold switches balancing off. The operation gets two seconds to notice.
     run.world.cluster().set_setting(REBALANCE_THRESHOLD, "1000").unwrap();
@@ -415,8 +450,9 @@ async fn no_move_is_requested_while_balancing_is_off() {
 
 #[tokio::test]
 async fn no_move_is_requested_after_a_pause_is_due() {
-    let mut run = Run::add(&three_members(1, 300, 0), Pace::Full).await;
-    run.until_n4_has(30).await;
+    let world = three_members(TableSize { ranges: 300, range_mib: 0 });
+    let mut run = Run::add_n4(&world, Pace::Full).await;
+    run.until_n4_has_replicas(30).await;
 
     let due = run.world.now() + Duration::from_secs(3);
     run.operation.canceller().suspend_at(due);
@@ -424,12 +460,12 @@ async fn no_move_is_requested_after_a_pause_is_due() {
 
     assert!(matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Suspended));
     assert!(run.requests() > 20);
-    assert_eq!(run.count(|r| r.at > due + Duration::from_secs(1)), 0);
+    assert_eq!(run.count_requests(|r| r.at > due + Duration::from_secs(1)), 0);
 }
 
 #[tokio::test]
 async fn no_move_is_requested_while_a_member_is_down() {
-    let world = world(1, 5, RangeKind::Relational, 600, 0);
+    let world = Layout { members: 5, kind: RangeKind::Relational, ranges: 600, range_mib: 0 }.settled();
     world.add_host(SimHost::numbered(6));
     let mut run = Run::new(&world, Change::add(["n6"]).pace(Pace::Full)).await;
     run.until(|run| run.requests() > 10).await;
@@ -448,29 +484,27 @@ async fn no_move_is_requested_while_a_member_is_down() {
 
 #[tokio::test]
 async fn move_requests_stop_if_they_have_no_effect() {
-    let world = three_members(1, 600, 0);
+    let world = three_members(TableSize { ranges: 600, range_mib: 0 });
     let change = Change::add(["n4"]).pace(Pace::Full);
-    let answer_without_a_move = Some(Enqueued::Processed);
-    let has_rpc = true;
 
-    let run = Run::with(&world, change, answer_without_a_move, has_rpc).await.finish().await;
+    let run = Run::with(&world, change, Rpc::AnswersWithoutMoving).await.finish().await;
 
+    // Only some of the 600 ranges are requested, and KWDB then needs minutes at its own pace.
     let requests = run.requests();
     assert!((16..=450).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
 
     // If KWDB happens to move a requested range by itself, one large round follows.
     let after_a_minute = run.began + Duration::from_secs(60);
-    assert_eq!(run.count(|request| request.at > after_a_minute), 0);
+    assert_eq!(run.count_requests(|request| request.at > after_a_minute), 0);
 }
 
 #[tokio::test]
 async fn without_the_admin_rpc_the_pace_changes_nothing() {
-    let world = three_members(1, 100, 0);
-    let has_rpc = false;
+    let world = three_members(TableSize { ranges: 100, range_mib: 0 });
 
     let mut seconds = Vec::new();
     for pace in [Pace::Server, Pace::Full] {
-        let run = Run::with(&world, Change::add(["n4"]).pace(pace), None, has_rpc).await;
+        let run = Run::with(&world, Change::add(["n4"]).pace(pace), Rpc::IsMissing).await;
         seconds.push(run.finish().await.seconds());
     }
 

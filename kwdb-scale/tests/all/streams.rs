@@ -13,13 +13,20 @@ use kwdb_scale::{Change, Cluster, Cure, Error, Operation, Plan, ResumeOptions, R
 
 const PATIENCE: Duration = Duration::from_secs(600);
 /// A report dates a gap this much earlier, because a stream also loses the rows since its last checkpoint.
-const MARGIN_SECONDS: i64 = 60;
+const CHECKPOINT_MARGIN_SECONDS: i64 = 60;
 
 /// Returns four members, and the empty hosts n5 and n6.
-fn world() -> World {
+fn four_members_and_two_empty_hosts() -> World {
     let world = World::started(4);
     (5..=6).for_each(|host| world.add_host(SimHost::numbered(host)));
     world
+}
+
+/// Creates stream `s` and disables it, so that it has an end time. Returns that time.
+fn add_disabled_stream(world: &World) -> Timestamp {
+    world.cluster().set_stream("s", true);
+    world.cluster().set_stream("s", false);
+    world.now()
 }
 
 fn warns_of_streams(plan: &Plan) -> bool {
@@ -27,18 +34,20 @@ fn warns_of_streams(plan: &Plan) -> bool {
 }
 
 /// Parses the final report for the time from which rows of stream `s` may be missing.
-fn missing_from(ending: &str) -> Timestamp {
+fn rows_missing_since(ending: &str) -> Timestamp {
     let line = ending.lines().find(|line| line.contains("stream s ")).expect(ending);
     line.split_once("missing from ").unwrap().1.split_once(';').unwrap().0.parse().unwrap()
 }
 
 /// Starts a change, and enables stream `s` as soon as n5 runs or a node is marked.
-async fn enable_meanwhile(world: &World, cluster: &Cluster, change: Change) -> Operation {
+async fn start_and_enable_stream_meanwhile(world: &World, cluster: &Cluster, change: Change) -> Operation {
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
     world.when(
         |model| {
             let liveness = model.rows(&SimHost::numbered(1).address, &Query::Liveness).unwrap().rows;
-            matches!(liveness, Rows::Liveness(rows) if rows.len() > 4 || rows.iter().any(|row| row.decommissioning == Some(true)))
+            let Rows::Liveness(rows) = liveness else { return false };
+            let has_n5_joined = rows.len() > 4;
+            has_n5_joined || rows.iter().any(|row| row.decommissioning == Some(true))
         },
         |model| model.set_stream("s", true),
     );
@@ -47,7 +56,7 @@ async fn enable_meanwhile(world: &World, cluster: &Cluster, change: Change) -> O
 
 #[tokio::test]
 async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
-    let world = world();
+    let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);
     world.cluster().set_stream("off", false);
@@ -71,7 +80,7 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
 
 #[tokio::test]
 async fn ignoring_streams_changes_the_plan_id_and_is_kept_in_cures() {
-    let cluster = Cluster::simulated(&world());
+    let cluster = Cluster::simulated(&four_members_and_two_empty_hosts());
     let change = Change::remove(["n4"]);
     let plain = cluster.review(ReviewRequest::new(change.clone()).patience(PATIENCE)).await.unwrap();
     let ignoring = cluster.review(change.clone().streams(Streams::Ignore)).await.unwrap();
@@ -82,6 +91,7 @@ async fn ignoring_streams_changes_the_plan_id_and_is_kept_in_cures() {
     assert_ne!(id_of(&plain.request), id_of(&ignoring.request));
     assert_eq!(change.clone().streams(Streams::Ignore).streams(Streams::Refuse), change);
 
+    // Too few members would remain. The cure is a replacement that still ignores streams.
     let refused = cluster.plan(Change::remove(["n3", "n4"]).streams(Streams::Ignore)).await.unwrap_err();
     let instead = Change::replace(["n3", "n4"], ["n5", "n6"]).streams(Streams::Ignore);
     assert!(refused.cures().contains(&Cure::Plan(instead)), "{:?}", refused.cures());
@@ -89,7 +99,7 @@ async fn ignoring_streams_changes_the_plan_id_and_is_kept_in_cures() {
 
 #[tokio::test]
 async fn a_stream_enabled_after_planning_refuses_the_start() {
-    let world = world();
+    let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
 
@@ -102,43 +112,45 @@ async fn a_stream_enabled_after_planning_refuses_the_start() {
 #[tokio::test]
 async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
     let drain = Options { drain: true, ..Options::default() };
+
+    // Each case has the number of the host whose join, stop or drain is held back.
     for (change, host) in [
         (Change::add(["n5", "n6"]), 6),
         (Change::remove(["n4"]), 4),
         (Change::remove(["n4"]).options(drain), 4),
     ] {
-        let world = world();
+        let world = four_members_and_two_empty_hosts();
         let cluster = Cluster::simulated(&world);
         let address = SimHost::numbered(host).address;
-        world.cluster().set_stream("s", true);
-        world.cluster().set_stream("s", false);
-        let disabled_at = world.now();
+        let disabled_at = add_disabled_stream(&world);
         let is_serving = || world.cluster().gateway(&address).is_ok();
         let was_serving = is_serving();
 
-        let stopped = enable_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
+        let stopped =
+            start_and_enable_stream_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
         assert_eq!((stopped.reason(), is_serving()), (Some(StopReason::Streams), was_serving), "{stopped}");
 
+        // A plain resume stops again. One that ignores streams finishes, and reports the gap.
         let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
         let again = cluster.resume(paused.past()).await.unwrap().wait().await.unwrap_err();
         assert_eq!(again.reason(), Some(StopReason::Streams));
 
         let options = ResumeOptions::default().ignore_streams();
-        let proof = cluster.resume_with(paused.past(), options).await.unwrap().wait().await.unwrap();
+        let report = cluster.resume_with(paused.past(), options).await.unwrap().wait().await.unwrap();
         assert_ne!(is_serving(), was_serving);
         assert_eq!(
-            disabled_at.duration_since(missing_from(&proof.to_string())).as_secs(),
-            MARGIN_SECONDS,
-            "{proof}"
+            disabled_at.duration_since(rows_missing_since(&report.to_string())).as_secs(),
+            CHECKPOINT_MARGIN_SECONDS,
+            "{report}"
         );
     }
 }
 
 #[tokio::test]
 async fn enabled_stream_does_not_block_an_undo() {
-    let world = world();
+    let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
-    let operation = enable_meanwhile(&world, &cluster, Change::remove(["n4"])).await;
+    let operation = start_and_enable_stream_meanwhile(&world, &cluster, Change::remove(["n4"])).await;
     operation.wait().await.unwrap_err();
 
     let undone = operation.undo().await.unwrap();
@@ -147,39 +159,46 @@ async fn enabled_stream_does_not_block_an_undo() {
 
 #[tokio::test]
 async fn missing_rows_are_reported_for_a_stream_enabled_after_the_last_join() {
-    let world = world();
+    let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
-    world.cluster().set_stream("s", true);
-    world.cluster().set_stream("s", false);
-    let disabled_at = world.now();
+    let disabled_at = add_disabled_stream(&world);
 
-    let proof =
-        enable_meanwhile(&world, &cluster, Change::add(["n5"])).await.wait().await.unwrap().to_string();
+    // The stream is enabled once n5 has joined. No later join is left to stop, so the change finishes.
+    let operation = start_and_enable_stream_meanwhile(&world, &cluster, Change::add(["n5"])).await;
+    let report = operation.wait().await.unwrap().to_string();
 
-    assert!(proof.contains("stream s was enabled during the change"), "{proof}");
-    assert_eq!(disabled_at.duration_since(missing_from(&proof)).as_secs(), MARGIN_SECONDS, "{proof}");
+    assert!(report.contains("stream s was enabled during the change"), "{report}");
+
+    // The report says that rows may be missing since shortly before the stream was disabled.
+    assert_eq!(
+        disabled_at.duration_since(rows_missing_since(&report)).as_secs(),
+        CHECKPOINT_MARGIN_SECONDS,
+        "{report}"
+    );
 }
 
 #[tokio::test]
 async fn final_report_says_since_when_disabled_streams_miss_rows() {
-    let world = world();
+    let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
-    world.cluster().set_stream("s", true);
-    world.cluster().set_stream("s", false);
-    let disabled_at = world.now();
+    let disabled_at = add_disabled_stream(&world);
     world.advance(Duration::from_secs(3600));
 
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(!warns_of_streams(&plan));
 
-    let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
-    assert_eq!(disabled_at.duration_since(missing_from(&proof)).as_secs(), MARGIN_SECONDS, "{proof}");
+    let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    assert_eq!(
+        disabled_at.duration_since(rows_missing_since(&report)).as_secs(),
+        CHECKPOINT_MARGIN_SECONDS,
+        "{report}"
+    );
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died() {
-    let world = world();
+    let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);
     world.cluster().kill_node(&SimHost::numbered(4).address);
@@ -189,9 +208,9 @@ async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died
     let plan = cluster.plan_within(Change::replace(["n4"], ["n5"]).gone(), PATIENCE).await.unwrap();
     assert!(warns_of_streams(&plan));
 
-    let proof = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
-    let margin = died.duration_since(missing_from(&proof));
-    assert!((SignedDuration::from_secs(10)..SignedDuration::from_secs(70)).contains(&margin), "{proof}");
+    let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    let margin = died.duration_since(rows_missing_since(&report));
+    assert!((SignedDuration::from_secs(10)..SignedDuration::from_secs(70)).contains(&margin), "{report}");
 }
 
 #[tokio::test]

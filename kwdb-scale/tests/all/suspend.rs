@@ -13,13 +13,13 @@ use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, Past, Redistribution, Why};
 
-use crate::large::{PATIENCE, settings, until, world};
+use crate::large::{Layout, PATIENCE, rate_and_balance_settings, until};
 
 const N6: NodeId = NodeId(6);
 
 /// Returns six members with both kinds of data, and the empty host n7.
 fn six_members() -> World {
-    let world = world(1, 6, RangeKind::TimeSeries, 10, 8);
+    let world = Layout { members: 6, kind: RangeKind::TimeSeries, ranges: 10, range_mib: 8 }.settled();
     world
         .cluster()
         .create_table(TableSpec { bytes_per_range: 256 << 20, ..TableSpec::new("app", "rows", 100) })
@@ -29,7 +29,7 @@ fn six_members() -> World {
     world
 }
 
-fn scale_in() -> Change {
+fn remove_n6_at_a_raised_rate() -> Change {
     Change::remove(["n6"]).rate("32MiB".parse().unwrap())
 }
 
@@ -48,7 +48,7 @@ async fn start_and_suspend(world: &World, cluster: &Cluster, change: Change) -> 
 
 /// Asserts that no replica moves once the copies in progress have finished.
 #[track_caller]
-fn nothing_moves(world: &World) {
+fn assert_nothing_moves(world: &World) {
     world.advance(Duration::from_secs(120));
     let before = world.cluster().replicas_added();
     world.advance(Duration::from_secs(1800));
@@ -61,11 +61,11 @@ async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
     for is_undone in [false, true] {
         let world = scene.fork();
         let cluster = Cluster::simulated(&world);
-        let before = settings(&world);
+        let before = rate_and_balance_settings(&world);
 
-        let past = start_and_suspend(&world, &cluster, scale_in()).await;
-        assert_eq!(settings(&world)[..3], before[..3], "the rates are restored");
-        nothing_moves(&world);
+        let past = start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
+        assert_eq!(rate_and_balance_settings(&world)[..3], before[..3], "the rates are restored");
+        assert_nothing_moves(&world);
         assert!(world.cluster().replica_count(N6) > 0);
 
         let other = cluster.plan(Change::add(["n7"])).await.unwrap();
@@ -73,7 +73,7 @@ async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
 
         let operation = if is_undone { cluster.undo(&past).await } else { cluster.resume(&past).await };
         operation.unwrap().wait().await.unwrap();
-        assert_eq!(settings(&world), before);
+        assert_eq!(rate_and_balance_settings(&world), before);
         assert_eq!(cluster.observe().await.unwrap().members().contains(&N6), is_undone);
     }
 }
@@ -82,21 +82,21 @@ async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
 async fn scale_out_can_be_suspended_during_balancing() {
     let world = six_members();
     let cluster = Cluster::simulated(&world);
-    let before = settings(&world);
+    let before = rate_and_balance_settings(&world);
 
     let past = start_and_suspend(&world, &cluster, Change::add(["n7"])).await;
-    nothing_moves(&world);
+    assert_nothing_moves(&world);
 
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
-    assert_eq!(settings(&world), before);
+    assert_eq!(rate_and_balance_settings(&world), before);
 }
 
 #[tokio::test]
 async fn resume_repeats_the_checks_before_it_decommissions_again() {
     let world = six_members();
     let cluster = Cluster::simulated(&world);
-    let past = start_and_suspend(&world, &cluster, scale_in()).await;
-    let paused_settings = settings(&world);
+    let past = start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
+    let paused_settings = rate_and_balance_settings(&world);
 
     // An enabled stream fails the checks, so the operation stays suspended.
     world.cluster().set_stream("s", true);
@@ -104,7 +104,7 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
 
     assert_eq!(stopped.reason(), Some(StopReason::Suspended), "{stopped}");
     assert!(stopped.to_string().contains("stream s"), "{stopped}");
-    assert_eq!(settings(&world), paused_settings);
+    assert_eq!(rate_and_balance_settings(&world), paused_settings);
     assert_eq!(cluster.observe().await.unwrap().nodes[&N6].class, NodeClass::Member);
 }
 
@@ -112,47 +112,43 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
 #[ignore = "slow"]
 async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
     let scene = six_members();
-    for (is_suspended, dead) in [(true, 2), (false, 2), (true, 6), (false, 6)] {
+    for (is_suspended, dead_host) in [(true, 2), (false, 2), (true, 6), (false, 6)] {
         let world = scene.fork();
         let cluster = Cluster::simulated(&world);
-        let before = settings(&world);
+        let before = rate_and_balance_settings(&world);
         if is_suspended {
-            start_and_suspend(&world, &cluster, scale_in()).await;
+            start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
         } else {
-            let operation =
-                cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
-            until(&operation, |now| now.replicas.is_some()).await;
-            operation.stop().await.unwrap_err();
+            start_emptying_n6(&cluster).await.stop().await.unwrap_err();
         }
 
-        world.cluster().kill_node(&SimHost::numbered(dead).address);
+        world.cluster().kill_node(&SimHost::numbered(dead_host).address);
         world.advance(Duration::from_secs(30));
-        let replace = Change::replace([format!("n{dead}")], ["n7"]).gone();
+        let replace = Change::replace([format!("n{dead_host}")], ["n7"]).gone();
         let plan = cluster.plan_within(replace, PATIENCE).await.unwrap();
         let repair = cluster.start(plan).await.unwrap();
         assert_eq!(repair.suspend().unwrap_err().reason(), Some(kwdb_scale::ErrorReason::CannotPause));
         repair.wait().await.unwrap();
 
-        assert_eq!(settings(&world), before);
+        assert_eq!(rate_and_balance_settings(&world), before);
         assert!(cluster.unfinished().await.unwrap().is_empty());
         assert_eq!(cluster.observe().await.unwrap().members().len(), 6);
     }
 }
 
-/// A journal whose append fails once, when `left` counts down to zero. That record is still stored if
-/// `writes` is set.
+/// A journal whose append fails once, when `appends_left` counts down to zero.
 #[derive(Debug)]
 pub(crate) struct Crashing {
     pub(crate) inner: Arc<dyn Journal>,
-    pub(crate) left: AtomicUsize,
-    pub(crate) writes: bool,
+    pub(crate) appends_left: AtomicUsize,
+    pub(crate) stores_last_record: bool,
 }
 
 #[async_trait]
 impl Journal for Crashing {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
-        let is_last = self.left.fetch_sub(1, Ordering::Relaxed) == 1;
-        if !is_last || self.writes {
+        let is_last = self.appends_left.fetch_sub(1, Ordering::Relaxed) == 1;
+        if !is_last || self.stores_last_record {
             self.inner.append(record).await?;
         }
         if is_last { Err(PortError::new(PortErrorKind::Other, "the process was killed")) } else { Ok(()) }
@@ -163,6 +159,7 @@ impl Journal for Crashing {
     }
 }
 
+/// Takes up the operation in the journal of `ports`, suspends it at once, and returns its end.
 async fn suspend(world: &World, ports: Ports) -> End {
     let mut operation = Operation::resume(ports).await.unwrap();
     operation.canceller().suspend_at(world.now());
@@ -177,16 +174,20 @@ fn is_stopped_by(end: &End, reason: StopReason) -> bool {
 #[ignore = "slow"]
 async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
     let scene = six_members();
-    let plan = Cluster::simulated(&scene).plan_within(scale_in(), PATIENCE).await.unwrap();
-    let before = settings(&scene);
+    let plan = Cluster::simulated(&scene).plan_within(remove_n6_at_a_raised_rate(), PATIENCE).await.unwrap();
+    let before = rate_and_balance_settings(&scene);
 
     let mut crashed_suspensions = 0;
     let mut crashed_resumes = 0;
-    for (record, writes) in (2..).flat_map(|record| [(record, false), (record, true)]) {
+    for (record, stores_last_record) in (2..).flat_map(|record| [(record, false), (record, true)]) {
         let world = scene.fork();
         let ports = world.ports();
         let crashing_ports = || Ports {
-            journal: Arc::new(Crashing { inner: ports.journal.clone(), left: record.into(), writes }),
+            journal: Arc::new(Crashing {
+                inner: ports.journal.clone(),
+                appends_left: record.into(),
+                stores_last_record,
+            }),
             ..ports.clone()
         };
         Operation::begin(Plan::clone(&plan), ports.clone())
@@ -203,7 +204,7 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
         crashed_suspensions += 1;
         let end = suspend(&world, ports.clone()).await;
         assert!(is_stopped_by(&end, StopReason::Suspended), "record {record}: {end}");
-        nothing_moves(&world);
+        assert_nothing_moves(&world);
 
         // The same for the resume.
         let mut end = Operation::resume(crashing_ports()).await.unwrap().run().await;
@@ -212,10 +213,11 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
             end = Operation::resume(ports.clone()).await.unwrap().run().await;
         }
         assert!(matches!(end, End::Done(_)), "record {record}: {end}");
-        assert_eq!(settings(&world), before, "record {record}");
+        assert_eq!(rate_and_balance_settings(&world), before, "record {record}");
         assert_eq!(world.cluster().replica_count(N6), 0, "record {record}");
     }
 
+    // The loop must not have ended early: it covers at least 18 records, each in two ways.
     assert!(crashed_suspensions >= 36, "{crashed_suspensions}");
     assert!(crashed_resumes >= 36, "{crashed_resumes}");
 }
@@ -252,7 +254,10 @@ async fn an_accepted_undo_or_pause_survives_a_crash() {
 #[tokio::test]
 async fn suspend_running_returns_when_the_journal_has_the_request() {
     let cluster = Cluster::simulated(&six_members());
-    let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
+    let operation = cluster
+        .start(cluster.plan_within(remove_n6_at_a_raised_rate(), PATIENCE).await.unwrap())
+        .await
+        .unwrap();
     until(&operation, |now| now.replicas.is_some()).await;
 
     cluster.suspend_running(&newest(&cluster).await).await.unwrap();
@@ -276,6 +281,7 @@ async fn pause_waits_until_an_empty_node_is_confirmed_empty() {
     let during_proof =
         past.steps()[1].ended.unwrap().duration_since(past.began()) - jiff::SignedDuration::from_secs(4);
 
+    // The second run is asked to pause four seconds before that.
     let (operation, cluster) = start().await;
     operation.suspend_at(operation.snapshot().began + during_proof).unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
@@ -295,18 +301,22 @@ async fn request_for_an_ended_operation_does_not_pause_the_running_one() {
     running.wait().await.unwrap();
 }
 
-async fn emptying_n6(cluster: &Cluster) -> kwdb_scale::Operation {
-    let operation = cluster.start(cluster.plan_within(scale_in(), PATIENCE).await.unwrap()).await.unwrap();
+async fn start_emptying_n6(cluster: &Cluster) -> kwdb_scale::Operation {
+    let operation = cluster
+        .start(cluster.plan_within(remove_n6_at_a_raised_rate(), PATIENCE).await.unwrap())
+        .await
+        .unwrap();
     until(&operation, |progress| progress.replicas.is_some()).await;
     operation
 }
 
+/// `Why::Suspended` follows `suspend`, which halts the moves. `Why::Paused` follows `stop`.
 #[tokio::test]
 async fn listed_operation_is_not_resumed_after_a_person_has_halted_it() {
     let scene = six_members();
     for halted in [Why::Suspended, Why::Paused] {
         let cluster = Cluster::simulated(&scene.fork());
-        emptying_n6(&cluster).await;
+        start_emptying_n6(&cluster).await;
         cluster.simulate_crash().await;
         let listed = cluster.unfinished().await.unwrap().remove(0);
 
@@ -349,7 +359,7 @@ impl OperationLock for PausesWhenRead {
 #[tokio::test]
 async fn operation_that_pauses_during_the_listing_is_not_listed_as_interrupted() {
     let world = six_members();
-    let lock = Arc::new(PausesWhenRead(emptying_n6(&Cluster::simulated(&world)).await));
+    let lock = Arc::new(PausesWhenRead(start_emptying_n6(&Cluster::simulated(&world)).await));
     let service = ClusterBuilder::simulated(&world).ports(move |ports| Ports { lock: lock.clone(), ..ports });
 
     let listed = service.build().await.unwrap().unfinished().await.unwrap().remove(0);

@@ -14,15 +14,20 @@ use kwdb_scale_sim::memory::MemStore;
 use crate::large::{PATIENCE, until};
 use crate::suspend::newest;
 
-/// Decommissions or recommissions a node, as an operator would with `kwbase`.
-pub(crate) async fn mark(world: &World, node: u32, is_set: bool) {
+fn gateway_n1() -> Gateway {
     let address = SimHost::numbered(1).address;
-    let via = Gateway { node: NodeId(1), sql_address: address.clone(), address, host: None };
-    if is_set {
-        world.control().mark(&via, &[NodeId(node)], PATIENCE).await.unwrap();
-    } else {
-        world.control().recommission(&via, &[NodeId(node)], PATIENCE).await.unwrap();
-    }
+    Gateway { node: NodeId(1), sql_address: address.clone(), address, host: None }
+}
+
+/// Marks a node as an operator would with `kwbase`, and lets the members learn of it.
+async fn decommission_by_hand(world: &World, node: NodeId) {
+    world.control().mark(&gateway_n1(), &[node], PATIENCE).await.unwrap();
+    world.advance(Duration::from_secs(2));
+}
+
+/// Clears a mark as an operator would with `kwbase`, and lets the members learn of it.
+pub(crate) async fn recommission_by_hand(world: &World, node: NodeId) {
+    world.control().recommission(&gateway_n1(), &[node], PATIENCE).await.unwrap();
     world.advance(Duration::from_secs(2));
 }
 
@@ -31,16 +36,16 @@ async fn five_members_with_n5_marked() -> (World, Cluster) {
     let world = World::started(5);
     world.cluster().create_table(TableSpec::new("app", "rows", 60)).unwrap();
     world.advance(Duration::from_secs(600));
-    mark(&world, 5, true).await;
+    decommission_by_hand(&world, NodeId(5)).await;
     (world.clone(), Cluster::simulated(&world))
 }
 
-fn take_over() -> Change {
+fn take_over_n5() -> Change {
     Change::remove(["n5"]).take_over()
 }
 
-async fn start(cluster: &Cluster) -> Operation {
-    let slow = take_over().options(Options { pace: Pace::Server, ..Options::default() });
+async fn start_slow_take_over(cluster: &Cluster) -> Operation {
+    let slow = take_over_n5().options(Options { pace: Pace::Server, ..Options::default() });
     cluster.start(cluster.plan(slow).await.unwrap()).await.unwrap()
 }
 
@@ -50,12 +55,14 @@ async fn class_of_n5(cluster: &Cluster) -> NodeClass {
 
 #[tokio::test]
 async fn take_over_finishes_a_manual_decommission_at_any_stage() {
-    for seconds in [0, 30, 600] {
+    for seconds_since_mark in [0, 30, 600] {
         let (world, cluster) = five_members_with_n5_marked().await;
-        world.advance(Duration::from_secs(seconds));
+        world.advance(Duration::from_secs(seconds_since_mark));
+
+        // The operator has also raised the copy rate, which the plan must point out.
         world.cluster().set_setting("kv.snapshot_recovery.max_rate", "1.0 GiB").unwrap();
 
-        let plan = cluster.plan(take_over()).await.unwrap();
+        let plan = cluster.plan(take_over_n5()).await.unwrap();
         assert_eq!((plan.members_before, plan.members_after), (5, 4));
         let has_finding = |check: &str, words: &str| {
             plan.findings.iter().any(|it| it.check == check && it.to_string().contains(words))
@@ -87,6 +94,7 @@ async fn first_cure(cluster: &Cluster, change: Change) -> Cure {
 async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up() {
     let (world, cluster) = five_members_with_n5_marked().await;
 
+    // A marked node needs a take-over, and an unmarked one cannot have one.
     assert!(matches!(cluster.plan(Change::remove(["n5"])).await, Err(Error::Refused(_))));
     assert!(matches!(first_cure(&cluster, Change::remove(["n4"]).take_over()).await, Cure::Person(_)));
 
@@ -97,9 +105,11 @@ async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up(
         world.advance(Duration::from_secs(20));
         let cluster = Cluster::simulated(&world);
 
-        let error = cluster.plan(take_over()).await.unwrap_err();
+        let error = cluster.plan(take_over_n5()).await.unwrap_err();
         match host {
-            "n2" => assert_eq!(first_cure(&cluster, take_over()).await, Cure::Recommission(vec![NodeId(5)])),
+            "n2" => {
+                assert_eq!(first_cure(&cluster, take_over_n5()).await, Cure::Recommission(vec![NodeId(5)]))
+            }
             _ => assert!(
                 error.cures().contains(&Cure::PlanIfGone(Change::remove(["n5"]).gone())),
                 "{:?}",
@@ -112,7 +122,7 @@ async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up(
 #[tokio::test]
 async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
     let (world, cluster) = five_members_with_n5_marked().await;
-    let plan = cluster.plan(take_over()).await.unwrap();
+    let plan = cluster.plan(take_over_n5()).await.unwrap();
     assert!(world.kill("n2"));
 
     let operation = cluster.start(plan).await.unwrap();
@@ -131,11 +141,12 @@ async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
 
 #[tokio::test]
 async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it() {
+    // The text says what has become of the mark.
     for (is_paused, expected_text, expected_class) in
         [(false, "stays on n5", NodeClass::Leaving), (true, "has been removed", NodeClass::Member)]
     {
         let (_, cluster) = five_members_with_n5_marked().await;
-        let operation = start(&cluster).await;
+        let operation = start_slow_take_over(&cluster).await;
         until(&operation, |now| now.replicas.is_some()).await;
         if is_paused {
             operation.suspend().unwrap();
@@ -152,7 +163,7 @@ async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it()
 async fn decommissioning_one_of_three_members_gets_recommission_as_its_cure() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(4));
-    mark(&world, 3, true).await;
+    decommission_by_hand(&world, NodeId(3)).await;
 
     // The replicas of n3 have nowhere to go, so a take-over could never finish.
     for change in [Change::add(["n4"]), Change::remove(["n3"]).take_over()] {

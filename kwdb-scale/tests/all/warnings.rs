@@ -20,17 +20,19 @@ use crate::service::Log;
 use crate::suspend::newest;
 
 #[derive(Default)]
-struct FailsOnce(AtomicBool);
+struct FailsOnce {
+    has_failed: AtomicBool,
+}
 
 #[async_trait]
 impl Hooks for FailsOnce {
     async fn leaving(&self, _: &HookNode) -> HookResult {
-        if self.0.swap(true, Ordering::Relaxed) { Ok(()) } else { Err("503".into()) }
+        if self.has_failed.swap(true, Ordering::Relaxed) { Ok(()) } else { Err("503".into()) }
     }
 }
 
 /// Starts a change whose first `leaving` hook fails.
-async fn start(world: &World, change: Change) -> (Cluster, Operation) {
+async fn start_with_hook_that_fails_once(world: &World, change: Change) -> (Cluster, Operation) {
     let cluster =
         ClusterBuilder::simulated(world).hooks(Arc::new(FailsOnce::default())).build().await.unwrap();
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
@@ -47,7 +49,7 @@ async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);
     let world = World::started(4);
     world.kill("n4");
-    let (cluster, operation) = start(&world, Change::remove(["n4"]).gone()).await;
+    let (cluster, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n4"]).gone()).await;
 
     until(&operation, |now| !now.warnings.is_empty()).await;
     let warnings = operation.shutdown().await.unwrap_err().warnings().to_vec();
@@ -68,7 +70,7 @@ async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
 async fn stop_has_its_warnings_until_a_resume_settles_them() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);
     let world = World::started(4);
-    let (cluster, operation) = start(&world, Change::remove(["n4"])).await;
+    let (cluster, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n4"])).await;
 
     // The hook fails long before this pause is due.
     operation.suspend_at(world.now() + Duration::from_secs(86_400)).unwrap();
@@ -85,7 +87,9 @@ async fn stop_has_its_warnings_until_a_resume_settles_them() {
 #[ignore = "slow"]
 async fn recommission_by_the_guard_is_a_warning() {
     let world = World::started(5);
-    let (_, operation) = start(&world, Change::remove(["n5"])).await;
+    let (_, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n5"])).await;
+
+    // A member dies in step 2, while n5 is being emptied.
     until(&operation, |now| now.step == 2).await;
     world.kill("n2");
 
@@ -124,11 +128,12 @@ async fn errors_say_whether_a_later_call_may_succeed() {
 #[tokio::test]
 async fn recommission_undoes_the_operation_only_if_all_its_nodes_are_named() {
     let world = World::started(5);
-    let (cluster, operation) = start(&world, Change::remove(["n4", "n5"])).await;
+    let (cluster, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n4", "n5"])).await;
 
     // The failing hook stops the operation while both nodes are marked.
     operation.wait().await.unwrap_err();
 
+    // With only n4, the operation would be stranded: neither undone nor resumable.
     let partial = Recommission::plan(&cluster, ["n4"]).await.unwrap();
     assert_eq!(partial.strands().unwrap().id(), operation.id());
 
@@ -180,7 +185,7 @@ async fn events_of_a_crashed_operation_end() {
 }
 
 /// Starts to remove n5 of five nodes. n3 dies at the mark, and every recommission fails.
-async fn start_with_failing_guard(error: PortErrorKind) -> Operation {
+async fn remove_n5_while_n3_dies_and_recommissions_fail(error: PortErrorKind) -> Operation {
     let world = World::started(5);
     let is_marked =
         |model: &Model| model.membership_status(NodeId(5)) == Some(MembershipStatus::Decommissioning);
@@ -203,7 +208,7 @@ async fn start_with_failing_guard(error: PortErrorKind) -> Operation {
 
 #[tokio::test(start_paused = true)]
 async fn pause_does_not_repeat_the_recommission_that_the_guard_gave_up() {
-    let operation = start_with_failing_guard(PortErrorKind::Deadline).await;
+    let operation = remove_n5_while_n3_dies_and_recommissions_fail(PortErrorKind::Deadline).await;
     until(&operation, |now| kinds(&now.warnings).contains(&WarningKind::RecommissionFailed)).await;
 
     operation.suspend().unwrap();
@@ -219,7 +224,7 @@ async fn pause_does_not_repeat_the_recommission_that_the_guard_gave_up() {
 
 #[tokio::test(start_paused = true)]
 async fn failing_recommission_warns_once_and_its_node_stays_listed() {
-    let operation = start_with_failing_guard(PortErrorKind::Denied).await;
+    let operation = remove_n5_while_n3_dies_and_recommissions_fail(PortErrorKind::Denied).await;
 
     let stopped = operation.wait().await.unwrap_err();
 

@@ -22,6 +22,8 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     let world = World::started(6);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 4) };
     world.cluster().create_table(table).unwrap();
+
+    // With a sync period, a node that dies may have the only copy of recent rows.
     world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
     let cluster = Cluster::simulated(&world);
     let apply = async |change: Change| {
@@ -46,9 +48,12 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     assert!(safe_to_wipe_with(&observation, &details, &[NodeId(6)]).is_yes());
     let answer = cluster.safe_to_wipe(["n6"]).await.unwrap();
     assert!(answer.is_yes() && answer.to_string().contains("is not running on host n6"), "{answer}");
+
+    // So n6 may also rejoin with its old data deleted.
     apply(Change::add(["n6"]).options(Options { old_data: OldData::Delete, ..Options::default() })).await;
 }
 
+/// From V3.2.0, a sync period means that a dead node may have the only copy of recent rows.
 #[tokio::test]
 async fn older_releases_replicate_rows_before_they_acknowledge_them() {
     for (release, has_last_copy) in [("V3.1.0", false), ("V3.2.0", true)] {

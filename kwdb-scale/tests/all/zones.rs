@@ -12,13 +12,20 @@ use crate::large::PATIENCE;
 
 const RANGES: u32 = 120;
 
-/// Returns a settled cluster with a table. Each letter is the zone of a member, or of a spare host.
-fn world(members: &str, spare: &str) -> World {
+/// One letter for the zone of each host. The hosts are numbered from n1, members first.
+struct ZoneLetters<'a> {
+    members: &'a str,
+    spare: &'a str,
+}
+
+/// Returns a settled cluster with a table.
+fn world_in_zones(ZoneLetters { members, spare }: ZoneLetters<'_>) -> World {
     let host = |(n, zone)| SimHost { locality: Some(format!("zone={zone}").into()), ..SimHost::numbered(n) };
     let mut hosts = (1..).zip(members.chars().chain(spare.chars())).map(host);
     let world = World::new(Config { store_capacity: 32 << 30, store_foreign: 0, ..Config::default() });
     world.start_all(&StartMode::MultiReplica, hosts.by_ref().take(members.len()).collect());
     hosts.for_each(|host| world.add_host(host));
+
     let table = TableSpec { bytes_per_range: 64 << 20, ..TableSpec::new("app", "kv", RANGES) };
     world.cluster().create_table(table).unwrap();
     world.advance(Duration::from_secs(3 * 3600));
@@ -33,7 +40,7 @@ fn replicas(world: &World, host: &str) -> u64 {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_node_in_a_third_zone_gets_a_replica_of_every_range() {
-    let world = world("aabb", "c");
+    let world = world_in_zones(ZoneLetters { members: "aabb", spare: "c" });
     let cluster = Cluster::simulated(&world);
 
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
@@ -59,7 +66,7 @@ async fn disk_forecast_accounts_for_zones() {
         ("aabb", "c", Change::add(["n5"])),
         ("abcabc", "a", Change::replace(["n6"], ["n7"])),
     ] {
-        let world = world(members, spare);
+        let world = world_in_zones(ZoneLetters { members, spare });
         let cluster = Cluster::simulated(&world);
         let (plan, forecast) = forecast(&cluster, change).await;
 
@@ -107,7 +114,7 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
         ("aaaa", "a", Change::add(["n5"]), None, &[]),
         ("abcd", "e", Change::add(["n5"]), None, &[]),
     ] {
-        let world = world(members, spare);
+        let world = world_in_zones(ZoneLetters { members, spare });
         let plan = Cluster::simulated(&world).plan_within(change, PATIENCE).await.unwrap();
 
         let message =
@@ -128,7 +135,7 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
 #[ignore = "slow"]
 async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
     for (members, host) in [("aabb", "n5"), ("aaabbbc", "n8")] {
-        let world = world(members, "c");
+        let world = world_in_zones(ZoneLetters { members, spare: "c" });
         let cluster = Cluster::simulated(&world);
 
         let plan = cluster.plan_within(Change::add([host]), PATIENCE).await.unwrap();
@@ -141,7 +148,7 @@ async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
 
 #[tokio::test]
 async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks() {
-    let world = world("abcabc", "");
+    let world = world_in_zones(ZoneLetters { members: "abcabc", spare: "" });
     let cluster = Cluster::simulated(&world);
     let review = cluster.review(ReviewRequest::new(Change::remove(["n6"])).patience(PATIENCE)).await.unwrap();
     let without_logs = review.forecast.unwrap().fullest;
@@ -160,11 +167,12 @@ async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks()
 
 #[tokio::test]
 async fn repair_warns_of_a_spare_in_another_zone_even_after_gossip_has_forgotten_the_node() {
-    // The dead node is the last of its zone in the second cluster, and in the third.
+    // n3 is in zone c, and is the last node there in the second and third cluster. The first spare is in zone
+    // a, and the second in zone c.
     for (members, elsewhere, same_zone) in
         [("abcabc", "n7", "n8"), ("abcd", "n5", "n6"), ("abcab", "n6", "n7")]
     {
-        let world = world(members, "ac");
+        let world = world_in_zones(ZoneLetters { members, spare: "ac" });
         let cluster = Cluster::simulated(&world);
         world.kill("n3");
 

@@ -52,6 +52,8 @@ impl Excuses {
 #[test]
 fn an_excuse_covers_only_what_was_named_until_we_touch_it() {
     let mut excuses = Excuses::default();
+
+    // An excuse leaves a mark or a hook to the user. Of these two warnings, only `MarkKept` grants one.
     excuses.note_warning(&Warning::new(WarningKind::Recommissioned, "").with_node(NodeId(1)));
     excuses.note_warning(&Warning::new(WarningKind::MarkKept, "").with_node(NodeId(12)));
     excuses.grant_for_hook(NodeId(3), Hook::Joined);

@@ -97,11 +97,14 @@ fn listed_actions_repeat_the_run_of_their_seed() {
 
     let listed = run(Case::Listed("listed", random.sequence));
     assert_eq!(listed.transcript, random.transcript);
+
+    // Equal transcripts prove something only if they have both journal records and events.
     for kind in ["record ", "event "] {
         assert!(random.transcript.iter().any(|line| line.starts_with(kind)), "no {kind}in the transcript");
     }
 }
 
+/// Runs the seeds in `KWDB_SCALE_SEEDS`, or else the default cases, which must also reach every outcome.
 #[test]
 #[ignore = "slow"]
 fn random_sequences_keep_the_invariants() {
@@ -137,7 +140,8 @@ fn controllers_keep_the_invariants_and_their_rules() {
 #[test]
 #[ignore = "slow"]
 fn site_has_its_members_after_a_year() {
-    assert_seeds_pass(Case::Year, &[0, 1, 2, 3]);
+    let default_seeds = [0, 1, 2, 3];
+    assert_seeds_pass(Case::Year, &default_seeds);
 }
 
 fn assert_seeds_pass(case: fn(u64) -> Case, default_seeds: &[u64]) {

@@ -7,7 +7,7 @@ use super::*;
 
 #[tokio::test]
 async fn reboot_does_not_count_as_time_off_the_list() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n4");
     scene.unlist("n4");
     scene.run_for(15 * MINUTE).await;
@@ -20,9 +20,10 @@ async fn reboot_does_not_count_as_time_off_the_list() {
 
 #[tokio::test(start_paused = true)]
 async fn brief_blindness_pauses_the_hour_and_a_long_one_restarts_it() {
-    // The count restarts if the controller cannot read the cluster for over five minutes.
+    // A node is fenced after an hour down. That count restarts if the controller cannot read the cluster for
+    // over five minutes.
     for (blindness, fenced) in [(MINUTE, "n3"), (12 * MINUTE, "")] {
-        let mut scene = Scene::new().await;
+        let mut scene = Scene::four_members_and_two_spares().await;
         scene.world.kill("n3");
         scene.run_for(45 * MINUTE).await;
 
@@ -33,90 +34,95 @@ async fn brief_blindness_pauses_the_hour_and_a_long_one_restarts_it() {
         scene.world.heal();
 
         scene.run_for(25 * MINUTE).await;
-        assert_eq!(scene.fenced(), fenced);
+        assert_eq!(scene.fenced_hosts(), fenced);
     }
 }
 
 /// A clock that keeps the offset which the wall clock had when it was made, as the real one does.
 #[derive(Debug)]
-struct Shifted(Arc<dyn Clock>, Duration);
+struct Shifted {
+    inner: Arc<dyn Clock>,
+    offset: Duration,
+}
 
 #[async_trait]
 impl Clock for Shifted {
     fn now(&self) -> Timestamp {
-        self.0.now() + self.1
+        self.inner.now() + self.offset
     }
 
     async fn sleep_until(&self, until: Timestamp) {
-        self.0.sleep_until(until - self.1).await;
+        self.inner.sleep_until(until - self.offset).await;
     }
 }
 
 #[tokio::test]
 async fn step_of_the_wall_clock_does_not_hasten_a_removal() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     let step = Arc::new(Mutex::new(Duration::ZERO));
     let offset = step.clone();
     scene
         .wrap_ports(move |ports| Ports {
-            clock: Arc::new(Shifted(ports.clock, *offset.lock().unwrap())),
+            clock: Arc::new(Shifted { inner: ports.clock, offset: *offset.lock().unwrap() }),
             ..ports
         })
         .await;
     scene.unlist("n4");
     scene.run_for(MINUTE).await;
 
+    // The wall clock jumps far beyond the ten minutes for which a host must be off the list.
     *step.lock().unwrap() = HOUR;
     assert!(matches!(scene.controller.decide().await.unwrap(), Decision::Wait(Wait::Unlisted { .. })));
 }
 
 #[tokio::test]
 async fn hour_of_a_host_in_maintenance_begins_when_that_ends() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
 
     // n5 is the first spare. It stays in maintenance, so the repair takes n6.
     scene.site.state().maintenance = vec!["n5", "n3"];
     scene.world.kill("n3");
     assert_eq!(scene.run_for(3 * HOUR).await, Decision::Wait(Wait::Maintenance("n3".into())));
-    assert_eq!(scene.alerts(), "");
+    assert_eq!(scene.alert_log(), "");
 
     scene.site.state().maintenance = vec!["n5"];
     scene.run_for(58 * MINUTE).await;
-    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.fenced_hosts(), "");
     scene.run_for(6 * MINUTE).await;
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
 }
 
 #[tokio::test]
 async fn maintenance_that_begins_after_the_decision_prevents_the_fence() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.site.state().before_repair = Some(|state| state.maintenance.push("n3"));
     scene.world.kill("n3");
 
     assert_eq!(scene.run_for(70 * MINUTE).await, Decision::Wait(Wait::Maintenance("n3".into())));
-    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.fenced_hosts(), "");
 }
 
 #[tokio::test]
 async fn host_in_maintenance_is_not_removed_and_counts_as_down() {
-    let mut scene = Scene::on(World::started(5)).await;
+    let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
 
     // n5 is not listed, and n55 does not exist.
     scene.site.state().maintenance = vec!["n5", "n55"];
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
-    assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n5");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n5");
 
+    // With n5 down as well, the loss of n2 is left to a person.
     scene.world.kill("n5");
     scene.run_for(HOUR).await;
     scene.world.kill("n2");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.fenced(), "");
-    assert_eq!(scene.alerts(), "+unknown-maintenance +several-down");
+    assert_eq!(scene.fenced_hosts(), "");
+    assert_eq!(scene.alert_log(), "+unknown-maintenance +several-down");
 }
 
 #[tokio::test]
 async fn spells_add_up_to_one_alert_and_never_to_a_fence() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
 
     // n3 is down for two hours in all, but never for an hour at once.
     for _ in 0..15 {
@@ -125,19 +131,20 @@ async fn spells_add_up_to_one_alert_and_never_to_a_fence() {
         scene.world.restart("n3");
         scene.run_for(2 * MINUTE).await;
     }
-    assert_eq!(scene.fenced(), "");
-    assert_eq!(scene.alerts(), "+down");
+    assert_eq!(scene.fenced_hosts(), "");
+    assert_eq!(scene.alert_log(), "+down");
 
+    // The alert clears once n3 has stayed up for a while.
     scene.run_for(16 * MINUTE).await;
-    assert_eq!(scene.alerts(), "+down -down");
+    assert_eq!(scene.alert_log(), "+down -down");
 }
 
 #[tokio::test]
 async fn death_is_an_alert_without_the_list_or_the_journals() {
     for has_store in [true, false] {
-        let mut scene = Scene::new().await;
+        let mut scene = Scene::four_members_and_two_spares().await;
         if has_store {
-            scene.site.state().broken = "inventory";
+            scene.site.state().broken = Some("inventory");
         } else {
             scene.store.fail_during(scene.world.now()..Timestamp::MAX);
         }
@@ -146,48 +153,49 @@ async fn death_is_an_alert_without_the_list_or_the_journals() {
 
         // The alert for a member that is down comes after two hours.
         scene.run_for(115 * MINUTE).await;
-        assert_eq!(scene.alerts(), "+failing");
+        assert_eq!(scene.alert_log(), "+failing");
         scene.run_for(10 * MINUTE).await;
-        assert_eq!(scene.alerts(), "+failing +down");
+        assert_eq!(scene.alert_log(), "+failing +down");
     }
 }
 
 #[tokio::test]
 async fn maintenance_is_an_alert_after_a_day() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.site.state().maintenance = vec!["n3"];
     scene.world.kill("n3");
 
     scene.world.advance(24 * HOUR - 5 * MINUTE);
     scene.run_for(MINUTE).await;
-    assert_eq!(scene.alerts(), "");
+    assert_eq!(scene.alert_log(), "");
 
     scene.run_for(5 * MINUTE).await;
-    assert_eq!(scene.alerts(), "+long-maintenance");
+    assert_eq!(scene.alert_log(), "+long-maintenance");
 }
 
 #[tokio::test]
 async fn alert_for_a_failing_addition_clears_while_a_node_is_down() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
 
     // n77 does not exist, so its addition fails.
     scene.site.state().members.push("n77");
     scene.run_for(MINUTE).await;
     scene.world.kill("n3");
     scene.run_for(MINUTE).await;
-    assert_eq!(scene.alerts(), "+failing");
+    assert_eq!(scene.alert_log(), "+failing");
 
     scene.unlist("n77");
     scene.run_for(MINUTE).await;
-    assert_eq!(scene.alerts(), "+failing -failing");
+    assert_eq!(scene.alert_log(), "+failing -failing");
 }
 
 #[tokio::test(start_paused = true)]
 async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
     // n5 is not listed, so the controller removes it. The guard gives up after three recommissions.
-    let mut scene = Scene::on(World::started(5)).await;
+    let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
     scene.wrap_ports(|ports| Ports { queue: None, ..ports }).await;
-    let marks = crate::network::fail_a_member_at_each_mark(&scene.world, 4);
+    let failures = 4;
+    let marks = crate::network::cut_off_n3_at_each_mark_of_n5(&scene.world, failures);
 
     assert!(matches!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::Unfinished { .. })));
     assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), 3);
@@ -195,7 +203,7 @@ async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
 
 #[tokio::test(start_paused = true)]
 async fn two_hosts_in_maintenance_count_as_several_down() {
-    let mut scene = Scene::on(World::started(7)).await;
+    let mut scene = Scene::listing_n1_to_n4(World::started(7)).await;
     scene.site.state().members.extend(["n5", "n6", "n7"]);
     scene.site.state().maintenance = vec!["n3", "n4"];
     scene.world.kill("n3");
@@ -207,16 +215,16 @@ async fn two_hosts_in_maintenance_count_as_several_down() {
 
 #[tokio::test(start_paused = true)]
 async fn members_that_fail_in_turn_page_once_and_are_not_fenced() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     for host in ["n1", "n2", "n1", "n2", "n3", "n4"] {
         scene.world.kill(host);
         scene.run_for(28 * MINUTE).await;
         scene.world.restart(host);
         scene.run_for(4 * MINUTE).await;
     }
-    assert_eq!(scene.alerts(), "+down");
+    assert_eq!(scene.alert_log(), "+down");
 
     scene.run_for(20 * MINUTE).await;
-    assert_eq!(scene.fenced(), "");
-    assert_eq!(scene.alerts(), "+down -down");
+    assert_eq!(scene.fenced_hosts(), "");
+    assert_eq!(scene.alert_log(), "+down -down");
 }

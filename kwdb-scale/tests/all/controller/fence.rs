@@ -8,6 +8,7 @@ use super::*;
 use crate::short_replicas::{Source, create_meters};
 
 impl Scene {
+    /// Returns why the controller has not fenced. That must be its only alert.
     fn objection(&self) -> &Objection {
         match self.controller.alerts() {
             [Alert::NotFenced { objection, .. }] => objection,
@@ -19,15 +20,15 @@ impl Scene {
 #[tokio::test(start_paused = true)]
 async fn fence_needs_a_majority_of_witnesses() {
     // Only two of the four members can confirm that n3 is down.
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.world.cluster().cut(Link::Node(SimHost::numbered(4).address));
     assert_eq!(scene.next_failure().await, Some(ErrorReason::MembersDisagree));
-    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.fenced_hosts(), "");
 
     scene.world.heal();
     scene.run_for(5 * MINUTE).await;
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
 #[test]
@@ -38,7 +39,7 @@ fn alert_for_several_nodes_advises_no_restart_because_one_may_be_fenced() {
 
 #[tokio::test]
 async fn machine_that_the_plan_needs_is_not_fenced() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     let warning = kwdb_scale::Finding::new("gone-needed", kwdb_scale::Severity::Warn, "keep n3 on");
     let builder = ClusterBuilder::simulated(&scene.world).check(move |_, _| vec![warning.clone()]);
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
@@ -46,7 +47,7 @@ async fn machine_that_the_plan_needs_is_not_fenced() {
     scene.world.kill("n3");
     assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Needed(_)));
-    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.fenced_hosts(), "");
 }
 
 impl Scene {
@@ -60,12 +61,12 @@ impl Scene {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn running_node_is_fenced_but_only_one_in_seven_days() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.wire_fence_to("n3");
     scene.world.cut_off("n3");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.alerts(), "");
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+    assert_eq!(scene.alert_log(), "");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 
     // The next loss comes just before the seven days have passed.
     scene.world.advance(6 * 24 * HOUR + 22 * HOUR);
@@ -76,47 +77,49 @@ async fn running_node_is_fenced_but_only_one_in_seven_days() {
     assert_eq!(*scene.objection(), Objection::RecentFence(NodeId(3)));
 
     scene.run_for(2 * HOUR).await;
-    assert_eq!(scene.alerts(), "+not-fenced -not-fenced");
-    assert_eq!(scene.hosts().await, "n1 n4 n5 n6");
+    assert_eq!(scene.alert_log(), "+not-fenced -not-fenced");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n4 n5 n6");
 }
 
 #[tokio::test(start_paused = true)]
 async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
     // Either no spare is in the zone of n3, or n3 may have the only copy of recent rows.
     for (spares, sync_period, check) in [("ab", "0s", "locality-kept"), ("c", "10s", "gone-last-copy")] {
-        let mut scene = Scene::with_zones(spares).await;
+        let mut scene = Scene::with_spares_in_zones(spares).await;
         scene.world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
         scene.world.cut_off("n3");
         scene.run_for(65 * MINUTE).await;
         assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == check));
-        assert_eq!(scene.fenced(), "");
+        assert_eq!(scene.fenced_hosts(), "");
 
         // A person follows the advice.
         scene.world.kill("n3");
         scene.run_for(20 * MINUTE).await;
-        assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+        assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
     // The site's fence reports success, but ends no node.
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.cut_off("n3");
     scene.run_for(80 * MINUTE).await;
-    assert_eq!(scene.fenced(), "n3");
-    assert_eq!(scene.alerts(), "+fence-failed");
+    assert_eq!(scene.fenced_hosts(), "n3");
+    assert_eq!(scene.alert_log(), "+fence-failed");
     assert_eq!(scene.count_operations().await, 0);
 
     scene.world.kill("n3");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.alerts(), "+fence-failed -fence-failed");
+    assert_eq!(scene.alert_log(), "+fence-failed -fence-failed");
 }
 
 #[tokio::test(start_paused = true)]
 async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.unlist("n4");
+
+    // The machine of n4 is lost as soon as its node is empty.
     let address = SimHost::numbered(4).address;
     scene.world.when(
         |model| model.replica_count(NodeId(4)) == 0,
@@ -127,15 +130,15 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
     );
 
     scene.run_for(65 * MINUTE).await;
-    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.fenced(), "n4");
-    assert_eq!(scene.alerts(), "");
+    assert_eq!(scene.fenced_hosts(), "n4");
+    assert_eq!(scene.alert_log(), "");
 }
 
 #[tokio::test(start_paused = true)]
 async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_one_comparison() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     create_meters(&scene.world);
     let source = Source::new(&scene.world);
     let facts = source.clone();
@@ -149,6 +152,7 @@ async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_
     assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
 
+    // Planning for both spares has counted rows as often as one comparison does.
     let for_two_spares = source.take_counts().len();
     assert!(scene.cluster.compare_rows(|_, _| {}).await.unwrap().finding.is_some());
     assert_eq!(for_two_spares, source.take_counts().len());
@@ -156,7 +160,7 @@ async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_
 
 #[tokio::test(start_paused = true)]
 async fn controller_cannot_ignore_short_replicas() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     create_meters(&scene.world);
     scene.world.cluster().lose_rows(NodeId(2));
 
@@ -168,10 +172,10 @@ async fn controller_cannot_ignore_short_replicas() {
 
 /// Lets the machine of n2 answer for n3.
 #[derive(Debug)]
-struct Misdirected(Arc<dyn NodeLifecycle>);
+struct N2AnswersForN3(Arc<dyn NodeLifecycle>);
 
 #[async_trait]
-impl NodeLifecycle for Misdirected {
+impl NodeLifecycle for N2AnswersForN3 {
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         if host.as_str() != "n3" {
             return self.0.inspect(host).await;
@@ -213,12 +217,14 @@ async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
         world.advance(10 * MINUTE);
         world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
 
-        let mut scene = Scene::on(world).await;
-        scene.wrap_ports(|ports| Ports { lifecycle: Arc::new(Misdirected(ports.lifecycle)), ..ports }).await;
+        let mut scene = Scene::listing_n1_to_n4(world).await;
+        scene
+            .wrap_ports(|ports| Ports { lifecycle: Arc::new(N2AnswersForN3(ports.lifecycle)), ..ports })
+            .await;
         scene.world.kill("n3");
         scene.run_for(70 * MINUTE).await;
-        assert_eq!(scene.fenced(), fenced);
-        assert_eq!(scene.alerts(), alerts);
+        assert_eq!(scene.fenced_hosts(), fenced);
+        assert_eq!(scene.alert_log(), alerts);
     }
 }
 
@@ -226,7 +232,7 @@ async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
 async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(5));
-    let mut scene = Scene::on(world).await;
+    let mut scene = Scene::listing_n1_to_n4(world).await;
     scene.unlist("n4");
 
     // The fenced n3 boots again just when its spare starts.
@@ -240,19 +246,19 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
 
     scene.world.kill("n3");
     scene.run_for(50 * MINUTE).await;
-    assert_eq!(scene.fenced(), "n3");
-    assert_eq!(scene.hosts().await, "n1 n2 n3 n5");
+    assert_eq!(scene.fenced_hosts(), "n3");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n5");
 
     // The budget allows the second fence only on the next day.
     scene.world.advance(24 * HOUR);
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.fenced(), "n3 n3");
-    assert_eq!(scene.hosts().await, "n1 n2 n5");
+    assert_eq!(scene.fenced_hosts(), "n3 n3");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n5");
 }
 
 #[tokio::test(start_paused = true)]
 async fn fence_without_a_repair_counts_as_a_recent_one() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
 
     // The fence leaves n3 running, so no repair follows and no journal records it.
     scene.world.cut_off("n3");

@@ -25,6 +25,7 @@ use kwdb_scale::{
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
+/// The service around the controller: its inventory, its fence and its hooks.
 #[derive(Default)]
 struct Site(Mutex<State>);
 
@@ -36,8 +37,8 @@ struct State {
     released: Vec<String>,
     /// Runs when a repair has been decided.
     before_repair: Option<fn(&mut State)>,
-    /// The fence, the inventory or the hook `joined` fails.
-    broken: &'static str,
+    /// The part that fails: "fence", "inventory", "report" or "hook", which is the hook `joined`.
+    broken: Option<&'static str>,
     /// The broken part panics.
     panics: bool,
     fenced: Vec<String>,
@@ -55,8 +56,8 @@ impl Site {
         self.0.lock().unwrap()
     }
 
-    fn call(&self, part: &str) -> HookResult {
-        if self.state().broken != part {
+    fn fail_if_broken(&self, part: &'static str) -> HookResult {
+        if self.state().broken != Some(part) {
             return Ok(());
         }
 
@@ -70,7 +71,7 @@ impl Site {
 impl Platform for Site {
     async fn desired(&self, overview: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
         self.state().since_last_addition = overview.since_last_addition;
-        self.call("inventory")?;
+        self.fail_if_broken("inventory")?;
         let state = self.state();
         let desired = Desired::members(state.members.clone())
             .spares(state.spares.clone())
@@ -82,7 +83,7 @@ impl Platform for Site {
     }
 
     fn report(&self, report: &Report) {
-        let _ = self.call("report");
+        let _ = self.fail_if_broken("report");
         match report {
             Report::Decided(Decision::Repair { .. }) => {
                 let mut state = self.state();
@@ -103,7 +104,7 @@ impl Platform for Site {
 #[async_trait]
 impl Fence for Site {
     async fn fence(&self, host: &HostName) -> HookResult {
-        self.call("fence")?;
+        self.fail_if_broken("fence")?;
         self.state().fenced.push(host.to_string());
         if let Some(event) = self.state().after_fence.take() {
             event();
@@ -115,7 +116,7 @@ impl Fence for Site {
 #[async_trait]
 impl Hooks for Site {
     async fn joined(&self, _: &HookNode) -> HookResult {
-        self.call("hook")
+        self.fail_if_broken("hook")
     }
 }
 
@@ -129,14 +130,14 @@ struct Scene {
 
 impl Scene {
     /// Starts n1 to n4, which are all listed. n5 and n6 are spares, and n7 is neither.
-    async fn new() -> Self {
+    async fn four_members_and_two_spares() -> Self {
         let world = World::started(4);
         (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
-        Self::on(world).await
+        Self::listing_n1_to_n4(world).await
     }
 
     /// Starts n1 to n4 in the zones a, b, c and a. Each letter of `spares` is the zone of a spare.
-    async fn with_zones(spares: &str) -> Self {
+    async fn with_spares_in_zones(spares: &str) -> Self {
         let host =
             |(n, zone)| SimHost { locality: Some(format!("zone={zone}").into()), ..SimHost::numbered(n) };
         let world = World::new(Config::default());
@@ -146,11 +147,11 @@ impl Scene {
         }
 
         world.advance(10 * MINUTE);
-        Self::on(world).await
+        Self::listing_n1_to_n4(world).await
     }
 
     /// Lists n1 to n4 as members, however many nodes `world` has. n5 and n6 are spares if they exist.
-    async fn on(world: World) -> Self {
+    async fn listing_n1_to_n4(world: World) -> Self {
         let spares =
             Vec::from_iter(["n5", "n6"].into_iter().filter(|name| world.host(&(*name).into()).is_ok()));
         let state = State { members: vec!["n1", "n2", "n3", "n4"], spares, ..State::default() };
@@ -173,6 +174,7 @@ impl Scene {
         builder.hooks(self.site.clone()).ports(wrap).build().await.unwrap()
     }
 
+    /// Restarts the controller on a handle with other ports.
     async fn wrap_ports(&mut self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) {
         self.cluster = self.cluster_with(wrap).await;
         self.restart_controller();
@@ -209,7 +211,8 @@ impl Scene {
         last
     }
 
-    async fn hosts(&self) -> String {
+    /// Returns the hosts of the nodes in the status, such as "n1 n2 n4".
+    async fn hosts_with_nodes(&self) -> String {
         let nodes = self.cluster.status().await.unwrap().nodes;
         Vec::from_iter(nodes.into_iter().filter_map(|node| Some(node.host?.to_string()))).join(" ")
     }
@@ -218,15 +221,16 @@ impl Scene {
         self.cluster.history().await.unwrap().operations().count()
     }
 
-    fn fenced(&self) -> String {
+    fn fenced_hosts(&self) -> String {
         self.site.state().fenced.join(" ")
     }
 
     /// Returns the kinds of all alerts so far, with `+` if raised and `-` if cleared.
-    fn alerts(&self) -> String {
+    fn alert_log(&self) -> String {
         self.site.state().alerts.join(" ")
     }
 
+    /// Releases the hold that the first alert names, as a person would.
     fn release(&self) {
         let alerts = self.controller.alerts();
         let Some(Alert::Held { token, .. }) = alerts.first() else { panic!("nothing is held") };
@@ -246,7 +250,7 @@ fn controller_of(cluster: &Cluster, site: &Arc<Site>) -> Controller {
 
 #[tokio::test]
 async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
 
     // The first spare does not answer, so the repair has to take n6.
     scene.world.cluster().cut(Link::Host(SimHost::numbered(5).address));
@@ -255,12 +259,12 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
     let decision = scene.run_for(58 * MINUTE).await;
     assert!(matches!(decision, Decision::Wait(Wait::NodeDown { node: NodeId(3), .. })), "{decision}");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.fenced(), "n3");
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+    assert_eq!(scene.fenced_hosts(), "n3");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
 
-    assert_eq!(scene.site.state().since_last_addition, None);
+    assert_eq!(scene.site.state().since_last_addition, None, "a repair is no addition");
 
-    // The relation comes from the journals, and ends when n3 is no longer listed.
+    // That n6 stands for n3 is known from the journals, and ends when n3 is no longer listed.
     scene.restart_controller();
     assert_eq!(scene.controller.decide().await.unwrap(), Decision::Nothing);
     scene.unlist("n3");
@@ -270,33 +274,34 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
         scene.controller.decide().await.unwrap(),
         Decision::Remove { node: NodeId(5), host: "n6".into() }
     );
-    assert_eq!(scene.alerts(), "");
+    assert_eq!(scene.alert_log(), "");
     assert_eq!(scene.count_operations().await, 1);
 }
 
 #[tokio::test]
 async fn outage_of_the_site_does_not_count_towards_a_loss() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     assert!(["n1", "n2", "n3", "n4"].iter().all(|host| scene.world.kill(host)));
     scene.run_for(2 * HOUR).await;
     assert!(["n1", "n2", "n3"].iter().all(|host| scene.world.restart(host)));
 
     // n4 stays down. That is an alert, but the controller has seen it for less than an hour.
     scene.run_for(14 * MINUTE).await;
-    assert_eq!(scene.alerts(), "+failing -failing");
+    assert_eq!(scene.alert_log(), "+failing -failing");
     scene.run_for(36 * MINUTE).await;
-    assert_eq!(scene.fenced(), "");
-    assert_eq!(scene.alerts(), "+failing -failing +down");
+    assert_eq!(scene.fenced_hosts(), "");
+    assert_eq!(scene.alert_log(), "+failing -failing +down");
 }
 
 #[tokio::test]
 async fn two_dead_nodes_are_left_to_a_person_but_a_brief_lapse_is_no_alert() {
-    let mut scene = Scene::on(World::started(7)).await;
+    let mut scene = Scene::listing_n1_to_n4(World::started(7)).await;
     scene.site.state().members.extend(["n5", "n6", "n7"]);
     scene.world.cluster().set_setting("server.time_until_store_dead", "75s").unwrap();
     scene.world.kill("n3");
     scene.run_for(30 * MINUTE).await;
 
+    // Half a minute after the second death the controller still waits. Later it calls a person.
     scene.world.kill("n4");
     scene.world.advance(MINUTE / 2);
     assert!(matches!(scene.controller.round().await.unwrap(), Decision::Wait(Wait::NodeDown { .. })));
@@ -304,12 +309,12 @@ async fn two_dead_nodes_are_left_to_a_person_but_a_brief_lapse_is_no_alert() {
         scene.run_for(2 * HOUR).await,
         Decision::CallPerson(Alert::SeveralDown(vec![NodeId(3), NodeId(4)]))
     );
-    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.fenced_hosts(), "");
 }
 
 #[tokio::test]
 async fn time_that_this_controller_has_not_watched_does_not_count() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.run_for(50 * MINUTE).await;
 
@@ -318,12 +323,12 @@ async fn time_that_this_controller_has_not_watched_does_not_count() {
     scene.run_for(10 * MINUTE).await;
     scene.world.advance(2 * HOUR);
     scene.run_for(10 * MINUTE).await;
-    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.fenced_hosts(), "");
 }
 
 #[tokio::test]
 async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.cluster().set_build(NodeId(2), "V3.1.0");
     scene.world.kill("n3");
     assert_eq!(scene.run_for(70 * MINUTE).await, Decision::CallPerson(Alert::LostInUpgrade(NodeId(3))));
@@ -337,53 +342,55 @@ async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
     world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
     world.add_host(SimHost { address: "10.0.0.5:26257".into(), ..SimHost::numbered(5) });
 
-    let mut scene = Scene::on(world).await;
+    let mut scene = Scene::listing_n1_to_n4(world).await;
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
     assert!(scene.controller.alerts()[0].to_string().contains("node 4 runs on the same machine"));
-    assert_eq!(scene.fenced(), "");
+    assert_eq!(scene.fenced_hosts(), "");
 }
 
 #[tokio::test]
 async fn failed_fence_changes_nothing_and_becomes_an_alert_that_clears() {
-    let mut scene = Scene::new().await;
-    scene.site.state().broken = "fence";
+    let mut scene = Scene::four_members_and_two_spares().await;
+    scene.site.state().broken = Some("fence");
     scene.world.kill("n3");
 
     // The fence first fails after an hour, and failures become an alert after 15 minutes.
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.alerts(), "");
+    assert_eq!(scene.alert_log(), "");
     scene.run_for(30 * MINUTE).await;
-    assert_eq!(scene.alerts(), "+failing");
+    assert_eq!(scene.alert_log(), "+failing");
     assert_eq!(scene.count_operations().await, 0);
 
-    scene.site.state().broken = "";
+    scene.site.state().broken = None;
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.alerts(), "+failing -failing");
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+    assert_eq!(scene.alert_log(), "+failing -failing");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
 #[tokio::test]
 async fn fenced_machine_is_named_at_once_if_its_repair_cannot_start() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // The store fails for ten minutes right after the fence.
     let world = scene.world.clone();
     let store = scene.store.clone();
     scene.site.state().after_fence =
         Some(Box::new(move || store.fail_during(world.now()..world.now() + 10 * MINUTE)));
     scene.world.kill("n3");
 
-    while scene.fenced().is_empty() {
+    while scene.fenced_hosts().is_empty() {
         scene.run_for(MINUTE).await;
     }
     assert_eq!(scene.controller.alerts(), [Alert::Fenced("n3".into())]);
 
     assert_eq!(scene.run_for(30 * MINUTE).await, Decision::Nothing);
-    assert_eq!(scene.alerts(), "+fenced -fenced");
+    assert_eq!(scene.alert_log(), "+fenced -fenced");
 }
 
 #[tokio::test]
 async fn second_loss_in_a_day_waits_for_the_budget_even_after_a_restart() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.run_for(2 * HOUR).await;
 
@@ -394,15 +401,17 @@ async fn second_loss_in_a_day_waits_for_the_budget_even_after_a_restart() {
 
     scene.world.advance(21 * HOUR);
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
 }
 
 #[tokio::test]
 async fn swap_adds_first_and_waits_before_it_removes() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // n7 takes the place of n4 in the list.
     scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
     assert!(matches!(scene.run_for(25 * MINUTE).await, Decision::Wait(Wait::BetweenChanges(_))));
-    assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n7");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n7");
     assert!(
         scene.site.state().since_last_addition.is_some_and(|time| (20 * MINUTE..30 * MINUTE).contains(&time))
     );
@@ -411,15 +420,15 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     // The platform's options ask to delete old data. A controller never does, so n4 cannot return.
     scene.site.state().members.push("n4");
     scene.run_for(HOUR).await;
-    assert_eq!(scene.alerts(), "+failing");
-    assert_eq!(scene.hosts().await, "n1 n2 n3 n7");
+    assert_eq!(scene.alert_log(), "+failing");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n7");
     let Alert::Failing { action, .. } = &scene.controller.alerts()[0] else { panic!("no action fails") };
     assert_eq!(action.as_deref(), Some(&Decision::Add("n4".into())));
 }
 
 #[tokio::test]
 async fn member_that_is_only_briefly_unlisted_stays() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     for _ in 0..3 {
         scene.unlist("n4");
         assert!(matches!(scene.run_for(8 * MINUTE).await, Decision::Wait(Wait::Unlisted { .. })));
@@ -431,7 +440,7 @@ async fn member_that_is_only_briefly_unlisted_stays() {
 
 #[tokio::test]
 async fn mistyped_spare_is_an_alert_before_it_is_needed() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.site.state().spares = vec!["n55"];
     assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
     assert_eq!(scene.controller.alerts(), [Alert::UnknownSpare("n55".into())]);
@@ -440,47 +449,47 @@ async fn mistyped_spare_is_an_alert_before_it_is_needed() {
 #[tokio::test]
 async fn half_a_list_removes_nothing() {
     // The list has only n1 to n4.
-    let mut scene = Scene::on(World::started(6)).await;
+    let mut scene = Scene::listing_n1_to_n4(World::started(6)).await;
     let hosts = ["n5", "n6"].map(HostName::from).into();
     assert_eq!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::TooManyRemovals { hosts, allowed: 1 }));
 
     scene.site.state().members.extend(["n5", "n6"]);
     assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
-    assert_eq!(scene.alerts(), "+too-many-removals -too-many-removals");
+    assert_eq!(scene.alert_log(), "+too-many-removals -too-many-removals");
     assert_eq!(scene.count_operations().await, 0);
 }
 
 #[tokio::test]
 async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
     // The list has only n1 to n4.
-    let mut scene = Scene::on(World::started(6)).await;
+    let mut scene = Scene::listing_n1_to_n4(World::started(6)).await;
     scene.run_for(HOUR).await;
     scene.world.kill("n2");
     scene.run_for(5 * MINUTE).await;
-    assert_eq!(scene.alerts(), "+too-many-removals");
+    assert_eq!(scene.alert_log(), "+too-many-removals");
 
     scene.site.state().members.extend(["n5", "n6"]);
     assert!(matches!(scene.run_for(MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
-    assert_eq!(scene.alerts(), "+too-many-removals -too-many-removals");
+    assert_eq!(scene.alert_log(), "+too-many-removals -too-many-removals");
 }
 
 #[tokio::test]
 async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
     for is_undone in [false, true] {
-        let mut scene = Scene::new().await;
+        let mut scene = Scene::four_members_and_two_spares().await;
         scene.unlist("n4");
         let operation =
             scene.cluster.start(scene.cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
         drop(if is_undone { operation.undo().await } else { operation.stop().await });
 
         scene.run_for(2 * HOUR).await;
-        assert_eq!(scene.alerts(), "+held");
-        assert_eq!(scene.hosts().await, "n1 n2 n3 n4");
+        assert_eq!(scene.alert_log(), "+held");
+        assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4");
 
         scene.release();
         assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-        assert_eq!(scene.alerts(), "+held -held");
-        assert_eq!(scene.hosts().await, "n1 n2 n3");
+        assert_eq!(scene.alert_log(), "+held -held");
+        assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3");
     }
 }
 
@@ -488,8 +497,9 @@ async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
 async fn pause_outlasts_the_repair_that_displaces_it() {
     let world = World::started(5);
     world.add_host(SimHost::numbered(6));
-    let mut scene = Scene::on(world).await;
+    let mut scene = Scene::listing_n1_to_n4(world).await;
 
+    // A person begins to remove n5, and pauses that.
     let operation =
         scene.cluster.start(scene.cluster.plan(Change::remove(["n5"])).await.unwrap()).await.unwrap();
     while operation.ledger().marked.is_empty() {
@@ -498,26 +508,30 @@ async fn pause_outlasts_the_repair_that_displaces_it() {
     operation.suspend().unwrap();
     operation.wait().await.unwrap_err();
 
+    // The repair of n2 undoes the removal. n5 is not listed, but the controller leaves it alone.
     scene.world.kill("n2");
     assert!(matches!(scene.run_for(3 * HOUR).await, Decision::CallPerson(Alert::Held { .. })));
-    assert_eq!(scene.hosts().await, "n1 n3 n4 n5 n6");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n3 n4 n5 n6");
     assert_eq!(scene.cluster.history().await.unwrap().get(&operation.id()).unwrap().result(), "undone");
 }
 
 #[tokio::test]
 async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inventory() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // The addition of n7 stops at its failing hook.
     scene.site.state().members.push("n7");
-    scene.site.state().broken = "hook";
+    scene.site.state().broken = Some("hook");
     scene.run_for(2 * HOUR).await;
 
     let history = scene.cluster.history().await.unwrap();
     let resumes = history.last().unwrap().resumed();
     let delays = Vec::from_iter(resumes.windows(2).map(|pair| pair[1].at.duration_since(pair[0].at)));
     assert!(delays.len() > 2 && delays.windows(2).all(|pair| pair[0] < pair[1]), "{delays:?}");
-    assert_eq!(scene.alerts(), "+stuck");
+    assert_eq!(scene.alert_log(), "+stuck");
 
-    scene.site.state().broken = "inventory";
+    // Now the hook works, and the inventory fails instead.
+    scene.site.state().broken = Some("inventory");
     scene.run_for(2 * HOUR).await;
     assert!(scene.cluster.unfinished().await.unwrap().is_empty());
 }
@@ -525,21 +539,23 @@ async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inven
 #[tokio::test]
 #[ignore = "slow"]
 async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // The addition of n7 stops at its failing hook.
     scene.site.state().members.push("n7");
-    scene.site.state().broken = "hook";
+    scene.site.state().broken = Some("hook");
     scene.run_for(10 * MINUTE).await;
 
-    scene.site.state().broken = "";
+    scene.site.state().broken = None;
     scene.world.kill("n2");
     assert_eq!(scene.run_for(3 * HOUR).await, Decision::Nothing);
-    assert_eq!(scene.fenced(), "n2");
-    assert_eq!(scene.hosts().await, "n1 n3 n4 n7 n5");
+    assert_eq!(scene.fenced_hosts(), "n2");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n3 n4 n7 n5");
 }
 
 #[tokio::test(start_paused = true)]
 async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.site.state().members.push("n7");
 
     let cluster = scene.cluster.clone();
@@ -585,7 +601,9 @@ impl FactSource for Scans {
 
 #[tokio::test]
 async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // The controller first removes n4, and then has nothing to do.
     scene.unlist("n4");
     scene.run_for(HOUR).await;
 

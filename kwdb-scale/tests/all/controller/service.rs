@@ -4,24 +4,24 @@ use super::*;
 
 #[tokio::test]
 async fn panic_of_the_service_is_a_failure_with_a_reason() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.site.state().panics = true;
     scene.world.kill("n3");
 
-    scene.site.state().broken = "inventory";
+    scene.site.state().broken = Some("inventory");
     assert_eq!(scene.next_failure().await, Some(ErrorReason::PlatformFailed));
-    scene.site.state().broken = "fence";
+    scene.site.state().broken = Some("fence");
     assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceFailed));
 
     // A panic in a report does not prevent the repair.
-    scene.site.state().broken = "report";
+    scene.site.state().broken = Some("report");
     scene.run_for(4 * MINUTE).await;
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
 #[tokio::test]
 async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     let handle = scene.controller.handle();
     scene.site.state().spares.clear();
     scene.world.kill("n3");
@@ -29,6 +29,7 @@ async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     assert_eq!(handle.alerts(), [Alert::NoSpare("n3".into())]);
     assert_eq!(handle.last_round(), Some(scene.world.now()));
 
+    // A handle of another cluster is rejected.
     let other = World::started_with(Config { seed: 99, ..Config::default() }, StartMode::MultiReplica, 3);
     assert_eq!(handle.set_cluster(Cluster::simulated(&other)).await.unwrap_err().kind(), "other-cluster");
 
@@ -38,17 +39,18 @@ async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     scene.site.state().spares.push("n7");
     scene.run_for(MINUTE).await;
     assert_eq!((handle.last_decision().unwrap().kind(), handle.alerts()), ("repair", Vec::new()));
-    assert_eq!(scene.alerts(), "+no-spare -no-spare");
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n7");
+    assert_eq!(scene.alert_log(), "+no-spare -no-spare");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n7");
 }
 
 #[tokio::test(start_paused = true)]
 async fn operation_on_the_old_handle_is_shut_down_at_the_exit() {
-    let scene = Scene::new().await;
+    let scene = Scene::four_members_and_two_spares().await;
     scene.site.state().members.push("n7");
     let newer = scene.cluster_with(|ports| ports).await;
     let handle = scene.controller.handle();
 
+    // The controller exits once it adds n7, right after it has been given the newer handle.
     let exit = async {
         while scene.cluster.progress().await.unwrap().is_none() {
             tokio::task::yield_now().await;
@@ -72,6 +74,7 @@ fn page_for_the_person_on_call_has_every_alert() {
     let (_, function) = source.split_once("pub fn kind").unwrap();
     let (arms, _) = function.split_once("\n    }").unwrap();
 
+    // The kinds are the string literals of those arms.
     let kinds = Vec::from_iter(arms.split('"').skip(1).step_by(2));
     assert!(kinds.contains(&"no-spare"));
     for kind in kinds {

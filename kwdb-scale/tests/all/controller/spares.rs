@@ -6,21 +6,22 @@ use super::*;
 async fn spare_of_the_same_zone_comes_first_even_if_gossip_has_forgotten_the_node() {
     for unwatched in [Duration::ZERO, 3 * HOUR] {
         // n3 is in zone c, and so is the second spare, n6.
-        let mut scene = Scene::with_zones("bc").await;
+        let mut scene = Scene::with_spares_in_zones("bc").await;
         scene.world.kill("n3");
         scene.world.advance(unwatched);
 
         scene.run_for(65 * MINUTE).await;
-        assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+        assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
     }
 }
 
 #[tokio::test]
 async fn spare_of_another_zone_replaces_a_dead_node_after_a_warning() {
-    let mut scene = Scene::with_zones("ab").await;
+    // n3 is in zone c, which has no spare.
+    let mut scene = Scene::with_spares_in_zones("ab").await;
     scene.world.kill("n3");
     scene.run_for(65 * MINUTE).await;
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
     assert_eq!(scene.site.state().warnings, ["locality-kept", "locality-restored"]);
 }
 
@@ -35,31 +36,32 @@ impl Scene {
 
 #[tokio::test]
 async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.run_for(30 * MINUTE).await;
     scene.return_with_empty_disk("n3");
     assert!(matches!(scene.run_for(58 * MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
 
-    // 60d1aeaa takes a repair under that name as proof of a fence.
+    // An older release (60d1aeaa) takes a repair that is signed "controller:" as proof of a fence.
     let history = scene.cluster.history().await.unwrap();
     assert!(!history.last().unwrap().by().unwrap().starts_with("controller:"));
 
+    // The day's only fence is still available for a real loss.
     scene.world.kill("n1");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.hosts().await, "n2 n4 n3 n5");
+    assert_eq!(scene.hosts_with_nodes().await, "n2 n4 n3 n5");
 
     // The new node of a spare still stands for the host that the spare has replaced.
     scene.return_with_empty_disk("n5");
     assert_eq!(scene.run_for(2 * HOUR).await, Decision::Nothing);
-    assert_eq!(scene.fenced(), "n1");
-    assert_eq!(scene.alerts(), "");
+    assert_eq!(scene.fenced_hosts(), "n1");
+    assert_eq!(scene.alert_log(), "");
 }
 
 #[tokio::test]
 async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
 
@@ -68,12 +70,12 @@ async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
     scene.wrap_ports(|ports| ports).await;
     scene.world.kill("n5");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
 }
 
 #[tokio::test]
 async fn undone_repair_is_held_until_its_node_has_run_again() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     let plan = scene.cluster.plan_within(Change::replace(["n3"], ["n5"]).gone(), HOUR).await.unwrap();
     drop(scene.cluster.start(plan).await.unwrap().undo().await);
@@ -83,12 +85,12 @@ async fn undone_repair_is_held_until_its_node_has_run_again() {
     scene.run_for(10 * MINUTE).await;
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_node_of_a_swap_waits_for_a_host() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
 
     // n7 is to take the place of n4, but is in maintenance. There are no spares.
     *scene.site.state() =
@@ -96,18 +98,18 @@ async fn lost_node_of_a_swap_waits_for_a_host() {
     scene.world.kill("n4");
 
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.fenced(), "");
-    assert_eq!(scene.alerts(), "+no-spare");
+    assert_eq!(scene.fenced_hosts(), "");
+    assert_eq!(scene.alert_log(), "+no-spare");
 }
 
 #[tokio::test(start_paused = true)]
 async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_release() {
     // n3 is the only member of zone c, and the only spare is in zone b.
-    let mut scene = Scene::with_zones("b").await;
+    let mut scene = Scene::with_spares_in_zones("b").await;
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.alerts(), "+zone-majority");
-    assert_eq!(scene.hosts().await, "n1 n2 n4 n5");
+    assert_eq!(scene.alert_log(), "+zone-majority");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 
     scene.restart_controller();
     scene.run_for(MINUTE).await;
@@ -120,7 +122,7 @@ async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_rele
 
 #[tokio::test(start_paused = true)]
 async fn host_that_is_listed_twice_also_stands_for_its_earlier_spare() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
 
@@ -129,6 +131,6 @@ async fn host_that_is_listed_twice_also_stands_for_its_earlier_spare() {
     scene.site.state().members = vec!["n1", "n2", "n3", "n4", "n3"];
     scene.run_for(2 * HOUR).await;
 
-    assert!(scene.hosts().await.contains("n5"));
+    assert!(scene.hosts_with_nodes().await.contains("n5"));
     assert_eq!(scene.cluster.status().await.unwrap().members, 5);
 }

@@ -4,11 +4,12 @@ use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode,
 
 use super::*;
 
+/// Makes the start of a node fail on `hosts`.
 #[derive(Debug)]
 struct BadHosts {
     inner: Arc<dyn NodeLifecycle>,
     hosts: &'static [&'static str],
-    /// With this, their machines are lost at the start.
+    /// If set, the start cuts off the machine in this world, instead of reporting an error.
     world: Option<World>,
 }
 
@@ -54,7 +55,7 @@ enum AtStart {
 
 impl Scene {
     async fn with_bad_hosts(hosts: &'static [&'static str], at_start: AtStart) -> Self {
-        let mut scene = Self::new().await;
+        let mut scene = Self::four_members_and_two_spares().await;
         let world = (at_start == AtStart::MachineIsLost).then(|| scene.world.clone());
         let wrap = move |inner| Arc::new(BadHosts { inner, hosts, world: world.clone() });
         scene.wrap_ports(move |ports| Ports { lifecycle: wrap(ports.lifecycle), ..ports }).await;
@@ -68,8 +69,8 @@ async fn next_spare_is_taken_without_an_alert() {
         let mut scene = Scene::with_bad_hosts(&["n5"], at_start).await;
         scene.world.kill("n3");
         assert_eq!(scene.run_for(150 * MINUTE).await, Decision::Nothing);
-        assert_eq!(scene.alerts(), "");
-        assert_eq!(scene.hosts().await, "n1 n2 n4 n6");
+        assert_eq!(scene.alert_log(), "");
+        assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
     }
 }
 
@@ -83,7 +84,7 @@ async fn only_two_operations_are_withdrawn_in_a_day() {
     scene.run_for(150 * MINUTE).await;
 
     // The repairs with n5 and n6 are withdrawn. The third is stuck on n7, although n8 would work.
-    assert_eq!(scene.alerts(), "+stuck");
+    assert_eq!(scene.alert_log(), "+stuck");
     assert_eq!(scene.count_operations().await, 3);
 }
 
@@ -98,13 +99,13 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
 
     scene.world.add_host(SimHost::numbered(8));
     assert_eq!(scene.run_for(90 * MINUTE).await, Decision::CallPerson(Alert::DoesNotStart("n5".into())));
-    assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n8");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n8");
 
     // The node of n5 starts after all.
     let start = SimHost::numbered(5).node_start(StartMode::MultiReplica, vec![SimHost::numbered(1).address]);
     scene.world.cluster().start_node(start).unwrap();
     scene.run_for(MINUTE).await;
-    let [Alert::LateJoin { token, .. }] = scene.controller.alerts() else { panic!("{}", scene.alerts()) };
+    let [Alert::LateJoin { token, .. }] = scene.controller.alerts() else { panic!("{}", scene.alert_log()) };
 
     scene.site.state().released.push(token.clone());
     scene.run_for(MINUTE).await;
@@ -114,21 +115,23 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
 #[tokio::test]
 async fn operation_of_a_person_is_never_withdrawn() {
     let mut scene = Scene::with_bad_hosts(&["n5"], AtStart::NodeFails).await;
+
+    // The controller could add n6 instead, but the failed addition of n5 is a person's.
     scene.site.state().members.push("n6");
     let plan = scene.cluster.plan(Change::add(["n5"])).await.unwrap();
     scene.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
 
     scene.run_for(HOUR).await;
-    assert_eq!(scene.alerts(), "+stuck");
+    assert_eq!(scene.alert_log(), "+stuck");
     assert_eq!(scene.count_operations().await, 1);
 }
 
 #[tokio::test]
 async fn host_that_the_checks_refuse_does_not_block_the_next() {
-    let mut scene = Scene::new().await;
+    let mut scene = Scene::four_members_and_two_spares().await;
 
     // n77 does not exist.
     scene.site.state().members.extend(["n77", "n7"]);
     scene.run_for(30 * MINUTE).await;
-    assert_eq!(scene.hosts().await, "n1 n2 n3 n4 n7");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n7");
 }
