@@ -49,6 +49,7 @@ impl Danger {
         }
     }
 
+    /// Returns the danger that follows an input.
     fn after(self, input: &Input<'_>) -> Self {
         match (self, input) {
             (Self::Uncounted, Input::Recorded { is_recommissioned: true }) => {
@@ -76,6 +77,7 @@ impl Danger {
     }
 }
 
+/// Returns every combination of a member's trouble and three flags, which `bits` enumerates.
 fn all_sightings() -> Vec<Sighting> {
     let mut all = Vec::new();
     for troubles in TROUBLES {
@@ -91,6 +93,8 @@ fn all_sightings() -> Vec<Sighting> {
     all
 }
 
+/// Returns every combination of up to three recommissions, the marks, the time (0 or 30 s), a trouble and a
+/// problem. `bits` enumerates the last three.
 fn all_healths() -> Vec<Health> {
     let mut all = Vec::new();
     let mut retreats = Retreats::default();
@@ -132,6 +136,8 @@ fn all_inputs<'a>(sightings: &'a [Sighting], healths: &'a [Health]) -> Vec<Input
     all
 }
 
+/// Feeds every input to every phase that can be reached, breadth first. [`Danger`] is an independent model of
+/// what the guard must do.
 #[test]
 fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
     let sightings = all_sightings();
@@ -149,13 +155,15 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
             let may_mark = matches!(input, Input::Health(health) if allows_mark(health));
             let must_stop =
                 before.is_recommissioned() && matches!(input, Input::Health(health) if ends_attempts(health));
-            let mut after = (before.clone(), danger.after(&input));
+            let next_danger = danger.after(&input);
+            let mut next_phase = before.clone();
 
-            let response = after.0.advance(input);
+            let response = next_phase.advance(input);
+            let after = (next_phase.clone(), next_danger);
             let recommissions =
                 matches!(&response, Response::Recommission { nodes, .. } if *nodes == [LEAVING]);
             assert_eq!(recommissions, is_due, "{before:?} in {danger:?}");
-            assert_eq!(after.0 == Phase::Over, after.1 == Danger::Past, "{before:?} became {after:?}");
+            assert_eq!(next_phase == Phase::Over, next_danger == Danger::Past, "{before:?} became {after:?}");
             assert_eq!(response == Response::Recovery(Recovery::GiveUp), must_stop, "{before:?}");
             if response == Response::Recovery(Recovery::MarkAgain) {
                 assert!(may_mark, "{before:?}");
@@ -171,6 +179,7 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
     assert!(marks > 0 && reached.contains(&(Phase::Over, Danger::Past)));
 }
 
+/// Returns `true` if the model allows a new mark. At 30 s, a probation that began at 0 s has passed.
 fn allows_mark(health: &Health) -> bool {
     let follows_a_pause = health.retreats.count() == 0;
     let is_healthy = !health.has_trouble && health.problems.is_empty();
@@ -181,6 +190,7 @@ fn ends_attempts(health: &Health) -> bool {
     health.retreats.count() == 3 && health.marks == Marks::Cleared
 }
 
+/// The probation takes 30 s. After a break, it begins again with the poll at 30 s, and so ends at 60 s.
 #[test]
 fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
     let troubled = Health { has_trouble: true, ..healthy_at(20) };
@@ -202,6 +212,7 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
     }
 }
 
+/// A recommission for a pause is no retreat of the guard, so the first healthy poll allows the mark.
 #[test]
 fn mark_after_a_pause_needs_no_probation() {
     let health = Health { retreats: Retreats::default(), ..healthy_at(0) };
@@ -218,6 +229,7 @@ fn only_a_lower_count_is_progress() {
         let count = Shrinking { concerns_a_zone: true, ranges: vec![range.clone(); left] };
         phase.advance(Input::Count(count, time(second)));
     }
+    // The lowest count is 2, and it was first seen at 1 s.
     assert!(matches!(phase, Phase::Dropping { lowest, .. } if lowest == (2, time(1))));
 }
 

@@ -3,7 +3,7 @@
 
 use super::*;
 
-fn leaving() -> Goal {
+fn scale_in_of_node_4() -> Goal {
     Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] }
 }
 
@@ -11,7 +11,7 @@ fn leaving() -> Goal {
 /// `heals_after` polls, if ever.
 fn cut_when_empty(heals_after: Option<usize>) -> (World, End, Vec<Record>) {
     let world = World::new(4);
-    let plan = make_plan(&world, leaving());
+    let plan = make_plan(&world, scale_in_of_node_4());
     let mut run = Run::new(world, plan);
     run.cut_when_empty = Some(heals_after);
     run.run(&[])
@@ -34,7 +34,8 @@ fn a_partitioned_node_is_not_reported_as_removed() {
 
 #[test]
 fn a_partitioned_node_is_stopped_once_it_is_reachable_again() {
-    let (world, end, _) = cut_when_empty(Some(5));
+    let heals_after_polls = Some(5);
+    let (world, end, _) = cut_when_empty(heals_after_polls);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    prove_end(&world, &[4], &[], &end);
+    assert_world_matches_end(&world, &[4], &[], &end);
 }

@@ -9,14 +9,15 @@ use crate::request::Certificates;
 
 use super::*;
 
-fn facts(joining: Option<Fact<String>>, remains: &[&str]) -> CertificateFacts {
+/// Returns an inspection that finds the join script `joining`, and the leftover files `remains`.
+fn inspection(joining: Option<Fact<String>>, remains: &[&str]) -> CertificateFacts {
     let remains = remains.iter().map(|r| (*r).to_owned()).collect();
     CertificateFacts { joining, remains, ..CertificateFacts::default() }
 }
 
 /// Returns a scale-out that has installed certificates on a host, and has journalled the start of its node
 /// without an outcome.
-fn begun(world: &World, method: Certificates) -> Run {
+fn interrupted_start(world: &World, method: Certificates) -> Run {
     let mut plan = make_plan(world, Goal::ScaleOut { hosts: vec![host(8)] });
     let join = plan.steps.iter().position(|s| matches!(s, Step::Join { .. })).unwrap();
     let authority = "aa".to_owned();
@@ -39,25 +40,25 @@ fn begun(world: &World, method: Certificates) -> Run {
     run
 }
 
-fn restores(records: &[Record]) -> usize {
+fn count_restores(records: &[Record]) -> usize {
     let back = |r: &&Record| matches!(r, Record::Intent { act: Act::RestoreCertificates { .. }, .. });
     records.iter().filter(back).count()
 }
 
 /// Undoes a scale-out whose host reports `joining` for `looks` polls, and then the leftover files `left`
 /// until they are restored. Returns the result, the number of restores, and the seconds that the undo took.
-fn undo(joining: Fact<String>, looks: usize, left: &[&str]) -> (End, usize, i64) {
+fn undo_during_join_script(joining: Fact<String>, looks: usize, left: &[&str]) -> (End, usize, i64) {
     let mut world = World::new(4);
-    let mut run = begun(&world, Certificates::Archive);
+    let mut run = interrupted_start(&world, Certificates::Archive);
     run.resume();
-    world.nodes.insert(5, world::Node { bit: false, up: true, host: host(8) });
-    world.certificates = vec![facts(Some(joining), left); looks];
-    world.certificates.extend([facts(None, left), facts(None, &[])]);
+    world.nodes.insert(5, world::Node { is_marked: false, up: true, host: host(8) });
+    world.certificates = vec![inspection(Some(joining), left); looks];
+    world.certificates.extend([inspection(None, left), inspection(None, &[])]);
     let begun = world.now;
     run.world = world;
     let (world, end, records) = run.run(&[Mishap::CancelUndo]);
     let seconds = world.now.duration_since(begun).as_secs();
-    (end, restores(&records), seconds)
+    (end, count_restores(&records), seconds)
 }
 
 #[test]
@@ -68,19 +69,19 @@ fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
     let joining = || Fact::Known("deploy.sh join on host h8 (process 17)".to_owned());
 
     // The model panics if certificates are restored while the script still runs.
-    let (end, restore_count, _) = undo(joining(), a_few_polls, &leftovers);
+    let (end, restore_count, _) = undo_during_join_script(joining(), a_few_polls, &leftovers);
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert_eq!(restore_count, 1);
 
     // The script cleaned up after itself, so nothing has to be restored.
-    let (end, restore_count, seconds) = undo(joining(), a_few_polls, &[]);
+    let (end, restore_count, seconds) = undo_during_join_script(joining(), a_few_polls, &[]);
     assert!(
         matches!(end, End::Undone(_)) && restore_count == 0 && seconds > 0,
         "{restore_count} {seconds} {end:?}"
     );
 
     // The script never ends, so the undo stops without restoring anything.
-    let (end, restore_count, _) = undo(joining(), for_ever, &leftovers);
+    let (end, restore_count, _) = undo_during_join_script(joining(), for_ever, &leftovers);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!((stopped.reason, restore_count), (StopReason::Deadline, 0), "{stopped:?}");
     assert!(stopped.message.contains("deploy.sh join on host h8 (process 17) to end"), "{stopped:?}");
@@ -88,31 +89,33 @@ fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
 
 #[test]
 fn undo_waits_before_restoring_if_the_join_script_cannot_be_checked() {
-    let (end, times, seconds) = undo(Fact::unknown("its /proc is hidden"), 9999, &["/x on host h8"]);
+    let for_ever = 9999;
+    let leftovers = ["/x on host h8"];
+
+    let (end, restore_count, seconds) =
+        undo_during_join_script(Fact::unknown("its /proc is hidden"), for_ever, &leftovers);
     // The script's state stays unknown, so the undo waits, restores once, and then stops without claiming
     // success.
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
-    assert!(times == 1 && seconds >= 20, "{times} after {seconds} s");
+    assert!(restore_count == 1 && seconds >= 20, "{restore_count} after {seconds} s");
 }
 
 /// The node failed to start, perhaps because of the new certificates. The old ones are restored once the
 /// start is known to have ended. If that cannot be checked, the new ones stay.
 #[test]
 fn undo_restores_certificates_after_a_failed_start() {
-    for blind in [false, true] {
+    for hides_running_actions in [false, true] {
         let mut world = World::new(4);
-        let mut run = begun(&world, Certificates::Issue);
+        let mut run = interrupted_start(&world, Certificates::Issue);
 
         // The start has failed after the certificates were installed.
-        let step = run.store.records.len();
+        let last = run.store.records.len() - 1;
         let failed = ActResult::Failed { kind: PortErrorKind::CommandFailed, message: "KeyMismatch".into() };
-        let Record::Intent { step, .. } = run.store.records[step - 1] else {
-            panic!("{:?}", run.store.records)
-        };
+        let Record::Intent { step, .. } = run.store.records[last] else { panic!("{:?}", run.store.records) };
         run.store.records.push(Record::Outcome { step, result: failed });
         run.resume();
 
-        world.blind = blind;
+        world.hides_running_actions = hides_running_actions;
         let installed =
             CertificateFacts { state: CertificateState::Installed, ..CertificateFacts::default() };
         world.certificates = vec![installed];
@@ -121,18 +124,18 @@ fn undo_restores_certificates_after_a_failed_start() {
         let (_, end, records) = run.run(&[Mishap::CancelUndo]);
         let End::Undone(lines) = end else { panic!("{end:?}") };
 
-        let (expected_restores, words) = if blind {
+        let (expected_restores, words) = if hides_running_actions {
             (0, "made for host h8 stay there")
         } else {
             (1, "the certificates of host h8 are as they were before")
         };
-        assert_eq!(restores(&records), expected_restores, "{lines:?}");
+        assert_eq!(count_restores(&records), expected_restores, "{lines:?}");
         assert!(lines.iter().any(|line| line.contains(words)), "{lines:?}");
 
         // The undo reports the files that the failed start may have left in the store, because they would
         // block the next start.
         let names_leftovers = |line: &String| line.contains("in the stores of host h8 remain");
-        assert_eq!(lines.iter().any(names_leftovers), !blind, "{lines:?}");
+        assert_eq!(lines.iter().any(names_leftovers), !hides_running_actions, "{lines:?}");
     }
 }
 
@@ -153,7 +156,7 @@ fn executes_alternating_joins_and_removals() {
     let (world, end, records) = Run::new(world, plan).run(&[]);
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    prove_end(&world, &[4, 5], &[8, 9], &end);
+    assert_world_matches_end(&world, &[4, 5], &[8, 9], &end);
     let acts = records.iter().filter_map(|record| match record {
         Record::Intent { act: Act::Start { .. }, .. } => Some("start"),
         Record::Intent { act: Act::Stop { .. }, .. } => Some("stop"),

@@ -21,7 +21,7 @@ use crate::plan::Plan;
 use crate::ports::{Enqueued, PortErrorKind};
 use crate::request::{Goal, NodeRef, Options, Pace};
 use crate::topology::NodeId;
-use run::{Mishap, Of, Run};
+use run::{ActFilter, Mishap, Run};
 use world::{Queue, World, address, host, make_plan, make_plan_at, make_plan_with};
 
 fn with_hooks(goal: Goal) -> Goal {
@@ -73,14 +73,16 @@ fn run_with_step(mut world: World, plan: Plan, before_action: fn(&mut World)) ->
     (records, waits)
 }
 
-fn prove_end(world: &World, leaving: &[u32], joined: &[u32], end: &End) {
+/// Asserts that `end` tells the truth. If it is done, the `leaving` nodes are marked, empty and down, and the
+/// `joined` hosts run members. If it is undone, no action is still in flight.
+fn assert_world_matches_end(world: &World, leaving: &[u32], joined: &[u32], end: &End) {
     if matches!(end, End::Done(_)) {
         for l in leaving {
-            assert!(!world.nodes[l].up && world.nodes[l].bit && world.replicas(*l) == 0);
-            assert!(!world.owned || world.disabled.contains(l), "it would be started again");
+            assert!(!world.nodes[l].up && world.nodes[l].is_marked && world.replicas(*l) == 0);
+            assert!(!world.has_service_manager || world.disabled.contains(l), "it would be started again");
         }
         for j in joined {
-            assert!(world.nodes.values().any(|n| n.host == host(*j) && n.up && !n.bit));
+            assert!(world.nodes.values().any(|n| n.host == host(*j) && n.up && !n.is_marked));
         }
     }
     if matches!(end, End::Undone(_)) {
@@ -90,7 +92,7 @@ fn prove_end(world: &World, leaving: &[u32], joined: &[u32], end: &End) {
 
 #[test]
 fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
-    let acts: [Of; 3] = [
+    let acts: [ActFilter; 3] = [
         |act| matches!(act, Act::Mark { .. }),
         |act| matches!(act, Act::Confirm { .. }),
         |act| matches!(act, Act::Stop { .. }),
@@ -101,12 +103,13 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         let world = World::new(5);
         let plan = make_plan(&world, scale_in());
         let mut run = Run::new(world, plan);
-        run.away = Some((act, 60));
+        let one_minute = 60;
+        run.unreachable_for = Some((act, one_minute));
 
         let (world, end, records) = run.run(&[]);
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        prove_end(&world, &[4], &[], &end);
+        assert_world_matches_end(&world, &[4], &[], &end);
         let has_failed = |r: &&Record| matches!(r, Record::Outcome { result: ActResult::Failed { .. }, .. });
         let tries = records.iter().filter(has_failed).count();
         assert!((4..=10).contains(&tries), "tried again {tries} times in a minute");
@@ -118,7 +121,7 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         let begun = world.now;
         let mut run = Run::new(world, plan);
         let one_day = 86_400;
-        run.away = Some((act, one_day));
+        run.unreachable_for = Some((act, one_day));
 
         let (world, end, _) = run.run(&[]);
 
@@ -137,36 +140,38 @@ fn scale_in_and_scale_out_succeed_without_faults() {
     let plan = make_plan(&world, Goal::ScaleIn { nodes });
     let (world, end, records) = Run::new(world, plan).run(&[]);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    prove_end(&world, &[4, 5], &[], &end);
+    assert_world_matches_end(&world, &[4, 5], &[], &end);
     let marks = records.iter().filter(|r| matches!(r, Record::Intent { act: Act::Mark { .. }, .. })).count();
     assert_eq!(marks, 1, "all targets are marked in one command");
 
-    // Three nodes leave in batches.
+    // Two hosts join.
+    let plan = make_plan(&World::new(3), Goal::ScaleOut { hosts: vec![host(7), host(8)] });
+    let (world, end, _) = Run::new(World::new(3), plan).run(&[]);
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    assert_world_matches_end(&world, &[], &[7, 8], &end);
+}
+
+#[test]
+fn scale_in_marks_its_nodes_in_batches() {
     let world = World::new(6);
     let nodes = [4, 5, 6].map(|n| NodeRef::Id(NodeId(n))).to_vec();
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
     let plan = make_plan_with(options, &world, Goal::ScaleIn { nodes });
     let (world, end, records) = Run::new(world, plan).run(&[]);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    prove_end(&world, &[4, 5, 6], &[], &end);
+    assert_world_matches_end(&world, &[4, 5, 6], &[], &end);
     let marked = records.iter().filter_map(|r| match r {
         Record::Intent { act: Act::Mark { nodes }, .. } => Some(nodes.len()),
         _ => None,
     });
     assert_eq!(marked.collect::<Vec<_>>(), [2, 1], "in batches of two");
-
-    // Two hosts join.
-    let plan = make_plan(&World::new(3), Goal::ScaleOut { hosts: vec![host(7), host(8)] });
-    let (world, end, _) = Run::new(World::new(3), plan).run(&[]);
-    assert!(matches!(end, End::Done(_)), "{end:?}");
-    prove_end(&world, &[], &[7, 8], &end);
 }
 
 #[test]
 fn a_stalled_decommission_lists_the_remaining_ranges() {
     let mut world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
-    world.moving = false;
+    world.does_allocator_run = false;
     let replicas_left = world.replicas(4);
 
     let (_, end, _) = Run::new(world, plan).run(&[]);
@@ -186,7 +191,7 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
     world.queue = queue;
     let began = world.now;
     let (world, end, _) = Run::new(world, plan).run(&[]);
-    prove_end(&world, &[4], &[], &end);
+    assert_world_matches_end(&world, &[4], &[], &end);
     (world.now.duration_since(began).as_secs(), world, end)
 }
 
@@ -223,13 +228,13 @@ fn requests_to_process_ranges_speed_up_a_scale_in() {
 fn join_waits_until_the_node_reports_ready() {
     let mut world = World::new(3);
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
-    world.not_ready = 5;
+    world.not_ready_answers = 5;
 
     let (world, end, _) = Run::new(world, plan).run(&[]);
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert!(world.details.iter().any(|line| line.contains("it is ready")), "{:?}", world.details);
-    assert_eq!(world.not_ready, 0, "it was asked again after each answer 'not ready'");
+    assert_eq!(world.not_ready_answers, 0, "it was asked again after each answer 'not ready'");
 }
 
 #[test]
@@ -259,7 +264,7 @@ fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
 fn an_outage_is_reported_at_once_with_each_error() {
     let mut world = World::new(3);
     let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
-    world.moving = false;
+    world.does_allocator_run = false;
 
     // Every node falls silent just as the new one is started.
     let (_, waits) = run_with_step(world, plan, |world| world.silent.extend(1..=4));
@@ -284,7 +289,7 @@ fn sends_fewer_requests_while_the_replicate_queues_grow() {
         let nodes = vec![NodeRef::Id(NodeId(4))];
         let plan = make_plan_at(Pace::Full, &world, Goal::ScaleIn { nodes });
         world.queue = Queue::Says(Enqueued::Processed);
-        world.filling = queues_grow;
+        world.do_queues_grow = queues_grow;
 
         let (world, end, _) = Run::new(world, plan).run(&[]);
         assert!(matches!(end, End::Done(_)), "{end:?}");
@@ -313,7 +318,7 @@ fn requests_to_process_ranges_speed_up_a_scale_out() {
         let began = world.now;
 
         let (world, end, _) = Run::new(world, plan).run(&[]);
-        prove_end(&world, &[], &[7], &end);
+        assert_world_matches_end(&world, &[], &[7], &end);
         assert!(matches!(end, End::Done(_)), "{end:?}");
         (world.now.duration_since(began).as_secs(), world.asked.len())
     };
@@ -338,7 +343,7 @@ fn a_stalled_decommission_quotes_the_servers_error() {
     let mut world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     let server_error = "0 of 3 live stores are able to take a new replica for the range";
-    world.moving = false;
+    world.does_allocator_run = false;
     world.queue = Queue::Says(Enqueued::Failed(server_error.into()));
     let replicas_left = world.replicas(4) as usize;
 
@@ -363,7 +368,7 @@ fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning(
     assert_eq!(stopped.reason, StopReason::Refused);
     assert!(stopped.evidence.iter().any(|e| e.contains("node 2: class: was member, is dead")), "{stopped:?}");
     assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })));
-    assert!(!after.nodes[&5].bit, "node 5 must not be marked");
+    assert!(!after.nodes[&5].is_marked, "node 5 must not be marked");
 }
 
 /// A member dies just after the preflight passed. That counts as drift from the plan and is refused, instead
@@ -380,9 +385,12 @@ fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
     assert!(stopped.evidence.iter().any(|e| e.contains("node 1: class: was member, is dead")), "{stopped:?}");
     assert!(records.contains(&Record::Admitted), "the preflight had passed");
     assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })));
-    assert!(!after.nodes[&5].bit, "node 5 must not be marked");
+    assert!(!after.nodes[&5].is_marked, "node 5 must not be marked");
+}
 
-    // If the member returns in time, the operation succeeds.
+/// One mishap comes at each poll. The first poll is the preflight.
+#[test]
+fn proceeds_if_a_member_that_died_after_the_preflight_returns_in_time() {
     let world = World::new(5);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
     let script =
@@ -404,7 +412,7 @@ fn undo_recommissions_the_node() {
     let (world, end, _) = Run::new(world, plan).run(&mishaps);
 
     assert!(matches!(end, End::Undone(_)), "{end:?}");
-    assert!(!world.nodes[&4].bit && world.nodes[&4].up, "node 4 must be unmarked and running");
+    assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
 }
 
 /// The executor was killed while a mark was in flight. The mark takes effect later, so the undo must wait for
@@ -418,8 +426,8 @@ fn undo_waits_for_a_decommission_command_in_flight() {
         let (world, end, records) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
 
         assert!(matches!(end, End::Undone(_)), "{end:?}");
-        prove_end(&world, &[4], &[], &end);
-        assert!(!world.nodes[&4].bit && world.nodes[&4].up, "the mark is left");
+        assert_world_matches_end(&world, &[4], &[], &end);
+        assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "the mark is left");
         let is_recommission = |r: &&Record| matches!(r, Record::Intent { act: Act::Recommission { .. }, .. });
         assert_eq!(records.iter().filter(is_recommission).count(), 1);
     }
@@ -447,13 +455,13 @@ fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     let mut world = World::new(4);
     let mut plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     plan.policy.join_deadline = plan.policy.act_deadline;
-    world.blind = true;
+    world.hides_running_actions = true;
     let seconds_in_flight = 8;
 
     let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
 
     assert!(matches!(end, End::Undone(_)), "{end:?}");
-    assert!(!world.nodes[&4].bit && world.nodes[&4].up, "the mark is left");
+    assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "the mark is left");
 }
 
 #[test]
@@ -463,8 +471,10 @@ fn public_step_writes_the_same_records_and_fails_a_hook() {
 
     let plan = make_plan(&world, goal.clone());
     let (_, _, records) = Run::new(world.clone(), plan.clone()).run(&[]);
+    // Only the first record is missing: `step` does not write `Begun`.
     assert_eq!(run_with_step(world.clone(), plan, |_| {}).0, records[1..]);
 
+    // `step` has no effect that runs a hook.
     let plan = make_plan(&world, with_hooks(goal));
     let (records, _) = run_with_step(world, plan, |_| {});
     let Some(Record::Ended { end }) = records.last() else { panic!("{records:?}") };

@@ -2,13 +2,13 @@
 
 use super::*;
 
-fn begun(operation: Goal) -> Ledger {
+fn admitted_ledger(operation: Goal) -> Ledger {
     let mut ledger = Ledger::new(make_plan(&World::new(5), operation));
     ledger.apply(&Record::Admitted).unwrap();
     ledger
 }
 
-fn leaving(nodes: &[u32]) -> Goal {
+fn scale_in_of(nodes: &[u32]) -> Goal {
     Goal::ScaleIn { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
 }
 
@@ -21,10 +21,10 @@ fn undo_conflicts_with_a_newer_operation_that_decommissions_the_same_node() {
     let mark = |nodes: &[u32]| Act::Mark { nodes: nodes.iter().map(|n| NodeId(*n)).collect() };
     let intent = |act| Record::Intent { step: 0, act };
     let no_conflict: [&str; 0] = [];
-    let mut older = begun(leaving(&[4]));
+    let mut older = admitted_ledger(scale_in_of(&[4]));
     older.apply(&intent(mark(&[4]))).unwrap();
 
-    let mut newer = begun(leaving(&[4]));
+    let mut newer = admitted_ledger(scale_in_of(&[4]));
     assert_eq!(overlaps(&older, &newer), no_conflict, "it has changed nothing yet");
 
     newer.apply(&intent(mark(&[3]))).unwrap();
@@ -48,11 +48,11 @@ fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
     };
 
     // Both operations have raised the rate.
-    let mut older = begun(leaving(&[4]));
+    let mut older = admitted_ledger(scale_in_of(&[4]));
     let restore = crate::plan::Step::RestoreSetting { name: RATE.to_owned() };
     std::sync::Arc::make_mut(&mut older.plan).steps.push(restore);
     older.apply(&set("32 MiB")).unwrap();
-    let mut newer = begun(leaving(&[5]));
+    let mut newer = admitted_ledger(scale_in_of(&[5]));
     newer.apply(&set("64 MiB")).unwrap();
     assert_eq!(overlaps(&older, &newer), [format!("the setting {RATE}")]);
 

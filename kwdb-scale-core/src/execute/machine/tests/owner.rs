@@ -4,12 +4,18 @@ use crate::ports::ProcessState;
 
 use super::*;
 
+#[derive(Clone, Copy, PartialEq)]
+enum Host {
+    Reachable,
+    Unreachable,
+}
+
 /// Runs a scale-in of node 4, which has a service manager. The executor is killed during the stop, and
 /// resumes with the event `next`.
-fn killed_in_stop(next: Event, away: bool) -> (World, End, Vec<Record>) {
+fn killed_in_stop(next: Event, leaving_host: Host) -> (World, End, Vec<Record>) {
     let mut world = World::new(4);
-    world.owned = true;
-    world.away = away;
+    world.has_service_manager = true;
+    world.are_hosts_unreachable = leaving_host == Host::Unreachable;
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
     let mut run = Run::new(world, plan);
     run.killed_in_stop = Some(next);
@@ -18,11 +24,11 @@ fn killed_in_stop(next: Event, away: bool) -> (World, End, Vec<Record>) {
 
 #[test]
 fn resume_and_undo_disable_the_service_after_a_crash_during_the_stop() {
-    let (world, end, _) = killed_in_stop(Event::Start, false);
+    let (world, end, _) = killed_in_stop(Event::Start, Host::Reachable);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    prove_end(&world, &[4], &[], &end);
+    assert_world_matches_end(&world, &[4], &[], &end);
 
-    let (world, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), false);
+    let (world, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Reachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(notes[0].ends_with("stays marked and leaves"), "{notes:?}");
     assert!(world.disabled.contains(&4), "it would be started again");
@@ -30,11 +36,11 @@ fn resume_and_undo_disable_the_service_after_a_crash_during_the_stop() {
 
 #[test]
 fn reports_a_service_that_cannot_be_disabled() {
-    let (_, end, _) = killed_in_stop(Event::Start, true);
+    let (_, end, _) = killed_in_stop(Event::Start, Host::Unreachable);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert!(stopped.message.contains("stopping h4 (node 4)"), "{stopped:?}");
 
-    let (_, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), true);
+    let (_, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Unreachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(
         notes[0].contains("something may start node 4 again on host h4")
@@ -53,7 +59,7 @@ fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
         let (world, end, _) = Run::new(world, plan).run(&[]);
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        prove_end(&world, &[4], &[], &end);
+        assert_world_matches_end(&world, &[4], &[], &end);
     }
 }
 

@@ -51,7 +51,7 @@ fn trouble() -> impl Strategy<Value = Trouble> {
     prop::sample::select(&TROUBLES[..])
 }
 
-/// Returns a scale-in during which the guard is needed.
+/// Returns a scale-in of node 5, during which the guard is needed: ranges go from five replicas to three.
 fn shrinking_run() -> Run {
     let world = World::with_factor_of_five();
     let plan = make_plan(&world, with_hooks(Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] }));
@@ -71,10 +71,13 @@ fn replacement_run() -> Run {
     Run::new(world, plan)
 }
 
+/// Returns a script in which `mishap` follows five quiet polls, by when the node is marked.
 fn after_the_mark(mishap: Mishap) -> Vec<Mishap> {
     [vec![Mishap::Nothing; 5], vec![mishap]].concat()
 }
 
+/// [`Run`] asserts that no action begins without its record and the lock. After a trouble that passes, the
+/// run must end as an undisturbed one does.
 #[test]
 #[ignore = "slow"]
 fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
@@ -106,6 +109,8 @@ fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
     }
 }
 
+/// A first run finds the record of the hook or the stop. In the second, the store fails at that record, and a
+/// pause is requested meanwhile.
 #[test]
 fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
     let removal = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
@@ -129,15 +134,18 @@ fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
     }
 }
 
+/// Node 5 is leaving. The journal and the lock fail, and then a remaining member dies.
 #[test]
 fn guard_recommissions_without_a_record_and_a_lease() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
     mishaps.push(Mishap::KillStaying);
 
     let (world, end, _) = shrinking_run().run(&mishaps);
-    assert!(end.to_string().contains("were recommissioned") && !world.nodes[&5].bit, "{end}");
+    assert!(end.to_string().contains("were recommissioned") && !world.nodes[&5].is_marked, "{end}");
 }
 
+/// A member dies while the store is down, so the guard recommissions. Another process takes the lock
+/// meanwhile.
 #[test]
 fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
@@ -154,6 +162,8 @@ fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
     assert!(!text.contains("undo"), "{text}");
 }
 
+/// Node 5 is leaving, and no replica moves. The request for an undo cannot be recorded, and then a member
+/// dies.
 #[test]
 fn guard_recommissions_while_an_undo_waits_for_the_store() {
     for trouble in [Trouble::SlowJournal, Trouble::Outage] {
@@ -162,10 +172,11 @@ fn guard_recommissions_while_an_undo_waits_for_the_store() {
 
         let (world, end, _) = shrinking_run().run(&mishaps);
         assert_eq!(stop_reason(&end), Some(StopReason::Journal), "{trouble:?}: {end}");
-        assert!(!world.nodes[&5].bit, "{trouble:?}: {end}");
+        assert!(!world.nodes[&5].is_marked, "{trouble:?}: {end}");
     }
 }
 
+/// A first run finds the record of the undo's recommission of node 5. In the second, the journal fails there.
 #[test]
 fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
     let mut mishaps = after_the_mark(Mishap::CancelUndo);
@@ -178,9 +189,11 @@ fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
     let mut run = shrinking_run();
     run.store.trouble_at_record = Some((intent, Trouble::JournalFails(PortErrorKind::Other)));
     let (world, end, _) = run.run(&mishaps);
-    assert!(world.nodes[&5].bit, "{end}");
+    assert!(world.nodes[&5].is_marked, "{end}");
 }
 
+/// Ranges go from five replicas to three as node 5 leaves. A range that keeps more stalls the scale-in, even
+/// if node 5 is empty.
 #[test]
 fn scale_in_stalls_whenever_the_allocator_stops() {
     let mut stalls_with_an_empty_node = 0;
@@ -197,6 +210,7 @@ fn scale_in_stalls_whenever_the_allocator_stops() {
     assert_ne!(stalls_with_an_empty_node, 0);
 }
 
+/// A first run finds the record of the stop. In the second, the store fails there, so the stop never begins.
 #[test]
 fn action_whose_record_has_failed_is_not_reported() {
     let (_, _, records) = replacement_run().run(&[]);
@@ -223,14 +237,14 @@ proptest! {
     ) {
         let mut world = World::new(6);
         // In about half of the cases, a service manager owns the processes.
-        world.owned = mishaps.len() % 2 == 1;
+        world.has_service_manager = mishaps.len() % 2 == 1;
         let nodes = (0..leaving_count).map(|n| NodeRef::Id(NodeId(6 - n))).collect();
         let options = Options { batch, ..Options::default() };
         let plan = make_plan_with(options, &world, Goal::ScaleIn { nodes });
         let leaving: Vec<u32> = plan.leaving.iter().map(|l| l.node.0).collect();
 
         let (world, end, _) = Run::new(world, plan).run(&mishaps);
-        prove_end(&world, &leaving, &[], &end);
+        assert_world_matches_end(&world, &leaving, &[], &end);
     }
 
     #[test]
@@ -243,7 +257,7 @@ proptest! {
         run.store.is_shared = is_shared;
         run.store.trouble_at_record = Some(trouble_at_record);
         let (world, end, _) = run.run(&mishaps);
-        prove_end(&world, &[5], &[], &end);
+        assert_world_matches_end(&world, &[5], &[], &end);
     }
 
     #[test]
@@ -251,11 +265,11 @@ proptest! {
     fn replacement_breaks_no_safety_rule_under_random_faults(mishaps in prop::collection::vec(mishap(), 0..60)) {
         let mut world = World::new(4);
         // In about half of the cases, a service manager owns the processes.
-        world.owned = mishaps.len() % 2 == 1;
+        world.has_service_manager = mishaps.len() % 2 == 1;
         let nodes = vec![NodeRef::Id(NodeId(4))];
         let plan = make_plan(&world, Goal::Replace { nodes, hosts: vec![host(8)] });
 
         let (world, end, _) = Run::new(world, plan).run(&mishaps);
-        prove_end(&world, &[4], &[8], &end);
+        assert_world_matches_end(&world, &[4], &[8], &end);
     }
 }

@@ -23,6 +23,7 @@ fn outcome(result: ActResult) -> Record {
     Record::Outcome { step: 0, result }
 }
 
+/// An operation that was being undone to make way for a repair is resumed for that, and not for a plain undo.
 #[test]
 fn undo_for_a_repair_stays_one() {
     assert_eq!(replay(&[Record::GaveWay]).purpose(), Some(Purpose::GiveWay));
@@ -46,13 +47,16 @@ fn request_for_a_recommission_puts_a_mark_in_doubt() {
 
 #[test]
 fn mark_of_a_dead_node_keeps_its_count() {
-    let counted = ActResult::Counted([(NODE, 7)].into());
+    let replicas = 7;
+    let counted = ActResult::Counted([(NODE, replicas)].into());
     assert_eq!(
         replay(&[intent(Act::MarkGone { nodes: vec![NODE] }), outcome(counted)]).held,
-        [(NODE, 7)].into()
+        [(NODE, replicas)].into()
     );
 }
 
+/// A change from "first" to "ours" is interrupted and repeated. The value to restore stays "first", unless
+/// the repetition finds that someone else has set a newer one.
 #[test]
 fn repeated_change_of_a_setting_saves_the_last_value_of_others() {
     let set = |old: &str| {

@@ -49,7 +49,7 @@ pub(super) enum Mishap {
 }
 
 /// A predicate that selects actions.
-pub(super) type Of = fn(&Act) -> bool;
+pub(super) type ActFilter = fn(&Act) -> bool;
 
 pub(super) struct Run {
     pub world: World,
@@ -61,12 +61,12 @@ pub(super) struct Run {
     hook: Option<Result<(), String>>,
     fails_hook: bool,
     leaving: Vec<u32>,
-    lose: bool,
-    fail: bool,
+    loses_next_answer: bool,
+    fails_next_act: bool,
     orphan: Option<u8>,
     /// Matching actions fail with an unreachable host for this many seconds, starting with the first one.
-    pub away: Option<(Of, i64)>,
-    away_until: Option<jiff::Timestamp>,
+    pub unreachable_for: Option<(ActFilter, i64)>,
+    unreachable_until: Option<jiff::Timestamp>,
     /// If set, the first leaving node is cut off once it is empty. The inner value is the number of polls
     /// until it is reachable again.
     pub cut_when_empty: Option<Option<usize>>,
@@ -96,11 +96,11 @@ impl Run {
             hook: None,
             fails_hook: false,
             leaving,
-            lose: false,
-            fail: false,
+            loses_next_answer: false,
+            fails_next_act: false,
             orphan: None,
-            away: None,
-            away_until: None,
+            unreachable_for: None,
+            unreachable_until: None,
             cut_when_empty: None,
             killed_in_stop: None,
             pauses_in_outage: false,
@@ -120,7 +120,7 @@ impl Run {
 
     fn is_member_down(&self) -> bool {
         let nodes = &self.seen.as_ref().unwrap().nodes;
-        nodes.iter().any(|(id, node)| !node.bit && (!node.up || self.world.cut.contains(id)))
+        nodes.iter().any(|(id, node)| !node.is_marked && (!node.up || self.world.cut.contains(id)))
     }
 
     /// An undo begins once its request is durable and the lease is valid. The guard stays on duty until then.
@@ -128,7 +128,7 @@ impl Run {
         self.machine.ledger().cancel == Some(Cancel::Undo) && !self.was_store_in_trouble
     }
 
-    fn check_act(&self, order: &Order) {
+    fn assert_act_is_safe(&self, order: &Order) {
         if !self.is_by_the_guard(&order.act) {
             self.store.assert_allows_action(&order.act, self.world.now);
         }
@@ -148,14 +148,18 @@ impl Run {
             }
             Act::Stop { node } => {
                 let seen = self.seen.as_ref().unwrap();
-                assert!(seen.nodes[&node.0].bit, "stopped without the bit");
+                assert!(seen.nodes[&node.0].is_marked, "stopped without the bit");
                 assert_eq!(seen.replicas(node.0), 0, "stopped with replicas");
                 // An undo may repeat the stop of a node that is already down, without a confirmation.
-                let sure = self.machine.ledger().cancel == Some(Cancel::Undo) && !seen.nodes[&node.0].up;
-                assert!(sure || self.confirmed.get(node) == Some(&0), "stopped without confirmation");
+                let is_repeated_by_undo =
+                    self.machine.ledger().cancel == Some(Cancel::Undo) && !seen.nodes[&node.0].up;
+                assert!(
+                    is_repeated_by_undo || self.confirmed.get(node) == Some(&0),
+                    "stopped without confirmation"
+                );
                 for (id, n) in &seen.nodes {
-                    let may = sure || n.up || self.leaving.contains(id);
-                    assert!(may, "stopped while member {id} was down");
+                    let is_allowed = is_repeated_by_undo || n.up || self.leaving.contains(id);
+                    assert!(is_allowed, "stopped while member {id} was down");
                 }
             }
             Act::Confirm { .. } => {
@@ -187,6 +191,7 @@ impl Run {
         self.requests.push_back(Input::Event(request));
     }
 
+    /// Replaces the machine with one that knows only the durable records, as after a crash.
     pub(super) fn resume(&mut self) {
         self.store.reopen();
         self.machine = Machine::resume(Ledger::replay(&self.store.records).unwrap());
@@ -194,6 +199,8 @@ impl Run {
         self.hook = None;
     }
 
+    /// Plays out `cut_when_empty` for one poll: cuts the empty node off, until its count of polls has run
+    /// out.
     fn cut_or_heal(&mut self) {
         let Some((heals_after, leaving)) = self.cut_when_empty.as_mut().zip(self.leaving.first()) else {
             return;
@@ -227,17 +234,17 @@ impl Run {
             Mishap::HealLeaving => self.world.cut.clear(),
             Mishap::Recommission => {
                 if let Some(l) = self.leaving.first() {
-                    self.world.nodes.get_mut(l).unwrap().bit = false;
+                    self.world.nodes.get_mut(l).unwrap().is_marked = false;
                 }
             }
-            Mishap::Freeze => self.world.moving = false,
-            Mishap::Thaw => self.world.moving = true,
+            Mishap::Freeze => self.world.does_allocator_run = false,
+            Mishap::Thaw => self.world.does_allocator_run = true,
             Mishap::Silence(n) => {
                 self.world.silent.insert(*n);
             }
             Mishap::Speak => self.world.silent.clear(),
-            Mishap::LoseNextAct => self.lose = true,
-            Mishap::FailNextAct => self.fail = true,
+            Mishap::LoseNextAct => self.loses_next_answer = true,
+            Mishap::FailNextAct => self.fails_next_act = true,
             Mishap::CrashAndResume => self.resume(),
             Mishap::OrphanNextAct(seconds) => self.orphan = Some(*seconds),
             Mishap::CancelLeave => self.ask(Event::Cancel(Cancel::Leave)),
@@ -321,6 +328,8 @@ impl Run {
         assert_eq!(&Ledger::replay(&self.store.records).unwrap(), self.machine.ledger(), "a replay differs");
     }
 
+    /// Passes the caller's next request to the machine. Also checks that a replay of new records gives its
+    /// ledger.
     fn listen(&mut self) {
         self.was_store_in_trouble = !self.store.is_durable() || self.store.lapses(self.world.now).is_err();
 
@@ -338,6 +347,7 @@ impl Run {
         }
     }
 
+    /// Lets `mishap` happen, and then answers a poll, unless the mishap has killed the executor.
     fn poll(&mut self, look: &Look, mishap: &Mishap) {
         for (gateway, query) in &look.asks {
             let is_leaving = self.leaving.iter().any(|node| address(&host(*node)) == *gateway);
@@ -370,8 +380,9 @@ impl Run {
         self.report(Input::Checked(looked, Box::new((obs, found))));
     }
 
+    /// Performs an action and reports its outcome, unless the executor is to be killed during it.
     fn act(&mut self, order: Order) {
-        self.check_act(&order);
+        self.assert_act_is_safe(&order);
 
         if let Some(seconds) = self.orphan.take() {
             if matches!(order.act, Act::Mark { .. } | Act::Confirm { .. }) {
@@ -394,13 +405,14 @@ impl Run {
         self.report(Input::Event(Event::Acted(result)));
     }
 
+    /// Performs an action in the world. An injected fault can refuse it, or lose its answer.
     fn outcome(&mut self, order: &Order) -> ActResult {
         let now = self.world.now;
-        let is_away = self.away.is_some_and(|(matches, seconds)| {
+        let is_away = self.unreachable_for.is_some_and(|(matches, seconds)| {
             matches(&order.act)
-                && now < *self.away_until.get_or_insert(now + SignedDuration::from_secs(seconds))
+                && now < *self.unreachable_until.get_or_insert(now + SignedDuration::from_secs(seconds))
         });
-        if is_away || mem::take(&mut self.fail) {
+        if is_away || mem::take(&mut self.fails_next_act) {
             return ActResult::Failed { kind: PortErrorKind::Unreachable, message: "refused".into() };
         }
 
@@ -408,7 +420,7 @@ impl Run {
         if let ActResult::Counted(counts) = &result {
             self.confirmed.extend(counts.clone());
         }
-        if mem::take(&mut self.lose) {
+        if mem::take(&mut self.loses_next_answer) {
             return ActResult::Failed { kind: PortErrorKind::ConnectionLost, message: "lost".into() };
         }
         result

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 
+/// Runs a scale-in of node 4. `status` has the extra replicas that each member's decommission status reports,
+/// or is `None` if the port has no status.
 fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
     let mut world = World::new(4);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
@@ -21,6 +23,7 @@ fn asks_two_members_before_a_node_counts_as_empty() {
         let (world, end, records) = scale_in(status);
 
         assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
+        // Each poll for the status has asked both member 1 and member 2.
         assert_eq!(world.status_through, BTreeSet::from([vec![1, 2]]), "{case}");
         let is_mark = |r: &&Record| matches!(r, Record::Intent { act: Act::Mark { .. }, .. });
         assert_eq!(records.iter().filter(is_mark).count(), 1, "{case}");
@@ -41,7 +44,7 @@ fn node_is_not_stopped_while_one_member_still_counts_replicas_on_it() {
         assert!(stopped.message.contains(&words), "{stopped:?}");
 
         // The node is empty, but it stays marked and running.
-        assert!(world.nodes[&4].up && world.nodes[&4].bit && world.replicas(4) == 0);
+        assert!(world.nodes[&4].up && world.nodes[&4].is_marked && world.replicas(4) == 0);
         assert!(!records.iter().any(|r| matches!(r, Record::Intent { act: Act::Stop { .. }, .. })));
     }
 }

@@ -61,6 +61,7 @@ impl Store {
         }
     }
 
+    /// Keeps only the durable records, as after a crash, and records a resume.
     pub(super) fn reopen(&mut self) {
         let mut records = std::mem::take(&mut self.records);
         records.push(Record::Resumed);
@@ -75,6 +76,7 @@ impl Store {
         self.queued.push(record);
     }
 
+    /// Makes the queued records durable, unless the current trouble delays or fails them.
     pub(super) fn flush(&mut self, now: Timestamp, patience: Option<SignedDuration>) {
         if self.is_durable() || self.failure.is_some() {
             return;
@@ -87,6 +89,7 @@ impl Store {
         }
     }
 
+    /// Lets a failed append be tried again, which only a shared store allows.
     pub(super) fn repeat(&mut self) {
         assert!(self.is_shared, "an append to the caller's own journal was repeated");
         self.failure = None;
@@ -104,6 +107,7 @@ impl Store {
         }
     }
 
+    /// Returns how often the lease has expired, or an error if it is not held now.
     pub(super) fn lapses(&self, now: Timestamp) -> Result<u32, PortError> {
         match self.trouble(now) {
             Some(Trouble::LeaseExpires | Trouble::Outage) => Err(self.error(PortErrorKind::Unreachable)),

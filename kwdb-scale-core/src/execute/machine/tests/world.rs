@@ -32,7 +32,7 @@ fn zone(factor: u32) -> String {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
-    pub(crate) bit: bool,
+    pub(crate) is_marked: bool,
     pub(crate) up: bool,
     pub(crate) host: HostName,
 }
@@ -52,7 +52,7 @@ pub(crate) struct World {
     pub(crate) now: Timestamp,
     pub(crate) nodes: BTreeMap<u32, Node>,
     pub(crate) ranges: Vec<Vec<u32>>,
-    pub(crate) moving: bool,
+    pub(crate) does_allocator_run: bool,
     /// The text of each `Progress::Detail`.
     pub(crate) details: Vec<String>,
     /// Every range is being copied to this node until this time.
@@ -66,7 +66,7 @@ pub(crate) struct World {
     /// Nodes that are running but unreachable, so that the others see their liveness as expired.
     pub(crate) cut: BTreeSet<u32>,
     /// `true` if a service manager owns the nodes' processes.
-    pub(crate) owned: bool,
+    pub(crate) has_service_manager: bool,
     /// Nodes that were stopped through their service manager, so that it does not restart them.
     pub(crate) disabled: BTreeSet<u32>,
     /// If set, something restarts a node this many seconds after its stop.
@@ -76,14 +76,14 @@ pub(crate) struct World {
     /// If set, the process state that is reported instead of the real one.
     pub(crate) process: Option<ProcessState>,
     /// `true` if stops fail because hosts are unreachable.
-    pub(crate) away: bool,
+    pub(crate) are_hosts_unreachable: bool,
     /// `true` if it cannot be checked whether an earlier action is still running.
-    pub(crate) blind: bool,
+    pub(crate) hides_running_actions: bool,
     pub(crate) queue: Queue,
     /// Number of readiness checks that will still report "not ready".
-    pub(crate) not_ready: usize,
+    pub(crate) not_ready_answers: usize,
     /// `true` if the replicate queues grow with every request.
-    pub(crate) filling: bool,
+    pub(crate) do_queues_grow: bool,
     /// Ranges that servers were asked to process.
     pub(crate) asked: Vec<RangeId>,
     /// For each member, extra replicas that its decommission status reports beyond the real ones. `None` if
@@ -107,13 +107,14 @@ pub(crate) fn address(host: &HostName) -> Address {
 }
 
 impl World {
+    /// Returns a healthy cluster with six ranges of three replicas. Node `n` runs on host `hn`.
     pub(crate) fn new(nodes: u32) -> Self {
         let ranges = (0..6_u32).map(|r| (0..3).map(|i| (r + i) % nodes + 1).collect()).collect();
         Self {
             now: Timestamp::from_second(1_800_000_000).unwrap(),
-            nodes: (1..=nodes).map(|n| (n, Node { bit: false, up: true, host: host(n) })).collect(),
+            nodes: (1..=nodes).map(|n| (n, Node { is_marked: false, up: true, host: host(n) })).collect(),
             ranges,
-            moving: true,
+            does_allocator_run: true,
             details: Vec::new(),
             copying: None,
             factor: 3,
@@ -121,16 +122,16 @@ impl World {
             drained: BTreeSet::new(),
             silent: BTreeSet::new(),
             cut: BTreeSet::new(),
-            owned: false,
+            has_service_manager: false,
             disabled: BTreeSet::new(),
             restarts_after: None,
             restarts: BTreeMap::new(),
             process: None,
-            away: false,
-            blind: false,
+            are_hosts_unreachable: false,
+            hides_running_actions: false,
             queue: Queue::Absent,
-            not_ready: 0,
-            filling: false,
+            not_ready_answers: 0,
+            do_queues_grow: false,
             asked: Vec::new(),
             status: Some(BTreeMap::new()),
             status_through: BTreeSet::new(),
@@ -150,7 +151,7 @@ impl World {
     }
 
     /// Returns `true` if the other nodes receive this node's heartbeats.
-    fn heard(&self, id: u32) -> bool {
+    fn is_heard(&self, id: u32) -> bool {
         self.nodes[&id].up && !self.cut.contains(&id)
     }
 
@@ -161,7 +162,7 @@ impl World {
     /// Runs one step of the allocator: moves a replica off a marked node, or adds a missing one.
     pub(crate) fn allocate(&mut self) {
         for range in 0..self.ranges.len() {
-            if self.moving && self.work_on(range) {
+            if self.does_allocator_run && self.work_on(range) {
                 return;
             }
         }
@@ -169,10 +170,10 @@ impl World {
 
     /// Lets the allocator process a range. Returns `true` if the range changed.
     fn work_on(&mut self, range: usize) -> bool {
-        let mut targets = self.nodes.iter().filter(|(_, n)| n.up && !n.bit).map(|(id, _)| *id);
-        let members = self.nodes.values().filter(|n| !n.bit).count();
+        let mut targets = self.nodes.iter().filter(|(_, n)| n.up && !n.is_marked).map(|(id, _)| *id);
+        let members = self.nodes.values().filter(|n| !n.is_marked).count();
         let replicas = &mut self.ranges[range];
-        let from = replicas.iter().position(|n| self.nodes[n].bit);
+        let from = replicas.iter().position(|n| self.nodes[n].is_marked);
         if replicas.len() > needed(self.factor, members) as usize {
             replicas.remove(from.unwrap_or(replicas.len() - 1));
             return true;
@@ -186,6 +187,7 @@ impl World {
         true
     }
 
+    /// Answers a request to process a range. Ids of ranges count from 1, and the first replica has the lease.
     fn nudge(&mut self, nudge: &Nudge) -> Nudged {
         self.asked.push(nudge.range);
         match &self.queue {
@@ -204,6 +206,8 @@ impl World {
         Ok(Enqueued::Processed)
     }
 
+    /// Answers a query as node `gateway`. Node `n` has store `n + 100`, and a range's first replica has its
+    /// lease.
     fn rows(&self, gateway: u32, query: &Query) -> Rows {
         let soon = self.now.checked_add(SignedDuration::from_secs(9)).unwrap();
         let past = self.now.checked_sub(SignedDuration::from_secs(30)).unwrap();
@@ -237,9 +241,9 @@ impl World {
                     .map(|(node_id, n)| LivenessRow {
                         node_id,
                         epoch: Some(1),
-                        expiration: Some(if self.heard(node_id.0) { soon } else { past }),
+                        expiration: Some(if self.is_heard(node_id.0) { soon } else { past }),
                         draining: Some(self.drained.contains(&node_id.0)),
-                        decommissioning: Some(n.bit),
+                        decommissioning: Some(n.is_marked),
                         upgrading: Some(false),
                         updated_at: Some(self.now),
                     })
@@ -255,7 +259,7 @@ impl World {
                         start_mode: Some(StartMode::MultiReplica),
                         build: Some("V3.2.1".into()),
                         started_at: Some(self.started_at(node_id.0)),
-                        is_live: Some(self.heard(node_id.0)),
+                        is_live: Some(self.is_heard(node_id.0)),
                         ranges: None,
                         leases: None,
                     })
@@ -274,8 +278,12 @@ impl World {
                         ranges_unavailable: Some(0),
                         ranges_underreplicated: Some(0),
                         replicate_purgatory: Some(0),
-                        replicate_pending: Some(if self.filling { 50 * self.asked.len() as u64 } else { 0 }),
-                        updated_at: Some(if self.heard(node_id.0) { started } else { past }),
+                        replicate_pending: Some(if self.do_queues_grow {
+                            50 * self.asked.len() as u64
+                        } else {
+                            0
+                        }),
+                        updated_at: Some(if self.is_heard(node_id.0) { started } else { past }),
                         started_at: Some(self.started_at(node_id.0)),
                         node_address: None,
                     })
@@ -378,24 +386,25 @@ impl World {
         let more = more.get(&via.node.0).copied().unwrap_or(0);
         let of = |id: &NodeId| DecommissionStatus {
             node: *id,
-            is_live: self.heard(id.0),
+            is_live: self.is_heard(id.0),
             replicas: self.replicas(id.0) + more,
-            decommissioning: self.nodes[&id.0].bit,
+            decommissioning: self.nodes[&id.0].is_marked,
             draining: false,
         };
         Ok(Some(nodes.iter().map(of).collect()))
     }
 
     fn readiness(&mut self) -> Readiness {
-        match self.not_ready.checked_sub(1) {
+        match self.not_ready_answers.checked_sub(1) {
             Some(left) => {
-                self.not_ready = left;
+                self.not_ready_answers = left;
                 Readiness::NotReady("node is not live".into())
             }
             None => Readiness::Ready,
         }
     }
 
+    /// Returns the next prepared inspection of certificates. The last one repeats.
     fn certificates(&mut self) -> Fact<CertificateFacts> {
         self.last_certificates = match self.certificates.len() {
             0 | 1 => self.certificates.first().cloned(),
@@ -415,7 +424,7 @@ impl World {
         Looked {
             statuses,
             nudged: look.nudges.iter().map(|n| (n.range, self.nudge(n))).collect(),
-            owned: (1..10).filter(|_| self.owned).map(host).collect(),
+            owned: (1..10).filter(|_| self.has_service_manager).map(host).collect(),
             can_nudge: self.queue != Queue::Absent,
             quickest: Some(SignedDuration::from_millis(1)),
             replies: look.asks.iter().map(|(g, q)| self.reply(g, q)).collect(),
@@ -440,7 +449,7 @@ impl World {
                 .iter()
                 .map(|(act, _)| {
                     let is_running = self.orphans.iter().any(|(_, order)| order.act == *act);
-                    let fact = if self.blind {
+                    let fact = if self.hides_running_actions {
                         Fact::unknown("the host does not answer")
                     } else {
                         Fact::Known(is_running.then(|| "the mark".to_owned()))
@@ -491,18 +500,18 @@ impl World {
             }
             Act::Start { host, .. } => {
                 let id = self.nodes.keys().max().unwrap() + 1;
-                self.nodes.insert(id, Node { bit: false, up: true, host: host.clone() });
+                self.nodes.insert(id, Node { is_marked: false, up: true, host: host.clone() });
                 ActResult::Done(String::new())
             }
             Act::Mark { nodes } | Act::Confirm { nodes } => {
                 for n in nodes {
-                    self.nodes.get_mut(&n.0).unwrap().bit = true;
+                    self.nodes.get_mut(&n.0).unwrap().is_marked = true;
                 }
                 counts(self, nodes)
             }
             Act::Recommission { nodes } => {
                 for n in nodes {
-                    self.nodes.get_mut(&n.0).unwrap().bit = false;
+                    self.nodes.get_mut(&n.0).unwrap().is_marked = false;
                 }
                 ActResult::Done(String::new())
             }
@@ -522,7 +531,7 @@ impl World {
                 self.drained.insert(node.0);
                 ActResult::Done(String::new())
             }
-            Act::Stop { node } if self.away || self.cut.contains(&node.0) => {
+            Act::Stop { node } if self.are_hosts_unreachable || self.cut.contains(&node.0) => {
                 ActResult::Failed { kind: PortErrorKind::Unreachable, message: "no answer in time".into() }
             }
             Act::Stop { node } => {
@@ -556,6 +565,7 @@ pub(crate) fn make_plan_at(pace: Pace, world: &World, operation: Goal) -> Plan {
     make_plan_with(Options { pace, ..Options::default() }, world, operation)
 }
 
+/// Plans from the state of `world`, with a policy of short waits. Panics if the plan is refused.
 pub(crate) fn make_plan_with(options: Options, world: &World, operation: Goal) -> Plan {
     let mut policy = Policy { samples: 2, ..Policy::default() };
     policy.stall_after = SignedDuration::from_secs(60);
