@@ -396,6 +396,7 @@ impl Progress {
     }
 }
 
+/// Returns `true` if the query scans the meta ranges, which is slow in a large cluster.
 pub(super) fn scans_ranges(query: &Query) -> bool {
     matches!(query, Query::Ranges | Query::ReplicaCounts(_) | Query::RangesOn { .. })
 }

@@ -429,6 +429,7 @@ impl Ledger {
             .collect()
     }
 
+    /// Returns `true` if a suspension has changed the setting, or the plan has a step that restores it.
     fn is_changed_temporarily(&self, setting: &str) -> bool {
         self.switched_off.contains(setting)
             || self
@@ -499,6 +500,7 @@ impl Ledger {
         marks.copied().collect()
     }
 
+    /// Notes that `act` may still arrive, if it is a mark or a recommission.
     fn note_unanswered(&mut self, act: &Act) {
         self.has_unanswered_mark |= act.marks();
         self.has_unanswered_recommission |= matches!(act, Act::Recommission { .. });
@@ -608,6 +610,7 @@ impl Ledger {
     fn apply_intent(&mut self, act: &Act) {
         match act {
             Act::SetSetting { name, value, old } => self.save_setting(name, value, old.as_ref()),
+            // Outside a repair, this only records the caller's statement that the machines are gone.
             Act::MarkGone { nodes } if !self.plan.request.operation.is_repair() => self.lost.extend(nodes),
             Act::Mark { nodes } | Act::MarkGone { nodes } => {
                 self.marked.extend(nodes);

@@ -17,6 +17,7 @@ impl Retreats {
         self.is_acknowledged = false;
     }
 
+    /// Notes that the operation was resumed after it gave up, which allows one more mark.
     pub(super) fn acknowledge(&mut self) {
         self.is_acknowledged = true;
     }

@@ -34,6 +34,7 @@ impl Ledger {
         records
     }
 
+    /// Keeps a warning from its JSON in the journal, in place of any earlier one about the same node.
     pub(super) fn note_short_replica(&mut self, stored: &str) {
         if let Ok(warning) = serde_json::from_str::<Warning>(stored) {
             self.short_replicas.retain(|earlier| earlier.node != warning.node);
@@ -68,23 +69,24 @@ impl Ledger {
     fn are_joins_safe(&self) -> bool {
         let plan = &self.plan;
         let is_planned_cure =
-            !self.is_overridden() && plan.findings.iter().any(|finding| finding.check == CHECK);
+            !self.ignores_short_replicas() && plan.findings.iter().any(|finding| finding.check == CHECK);
         plan.change.add.is_empty()
             || plan.request.options.redistribution != Redistribution::Leave
             || is_planned_cure
     }
 
-    fn is_overridden(&self) -> bool {
+    fn ignores_short_replicas(&self) -> bool {
         self.goal.extra_options().short_replicas == ShortReplicas::Ignore
     }
 
     /// Returns the finding of a plan that goes ahead although it cures nothing.
     fn planned_short_replica_warning(&self) -> Option<Warning> {
-        let goes_ahead = self.goal.is_repair() || self.is_overridden();
+        let goes_ahead = self.goal.is_repair() || self.ignores_short_replicas();
         let finding = self.plan.findings.iter().find(|finding| goes_ahead && finding.check == CHECK)?;
         Some(self.short_replica_warning(&format!("the plan has found that {}", finding.message)))
     }
 
+    /// Returns the warning that new copies may lack rows too. `loss` says which rows a node lacks.
     fn short_replica_warning(&self, loss: &str) -> Warning {
         let mut text = format!(
             "{loss}; copies of its replicas lack them too, so run status --rows after this operation"
@@ -98,6 +100,7 @@ impl Ledger {
     }
 }
 
+/// Returns the warning for a node that lacks rows, and that this operation removes. `loss` says which rows.
 fn warning_during_cure(loss: &str) -> Warning {
     let text = format!(
         "{loss}; its removal cures that, so finish it: after an undo, KWDB can copy its replicas over good ones"

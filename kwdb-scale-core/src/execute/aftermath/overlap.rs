@@ -110,7 +110,8 @@ impl Ledger {
         Some(records)
     }
 
-    /// A finished operation has restored the values that it found, unless they were to stay.
+    /// Returns `true` if this operation has changed the setting, and may still rely on its value. A finished
+    /// operation has restored the values that it found, unless they were to stay.
     fn keeps_setting(&self, name: &str) -> bool {
         self.saved.contains_key(name) && !(self.is_done() && self.temporary_settings().contains_key(name))
     }

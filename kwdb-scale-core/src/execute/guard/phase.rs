@@ -141,11 +141,12 @@ impl Phase {
         Response::Nothing
     }
 
+    /// Returns the phase that follows a count of the ranges with surplus replicas.
     fn after_count(&self, count: Shrinking, at: Timestamp) -> Self {
         let left = count.ranges.len();
         match self {
-            Self::Dropping { lowest, .. } if lowest.0 <= left => {
-                Self::Dropping { ranges: count.ranges, lowest: *lowest }
+            Self::Dropping { lowest: (fewest, since), .. } if *fewest <= left => {
+                Self::Dropping { ranges: count.ranges, lowest: (*fewest, *since) }
             }
             _ if left > 0 => Self::Dropping { ranges: count.ranges, lowest: (left, at) },
             _ if !count.concerns_a_zone => Self::Proving(LivenessProof::Needless),

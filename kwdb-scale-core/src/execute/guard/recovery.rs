@@ -55,6 +55,7 @@ pub(in crate::execute) enum Recovery {
 }
 
 impl Recovering {
+    /// Notes what a poll shows, and decides whether the nodes are marked again.
     pub(super) fn decide(&mut self, health: &Health) -> Recovery {
         self.is_confirmed = health.marks == Marks::Cleared;
         let is_calm = !health.has_trouble && health.marks != Marks::Disputed;

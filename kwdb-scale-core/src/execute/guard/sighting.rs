@@ -61,7 +61,8 @@ impl Sighting {
         }
     }
 
-    /// A dead node stays marked, because otherwise nothing would repair its ranges.
+    /// Returns the leaving nodes that can be recommissioned. A dead node stays marked, because otherwise
+    /// nothing would repair its ranges.
     pub(in crate::execute) fn returnable_nodes(&self) -> Vec<NodeId> {
         self.leaving
             .iter()
@@ -91,6 +92,8 @@ pub(in crate::execute) fn find_troubles(ledger: &Ledger, call: &RollCall) -> Vec
     troubles
 }
 
+/// Returns `true` if a leaving node may have its mark now. The journal counts before the roll call, because
+/// the members see an action only after a moment.
 fn may_be_marked(ledger: &Ledger, call: &RollCall, node: NodeId, timing: Timing) -> bool {
     let has_just_acted = timing.since_action.is_some_and(|time| time < ACT_SHOWS_WITHIN);
     let is_emptying = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::AwaitEmpty { .. }));
@@ -103,8 +106,8 @@ fn may_be_marked(ledger: &Ledger, call: &RollCall, node: NodeId, timing: Timing)
     }
 }
 
-/// A miss in gossip is enough to act for a member, but not to give a leaving node up: its only peer may be
-/// the lost member.
+/// Returns `true` unless the witnesses, or without any the earlier polls, show that a leaving node is down.
+/// Only expired liveness counts for a witness: gossip also misses a live node whose only peer is lost.
 pub(in crate::execute) fn may_be_live(roster: &Roster, call: &RollCall, node: NodeId) -> bool {
     if call.count_witnesses() == 0 {
         return roster.is_leaving(node) || !roster.is_marked(node);

@@ -76,7 +76,7 @@ struct Counter<'a> {
     until: Option<Timestamp>,
     standings: BTreeMap<RangeId, Standing>,
     /// The nodes that must not be asked, according to `obs`.
-    needed: BTreeSet<NodeId>,
+    needed_for_quorum: BTreeSet<NodeId>,
     /// The nodes that were left out of a range that was compared.
     left_out: BTreeSet<NodeId>,
     last_error: String,
@@ -101,9 +101,13 @@ impl<'a> Compare<'a> {
 }
 
 /// Lists the ranges through a gateway, and compares them. Both fit into the budget.
-pub(super) async fn compare_through(ports: &Ports, gateway: &Address, budget: SignedDuration) -> Comparison {
+pub(super) async fn compare_through_gateway(
+    ports: &Ports,
+    gateway: &Address,
+    budget: SignedDuration,
+) -> Comparison {
     let until = later(ports.clock.now(), budget);
-    let Some(obs) = before(ports, until, observe_replicas(ports, gateway)).await else {
+    let Some(obs) = until_deadline(ports, until, observe_replicas(ports, gateway)).await else {
         return Comparison::not_begun("the ranges could not be listed in time");
     };
 
@@ -121,13 +125,14 @@ impl<'a> Counter<'a> {
             standings: series_ranges(obs)
                 .map(|range| (range.range_id, Standing::Skipped(Skip::NoTime)))
                 .collect(),
-            needed: needed_for_quorum(obs),
+            needed_for_quorum: needed_for_quorum(obs),
             left_out: BTreeSet::new(),
             last_error: String::new(),
             is_halted: false,
         }
     }
 
+    /// Makes the first pass over the ranges. If it cannot go on, all remaining ranges get the reason.
     async fn count_all(&mut self, on_progress: &mut (dyn FnMut(usize, usize) + Send)) {
         let order = sample_first(&self.obs);
         for (index, range) in order.iter().enumerate() {
@@ -157,7 +162,8 @@ impl<'a> Counter<'a> {
         voters(&self.obs) != earlier
     }
 
-    /// The first round follows at once, because it clears most suspects that writers have caused.
+    /// Counts the ranges with a replica that seems short again, in up to three rounds. The first round
+    /// follows at once, because it clears most suspects that writers have caused.
     async fn confirm_suspects(&mut self, control: BoxFuture<'_, Arc<dyn DecommissionControl>>) {
         let control = control.shared();
         let mut earlier_reports = BTreeMap::new();
@@ -214,7 +220,7 @@ impl<'a> Counter<'a> {
         };
 
         let until = later(self.ports.clock.now(), LEADERS_DEADLINE.saturating_mul(2));
-        let answers = before(self.ports, until, asking).await.unwrap_or_default();
+        let answers = until_deadline(self.ports, until, asking).await.unwrap_or_default();
         let mut reports = Vec::from_iter(answers.into_iter().filter_map(|answer| answer.ok()?).flatten());
 
         // The report of the newest leader replaces the others.
@@ -245,6 +251,7 @@ impl<'a> Counter<'a> {
         }
     }
 
+    /// Compares the replicas of one range.
     async fn judge(&mut self, range: RangeId) -> Standing {
         let Some(range) = self.obs.range(range).cloned() else {
             return Standing::Skipped(Skip::TooFewReplicas);
@@ -256,12 +263,13 @@ impl<'a> Counter<'a> {
         }
     }
 
+    /// Returns the replicas of a range that seem to lack rows, or the reason why it cannot be compared.
     async fn find_short_replicas(&mut self, range: &RangeRow) -> Result<Vec<ShortReplica>, Skip> {
         let mut nodes = live_voters(&self.obs, range);
         if nodes.len() < 2 {
             return Err(Skip::TooFewReplicas);
         }
-        nodes.retain(|node| !self.needed.contains(node));
+        nodes.retain(|node| !self.needed_for_quorum.contains(node));
         if nodes.len() < 2 {
             return Err(Skip::Quorum);
         }
@@ -273,14 +281,16 @@ impl<'a> Counter<'a> {
         if first.values().min() == first.values().max() {
             return Ok(Vec::new());
         }
+        // Writers can cause a difference too, so count once more.
         let second = self.count(range.range_id, &nodes).await?;
         Ok(find_short(range, &first, &second))
     }
 
+    /// Counts the rows of a range on each of `nodes`.
     async fn count(&mut self, range: RangeId, nodes: &[NodeId]) -> Result<Counts, Skip> {
         let query = Query::RowCounts { range, nodes: nodes.to_vec() };
         let fetch = async { self.ports.facts.fetch(&self.obs.gateway, &query).await };
-        let answer = match self.in_time(fetch).await.ok_or(Skip::NoTime)? {
+        let answer = match self.read_in_time(fetch).await.ok_or(Skip::NoTime)? {
             Ok(answer) => answer,
             Err(error) if error.kind() == PortErrorKind::Unsupported => return Err(Skip::Unsupported),
             Err(error) => {
@@ -294,6 +304,8 @@ impl<'a> Counter<'a> {
         nodes.iter().map(count_of).collect::<Option<_>>().ok_or(Skip::Unsupported)
     }
 
+    /// Remembers why a count failed. Halts the counting if the error is transient, or unless each node that
+    /// was `asked` still answers: a count can crash a damaged node.
     async fn note_failure(&mut self, error: &PortError, asked: &[NodeId]) {
         self.last_error = error.chain();
         self.is_halted = error.kind().is_transient();
@@ -311,27 +323,31 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// Returns `None` if no time is left to ask.
+    /// Returns whether a node answers a cheap query, or `None` if no time is left to ask.
     async fn answers(&self, node: NodeId) -> Option<bool> {
         let address = self.obs.nodes.get(&node).and_then(|node| node.sql_address.known());
         let Some(address) = address else { return Some(false) };
-        Some(self.in_time(fetch_reply(&*self.ports.facts, address, Query::Cluster)).await?.result.is_ok())
+        Some(
+            self.read_in_time(fetch_reply(&*self.ports.facts, address, Query::Cluster)).await?.result.is_ok(),
+        )
     }
 
-    /// Keeps the earlier view if no new one can be read.
+    /// Reads the nodes and the ranges again. Keeps the earlier view if no new one can be read.
     async fn observe_again(&mut self) {
-        if let Some(obs) = self.in_time(observe_replicas(self.ports, &self.obs.gateway)).await
+        if let Some(obs) = self.read_in_time(observe_replicas(self.ports, &self.obs.gateway)).await
             && obs.ranges.known().is_some()
             && obs.membership.known().is_some()
         {
-            self.needed = needed_for_quorum(&obs);
+            self.needed_for_quorum = needed_for_quorum(&obs);
             self.obs = obs;
         }
     }
 
-    async fn in_time<T>(&self, read: impl Future<Output = T>) -> Option<T> {
+    /// Awaits a read. Returns `None` if the current pass or round ends first, or, without a budget, after
+    /// [`READ_DEADLINE`].
+    async fn read_in_time<T>(&self, read: impl Future<Output = T>) -> Option<T> {
         let until = self.until.unwrap_or_else(|| later(self.ports.clock.now(), READ_DEADLINE));
-        before(self.ports, until, read).await
+        until_deadline(self.ports, until, read).await
     }
 
     fn into_comparison(self) -> Comparison {
@@ -402,7 +418,7 @@ async fn observe_replicas(ports: &Ports, gateway: &Address) -> Observation {
 }
 
 /// Awaits `work` until a deadline. Does not begin it if that has passed.
-pub(super) async fn before<T>(
+pub(super) async fn until_deadline<T>(
     ports: &Ports,
     deadline: Timestamp,
     work: impl Future<Output = T>,

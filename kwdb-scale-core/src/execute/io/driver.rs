@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use tracing::{Instrument as _, Span};
 
 use super::canceller::Canceller;
-use super::compare::{before, compare_through};
+use super::compare::{compare_through_gateway, until_deadline};
 use super::hooks::RunningHook;
 use super::inputs::{Caller, check_in_poll};
 use super::perform::{perform_act, perform_poll};
@@ -85,6 +85,7 @@ impl Driver {
         }
     }
 
+    /// Runs the machine for about `budget`. A panic of a port ends the run, and any end releases the lock.
     pub(super) fn advance(&mut self, budget: Duration) -> BoxFuture<'_, Advance> {
         Box::pin(async move {
             let advance = match AssertUnwindSafe(self.run_with_background(budget)).catch_unwind().await {
@@ -124,6 +125,7 @@ impl Driver {
         }
     }
 
+    /// Performs one output of the machine. Breaks when the run has ended, or the budget is used up.
     async fn perform(&mut self, output: Output, budget_ends: Timestamp) -> ControlFlow<Advance> {
         let is_idle =
             matches!(output, Output::Yield | Output::AwaitHook | Output::Effect(Effect::Sleep { .. }));
@@ -153,6 +155,7 @@ impl Driver {
 
             Output::StartHook(hook, node) => {
                 self.hook.start(self.hook_runner.clone(), self.machine.ledger(), hook, node);
+                // Poll the hook once, so that it begins now.
                 let _ = poll_fn(|cx| Poll::Ready(self.hook.poll(cx))).await;
             }
             Output::AwaitHook => {
@@ -160,7 +163,7 @@ impl Driver {
             }
 
             Output::Compare { gateway, budget, pause_at } => self.compare(&gateway, budget, pause_at).await,
-            Output::Listen => self.listen(),
+            Output::Listen => self.report_hook_end_and_requests(),
             Output::MakeWay => self.undo_others().await,
             Output::Yield => self.report(Input::Event(Event::Woke)),
             Output::End(end) => return ControlFlow::Break(Advance::Ended(end)),
@@ -182,6 +185,7 @@ impl Driver {
         self.listeners.retain(|listener| listener.unbounded_send(progress.clone()).is_ok());
     }
 
+    /// Returns the tracing span of the current step, which is created when the step changes.
     fn current_span(&mut self) -> Span {
         let position = self.machine.position();
         self.span.take_if(|(earlier, _)| *earlier != position);
@@ -192,7 +196,7 @@ impl Driver {
         span.clone()
     }
 
-    fn listen(&mut self) {
+    fn report_hook_end_and_requests(&mut self) {
         if let Some(result) = self.hook.take() {
             self.report(Input::HookEnded(result));
         }
@@ -207,6 +211,8 @@ impl Driver {
         }
     }
 
+    /// Waits until the records are durable or one is older than `patience`, then reports the state of the
+    /// journal and of the lease.
     async fn sync(&mut self, patience: Option<SignedDuration>) {
         self.recorder.flush_within(&*self.ports.clock, patience).await;
         self.report(Input::Journal(self.recorder.state()));
@@ -262,9 +268,9 @@ impl Driver {
     /// Compares rows, and abandons that if the caller has a request, or a pause falls due.
     async fn compare(&mut self, gateway: &Address, budget: SignedDuration, pause_at: Option<Timestamp>) {
         let comparing = async {
-            let comparing = compare_through(&self.ports, gateway, budget);
+            let comparing = compare_through_gateway(&self.ports, gateway, budget);
             match pause_at {
-                Some(pause_at) => before(&self.ports, pause_at, comparing).await,
+                Some(pause_at) => until_deadline(&self.ports, pause_at, comparing).await,
                 None => Some(comparing.await),
             }
         };
@@ -287,6 +293,7 @@ impl Driver {
         self.report(Input::Event(Event::Acted(result)));
     }
 
+    /// Undoes the operations that block this repair. A second call does nothing.
     async fn undo_others(&mut self) {
         if let Some(undo) = self.make_way.get_mut().ok().and_then(Option::take) {
             let notes = undo.await;

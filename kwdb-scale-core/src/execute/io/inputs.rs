@@ -88,6 +88,8 @@ pub(super) async fn check_in_poll(
     gather_and_check(ports, observation, Details::build(observation, replies), checks, policy, caller).await
 }
 
+/// Runs the checks that are due, and repeats them with each costly input that it then gathers. Returns the
+/// findings, including the caller's own.
 async fn gather_and_check(
     ports: &Ports,
     observation: &Observation,

@@ -46,6 +46,7 @@ pub async fn clean_certificates(
     futures_util::future::join_all(cleanups).await.into_iter().collect()
 }
 
+/// Removes the temporary files of one host's certificates, and inspects again to confirm that.
 async fn clean_host(
     certification: &Certification,
     job: &CertifyHost,

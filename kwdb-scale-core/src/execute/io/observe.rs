@@ -321,6 +321,7 @@ enum Greeting {
     Failed(PortError),
 }
 
+/// Prepares to [`greet`] the seeds in turn.
 fn greet_seeds<'a>(
     facts: &'a dyn FactSource,
     rules: &'a SeedRules,
@@ -366,6 +367,7 @@ async fn choose_primary(turns: &mut Turns<'_, Greeting>, rules: &SeedRules) -> R
     }
 }
 
+/// Sends the first queries to a seed, to learn its cluster and how fit it is as a gateway.
 async fn greet(
     facts: &dyn FactSource,
     rules: &SeedRules,
@@ -400,6 +402,7 @@ fn shows_expired(liveness: &Reply, node: NodeId) -> bool {
     rows.iter().any(|row| row.node_id == node && row.expiration.is_some_and(|end| end <= answer.server_time))
 }
 
+/// Returns through how many further gateways the membership is read.
 fn other_views_wanted(request: Option<&Request>) -> usize {
     // Ask all members when removing dead nodes, because a node counts as dead only if no member sees it live.
     // Do the same in a one-by-one replacement, where the first node to leave may be one of the gateways.
@@ -439,6 +442,7 @@ fn is_usable(rules: &SeedRules, reply: &Reply) -> bool {
     reply.result.as_ref().is_ok_and(|answer| rules.reject_other_cluster(answer).is_none())
 }
 
+/// Counts the gateways that have reported the liveness of the nodes.
 fn count_views(replies: &[Reply]) -> usize {
     replies.iter().filter(|reply| reply.query == Query::Liveness && reply.result.is_ok()).count()
 }
@@ -481,6 +485,8 @@ pub(super) async fn observe_hosts(
     }
 }
 
+/// Returns the facts of the hosts that matter to `request`, and the tested connections between the joining
+/// hosts and the members.
 async fn inspect_hosts_and_connections(
     lifecycle: &dyn NodeLifecycle,
     observation: &Observation,

@@ -55,7 +55,7 @@ pub enum ExecuteError {
         host: HostName,
     },
     /// The plan breaks the rules for plans. For example, it would stop a node before the node is empty.
-    #[error("plan {plan} breaks rules; make the plan again: {}", list(.violations))]
+    #[error("plan {plan} breaks rules; make the plan again: {}", join_violations(.violations))]
     Unsound {
         /// The plan's id.
         plan: String,
@@ -179,6 +179,7 @@ impl Operation {
         Self::resume_with(ports, Record::ResumedTo { purpose, by: by.into(), seen }).await
     }
 
+    /// Takes the lock, replays the journal, and appends `record`, which announces the resume.
     async fn resume_with(ports: Ports, record: Record) -> Result<Self, ExecuteError> {
         let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
         let plan = Ledger::replay(records.iter().map(|r| &r.record))?.plan;
@@ -312,7 +313,7 @@ impl Operation {
     }
 }
 
-fn list(violations: &[Violation]) -> String {
+fn join_violations(violations: &[Violation]) -> String {
     violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 

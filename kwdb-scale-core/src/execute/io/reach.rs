@@ -75,6 +75,7 @@ pub(super) async fn resolve_names(
     join_all(lookups).await;
 }
 
+/// Returns the DNS names that a host's node connects to and listens at.
 fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String> {
     let outgoing = connections.iter().filter(|connection| connection.from == facts.host);
     let peers: Vec<&Address> = outgoing.map(|connection| &connection.to).collect();
@@ -125,6 +126,7 @@ fn configured_addresses(entry: &InventoryHost, has_brpc: bool) -> Vec<(Service, 
     by_service(&entry.address, sql, brpc)
 }
 
+/// Pairs each address that is given with its service.
 fn by_service(rpc: &Address, sql: Option<&Address>, brpc: Option<&Address>) -> Vec<(Service, Address)> {
     let all = [(Service::Rpc, Some(rpc)), (Service::Sql, sql), (Service::Brpc, brpc)];
     all.into_iter().filter_map(|(service, address)| Some((service, address?.clone()))).collect()

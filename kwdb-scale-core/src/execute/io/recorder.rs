@@ -97,6 +97,7 @@ impl Recorder {
         if clock.now() < deadline {
             select(pin!(self.flush()), clock.await_deadline(deadline)).await;
         } else {
+            // No time is left, so drive the appends once without waiting.
             let _ = poll_fn(|cx| Poll::Ready(self.poll(cx))).await;
         }
     }

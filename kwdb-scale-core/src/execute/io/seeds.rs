@@ -49,6 +49,7 @@ impl SeedRules {
             && matches!(kind, PortErrorKind::Authentication | PortErrorKind::Denied | PortErrorKind::Config)
     }
 
+    /// Waits until the next seed is due to be asked. Without a clock, it never returns.
     async fn await_silence(&self) {
         match &self.clock {
             Some(clock) => clock.await_deadline(later(clock.now(), SILENCE)).await,

@@ -35,6 +35,7 @@ impl Answers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Forgets the answers that are older than [`ANSWER_LASTS`], and returns the others.
     fn recent(&self, now: Timestamp) -> Vec<Reply> {
         let mut answers = self.lock();
         answers.retain(|_, (arrived, _)| now.duration_since(*arrived) <= ANSWER_LASTS);
@@ -61,6 +62,7 @@ pub(super) async fn unless_emergency<T>(
     }
 }
 
+/// Keeps asking the members for liveness. Returns their replies only when the guard must act on them.
 async fn await_emergency(ports: &Ports, machine: &Machine) -> Vec<Reply> {
     sleep(ports, INTERVAL).await;
 
@@ -71,6 +73,7 @@ async fn await_emergency(ports: &Ports, machine: &Machine) -> Vec<Reply> {
 
     loop {
         if let Either::Left(_) = select(asking.as_mut(), pin!(sleep(ports, INTERVAL))).await {
+            // The asking ends only if there is no member to ask.
             return pending().await;
         }
 
@@ -128,7 +131,7 @@ pub(super) async fn recommission_through_any(
             let error = match result {
                 Ok(done) => return (Ok(done), unanswered),
                 Err(error) => {
-                    worst.take().filter(|earlier| weight(earlier) > weight(&error)).unwrap_or(error)
+                    worst.take().filter(|earlier| error_rank(earlier) > error_rank(&error)).unwrap_or(error)
                 }
             };
             if calls.is_empty() && !has_others {
@@ -146,7 +149,7 @@ pub(super) async fn recommission_through_any(
 
 /// Ranks the errors of one round. The member that is down always gives a transient one, which says the least.
 /// Rejected credentials count only if no member has given another answer, because they end the attempts.
-fn weight(error: &PortError) -> u8 {
+fn error_rank(error: &PortError) -> u8 {
     match error.kind() {
         kind if kind.is_transient() => 0,
         PortErrorKind::Authentication => 1,

@@ -16,7 +16,8 @@ use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 
-/// Returns `true` if no range depends on the run, so that it need not follow `next`.
+/// Returns `true` if the run may leave its step instead of following the verdict `next`, because no range
+/// needs the guard.
 pub(super) fn may_leave(state: &State, next: &Verdict, at: Timestamp) -> bool {
     match next {
         Verdict::Act(Act::Recommission { .. }) => false,
@@ -53,6 +54,7 @@ pub(super) fn clear_the_way(ctx: &mut Ctx<'_>, verdict: Verdict) -> Verdict {
     retreat::keep_trying(ctx, exposed)
 }
 
+/// Returns `true` if a stop, a pause or a new round of checks has to come before the mark of `nodes`.
 fn must_leave_before_marking(ctx: &Ctx<'_>, nodes: &[NodeId]) -> bool {
     let state = &*ctx.state;
     let is_asked = state.ending.halt.is_some() || state.ending.is_pausing();

@@ -39,7 +39,7 @@ impl Machine {
             return self.refuse_outdated_action();
         }
 
-        self.state.witnesses.note_question(at);
+        self.state.witnesses.note_poll_sent(at);
         self.turn = Turn::Refreshed(order);
     }
 

@@ -52,13 +52,16 @@ impl Machine {
         }
     }
 
-    /// A sleep also ends for the answer to a request, and does not begin again until a poll has taken that.
+    /// Makes the next poll during an outage of the store due at once. The answer to a move request also ends
+    /// a sleep, and would end each further one until a poll has collected it.
     fn poll_members_now(&mut self, at: Timestamp) {
         if let Some(outage) = &mut self.outage {
             outage.next_poll = at;
         }
     }
 
+    /// Keeps the results of a poll for the current step, unless the poll was made for a held action, or only
+    /// watches the members during an outage of the store.
     fn accept_poll(&mut self, at: Timestamp, mut looked: Looked) {
         looked.can_nudge &= !self.permit.is_poll_stale();
         self.nudged.append(&mut looked.nudged);
@@ -77,6 +80,8 @@ impl Machine {
         }
     }
 
+    /// Keeps the result of an action for the current step. A success that the journal has no record of ends
+    /// the run instead.
     fn accept_outcome(&mut self, result: ActResult) {
         if self.permit.are_records_durable() || matches!(result, ActResult::Failed { .. }) {
             self.answer = Some(Event::Acted(result));
@@ -90,6 +95,7 @@ impl Machine {
         }
     }
 
+    /// Passes on the `report` about the operations that were undone for this repair, and enters its step.
     fn begin_repair(&mut self, at: Timestamp, report: Vec<Progress>) {
         for progress in report {
             self.notify_now(progress);

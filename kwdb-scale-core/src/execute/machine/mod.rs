@@ -135,20 +135,23 @@ impl Machine {
         self.state.others.cede_settings(names);
     }
 
+    /// Notes the caller's statement that these machines will never come back.
     pub(super) fn state_gone(&mut self, machines: Vec<NodeRef>) {
-        self.state.gone.state(machines);
+        self.state.gone.note_statement(machines);
     }
 
     pub(super) fn ignore_streams(&mut self) {
         self.state.record(Record::StreamsIgnored, &mut self.effects);
     }
 
+    /// Turns the run into an undo, so that dead nodes can be removed.
     pub(super) fn give_way(&mut self) {
         self.state.record(Record::GaveWay, &mut self.effects);
         self.state.stage = Stage::Undo;
         self.state.ending.course = Course::GiveWay;
     }
 
+    /// Notes the operations to undo before the first step of this repair.
     pub(super) fn displace(&mut self, others: Vec<Ledger>) {
         self.state.others.displace(others);
         self.must_make_way = true;
@@ -231,6 +234,7 @@ impl Machine {
         })
     }
 
+    /// Returns whether the next work is the guard's, which needs less from the journal and the lock.
     fn urgency(&self) -> Urgency {
         match self.queued_action() {
             Some(act) => Urgency::of_action(&self.state, act),

@@ -28,6 +28,7 @@ pub(super) struct Outage {
     pub next_poll: Timestamp,
 }
 
+/// Returns `true` if the run may wait for the shared store to return, instead of stopping at `failure`.
 pub(super) fn may_wait(state: &State, failure: &Failure) -> bool {
     let delays_repair = state.is_repair() || state.ending.gives_way();
     let is_stopping = match &state.ledger.ended {
@@ -61,6 +62,7 @@ pub(super) fn find_death_or_foreign_mark(state: &State, obs: &Observation) -> Op
     })
 }
 
+/// Returns `true` if a finished step has marked the node, and this operation is not taking that back.
 fn must_be_marked(state: &State, node: NodeId) -> bool {
     let ledger = &state.ledger;
     let mut finished = ledger.plan.steps.iter().take(ledger.cursor);

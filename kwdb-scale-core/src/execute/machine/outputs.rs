@@ -15,6 +15,8 @@ use crate::journal::Act;
 use crate::util::time::later;
 
 impl Machine {
+    /// Returns the next thing for the driver to do. If the current [`Turn`] has nothing, that is to read the
+    /// journal and the lease again.
     pub(in crate::execute) fn next_output(&mut self, at: Timestamp) -> Output {
         if let Some(output) = self.without_permit.pop_front() {
             return output;
@@ -44,6 +46,7 @@ impl Machine {
         output.unwrap_or_else(|| Output::Sync { patience: self.max_wait_for_record() })
     }
 
+    /// Returns how long the driver waits for a record to be durable. `None` means without a limit.
     fn max_wait_for_record(&self) -> Option<SignedDuration> {
         if self.permit.may_repeat_append() || self.has_acted_unrecorded {
             Some(SignedDuration::ZERO)
@@ -75,7 +78,8 @@ impl Machine {
         Some(Output::Effect(Effect::Look(look)))
     }
 
-    /// Releases the next effect.
+    /// Turns the next queued effect into an output. Returns `None` for a sleep, which is kept until the
+    /// caller has been heard.
     fn release_next_effect(&mut self, at: Timestamp) -> Option<Output> {
         match self.effects.pop_front() {
             Some(Effect::Look(look)) => Some(self.release_poll(at, look)),
@@ -96,6 +100,7 @@ impl Machine {
         }
     }
 
+    /// Hands a poll to the driver. It requests no moves while the lease or the store is in doubt.
     fn release_poll(&mut self, at: Timestamp, mut look: Look) -> Output {
         // Only a repair that has passed its preflight may disturb other operations.
         if self.state.stage == Stage::Step && mem::take(&mut self.must_make_way) {
@@ -104,7 +109,7 @@ impl Machine {
         }
 
         self.permit.begin_poll();
-        self.state.witnesses.note_question(at);
+        self.state.witnesses.note_poll_sent(at);
         if self.outage.is_some() {
             self.permit.distrust_poll();
             outage::add_liveness_queries(&self.state, at, &mut look);
@@ -126,6 +131,7 @@ impl Machine {
         Output::ExtendLease(length)
     }
 
+    /// Returns `true` if an action may begin without first extending the lease of the lock.
     fn may_outlast_lease(&self, act: &Act) -> bool {
         // The guard does not wait for the lock, because a range may be about to lose its quorum.
         if Urgency::of_action(&self.state, act) == Urgency::GuardActs {
@@ -153,7 +159,8 @@ impl Machine {
         Some(Output::StartHook(hook, node))
     }
 
-    /// Tends the hooks, or else evaluates the last answer, or else waits.
+    /// Tends the hooks, or else evaluates the last answer, or else waits. Returns `None` if it has only
+    /// changed the state, and has nothing for the driver.
     fn decide(&mut self, at: Timestamp) -> Option<Output> {
         if self.is_hook_due() && !self.permit.is_lease_expired() && self.outage.is_none() {
             return self.begin_hook();
@@ -185,6 +192,7 @@ impl Machine {
         })
     }
 
+    /// Returns the output that compares the rows of time-series replicas, if that is due.
     fn due_comparison(&self, at: Timestamp) -> Option<Output> {
         let state = &self.state;
         if !state.is_comparison_due() {
@@ -207,6 +215,8 @@ impl Machine {
             && !has_unrecorded_outcome
     }
 
+    /// Passes the answer to the last effect on to the step. If that queues an action, keeps the earlier
+    /// ledger, in case the run ends before the action begins.
     fn evaluate_answer(&mut self, at: Timestamp, mut answer: Event) {
         if let Event::Looked(looked) = &mut answer {
             looked.nudged = mem::take(&mut self.nudged);
@@ -217,6 +227,7 @@ impl Machine {
         self.ledger_before_action = self.queued_action().is_some().then_some(before);
     }
 
+    /// Returns the remaining effects of a run that has ended, one at each call, and then its end.
     fn close(&mut self) -> Option<Output> {
         self.turn = Turn::Close;
         match self.effects.pop_front() {

@@ -32,7 +32,8 @@ pub(super) enum Urgency {
 }
 
 impl Urgency {
-    /// This is the rule for acting without a record.
+    /// Returns the urgency of an action. A recommission during a step is the guard's, and only that may run
+    /// without a record.
     pub(super) fn of_action(state: &State, act: &Act) -> Self {
         match act {
             Act::Recommission { .. } if state.stage == Stage::Step => Self::GuardActs,
@@ -45,6 +46,7 @@ impl Urgency {
         (self != Self::Normal).then_some(GUARD_DELAY)
     }
 
+    /// Returns `true` if work of this urgency goes on although an append has failed with `kind`.
     fn outlasts_journal_error(self, kind: PortErrorKind) -> bool {
         // Someone else has taken the lock, or has changed the journal.
         let is_conflict =
@@ -153,7 +155,8 @@ impl Permit {
         }
     }
 
-    /// Notes the state of the lease. Fails if the lock is lost, or if normal work has waited too long for it.
+    /// Notes the state of the lease: `lapses` is how often it has expired so far, or an error if it is not
+    /// held now. Fails if the lock is lost, or if normal work has waited too long for it.
     pub(super) fn check_lease(
         &mut self,
         at: Timestamp,

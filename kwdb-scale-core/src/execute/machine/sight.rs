@@ -33,7 +33,8 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
     let mut members = state.gateways(at);
     for member in state.members() {
         let is_asked = look.asks.iter().any(|(gateway, _)| *gateway == member.sql_address);
-        let is_awaited = state.late_calls.involve(member.node) && state.witnesses.is_rested(member, at);
+        let is_awaited =
+            state.late_calls.any_sent_to(member.node) && state.witnesses.is_past_backoff(member, at);
         if is_asked || is_awaited || state.witnesses.are_in_doubt() {
             members.push(member);
         }
@@ -52,8 +53,8 @@ pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) 
     state.late_calls.update(at, &call, &state.roster, state.ledger.plan.policy.act_deadline);
 
     let returned = state.witnesses.hear(call);
-    let rested = state.members().into_iter().filter(|member| returned.contains(&member.node));
-    for address in Vec::from_iter(rested.map(|member| member.sql_address.clone())) {
+    let returned_members = state.members().into_iter().filter(|member| returned.contains(&member.node));
+    for address in Vec::from_iter(returned_members.map(|member| member.sql_address.clone())) {
         state.witnesses.trust_again(&address);
     }
     returned
@@ -78,7 +79,7 @@ fn update_backoffs(state: &mut State, at: Timestamp, call: &RollCall, looked: &L
     }
 }
 
-/// Judges the last roll call.
+/// Decides whether the last roll call had enough witnesses, more members must be asked, or the run stops.
 pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
     let call = state.witnesses.roll_call();
     let has_enough = looked.replies.is_empty() || state.has_enough_witnesses();

@@ -18,6 +18,8 @@ use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
 
 impl Machine {
+    /// Continues the turn that has waited for the state of the lease. `lapses` is how often it has expired so
+    /// far, or an error if it is not held now.
     pub(super) fn accept_lease(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
         match mem::take(&mut self.turn) {
             Turn::Sync if self.has_acted_unrecorded => self.end_after_unrecorded_recommission(at, lapses),
@@ -27,6 +29,8 @@ impl Machine {
         }
     }
 
+    /// Allows the next effect, waits out an outage or ends the run, by the state of the journal and the
+    /// lease.
     fn finish_sync(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
         let urgency = self.urgency();
         match self.find_failure(at, lapses, urgency) {
@@ -62,6 +66,7 @@ impl Machine {
         failures.into_iter().min_by_key(Failure::is_store_outage)
     }
 
+    /// Begins or continues the wait for a shared store that is down. Gives up after the policy's stall time.
     fn wait_out_outage(&mut self, at: Timestamp, failure: Failure) {
         let limit = self.state.policy().stall_after;
         self.permit.distrust_poll();
@@ -107,6 +112,8 @@ impl Machine {
         }
     }
 
+    /// Handles the result of extending the lease for an action, which must not begin unless the lease
+    /// outlasts it.
     pub(super) fn accept_extension(&mut self, at: Timestamp, extension: Extension) {
         let Turn::Extend(order) = &self.turn else { return };
         let length = order.time_limit();
@@ -147,11 +154,13 @@ impl Machine {
         self.refuse_action(PortErrorKind::Unreachable, message.to_owned());
     }
 
+    /// Answers an action with a failure, without performing it.
     pub(super) fn refuse_action(&mut self, kind: PortErrorKind, message: String) {
         self.turn = Turn::Sync;
         self.answer = Some(Event::Acted(ActResult::Failed { kind, message }));
     }
 
+    /// Ends the run for a failure of the journal or the lock. An action that was only queued is not reported.
     fn fail(&mut self, failure: &Failure, evidence: Vec<String>) {
         if let Some(ledger) = self.ledger_before_action.take() {
             self.state.ledger = ledger;

@@ -97,6 +97,7 @@ impl Transition<'_> {
         }
     }
 
+    /// Handles the caller's request for an undo.
     fn undo(&mut self) {
         // A person has taken charge, so a pending shutdown counts as that person's stop.
         if let Some(halt) = &mut self.state.ending.halt {
@@ -123,6 +124,7 @@ impl Transition<'_> {
         self.begin(Stage::Undo);
     }
 
+    /// Enters a stage, announces it if it is a step of the plan, and polls.
     pub(super) fn begin(&mut self, stage: Stage) {
         self.state.enter(stage, self.at);
 
@@ -152,6 +154,7 @@ impl Transition<'_> {
         self.effects.push_back(Effect::Look(Look { asks, ..Look::default() }));
     }
 
+    /// Queues the next poll of the current stage, or ends the operation if no step is left.
     fn poll(&mut self) {
         let state = &mut *self.state;
         if state.has_ended() {
@@ -199,6 +202,8 @@ impl Transition<'_> {
         self.effects.push_back(Effect::Look(look));
     }
 
+    /// Updates the state from a poll, and follows the step's verdict unless an undo, a stop or a pause takes
+    /// its place.
     fn evaluate_poll(&mut self, looked: &Looked) {
         let earlier = self.state.witnesses.roll_call().clone();
         self.take_roll_call(looked);
@@ -206,6 +211,7 @@ impl Transition<'_> {
             self.note(text);
         }
 
+        // A poll during a rest is only a roll call. The step polls early if that shows a change.
         if let Some(rest) = self.state.schedule.end_rest() {
             let has_news =
                 self.state.witnesses.roll_call().has_changed_since(&earlier) || !looked.nudged.is_empty();
@@ -352,6 +358,7 @@ impl Transition<'_> {
         self.wait(waiting_for);
     }
 
+    /// Waits for the next poll, or stops the operation if the stage has reached its time limit.
     fn wait(&mut self, waiting_for: String) {
         let entered = self.state.timers.enter(self.at);
         let deadline = later(entered, waits::time_limit(self.state));
@@ -427,6 +434,7 @@ impl Transition<'_> {
         self.effects.push_back(Effect::Act(Box::new(order)));
     }
 
+    /// Adds the arguments that the ports need to an action. Returns `None` if no member can be its gateway.
     fn prepare_order(&mut self, act: Act) -> Option<Order> {
         let state = &mut *self.state;
         let mut gateways = state.gateways(self.at).into_iter().cloned();
@@ -459,6 +467,8 @@ impl Transition<'_> {
         self.poll();
     }
 
+    /// Counts a failed action. After a transient error or a recommission, also tells the caller, and avoids
+    /// that gateway for a while.
     fn note_failure(&mut self, kind: PortErrorKind, message: &str) {
         let state = &mut *self.state;
         let via = state.timers.note_failure(self.at);

@@ -30,7 +30,9 @@ impl Call {
 
 /// The calls that may still arrive, by the member that they were sent to.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::execute) struct LateCalls(BTreeMap<(Call, NodeId), Times>);
+pub(in crate::execute) struct LateCalls {
+    unanswered: BTreeMap<(Call, NodeId), Times>,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Times {
@@ -39,7 +41,8 @@ struct Times {
 }
 
 impl LateCalls {
-    /// The journal does not say which member a call was sent to, so a resumed run suspects each.
+    /// Returns the calls that earlier runs have left without an answer. The journal does not say which member
+    /// a call was sent to, so a resumed run suspects each.
     pub(in crate::execute) fn of_earlier_runs(ledger: &Ledger) -> Self {
         let mut calls = Vec::from_iter(ledger.pending.as_ref().and_then(Call::of));
         calls.extend(ledger.has_unanswered_mark.then_some(Call::Mark));
@@ -52,18 +55,19 @@ impl LateCalls {
         late
     }
 
+    /// Notes that `call` may still arrive at each of `members`.
     pub(in crate::execute) fn expect(&mut self, call: Call, members: impl IntoIterator<Item = NodeId>) {
         for member in members {
-            self.0.insert((call, member), Times::default());
+            self.unanswered.insert((call, member), Times::default());
         }
     }
 
-    pub(in crate::execute) fn involve(&self, member: NodeId) -> bool {
-        self.0.keys().any(|(_, via)| *via == member)
+    pub(in crate::execute) fn any_sent_to(&self, member: NodeId) -> bool {
+        self.unanswered.keys().any(|(_, via)| *via == member)
     }
 
-    pub(in crate::execute) fn include(&self, call: Call) -> bool {
-        self.0.keys().any(|(other, _)| *other == call)
+    pub(in crate::execute) fn may_arrive(&self, call: Call) -> bool {
+        self.unanswered.keys().any(|(other, _)| *other == call)
     }
 
     /// Forgets the calls whose member has been a witness for `deadline`, or is being removed.
@@ -74,7 +78,7 @@ impl LateCalls {
         roster: &Roster,
         deadline: SignedDuration,
     ) {
-        self.0.retain(|(_, member), times| {
+        self.unanswered.retain(|(_, member), times| {
             if roll_call.is_witness(*member) {
                 return at.duration_since(*times.witness_since.get_or_insert(at)) < deadline;
             }
@@ -87,7 +91,7 @@ impl LateCalls {
 
     /// Returns the members whose `call` is still awaited.
     pub(in crate::execute) fn awaited(&self, call: Call) -> Vec<NodeId> {
-        self.0.keys().filter(|(other, _)| *other == call).map(|(_, member)| *member).collect()
+        self.unanswered.keys().filter(|(other, _)| *other == call).map(|(_, member)| *member).collect()
     }
 
     /// Forgets each `call` whose member is still away after it has been awaited for `patience`. Returns those
@@ -99,15 +103,17 @@ impl LateCalls {
         patience: SignedDuration,
     ) -> Vec<NodeId> {
         let mut given_up = Vec::new();
-        for ((_, member), times) in self.0.iter_mut().filter(|((other, _), _)| *other == call) {
+        for ((_, member), times) in self.unanswered.iter_mut().filter(|((other, _), _)| *other == call) {
             let is_overdue = at.duration_since(*times.awaited_since.get_or_insert(at)) >= patience;
+            // A member that is a witness again ends the wait by itself, so keep it unless there is no time at
+            // all.
             let is_almost_over = times.witness_since.is_some() && !patience.is_zero();
             if is_overdue && !is_almost_over {
                 given_up.push(*member);
             }
         }
 
-        self.0.retain(|(other, member), _| *other != call || !given_up.contains(member));
+        self.unanswered.retain(|(other, member), _| *other != call || !given_up.contains(member));
         given_up
     }
 }

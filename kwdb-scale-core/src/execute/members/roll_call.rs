@@ -52,6 +52,7 @@ pub(in crate::execute) struct RollCall {
 }
 
 impl RollCall {
+    /// Gives each member that was asked its role. One that answers counts as cut off unless it is a witness.
     pub(in crate::execute) fn new(members: &[&Gateway], replies: &[Reply]) -> Self {
         let mut call = Self::default();
         for member in members {
@@ -150,6 +151,8 @@ pub(in crate::execute) fn asks<'a>(members: impl IntoIterator<Item = &'a Gateway
     asks
 }
 
+/// Returns the members to believe. Each sees itself live. If several do, each must also be connected, which
+/// means that it and another see each other live, and must see all connected members live.
 fn find_witnesses(views: &BTreeMap<NodeId, View>) -> Vec<NodeId> {
     let sees_live = |member: &NodeId, node: &NodeId| {
         views.get(member).and_then(|view| view.get(node)).is_some_and(|seen| seen.is_live == Some(true))
@@ -204,7 +207,7 @@ fn read_record(row: &LivenessRow, now: Timestamp) -> Seen {
 mod tests {
     use super::*;
 
-    /// Returns the roll call of members that each see the listed ones of five nodes live.
+    /// Returns a roll call in a cluster of five. Each entry is a member, and the nodes that it sees live.
     fn roll_call(views: &[(u32, &[u32])]) -> RollCall {
         let view = |live: &[u32]| {
             let seen = |node| Seen {
@@ -231,15 +234,17 @@ mod tests {
         let others = FOUR.iter().copied().map(NodeId).collect();
         let is_proven = |views| roll_call(views).proves_sole_loss(NodeId(5), &others);
 
-        assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR)]));
-        assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[])]));
-        assert!(!is_proven(&[(1, FOUR), (2, FOUR)]));
-        assert!(!is_proven(&[(1, FOUR), (2, FOUR), (3, &[1, 2, 3])]));
-        assert!(!is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[5])]));
+        // Node 5 is lost. Each entry is a member, and the nodes that it sees live.
+        assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR)]), "three of five agree");
+        assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[])]), "4 is cut off");
+        assert!(!is_proven(&[(1, FOUR), (2, FOUR)]), "two of five are no majority");
+        assert!(!is_proven(&[(1, FOUR), (2, FOUR), (3, &[1, 2, 3])]), "3 also sees 4 down");
+        assert!(!is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[5])]), "4 sees 5 live");
     }
 
     #[test]
     fn member_that_is_expired_in_its_own_answer_is_no_witness() {
+        // Each entry is a member, and the nodes that it sees live. Member 1 never sees itself.
         assert_eq!(witnesses(&[(1, &[2, 3]), (2, &[1, 2, 3]), (3, &[1, 2, 3])]), [2, 3]);
         assert_eq!(witnesses(&[(1, &[2, 3]), (2, &[2, 3])]), [2]);
         assert!(witnesses(&[(1, &[])]).is_empty());
@@ -247,16 +252,19 @@ mod tests {
 
     #[test]
     fn member_that_has_lost_touch_with_a_live_one_is_no_witness() {
+        // Each entry is a member, and the nodes that it sees live. Member 1 misses member 2.
         assert_eq!(witnesses(&[(1, &[1, 3]), (2, &[1, 2, 3]), (3, &[1, 2, 3])]), [2, 3]);
     }
 
     #[test]
     fn member_that_the_others_see_expired_is_no_witness_and_discredits_none() {
+        // Each entry is a member, and the nodes that it sees live. No other member sees member 1.
         assert_eq!(witnesses(&[(1, &[1, 2, 3]), (2, &[2, 3]), (3, &[2, 3])]), [2, 3]);
     }
 
     #[test]
     fn two_members_that_contradict_each_other_need_a_third() {
+        // Member 1 sees only itself live, and member 2 sees both.
         assert!(witnesses(&[(1, &[1]), (2, &[1, 2])]).is_empty());
     }
 }

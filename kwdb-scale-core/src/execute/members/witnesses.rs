@@ -35,7 +35,7 @@ impl Witnesses {
         &self.roll_call
     }
 
-    pub(in crate::execute) fn note_question(&mut self, at: Timestamp) {
+    pub(in crate::execute) fn note_poll_sent(&mut self, at: Timestamp) {
         self.asked_at = Some(at);
     }
 
@@ -59,6 +59,8 @@ impl Witnesses {
         returned
     }
 
+    /// Notes whether the last roll call had enough witnesses that agree, and since when they have been too
+    /// few.
     pub(in crate::execute) fn judge(&mut self, are_enough: bool, at: Timestamp) {
         self.too_few_since = (!are_enough).then(|| self.too_few_since.or(self.asked_at).unwrap_or(at));
         self.is_in_doubt = !are_enough || self.roll_call.do_witnesses_disagree();
@@ -77,15 +79,16 @@ impl Witnesses {
     pub(in crate::execute) fn rank(&self, member: &Gateway, at: Timestamp) -> (bool, bool, bool) {
         (
             self.down.contains(&member.node),
-            !self.is_rested(member, at),
+            !self.is_past_backoff(member, at),
             !self.roll_call.is_witness(member.node),
         )
     }
 
-    pub(in crate::execute) fn is_rested(&self, gateway: &Gateway, at: Timestamp) -> bool {
+    pub(in crate::execute) fn is_past_backoff(&self, gateway: &Gateway, at: Timestamp) -> bool {
         self.backoffs.get(&gateway.sql_address).is_none_or(|backoff| backoff.until <= at)
     }
 
+    /// Avoids a gateway for a while, twice as long after each further failure.
     pub(in crate::execute) fn back_off(&mut self, address: Address, at: Timestamp) {
         let previous = self.backoffs.get(&address);
         let length = previous.map_or(FIRST_BACKOFF, |previous| (previous.length * 2).min(LONGEST_BACKOFF));

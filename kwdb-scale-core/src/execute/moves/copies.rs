@@ -22,7 +22,7 @@ struct Copy {
     to: Option<StoreId>,
     last_to: StoreId,
     seen: Timestamp,
-    given_up: u32,
+    failures: u32,
 }
 
 /// Copies of the ranges that are left to move.
@@ -52,14 +52,14 @@ impl Copies {
 
             let copy = match (before.get(&range.range_id).copied(), learner) {
                 (None, None) => continue,
-                (None, Some(to)) => Copy { to: learner, last_to: to, seen: at, given_up: 0 },
+                (None, Some(to)) => Copy { to: learner, last_to: to, seen: at, failures: 0 },
                 (Some(mut copy), _) => {
                     let has_ended = copy.to.is_some() && copy.to != learner;
                     if has_ended && range.replicas.contains(&copy.last_to) {
                         self.has_succeeded = true;
-                        copy.given_up = 0;
+                        copy.failures = 0;
                     } else if has_ended {
-                        copy.given_up += 1;
+                        copy.failures += 1;
                     }
 
                     copy.to = learner;
@@ -80,9 +80,10 @@ impl Copies {
         self.update(at, some);
         self.is_idle_series = false;
 
+        // A range that is not listed has no learner, so a copy that it had counts as failed.
         for (range, copy) in before {
-            let given_up = copy.given_up + u32::from(copy.to.is_some());
-            self.by_range.entry(range).or_insert(Copy { to: None, given_up, ..copy });
+            let failures = copy.failures + u32::from(copy.to.is_some());
+            self.by_range.entry(range).or_insert(Copy { to: None, failures, ..copy });
         }
     }
 
@@ -93,13 +94,13 @@ impl Copies {
 
     /// Returns a range whose copy has failed, and the receiving store.
     pub(in crate::execute) fn failed(&self) -> Option<(RangeId, StoreId)> {
-        let (range, copy) = self.by_range.iter().find(|(_, copy)| copy.given_up > 0)?;
+        let (range, copy) = self.by_range.iter().find(|(_, copy)| copy.failures > 0)?;
         Some((*range, copy.last_to))
     }
 
     /// Returns the total number of failed copies.
     pub(in crate::execute) fn failures(&self) -> u32 {
-        self.by_range.values().map(|copy| copy.given_up).sum()
+        self.by_range.values().map(|copy| copy.failures).sum()
     }
 
     /// Returns `true` if so many copies have failed that further ones will probably fail too.
@@ -110,19 +111,19 @@ impl Copies {
     /// Returns the last time at which a copy was seen that may still succeed.
     pub(in crate::execute) fn last_good(&self) -> Option<Timestamp> {
         let keep_failing = self.keep_failing();
-        let is_good = |copy: &&Copy| copy.given_up < TRIES && (copy.to.is_some() || !keep_failing);
+        let is_good = |copy: &&Copy| copy.failures < TRIES && (copy.to.is_some() || !keep_failing);
         self.by_range.values().filter(is_good).map(|copy| copy.seen).max()
     }
 
     /// Returns a range that is being copied now, and the receiving store.
     pub(in crate::execute) fn under_way(&self) -> Option<(RangeId, StoreId)> {
-        let good = self.by_range.iter().filter(|(_, copy)| copy.given_up < TRIES);
+        let good = self.by_range.iter().filter(|(_, copy)| copy.failures < TRIES);
         good.filter_map(|(range, copy)| Some((*range, copy.to?))).next()
     }
 
     /// Returns `true` if only time-series ranges are left and none is being copied. If that lasts,
     /// they cannot be requested, and wait for KWDB's scanner.
-    pub(in crate::execute) fn wait_for_scanner(&self) -> bool {
+    pub(in crate::execute) fn are_left_to_scanner(&self) -> bool {
         self.is_idle_series
     }
 
@@ -130,8 +131,8 @@ impl Copies {
     /// unless copies [keep failing](Self::keep_failing).
     pub(in crate::execute) fn failing(&self) -> impl Iterator<Item = (RangeId, u32, StoreId)> + '_ {
         let keep_failing = self.keep_failing();
-        let failing = self.by_range.iter().filter(move |(_, copy)| keep_failing && copy.given_up > 0);
-        failing.map(|(range, copy)| (*range, copy.given_up, copy.last_to))
+        let failing = self.by_range.iter().filter(move |(_, copy)| keep_failing && copy.failures > 0);
+        failing.map(|(range, copy)| (*range, copy.failures, copy.last_to))
     }
 }
 
@@ -139,10 +140,11 @@ impl Copies {
 mod tests {
     use super::*;
 
-    fn t(seconds: i64) -> Timestamp {
+    fn at_second(seconds: i64) -> Timestamp {
         Timestamp::from_second(seconds).unwrap()
     }
 
+    /// Returns time-series range 7, with replicas on these stores, and perhaps a learner on another.
     fn range(replicas: &[u32], learner: Option<u32>) -> RangeRow {
         RangeRow {
             range_id: RangeId(7),
@@ -157,13 +159,14 @@ mod tests {
         }
     }
 
+    /// Range 7 has replicas on stores 1, 2 and 5, and a learner on store 3 for 100 seconds.
     #[test]
     fn a_lasting_learner_counts_as_progress() {
         let mut copies = Copies::default();
         for at in 0..100 {
-            copies.update(t(at), [&range(&[1, 2, 5], Some(3))]);
+            copies.update(at_second(at), [&range(&[1, 2, 5], Some(3))]);
         }
-        assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(99)), 0));
+        assert_eq!((copies.last_good(), copies.failing().count()), (Some(at_second(99)), 0));
         assert_eq!(copies.under_way(), Some((RangeId(7), StoreId(3))));
     }
 
@@ -176,7 +179,7 @@ mod tests {
         for stores in [retries_after_a_pause, alternating_stores] {
             let mut copies = Copies::default();
             for (at, learner) in (0..).zip(stores) {
-                copies.update(t(at), [&range(&[1, 2, 5], learner)]);
+                copies.update(at_second(at), [&range(&[1, 2, 5], learner)]);
             }
 
             assert_eq!(copies.last_good(), None, "{copies:?}");
@@ -185,7 +188,7 @@ mod tests {
             assert!(failures >= 3, "{copies:?}");
 
             // A further attempt does not count as progress either.
-            copies.update(t(10), [&range(&[1, 2, 5], Some(3))]);
+            copies.update(at_second(10), [&range(&[1, 2, 5], Some(3))]);
             assert_eq!((copies.last_good(), copies.under_way()), (None, None));
         }
     }
@@ -203,19 +206,19 @@ mod tests {
 
         // The copies of ranges 1 and 2 end without a new replica. Two failures are tolerated.
         for (at, copied) in (0..).zip([1, no_range, 2, no_range]) {
-            copies.update(t(at), &ranges_while_copying(copied));
+            copies.update(at_second(at), &ranges_while_copying(copied));
         }
-        assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(2)), 0));
+        assert_eq!((copies.last_good(), copies.failing().count()), (Some(at_second(2)), 0));
 
         // With the third failure, all three ranges count as failing.
         for (at, copied) in (4..).zip([3, no_range]) {
-            copies.update(t(at), &ranges_while_copying(copied));
+            copies.update(at_second(at), &ranges_while_copying(copied));
         }
         assert_eq!((copies.last_good(), copies.failing().count()), (None, 3));
 
         // The first copy of another range still counts as progress.
-        copies.update(t(6), &ranges_while_copying(4));
-        assert_eq!(copies.last_good(), Some(t(6)), "it may be a large one that comes to its end");
+        copies.update(at_second(6), &ranges_while_copying(4));
+        assert_eq!(copies.last_good(), Some(at_second(6)), "it may be a large one that comes to its end");
     }
 
     #[test]
@@ -223,14 +226,14 @@ mod tests {
         let mut copies = Copies::default();
 
         // Stores 3 and 4 each get a learner, which is a replica one second later.
-        copies.update(t(0), [&range(&[1, 2, 5], Some(3))]);
-        copies.update(t(1), [&range(&[1, 2, 5, 3], Some(4))]);
-        copies.update(t(2), [&range(&[1, 2, 5, 3, 4], None)]);
-        assert_eq!((copies.last_good(), copies.failing().count()), (Some(t(1)), 0));
-        assert!(copies.wait_for_scanner());
+        copies.update(at_second(0), [&range(&[1, 2, 5], Some(3))]);
+        copies.update(at_second(1), [&range(&[1, 2, 5, 3], Some(4))]);
+        copies.update(at_second(2), [&range(&[1, 2, 5, 3, 4], None)]);
+        assert_eq!((copies.last_good(), copies.failing().count()), (Some(at_second(1)), 0));
+        assert!(copies.are_left_to_scanner());
 
         // No range is left to watch.
-        copies.update(t(3), []);
-        assert!(copies.last_good().is_none() && !copies.wait_for_scanner());
+        copies.update(at_second(3), []);
+        assert!(copies.last_good().is_none() && !copies.are_left_to_scanner());
     }
 }

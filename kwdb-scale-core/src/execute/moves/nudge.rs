@@ -179,7 +179,9 @@ impl Nudges {
         self.schedule_list(sender, is_held, has_moved);
     }
 
-    /// Sets the time of the next list, and asks for a poll at that time if requests depend on it.
+    /// Sets the time of the next list, and asks for a poll at that time if requests depend on it. `is_held`
+    /// means that no request may be sent now, and `has_moved` that the count has changed or a request was
+    /// answered.
     fn schedule_list(&mut self, sender: &mut Sender<'_>, is_held: bool, has_moved: bool) {
         let Some((listed, took)) = self.listed else { return };
         let is_needed = !is_held && (self.requests_small || self.has_large);
@@ -293,6 +295,8 @@ impl Nudges {
         self.leases.get(&range).is_some_and(|(_, since)| at.duration_since(*since) >= LEASE_SETTLES_AFTER)
     }
 
+    /// Requests as many of the listed small ranges as the limits on concurrent and on unanswered requests
+    /// allow.
     fn send_small(&mut self, sender: &mut Sender<'_>) {
         let requests = &sender.requests;
         let working = requests.open().filter(|(range, since)| {

@@ -60,8 +60,8 @@ fn switches_allow(obs: &Observation, gone: &[NodeId], row: &MoveRow) -> bool {
         || holders.iter().any(|node| node.decommissioning == Fact::Known(true) || gone.contains(&node.id))
 }
 
-/// Tests the disk of a store. A separate time-series disk is tested by the plan, because KWDB does not report
-/// it.
+/// Returns `true` if a store's disk is known to have room for the range. A separate time-series disk is
+/// tested by the plan, because KWDB does not report it.
 fn has_room(store: &Store, row: &MoveRow) -> bool {
     Disk::from_store(&store.status, None)
         .zip(row.bytes)

@@ -29,18 +29,22 @@ const SCAN_ROUND: f64 = 600.0;
 
 /// The speed of copies, in bytes a second.
 #[derive(Clone, Copy)]
-pub(in crate::execute) struct Speed(u64);
+pub(in crate::execute) struct Speed {
+    bytes_per_second: u64,
+}
 
 impl Speed {
     /// Returns KWDB's limit for the copies that balance ranges onto `filling`, or for all others if that is
     /// empty.
     pub(in crate::execute) fn from_settings(obs: &Observation, filling: &[StoreId]) -> Self {
-        Self(obs.rate(if filling.is_empty() { RECOVERY_RATE } else { REBALANCE_RATE }))
+        let setting = if filling.is_empty() { RECOVERY_RATE } else { REBALANCE_RATE };
+        Self { bytes_per_second: obs.rate(setting) }
     }
 
     /// Returns the seconds that a copy takes. A range of unknown size counts as large.
     fn seconds(self, row: &MoveRow) -> f64 {
-        let speed = if row.range.is_series() { SERIES_SPEED } else { self.0.clamp(1, MAX_COPY_SPEED) };
+        let speed =
+            if row.range.is_series() { SERIES_SPEED } else { self.bytes_per_second.clamp(1, MAX_COPY_SPEED) };
         row.bytes.map_or(LARGE_COPY_SECONDS, |bytes| bytes as f64 / speed as f64)
     }
 

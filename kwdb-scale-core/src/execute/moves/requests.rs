@@ -133,6 +133,7 @@ impl Requests {
         looked.can_nudge && !self.is_off
     }
 
+    /// Keeps a range from being requested before `until`.
     pub(in crate::execute) fn rest(&mut self, range: RangeId, until: Timestamp) {
         self.resting.entry(range).and_modify(|rest| *rest = until.max(*rest)).or_insert(until);
     }
@@ -151,6 +152,7 @@ impl Requests {
         self.open.iter().map(|(range, open)| (*range, open.since))
     }
 
+    /// Returns `true` if the next poll has requests to send or to cancel.
     pub(in crate::execute) fn has_due(&self) -> bool {
         !self.due.is_empty() || !self.lost.is_empty()
     }

@@ -101,6 +101,7 @@ impl Sleepers {
     }
 }
 
+/// Returns the lease holders that a poll has found with [`Query::Touch`], which wakes idle ranges.
 fn touched_leases(looked: &Looked) -> &[LeaseRow] {
     let reply = looked.replies.iter().find(|reply| matches!(reply.query, Query::Touch { .. }));
     match reply.and_then(|reply| reply.result.as_ref().ok()).map(|answer| &answer.rows) {
@@ -109,6 +110,7 @@ fn touched_leases(looked: &Looked) -> &[LeaseRow] {
     }
 }
 
+/// Returns the query that wakes the ranges of `list`, if that is a query for lease holders.
 fn touch_for_list(list: &Query) -> Option<Query> {
     match list {
         Query::Moves { stores, ranges, .. } => {

@@ -111,11 +111,12 @@ impl DrainWatch {
     /// Returns the replicas moved per minute over the last [`FADING_WINDOW`], or `None` if the history is
     /// shorter.
     fn recent_rate(&self, at: Timestamp) -> Option<f64> {
-        let (t0, n0) = self.history.iter().rev().find(|(t, _)| at.duration_since(*t) >= FADING_WINDOW)?;
-        let (t1, n1) = self.history.back()?;
+        let (start, left_at_start) =
+            self.history.iter().rev().find(|(t, _)| at.duration_since(*t) >= FADING_WINDOW)?;
+        let (end, left_at_end) = self.history.back()?;
         #[allow(clippy::cast_precision_loss)]
-        let moved = n0.saturating_sub(*n1) as f64;
-        let minutes = t1.duration_since(*t0).as_secs_f64() / 60.0;
+        let moved = left_at_start.saturating_sub(*left_at_end) as f64;
+        let minutes = end.duration_since(*start).as_secs_f64() / 60.0;
         (minutes > 0.0).then(|| moved / minutes)
     }
 
@@ -134,13 +135,13 @@ impl DrainWatch {
     /// between the last two counts would move them all within twice `pause`.
     pub(in crate::execute) fn ends_soon(&self, pause: SignedDuration) -> bool {
         let mut counts = self.history.iter().rev();
-        let Some((t1, left)) = counts.next() else { return false };
-        let soon = counts.next().is_some_and(|(t0, before)| {
+        let Some((end, left)) = counts.next() else { return false };
+        let soon = counts.next().is_some_and(|(start, before)| {
             #[allow(clippy::cast_precision_loss)]
             let moved = before.saturating_sub(*left) as f64;
             #[allow(clippy::cast_precision_loss)]
             let left = *left as f64;
-            moved * pause.as_secs_f64() * 2.0 >= left * t1.duration_since(*t0).as_secs_f64()
+            moved * pause.as_secs_f64() * 2.0 >= left * end.duration_since(*start).as_secs_f64()
         });
         *left <= LAST_REPLICAS || soon
     }
@@ -220,11 +221,11 @@ impl DrainWatch {
 
     /// Returns the recent rate in replicas a minute, and an estimate of the time left.
     pub(in crate::execute) fn rate_and_eta(&self) -> (f64, Option<SignedDuration>) {
-        let Some((t0, n0)) = self.history.front() else { return (0.0, None) };
-        let Some((t1, n1)) = self.history.back() else { return (0.0, None) };
+        let Some((start, left_at_start)) = self.history.front() else { return (0.0, None) };
+        let Some((end, left_at_end)) = self.history.back() else { return (0.0, None) };
 
-        let minutes = t1.duration_since(*t0).as_secs_f64() / 60.0;
-        let moved = n0.saturating_sub(*n1);
+        let minutes = end.duration_since(*start).as_secs_f64() / 60.0;
+        let moved = left_at_start.saturating_sub(*left_at_end);
         if moved == 0 || minutes <= 0.0 {
             return (0.0, None);
         }
@@ -232,7 +233,7 @@ impl DrainWatch {
         #[allow(clippy::cast_precision_loss)]
         let rate = moved as f64 / minutes;
         #[allow(clippy::cast_precision_loss)]
-        let left = SignedDuration::try_from_secs_f64(*n1 as f64 / rate * 60.0).ok();
+        let left = SignedDuration::try_from_secs_f64(*left_at_end as f64 / rate * 60.0).ok();
         (rate, left.max(self.time_for_bytes()))
     }
 }
@@ -248,20 +249,20 @@ mod tests {
     #[test]
     fn total_is_the_highest_replica_count_so_far() {
         let mut watch = DrainWatch::default();
-        for (second, left, of) in [(0, 308, 308), (2, 372, 372), (4, 100, 372)] {
+        for (second, left, highest) in [(0, 308, 308), (2, 372, 372), (4, 100, 372)] {
             watch.record_count(t(second), left);
-            assert_eq!(watch.highest_count(), of);
+            assert_eq!(watch.highest_count(), highest);
         }
     }
 
     #[test]
     fn samples_are_spaced_by_the_servers_clock() {
-        let mut s = Samples::default();
-        assert_eq!(s.add(t(0), SignedDuration::from_secs(5)), 1);
-        assert_eq!(s.add(t(4), SignedDuration::from_secs(5)), 1);
-        assert_eq!(s.add(t(5), SignedDuration::from_secs(5)), 2);
-        s.reset();
-        assert_eq!(s.add(t(6), SignedDuration::from_secs(5)), 1);
+        let mut samples = Samples::default();
+        assert_eq!(samples.add(t(0), SignedDuration::from_secs(5)), 1);
+        assert_eq!(samples.add(t(4), SignedDuration::from_secs(5)), 1);
+        assert_eq!(samples.add(t(5), SignedDuration::from_secs(5)), 2);
+        samples.reset();
+        assert_eq!(samples.add(t(6), SignedDuration::from_secs(5)), 1);
     }
 
     #[test]
@@ -345,9 +346,9 @@ mod tests {
 
     #[test]
     fn next_scan_is_due_only_after_the_pause() {
-        let mut d = DrainWatch::default();
-        assert!(d.scan_due(t(0)));
-        d.record_scan(t(0), SignedDuration::from_secs(9));
-        assert!(!d.scan_due(t(8)) && d.scan_due(t(9)));
+        let mut watch = DrainWatch::default();
+        assert!(watch.scan_due(t(0)));
+        watch.record_scan(t(0), SignedDuration::from_secs(9));
+        assert!(!watch.scan_due(t(8)) && watch.scan_due(t(9)));
     }
 }

@@ -67,6 +67,7 @@ impl Ledger {
         lines
     }
 
+    /// Describes the state in which a stop for `reason` leaves a node that the operation may have marked.
     fn describe_marked_node(&self, node: NodeId, reason: StopReason) -> String {
         let name = name(self, node);
         let step = self.plan.steps.get(self.cursor);
@@ -102,6 +103,7 @@ impl Ledger {
         }
     }
 
+    /// Returns `true` if the node's mark has had no answer, or its recommission was requested.
     fn is_mark_in_doubt(&self, node: NodeId) -> bool {
         let is_being_cleared =
             |act: &Act| matches!(act, Act::Recommission { nodes } if nodes.contains(&node));

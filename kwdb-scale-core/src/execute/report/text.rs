@@ -141,12 +141,12 @@ mod tests {
 
     #[test]
     fn clear_action_lists_each_directory() {
-        let of = |path: &str, aside: Option<&str>| crate::plan::OldDirectory {
+        let directory = |path: &str, aside: Option<&str>| crate::plan::OldDirectory {
             path: path.to_owned(),
             aside: aside.map(str::to_owned),
             entries: Vec::new(),
         };
-        let directories = vec![of("/d/a", Some("/d/a.node-5")), of("/d/b", None)];
+        let directories = vec![directory("/d/a", Some("/d/a.node-5")), directory("/d/b", None)];
         let clear = Act::ClearData { host: HostName::new("n5"), directories };
         assert_eq!(
             super::describe_action(&clear),
@@ -156,9 +156,16 @@ mod tests {
 
     #[test]
     fn an_estimate_is_shown_only_when_there_is_one() {
-        assert_eq!(describe_replicas(5, 9, 0.0, None), "5 of 9 replicas left");
+        let left = 5;
+        let total = 9;
+        let per_minute = 12.4;
+
+        assert_eq!(describe_replicas(left, total, 0.0, None), "5 of 9 replicas left");
         let eta = Some(SignedDuration::from_secs(118));
-        assert_eq!(describe_replicas(5, 9, 12.4, eta), "5 of 9 replicas left, 12 a minute, about 2 min");
-        assert_eq!(describe_replicas(0, 9, 12.4, eta), "0 of 9 replicas left");
+        assert_eq!(
+            describe_replicas(left, total, per_minute, eta),
+            "5 of 9 replicas left, 12 a minute, about 2 min"
+        );
+        assert_eq!(describe_replicas(0, total, per_minute, eta), "0 of 9 replicas left");
     }
 }

@@ -23,10 +23,12 @@ impl Clearance {
         self.is_rechecked = false;
     }
 
+    /// Notes that the checks have passed for a cluster with these members.
     pub(in crate::execute) fn pass_with(&mut self, members: BTreeSet<NodeId>) {
         self.members = Some(members);
     }
 
+    /// Notes a node that this operation has added, so that it does not count as a change of the members.
     pub(in crate::execute) fn add_member(&mut self, node: NodeId) {
         if let Some(members) = &mut self.members {
             members.insert(node);
@@ -41,6 +43,8 @@ impl Clearance {
         self.is_rechecked = false;
     }
 
+    /// Returns `true` if the checks must run again before a mark: the members have changed since they passed,
+    /// or the operation was interrupted.
     pub(in crate::execute) fn is_recheck_due(&self, members: &BTreeSet<NodeId>) -> bool {
         self.members.as_ref().is_some_and(|checked| checked != members)
             || (self.has_gap && !self.is_rechecked)

@@ -26,6 +26,7 @@ pub(in crate::execute) struct Comparisons {
 }
 
 impl Comparisons {
+    /// Asks for a comparison if the operation is resumed between its preflight and its final verification.
     pub(in crate::execute) fn at_resume(ledger: &Ledger) -> Self {
         let is_at_end = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::Verify { .. }) | None);
         Self { wanted: (ledger.admitted && !is_at_end).then_some(Occasion::Midway), ..Self::default() }
@@ -52,6 +53,7 @@ impl Comparisons {
         }
     }
 
+    /// Returns the occasion that waits for a comparison, unless there is nothing to compare.
     pub(in crate::execute) fn wanted(&self) -> Option<Occasion> {
         if self.is_needless || !self.has_series {
             return None;
@@ -59,6 +61,7 @@ impl Comparisons {
         self.wanted
     }
 
+    /// Keeps a comparison as the result for the occasion that has asked for it.
     pub(in crate::execute) fn finish(&mut self, comparison: Comparison) {
         self.last = self.wanted.take().map(|occasion| (occasion, comparison));
     }

@@ -18,7 +18,8 @@ pub(in crate::execute) struct HookQueue {
 }
 
 impl HookQueue {
-    /// A repair does not wait for its hooks, so a finished step may have an unfinished hook.
+    /// Returns the queue of a resumed repair, with the hooks to repeat. A repair does not wait for its hooks,
+    /// so a finished step may have an unfinished hook.
     pub(super) fn of_repair(ledger: &Ledger) -> Self {
         let unfinished = ledger.hooks.iter().filter(|run| run.result.is_none());
         Self { interrupted: unfinished.map(|run| (run.hook, run.node)).collect(), ..Self::default() }
@@ -58,6 +59,7 @@ impl HookQueue {
         self.interrupted.front().copied()
     }
 
+    /// Notes that the first interrupted hook has been started again, or skipped.
     pub(in crate::execute) fn note_repeated(&mut self) {
         self.interrupted.pop_front();
     }

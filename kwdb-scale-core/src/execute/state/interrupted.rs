@@ -16,6 +16,7 @@ impl Interrupted {
         self.absent.clear();
     }
 
+    /// Forgets every sign that `act` has ended.
     pub(in crate::execute) fn note_running(&mut self, act: &Act) {
         self.absent.retain(|(other, _)| other != act);
         self.over.retain(|(other, _)| other != act);
@@ -30,6 +31,8 @@ impl Interrupted {
         false
     }
 
+    /// Notes that `act` has ended. `why_unseen` is the error if that could not be checked, and is only
+    /// assumed.
     pub(in crate::execute) fn presume_over(&mut self, act: Act, why_unseen: Option<String>) {
         self.over.push((act, why_unseen));
     }

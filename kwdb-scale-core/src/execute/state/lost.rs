@@ -21,7 +21,7 @@ pub(in crate::execute) struct GoneMachines {
 }
 
 impl GoneMachines {
-    pub(in crate::execute) fn state(&mut self, machines: Vec<NodeRef>) {
+    pub(in crate::execute) fn note_statement(&mut self, machines: Vec<NodeRef>) {
         self.stated.extend(machines);
     }
 

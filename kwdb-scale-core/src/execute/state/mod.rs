@@ -218,11 +218,12 @@ impl State {
             && !self.members().is_empty()
             && matches!(self.stage, Stage::Preflight | Stage::Step)
             && !self.is_guarding()
-            && !ahead.any(|step| self.is_awaited_by_ranges(step))
+            && !ahead.any(|step| self.is_urgent_mark(step))
     }
 
-    /// Returns `true` for the step after which a repair has set its mark, or a take-over has its guard.
-    fn is_awaited_by_ranges(&self, step: &Step) -> bool {
+    /// Returns `true` for a step that ranges are waiting for: the mark of a repair, or the one with which a
+    /// take-over begins to guard them.
+    fn is_urgent_mark(&self, step: &Step) -> bool {
         match step {
             Step::MarkGone { .. } => true,
             Step::Mark { .. } => self.ledger.goal.takes_over(),
@@ -272,8 +273,8 @@ impl State {
     }
 
     /// Returns every gateway that has not failed recently.
-    pub(super) fn rested_gateways(&self, at: Timestamp) -> impl Iterator<Item = &Gateway> {
-        self.members().into_iter().filter(move |gateway| self.witnesses.is_rested(gateway, at))
+    pub(super) fn gateways_past_backoff(&self, at: Timestamp) -> impl Iterator<Item = &Gateway> {
+        self.members().into_iter().filter(move |gateway| self.witnesses.is_past_backoff(gateway, at))
     }
 
     /// Returns the number of members that must agree: two, or one if only one remains.
@@ -304,6 +305,7 @@ impl State {
         self.ledger.plan.steps.get(self.ledger.cursor)
     }
 
+    /// Returns what the ports need to stop a leaving node, or to look for its process.
     pub(super) fn stop_target(&self, node: NodeId, at: Timestamp) -> Option<StopNode> {
         let leaving = self.ledger.plan.leaving(node)?;
         Some(StopNode {
@@ -315,6 +317,7 @@ impl State {
         })
     }
 
+    /// Begins a stage or the next step, and resets the state that belongs to the previous one.
     pub(super) fn enter(&mut self, stage: Stage, at: Timestamp) {
         self.stage = stage;
         self.work = stage.initial_work(&self.ledger);
@@ -330,6 +333,7 @@ impl State {
         self.notes.change_wait_reason(None);
     }
 
+    /// Applies a record to the ledger and the guard, and queues it for the journal.
     pub(super) fn record(&mut self, record: Record, effects: &mut VecDeque<Effect>) {
         // The state machine produces its records in order, so only a bug can make this fail. Stop the
         // operation in that case.

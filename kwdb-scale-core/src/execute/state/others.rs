@@ -25,6 +25,8 @@ impl OtherOperations {
         &self.displaced
     }
 
+    /// Prepares the records with which `repair` takes `server.time_until_store_dead` over from a displaced
+    /// repair.
     pub(in crate::execute) fn bequeath_to(&mut self, repair: &Ledger, observation: &Observation) {
         let records = self.displaced.iter().find_map(|older| repair.inherit_dead_time(older, observation));
         self.inheritance = records.unwrap_or_default();
@@ -38,7 +40,8 @@ impl OtherOperations {
         self.ceded.extend(names);
     }
 
-    pub(in crate::execute) fn own_setting(&self, name: &str) -> bool {
+    /// Returns `true` if an undo must leave this setting to a newer operation.
+    pub(in crate::execute) fn is_setting_ceded(&self, name: &str) -> bool {
         self.ceded.contains(name)
     }
 }

@@ -7,7 +7,9 @@ use jiff::{SignedDuration, Timestamp};
 use crate::topology::NodeId;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::execute) struct Restarts(BTreeMap<NodeId, LastStart>);
+pub(in crate::execute) struct Restarts {
+    last_starts: BTreeMap<NodeId, LastStart>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct LastStart {
@@ -27,7 +29,7 @@ impl Restarts {
         at: Timestamp,
         has_run_before: bool,
     ) -> bool {
-        let last = self.0.entry(node).or_insert(LastStart { at, is_restart: has_run_before });
+        let last = self.last_starts.entry(node).or_insert(LastStart { at, is_restart: has_run_before });
         let is_new = at > last.at;
         if is_new {
             *last = LastStart { at, is_restart: true };
@@ -37,8 +39,10 @@ impl Restarts {
 
     /// Returns the nodes that have restarted less than `period` before `now`, by the cluster's clock.
     pub(in crate::execute) fn within(&self, period: SignedDuration, now: Timestamp) -> Vec<NodeId> {
-        let recent =
-            self.0.iter().filter(|(_, last)| last.is_restart && now.duration_since(last.at) < period);
+        let recent = self
+            .last_starts
+            .iter()
+            .filter(|(_, last)| last.is_restart && now.duration_since(last.at) < period);
         recent.map(|(node, _)| *node).collect()
     }
 }

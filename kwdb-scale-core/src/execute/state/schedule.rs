@@ -41,6 +41,7 @@ impl Schedule {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
+    /// Returns the time by which the step wants its next poll, if it has named one.
     pub(in crate::execute) fn wake(&self) -> Option<Timestamp> {
         self.wake
     }
@@ -53,6 +54,7 @@ impl Schedule {
         self.rest.take()
     }
 
+    /// Returns `true` if it is time to ask the members for liveness, but not yet for the step's own poll.
     pub(in crate::execute) fn is_only_roll_call_due(&self, at: Timestamp) -> bool {
         self.rest.as_ref().is_some_and(|rest| (rest.next_roll_call..rest.until).contains(&at))
     }

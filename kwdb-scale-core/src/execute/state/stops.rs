@@ -46,8 +46,8 @@ impl Stops {
         self.down.get(&node)
     }
 
-    /// Makes the next poll inspect the host of a stopped node. Returns `false` instead if this poll has done
-    /// so.
+    /// Makes the next poll inspect the host of a stopped node, and returns `true`. The second call for that
+    /// host, which follows that poll, clears the request and returns `false`.
     pub(in crate::execute) fn request_inspection(&mut self, host: &HostName) -> bool {
         self.to_inspect = (self.to_inspect.as_ref() != Some(host)).then(|| host.clone());
         self.to_inspect.is_some()

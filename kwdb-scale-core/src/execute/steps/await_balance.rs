@@ -69,6 +69,7 @@ struct Count {
     leases: u64,
 }
 
+/// Requests moves to the new nodes, and waits until the spread is even or has settled.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let has_ranges = std::mem::take(&mut work.lists_ranges)
         || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
@@ -240,8 +241,8 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let levels =
         counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
     let are_leases_even =
-        within(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASE_TOLERANCE, f64::ceil);
-    let even = are_leases_even && within(levels.clone(), threshold, RANGE_TOLERANCE, f64::floor);
+        are_near_mean(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASE_TOLERANCE, f64::ceil);
+    let even = are_leases_even && are_near_mean(levels.clone(), threshold, RANGE_TOLERANCE, f64::floor);
 
     if !even {
         work.samples.reset();
@@ -412,7 +413,7 @@ fn mean(values: impl Iterator<Item = u64> + Clone) -> f64 {
 /// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one with `round`: down for
 /// ranges, and up for leases.
 #[allow(clippy::cast_precision_loss)]
-fn within(
+fn are_near_mean(
     values: impl Iterator<Item = u64> + Clone,
     threshold: f64,
     least: f64,
@@ -427,7 +428,7 @@ fn within(
 
 /// Returns `true` within twice the allocator's limits. KWDB often stops a little short of those.
 fn is_near(ranges: impl Iterator<Item = u64> + Clone, threshold: f64) -> bool {
-    within(ranges, 2.0 * threshold, 2.0 * RANGE_TOLERANCE, f64::floor)
+    are_near_mean(ranges, 2.0 * threshold, 2.0 * RANGE_TOLERANCE, f64::floor)
 }
 
 /// Returns the sum of the distances of all values from the mean.
@@ -441,7 +442,10 @@ fn unevenness(values: impl Iterator<Item = u64> + Clone) -> f64 {
 mod tests {
     #[test]
     fn tolerance_is_the_larger_of_two_ranges_and_the_threshold() {
-        let even = |values: [u64; 3]| super::within(values.into_iter(), 0.05, 2.0, f64::floor);
+        let threshold = 0.05;
+        let even = |values: [u64; 3]| {
+            super::are_near_mean(values.into_iter(), threshold, super::RANGE_TOLERANCE, f64::floor)
+        };
         assert!(even([10, 12, 11]) && even([1000, 1040, 1020]));
         assert!(!even([10, 16, 11]));
     }
@@ -450,10 +454,15 @@ mod tests {
     /// for more.
     #[test]
     fn counts_within_the_allocators_limits_are_balanced() {
-        let ranges = |values: [u64; 4]| super::within(values.into_iter(), 0.05, 2.0, f64::floor);
+        let threshold = 0.05;
+        let ranges = |values: [u64; 4]| {
+            super::are_near_mean(values.into_iter(), threshold, super::RANGE_TOLERANCE, f64::floor)
+        };
         // With a mean of 9.25, the allocator accepts 7 to 12 ranges.
         assert!(ranges([10, 10, 10, 7]) && !ranges([11, 10, 10, 6]));
-        let leases = |values: [u64; 4]| super::within(values.into_iter(), 0.05, 5.0, f64::ceil);
+        let leases = |values: [u64; 4]| {
+            super::are_near_mean(values.into_iter(), threshold, super::LEASE_TOLERANCE, f64::ceil)
+        };
         // With a mean of 15.25, it accepts 11 to 21 leases.
         assert!(leases([21, 15, 14, 11]) && !leases([17, 17, 17, 10]));
     }
@@ -474,8 +483,9 @@ mod tests {
 
     #[test]
     fn reported_share_ignores_a_waver_but_follows_a_change() {
-        assert_eq!(super::steady_share(Some(76), 83, 68), 76);
-        assert_eq!(super::steady_share(Some(38), 47, 20), 47);
-        assert_eq!(super::steady_share(Some(76), 83, 78), 83);
+        // The arguments are the share last reported, the share computed now, and the ranges on the new nodes.
+        assert_eq!(super::steady_share(Some(76), 83, 68), 76, "off by less than an eighth");
+        assert_eq!(super::steady_share(Some(38), 47, 20), 47, "off by more than an eighth");
+        assert_eq!(super::steady_share(Some(76), 83, 78), 83, "the nodes have passed the old share");
     }
 }

@@ -53,6 +53,7 @@ fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[N
     look
 }
 
+/// Waits until the nodes are proven empty. The guard and a race with another operation come first.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     let obstacle =
         guarding::decide(ctx, work, nodes).or_else(|| rivals::resolve_race(ctx, &mut work.rivals, nodes));
@@ -64,6 +65,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -
     guarding::hold_until_over(ctx, &work.errands, verdict)
 }
 
+/// Requests moves off the marked nodes, and finishes once enough samples show no replica on them.
 fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     if let Some(verdict) = emptiness::block_unless_marked(ctx, &mut work.removal, nodes) {
         return verdict;

@@ -121,6 +121,7 @@ pub(super) fn repair_without_mark(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: 
     }
 }
 
+/// Requests the repair of the dead nodes' ranges, and finishes once enough samples show no replica on them.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Verdict {
     if let Some(verdict) = emptiness::block_unless_marked(ctx, work, nodes) {
         return verdict;
@@ -180,6 +181,8 @@ struct Ranges {
 }
 
 impl Ranges {
+    /// Classifies the ranges of a poll. `stores` are those of the dead nodes. Empty if ranges or zones are
+    /// unknown.
     fn read(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>) -> Self {
         let Fact::Known(rows) = &ctx.obs.ranges else { return Self::default() };
         let Fact::Known(zones) = &ctx.obs.zones else { return Self::default() };
@@ -278,6 +281,7 @@ fn request_repairs(
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }
 
+/// Returns the stores of the members that may not count the `gone` nodes' stores as dead yet.
 fn stores_of_unaware_members(obs: &Observation, gone: &[NodeId]) -> BTreeSet<StoreId> {
     let members = unaware(obs, gone).into_iter().filter_map(|(id, _)| obs.nodes.get(&id));
     members.flat_map(|member| member.stores.keys().copied()).collect()
@@ -290,8 +294,8 @@ fn is_any_on_unaware_member(obs: &Observation, ranges: &[RangeRow], gone: &[Node
 
 /// Describes what the repair waits for if another member is unhealthy or ranges have lost their majority. The
 /// dead nodes stay marked meanwhile.
-fn report_hindrance(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String> {
-    let first = find_hindrance(ctx, nodes, scanned)?;
+fn report_hindrance(ctx: &mut Ctx<'_>, nodes: &[NodeId], has_read_ranges: bool) -> Option<String> {
+    let first = find_hindrance(ctx, nodes, has_read_ranges)?;
     let text = format!(
         "{first}, so the repair continues at KWDB's own pace; if a member does not come back, add a new \
          host. {} {} marked",
@@ -302,9 +306,11 @@ fn report_hindrance(ctx: &mut Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Optio
     Some(format!("the other members to be healthy: {first}"))
 }
 
-fn find_hindrance(ctx: &Ctx<'_>, nodes: &[NodeId], scanned: bool) -> Option<String> {
+/// Describes the first problem that holds up the repair of `nodes`: an unhealthy member, or ranges without a
+/// majority.
+fn find_hindrance(ctx: &Ctx<'_>, nodes: &[NodeId], has_read_ranges: bool) -> Option<String> {
     let mut why = problems_of_other_members(ctx, nodes);
-    if scanned {
+    if has_read_ranges {
         why.extend(majority_problems(ctx));
     }
     why.into_iter().next()

@@ -94,6 +94,7 @@ pub(super) fn build_poll(
     look
 }
 
+/// Installs certificates until an inspection of the host finds no fault, then removes the temporary files.
 pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     work: &mut Certifying,
@@ -258,6 +259,7 @@ pub(super) fn inspections_for_undo(state: &State, at: Timestamp) -> Vec<CertifyH
     certifications_to_undo(state).map(|certification| job(state, at, certification)).collect()
 }
 
+/// Returns the installations that an undo restores or cleans up after, except on hosts that are gone.
 fn certifications_to_undo(state: &State) -> impl Iterator<Item = &Certification> {
     let ledger = &state.ledger;
     let joined = ledger.joined_by_archive().filter(|c| ledger.started.contains(&c.host));

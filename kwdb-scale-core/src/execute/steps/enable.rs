@@ -5,7 +5,8 @@ use crate::journal::{Act, ActResult, Ledger};
 use crate::topology::HostName;
 use crate::warning::{Warning, WarningKind};
 
-/// A failure does not stop the operation: the node runs, and a repair may be waiting.
+/// Enables the unit, so that the node starts at boot. A failure does not stop the operation: the node runs,
+/// and a repair may be waiting.
 pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName) -> Verdict {
     if matches!(ctx.state.ledger.last, Some((Act::Enable { .. }, ActResult::Done(_)))) {
         return Verdict::Done(format!("the node on {host} starts at boot"));

@@ -45,6 +45,7 @@ pub(super) fn add_queries(state: &State, at: Timestamp, look: &mut Look) {
     }
 }
 
+/// Returns the hook that matches a node's state now, or as `Err` the wait until that state is known.
 fn owed_hook(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
     let ledger = &ctx.state.ledger;
     let address = Fact::from_option(address(ledger, node), "the plan does not have this node");
@@ -61,6 +62,7 @@ fn start_or_skip(ctx: &mut Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
     let ledger = &ctx.state.ledger;
     let reason = match owed_hook(ctx, node) {
         Err(waiting) => return waiting,
+        // `joined` needs a member. `leaving` and `removed` both suit any marked node.
         Ok(Owed::Hook(owed)) if (owed == Hook::Joined) == (hook == Hook::Joined) => {
             return Verdict::StartHook(hook, node);
         }
@@ -103,6 +105,7 @@ pub(super) fn build_poll(state: &State, at: Timestamp, hook: Hook, node: &NodeRe
     look
 }
 
+/// Starts a hook, and waits for its success. A failure in an earlier run does not count: the hook runs again.
 pub(super) fn decide(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     let ledger = &ctx.state.ledger;
     let Some(node) = resolve_node(ledger, node) else {
@@ -213,12 +216,13 @@ fn continues_past_failures(ledger: &Ledger) -> bool {
     ledger.plan.request.operation.is_repair() || ledger.cancel == Some(Cancel::Undo)
 }
 
+/// Returns `true` for a `leaving` hook whose node has also had `joined`, as in an undo.
 fn is_superseded(ledger: &Ledger, run: &HookRun) -> bool {
     run.hook == Hook::Leaving && ledger.hook(Hook::Joined, run.node).is_some()
 }
 
-/// Only a repair and an undo continue past a failed hook. Any other operation that is past one has skipped
-/// it.
+/// Returns `true` if a hook that failed was skipped after a resume. That is so if its step is done, unless
+/// the operation is a repair or an undo, which continue past a failure.
 fn was_skipped(ledger: &Ledger, run: &HookRun) -> bool {
     if continues_past_failures(ledger) {
         return false;

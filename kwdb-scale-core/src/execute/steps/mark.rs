@@ -26,19 +26,20 @@ pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
     // This also opens the connections that the guard needs. After a cut, a login can hang even on a healthy
     // member.
     let mut look = poll_gateways(state, at, &health_queries(), &[Query::Liveness]);
-    for member in state.rested_gateways(at) {
+    for member in state.gateways_past_backoff(at) {
         look.add(&member.sql_address, Query::Liveness);
     }
     look
 }
 
+/// Marks the nodes once the cluster is healthy, and finishes when enough members see the marks.
 pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Verdict {
     let needed = ctx.state.views_needed();
     let marks: Vec<MarkState> = nodes.iter().map(|n| mark_state(ctx.looked, *n, needed)).collect();
     let names = names(&ctx.state.ledger, nodes);
-    let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
+    let has_tried_to_mark = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
 
-    if marks.iter().all(|b| *b == MarkState::Set) && ours {
+    if marks.iter().all(|b| *b == MarkState::Set) && has_tried_to_mark {
         return Verdict::Done(format!(
             "{names} {} marked (confirmed by {needed} members)",
             verb(nodes, "is", "are")
@@ -72,7 +73,8 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
 
     // If our mark was only partly applied, complete it. The nodes that it already marked must not fail the
     // health check.
-    let leaving: BTreeSet<NodeId> = if ours { nodes.iter().copied().collect() } else { BTreeSet::new() };
+    let leaving: BTreeSet<NodeId> =
+        if has_tried_to_mark { nodes.iter().copied().collect() } else { BTreeSet::new() };
     let counted = ctx.obs.counted_members();
     let mut why = Vec::from_iter(restarts::problem(ctx));
     why.extend(health_problems(ctx, &leaving, counted));

@@ -60,7 +60,7 @@ pub(super) fn ask_every_member(state: &State, look: &mut Look) {
     }
 }
 
-/// Decides on the step that lowers the setting.
+/// Decides on the step that lowers `server.time_until_store_dead` before the mark.
 pub(super) fn decide_lowering(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Verdict {
     if let Some(verdict) = block_unless_gone(ctx, work, nodes).or_else(|| lower_dead_time(ctx, work, nodes)) {
         return verdict;
@@ -78,7 +78,7 @@ pub(super) fn decide_mark(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId
         .or_else(|| block_unless_gone(ctx, work, nodes))
         .or_else(|| lower_dead_time(ctx, work, nodes))
         .or_else(|| await_aware_members(ctx, work, nodes))
-        .or_else(|| await_end_of_bar(ctx))
+        .or_else(|| await_dead_upgrading_nodes(ctx))
         .or_else(|| block_unless_healthy(ctx, &mut work.gate, nodes));
     if let Some(verdict) = obstacle {
         return verdict;
@@ -93,9 +93,9 @@ fn confirm_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let marks: Vec<MarkState> = nodes.iter().map(|n| mark_state(ctx.looked, *n, needed)).collect();
     let list = names(&ctx.state.ledger, nodes);
-    let ours = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
+    let has_tried_to_mark = nodes.iter().any(|n| ctx.state.ledger.marked.contains(n));
 
-    if marks.iter().all(|b| *b == MarkState::Set) && ours {
+    if marks.iter().all(|b| *b == MarkState::Set) && has_tried_to_mark {
         let is = verb(nodes, "is", "are");
         return Some(Verdict::Done(format!("{list} {is} marked (confirmed by {needed} members)")));
     }
@@ -148,6 +148,7 @@ fn find_signs_of_life(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
     lines
 }
 
+/// Returns the stop for nodes that were stated to be gone, but show signs of life.
 fn stop_for_return(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> Verdict {
     let list = names(&ctx.state.ledger, nodes);
     let message = format!(
@@ -252,7 +253,7 @@ fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) 
 }
 
 /// Waits until KWDB counts each node that died during its upgrade as dead.
-fn await_end_of_bar(ctx: &mut Ctx<'_>) -> Option<Verdict> {
+fn await_dead_upgrading_nodes(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let (node, until) = barring_marks(ctx.obs).pop()?;
     let name = name(&ctx.state.ledger, node);
 

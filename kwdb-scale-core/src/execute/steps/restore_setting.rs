@@ -6,6 +6,7 @@ use crate::journal::{Act, ActResult};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::warning::{Warning, WarningKind};
 
+/// Restores a setting if it still has our value, and finishes when a member shows the old one.
 pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     let Some(saved) = ctx.state.ledger.saved.get(name).cloned() else {
         return Verdict::Done(format!("{name} was not changed"));
@@ -14,14 +15,14 @@ pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
         return leave_unrestored(ctx, name, format!("{name} had no value before, and stays {}", saved.ours));
     };
 
-    let Some(Some(now)) = current_value(ctx, name) else {
+    let Some(Some(current)) = current_value(ctx, name) else {
         return Verdict::Wait(format!("the value of {name}"));
     };
-    if now == old {
+    if current == old {
         return Verdict::Done(format!("{name} is {old} again"));
     }
-    if now != saved.ours {
-        return leave_unrestored(ctx, name, format!("{name} stays {now}: someone else changed it"));
+    if current != saved.ours {
+        return leave_unrestored(ctx, name, format!("{name} stays {current}: someone else changed it"));
     }
     if let Some((Act::RestoreSetting { name: set, .. }, ActResult::Done(_))) = &ctx.state.ledger.last
         && set == name

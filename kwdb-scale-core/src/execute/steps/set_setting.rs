@@ -8,15 +8,17 @@ use crate::policy::{RATE_SETTINGS, is_default};
 use crate::version::Version;
 use crate::warning::{Warning, WarningKind};
 
+/// Changes a setting, and finishes when a member shows the value. First journals its stored row, for the
+/// restore.
 pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
-    let Some(now) = current_value(ctx, name) else {
+    let Some(current) = current_value(ctx, name) else {
         return Verdict::Wait(format!("the value of {name}"));
     };
-    let Some(now) = now else {
+    let Some(current) = current else {
         return Verdict::stop(StopReason::ActFailed, format!("the server does not know the setting {name}"));
     };
 
-    if now == value {
+    if current == value {
         return Verdict::Done(format!("{name} is {value}"));
     }
     if let Some((Act::SetSetting { name: set, .. }, ActResult::Done(_))) = &ctx.state.ledger.last
@@ -24,9 +26,9 @@ pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict 
     {
         return Verdict::Wait(format!("{name} to be {value}"));
     }
-    warn_of_rate_raised_since_plan(ctx, name, &now);
+    warn_of_rate_raised_since_plan(ctx, name, &current);
 
-    let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(now) };
+    let act = Act::SetSetting { name: name.to_owned(), value: value.to_owned(), old: Some(current) };
     let verdict = verdict::attempt(ctx, act, &format!("setting {name}"));
     if matches!(verdict, Verdict::Act(_))
         && let Some(stored) = gateway_views(ctx.looked).iter().find_map(|view| view.stored_setting(name))

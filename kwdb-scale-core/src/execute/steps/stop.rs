@@ -62,6 +62,7 @@ pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp,
     poll_gateways(state, at, &first, &[Query::Liveness, count])
 }
 
+/// Stops `node`. While its liveness expires, begins to stop the next node of the batch.
 pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let nodes = nodes_stopped_together(ctx.state);
     for node in &nodes {
@@ -124,6 +125,8 @@ pub(super) fn block_unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict>
     ))
 }
 
+/// Stops an empty node that is up. For one that is down, finishes once it is proven to have ended and to stay
+/// down.
 fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let needed = ctx.state.views_needed();
     let name = name(&ctx.state.ledger, node);
@@ -131,18 +134,18 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         return verdict;
     }
 
-    let expired = count_expired_views(ctx, node);
+    let expired_views = count_expired_views(ctx, node);
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);
     let successor = successor(ctx, node);
     let ended_there = ctx.state.ledger.ended_there.contains(&node);
-    if successor.is_none() && down::is_back(ctx, node, expired) {
+    if successor.is_none() && down::is_back(ctx, node, expired_views) {
         return stop_for_restarted_node(ctx, node);
     }
 
-    if expired == 0 && ctx.looked.processes.get(&node) == Some(&ProcessState::Unknown) && !ended_there {
+    if expired_views == 0 && ctx.looked.processes.get(&node) == Some(&ProcessState::Unknown) && !ended_there {
         ctx.note(format!("the host of {name} does not answer; check the network if this step is slow"));
     }
-    if expired >= needed && process == ProcessState::Running && successor.is_none() {
+    if expired_views >= needed && process == ProcessState::Running && successor.is_none() {
         // The node is frozen or cut off, or the process is not ours. A stop command could fail or hit the
         // wrong process.
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
@@ -159,7 +162,7 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         );
         return verdict::wait_or_time_out(ctx, waiting);
     }
-    if expired >= needed && process == ProcessState::Unknown && successor.is_none() && !ended_there {
+    if expired_views >= needed && process == ProcessState::Unknown && successor.is_none() && !ended_there {
         return if ctx.state.is_node_gone(node) {
             accept_loss(ctx, node)
         } else {
@@ -169,7 +172,7 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
 
     // A unit or a container may restart a node that is down, unless our stop command has disabled it.
     let owner_is_told = ended_there || successor.is_some() || owner_host(ctx, node).is_none();
-    if expired >= needed && owner_is_told {
+    if expired_views >= needed && owner_is_told {
         if successor.is_none()
             && let Some(waiting) = await_staying_down(ctx, node, &name)
         {
@@ -194,7 +197,7 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         ));
     }
 
-    if down::was_told_to_stop(ctx, node) || (1..needed).contains(&expired) {
+    if down::was_told_to_stop(ctx, node) || (1..needed).contains(&expired_views) {
         ctx.wake(later(ctx.at, down::expires_in(ctx, node)));
         return Verdict::Wait(format!("the other members to see that {name} is gone"));
     }
@@ -330,8 +333,8 @@ fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     )
 }
 
-/// Returns `true` for a while after a stop without an answer, unless the host shows that the node runs on
-/// without one.
+/// Returns `true` for a while after a stop command without an answer, unless the host shows that the command
+/// has ended and the node still runs.
 fn may_still_stop(ctx: &Ctx<'_>, node: NodeId) -> bool {
     let is_command_over = ctx.state.interrupted.over().contains(&(Act::Stop { node }, None));
     let is_running = ctx.looked.processes.get(&node) == Some(&ProcessState::Running);

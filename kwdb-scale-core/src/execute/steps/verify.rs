@@ -33,6 +33,8 @@ pub(super) fn build_poll(state: &State, work: &Verifying, at: Timestamp, left: &
     look
 }
 
+/// Finishes when the old `members` and the nodes on the `joined` hosts are live, the nodes in `left` have
+/// left, and the ranges are healthy.
 pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     work: &mut Verifying,
@@ -45,14 +47,14 @@ pub(super) fn decide(
         ctx.state.notes.say_at_end(shares::describe(ctx));
     }
 
-    let mut why = Vec::new();
+    let mut problems = Vec::new();
     let mut expected: BTreeSet<NodeId> = members.iter().copied().collect();
     for host in joined {
         match ctx.state.ledger.joined.get(host) {
             Some(node) => {
                 expected.insert(*node);
             }
-            None => why.push(format!("no new node has joined on host {host}")),
+            None => problems.push(format!("no new node has joined on host {host}")),
         }
     }
 
@@ -70,15 +72,15 @@ pub(super) fn decide(
     }
 
     for view in &views {
-        why.extend(membership_problems(ctx, view, &expected));
+        problems.extend(membership_problems(ctx, view, &expected));
     }
     for id in left {
-        why.extend(why_not_left(ctx, *id, finish, needed));
+        problems.extend(why_not_left(ctx, *id, finish, needed));
     }
     let leaving: BTreeSet<NodeId> = left.iter().copied().collect();
-    why.extend(health_problems(ctx, &leaving, count_usable_members(ctx)));
-    if !why.is_empty() {
-        return verdict::await_preconditions(ctx, why);
+    problems.extend(health_problems(ctx, &leaving, count_usable_members(ctx)));
+    if !problems.is_empty() {
+        return verdict::await_preconditions(ctx, problems);
     }
 
     if let Some(verdict) = super::certify::clean_up_after_joins(ctx) {

@@ -46,6 +46,8 @@ pub(in crate::execute) fn describe(ctx: &Ctx<'_>) -> Vec<String> {
     lines
 }
 
+/// Describes the percentage of the time-series bytes that each member holds, and has the leases of. Names an
+/// old member that holds far more than its share. Returns `None` if a size is unknown.
 fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
     let rows: Vec<&MoveRow> = listed_moves(ctx.looked)?
         .iter()

@@ -206,6 +206,8 @@ fn is_near_share(lacking: u64, ranges: &[RangeRow], new: &[&Node]) -> bool {
     lacking <= TRIAL_RANGES.max(held / 10) as u64
 }
 
+/// Chooses the ranges of the next round: a sample of those that a new node lacks. It is small unless the last
+/// round has moved a replica.
 fn choose_ranges<'a>(
     ranges: &'a [RangeRow],
     shortfall: &Shortfall<'_>,

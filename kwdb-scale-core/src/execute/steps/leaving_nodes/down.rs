@@ -33,7 +33,8 @@ pub(in crate::execute) fn expires_in(ctx: &Ctx<'_>, node: NodeId) -> SignedDurat
     left.max().unwrap_or_default().saturating_add(CLOCK_MARGIN)
 }
 
-/// Updates the node's state from this poll.
+/// Notes from this poll since when the node's process has ended and its liveness has expired, and whether it
+/// has come back.
 pub(in crate::execute) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
     let needed = ctx.state.views_needed();
     let ledger = &ctx.state.ledger;
@@ -42,22 +43,23 @@ pub(in crate::execute) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
 
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);
     let answers = gateway_views(ctx.looked).iter().filter(|view| view.liveness_of(node).is_some()).count();
-    let expired = count_expired_views(ctx, node);
+    let expired_views = count_expired_views(ctx, node);
     let is_replaced = successor(ctx, node).is_some();
 
     let at = ctx.at;
     let down = ctx.state.stops.track(node);
     down.is_told |= told;
+    // The process may be that of a new node at the same address, and too few answers prove nothing.
     if is_replaced || answers < needed {
         return;
     }
 
     let was_down = down.ended_since.is_some() || down.expired_since.is_some();
     let runs_again = was_down && process == ProcessState::Running;
-    let is_live_again = down.expired_since.is_some() && expired == 0;
+    let is_live_again = down.expired_since.is_some() && expired_views == 0;
     down.is_back |= runs_again || is_live_again;
 
-    let has_ended = process == ProcessState::Stopped && (down.is_told || expired >= needed);
+    let has_ended = process == ProcessState::Stopped && (down.is_told || expired_views >= needed);
     if has_ended {
         down.ended_since.get_or_insert(at);
     } else {
@@ -65,7 +67,7 @@ pub(in crate::execute) fn observe(ctx: &mut Ctx<'_>, node: NodeId) {
     }
 
     let is_presumed_ended = ended_there && process == ProcessState::Unknown;
-    if expired >= needed && (has_ended || is_presumed_ended) {
+    if expired_views >= needed && (has_ended || is_presumed_ended) {
         down.expired_since.get_or_insert(at);
     }
 }
@@ -83,13 +85,13 @@ pub(in crate::execute) fn was_told_to_stop(ctx: &Ctx<'_>, node: NodeId) -> bool 
 
 /// Returns `true` if the node is up again after being down, or has restarted since its stop, typically
 /// through its service manager.
-pub(in crate::execute) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired: usize) -> bool {
+pub(in crate::execute) fn is_back(ctx: &Ctx<'_>, node: NodeId, expired_views: usize) -> bool {
     let Some(down) = ctx.state.stops.tracked(node) else { return false };
     let started_again = match (down.started_at, ctx.obs.nodes.get(&node).map(|n| &n.started_at)) {
         (Some(was), Some(Fact::Known(now))) => *now > was,
         _ => false,
     };
-    down.is_back || (down.is_told && expired == 0 && started_again)
+    down.is_back || (down.is_told && expired_views == 0 && started_again)
 }
 
 /// Returns the time until which a stopped node must stay down: the policy's `stays_down` after its liveness

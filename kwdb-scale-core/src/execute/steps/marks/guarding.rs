@@ -52,7 +52,7 @@ pub(in crate::execute) fn add_queries(state: &State, errands: &Errands, at: Time
 
     // Ask every remaining member for the mark, because each computes the number of replicas from its own view
     // of the members.
-    for gateway in state.rested_gateways(at) {
+    for gateway in state.gateways_past_backoff(at) {
         if !gateways.contains(&gateway) {
             look.asks.push((gateway.sql_address.clone(), Query::Liveness));
         }
@@ -66,7 +66,7 @@ pub(in crate::execute) fn recommission_if_due(ctx: &mut Ctx<'_>, work: &mut Work
         if has_last_action_worked(ctx.state) {
             ctx.state.timers.turn_to_next_action();
         }
-        pass_count(ctx, &mut work.errands);
+        pass_count_to_guard(ctx, &mut work.errands);
     }
 
     let sighting = ctx.state.sighting(ctx.state.witnesses.roll_call(), ctx.at);
@@ -177,7 +177,7 @@ fn stop_if_stalled(ctx: &Ctx<'_>) -> Option<Verdict> {
 
 /// Counts the ranges that have yet to drop replicas, if this poll has read them, and schedules the next
 /// count.
-fn pass_count(ctx: &mut Ctx<'_>, errands: &mut Errands) {
+fn pass_count_to_guard(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     let Some(Step::AwaitEmpty { nodes }) = ctx.state.current_step() else { return };
     if !ctx.state.guard.needs_counts() || !nodes.iter().all(|node| ctx.state.roster.is_marked(*node)) {
         return;
@@ -194,12 +194,14 @@ fn pass_count(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     errands.next_count = Some(later(ctx.at, pause));
 }
 
-/// A poll without a witness lists no member, which must not pass for a proof.
+/// Returns when the liveness of each remaining member expires. Returns `None` for a poll without a witness,
+/// whose empty list must not pass for a proof.
 fn read_expirations(ctx: &Ctx<'_>) -> Option<BTreeMap<NodeId, Timestamp>> {
     ctx.obs.membership.known()?;
     Some(remaining_members(ctx).filter_map(|node| Some((node.id, *node.expiration.known()?))).collect())
 }
 
+/// Collects what the guard needs to decide whether the recommissioned `nodes` are marked again.
 fn read_health(ctx: &Ctx<'_>, nodes: &[NodeId], troubles: &[Trouble]) -> Health {
     let states = Vec::from_iter(recommissioned_nodes(ctx).into_iter().map(|node| mark_of(ctx, node)));
     let marks = if states.contains(&MarkState::Unclear) {
@@ -271,6 +273,7 @@ fn request_replica_drops(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId
     ctx.send(|sender| work.errands.urgent.send_due(sender, &wanted));
 }
 
+/// Turns the guard's decision about the recommissioned nodes into a wait, a stop or a new mark.
 fn follow_recovery(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], recovery: Recovery) -> Verdict {
     let needed = ctx.state.views_needed();
     let returned = recommissioned_nodes(ctx);
@@ -344,6 +347,8 @@ fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     }
 }
 
+/// Waits until `problems` have passed, so that `nodes` can be marked again. Stops after the policy's stall
+/// time.
 fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems: Vec<String>) -> Verdict {
     let mut next = Vec::from_iter(sickness::advice_before_resume(ctx, &down_members(ctx)));
     next.extend(warn_of_dead_returnees(ctx));
@@ -382,7 +387,7 @@ fn warn_of_dead_returnees(ctx: &mut Ctx<'_>) -> Vec<String> {
     texts
 }
 
-/// Adds the ranges without a quorum, because those halt clients.
+/// Returns the first problem, with the number of ranges without a quorum, because those halt clients.
 fn describe_first_problem(ctx: &Ctx<'_>, problems: &[String]) -> String {
     let first = problems.first().cloned().unwrap_or_default();
     let health = range_health(ctx.obs, ctx.obs.counted_members(), &BTreeSet::new());
@@ -393,12 +398,12 @@ fn describe_first_problem(ctx: &Ctx<'_>, problems: &[String]) -> String {
 }
 
 fn down_members(ctx: &Ctx<'_>) -> Vec<NodeId> {
-    troubled_members(ctx, true)
+    troubled_members(ctx, |trouble| trouble.is_down)
 }
 
-fn troubled_members(ctx: &Ctx<'_>, is_down: bool) -> Vec<NodeId> {
+fn troubled_members(ctx: &Ctx<'_>, is_wanted: fn(Trouble) -> bool) -> Vec<NodeId> {
     let troubles = find_troubles(&ctx.state.ledger, ctx.state.witnesses.roll_call());
-    let members = troubles.iter().filter(|trouble| trouble.is_down == is_down).map(|trouble| trouble.member);
+    let members = troubles.iter().filter(|trouble| is_wanted(**trouble)).map(|trouble| trouble.member);
     Vec::from_iter(BTreeSet::from_iter(members))
 }
 
@@ -408,7 +413,7 @@ fn describe_troubles(ctx: &Ctx<'_>) -> String {
         return sickness::describe(ctx, &down);
     }
 
-    let draining = troubled_members(ctx, false);
+    let draining = troubled_members(ctx, |trouble| !trouble.is_down);
     format!("{} {} draining", names(&ctx.state.ledger, &draining), verb(&draining, "is", "are"))
 }
 

@@ -48,7 +48,8 @@ fn warn_of_failure(ctx: &mut Ctx<'_>, nodes: &[NodeId], error: &str) {
     }
 }
 
-/// A run that was asked to end may be keeping a repair from the lock.
+/// Returns how long a recommission is retried. A run that was asked to end gives up sooner, because it may be
+/// keeping a repair from the lock.
 fn patience(ctx: &Ctx<'_>) -> SignedDuration {
     let limit = ctx.state.policy().stall_after;
     if ctx.state.ending.halt.is_some() { limit.min(verdict::usual_patience(ctx)) } else { limit }

@@ -32,7 +32,7 @@ pub(in crate::execute) fn add_connection_tests(
     let Some(entry) = state.ledger.plan.request.inventory.hosts.get(host) else { return };
 
     let sources: BTreeSet<HostName> =
-        state.rested_gateways(at).filter_map(|gateway| gateway.host.clone()).collect();
+        state.gateways_past_backoff(at).filter_map(|gateway| gateway.host.clone()).collect();
     let mut targets = vec![(Service::Rpc, entry.address.clone())];
     targets.extend(entry.brpc_address.clone().map(|address| (Service::Brpc, address)));
 
@@ -141,6 +141,7 @@ mod tests {
         assert!(listens(Some(Vec::new())), "network_mode: host");
 
         // Docker itself listens on a published port.
-        assert!(!listens(Some(vec![(27257, 27257)])));
+        let host_port_to_container_port = (27257, 27257);
+        assert!(!listens(Some(vec![host_port_to_container_port])));
     }
 }

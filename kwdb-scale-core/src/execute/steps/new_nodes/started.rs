@@ -33,6 +33,7 @@ pub(in crate::execute) fn find_new_node<'a>(
         .max_by_key(|r| (r.is_live == Some(true), r.node_id))
 }
 
+/// Makes a poll read the process, the ports and the log of the started node, if that is due.
 pub(in crate::execute) fn add_inspection(work: &Started, step: Option<&Step>, look: &mut Look) {
     if !work.is_due {
         return;
@@ -73,6 +74,7 @@ pub(in crate::execute) fn has_exited(
     work.absences >= 2
 }
 
+/// Counts the consecutive inspections without a process or a listener, and keeps the end of the node's log.
 fn record_inspection(ctx: &Ctx<'_>, work: &mut Started, host: &HostName, start: &Act) {
     let facts = ctx.looked.hosts.get(host).and_then(Fact::known);
     let has_no_process =

@@ -73,6 +73,8 @@ pub(in crate::execute) fn build_poll(state: &State, checks: Checks, at: Timestam
     look
 }
 
+/// Passes if the cluster still matches the plan and no check refuses. `polls` counts the attempts that have
+/// failed, because a mismatch may be brief.
 pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict {
     let answered = gateway_views(ctx.looked).iter().filter(|s| s.liveness().is_some()).count();
     if answered < ctx.state.views_needed() && *polls < verdict::TRIES {
@@ -122,7 +124,8 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     Verdict::stop_with(StopReason::Refused, message, evidence, vec![advice.to_owned()])
 }
 
-/// A repair compares rows only when it is planned, and at its end. A take-over does once its guard allows it.
+/// Chooses when the rows of time-series replicas are compared, usually before the first step. A repair has
+/// done so when it was planned, and a take-over waits until its guard allows it.
 fn schedule_comparison(ctx: &mut Ctx<'_>, plan: &Plan) {
     let goal = &plan.request.operation;
     if !copies_series(ctx.obs, &plan.change) {
@@ -134,7 +137,8 @@ fn schedule_comparison(ctx: &mut Ctx<'_>, plan: &Plan) {
     }
 }
 
-/// Accepts fewer polls if they are slow, so that the refusal comes before the deadline.
+/// Returns how many polls must find a mismatch. Accepts fewer polls if they are slow, so that the refusal
+/// comes before the deadline.
 fn polls_before_refusal(ctx: &Ctx<'_>) -> u32 {
     let spent = ctx.at.duration_since(ctx.entered());
     let deadline = ctx.state.ledger.plan.policy.join_deadline;

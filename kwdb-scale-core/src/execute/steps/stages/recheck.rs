@@ -14,7 +14,7 @@ use crate::topology::NodeId;
 
 /// Number of polls in which the checks must fail before the operation stops. They span the time by which the
 /// nodes' gauges lag.
-pub(in crate::execute) const POLLS: u32 = 8;
+pub(in crate::execute) const POLLS_TO_STOP: u32 = 8;
 
 /// Returns `true` if the checks must run again before `to_mark` are marked.
 pub(in crate::execute) fn is_due(state: &State, obs: &Observation, to_mark: &[NodeId]) -> bool {
@@ -26,6 +26,7 @@ pub(in crate::execute) fn is_due(state: &State, obs: &Observation, to_mark: &[No
     state.clearance.is_recheck_due(&state.unmarked_by_others(obs))
 }
 
+/// Returns the checks for removing the nodes that leave next, and are not marked yet.
 pub(in crate::execute) fn checks(state: &State) -> Checks {
     let mut nodes = state.ledger.leaving_next();
     nodes.retain(|node| !state.roster.is_marked(*node));
@@ -47,7 +48,7 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     };
 
     *polls += 1;
-    if *polls < POLLS {
+    if *polls < POLLS_TO_STOP {
         return Verdict::Wait(format!("the checks to pass: {}", first.message));
     }
     Verdict::stop_with(

@@ -7,7 +7,7 @@
 use jiff::Timestamp;
 
 use super::preflight;
-use super::recheck::POLLS;
+use super::recheck::POLLS_TO_STOP;
 use super::undo;
 use crate::assess::{Finding, When};
 use crate::execute::event::{Checks, Look};
@@ -82,6 +82,7 @@ pub(in crate::execute) fn build_poll(state: &State, at: Timestamp) -> Look {
     poll_gateways(state, at, &first, &[Query::Liveness])
 }
 
+/// Switches balancing off, recommissions the nodes that are being emptied, restores the rates, and stops.
 pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>) -> Verdict {
     for (name, value) in BALANCING_OFF {
         // Skip a setting that this release of KWDB does not have.
@@ -211,7 +212,7 @@ fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> 
     *polls += 1;
     // Ranges may still be regaining the replicas that they dropped before the suspension.
     let has_time = ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
-    if *polls < POLLS || (has_time && assessment.refusals().all(Finding::may_pass)) {
+    if *polls < POLLS_TO_STOP || (has_time && assessment.refusals().all(Finding::may_pass)) {
         return Some(Verdict::Wait(format!("the checks to pass: {}", first.message)));
     }
 

@@ -59,6 +59,8 @@ pub(in crate::execute) fn build_poll(state: &State, work: &Undoing, at: Timestam
     }
 }
 
+/// Returns the verdict of the first part of the undo that is unfinished, or else describes what has become of
+/// the marks.
 pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Verdict {
     if ctx.state.ending.gives_way()
         && let Some(verdict) = restore_settings(ctx, work)
@@ -155,7 +157,7 @@ pub(in crate::execute) fn clear_marks(ctx: &mut Ctx<'_>, nodes: Vec<NodeId>) -> 
     let list = names(&ctx.state.ledger, &nodes);
 
     let is_done = matches!(ctx.state.ledger.last, Some((Act::Recommission { .. }, ActResult::Done(_))));
-    let has_mark_arrived_late = ctx.state.late_calls.include(Call::Mark)
+    let has_mark_arrived_late = ctx.state.late_calls.may_arrive(Call::Mark)
         && !ctx.has_acted_within(ACT_SHOWS_WITHIN)
         && nodes.iter().any(|node| mark_state(ctx.looked, *node, needed) == MarkState::Set);
     if is_done && !has_mark_arrived_late {
@@ -237,7 +239,7 @@ fn describe_marks(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>, removed: &BT
 fn restore_settings(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<Verdict> {
     work.settings.clear();
     for name in ctx.state.ledger.temporary_settings().keys().rev() {
-        if ctx.state.others.own_setting(name) {
+        if ctx.state.others.is_setting_ceded(name) {
             let text = format!("{name} stays as a newer operation has set it");
             // A newer repair restores the setting that it has taken over.
             if name != TIME_UNTIL_DEAD {
@@ -462,6 +464,7 @@ fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
     lines.extend(final_warnings(state).iter().map(ToString::to_string));
 }
 
+/// Adds what is known about a node that was started and has not joined.
 fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
     let Some(Step::Join { host, .. }) = state.current_step() else { return };
     if !state.ledger.started.contains(host)
@@ -510,11 +513,11 @@ fn report_certificates(state: &State, lines: &mut Vec<String>) {
 }
 
 fn report_settings(state: &State, lines: &mut Vec<String>) {
-    let back = state.ledger.temporary_settings();
+    let temporary = state.ledger.temporary_settings();
     if let Work::Undo(work) = &state.work {
         lines.extend_from_slice(&work.settings);
     }
-    for (name, saved) in state.ledger.saved.iter().filter(|(name, _)| !back.contains_key(*name)) {
+    for (name, saved) in state.ledger.saved.iter().filter(|(name, _)| !temporary.contains_key(*name)) {
         lines.push(format!("{name} was set to {} as requested, and is not restored", saved.ours));
     }
 }

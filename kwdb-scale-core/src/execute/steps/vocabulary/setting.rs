@@ -17,7 +17,8 @@ pub(in crate::execute) fn queries(names: Vec<String>) -> [Query; 2] {
     [Query::Settings(names.clone()), Query::StoredSettings(names)]
 }
 
-/// Returns the current value of a setting. The outer `None` means that no member answered.
+/// Returns the current value of a setting. `None` means that no member answered, and `Some(None)` that the
+/// server has no such setting.
 pub(in crate::execute) fn current_value(ctx: &Ctx<'_>, name: &str) -> Option<Option<String>> {
     gateway_views(ctx.looked).iter().find_map(|s| s.setting(name)).map(|row| row.map(str::to_owned))
 }

@@ -108,7 +108,7 @@ impl Ctx<'_> {
         self.state.timers.entered().unwrap_or(self.at)
     }
 
-    /// Returns `true` if the last action of this step began less than `limit` ago.
+    /// Returns `true` if the last action of this step ended less than `limit` ago.
     pub(in crate::execute) fn has_acted_within(&self, limit: SignedDuration) -> bool {
         self.state.timers.acted_at().is_some_and(|acted| self.at.duration_since(acted) < limit)
     }
@@ -332,7 +332,8 @@ fn describe_pending_action(ctx: &Ctx<'_>) -> String {
     }
 }
 
-/// An operation can be resumed on another machine, where a local host is no longer the same.
+/// Returns a stop if the inspected machine is that of another node. An operation can be resumed on another
+/// machine, where a local host is no longer the same.
 fn stop_if_other_machine(ctx: &Ctx<'_>, facts: &HostFacts) -> Option<Verdict> {
     let entry = ctx.state.ledger.plan.request.inventory.hosts.get(&facts.host)?;
     let mismatch =

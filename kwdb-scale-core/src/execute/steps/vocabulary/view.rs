@@ -73,6 +73,8 @@ impl<'a> GatewayView<'a> {
         self.setting_by(|query| matches!(query, Query::StoredSettings(_)), name)
     }
 
+    /// Looks a setting up in the reply that `is_query` selects. Returns `None` without an answer, and
+    /// `Some(None)` if the answer lacks the setting.
     fn setting_by(&self, is_query: fn(&Query) -> bool, name: &str) -> Option<Option<&'a str>> {
         let reply = self.replies.iter().find(|reply| is_query(&reply.query))?;
         let Rows::Settings(rows) = &reply.result.as_ref().ok()?.rows else { return None };

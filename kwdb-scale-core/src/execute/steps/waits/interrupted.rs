@@ -104,6 +104,7 @@ pub(in crate::execute) fn extra_time(state: &State) -> SignedDuration {
     acts.map(|act| limits::act_deadline(state, act).saturating_add(ACT_MARGIN)).max().unwrap_or_default()
 }
 
+/// Returns each action that may still be running, with the request that checks it.
 pub(in crate::execute) fn checks_to_poll(state: &State, at: Timestamp) -> Vec<(Act, Begun)> {
     possibly_running_acts(state)
         .into_iter()
@@ -117,34 +118,46 @@ pub(in crate::execute) fn await_ends(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let open: Vec<Act> = checks_to_poll(ctx.state, ctx.at).into_iter().map(|(act, _)| act).collect();
     let mut verdict = None;
     for act in open {
-        match await_end(ctx, &act) {
-            Ok(why_unseen) => {
-                ctx.state.interrupted.presume_over(act, why_unseen);
-                // This poll's facts may predate the end of the action.
-                verdict = Some(Verdict::Again);
-            }
-            Err(waiting) => return Some(waiting),
-        }
+        let why_unseen = match check_end(ctx, &act) {
+            ActEnd::Seen => None,
+            ActEnd::Assumed { why_unseen } => Some(why_unseen),
+            ActEnd::NotYet(wait_or_stop) => return Some(wait_or_stop),
+        };
+        ctx.state.interrupted.presume_over(act, why_unseen);
+        // This poll's facts may predate the end of the action.
+        verdict = Some(Verdict::Again);
     }
     verdict
 }
 
-/// Returns `Ok` if the action has ended, and otherwise a wait or a stop. `Ok` contains the error if the end
-/// could not be checked and is only assumed.
-fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
+/// What is known about the end of an interrupted action.
+enum ActEnd {
+    Seen,
+    /// It could not be checked, and the action's deadline has passed.
+    Assumed {
+        why_unseen: String,
+    },
+    /// The action may still run, so the step waits or stops.
+    NotYet(Verdict),
+}
+
+/// Decides from this poll whether an interrupted action has ended. A start has ended once its node is live.
+fn check_end(ctx: &mut Ctx<'_>, act: &Act) -> ActEnd {
     if let Act::Start { host, address, .. } = act
         && let Some(node) = live_new_node(ctx, host, address)
     {
+        // The join step, which records a new member, does not run in an undo.
         if ctx.state.stage == Stage::Undo {
             ctx.records.push(Record::Joined { host: host.clone(), node });
         }
-        return Ok(None);
+        return ActEnd::Seen;
     }
 
     let limit = limits::act_deadline(ctx.state, act).saturating_add(ACT_MARGIN);
     let since = ctx.state.timers.acted_at().map_or(ctx.entered(), |acted| acted.max(ctx.entered()));
     let is_late = ctx.at.duration_since(since) >= limit;
 
+    // The port describes what is still running, or answers `Known(None)` if nothing is.
     let running = ctx.looked.begun.iter().find(|(a, _)| a == act).map(|(_, fact)| fact.clone());
     if matches!(running, Some(Fact::Known(Some(_)))) {
         ctx.state.interrupted.note_running(act);
@@ -153,21 +166,25 @@ fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
     match running.unwrap_or_else(|| Fact::unknown("it was not inspected")) {
         Fact::Known(None) => {
             if ctx.state.interrupted.confirm_absence(act, ctx.at) {
-                return Ok(None);
+                return ActEnd::Seen;
             }
-            Err(Verdict::Wait(format!(
+            ActEnd::NotYet(Verdict::Wait(format!(
                 "{} to finish, in case it is still in progress",
                 describe_act(ctx, act)
             )))
         }
         // The join step applies its own deadline to a starting node.
-        Fact::Known(Some(what)) if is_late && !is_forward_start(ctx, act) => Err(Verdict::stop_with(
-            StopReason::Deadline,
-            format!("{what} is still running after {limit:#}; nothing is repeated or undone until it ends"),
-            Vec::new(),
-            vec!["wait for it to end, or stop it on its host".to_owned()],
-        )),
-        Fact::Known(Some(what)) => Err(Verdict::Wait(match act {
+        Fact::Known(Some(what)) if is_late && !is_start_in_step(ctx, act) => {
+            ActEnd::NotYet(Verdict::stop_with(
+                StopReason::Deadline,
+                format!(
+                    "{what} is still running after {limit:#}; nothing is repeated or undone until it ends"
+                ),
+                Vec::new(),
+                vec!["wait for it to end, or stop it on its host".to_owned()],
+            ))
+        }
+        Fact::Known(Some(what)) => ActEnd::NotYet(Verdict::Wait(match act {
             Act::Start { .. } => format!("{what} to join or to end"),
             _ => format!("{what} to end"),
         })),
@@ -177,11 +194,11 @@ fn await_end(ctx: &mut Ctx<'_>, act: &Act) -> Result<Option<String>, Verdict> {
                 describe_act(ctx, act)
             );
             ctx.warn(Warning::new(WarningKind::Untested, text));
-            Ok(Some(why))
+            ActEnd::Assumed { why_unseen: why }
         }
         Fact::Unknown(why) => {
             let words = describe_act(ctx, act);
-            Err(Verdict::Wait(format!(
+            ActEnd::NotYet(Verdict::Wait(format!(
                 "{words} to end, for up to {limit:#}, because that cannot be checked ({why})"
             )))
         }
@@ -194,7 +211,7 @@ fn live_new_node(ctx: &Ctx<'_>, host: &HostName, address: &Address) -> Option<No
     rows.find(|row| row.is_live == Some(true)).map(|row| row.node_id)
 }
 
-fn is_forward_start(ctx: &Ctx<'_>, act: &Act) -> bool {
+fn is_start_in_step(ctx: &Ctx<'_>, act: &Act) -> bool {
     matches!(act, Act::Start { .. }) && ctx.state.stage == Stage::Step
 }
 

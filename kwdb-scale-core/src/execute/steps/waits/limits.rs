@@ -36,8 +36,8 @@ pub(in crate::execute) fn deadline(state: &State) -> SignedDuration {
     }
 }
 
-/// If a join raises a replication factor, every range gets another replica. The deadline is extended while
-/// those copies make progress.
+/// Returns the time limit of a join. If a join raises a replication factor, every range gets another replica.
+/// The deadline is extended while those copies make progress.
 fn join_deadline(state: &State) -> SignedDuration {
     let policy = state.policy();
     let limit = policy.start_deadline.saturating_add(policy.join_deadline);
@@ -49,7 +49,7 @@ fn join_deadline(state: &State) -> SignedDuration {
     limit.max(extended.min(policy.balance_deadline))
 }
 
-/// Any progress or action restarts the deadline for emptying nodes.
+/// Returns the time limit for emptying nodes, from the start of the step. Any progress or action extends it.
 fn empty_deadline(state: &State) -> SignedDuration {
     let limit = state.policy().empty_deadline;
     let watch = match &state.work {

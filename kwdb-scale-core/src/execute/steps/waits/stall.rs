@@ -31,6 +31,7 @@ pub(in crate::execute) fn wait_for_replicas(
     nodes: &[NodeId],
     left: u64,
 ) -> Verdict {
+    // `DrainWatch::left` returns this before the first count.
     if left == u64::MAX {
         return Verdict::Wait("the first count of replicas".to_owned());
     }
@@ -42,7 +43,7 @@ pub(in crate::execute) fn wait_for_replicas(
     if let Some((range, _, store)) = copies.failing().next() {
         return Verdict::Wait(format!("{reason}; copies fail, such as that of {range} to {store:#}"));
     }
-    if copies.wait_for_scanner() {
+    if copies.are_left_to_scanner() {
         return Verdict::Wait(format!(
             "{reason}; KWDB moves time-series ranges by itself, mostly within 10 minutes"
         ));
@@ -63,7 +64,7 @@ pub(in crate::execute) fn stop_with_diagnosis(
     left: u64,
     nodes: &[NodeId],
     ranges: &[RangeRow],
-    done: &str,
+    past_participle: &str,
 ) -> Verdict {
     let ledger = &ctx.state.ledger;
     let down: Vec<NodeId> = ctx.obs.of_class(NodeClass::Dead).map(|node| node.id).collect();
@@ -87,7 +88,10 @@ pub(in crate::execute) fn stop_with_diagnosis(
     }
 
     let limit = ctx.state.policy().stall_after;
-    let message = format!("{left} replicas on {} have not {done} for {limit:#}: {why}", names(ledger, nodes));
+    let message = format!(
+        "{left} replicas on {} have not {past_participle} for {limit:#}: {why}",
+        names(ledger, nodes)
+    );
     Verdict::stop_with(StopReason::Stalled, message, collect_evidence(ctx, moves, &down, ranges), next)
 }
 
