@@ -187,6 +187,7 @@ impl Certificate {
         chain.take(self.others.len() + 1).any(|link| link.is_issued_by_file_of(authority))
     }
 
+    /// Returns `true` if its issuer is `authority`, or another certificate from the same PEM file.
     fn is_issued_by_file_of(&self, authority: &Self) -> bool {
         self.is_issued_by(authority) || authority.others.iter().any(|ca| self.is_issued_by(ca))
     }
@@ -243,7 +244,8 @@ fn to_timestamp(time: x509_cert::time::Time) -> Result<Timestamp, x509_cert::der
 /// Returns a one-line error if the extended key usage does not allow the role that the file name implies. TLS
 /// would reject such a certificate.
 pub(crate) fn purpose_fault(file: &str, certificate: &Certificate) -> Option<String> {
-    let serves = file != "node.crt" || certificate.may_serve();
+    let must_serve = file == "node.crt";
+    let serves = !must_serve || certificate.may_serve();
     let missing = match (serves, certificate.may_log_in()) {
         (true, true) => return None,
         (false, true) => "of a server",
@@ -272,6 +274,7 @@ mod tests {
     fn a_chain_may_lead_through_intermediates_in_the_same_file() {
         let root = read("ca.crt");
         let other = read("other-ca.crt");
+        // Returns a copy of `like` with another subject, which names `by` as its issuer.
         let issued = |subject: &str, by: &Certificate, like: &Certificate| Certificate {
             subject: subject.to_owned(),
             subject_key: Some(subject.to_owned()),

@@ -124,9 +124,8 @@ pub(crate) fn describe_loss(short: &[ShortReplica]) -> String {
 /// One count of each live voter of a range.
 pub(crate) type Counts = BTreeMap<NodeId, u64>;
 
-/// Returns the replicas whose higher count is below the lower count of another one.
-///
-/// Writers and expiry change the counts while they are read, so a single difference proves nothing.
+/// Returns the replicas of a range that lack rows, given two counts of each. A replica is short only if both
+/// its counts are below both of another, because writers and expiry change the counts while they are read.
 pub(crate) fn find_short(range: &RangeRow, first: &Counts, second: &Counts) -> Vec<ShortReplica> {
     let pairs = first.iter().filter_map(|(node, one)| Some((*node, *one, *second.get(node)?)));
     let Some(expected) = pairs.clone().map(|(_, one, other)| one.min(other)).max() else { return Vec::new() };
@@ -236,12 +235,15 @@ mod tests {
 
     #[test]
     fn writers_and_expiry_make_no_replica_short() {
+        // Each array has one count of the rows on nodes 1 to 3. Rows are written between the two counts.
         assert_eq!(short_of([100, 110, 120], [120, 140, 150]), []);
+        // Rows expire between the two counts.
         assert_eq!(short_of([150, 140, 130], [130, 110, 100]), []);
     }
 
     #[test]
     fn replica_is_short_if_both_its_counts_are_below_both_of_another() {
+        // Each array has one count of the rows on nodes 1 to 3. A result is (node, its rows, expected rows).
         assert_eq!(short_of([100, 99, 100], [100, 99, 100]), [(2, 99, 100)]);
         assert_eq!(short_of([10, 20, 1130], [40, 50, 1160]), [(1, 40, 1130), (2, 50, 1130)]);
     }
@@ -250,6 +252,7 @@ mod tests {
     fn every_group_has_a_turn_before_one_has_its_second() {
         let ranges = [('a', 1), ('a', 2), ('a', 3), ('b', 1), ('b', 4), ('c', 5)];
         let order = take_turns(ranges.map(|(group, range)| (group, RangeId(range))));
+        // Group b spends its first turn on range 1, which group a has taken already.
         assert_eq!(order, [1, 5, 2, 4, 3].map(RangeId));
     }
 }

@@ -84,6 +84,7 @@ impl Clue {
             if host.setup.read_only.contains(&space.mount) {
                 return Self::DiskReadOnly;
             }
+            // A very small disk counts as full only with less than 5 % free.
             if space.free < LEAST_FREE_BYTES.min(space.size / 20) {
                 return Self::DiskFull;
             }
@@ -154,14 +155,17 @@ fn sees_majority(obs: &Observation) -> bool {
         && health.known().is_some_and(|health| health.unavailable.is_empty())
 }
 
+/// Returns `true` if the node's liveness record has expired.
 fn has_expired(obs: &Observation, node: &Node) -> bool {
     node.class == NodeClass::Dead || is_down(obs, node)
 }
 
+/// Returns `true` if the node's liveness record has expired, or gossip no longer reports it as live.
 fn is_missing(obs: &Observation, node: &Node) -> bool {
     has_expired(obs, node) || node.is_live == Fact::Known(false)
 }
 
+/// Returns the newest node that has joined later at this node's address, and is not removed.
 fn find_successor(obs: &Observation, node: &Node) -> Option<NodeId> {
     let at_address = obs.at_address(node.address.known()?);
     at_address.into_iter().map(|other| other.id).filter(|other| *other > node.id).max()

@@ -20,6 +20,8 @@ pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8; save it as UTF-8"))
 }
 
+/// Repairs line endings that are a doubled or a lone carriage return, and drops byte-order marks at the start
+/// of later lines.
 fn normalize_lines(text: String) -> String {
     let text = if text.contains('\n') { text.replace("\r\r\n", "\r\n") } else { text.replace('\r', "\n") };
     text.replace("\n\u{feff}", "\n")

@@ -178,6 +178,7 @@ impl Chunk<'_> {
 }
 
 impl Installation {
+    /// Divides all programs into chunks, in the order of copying. An empty file has one chunk too.
     fn chunks(&self) -> impl Iterator<Item = Chunk<'_>> {
         let programs = self.paths.iter().filter_map(|new| match new.kind {
             PathKind::Program { bytes, mode } => Some((new.path.as_str(), bytes, mode)),
@@ -215,6 +216,7 @@ impl Installation {
             .chain([InstallAction::Service])
     }
 
+    /// Returns the size of the container's image, or `None` if no image has to be copied.
     fn image_bytes(&self) -> Option<u64> {
         self.container.as_ref()?.bytes
     }

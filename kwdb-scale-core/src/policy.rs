@@ -84,7 +84,7 @@ fn equals_seconds(text: &str, seconds: u32) -> bool {
 /// Default of [`Policy::stays_down`]. By default, systemd restarts a unit with `Restart=` after 0.1 s.
 const STAYS_DOWN: SignedDuration = SignedDuration::from_secs(5);
 
-/// The default is not serialized, so that plans from releases without this field keep their JSON and their
+/// Tells serde to omit the default, so that plans from releases without this field keep their JSON and their
 /// id.
 fn is_default_stays_down(wait: &SignedDuration) -> bool {
     *wait == STAYS_DOWN
@@ -176,7 +176,7 @@ impl Default for Policy {
     }
 }
 
-/// The default is not serialized, so that plans from releases without this field keep their JSON.
+/// Tells serde to omit the default, so that plans from releases without this field keep their JSON.
 fn is_default_disk_percent(percent: &u32) -> bool {
     *percent == MIN_DISK_PERCENT
 }

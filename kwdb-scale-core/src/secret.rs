@@ -45,7 +45,7 @@ impl fmt::Display for Secret {
     }
 }
 
-/// Formats environment variables without their values.
+/// Returns the names of environment variables, each with a placeholder that prints as `[redacted]`.
 #[doc(hidden)]
 pub fn redacted(env: &BTreeMap<String, String>) -> BTreeMap<&str, Secret> {
     env.keys().map(|name| (name.as_str(), Secret::new(""))).collect()
@@ -61,7 +61,11 @@ mod tests {
 
     #[test]
     fn password_file_may_come_from_a_windows_editor() {
-        for content in [&b"a b\n"[..], b"\xef\xbb\xbfa b\r\n", b"\xff\xfea\0 \0b\0\r\0\n\0"] {
+        let plain: &[u8] = b"a b\n";
+        let utf8_with_byte_order_mark: &[u8] = b"\xef\xbb\xbfa b\r\n";
+        let utf16: &[u8] = b"\xff\xfea\0 \0b\0\r\0\n\0";
+
+        for content in [plain, utf8_with_byte_order_mark, utf16] {
             assert_eq!(super::Secret::from_password_file(content.to_vec()).unwrap().expose(), "a b");
         }
     }

@@ -136,7 +136,8 @@ pub struct Address(
 
 impl Address {
     fn normalized(&self) -> &str {
-        self.1.as_deref().unwrap_or(self.as_str())
+        let Self(text, normalized_if_different) = self;
+        normalized_if_different.as_deref().unwrap_or(text.as_str())
     }
 }
 
@@ -203,6 +204,7 @@ impl Address {
 
         let (host, port) = with_port(&address);
         let normalized = format!("{host}:{port}");
+        // The second field caches the normalized form, but only if that differs from the text.
         if normalized != address.as_str() {
             address.1 = Some(normalized.into());
         }

@@ -55,6 +55,7 @@ fn format_two_units(large: i64, large_unit: &str, small: i64, small_unit: &str) 
 /// Formats a rounded estimate: `about 40 s`, `about 2 min`, `about 3 h 10 min`.
 pub fn about(estimate: SignedDuration) -> String {
     let seconds = estimate.as_secs();
+    // The longer the estimate, the coarser the number of seconds to which it is rounded.
     let step = match seconds {
         ..15 => 1,
         15..56 => 5,
@@ -76,6 +77,7 @@ pub fn size(bytes: u64) -> String {
     };
 
     let amount = bytes as f64 / (1_u64 << power) as f64;
+    // One decimal is shown unless the amount would be rounded to 10 or more.
     let digits = if amount < 9.95 { 1 } else { 0 };
     format!("{amount:.digits$} {unit}")
 }
@@ -88,6 +90,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
 
     let unit = unit.trim().to_ascii_lowercase();
     let power = ["b", "k", "m", "g", "t"].iter().position(|prefix| unit.starts_with(prefix))?;
+    // The rest of the unit tells binary (`MiB`, `Mi`) from decimal (`MB`, `M`).
     let base: f64 = match (power, unit.get(1..)?) {
         (0, "") | (1.., "ib" | "i") => 1024.0,
         (1.., "b" | "") => 1000.0,

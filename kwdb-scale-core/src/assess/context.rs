@@ -93,6 +93,7 @@ impl<'a> Context<'a> {
             .filter(|config| !config.hosts.is_empty() || !config.seeds.is_empty())
     }
 
+    /// Returns the comparison of the rows of time-series replicas, if one was made.
     pub(super) fn comparison(&self) -> Option<&'a Comparison> {
         self.details?.rows.as_ref()
     }

@@ -26,6 +26,8 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
+    /// Returns the disk of a store from its status row.
+    ///
     /// Returns `None` if a figure is unknown. `own` is the store's own file system. It caps KWDB's figures if
     /// those include a second file system.
     pub(crate) fn from_store(row: &StoreRow, own: Option<&Space>) -> Option<Self> {
@@ -40,6 +42,7 @@ impl Disk {
         (disk.room > 0).then_some(disk)
     }
 
+    /// Returns how full KWDB considers the store, where 1 is full.
     pub(crate) fn fraction(self) -> f64 {
         self.used as f64 / self.room as f64
     }

@@ -74,6 +74,7 @@ struct Replica {
 }
 
 impl Flow {
+    /// Works out, for each replica on a leaving node, whether it is recreated and which nodes may receive it.
     pub(crate) fn new(ranges: &[RangeRow], zones: &ZoneSet, members: Members<'_>) -> Self {
         let leaving = store_owners(members.leaving);
         let staying = store_owners(members.staying);
@@ -129,8 +130,8 @@ impl Flow {
 
     /// Distributes `loads` among the nodes that can take them.
     pub(crate) fn inflow(&self, loads: impl IntoIterator<Item = Load>) -> Inflow<'_> {
-        let most = vec![Sum::default(); self.layout.classes().count()];
-        let mut inflow = Inflow { layout: &self.layout, total: 0.0, most, excluded: BTreeMap::new() };
+        let offered = vec![Sum::default(); self.layout.classes().count()];
+        let mut inflow = Inflow { layout: &self.layout, total: 0.0, offered, excluded: BTreeMap::new() };
 
         for load in loads {
             let mut replicas = self.replicas_on(load.node, load.data);
@@ -185,12 +186,13 @@ pub(crate) struct Inflow<'a> {
     layout: &'a Layout,
     total: f64,
     /// For each class, what a node would receive if it were eligible for every replica.
-    most: Vec<Sum>,
-    /// For each remaining node, the part of `most` that it cannot receive because it already has those
+    offered: Vec<Sum>,
+    /// For each remaining node, the part of `offered` that it cannot receive because it already has those
     /// ranges.
     excluded: BTreeMap<NodeId, Sum>,
 }
 
+/// The replicas that a node could receive, with their bytes as in [`Share`].
 #[derive(Clone, Copy, Default)]
 struct Sum {
     replicas: usize,
@@ -201,6 +203,7 @@ struct Sum {
 }
 
 impl Sum {
+    /// Counts a replica that the node receives with the probability `chance`.
     fn add(&mut self, replica: &Replica, bytes: f64, chance: f64) {
         self.replicas += 1;
         self.preferred += usize::from(chance > 0.0);
@@ -220,9 +223,10 @@ pub(crate) struct Share {
 }
 
 impl Inflow<'_> {
+    /// Counts a moving replica for all nodes, and notes it as excluded for those that have its range already.
     fn add(&mut self, replica: &Replica, bytes: f64) {
         self.total += bytes;
-        for (sum, chance) in self.most.iter_mut().zip(replica.chances.iter()) {
+        for (sum, chance) in self.offered.iter_mut().zip(replica.chances.iter()) {
             sum.add(replica, bytes, *chance);
         }
 
@@ -239,19 +243,19 @@ impl Inflow<'_> {
 
     /// Returns the share of a remaining or a new node, or `None` if it can take no replica.
     pub(crate) fn onto(&self, member: &Member) -> Option<Share> {
-        let most = self.most.get(self.layout.class_of(member)?.index())?;
+        let offered = self.offered.get(self.layout.class_of(member)?.index())?;
         let excluded = match member {
             Member::Node(node) => self.excluded.get(node).copied().unwrap_or_default(),
             Member::Host(_) => Sum::default(),
         };
-        if most.replicas <= excluded.replicas {
+        if offered.replicas <= excluded.replicas {
             return None;
         }
 
-        let is_preferred = most.preferred > excluded.preferred;
+        let is_preferred = offered.preferred > excluded.preferred;
         Some(Share {
-            expected: is_preferred.then(|| (most.expected - excluded.expected).round() as u64),
-            forced: (most.forced - excluded.forced).round() as u64,
+            expected: is_preferred.then(|| (offered.expected - excluded.expected).round() as u64),
+            forced: (offered.forced - excluded.forced).round() as u64,
         })
     }
 }

@@ -59,6 +59,7 @@ pub(super) struct Class {
 impl Class {
     /// Returns its position in a list of all classes.
     pub(super) fn index(self) -> usize {
+        // Each group has two classes: its old members, then its new ones.
         self.group * 2 + usize::from(self.is_new)
     }
 }
@@ -73,7 +74,8 @@ fn chance_of_new(old: usize, new: usize) -> f64 {
         return 1.0;
     }
     let all = old + new;
-    1.0 - (old * (old - 1)) as f64 / (all * (all - 1)) as f64
+    let both_are_old = (old * (old - 1)) as f64 / (all * (all - 1)) as f64;
+    1.0 - both_are_old
 }
 
 /// The members of a cluster, grouped by locality.
@@ -103,6 +105,7 @@ impl Group {
         let depth = self.depth.min(other.depth) as u64;
         match depth.saturating_sub(common_tiers(&self.shared, &other.shared) as u64) {
             0 if self.depth == other.depth => 0,
+            // One locality is the beginning of the other, which counts as one differing tier.
             0 => MOST_DIVERSE / (depth + 1),
             different => MOST_DIVERSE * different / depth,
         }
@@ -173,6 +176,7 @@ impl Layout {
         layout
     }
 
+    /// Returns the index of the group whose localities have `depth` tiers, and begin with `shared`.
     fn find_or_add_group<'a>(
         &mut self,
         indexes: &mut GroupIndexes<'a>,
@@ -225,6 +229,8 @@ impl Layout {
         self.group_size(group).saturating_sub(holders.iter().filter(|holder| **holder == group).count())
     }
 
+    /// Sums the diversity scores of a new replica in `group` with the existing ones, whose groups are
+    /// `holders`.
     fn added_diversity(&self, group: usize, holders: &[usize]) -> u64 {
         holders.iter().filter_map(|holder| self.diversity.get(group)?.get(*holder)).sum()
     }
@@ -277,7 +283,7 @@ impl Layout {
     }
 
     /// Recursively places `count` replicas, and adds each class's expected number to `replicas`. `weight` is
-    /// the probability of the placements so far.
+    /// the probability of the placements so far, and `paths` limits how many continuations are explored.
     fn distribute(
         &self,
         holders: &mut Vec<Class>,
@@ -316,6 +322,7 @@ impl Layout {
     /// Places the replicas of a new range, and returns their groups. `loads` is the number of replicas that
     /// each group already has.
     fn place_new_range(&self, replicas: u32, loads: &[f64]) -> Vec<usize> {
+        // Replicas for each member. The added half makes the larger of two empty groups count as emptier.
         let load = |group: &usize| (loads.get(*group).unwrap_or(&0.0) + 0.5) / self.group_size(*group) as f64;
         let mut holders = Vec::new();
         for _ in 0..(replicas as usize).min(self.len()) {

@@ -203,6 +203,7 @@ pub(crate) fn run_checks(
         _ => resolve::resolve_with_remedies(obs, request),
     };
     let due = catalogue().iter().filter(|check| check.runs(when));
+    // Resolving reports under the names of checks, which may not be due now.
     all.retain(|(finding, _)| due.clone().any(|check| check.name == finding.check));
 
     let mut context = Context::new(obs, details, request, policy, &change);
@@ -216,6 +217,7 @@ pub(crate) fn run_checks(
     }
 
     let mut findings: Vec<Finding> = all.iter().map(|(finding, _)| finding.clone()).collect();
+    // The most severe come first, and among refusals the permanent ones.
     findings.sort_by_key(|f| (std::cmp::Reverse(f.severity), f.retry != Some(Retry::Never)));
     all.retain(|(_, remedies)| !remedies.is_empty());
 

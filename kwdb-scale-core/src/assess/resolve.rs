@@ -90,10 +90,13 @@ pub(super) fn resolve_with_remedies(
 
 fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Change {
     match goal {
-        Goal::ScaleOut { hosts } => Change::new(resolver.hosts_to_add(hosts, false), Vec::new()),
+        Goal::ScaleOut { hosts } => Change::new(resolver.hosts_to_add(hosts, DeadMember::Refuse), Vec::new()),
         Goal::ScaleIn { nodes } => Change::new(Vec::new(), resolver.nodes_to_remove(nodes)),
         Goal::Replace { nodes, hosts } | Goal::ReplaceOneByOne { nodes, hosts } => {
-            let change = Change::new(resolver.hosts_to_add(hosts, false), resolver.nodes_to_remove(nodes));
+            let change = Change::new(
+                resolver.hosts_to_add(hosts, DeadMember::Refuse),
+                resolver.nodes_to_remove(nodes),
+            );
             resolver.require_nodes_and_hosts(nodes, hosts);
             resolver.refuse_self_replacement(hosts, &change.remove);
             change
@@ -103,7 +106,7 @@ fn resolve_goal(resolver: &mut Resolver<'_>, goal: &Goal) -> Change {
             let remove = resolver.nodes_to_remove(nodes);
             // The new machine may have the address of a dead one.
             resolver.gone.clone_from(&remove);
-            let change = Change::new(resolver.hosts_to_add(hosts, false), remove);
+            let change = Change::new(resolver.hosts_to_add(hosts, DeadMember::Refuse), remove);
             resolver.require_nodes_and_hosts(nodes, hosts);
             change
         }
@@ -126,6 +129,15 @@ struct Resolver<'a> {
     findings: Vec<(Finding, Vec<Remedy>)>,
 }
 
+/// What to do if a named host belongs to a member that is down.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum DeadMember {
+    /// Count the host as a member already.
+    Accept,
+    Refuse,
+}
+
+/// Who has the address of a joining host.
 enum Occupant<'a> {
     Free,
     Member(&'a Node),
@@ -197,9 +209,8 @@ impl<'a> Resolver<'a> {
         host.or_else(|| self.obs.at_address(address).first().map(|node| node.id.to_string()))
     }
 
-    /// Returns the `hosts` that have no member yet. With `dead_too`, a member that is down is accepted
-    /// instead of causing a refusal.
-    fn hosts_to_add(&mut self, hosts: &[HostName], dead_too: bool) -> Vec<HostName> {
+    /// Returns the `hosts` that have no member yet, and reports the others.
+    fn hosts_to_add(&mut self, hosts: &[HostName], dead_member: DeadMember) -> Vec<HostName> {
         let mut seen = BTreeSet::new();
         let mut add = Vec::new();
         for host in hosts {
@@ -210,7 +221,7 @@ impl<'a> Resolver<'a> {
             }
 
             let Some(address) = self.look_up_address(host) else { continue };
-            match self.occupant(host, address, dead_too) {
+            match self.occupant(host, address, dead_member) {
                 Occupant::Free => add.push(host.clone()),
                 Occupant::Member(node) => {
                     self.report_already_done(format!(
@@ -225,7 +236,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Finds the node that already advertises the address of a joining host.
-    fn occupant(&mut self, host: &HostName, address: &Address, dead_too: bool) -> Occupant<'a> {
+    fn occupant(&mut self, host: &HostName, address: &Address, dead_member: DeadMember) -> Occupant<'a> {
         let mut there = self.hosts.nodes_on(host);
         there.retain(|n| !self.gone.contains(&n.id));
         let Some((first, rest)) = there.split_first() else {
@@ -239,7 +250,7 @@ impl<'a> Resolver<'a> {
         let id = first.id;
         let (what, cure) = match first.class {
             NodeClass::Member => return Occupant::Member(first),
-            NodeClass::Dead if dead_too => return Occupant::Member(first),
+            NodeClass::Dead if dead_member == DeadMember::Accept => return Occupant::Member(first),
             NodeClass::Dead => {
                 ("a member that is down", format!("bring {id} back, or give the host another address"))
             }
@@ -434,8 +445,9 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Returns the change that adds the missing hosts of `members`, and removes the nodes of all other hosts.
     fn change_to_reach(&mut self, members: &[HostName]) -> Change {
-        let add = self.hosts_to_add(members, true);
+        let add = self.hosts_to_add(members, DeadMember::Accept);
         // A member list is expected to name existing members, so do not report them.
         self.findings.retain(|(f, _)| f.check != ALREADY);
 

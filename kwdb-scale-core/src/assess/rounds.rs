@@ -53,7 +53,13 @@ mod tests {
     use super::*;
     use crate::request::{Goal, Inventory, Options};
 
-    fn of(one_by_one: bool, batch: Option<u32>, hosts: &[&str], nodes: &[u32]) -> Vec<(usize, usize)> {
+    /// Returns, for each round of a replacement, how many hosts join and how many nodes leave.
+    fn round_sizes(
+        one_by_one: bool,
+        batch: Option<u32>,
+        hosts: &[&str],
+        nodes: &[u32],
+    ) -> Vec<(usize, usize)> {
         let operation = if one_by_one {
             Goal::ReplaceOneByOne { nodes: Vec::new(), hosts: Vec::new() }
         } else {
@@ -69,8 +75,10 @@ mod tests {
     #[test]
     fn all_hosts_join_in_the_first_round_unless_replacing_one_by_one() {
         // Both return, for each round, how many hosts join and how many nodes leave.
-        let replace = |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| of(false, batch, hosts, nodes);
-        let one_by_one = |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| of(true, batch, hosts, nodes);
+        let replace =
+            |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| round_sizes(false, batch, hosts, nodes);
+        let one_by_one =
+            |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| round_sizes(true, batch, hosts, nodes);
         let hosts = ["a", "b", "c"];
 
         assert_eq!(replace(None, &hosts, &[1, 2, 3]), [(3, 3)]);

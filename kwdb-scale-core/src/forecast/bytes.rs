@@ -28,11 +28,11 @@ impl Holdings {
 
         let mut holdings = BTreeMap::new();
         for node in obs.nodes.values() {
-            let by_disk = series_by_disk(&census, disks, plan, node);
-            let separate_series_bytes = by_disk.known().copied().unwrap_or(0);
+            let separate_series = series_by_disk(&census, disks, plan, node);
+            let separate_series_bytes = separate_series.known().copied().unwrap_or(0);
             let amount = match weights.and_then(|weights| measured_volume(node, measured, weights)) {
-                Some(volume) => Amount::from_volume(volume, &by_disk),
-                None => Amount::from_stores(plan, node, measured, by_disk),
+                Some(volume) => Amount::from_volume(volume, &separate_series),
+                None => Amount::from_stores(plan, node, measured, separate_series),
             };
             holdings.insert(node.id, Holding { amount, separate_series_bytes });
         }
@@ -76,7 +76,8 @@ impl RangeCensus {
         census
     }
 
-    /// Returns `None` unless ranges of both kinds were measured.
+    /// Returns for how many ranges each measured one stands, or `None` unless ranges of both kinds were
+    /// measured.
     fn sample_weights(&self, measured: &Measured) -> Option<SampleWeights> {
         let weight = |kind: RangeKind, all: usize| {
             let sampled = measured.ranges.iter().filter(|row| row.range.kind == kind).count();
@@ -116,9 +117,10 @@ impl Amount {
         }
     }
 
-    /// Takes the amount from measured ranges. `by_disk`, the result of [`series_by_disk`], limits it.
-    fn from_volume(mut volume: Volume, by_disk: &Fact<u64>) -> Self {
-        if let Fact::Known(on_disk @ 1..) = by_disk {
+    /// Takes the amount from measured ranges. The bytes on a separate time-series disk, if there is one,
+    /// limit the time-series part.
+    fn from_volume(mut volume: Volume, separate_series: &Fact<u64>) -> Self {
+        if let Fact::Known(on_disk @ 1..) = separate_series {
             volume.series = volume.series.min(*on_disk);
         }
         Self {
@@ -129,24 +131,26 @@ impl Amount {
         }
     }
 
-    /// Estimates the amount from the sizes of a node's stores, and the result of [`series_by_disk`].
-    fn from_stores(plan: &Plan, node: &Node, measured: &Measured, by_disk: Fact<u64>) -> Self {
-        let apart = by_disk.known().copied().unwrap_or(0);
+    /// Estimates the amount from the sizes of a node's stores. `separate_series` is the size of its
+    /// time-series data, which is known only if there is none, or if that has a disk of its own.
+    fn from_stores(plan: &Plan, node: &Node, measured: &Measured, separate_series: Fact<u64>) -> Self {
+        let outside_stores = separate_series.known().copied().unwrap_or(0);
         let logical = logical_bytes(node, measured);
         let on_disk = used_bytes(plan, node);
         let in_stores = match logical {
             // The files of a store include logs and preallocated space, which are not copied.
-            Some(logical) if apart == 0 => Fact::Known(logical),
+            Some(logical) if outside_stores == 0 => Fact::Known(logical),
             Some(logical) => {
-                Fact::Known(logical.saturating_sub(apart).max(on_disk.known().copied().unwrap_or(0)))
+                Fact::Known(logical.saturating_sub(outside_stores).max(on_disk.known().copied().unwrap_or(0)))
             }
             None => on_disk,
         };
         Self {
-            bytes: in_stores.clone().map(|bytes| bytes.saturating_add(apart)),
-            relational: if by_disk.known().is_some() { in_stores } else { by_disk.clone() },
-            is_upper_bound: logical.is_some() && by_disk != Fact::Known(0),
-            series: by_disk,
+            bytes: in_stores.clone().map(|bytes| bytes.saturating_add(outside_stores)),
+            // If the time-series part is unknown, so is the relational part, for the same reason.
+            relational: if separate_series.known().is_some() { in_stores } else { separate_series.clone() },
+            is_upper_bound: logical.is_some() && separate_series != Fact::Known(0),
+            series: separate_series,
         }
     }
 }

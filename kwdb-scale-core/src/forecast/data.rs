@@ -112,6 +112,7 @@ struct ReplicaCounts {
 }
 
 impl ReplicaCounts {
+    /// Counts the replicas that the plan moves, drops and adds, range by range.
     fn new(plan: &Plan, ranges: &[RangeRow], zones: &ZoneSet) -> Self {
         let leaving_stores: BTreeSet<StoreId> =
             plan.leaving.iter().flat_map(|node| node.stores.iter().copied()).collect();
@@ -166,6 +167,7 @@ fn is_in_user_database(range: &RangeRow) -> bool {
 }
 
 impl Moves {
+    /// Estimates the replicas that each step of a plan moves. Nothing moves in a single-replica cluster.
     pub(super) fn estimate(obs: &Observation, plan: &Plan, holdings: &Holdings) -> Fact<Self> {
         if obs.start_mode().known() == Some(&StartMode::SingleReplica) {
             return Fact::Known(Self::default());
@@ -302,6 +304,7 @@ impl Moves {
         Move { replicas, series: 0.0, receivers, replicas_per_node: mean_replicas(nodes) }
     }
 
+    /// Returns the number of replicas that all steps copy together.
     pub(super) fn replicas(&self) -> f64 {
         let steps = self.emptied.iter().chain(&self.grown);
         self.spread.replicas + steps.map(|step| step.replicas).sum::<f64>()
@@ -321,6 +324,8 @@ pub(super) fn remaining_members<'a>(obs: &'a Observation, plan: &Plan) -> Vec<&'
     obs.of_class(NodeClass::Member).filter(|n| plan.leaving(n.id).is_none()).collect()
 }
 
+/// Returns the fractions of the leaving data, of all data and of all replicas that each remaining or new node
+/// gets.
 fn shares_by_member(
     obs: &Observation,
     plan: &Plan,
@@ -382,6 +387,7 @@ pub(super) fn amount_sent(
     };
 
     let leaving = plan.leaving.iter().filter_map(|leaving| obs.nodes.get(&leaving.node));
+    // Each node is paired with the fraction of its data that is copied.
     let emptied = leaving.map(|node| (node, moves.kept * moves.times));
     let balanced = obs.of_class(NodeClass::Member).map(|node| (node, moves.evened + moves.added));
     let senders: Vec<(Amount, f64)> = emptied

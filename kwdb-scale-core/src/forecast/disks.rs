@@ -69,6 +69,7 @@ pub struct DiskUse {
     pub after: u32,
 }
 
+/// Returns the disk of a remaining member that is fullest after the plan. Of equal ones, that is the first.
 pub(super) fn fullest(disks: &Fact<Vec<DiskUse>>) -> Fact<Fullest> {
     let disks = match disks {
         Fact::Known(disks) => disks,
@@ -94,6 +95,7 @@ pub(super) fn estimate(
     }
 }
 
+/// Returns the usage of the fullest disk of each remaining, leaving and new node, or why that is unknown.
 fn disk_uses(
     obs: &Observation,
     plan: &Plan,
@@ -222,7 +224,8 @@ impl Estimator<'_> {
         let arriving = self.arriving.on_series_disks;
         let balanced = self.balanced.on_series_disks;
         // Time-series files stay until a vacuum, so balancing frees nothing.
-        let gain = self.bytes_gained(node, role, held, arriving, balanced, 0.0);
+        let freed = 0.0;
+        let gain = self.bytes_gained(node, role, held, arriving, balanced, freed);
 
         let nodes_on_disk = disks.sharing(node, self.staying.iter().copied()) as f64;
         let disk = without_reserved_blocks(self.hosts.observation, series.host, series.space);

@@ -84,7 +84,8 @@ struct Speed {
 }
 
 impl Speed {
-    /// Returns the seconds that a move takes under the slowest of the three limits.
+    /// Returns the seconds that a move takes. The slowest of three limits applies: the pace at which ranges
+    /// get their turn, the scanners for time-series ranges that cannot be requested, and the rate of copies.
     fn seconds(&self, step: &Move) -> f64 {
         let round = (step.replicas_per_node * SCAN_IDLE).min(SCAN_ROUND);
         let scanned = |replicas: f64| {
@@ -110,13 +111,14 @@ impl Speed {
     }
 }
 
-/// Converts [`HURRY_AFTER`] to the servers' clocks. Halves it if ranges first drop replicas, which is quick
-/// and makes the scanners look slow sooner.
+/// Returns the seconds, on the servers' clocks, for which [`Pace::Tail`] leaves the moves to KWDB's scanners.
+/// They are halved if ranges first drop replicas, which is quick and makes the scanners look slow sooner.
 fn hurry_after(drops: bool, measured: &Measured) -> f64 {
     measured.clock * if drops { HURRY_AFTER / 2.0 } else { HURRY_AFTER }
 }
 
-/// Returns the duration of the plan and its basis. `rate` replaces both of the cluster's rates.
+/// Returns the duration of the plan, and words that say what it is based on (none if it is unknown). `rate`
+/// replaces both of the cluster's rates.
 pub(super) fn estimate(
     obs: &Observation,
     plan: &Plan,
@@ -179,6 +181,7 @@ fn must_copy_dropped_range_to_new_node(obs: &Observation, plan: &Plan) -> bool {
 
     let dropped = obs.ranges.known().into_iter().flatten().filter(|range| range.is_dropped_series());
     let mut moving = dropped.filter(|range| leaving.iter().any(|node| node.holds(range)));
+    // If every remaining member has the range already, only a new node could take it.
     !plan.change.add.is_empty() && moving.any(|range| staying.iter().all(|node| node.holds(range)))
 }
 
@@ -242,11 +245,11 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
 
 /// Returns the seconds until new nodes have their share.
 fn seconds_to_balance(speed: &Speed, moves: &Moves, balances_series: bool) -> f64 {
-    let alone = Speed { pace: Pace::Server, ..*speed }.seconds(&moves.spread);
+    let by_scanners_alone = Speed { pace: Pace::Server, ..*speed }.seconds(&moves.spread);
     match speed.pace {
-        Pace::Tail if balances_series && moves.unrequested > 0.0 => alone,
-        Pace::Tail => speed.seconds(&moves.spread).max(alone * TAIL_FILL_FRACTION),
-        _ => speed.seconds(&moves.spread).max(alone * moves.unrequested),
+        Pace::Tail if balances_series && moves.unrequested > 0.0 => by_scanners_alone,
+        Pace::Tail => speed.seconds(&moves.spread).max(by_scanners_alone * TAIL_FILL_FRACTION),
+        _ => speed.seconds(&moves.spread).max(by_scanners_alone * moves.unrequested),
     }
 }
 
@@ -259,13 +262,15 @@ fn seconds_until_repair(obs: &Observation, plan: &Plan) -> Fact<f64> {
     let current = time_until_dead(obs).known().copied().unwrap_or(LOW_TIME_UNTIL_DEAD);
     let planned = if plan.lowers_dead_time() { current.min(LOW_TIME_UNTIL_DEAD) } else { current };
     if may_wait_for_new_node(obs, &plan.change) {
+        // A new node has never heard of the dead stores, so it waits for the whole time.
         return time_until_dead(obs).map(|_| planned.as_secs_f64());
     }
 
     match (all_aware_from(obs, &plan.gone()), &obs.server_time) {
         (Fact::Known(None), _) => Fact::Known(0.0),
-        (Fact::Known(Some(known)), Fact::Known(now)) => {
-            let wait = known.duration_since(*now) - (current - planned);
+        (Fact::Known(Some(aware_from)), Fact::Known(now)) => {
+            let saved_by_lower_setting = current - planned;
+            let wait = aware_from.duration_since(*now) - saved_by_lower_setting;
             Fact::Known(wait.as_secs_f64().max(0.0))
         }
         (Fact::Unknown(why), _) => Fact::Unknown(why),

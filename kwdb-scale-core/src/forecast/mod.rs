@@ -160,6 +160,7 @@ impl Forecast {
     fn write_fullest_disk(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.fullest {
             Fact::Known(fullest) => writeln!(f, "; the fullest disk is then {fullest}"),
+            // That reason has just been printed for the amount of data.
             Fact::Unknown(why) if self.bytes.why_unknown() == Some(why) => writeln!(f),
             Fact::Unknown(why) => writeln!(f, "; the disk usage afterwards is unknown, because {why}"),
         }

@@ -71,7 +71,8 @@ pub(crate) fn is_dead_time_high(obs: &Observation) -> bool {
     time_until_dead(obs).known().is_some_and(|time| *time > LOW_TIME_UNTIL_DEAD)
 }
 
-/// Returns `true` if the members that have heard of the nodes' stores replace their replicas without a mark.
+/// Returns `true` if one of the nodes has been down for `server.time_until_store_dead`. The members that have
+/// heard of its stores then replace their replicas without a mark.
 pub(crate) fn count_as_dead(obs: &Observation, gone: &[NodeId]) -> bool {
     let Fact::Known(time) = time_until_dead(obs) else { return false };
     let Fact::Known(now) = obs.server_time else { return false };
@@ -123,7 +124,8 @@ pub(crate) fn unaware(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<T
     members
 }
 
-/// Like [`unaware`], but includes the members that already consider the stores dead.
+/// Returns the members that may have started too late to hear of the dead nodes' stores, each with the time
+/// from which it considers them dead anyway. Unlike in [`unaware`], that time may have passed.
 fn members_started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
     if gone.is_empty() {
         return Vec::new();

@@ -80,6 +80,8 @@ impl fmt::Display for Mismatch {
     }
 }
 
+/// Returns `true` if a store of this node was moved aside on the host, to `STORE.node-ID` or
+/// `STORE.node-ID-N`.
 fn has_moved_store(facts: &HostFacts, node: NodeId) -> bool {
     let asides = facts.stores.iter().flat_map(|store| &store.asides);
     let mut suffixes = asides.filter_map(|path| Some(path.rsplit_once(".node-")?.1));

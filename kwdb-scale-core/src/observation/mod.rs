@@ -179,6 +179,7 @@ impl Node {
         range.replicas.iter().any(|store| self.stores.contains_key(store))
     }
 
+    /// Returns the host part of the node's address, unless that is a loopback address.
     fn machine(&self) -> Option<String> {
         explicit_host(self.address.known().filter(|address| !address.is_loopback())?)
     }
@@ -659,6 +660,7 @@ impl<'a> NodeSources<'a> {
     }
 }
 
+/// Derives a node's class from its mark, the expiry of its liveness and its replicas. `None` means unknown.
 fn classify_node(decommissioning: Option<bool>, expired: Option<bool>, replicas: &Fact<u64>) -> NodeClass {
     match (decommissioning, expired) {
         (Some(false), Some(false)) => NodeClass::Member,

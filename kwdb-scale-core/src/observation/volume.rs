@@ -147,9 +147,11 @@ mod tests {
     const STORED: &str = include_str!("../statement/recorded/blocks.tsv");
     const IN_MEMORY: &str = include_str!("../statement/recorded/blocks-in-memory.tsv");
     /// What the ranges on node 2 reported at the time of `STORED`, and the size of its blocks.
-    const LOGICAL: f64 = 32_262_000.0;
-    const BLOCKS: u64 = 1_099_049;
+    const LOGICAL_BYTES: f64 = 32_262_000.0;
+    const BLOCK_BYTES: u64 = 1_099_049;
 
+    /// Returns what copies would send of `logical` uncompressed time-series bytes on a node. `recording` is
+    /// KWDB's answer about the compressed blocks of each node.
     fn volume_on(node: u32, logical: f64, recording: &str) -> Volume {
         let mut lines = recording.lines().map(|line| line.split('\t'));
         let columns: Vec<&str> = lines.next().unwrap().collect();
@@ -163,11 +165,13 @@ mod tests {
 
     #[test]
     fn only_the_blocks_of_current_rows_are_sent() {
+        // In the recording, the ranges on node 2 report `LOGICAL_BYTES`, which are compressed to
+        // `BLOCK_BYTES`. Ranges still count expired rows, and blocks still hold the ranges that have left.
         for (case, node, logical, sent) in [
-            ("as recorded", 2, LOGICAL, BLOCKS),
-            ("half of the ranges have left", 2, LOGICAL / 2.0, BLOCKS / 2),
-            ("most rows have expired", 2, LOGICAL * 10.0, BLOCKS),
-            ("the node did not answer", 5, LOGICAL, BLOCKS),
+            ("as recorded", 2, LOGICAL_BYTES, BLOCK_BYTES),
+            ("half of the ranges have left", 2, LOGICAL_BYTES / 2.0, BLOCK_BYTES / 2),
+            ("most rows have expired", 2, LOGICAL_BYTES * 10.0, BLOCK_BYTES),
+            ("the node did not answer", 5, LOGICAL_BYTES, BLOCK_BYTES),
         ] {
             let volume = volume_on(node, logical, STORED);
             assert!(
@@ -179,8 +183,12 @@ mod tests {
 
     #[test]
     fn rows_in_memory_are_not_taken_as_no_data() {
+        // No block is written yet, so the compression is unknown, and the uncompressed size is the upper bound.
+        let node = 2;
+        let uncompressed_bytes = 500.0;
+
         assert_eq!(
-            volume_on(2, 500.0, IN_MEMORY),
+            volume_on(node, uncompressed_bytes, IN_MEMORY),
             Volume { relational: 0, series: 500, is_upper_bound: true }
         );
     }

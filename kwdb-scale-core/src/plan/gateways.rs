@@ -67,6 +67,7 @@ impl Plan {
         to_next_mark.map_or(self.steps.len(), |distance| index + distance)
     }
 
+    /// Returns the nodes that are marked by the step at `index`, or before it.
     fn marked_until(&self, index: usize) -> BTreeSet<NodeId> {
         let marks = self.steps.iter().take(index.saturating_add(1)).filter_map(|step| match step {
             Step::Mark { nodes } => Some(nodes),

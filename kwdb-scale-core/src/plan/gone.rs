@@ -66,6 +66,7 @@ impl Plan {
         self.member_at(address).is_some() || self.steps.iter().any(joins_there)
     }
 
+    /// Returns the advice never to start a dead node again, and how to prevent that.
     pub(crate) fn warning_against_restart(&self, leaving: &Leaving) -> String {
         let stores: Vec<String> = leaving.stores.iter().map(ToString::to_string).collect();
         let never = format!(

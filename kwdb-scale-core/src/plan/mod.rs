@@ -376,6 +376,7 @@ impl Plan {
     }
 }
 
+/// Computes the id of a plan whose own `id` is blank: the first 16 hex digits of its SHA-256.
 fn id_of<T: Serialize>(bare: &T) -> Result<String, serde_json::Error> {
     let text = canonical::to_string(bare)?;
     Ok(canonical::sha256_hex(&text).chars().take(16).collect())

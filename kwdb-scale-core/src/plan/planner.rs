@@ -136,6 +136,7 @@ fn require_known<T: Clone>(fact: &Fact<T>, what: &str) -> Result<T, String> {
     }
 }
 
+/// Builds a plan without its id and its findings, which the caller adds. The error names an unknown fact.
 fn build_plan(
     observation: &Observation,
     request: &Request,
@@ -270,6 +271,7 @@ pub fn gateways(observation: &Observation, request: &Request, removed: &BTreeSet
         .collect()
 }
 
+/// Records the facts that identify a leaving node. The error names one that is unknown.
 fn leaving_node(
     node: &Node,
     hosts: &HostMap<'_>,
@@ -314,7 +316,7 @@ impl<'a> JoinCandidates<'a> {
         Self { stay: stay.into_iter().map(|gateway| gateway.address.clone()).collect(), leave_later }
     }
 
-    fn leave(&mut self, nodes: &[NodeId]) {
+    fn exclude_leaving(&mut self, nodes: &[NodeId]) {
         self.leave_later.retain(|gateway| !nodes.contains(&gateway.node));
     }
 
@@ -360,7 +362,7 @@ fn repair_steps(nodes: &[NodeId], request: &Request, lowers_dead_time: bool) -> 
     steps.extend(hook_steps(request, Hook::Leaving, nodes));
     steps.push(Step::AwaitRepair { nodes: nodes.to_vec() });
 
-    // If it were lowered before the joins, the data would go to the survivors.
+    // If this setting were lowered before the joins, the data would go to the survivors.
     if lowers_dead_time {
         let name = TIME_UNTIL_DEAD.to_owned();
         steps.insert(0, Step::SetSetting { name: name.clone(), value: LOW_TIME_UNTIL_DEAD_TEXT.to_owned() });
@@ -418,6 +420,7 @@ struct SettingChange {
     is_temporary: bool,
 }
 
+/// Returns the cluster settings that the plan changes first. The error names one whose value is unknown.
 fn setting_changes(
     observation: &Observation,
     request: &Request,
@@ -434,6 +437,7 @@ fn setting_changes(
     }
 
     let rate = request.operation.extra_options().rate.map(String::from);
+    // These are the time budget of a copy, the rate of rebalancing, and the rate of recovery.
     for (name, value) in RATE_SETTINGS.into_iter().zip([time_budget, rate.clone(), rate]) {
         if let Some(value) = value {
             changes.push(SettingChange { name, value, is_temporary: true });
@@ -458,7 +462,7 @@ fn membership_steps(
 
     let mut steps = Vec::new();
     for Round { join, leave } in rounds(request, change) {
-        candidates.leave(&leave);
+        candidates.exclude_leaving(&leave);
 
         let mut successors = Vec::new();
         for host in join {

@@ -6,7 +6,8 @@ use crate::topology::NodeClass;
 use crate::version::{Capabilities, Version};
 
 impl Plan {
-    /// Returns `true` if the release and the disks allow requests to move time-series ranges.
+    /// Returns `true` if KWDB may be asked to move time-series ranges ahead of its own pace. That needs a
+    /// recent release, and no finding about the disks for such data.
     pub(crate) fn may_request_series(&self) -> bool {
         let lacks_room =
             self.findings.iter().any(|finding| SERIES_DISK_CHECKS.contains(&finding.check.as_str()));

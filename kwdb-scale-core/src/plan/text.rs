@@ -36,6 +36,7 @@ impl fmt::Display for Plan {
 }
 
 impl Plan {
+    /// Writes the findings. The notes that always apply are only counted, unless the format is `{:#}`.
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (standing, findings): (Vec<&Finding>, Vec<&Finding>) =
             self.findings.iter().partition(|finding| finding.is_standing() && !f.alternate());

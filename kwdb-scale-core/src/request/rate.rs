@@ -42,6 +42,7 @@ enum Reason {
 impl Rate {
     /// Creates a rate. Returns `None` below 1 MiB and above 1 TiB.
     pub fn new(bytes_per_second: u64) -> Option<Self> {
+        // Printing and parsing rounds the rate as KWDB does when it shows the setting.
         let shown = parse_size(&size(bytes_per_second))?;
         (1 << 20..=1 << 40).contains(&shown).then_some(Self(shown))
     }
@@ -66,6 +67,7 @@ impl FromStr for Rate {
 
 /// Detects a unit such as `Mb`, which means bits for a network and bytes for KWDB.
 fn detect_ambiguous_unit(amount: &str) -> Option<Reason> {
+    // Ambiguous are a capital with a small `b`, as in `800Mb`, and a lone letter, as in `128M` or `128m`.
     let prefixed =
         amount.trim().strip_suffix('b').map_or_else(|| amount.trim().to_ascii_uppercase(), str::to_owned);
     let number: f64 = prefixed.strip_suffix(['K', 'M', 'G', 'T'])?.trim().parse().ok()?;

@@ -156,6 +156,7 @@ impl Cells<'_> {
     }
 }
 
+/// Parses `SECONDS.NANOSECONDS,LOGICAL`. The optional logical counter must be a number, but is ignored.
 fn parse_expiration(text: &str) -> Option<Timestamp> {
     let wall = match text.split_once(',') {
         Some((wall, logical)) => {

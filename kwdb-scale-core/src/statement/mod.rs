@@ -189,6 +189,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             "started_at",
             "node_address",
         ],
+        // The same columns, without the lease holder and the size.
         Query::Ranges | Query::RangesOn { .. } => MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2).0,
         Query::Moves { .. } => MOVE_COLUMNS,
         Query::Connections => &["server_time", "present", "node_id", "open_connections", "max_connections"],
@@ -366,6 +367,7 @@ const SELECT_STREAMS: &str = "\
     SELECT true AS present, name, status, end_time \
     FROM kwdb_internal.kwdb_streams";
 
+/// Selects the number of replicas on each store, including learners. An empty store gets a row with 0.
 fn select_replica_counts(stores: &[StoreId]) -> String {
     let stores = format_id_array(stores.iter().map(|store| store.0));
     format!(
@@ -417,12 +419,15 @@ fn select_moves(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
     )
 }
 
-/// This waits for one election after another. The statements of [`touch`] do not.
+/// Selects the lease holders of the listed ranges, which makes a range without a leader elect one. This waits
+/// for one election after another. The statements of [`touch`] do not.
 fn select_touch(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
     let listed = select_listed_ranges(stores, ranges, limit);
     format!("SELECT present, range_id, kwdb_internal.lease_holder(start_key) AS lease_store FROM ({listed})")
 }
 
+/// Selects up to `limit` ranges: first those that are being copied, then `ranges`, then those on `stores`.
+/// Idle ranges of a dropped time-series database come last.
 fn select_listed_ranges(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
     let stores = format_id_array(stores.iter().map(|store| store.0));
     let ranges = format_id_array(ranges.iter().map(|range| range.0));

@@ -51,7 +51,7 @@ fn range_row() -> impl Strategy<Value = RangeRow> {
     )
 }
 
-fn answer() -> impl Strategy<Value = (Query, Rows)> {
+fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
     let cluster = (word(), any::<u32>(), option::of(word()), option::of(any::<bool>())).prop_map(
         |(id, node, build, is_admin)| {
             let row = ClusterRow { cluster_id: id.into(), gateway_node: NodeId(node), build, is_admin };
@@ -169,7 +169,7 @@ proptest! {
     #![proptest_config(property::config(256))]
 
     #[test]
-    fn rows_round_trip_through_encode_and_parse((query, rows) in answer(), now in time()) {
+    fn rows_round_trip_through_encode_and_parse((query, rows) in any_query_with_rows(), now in time()) {
         let (columns, cells) = encode(&query, &rows, now);
         prop_assert_eq!(columns, super::columns(&query));
         let answer = parse(&query, &gateway(), columns, &cells).unwrap();
@@ -177,14 +177,17 @@ proptest! {
     }
 
     #[test]
-    fn recognises_the_query_from_its_sql((query, _) in answer()) {
+    fn recognises_the_query_from_its_sql((query, _) in any_query_with_rows()) {
         prop_assert_eq!(query_of(&sql(&query)), Some(query.clone()));
         prop_assert_eq!(query_of(&format!("{};", sql(&query))), Some(query));
     }
 
     #[test]
     fn parsing_an_arbitrary_value_never_panics(
-        (query, rows) in answer(), now in time(), junk in ".{0,12}", at in any::<prop::sample::Index>(),
+        (query, rows) in any_query_with_rows(),
+        now in time(),
+        junk in ".{0,12}",
+        at in any::<prop::sample::Index>(),
     ) {
         let (columns, mut cells) = encode(&query, &rows, now);
         let column = at.index(columns.len());
@@ -192,8 +195,9 @@ proptest! {
 
         if let Err(error) = parse(&query, &gateway(), columns, &cells) {
             let names_the_column = error.to_string().contains(columns[column]);
-            let elsewhere = matches!(error, StatementError::NotAdmin { .. } | StatementError::Null { .. });
-            prop_assert!(names_the_column || elsewhere, "{error}");
+            let is_about_other_column =
+                matches!(error, StatementError::NotAdmin { .. } | StatementError::Null { .. });
+            prop_assert!(names_the_column || is_about_other_column, "{error}");
         }
     }
 }
@@ -246,11 +250,15 @@ fn escapes_quotes_in_sql_literals() {
     assert_eq!(literal(r"a'; DROP TABLE x; --\"), r"'a''; DROP TABLE x; --\'");
     let query = Query::Settings(vec!["a'] b".into(), "c".into()]);
     assert_eq!(query_of(&sql(&query)), Some(query));
+}
+
+#[test]
+fn other_sql_is_not_recognised_as_a_query() {
     assert_eq!(query_of("SELECT 1"), None);
     assert_eq!(query_of(&format!("{} ", sql(&Query::Zones).replace("zones", "tables"))), None);
 }
 
-fn some(cells: &[&str]) -> Vec<Option<String>> {
+fn row_without_nulls(cells: &[&str]) -> Vec<Option<String>> {
     cells.iter().map(|c| Some((*c).to_owned())).collect()
 }
 
@@ -258,7 +266,7 @@ fn some(cells: &[&str]) -> Vec<Option<String>> {
 fn parses_the_timestamp_formats_of_every_release() {
     let columns = ["server_time", "node_id", "expiration", "updated_at"];
     let read = |now: &str, expiration: &str, updated: &str| {
-        let rows = [some(&[now, "1", expiration, updated])];
+        let rows = [row_without_nulls(&[now, "1", expiration, updated])];
         parse(&Query::Liveness, &gateway(), &columns, &rows).map(|a| match a.rows {
             Rows::Liveness(r) => (a.server_time.to_string(), r[0].clone()),
             other => panic!("{other:?}"),
@@ -293,6 +301,7 @@ fn null_or_negative_values_are_never_parsed_as_zero() {
     let Rows::Stores(rows) = parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows else {
         panic!()
     };
+    // The first is NULL, and the second has no column at all.
     assert_eq!((rows[0].ranges_unavailable, rows[0].capacity), (None, None));
 
     // KWDB reported a negative gauge for a few seconds after a node was killed and restarted. The rest of the
@@ -333,7 +342,19 @@ fn takes_the_table_id_of_a_relational_range_from_its_start_key() {
     let columns = columns(&Query::Ranges);
     let parsed_table_id = |table_id: &str, start: &str| {
         let now = "2026-11-23 13:44:29+00:00";
-        let row = some(&[now, "true", "7", "DEFAULT_RANGE", start, table_id, "", "", "", "{1,2,7}", "{}"]);
+        let row = row_without_nulls(&[
+            now,
+            "true",
+            "7",
+            "DEFAULT_RANGE",
+            start,
+            table_id,
+            "",
+            "",
+            "",
+            "{1,2,7}",
+            "{}",
+        ]);
         let Rows::Ranges(rows) = parse(&Query::Ranges, &gateway(), columns, &[row]).unwrap().rows else {
             panic!()
         };
@@ -349,9 +370,12 @@ fn takes_the_table_id_of_a_relational_range_from_its_start_key() {
     assert_eq!(parsed_table_id("0", "/Table/SystemConfigSpan/Start"), None);
 }
 
+const FIRST_TABLE: usize = 0;
+const SECOND_TABLE: usize = 1;
+
 /// Parses table number `pick` of recorded `kwbase sql --format=table` output, and prepends a `server_time`
 /// column.
-fn recorded(text: &str, pick: usize) -> (Vec<String>, Vec<Vec<Option<String>>>) {
+fn recorded_table(text: &str, pick: usize) -> (Vec<String>, Vec<Vec<Option<String>>>) {
     let lines: Vec<&str> = text.lines().collect();
     let rule = lines.iter().enumerate().filter(|(_, l)| l.contains("-+-")).map(|(i, _)| i).nth(pick).unwrap();
     let cells = |line: &str| line.split('|').map(|c| c.trim().to_owned()).collect::<Vec<_>>();
@@ -371,7 +395,8 @@ fn recorded(text: &str, pick: usize) -> (Vec<String>, Vec<Vec<Option<String>>>) 
 
 #[test]
 fn parses_recorded_node_rows() {
-    let (columns, rows) = recorded(include_str!("../../tests/data/observed/11-gossip_nodes.txt"), 1);
+    let (columns, rows) =
+        recorded_table(include_str!("../../tests/data/observed/11-gossip_nodes.txt"), SECOND_TABLE);
 
     let Rows::Nodes(rows) = parse(&Query::Nodes, &gateway(), &columns, &rows).unwrap().rows else { panic!() };
 
@@ -395,7 +420,8 @@ fn parses_recorded_node_rows() {
 
 #[test]
 fn parses_recorded_liveness_rows() {
-    let (columns, rows) = recorded(include_str!("../../tests/data/observed/12-gossip_liveness.txt"), 1);
+    let (columns, rows) =
+        recorded_table(include_str!("../../tests/data/observed/12-gossip_liveness.txt"), SECOND_TABLE);
 
     let Rows::Liveness(rows) = parse(&Query::Liveness, &gateway(), &columns, &rows).unwrap().rows else {
         panic!()
@@ -418,7 +444,8 @@ fn parses_recorded_liveness_rows() {
 
 #[test]
 fn parses_recorded_store_rows() {
-    let (columns, rows) = recorded(include_str!("../../tests/data/observed/14-kv_store_status.txt"), 1);
+    let (columns, rows) =
+        recorded_table(include_str!("../../tests/data/observed/14-kv_store_status.txt"), SECOND_TABLE);
 
     let Rows::Stores(rows) = parse(&Query::Stores, &gateway(), &columns, &rows).unwrap().rows else {
         panic!()
@@ -433,7 +460,7 @@ fn parses_recorded_store_rows() {
 #[test]
 fn parses_recorded_liveness_of_a_decommissioning_node() {
     let text = include_str!("../../tests/data/observed/40-decommission-none/03-gossip_liveness.txt");
-    let (columns, rows) = recorded(text, 0);
+    let (columns, rows) = recorded_table(text, FIRST_TABLE);
 
     let Rows::Liveness(rows) = parse(&Query::Liveness, &gateway(), &columns, &rows).unwrap().rows else {
         panic!()

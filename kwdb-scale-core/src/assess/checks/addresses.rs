@@ -13,8 +13,8 @@ use crate::observation::Node;
 use crate::request::InventoryHost;
 use crate::topology::{Address, HostName, NodeClass};
 
-const SEVERAL: &str = "a name has several IP addresses";
-const LOOPBACK: &str = "a loopback address does not identify another machine";
+const SEVERAL_IPS_DOUBT: &str = "a name has several IP addresses";
+const LOOPBACK_DOUBT: &str = "a loopback address does not identify another machine";
 
 /// A host whose address no node advertises, although a node runs there or may do so.
 pub(super) enum Alias<'a> {
@@ -51,6 +51,8 @@ pub(super) fn aliases<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Address, A
     found
 }
 
+/// Returns the nodes that share a port and an IP address with `host`. If there are none, returns those that
+/// cannot be told from it because a name resolves to a loopback address.
 fn aliases_of_host<'a>(
     cx: &Context<'a>,
     config: &Configuration,
@@ -104,10 +106,10 @@ fn is_loopback_name(config: &Configuration, address: &Address) -> bool {
 /// contains the IP addresses of both.
 fn why_machines_may_differ(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'static str> {
     if all.iter().any(IpAddr::is_loopback) && !is_local {
-        return Some(LOOPBACK);
+        return Some(LOOPBACK_DOUBT);
     }
     // Several loopback addresses, such as the IPv4 and IPv6 addresses of `localhost`, still mean one machine.
-    (all.len() > 1 && !all.iter().all(IpAddr::is_loopback)).then_some(SEVERAL)
+    (all.len() > 1 && !all.iter().all(IpAddr::is_loopback)).then_some(SEVERAL_IPS_DOUBT)
 }
 
 /// Reports hosts that may be an alias of a node. Refuses if that node leaves, or if the request names a host
@@ -116,12 +118,13 @@ pub(super) fn check_aliases(cx: &Context<'_>) -> Vec<Problem> {
     aliases(cx).into_iter().map(|(host, address, alias)| alias_problem(cx, host, address, alias)).collect()
 }
 
+/// Reports that `address`, which is configured for `host`, is or may be another name of a node.
 fn alias_problem(cx: &Context<'_>, host: &HostName, address: &Address, alias: Alias<'_>) -> Problem {
     let subject = format!("host {host} has the address {address}");
     match alias {
         Alias::Hidden(nodes) => {
             let one_leaves = nodes.iter().any(|node| cx.change.remove.contains(&node.id));
-            Problem::new(format!("{subject}, which may be that of a member: {LOOPBACK}"))
+            Problem::new(format!("{subject}, which may be that of a member: {LOOPBACK_DOUBT}"))
                 .cure("configure each member's host with the address that its node advertises")
                 .warn_if(!one_leaves)
         }
@@ -176,6 +179,7 @@ pub(super) fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Returns `true` if the two addresses are equal, or have a port and an IP address in common.
 fn leads_to(config: &Configuration, seed: &Address, at: &Address) -> bool {
     seed == at
         || (seed.port() == at.port() && !resolved_ips(config, seed).is_disjoint(&resolved_ips(config, at)))

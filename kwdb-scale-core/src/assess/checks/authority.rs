@@ -15,7 +15,7 @@ use crate::topology::HostName;
 /// A CA needs this much time left to issue a certificate, whose lifetime is a number of hours.
 const SHORTEST_USABLE: SignedDuration = SignedDuration::from_hours(2);
 
-const RETRY: &str = "the authority that issues certificates";
+const AWAITED_FACT: &str = "the authority that issues certificates";
 
 /// Advice that is appended to each cure that needs the CA's key.
 pub(super) const KEY_LOST: &str =
@@ -34,6 +34,7 @@ pub(super) fn method_for(host: &HostFacts) -> Choice {
     if host.archive_only { Choice::ArchiveCertificates } else { Choice::IssueCertificates }
 }
 
+/// Finds the reasons why the certificates that the request asks for cannot be made.
 pub(super) fn check_can_issue(cx: &Context<'_>) -> Vec<Problem> {
     if !creates_certificates(cx) {
         return Vec::new();
@@ -204,7 +205,7 @@ fn trust_and_key_problems(facts: &AuthorityFacts) -> Vec<Problem> {
 }
 
 fn retry_when_changed() -> Retry {
-    Retry::WhenFactChanges(RETRY.to_owned())
+    Retry::WhenFactChanges(AWAITED_FACT.to_owned())
 }
 
 /// Like [`trust_and_key_problems`], as lines of text, and also reports a key that could not be compared with
@@ -221,6 +222,7 @@ pub(super) fn why_unverified(facts: &AuthorityFacts) -> Vec<String> {
     lines
 }
 
+/// Finds the reasons why an inspected CA cannot issue: its identity, its key, its kwbase or its expiry.
 fn issuing_problems(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
     let mut found = trust_and_key_problems(facts);
     let place = &facts.place;
@@ -259,6 +261,7 @@ fn expiry_problem(cx: &Context<'_>, facts: &AuthorityFacts) -> Option<Problem> {
     })
 }
 
+/// Warns that certificates from an archive put the CA's private key on each new host.
 pub(super) fn warn_key_is_copied(cx: &Context<'_>) -> Vec<Problem> {
     if !creates_certificates(cx) || cx.request.options.certificates != Certificates::Archive {
         return Vec::new();

@@ -20,6 +20,7 @@ use crate::topology::{HostName, StoreId};
 pub(super) const FULL: f64 = 0.95;
 /// Disk usage from which a store receives no replicas by rebalancing (`rebalanceToMaxFractionUsedThreshold`).
 pub(crate) const REBALANCE_LIMIT: f64 = PROJECTED_PERMILLE as f64 / 1000.0;
+/// [`REBALANCE_LIMIT`] in thousandths.
 pub(super) const PROJECTED_PERMILLE: u64 = 925;
 
 /// Returns the stores of the remaining members.
@@ -65,6 +66,7 @@ fn bytes_to_move(row: &StoreRow, replicas: &Fact<u64>) -> Option<u64> {
     }
 }
 
+/// Returns each store of the leaving nodes, with the bytes that move off it if those are known.
 fn leaving_stores<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = (&'a Node, StoreId, Option<u64>)> {
     cx.leaving
         .iter()
@@ -87,6 +89,8 @@ pub(super) fn unreplaced_bytes(node: &Node, bytes: u64) -> u64 {
     }
 }
 
+/// Returns the data that has to leave a node's stores. It includes time-series data, unless that is known to
+/// be outside the stores.
 pub(super) fn store_load(cx: &Context<'_>, node: &Node) -> Load {
     let data: &[Data] = match cx.disks().of_series(node) {
         Ok(Some(_)) => &[Data::Relational],
@@ -143,6 +147,7 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
     receivers.iter().filter_map(|receiver| check_share_fits(cx, receiver)).collect()
 }
 
+/// Returns the remaining members and new hosts that can take a part of `inflow`.
 fn receivers(cx: &Context<'_>, inflow: &Inflow<'_>) -> Vec<Receiver> {
     let mut receivers = Vec::new();
     for node in &cx.staying {
@@ -229,6 +234,7 @@ pub(super) fn check_new_stores_fit(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Reports the remaining and leaving stores whose disk usage is unknown.
 pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
     let mut missing = Vec::new();
     for (node, store, disk) in staying_stores(cx) {

@@ -67,6 +67,7 @@ fn blocked_directories(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Checks that each new node can start with the certificates on its host, or that new ones can be put there.
 pub(super) fn check_usable(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = blocked_directories(cx);
     for new in hosts_keeping_certificates(cx) {
@@ -113,7 +114,8 @@ fn unreadable_key_problem(new: Joining<'_>) -> Option<Problem> {
     let dir = new.facts.certificates()?;
     let user = new.machine.service_user()?;
     let key = dir.file("node.key")?;
-    let may_read = user == "root" || key.owner == user || key.mode & 0o044 != 0;
+    let may_group_or_others_read = key.mode & 0o044 != 0;
+    let may_read = user == "root" || key.owner == user || may_group_or_others_read;
     if !new.facts.by_service || may_read {
         return None;
     }
@@ -213,6 +215,7 @@ fn identity_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<String> 
     lines
 }
 
+/// Describes the keys that kwbase would reject because their group or others have access to them.
 fn key_mode_faults(dir: &CertificateDirectory) -> Vec<String> {
     let mut lines = Vec::new();
     for file in &dir.files {
@@ -301,6 +304,7 @@ pub(super) fn warn_expiring(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Warns if one of the caller's own client certificates expires soon.
 pub(super) fn warn_own_expiring(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let Fact::Known(now) = &cx.obs.server_time else { return Vec::new() };
@@ -379,7 +383,8 @@ fn open_leftover_keys(host: &HostName, leftovers: &[Leftover]) -> Vec<String> {
     for key in keys.filter(|key| is_open_to_all(key.mode)) {
         let closed_parent = leftovers.iter().find(|dir| {
             let is_parent = key.path.strip_prefix(&dir.path).is_some_and(|rest| rest.starts_with('/'));
-            is_parent && dir.mode & 0o001 == 0
+            let may_others_enter = dir.mode & 0o001 != 0;
+            is_parent && !may_others_enter
         });
         let protection = match closed_parent {
             Some(dir) => format!(", protected only by the mode {:03o} of {}", dir.mode, dir.path),
@@ -428,6 +433,7 @@ pub(super) fn find_damaged_on_members(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
+/// Returns each secure host that has damaged certificates or keys, with a line for each damage.
 fn damage_by_host<'a>(
     hosts: impl Iterator<Item = (&'a HostName, &'a HostFacts)>,
 ) -> impl Iterator<Item = (&'a HostName, Vec<String>)> {

@@ -46,6 +46,7 @@ pub(super) fn report_skipped_seeds(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Checks that the other queried nodes belong to the first one's cluster, and see the same members.
 pub(super) fn check_gateways_agree(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for view in cx.obs.other_views.iter().filter(|view| !cx.obs.has_skipped(view)) {
@@ -126,6 +127,7 @@ fn describe_bool(fact: Option<bool>) -> &'static str {
     }
 }
 
+/// Checks that two remaining members have answered, because it takes two to confirm that a node is empty.
 pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
     let first = (&obs.gateway, &obs.gateway_node, obs.membership.why_unknown());

@@ -27,6 +27,7 @@ pub(super) fn find_missing_hooks(cx: &Context<'_>) -> Vec<Problem> {
     cx.details.into_iter().flat_map(|details| &details.configuration.missing_hooks).map(problem).collect()
 }
 
+/// Passes on the doubts that the caller has about its configuration, each with its cure.
 pub(super) fn report_doubts(cx: &Context<'_>) -> Vec<Problem> {
     let doubts = cx.details.into_iter().flat_map(|details| &details.configuration.doubts);
     doubts.map(|(message, cure)| Problem::new(message).cure(cure)).collect()
@@ -154,20 +155,21 @@ fn differing_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &M
 /// Finds new hosts whose locality keys differ from those of most members. KWDB compares localities tier by
 /// tier, in order, when it spreads replicas.
 pub(super) fn check_locality_tiers(cx: &Context<'_>) -> Vec<Problem> {
-    let mut members: BTreeMap<String, usize> = BTreeMap::new();
+    let mut members_by_keys: BTreeMap<String, usize> = BTreeMap::new();
     for node in cx.obs.of_class(NodeClass::Member) {
         let Some(locality) = node.locality.known() else { continue };
         // KWDB generates this locality if none is given.
         let is_given = locality.to_string() != format!("region=NODE{}", node.id.0);
         let keys = if is_given { tier_keys(locality) } else { String::new() };
-        *members.entry(keys).or_default() += 1;
+        *members_by_keys.entry(keys).or_default() += 1;
     }
-    let Some((usual, _)) = members.iter().max_by_key(|(_, count)| **count) else { return Vec::new() };
-    let whose = if members.len() == 1 { "the members" } else { "most members" };
+    let Some((usual, _)) = members_by_keys.iter().max_by_key(|(_, count)| **count) else { return Vec::new() };
+    let whose = if members_by_keys.len() == 1 { "the members" } else { "most members" };
 
     let mut found = Vec::new();
     for (name, host) in joining_hosts(cx) {
         let own = host.locality.as_ref().map(tier_keys).unwrap_or_default();
+        // Members that were given no locality have the single tier `region`, which KWDB has generated.
         let is_usual = own == *usual || (usual.is_empty() && own == "region");
         if !is_usual && !host.uses_deploy_script {
             let message = format!(

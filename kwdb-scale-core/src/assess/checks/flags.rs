@@ -197,6 +197,7 @@ pub(super) fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Finds new nodes whose `--use-raft-store` differs from that of a running node.
 pub(super) fn check_raft_store(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let Some(Fact::Known(members)) = member_flags(cx.obs, details) else { return Vec::new() };

@@ -9,10 +9,11 @@ use crate::assess::{Context, Member, Retry};
 
 const NEARLY_FULL_PERCENT: u32 = 95;
 
+/// Checks that the disks of remaining members and new hosts keep enough free space once the data has moved.
 pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
     let inflow = cx.flow().inflow(cx.leaving.iter().map(|node| store_load(cx, node)));
     let is_removal = !cx.leaving.is_empty();
-    let arriving = |member| {
+    let bytes_arriving_on = |member| {
         if !is_removal {
             return None;
         }
@@ -28,7 +29,7 @@ pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
             continue;
         }
         let disks = cx.disks().as_host_sees(node);
-        found.extend(check_node(&node.id.to_string(), &disks, arriving(Member::Node(node.id))));
+        found.extend(check_node(&node.id.to_string(), &disks, bytes_arriving_on(Member::Node(node.id))));
     }
 
     // Other checks refuse a new host without room, and know if its old data is deleted first.
@@ -37,7 +38,8 @@ pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
         if disks.iter().flatten().any(|disk| disk.free() < MIN_STORE_BYTES) {
             continue;
         }
-        let problem = check_node(&format!("host {host}"), &disks, arriving(Member::Host(host.clone())));
+        let problem =
+            check_node(&format!("host {host}"), &disks, bytes_arriving_on(Member::Host(host.clone())));
         found.extend(problem.map(|problem| problem.warn_if(true)));
     }
     found
@@ -45,19 +47,19 @@ pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Checks the disks of one node. `arriving` is `None` if it receives nothing from leaving nodes.
 fn check_node(name: &str, disks: &[Option<Disk>], arriving: Option<u64>) -> Option<Problem> {
-    let gain = arriving.unwrap_or(0).checked_div(disks.len() as u64)?;
-    let left = |disk: &Disk| disk.free().saturating_sub(gain);
+    let gain_per_disk = arriving.unwrap_or(0).checked_div(disks.len() as u64)?;
+    let left = |disk: &Disk| disk.free().saturating_sub(gain_per_disk);
 
     let too_small = disks.iter().flatten().find(|disk| arriving.is_some() && left(disk) < MIN_STORE_BYTES);
     let nearly_full =
-        disks.iter().flatten().find(|disk| disk.percent_with(gain as f64) >= NEARLY_FULL_PERCENT);
+        disks.iter().flatten().find(|disk| disk.percent_with(gain_per_disk as f64) >= NEARLY_FULL_PERCENT);
     let disk = too_small.or(nearly_full)?;
 
     let percent = disk.percent_with(0.0);
     let mut message =
         format!("a disk of {name} is {percent} % full, with {} free", format_bytes(disk.free()));
-    if gain > 0 {
-        message.push_str(&format!(", and gets about {}", format_bytes(gain)));
+    if gain_per_disk > 0 {
+        message.push_str(&format!(", and gets about {}", format_bytes(gain_per_disk)));
     }
     if too_small.is_some() {
         message.push_str(&format!("; {} must stay free", format_bytes(MIN_STORE_BYTES)));

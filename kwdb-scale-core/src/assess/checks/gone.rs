@@ -52,7 +52,8 @@ pub(super) fn too_few_members_remedy(cx: &Context<'_>) -> Option<Remedy> {
 
 /// Returns the cure for dead nodes whose machines are lost: replace them, and state that they are gone.
 pub(super) fn replace_cure(cx: &Context<'_>) -> String {
-    cure_for_dead(cx, false)
+    let may_shrink = false;
+    cure_for_dead(cx, may_shrink)
 }
 
 /// Like [`replace_cure`], but also offers a scale-in if enough members would remain.
@@ -60,15 +61,16 @@ pub(super) fn replace_or_remove_cure(cx: &Context<'_>) -> String {
     cure_for_dead(cx, cx.obs.of_class(NodeClass::Member).count() >= MIN_MEMBERS)
 }
 
+/// Advises to replace the dead nodes. With `may_shrink`, it also offers to scale them in.
 fn cure_for_dead(cx: &Context<'_>, may_shrink: bool) -> String {
     let dead = dead_nodes(cx);
-    let (by, it, gone) = if dead.len() > 1 {
+    let (new_hosts, it, gone) = if dead.len() > 1 {
         ("new hosts", "them", "their machines are gone")
     } else {
         ("a new host", "it", "its machine is gone")
     };
-    let or = if may_shrink { format!(", or scale {it} in,") } else { String::new() };
-    format!("replace {} with {by}{or} and state that {gone}", format_node_ids(&dead))
+    let or_scale_in = if may_shrink { format!(", or scale {it} in,") } else { String::new() };
+    format!("replace {} with {new_hosts}{or_scale_in} and state that {gone}", format_node_ids(&dead))
 }
 
 /// Finds nodes that the caller declared gone, but that are still running or not known to be down.
@@ -123,6 +125,7 @@ pub(super) fn find_needed_machines(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Returns the reason why a repair cannot do without the machine of a dead node, if there is one.
 fn why_needed(cx: &Context<'_>, host: &HostName) -> Option<&'static str> {
     let authority = cx.obs.authority.as_ref().and_then(Fact::known);
     let key_file = authority.and_then(|facts| facts.key_file.as_ref());
@@ -164,18 +167,19 @@ fn is_passed_over(cx: &Context<'_>, node: &Node) -> bool {
     cx.obs.other_views.iter().all(|view| view.gateway != *address)
 }
 
-/// Reports what it costs that members do not know the dead nodes' stores: a lowered setting, or a wait.
+/// Reports that a repair lowers `server.time_until_store_dead`, or may wait for that time. A member that has
+/// never heard of the lost stores counts them as dead only that long after its own start.
 pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() || cx.leaving.is_empty() {
         return Vec::new();
     }
 
-    let mut late = BTreeMap::new();
+    let mut unaware_until = BTreeMap::new();
     let mut found = Vec::new();
     for (node, until) in unaware(cx.obs, &cx.change.remove) {
         match until {
             Fact::Known(until) => {
-                late.insert(node, until);
+                unaware_until.insert(node, until);
             }
             Fact::Unknown(why) => {
                 found.push(Problem::unknown(&format!("when {node} counts the lost stores as dead"), &why));
@@ -194,8 +198,8 @@ pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
             "a node that died during its upgrade bars every mark for that time"
         };
         found.push(Problem::new(message).evidence([evidence.to_owned()]));
-    } else if let Some(latest) = late.values().max() {
-        let nodes = format_node_ids(&Vec::from_iter(late.keys().copied()));
+    } else if let Some(latest) = unaware_until.values().max() {
+        let nodes = format_node_ids(&Vec::from_iter(unaware_until.keys().copied()));
         let until = latest.strftime("%Y-%m-%d %H:%M:%SZ");
         let message = format!(
             "{nodes} may not count the lost stores as dead until {until}: the repair may wait for that"

@@ -74,6 +74,7 @@ fn missing_copy_evidence(
     Some(lines)
 }
 
+/// Returns `true` if KWDB's installer has set up the host, and left its list of nodes there.
 fn has_node_file(facts: &HostFacts) -> bool {
     let Some(machine) = &facts.machine else { return false };
     matches!(machine.installed, Fact::Known(Some(_))) && matches!(machine.peers, Fact::Known(Some(_)))
@@ -84,6 +85,7 @@ fn has_intact_key(facts: &HostFacts) -> bool {
     !is_damaged && authority_keys(facts).iter().any(|key| key.sum.known().is_some())
 }
 
+/// Returns `true` if the configuration says that this host has the CA's key.
 fn is_configured_holder(cx: &Context<'_>, host: &HostName) -> bool {
     cx.request.inventory.authority.as_ref() == Some(host)
 }
@@ -156,11 +158,11 @@ fn verify_key_survives(cx: &Context<'_>) -> Result<(), Vec<String>> {
 }
 
 /// Returns a problem, without a cure, for each leaving host that could not be inspected and may hold the only
-/// copy of the CA's key. `down` selects either the nodes that are down or the others.
-fn uninspected_host_problems<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostName, Problem)> {
+/// copy of the CA's key. `of_dead_nodes` selects either the nodes that are down or the others.
+fn uninspected_host_problems<'a>(cx: &Context<'a>, of_dead_nodes: bool) -> Vec<(&'a HostName, Problem)> {
     let Err(lines) = verify_key_survives(cx) else { return Vec::new() };
     let is_down = |n: &Node| cx.is_repair() || n.is_live == Fact::Known(false);
-    let nodes = cx.leaving.iter().filter(|n| is_down(n) == down);
+    let nodes = cx.leaving.iter().filter(|n| is_down(n) == of_dead_nodes);
 
     let mut found = Vec::new();
     for host in nodes.filter_map(|node| cx.hosts.host_of(node)) {
@@ -183,12 +185,15 @@ fn uninspected_host_problems<'a>(cx: &Context<'a>, down: bool) -> Vec<(&'a HostN
 /// the node of a lost machine must stay removable.
 pub(super) fn warn_key_may_be_lost_with_dead_host(cx: &Context<'_>) -> Vec<Problem> {
     let cure = format!("if the machine can be started again, save its ca.key first; {}", authority::KEY_LOST);
-    uninspected_host_problems(cx, true).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
+    let of_dead_nodes = true;
+    uninspected_host_problems(cx, of_dead_nodes).into_iter().map(|(_, problem)| problem.cure(&cure)).collect()
 }
 
+/// Checks that no leaving host has the only copy of the CA's key, or of the installer's list of nodes.
 pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for (host, problem) in uninspected_host_problems(cx, false) {
+    let of_dead_nodes = false;
+    for (host, problem) in uninspected_host_problems(cx, of_dead_nodes) {
         let cure = format!("make the host reachable, or {}", Choice::AuthorityKey);
         found.push(problem.cure(cure).choices([Choice::AuthorityKey]).inspect(host));
     }
@@ -220,7 +225,7 @@ pub(super) fn check_last_holder_stays(cx: &Context<'_>) -> Vec<Problem> {
 /// Returns a problem if a leaving host that could not be inspected is configured to have the CA's key.
 fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     // If the machine is gone, the key is lost whether or not its node is removed, and
-    // `warn_key_on_dead_hosts` only warns.
+    // `warn_key_may_be_lost_with_dead_host` only warns.
     if !is_configured_holder(cx, host) || cx.is_repair() {
         return None;
     }
@@ -281,7 +286,7 @@ pub(super) fn warn_issuer_leaves(cx: &Context<'_>) -> Vec<Problem> {
     let Some(host) = leaving_hosts(cx).into_iter().find(|host| is_configured_holder(cx, host)) else {
         return Vec::new();
     };
-    // That refusal says more.
+    // If the last copy of a file leaves too, the refusal for that says more than this warning.
     if !check_last_holder_stays(cx).is_empty() {
         return Vec::new();
     }

@@ -37,11 +37,13 @@ pub(super) fn check_non_joining_inspected(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
+/// Returns `true` if this is the host of a dead node that the repair removes.
 fn is_gone(cx: &Context<'_>, host: &HostName) -> bool {
     cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host))
 }
 
-/// Warns of each mismatch that no other check reports as a host without facts.
+/// Warns of hosts for which another machine may have answered. If that is certain, other checks report the
+/// host as not inspected, unless it is stated to be gone.
 pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, mismatch) in &cx.mismatches {
@@ -56,6 +58,7 @@ pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Checks that each new host that is installed already has a release which some running node has too.
 pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
     // A repair may find several releases.
     let builds: Vec<&String> = cx.running_nodes().filter_map(|node| node.build.known()).collect();
@@ -64,9 +67,9 @@ pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, facts) in joining(cx).into_iter().filter(|(_, facts)| !is_installed_by(cx.request, facts)) {
         // The configured program runs our commands, and that of the unit runs the node.
-        let is_fit = facts.build.known().is_some_and(|build| builds.contains(&build));
+        let is_configured_build_in_use = facts.build.known().is_some_and(|build| builds.contains(&build));
         let (build, place) = match &facts.setup.unit_build {
-            Some(of_unit) if is_fit && facts.script.is_none() => {
+            Some(of_unit) if is_configured_build_in_use && facts.script.is_none() => {
                 (of_unit, format!("the unit of host {host}"))
             }
             _ => (&facts.build, format!("host {host}")),
@@ -123,16 +126,16 @@ fn used_ports_cure(facts: &HostFacts) -> &'static str {
 }
 
 pub(super) fn check_same_security_mode(cx: &Context<'_>) -> Vec<Problem> {
-    let mut modes: BTreeMap<bool, Vec<String>> = BTreeMap::new();
+    let mut hosts_by_is_secure: BTreeMap<bool, Vec<String>> = BTreeMap::new();
     for (host, facts) in &cx.obs.hosts {
         let Fact::Known(facts) = facts else { continue };
         let is_member = cx.members_before().any(|node| cx.hosts.host_of(node) == Some(host));
         if is_member || cx.change.add.contains(host) {
-            modes.entry(facts.secure).or_default().push(host.to_string());
+            hosts_by_is_secure.entry(facts.secure).or_default().push(host.to_string());
         }
     }
 
-    match (modes.get(&true), modes.get(&false)) {
+    match (hosts_by_is_secure.get(&true), hosts_by_is_secure.get(&false)) {
         (Some(secure), Some(insecure)) => vec![
             Problem::new("some hosts are configured secure and some insecure")
                 .evidence([
@@ -158,6 +161,7 @@ pub(super) fn check_credentials(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
+/// Returns a problem unless commands on a new host are known to be able to log in to KWDB as root.
 fn root_login_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
     let faults = match facts.certificates() {
         Some(dir) if facts.secure => super::certificates::root_faults(cx, dir),
@@ -211,6 +215,7 @@ pub(super) fn find_wildcard_addresses(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Finds new hosts whose address has no port, or is a loopback address although that of a member is not.
 pub(super) fn check_address(cx: &Context<'_>) -> Vec<Problem> {
     let remote_member = cx
         .obs

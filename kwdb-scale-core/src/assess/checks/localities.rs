@@ -46,7 +46,8 @@ pub(super) fn check_zones_kept(cx: &Context<'_>) -> Vec<Problem> {
     }
     let Some(mut zones) = zone_sizes(cx) else { return Vec::new() };
     // Gossip forgets the locality of a dead node after two hours.
-    let is_forgotten = zones.remove(&zone_name(None, 0)).is_some_and(|(before, after)| after < before);
+    let unknown_zone = zone_name(None, 0);
+    let is_forgotten = zones.remove(&unknown_zone).is_some_and(|(before, after)| after < before);
     let shrinks = zones.values().any(|(before, after)| after < before);
 
     let mut problems = Vec::new();
@@ -93,7 +94,8 @@ fn forms_zones(localities: &[&Locality], tiers: usize) -> bool {
         localities.iter().map(|locality| zone_name(Some(locality), tiers)).collect();
     // Members without a locality share a name, but not a zone.
     let without_locality = localities.iter().filter(|locality| locality.tiers().is_empty()).count();
-    zones.len() > 1 && zones.len() + without_locality.saturating_sub(1) < localities.len()
+    let zone_count = zones.len() + without_locality.saturating_sub(1);
+    zones.len() > 1 && zone_count < localities.len()
 }
 
 fn replication_factors(cx: &Context<'_>) -> BTreeSet<u32> {
@@ -120,6 +122,8 @@ pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
         let Fact::Known(zone) = zones.candidates(range) else { continue };
         let Some(shared_after) = after.get(&zone.max) else { continue };
         let shared_now = majority_tiers(&range.replicas.iter().map(tiers_of).collect::<Vec<_>>());
+        // The more tiers a majority of the replicas share, the smaller is the zone whose failure ends the
+        // quorum.
         if *shared_after > shared_now {
             count += 1;
         }
@@ -158,6 +162,7 @@ fn majority_tiers_after(cx: &Context<'_>) -> BTreeMap<u32, usize> {
 
 /// Finds a repair that leaves most replicas in one zone, where KWDB has put them since the death.
 pub(super) fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
+    // If the zone of a dead node is no longer known, warn only if its successor seems to be in another one.
     let is_forgotten = cx.leaving_localities().len() < cx.leaving.len();
     if !cx.is_repair() || (is_forgotten && check_zones_kept(cx).is_empty()) {
         return Vec::new();
@@ -166,6 +171,7 @@ pub(super) fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
     let before_death = cx.layout_before();
     let is_worse =
         |(factor, shared)| shared > before_death.majority_tiers(needed(factor, cx.counted_before()));
+    // Do not repeat what `check_zone_failure_tolerance` reports.
     if !majority_tiers_after(cx).into_iter().any(is_worse) || !check_zone_failure_tolerance(cx).is_empty() {
         return Vec::new();
     }

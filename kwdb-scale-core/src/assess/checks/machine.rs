@@ -29,11 +29,12 @@ impl Joining<'_> {
     /// machine.
     fn is_installed_as(&self, installed: &Installed) -> bool {
         let bare = installed.method == InstallMethod::Bare && !self.machine.inside;
-        let program =
+        let has_its_program =
             bare && self.machine.program.starts_with(&format!("{}/", installed.place.trim_end_matches('/')));
-        program || self.facts.has_store(&installed.data_root) || self.machine.inside
+        has_its_program || self.facts.has_store(&installed.data_root) || self.machine.inside
     }
 
+    /// Returns the record that KWDB's installer has left on the machine, if it describes the new node.
     fn own_installation(&self) -> Option<&Installed> {
         self.machine.installed.known()?.as_ref().filter(|i| self.is_installed_as(i))
     }
@@ -57,12 +58,13 @@ pub(super) fn member_machines<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Ma
     found
 }
 
+/// Finds new hosts whose commands run outside a container although KWDB is installed in one, or the reverse.
 pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     // For deploy.sh hosts, the inspection already compares the installation with the configuration.
     for new in joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
         let Some(installed) = new.own_installation() else { continue };
-        let (is, runs) = match (installed.method, new.machine.inside) {
+        let (installed_where, runs) = match (installed.method, new.machine.inside) {
             (InstallMethod::Container, false) if new.machine.program != compose::PROGRAM => {
                 ("in a container", "outside of it")
             }
@@ -70,14 +72,19 @@ pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
             _ => continue,
         };
         found.push(
-            Problem::new(format!("KWDB is installed {is} on host {}, and its commands run {runs}", new.host))
-                .evidence([format!("{MODE_FILE}: {}, {}", installed.method, installed.place)])
-                .cure("give the host the program and the exec_prefix that fit its installation"),
+            Problem::new(format!(
+                "KWDB is installed {installed_where} on host {}, and its commands run {runs}",
+                new.host
+            ))
+            .evidence([format!("{MODE_FILE}: {}, {}", installed.method, installed.place)])
+            .cure("give the host the program and the exec_prefix that fit its installation"),
         );
     }
     found
 }
 
+/// Checks that each new host was installed with the cluster's start mode, and with its configured security
+/// mode.
 pub(super) fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
@@ -321,6 +328,7 @@ fn open_files_needed(new: &Joining<'_>, (each, more): (u64, u64)) -> u64 {
     stores.saturating_mul(each).saturating_add(more)
 }
 
+/// Returns the new node's hard limit of open files, if it is known to be below `wanted`.
 fn open_files_limit_below(new: &Joining<'_>, wanted: u64) -> Option<u64> {
     let limit = if new.facts.by_service {
         new.facts.setup.open_files.as_ref()
@@ -393,12 +401,12 @@ fn describe_low_limits(new: &Joining<'_>) -> Vec<String> {
         return lines;
     }
 
-    let good = open_files_needed(new, FILES_RECOMMENDED);
+    let recommended = open_files_needed(new, FILES_RECOMMENDED);
     // The check `host-open-files` reports a session's limit that is below the minimum.
-    if let Some(hard) = open_files_limit_below(new, good)
+    if let Some(hard) = open_files_limit_below(new, recommended)
         && (by_service || hard >= open_files_needed(new, FILES_REQUIRED))
     {
-        lines.push(format!("open files: {hard}; kwbase recommends {good}"));
+        lines.push(format!("open files: {hard}; kwbase recommends {recommended}"));
     }
 
     let locked_memory = if by_service { setup.locked_memory.as_ref() } else { limits.locked_memory.known() };
@@ -431,6 +439,7 @@ struct Skewed<'a> {
     ends_itself: bool,
 }
 
+/// Returns the new hosts whose clock is too far from a member's, even allowing for the error of measurement.
 fn skewed_hosts<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
     let most = cx.policy.max_clock_skew;
     let peers: Vec<(String, ClockOffset)> = member_machines(cx)
@@ -539,6 +548,8 @@ pub(super) fn report_unknown_facts(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Returns `true` if the store is in a `StateDirectory=` of the unit, which systemd creates for the unit's
+/// user.
 fn is_made_by_systemd(new: Joining<'_>, store: &str) -> bool {
     let Ok(relative) = Path::new(store).strip_prefix("/var/lib") else { return false };
     new.facts.setup.state_directories.iter().any(|directory| relative.starts_with(directory))

@@ -120,8 +120,8 @@ fn unreadable_credentials(facts: &HostFacts) -> Option<(String, String)> {
     Some((why, cure))
 }
 
-/// Checks that the host of each node in [`owned`] can query the cluster, because its stop command does that
-/// first.
+/// Checks that the host of each node that a service stops can query the cluster, because its stop command
+/// does that first.
 pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();
@@ -171,6 +171,7 @@ fn stop_problem(node: NodeId, host: &HostName, why: &str, cure: &str) -> Problem
         .retry(Retry::WhenFactChanges(format!("kwbase of host {host}")))
 }
 
+/// Reports the leaving nodes for which a trial has shown that their stop would fail.
 pub(super) fn report_stop_errors(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
 
@@ -202,6 +203,7 @@ fn cannot_mark_in_turn(cx: &Context<'_>) -> Vec<String> {
     all.filter_map(|host| Some(format!("{host}: {}", why(host)?))).collect()
 }
 
+/// Checks that some host can run `kwbase node decommission`, if nodes are marked by that command.
 pub(super) fn check_a_host_can_mark(cx: &Context<'_>) -> Vec<Problem> {
     if !marks_on_hosts(cx) {
         return Vec::new();

@@ -68,7 +68,7 @@ pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
     found.into_iter().map(|problem| problem.warn_if(is_fulfilled)).collect()
 }
 
-/// Returns a passing problem if a node is not known to be healthy, although its liveness has not expired.
+/// Returns a temporary problem if a node is not known to be healthy, although its liveness has not expired.
 fn health_problem(cx: &Context<'_>, node: &Node) -> Option<Problem> {
     // The check `none-upgrading` reports such a node.
     if node.upgrading == Fact::Known(true) {
@@ -97,7 +97,7 @@ fn liveness_evidence(node: &Node) -> Vec<String> {
     vec![format!("is_available {}, is_live {}", node.is_available, node.is_live)]
 }
 
-/// Returns the cure of its diagnosis, and what to do if the node does not come back.
+/// Advises how to bring a dead node back, and what to do if it does not come back.
 fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
     let diagnosis = diagnosis_of(cx, node);
     let cure = diagnosis.with_power_cut(diagnosis.cure(), cx.has_series);
@@ -149,12 +149,13 @@ pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Returns the marked nodes that are up. These are the drained ones if `is_empty`, and the others if not.
-fn marked_nodes(cx: &Context<'_>, is_empty: bool) -> Vec<NodeId> {
+/// Returns the running nodes that are marked as decommissioning and meet a condition.
+fn marked_nodes(cx: &Context<'_>, is_wanted: impl Fn(&Node) -> bool) -> Vec<NodeId> {
     let marked = cx.running_nodes().filter(|n| n.class == NodeClass::Leaving);
-    marked.filter(|n| n.is_drained() == is_empty).map(|n| n.id).collect()
+    marked.filter(|n| is_wanted(n)).map(|n| n.id).collect()
 }
 
+/// Finds nodes whose decommission is under way, unless this change takes it over.
 pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
     let cure = if cx.obs.counted_members() < MIN_MEMBERS {
         format!(
@@ -179,7 +180,7 @@ pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
         found.push(if is_down(cx.obs, node) {
             problem.cure(AWAIT_REPAIR)
         } else {
-            problem.cure(&cure).remedies([Remedy::Recommission(marked_nodes(cx, false))])
+            problem.cure(&cure).remedies([Remedy::Recommission(marked_nodes(cx, |node| !node.is_drained()))])
         });
     }
     found
@@ -196,7 +197,7 @@ pub(super) fn find_drained_but_running(cx: &Context<'_>) -> Vec<Problem> {
                 name(n)
             ))
             .cure(format!("stop it with a scale-in of {}, or recommission it", n.id))
-            .remedies(Remedy::for_empty(cx.obs, marked_nodes(cx, true)))
+            .remedies(Remedy::for_empty(cx.obs, marked_nodes(cx, Node::is_drained)))
         })
         .collect()
 }
@@ -286,6 +287,8 @@ fn is_known_release(version: Version, build: &str) -> bool {
     version < Version::NEWEST || (version == Version::NEWEST && !is_after_tag(build))
 }
 
+/// For a build that this library does not know, returns `true` if it is a release that differs from the
+/// newest known one only in its patch number.
 fn is_newer_patch(build: &str) -> bool {
     let series = |version: Version| (version.major, version.minor);
     !is_after_tag(build)

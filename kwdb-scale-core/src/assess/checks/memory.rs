@@ -28,14 +28,18 @@ pub(super) fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
+/// Returns a node's host, and the memory flags with which its process runs there.
 fn running_flags<'a>(cx: &Context<'a>, node: &Node) -> Option<(&'a HostName, MemoryFlags)> {
     let facts = cx.obs.hosts.get(cx.hosts.host_of(node)?)?.known()?;
     let process = facts.process_at(node.address.known()?)?;
     Some((&facts.host, facts.surroundings(process).memory_flags))
 }
 
+/// Describes each memory flag of a new node that no member shares, and a total that exceeds its machine's
+/// memory. The texts continue the words "the node would".
 fn describe_unfit_sizes(facts: &HostFacts, members: &Members<'_>) -> Vec<String> {
     let Some(mut flags) = facts.setup.memory_flags.clone() else { return Vec::new() };
+    // A node that is installed as a copy of a member inherits that member's flags.
     if let Some(Ok(installation)) = &facts.setup.installation
         && let Some((_, model)) = members.iter().find(|(host, _)| **host == installation.model)
     {
@@ -72,6 +76,8 @@ mod tests {
     use super::*;
     use crate::start_command::{Arguments, split};
 
+    /// Describes the unfit sizes of a node with the flags `new` on a machine with 4 GiB. The only member, n1,
+    /// has the flags `member`.
     fn misfits(new: &str, member: &str) -> String {
         let [new, member] = [new, member]
             .map(|flags| MemoryFlags::read(&Arguments::parse(&split(&format!("kwbase start {flags}")))));
@@ -83,7 +89,10 @@ mod tests {
 
     #[test]
     fn sizes_are_compared_by_value_with_the_members_and_the_machine() {
-        assert_eq!(misfits("--cache=1GiB --max-sql-memory=25%", "--cache 1024MiB --max-sql-memory=.25"), "");
+        // The flags of the new node come first, then those of the member n1. The new machine has 4 GiB.
+        let of_equal_sizes =
+            misfits("--cache=1GiB --max-sql-memory=25%", "--cache 1024MiB --max-sql-memory=.25");
+        assert_eq!(of_equal_sizes, "");
         assert_eq!(
             misfits("--cache=256MiB", "--cache=768MiB"),
             "start with --cache=256MiB, but n1 runs with --cache=768MiB"

@@ -207,6 +207,7 @@ impl Check {
         }
     }
 
+    /// Returns the severity for this change, which a repair may lower. `None` if the check does not apply.
     fn severity_in(&self, context: &Context<'_>) -> Option<Severity> {
         let usual = self.severity(context.change.kind)?;
         match self.repair {
@@ -326,6 +327,7 @@ impl Problem {
         self
     }
 
+    /// Says that the problem may pass by itself, and is worth a retry after this time.
     fn after_secs(self, secs: i64) -> Self {
         self.retry(Retry::After(jiff::SignedDuration::from_secs(secs)))
     }

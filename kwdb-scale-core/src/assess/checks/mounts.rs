@@ -6,23 +6,23 @@ use super::subjects::joining_machines;
 use crate::assess::Context;
 use crate::host_facts::{DirectoryUse, Machine};
 
-/// Returns the first store that is on the root file system, or `Some(None)` if there is none. Returns `None`
-/// if the file system of a store is unknown.
-fn store_on_root(machine: &Machine) -> Option<Option<&str>> {
-    let mut on_root = None;
+/// Returns the stores that are on the root file system, or `None` if the file system of a store is unknown.
+fn stores_on_root(machine: &Machine) -> Option<Vec<&str>> {
+    let mut on_root = Vec::new();
     for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {
         let space = store.space.known()?;
-        if space.mount == "/" && on_root.is_none() {
-            on_root = Some(store.directory.as_str());
+        if space.mount == "/" {
+            on_root.push(store.directory.as_str());
         }
     }
     Some(on_root)
 }
 
+/// Finds new hosts whose data disk is not mounted, judging by /etc/fstab or by what the members have.
 pub(super) fn check_mounted(cx: &Context<'_>) -> Vec<Problem> {
     let members =
-        Vec::from_iter(member_machines(cx).into_iter().filter_map(|(_, machine)| store_on_root(machine)));
-    let have_own_disks = !members.is_empty() && members.iter().all(Option::is_none);
+        Vec::from_iter(member_machines(cx).into_iter().filter_map(|(_, machine)| stores_on_root(machine)));
+    let members_have_data_disks = !members.is_empty() && members.iter().all(Vec::is_empty);
 
     let mut found = Vec::new();
     for new in joining_machines(cx) {
@@ -36,9 +36,10 @@ pub(super) fn check_mounted(cx: &Context<'_>) -> Vec<Problem> {
             found.push(Problem::new(message).cure("mount it, or correct /etc/fstab").inspect(host));
         }
 
-        if have_own_disks
+        if members_have_data_disks
             && unmounted.is_empty()
-            && let Some(Some(store)) = store_on_root(new.machine)
+            && let Some(on_root) = stores_on_root(new.machine)
+            && let Some(store) = on_root.first()
         {
             let message = format!(
                 "store {store} of host {host} is on the root file system, unlike the stores of the \

@@ -18,14 +18,16 @@ fn is_new(cx: &Context<'_>, host: &HostName) -> bool {
 
 /// Describes a connection test that failed. Returns `None` if it passed or its result is unknown.
 fn describe_failure(cx: &Context<'_>, connection: &Reach) -> Option<String> {
-    let outcome = match (connection.state.known()?, is_new(cx, &connection.from)) {
-        (PortState::Open, _) | (PortState::Closed, false) => return None,
-        (PortState::Closed, true) => "refused",
-        (PortState::NoAnswer, _) => "no answer",
+    let outcome = match connection.state.known()? {
+        PortState::Closed if is_new(cx, &connection.from) => "refused",
+        // Nothing listens on a new host yet, so a member that finds its port closed has reached it.
+        PortState::Open | PortState::Closed => return None,
+        PortState::NoAnswer => "no answer",
     };
     Some(format!("from host {} to {} ({}): {outcome}", connection.from, connection.to, connection.service))
 }
 
+/// Returns one problem that lists the failures among the `wanted` connection tests, if there are any.
 fn connection_problems(cx: &Context<'_>, wanted: impl Fn(&Reach) -> bool) -> Vec<Problem> {
     let tested: Vec<&Reach> = cx.obs.reach.iter().filter(|connection| wanted(connection)).collect();
     let (failed, lines): (Vec<&Reach>, Vec<String>) =

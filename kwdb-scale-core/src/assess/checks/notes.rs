@@ -99,6 +99,7 @@ fn expected_moves(counts: &[u64], at_a_time: usize, mut members: usize) -> u64 {
     moves
 }
 
+/// Notes how many replicas will move, and how many more it takes if the nodes do not leave together.
 pub(super) fn estimate_moves(cx: &Context<'_>) -> Vec<Problem> {
     let mut counts = Vec::new();
     for node in &cx.leaving {
@@ -123,11 +124,11 @@ pub(super) fn estimate_moves(cx: &Context<'_>) -> Vec<Problem> {
         return note(format!("about {together} replicas will move"));
     }
 
-    let n = cx.request.at_a_time(all);
-    if n < all {
-        let asked = expected_moves(&counts, n, members);
+    let batch = cx.request.at_a_time(all);
+    if batch < all {
+        let asked = expected_moves(&counts, batch, members);
         return note(format!(
-            "about {asked} replicas will move with {n} of {all} nodes leaving at a time: {} % more than \
+            "about {asked} replicas will move with {batch} of {all} nodes leaving at a time: {} % more than \
              about {together} with all marked together",
             percent_more(asked, together)
         ));

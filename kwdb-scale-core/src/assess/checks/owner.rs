@@ -92,8 +92,8 @@ fn find_undeclared_owner(facts: &HostFacts, node: &Node) -> Option<(String, Stri
 
     // The inspection may have reported only the installer's unit, and not the unit of each process.
     let unit = machine.unit.known().and_then(Option::as_ref);
-    let is_installers = !machine.inside && unit.is_some_and(|unit| unit.main_pid == Some(own.pid));
-    let unit_name = if is_installers { Some(UNIT) } else { own.unit.as_deref() };
+    let runs_in_installers_unit = !machine.inside && unit.is_some_and(|unit| unit.main_pid == Some(own.pid));
+    let unit_name = if runs_in_installers_unit { Some(UNIT) } else { own.unit.as_deref() };
     if let Some(unit) = unit_name {
         let more = if unit == UNIT { String::new() } else { format!(" and unit = \"{unit}\"") };
         return Some((format!("unit {unit}"), format!("owner = \"systemd\"{more}")));

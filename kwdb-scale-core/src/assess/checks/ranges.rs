@@ -37,6 +37,7 @@ impl<'a> RangeIndex<'a> {
     }
 }
 
+/// Reports the ranges without a live quorum, and the nodes that have to come back for them.
 pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     let health = match &cx.health {
         Fact::Known(health) => health,
@@ -73,6 +74,7 @@ pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let mut ranges = health.unavailable.clone();
+    // The list is truncated, so put the ranges of users' tables first.
     ranges.sort_by_key(|id| !names.is_of_user(*id));
     evidence.extend(truncated_list(ranges.iter().map(|id| names.describe(*id)), cx.policy.list_ranges));
 
@@ -173,6 +175,7 @@ pub(super) fn report_moving_replicas(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
+/// Checks that the nodes' own metrics count no unavailable or under-replicated range, as KWDB's manual asks.
 pub(super) fn check_health_metrics(cx: &Context<'_>) -> Vec<Problem> {
     // The check `status-fresh` reports missing and stale status rows.
     if !stale_status(cx.obs, cx.policy.max_status_age).is_empty() {
@@ -219,6 +222,7 @@ pub(super) fn check_status_fresh(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
+/// Reports stores with replicas in KWDB's "purgatory", where those wait for which it has found no store.
 pub(super) fn check_purgatory(cx: &Context<'_>) -> Vec<Problem> {
     live_nodes(cx.obs)
         .flat_map(|n| n.stores.values().map(move |s| (n, s)))

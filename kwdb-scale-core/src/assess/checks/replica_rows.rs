@@ -31,11 +31,13 @@ pub(crate) fn copies_series(obs: &Observation, change: &Change) -> bool {
     series_ranges(obs).any(|range| !change.add.is_empty() || leaving.iter().any(|node| node.holds(range)))
 }
 
-/// Returns the time for one pass over the ranges. It is short while they wait for a repair, or for the guard.
+/// Returns the time allowed for comparing the rows of all replicas once. It is urgent if it delays a repair,
+/// or the supervision of replicas that are moving already.
 pub(crate) fn comparison_budget(is_urgent: bool) -> SignedDuration {
     SignedDuration::from_secs(if is_urgent { 2 } else { 10 })
 }
 
+/// Notes how many time-series ranges had the rows of their replicas compared.
 pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison() else { return Vec::new() };
 
@@ -46,6 +48,7 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(text)]
 }
 
+/// Reports time-series replicas that lack rows, because the change could copy them over complete ones.
 pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison().filter(|rows| !rows.short.is_empty()) else { return Vec::new() };
     let problem = Problem::new(describe_loss(&rows.short))
@@ -70,20 +73,21 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
             );
             return vec![problem.cure(cure).warn_if(true)];
         }
-        _ if is_overridden(&cx.request.operation) => problem.cure(OVERRIDDEN),
+        _ if ignores_short_replicas(&cx.request.operation) => problem.cure(OVERRIDDEN),
         [node] => with_cure_for_one(problem, cx, rows, node),
-        _ => problem.cure(cure_for_several()),
+        _ => problem.cure(cure_for_several_short_nodes()),
     };
 
     // In a take-over the replicas move anyway, and a refusal would only leave them without the guard.
     let goal = &cx.request.operation;
-    vec![problem.warn_if(goal.takes_over() || is_overridden(goal))]
+    vec![problem.warn_if(goal.takes_over() || ignores_short_replicas(goal))]
 }
 
-fn is_overridden(goal: &Goal) -> bool {
+fn ignores_short_replicas(goal: &Goal) -> bool {
     goal.extra_options().short_replicas == ShortReplicas::Ignore
 }
 
+/// Lists the reasons why a comparison of rows may be incomplete or mistaken.
 fn doubts(rows: &Comparison) -> Vec<String> {
     let mut lines = Vec::new();
     if rows.ranges != Some(rows.compared) {
@@ -116,6 +120,7 @@ fn joins_add_replicas(cx: &Context<'_>, rows: &Comparison, joins: usize) -> bool
     growing.any(|growing| rows.short.iter().any(|replica| replica.range == growing.range))
 }
 
+/// Adds the cure for the case that only `node` has replicas that lack rows.
 fn with_cure_for_one(problem: Problem, cx: &Context<'_>, rows: &Comparison, node: NodeId) -> Problem {
     if cx.obs.of_class(NodeClass::Dead).next().is_some() {
         return problem.cure(
@@ -146,7 +151,7 @@ fn with_cure_for_one(problem: Problem, cx: &Context<'_>, rows: &Comparison, node
     problem.cure(cure).remedies(remedies)
 }
 
-fn cure_for_several() -> String {
+fn cure_for_several_short_nodes() -> String {
     format!(
         "no cure is known for several nodes; SET CLUSTER SETTING {TS_REBALANCE} = false; then stop each member in turn \
          and copy its store, because an export reads only the lease holders; to accept that a change can delete the \

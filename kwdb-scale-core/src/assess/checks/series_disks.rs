@@ -46,6 +46,7 @@ fn estimate_bytes_from_peers(cx: &Context<'_>, node: &Node) -> Option<u64> {
     Some(per_replica.saturating_mul(series_replicas(ranges, &[node])))
 }
 
+/// Returns the time-series data that has to move off a leaving node.
 fn series_load(cx: &Context<'_>, node: &Node) -> Load {
     let bytes =
         estimate_bytes_from_peers(cx, node).unwrap_or_else(|| unreplaced_bytes(node, series_bytes(cx, node)));
@@ -136,6 +137,7 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Checks that the time-series disk of each remaining member has room for its share of the leaving data.
 fn check_members_have_room(cx: &Context<'_>) -> Vec<Problem> {
     let series = cx.flow().inflow(cx.leaving.iter().map(|node| series_load(cx, node)));
     let separate = cx.leaving.iter().filter(|node| separate_disk_bytes(cx, node).is_some());
@@ -152,6 +154,7 @@ fn check_members_have_room(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Returns a problem if `target`, the time-series disk of `node`, has no room for its share of `inflow`.
 fn check_member_room(
     cx: &Context<'_>,
     node: &Node,
@@ -164,6 +167,7 @@ fn check_member_room(
         None if !cx.has_series && cx.change.add.is_empty() && !cx.is_repair() => 0,
         None => return None,
     };
+    // A disk that several nodes use receives the share of each.
     let share = per_node.saturating_mul(cx.disks().sharing(node, cx.staying.iter().copied()));
     let store = node.stores.keys().next().map_or_else(|| node.id.to_string(), ToString::to_string);
     let problem = target.check_room(&store, share, "the moved data")?;
@@ -185,13 +189,13 @@ fn check_member_room(
 /// need not be expected to receive one.
 pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
     let ranges = cx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
-    let all = ranges.iter().filter(|range| Data::of_range(range) == Data::Series).count() as u64;
+    let series_ranges = ranges.iter().filter(|range| Data::of_range(range) == Data::Series).count() as u64;
 
     let mut problems = Vec::new();
     for node in &cx.staying {
         if let Some(target) = receiving_disk(cx, node)
             && target.disk.used > target.limit()
-            && series_replicas(ranges, &[node]) < all
+            && series_replicas(ranges, &[node]) < series_ranges
         {
             problems.push(Problem::new(format!(
                 "the time-series disk of {} ({}) is over {} full, so time-series ranges move only at \

@@ -44,8 +44,11 @@ pub(crate) fn enables_unit(hosts: &HostMap<'_>, host: &HostName) -> bool {
         && member_units(hosts).any(|(_, unit)| is_enabled(unit))
 }
 
+/// Warns if no member's unit starts at boot. If the members have no units, warns of the disabled units of new
+/// nodes instead.
 pub(super) fn find_disabled_units(cx: &Context<'_>) -> Vec<Problem> {
     let members: Vec<(&HostName, &Unit)> = member_units(&cx.hosts).collect();
+    // If one member's unit is enabled, the plan enables those of the new nodes.
     if members.iter().any(|(_, unit)| is_enabled(unit)) {
         return Vec::new();
     }

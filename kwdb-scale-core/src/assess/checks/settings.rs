@@ -42,6 +42,7 @@ fn describe_job(job: &JobRow) -> String {
     format!("{} {} ({}): {short}", job.job_type, job.job_id, job.status)
 }
 
+/// Reports that the cluster settings could not be read.
 pub(super) fn check_known(cx: &Context<'_>) -> Vec<Problem> {
     known_or(&cx.obs.settings, "the list of cluster settings", |_| Vec::new())
 }
@@ -98,7 +99,8 @@ pub(super) fn check_cluster_not_read_only(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// Warns that a repair has to wait, because a read-only cluster rejects the lower time.
+/// Warns that a repair has to wait, because it cannot lower `server.time_until_store_dead` in a read-only
+/// cluster.
 pub(super) fn warn_dead_time_is_fixed(cx: &Context<'_>) -> Vec<Problem> {
     let is_read_only = cx.obs.setting(READ_ONLY) == Fact::Known(Some("true"));
     if !is_read_only || !cx.is_repair() || !lowers_dead_time(cx.obs, cx.change) {
@@ -112,7 +114,8 @@ pub(super) fn warn_dead_time_is_fixed(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(format!("SET CLUSTER SETTING {READ_ONLY} = false;"))]
 }
 
-/// Warns of the value that a repair leaves if its journal is lost.
+/// Warns if `server.time_until_store_dead` has the low value that a repair sets. It stays so if the repair's
+/// journal is lost.
 pub(super) fn warn_dead_time_is_low(cx: &Context<'_>) -> Vec<Problem> {
     if cx.obs.setting(TIME_UNTIL_DEAD) != Fact::Known(Some(LOW_TIME_UNTIL_DEAD_TEXT)) {
         return Vec::new();
@@ -158,6 +161,7 @@ pub(super) fn check_balancing_not_paused(cx: &Context<'_>) -> Vec<Problem> {
     vec![problem.evidence([evidence]).cure(cure)]
 }
 
+/// Warns if a setting or the request keeps time-series ranges from being balanced onto new nodes.
 pub(super) fn check_ts_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     // Balancing would spread the loss of a short replica, so do not advise it.
     let has_short_replica = cx.comparison().is_some_and(|rows| !rows.short.is_empty());

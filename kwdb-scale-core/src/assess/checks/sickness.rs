@@ -12,14 +12,18 @@ pub(super) fn diagnosis_of(cx: &Context<'_>, node: &Node) -> Diagnosis {
     diagnose(cx.obs, node.id, clue_from_host(cx, node)).unwrap_or(Diagnosis::Unknown)
 }
 
+/// Returns a sentence that names a node and says what is wrong with it.
 pub(super) fn describe(cx: &Context<'_>, node: &Node) -> String {
     diagnosis_of(cx, node).describe(&[name(node)])
 }
 
+/// Returns the host of a node, unless another machine may have answered in its place.
 fn believable_host<'a>(cx: &Context<'a>, node: &Node) -> Option<&'a HostName> {
     cx.hosts.host_of(node).filter(|host| !cx.mismatches.contains_key(host))
 }
 
+/// Returns what the inspection shows of a node: its host is silent, or its process runs or has ended. `None`
+/// if it shows none of these.
 fn clue_from_host(cx: &Context<'_>, node: &Node) -> Option<Clue> {
     match cx.obs.hosts.get(believable_host(cx, node)?)? {
         Fact::Unknown(why) => cx.details?.is_transient(why).then_some(Clue::HostSilent),

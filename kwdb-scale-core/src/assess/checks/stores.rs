@@ -227,7 +227,7 @@ impl<'a> OldDataOf<'a> {
         if request.options.old_data == OldData::Refuse { None } else { Self::find(hosts, host) }
     }
 
-    /// Like [`Self::on`], but ignores whether the request clears the data.
+    /// Like [`Self::to_clear`], but ignores whether the request clears the data.
     fn find(hosts: &HostMap<'a>, host: &HostName) -> Option<Self> {
         let facts = hosts.observation.hosts.get(host)?.known()?;
         let in_use: Vec<&StoreFacts> = facts
@@ -258,9 +258,9 @@ impl<'a> OldDataOf<'a> {
 fn clearing_refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldData) -> Vec<Problem> {
     let retry = |problem: Problem| problem.retry(Retry::WhenFactChanges(format!("store of host {host}")));
     let mut found: Vec<Problem> = unclearable_store_problems(cx, host, old).into_iter().map(retry).collect();
-    let is_by_hand = !found.is_empty();
+    let is_unclearable = !found.is_empty();
     found.extend(old.in_use.iter().filter_map(|store| nested_mount_problem(host, store, fate)).map(retry));
-    if is_by_hand {
+    if is_unclearable {
         return found;
     }
 
@@ -271,12 +271,12 @@ fn clearing_refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fat
         OldData::Delete => (OldData::MoveAside, Choice::MoveOldData),
         OldData::MoveAside | OldData::Refuse => (OldData::Delete, Choice::DeleteOldData),
     };
-    let is_offered = found.is_empty() && method_obstacles(cx, host, old, other).is_empty();
-    for (message, by_hand) in method_obstacles(cx, host, old, fate) {
-        let problem = if is_offered {
-            Problem::new(message).cure(format!("{by_hand}, or {instead}")).choices([instead])
+    let would_other_method_work = found.is_empty() && method_obstacles(cx, host, old, other).is_empty();
+    for (message, manual_cure) in method_obstacles(cx, host, old, fate) {
+        let problem = if would_other_method_work {
+            Problem::new(message).cure(format!("{manual_cure}, or {instead}")).choices([instead])
         } else {
-            Problem::new(message).cure(by_hand)
+            Problem::new(message).cure(manual_cure)
         };
         found.push(retry(problem));
     }
@@ -395,6 +395,7 @@ fn method_obstacles(
     }
 }
 
+/// Lists what a deletion could lose (the last copy of rows, exports, foreign files), each with a manual cure.
 fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<(String, &'static str)> {
     let mut found = Vec::new();
     for message in last_copies(cx.obs, cx.details, &old.ids()) {
@@ -421,6 +422,7 @@ fn delete_obstacles(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> V
     found
 }
 
+/// Returns the reason why a store cannot be moved aside, with a manual cure.
 fn move_obstacle(cx: &Context<'_>, host: &HostName, store: &StoreFacts) -> Option<(String, &'static str)> {
     let path = &store.path;
     if is_mounted(cx.obs, host, store) {
@@ -455,10 +457,10 @@ pub(crate) fn is_foreign(obs: &Observation, host: &HostName, path: &str, name: &
 /// store detects it.
 fn is_mounted(obs: &Observation, host: &HostName, store: &StoreFacts) -> bool {
     let machine = obs.hosts.get(host).and_then(Fact::known).and_then(|facts| facts.machine.as_deref());
-    let by_space = |f: &FileSystem| {
+    let is_mounted_at_store = |f: &FileSystem| {
         f.directory == store.path && f.space.known().is_some_and(|s| same_path(&s.mount, &store.path))
     };
-    store.is_mounted() || machine.is_some_and(|machine| machine.file_systems.iter().any(by_space))
+    store.is_mounted() || machine.is_some_and(|machine| machine.file_systems.iter().any(is_mounted_at_store))
 }
 
 /// Refuses to clear a store that has a file system mounted below it. Such a mount cannot be deleted. It can
@@ -518,6 +520,7 @@ fn is_clearable_path(path: &str) -> bool {
     is_normalized && parts.len() >= 2 && !is_home && !is_in_system_tree && !SHARED_PARENTS.contains(&path)
 }
 
+/// Announces the old data that the plan deletes or moves aside on each joining host.
 pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, _) in joining(cx) {

@@ -37,13 +37,13 @@ pub(super) fn refuse_enabled(cx: &Context<'_>) -> Vec<Problem> {
     )
 }
 
+/// Warns of streams that do not refuse the change: the request ignores them, or they are not reported.
 pub(super) fn warn_ignored(cx: &Context<'_>) -> Vec<Problem> {
-    let found = match cx.details.map(|details| &details.streams) {
-        Some(None) => {
-            Some(Problem::new("the FactSource does not report streams, so their targets may miss rows"))
-        }
-        Some(Some(streams)) if ignores_streams(&cx.request.operation) => enabled_streams_problem(streams),
-        _ => None,
+    let Some(details) = cx.details else { return Vec::new() };
+    let found = match &details.streams {
+        None => Some(Problem::new("the FactSource does not report streams, so their targets may miss rows")),
+        Some(streams) if ignores_streams(&cx.request.operation) => enabled_streams_problem(streams),
+        Some(_) => None,
     };
     Vec::from_iter(found.map(|problem| problem.cure(SWITCH_STREAMS_OFF)))
 }

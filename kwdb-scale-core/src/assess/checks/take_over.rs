@@ -9,6 +9,7 @@ use crate::observation::gone::is_down;
 use crate::policy::is_default;
 use crate::topology::{NodeClass, format_node_ids};
 
+/// Checks that `--take-over` names only live nodes that are marked already, and that no member is down.
 pub(super) fn check_possible(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.request.operation.takes_over() {
         return Vec::new();

@@ -10,7 +10,7 @@ use crate::policy::TIME_UNTIL_DEAD;
 use crate::topology::NodeClass;
 
 pub(super) fn check_none_upgrading(cx: &Context<'_>) -> Vec<Problem> {
-    let mut found = Vec::from_iter(cx.running_nodes().filter_map(check_running_node));
+    let mut found = Vec::from_iter(cx.running_nodes().filter_map(upgrading_problem));
 
     // A repair lowers the setting itself.
     if !cx.leaving.is_empty() && !cx.is_repair() {
@@ -19,7 +19,7 @@ pub(super) fn check_none_upgrading(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-fn check_running_node(node: &Node) -> Option<Problem> {
+fn upgrading_problem(node: &Node) -> Option<Problem> {
     match &node.upgrading {
         Fact::Known(false) => None,
         Fact::Known(true) => Some(
@@ -33,7 +33,8 @@ fn check_running_node(node: &Node) -> Option<Problem> {
     }
 }
 
-/// Other checks report such a node until it is removed.
+/// Finds removed nodes that died during their upgrade, and so keep KWDB from marking any other. Other checks
+/// report such a node before it is removed.
 fn find_removed_nodes_that_bar_marks(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (id, until) in barring_marks(cx.obs) {

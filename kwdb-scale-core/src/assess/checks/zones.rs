@@ -17,6 +17,7 @@ use crate::shrinking::time_to_shrink;
 use crate::topology::{HostName, Locality, NodeClass};
 use crate::version::Version;
 
+/// Checks that enough live members remain for the replicas that each zone configuration needs.
 pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
@@ -281,6 +282,7 @@ struct Blocked<'a> {
     problem: Problem,
 }
 
+/// Returns the zones whose constraints may keep replicas on the leaving nodes.
 fn blocked_zones<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
     zones
         .iter()
@@ -376,7 +378,8 @@ pub(super) fn find_affected_constraints(cx: &Context<'_>) -> Vec<Problem> {
         );
         let evidence = leaving_localities_by_name(cx).into_iter().map(|(node, at)| format!("{node}: {at}"));
         let mut problem = Problem::new(message).evidence(evidence);
-        problem.cure = zone.constraint_cure(&localities, false).as_ref().map(cure_text);
+        let drop_all = false;
+        problem.cure = zone.constraint_cure(&localities, drop_all).as_ref().map(cure_text);
         found.push(problem);
     }
     found

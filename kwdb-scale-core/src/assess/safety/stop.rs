@@ -116,13 +116,13 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
     }
 
     let mut lost = Vec::new();
-    let mut thinner = 0usize;
+    let mut losing_a_replica = 0usize;
     for range in ranges {
         let left = range.replicas.iter().filter(|s| up.contains(s)).count();
         if left < range.replicas.len() / 2 + 1 {
             lost.push(range.range_id);
         } else if range.replicas.iter().any(|s| stopping.contains(s)) {
-            thinner += 1;
+            losing_a_replica += 1;
         }
     }
 
@@ -150,8 +150,8 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
     let kept = ranges.len() - lost.len();
     if kept > 0 {
         answer.evidence.push(format!(
-            "{kept} of {} ranges keep their quorum; {thinner} of them have a replica there that would be \
-             down",
+            "{kept} of {} ranges keep their quorum; {losing_a_replica} of them have a replica there \
+             that would be down",
             ranges.len()
         ));
     }

@@ -59,6 +59,7 @@ pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &
         .collect()
 }
 
+/// Returns `true` if the node has begun to drain, and a journal records its graceful stop.
 fn stopped_gracefully(node: &Node, details: Option<&Details>) -> bool {
     node.draining == Fact::Known(true) && details.is_some_and(|details| details.stopped.contains(&node.id))
 }

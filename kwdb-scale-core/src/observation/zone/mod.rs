@@ -361,6 +361,7 @@ enum KeySpace {
     Table(u64),
 }
 
+/// Derives from a range's start key which kind of zone applies to it. `None` if the key is not understood.
 fn key_space_of(range: &RangeRow) -> Option<KeySpace> {
     let key = range.start_key.as_str();
     if key == "/Min" || key.starts_with("/Meta") {
@@ -474,6 +475,7 @@ fn unquote(literal: &str) -> Option<String> {
     while let Some(c) = chars.next() {
         match c {
             '\\' if escapes => text.extend(chars.next()),
+            // A quote inside the literal is doubled.
             '\'' => text.extend(chars.next()),
             c => text.push(c),
         }
@@ -531,6 +533,7 @@ fn without_localities(groups: &[ConstraintGroup], localities: &[&Locality]) -> V
     kept
 }
 
+/// Formats constraints as `[+a=b, -c=d]`, or as `{"+a=b": 1}` if they have numbers of replicas.
 fn format_groups(groups: &[ConstraintGroup]) -> String {
     if groups.iter().all(|g| g.count.is_none()) {
         let all: Vec<_> = groups.iter().flat_map(|g| &g.constraints).collect();

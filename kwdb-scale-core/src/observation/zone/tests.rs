@@ -76,25 +76,29 @@ fn parses_every_recorded_zone() {
 #[test]
 fn parses_and_evaluates_recorded_constraints() {
     let set = ZoneSet::build(&observed_zones());
+    let unknown_attributes = None;
+
+    // This partition wants one replica on a node with both tiers.
     let joint = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
     let groups = joint.constraints.known().unwrap();
     assert_eq!(groups.len(), 1);
     assert_eq!(groups[0].count, Some(1));
     assert_eq!(join(&groups[0].constraints, ","), "+region=NODE1,+zone=x");
-    assert_eq!(groups[0].allows(&"region=NODE1,zone=x".into(), None), Some(true));
-    assert_eq!(groups[0].allows(&"region=NODE1".into(), None), Some(false));
+    assert_eq!(groups[0].allows(&"region=NODE1,zone=x".into(), unknown_attributes), Some(true));
+    assert_eq!(groups[0].allows(&"region=NODE1".into(), unknown_attributes), Some(false));
 
+    // This one constrains all replicas by an attribute of stores, so a locality alone cannot decide.
     let attribute = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
     let groups = attribute.constraints.known().unwrap();
     assert_eq!(groups[0].count, None);
-    assert_eq!(groups[0].allows(&"region=NODE1".into(), None), None);
+    assert_eq!(groups[0].allows(&"region=NODE1".into(), unknown_attributes), None);
     assert_eq!(join(&attribute.lease_preferences.known().unwrap()[0].constraints, ","), "+region=NODE1");
 
     let prohibited = zone(&set, "PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary");
     let groups = prohibited.constraints.known().unwrap();
     assert_eq!(join(&groups[0].constraints, ","), "-zone=x,-region=NODE3");
-    assert_eq!(groups[0].allows(&"region=NODE3".into(), None), Some(false));
-    assert_eq!(groups[0].allows(&"region=NODE2".into(), None), Some(true));
+    assert_eq!(groups[0].allows(&"region=NODE3".into(), unknown_attributes), Some(false));
+    assert_eq!(groups[0].allows(&"region=NODE2".into(), unknown_attributes), Some(true));
 }
 
 #[test]
@@ -113,6 +117,7 @@ fn cure_statements_remove_a_constraint_and_restore_the_original() {
     assert_eq!(cure.restore, format!("{alter}'[-zone=x, -region=NODE3]';"));
     assert_eq!(partition.constraint_cure(&[&n3], all_constraints).unwrap().exclude, format!("{alter}'[]';"));
 
+    // A group with a number of replicas is removed as a whole.
     let partition = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
     let cure = partition.constraint_cure(&[&n1], only_matching).unwrap();
     let alter = "ALTER PARTITION a OF INDEX app.public.pt@primary CONFIGURE ZONE USING constraints = ";
@@ -163,7 +168,7 @@ fn maps_recorded_ranges_to_their_zones() {
         *by_target.entry(candidates.zones[0].target.clone()).or_default() += 1;
     }
 
-    // The counts match `system.replication_stats` of such a cluster: 35 + 2 ranges in database system (the
+    // The counts match `system.replication_stats` of such a cluster: 33 + 2 ranges in database system (the
     // two tables with their own configuration inherit its factor), 1 meta, 2 system, 1 liveness, and 18 in
     // the default zone.
     assert_eq!(by_target["DATABASE system"], 33);
@@ -178,6 +183,7 @@ fn maps_recorded_ranges_to_their_zones() {
 
 #[test]
 fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
+    // In the recording, table 79 (app.pt) has no zone of its own, but its partitions a and b have.
     let set = ZoneSet::build(&observed_zones());
     let range = RangeRow {
         range_id: RangeId(60),
@@ -203,6 +209,7 @@ fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
         ]
     );
 
+    // Without a valid start key, the table and so its zones are unknown.
     let nowhere = RangeRow { start_key: "?".into(), ..range };
     assert!(set.candidates(&nowhere).why_unknown().is_some());
 }

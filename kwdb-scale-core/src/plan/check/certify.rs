@@ -28,6 +28,7 @@ pub(super) const RULES: &[Rule] = &[
     },
 ];
 
+/// Checks that certificates are made just before each join, by the requested method, and never unasked.
 fn check_certify_as_asked(case: &Case<'_>, report: &mut Report) {
     let asked = case.plan.request.options.certificates;
     for (index, step) in case.steps() {
@@ -62,6 +63,7 @@ fn check_certify_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Returns the index and the CA's fingerprint of each step that makes certificates.
 fn authorities<'a>(case: &Case<'a>) -> impl Iterator<Item = (usize, &'a str)> {
     case.steps().filter_map(|(i, step)| match step {
         Step::Certify { authority, .. } => Some((i, authority.as_str())),
@@ -73,6 +75,7 @@ fn is_sha256_hex(text: &str) -> bool {
     text.len() == 64 && text.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
 }
 
+/// Checks that all steps that make certificates name the same CA, by a valid fingerprint.
 fn check_certify_authority(case: &Case<'_>, report: &mut Report) {
     let mut first: Option<&str> = None;
     for (index, authority) in authorities(case) {
@@ -85,6 +88,7 @@ fn check_certify_authority(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the plan's CA is the inspected one, and that nobody is known to trust another.
 fn check_observed_authority(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for (index, authority) in authorities(case) {
         match &observation.authority {

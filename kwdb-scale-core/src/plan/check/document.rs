@@ -233,6 +233,7 @@ fn resolve_nodes(case: &Case<'_>, references: &[NodeRef]) -> BTreeSet<NodeId> {
         .collect()
 }
 
+/// Removes from `nodes` those that were live members at planning time.
 fn without_members(case: &Case<'_>, mut nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     nodes.retain(|id| case.fingerprint().nodes.get(id).is_none_or(|n| n.class != NodeClass::Member));
     nodes
@@ -248,6 +249,7 @@ fn check_change_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that each requested host joins and each requested node leaves, unless it has done so already.
 fn check_request_covered(case: &Case<'_>, report: &mut Report) {
     let change = &case.plan.change;
     let (hosts, nodes) = requested_changes(case, &case.plan.request.operation);
@@ -274,6 +276,7 @@ fn check_request_covered(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the plan's two lists of leaving nodes agree, and that neither repeats a node.
 fn check_leaving_as_changed(case: &Case<'_>, report: &mut Report) {
     let leaving: Vec<NodeId> = case.plan.leaving.iter().map(|l| l.node).collect();
     for node in repeated(&leaving).into_iter().chain(repeated(&case.plan.change.remove)) {
@@ -356,6 +359,7 @@ fn check_known_ids(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the plan records ("pins") stores for each leaving node, and no store for two of them.
 fn check_leaving_stores(case: &Case<'_>, report: &mut Report) {
     for leaving in case.plan.leaving.iter().filter(|l| l.stores.is_empty()) {
         report.in_plan(format!("no store of node {} is pinned: emptiness could not be told", leaving.node.0));
@@ -365,27 +369,28 @@ fn check_leaving_stores(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that each leaving node has the address and the stores that were observed at planning time.
 fn check_leaving_identity(case: &Case<'_>, report: &mut Report) {
     for leaving in &case.plan.leaving {
         let id = leaving.node.0;
-        let Some(print) = case.fingerprint().nodes.get(&leaving.node) else {
+        let Some(observed_node) = case.fingerprint().nodes.get(&leaving.node) else {
             report.in_plan(format!("leaving node {id} is not in the fingerprint"));
             continue;
         };
 
-        if !print.is_at(&leaving.address) {
+        if !observed_node.is_at(&leaving.address) {
             report.in_plan(format!(
                 "leaving node {id} is at {}, by the fingerprint at {}",
-                leaving.address, print.address
+                leaving.address, observed_node.address
             ));
         }
 
         // `leaving-stores` reports an empty set.
-        if print.stores != leaving.stores && !leaving.stores.is_empty() {
+        if observed_node.stores != leaving.stores && !leaving.stores.is_empty() {
             report.in_plan(format!(
                 "stores {} are pinned for leaving node {id}, by the fingerprint it has {}",
                 list(&leaving.stores),
-                list(&print.stores)
+                list(&observed_node.stores)
             ));
         }
     }
@@ -457,6 +462,7 @@ fn check_gateways_members(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that `members_before` counts the unmarked nodes, and those whose mark the plan takes over.
 fn check_members_before(case: &Case<'_>, report: &mut Report) {
     let nodes = &case.fingerprint().nodes;
     let count = |class: NodeClass| nodes.values().filter(|n| n.class == class).count();
@@ -496,6 +502,7 @@ fn check_members_minimum(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the remaining members can hold the replicas that each zone configuration needs.
 fn check_zone_need(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;

@@ -168,6 +168,7 @@ fn check_observed_cluster(case: &Case<'_>, observation: &Observation, report: &m
     }
 }
 
+/// Checks that each host that the request names as leaving has a node, or had one.
 fn check_observed_request(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for reference in case.plan.request.operation.leaving() {
         let NodeRef::Host(host) = reference else { continue };
@@ -204,6 +205,7 @@ fn check_observed_start_mode(case: &Case<'_>, observation: &Observation, report:
     }
 }
 
+/// Checks that `members_before` counts the nodes observed as unmarked, and those whose mark is taken over.
 fn check_observed_members_before(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     let count = |bit: Option<bool>| {
         observation.nodes.values().filter(|n| n.decommissioning.known().copied() == bit).count()
@@ -220,6 +222,8 @@ fn check_observed_members_before(case: &Case<'_>, observation: &Observation, rep
     }
 }
 
+/// Checks that each leaving node is dead in a repair and live otherwise, and is the node that the plan
+/// recorded.
 fn check_observed_leaving(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for leaving in &case.plan.leaving {
         let id = leaving.node.0;
@@ -292,6 +296,8 @@ fn check_observed_gateways(case: &Case<'_>, observation: &Observation, report: &
     }
 }
 
+/// Checks that the plan relies on neither a single gateway nor a single `--join` address, if two members
+/// remain.
 fn check_observed_several(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
@@ -448,6 +454,8 @@ fn ignores_unmet_constraints(observation: &Observation, zone: &ZoneRow) -> bool 
         && ranges.any(|r| r.kind == RangeKind::TimeSeries && r.table_id == Some(zone.zone_id))
 }
 
+/// Checks that enough members remain for each zone constraint that a leaving node satisfies. A new node is
+/// assumed to satisfy all.
 fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     let staying = remaining_members(case, observation);
     let joins = case.joins().count();
@@ -498,6 +506,7 @@ fn fewest_replicas_needed(case: &Case<'_>, observation: &Observation) -> usize {
         .unwrap_or(1)
 }
 
+/// If a node leaves, checks that every range has a quorum and, except in a repair, enough live replicas.
 fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
@@ -541,6 +550,8 @@ fn check_observed_address_free(case: &Case<'_>, observation: &Observation, repor
     }
 }
 
+/// Checks that each directory to be cleared holds what the plan lists, and that its nodes are removed and
+/// empty.
 fn check_observed_cleared(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for (index, step) in case.steps() {
         let Step::ClearData { host, nodes, stores, directories } = step else { continue };
@@ -595,6 +606,7 @@ fn may_hold_replicas(observation: &Observation, stores: &BTreeSet<StoreId>) -> b
         .any(|store| stores.contains(store))
 }
 
+/// Checks that no store of a new node is known to hold files, unless an earlier step clears it.
 fn check_observed_store_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for join in case.joins() {
         let Some(facts) = observation.hosts.get(join.host).and_then(Fact::known) else { continue };

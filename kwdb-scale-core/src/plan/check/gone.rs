@@ -40,6 +40,7 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
+/// Checks that a repair has only the steps for dead nodes, and any other plan only those for live ones.
 fn check_gone_as_stated(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
         match (step, case.is_repair()) {
@@ -62,6 +63,7 @@ fn check_gone_untouched(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that a repair removes no node that was a live member at planning time.
 fn check_gone_dead(case: &Case<'_>, report: &mut Report) {
     if !case.is_repair() {
         return;
@@ -74,6 +76,8 @@ fn check_gone_dead(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that KWDB's repair of time-series ranges is on from the mark until the dead nodes are empty, and
+/// that the setting is restored if the plan changes it.
 fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
     if !case.is_repair() || case.plan.leaving.is_empty() {
         return;
@@ -113,7 +117,8 @@ fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Allows the steps for [`DEAD_AFTER`] but never requires them, because older plans lack them.
+/// Checks that a repair lowers `server.time_until_store_dead` only from just before the mark until the dead
+/// nodes are empty. These steps are optional, because older plans lack them.
 fn check_dead_after(case: &Case<'_>, report: &mut Report) {
     if !case.is_repair() {
         return;

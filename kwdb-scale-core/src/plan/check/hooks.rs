@@ -15,6 +15,7 @@ pub(super) const RULES: &[Rule] = &[rule(
      the stop, `removed` after the removal",
 )];
 
+/// Checks that each requested hook runs once for each node, at the right place, and that no other hook runs.
 fn check_hooks_as_asked(case: &Case<'_>, report: &mut Report) {
     let mut due = due_hooks(case);
     for (index, step) in case.steps() {
@@ -41,6 +42,7 @@ struct DueHook {
     steps: Range<usize>,
 }
 
+/// Lists the requested hooks of each joining and leaving node, with the steps between which they must run.
 fn due_hooks(case: &Case<'_>) -> Vec<DueHook> {
     let end = case.plan.steps.len();
     let mut due = Vec::new();
@@ -55,6 +57,7 @@ fn due_hooks(case: &Case<'_>) -> Vec<DueHook> {
         let shutdown =
             case.drains().chain(case.stops()).filter(|(_, it)| *it == node).map(|(index, _)| index).min();
 
+        // A dead node is never stopped, so both its hooks come one stage earlier.
         let leaving_from = if case.is_repair() { marked } else { empty };
         if let Some(from) = leaving_from {
             let until = shutdown.unwrap_or(end);

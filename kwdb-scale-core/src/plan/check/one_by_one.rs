@@ -27,6 +27,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
+/// Checks that the number of members stays between those before and after the plan, or at most one batch
+/// above.
 fn check_one_by_one_size(case: &Case<'_>, report: &mut Report) {
     if !case.is_one_by_one() {
         return;
@@ -56,6 +58,7 @@ fn check_one_by_one_size(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that a host joins only after the nodes that were marked before it have left.
 fn check_one_by_one_order(case: &Case<'_>, report: &mut Report) {
     if !case.is_one_by_one() {
         return;

@@ -166,6 +166,7 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
+/// Checks that the join steps have exactly the hosts that the plan's change adds, in the same order.
 fn check_joins_as_changed(case: &Case<'_>, report: &mut Report) {
     let joins: Vec<&HostName> = case.joins().map(|j| j.host).collect();
     if joins.iter().copied().ne(&case.plan.change.add) {
@@ -225,6 +226,8 @@ fn check_join_mode(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that old data is cleared only by the requested method, once for a host, and before that host joins.
+/// The plan must list the files, and may delete only KWDB's own.
 fn check_clear_as_asked(case: &Case<'_>, report: &mut Report) {
     let asked = case.plan.request.options.old_data;
     let mut hosts = BTreeSet::new();
@@ -258,6 +261,8 @@ fn check_clear_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that only the data of removed nodes is cleared. The fingerprint lists all nodes that are not
+/// removed.
 fn check_clear_removed_only(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
         let Step::ClearData { nodes, stores, .. } = step else { continue };
@@ -378,6 +383,7 @@ fn balance_steps<'a>(case: &'a Case<'a>) -> impl Iterator<Item = usize> + 'a {
     case.steps().filter(|(_, s)| matches!(s, Step::AwaitBalance)).map(|(i, _)| i)
 }
 
+/// Checks that the plan waits for balance at most once, after the last join, and not while nodes are emptied.
 fn check_balance_placed(case: &Case<'_>, report: &mut Report) {
     let last_join = case.joins().map(|j| j.index).max();
     let mark = case.marks().map(|(i, _)| i).min();
@@ -421,6 +427,7 @@ fn check_balance_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that exactly the leaving nodes are marked, each once, in batches of the requested size.
 fn check_mark_once(case: &Case<'_>, report: &mut Report) {
     let leaving = case.leaving_ids();
     let at_a_time =
@@ -453,6 +460,7 @@ fn check_mark_once(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that a batch is marked only after the plan has waited for all earlier batches to empty.
 fn check_mark_after_empty(case: &Case<'_>, report: &mut Report) {
     for (index, _) in case.marks() {
         let before: BTreeSet<NodeId> =
@@ -488,6 +496,7 @@ fn check_empty_after_mark(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the plan waits for each leaving node to empty, and for no other.
 fn check_empty_covers(case: &Case<'_>, report: &mut Report) {
     let leaving = case.leaving_ids();
     let mut awaited = BTreeSet::new();
@@ -563,6 +572,7 @@ fn check_finish_as_asked(case: &Case<'_>, report: &mut Report) {
 }
 
 fn check_drain_as_asked(case: &Case<'_>, report: &mut Report) {
+    // Dead nodes are not drained: see `gone-untouched`.
     if case.is_repair() {
         return;
     }
@@ -579,6 +589,7 @@ fn check_drain_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Returns `true` for the settings of a repair or a rate, which the rules on redistribution leave to others.
 fn has_own_rule(case: &Case<'_>, setting: &str) -> bool {
     (case.is_repair() && [super::gone::REPAIR, super::gone::DEAD_AFTER].contains(&setting))
         || RATE_SETTINGS.contains(&setting)
@@ -589,6 +600,7 @@ fn is_work(step: &Step) -> bool {
     !matches!(step, Step::SetSetting { .. } | Step::RestoreSetting { .. } | Step::Verify { .. })
 }
 
+/// Checks that the rate of copies is set once before the work and restored after it, exactly if requested.
 fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
     let requested = case.plan.request.operation.extra_options().rate;
     let rate = if case.plan.steps.is_empty() { None } else { requested.map(String::from) };
@@ -629,6 +641,8 @@ fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the first step switches redistribution off exactly if requested, and that no unexpected
+/// setting changes.
 fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
     let asked =
         case.plan.request.options.redistribution != Redistribution::Leave && !case.plan.steps.is_empty();
@@ -662,6 +676,7 @@ fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that redistribution is restored exactly if requested, once, and after all the work.
 fn check_restore_as_asked(case: &Case<'_>, report: &mut Report) {
     let set: Vec<&String> = case
         .steps()
@@ -714,6 +729,7 @@ fn check_verify_last(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the final verification names exactly the nodes that stay, join and leave.
 fn check_verify_complete(case: &Case<'_>, report: &mut Report) {
     let Some((index, Step::Verify { members, joined, left, finish })) =
         case.steps().filter(|(_, s)| matches!(s, Step::Verify { .. })).last()
