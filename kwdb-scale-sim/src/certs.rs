@@ -64,6 +64,7 @@ impl Key {
         Ok(self.0.to_pkcs8_der().map_err(io::Error::other)?.as_bytes().to_vec())
     }
 
+    /// Converts the key to the type with which `rcgen` signs.
     fn signing_pair(&self) -> io::Result<KeyPair> {
         let der = self.0.to_pkcs8_der().map_err(io::Error::other)?;
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.as_bytes().into(), &PKCS_RSA_SHA256);
@@ -107,6 +108,7 @@ impl Authority {
     pub(crate) fn load(key: &Key, certificate: &Path) -> io::Result<Self> {
         let mut ca = common_params("KWDB CA", from_hours(CA_HOURS));
         let der = CertificateDer::from_pem_file(certificate).map_err(io::Error::other)?;
+        // New certificates must name their issuer by the key identifier that its certificate has.
         if let Some(id) = subject_key_id(&der) {
             ca.key_identifier_method = KeyIdMethod::PreSpecified(id);
         }
@@ -137,6 +139,7 @@ impl Authority {
         self.sign(client, key)
     }
 
+    /// Signs a certificate for the owner of `key`, and returns it in PEM.
     fn sign(&self, mut params: CertificateParams, key: &Key) -> io::Result<String> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.use_authority_key_identifier_extension = true;
@@ -174,6 +177,7 @@ pub fn create_node(ca: &Path, dir: &Path, hosts: &[&str]) -> io::Result<()> {
 /// Fails if a file cannot be written, or with `AlreadyExists` if one exists. Nothing is overwritten.
 pub fn create(dir: &Path, hosts: &[&str], users: &[&str]) -> io::Result<()> {
     fs::create_dir_all(dir)?;
+    // One key for the CA, one for the nodes, and one for each user.
     let mut keys = Key::generate_many(2 + users.len())?.into_iter();
 
     let authority = write_ca(dir, &next_key(&mut keys)?)?;
@@ -274,6 +278,7 @@ fn split_length(der: &[u8]) -> Option<(usize, &[u8])> {
 
 /// The subject key identifier of a certificate in DER.
 fn subject_key_id(der: &[u8]) -> Option<Vec<u8>> {
+    // The extension's object identifier, 2.5.29.14, with its tag and length. Its value follows it.
     const OID: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x0e];
     let oid_start = der.windows(OID.len()).position(|window| window == OID)?;
     let extension = first_element(der.get(oid_start + OID.len()..)?)?;
@@ -350,13 +355,18 @@ mod tests {
             assert!(cert.windows(id.len()).any(|window| window == id), "{file}");
         }
 
+        // A second call overwrites nothing.
         assert_eq!(create(&dir, &["127.0.0.1"], &[]).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 
     #[test]
     fn malformed_certificate_has_no_common_name() {
+        // 0x30 opens a sequence. 0x82 and 0x84 announce a length of two and of four bytes.
+        let length_cut_short = [0x30, 0x82, 0xff];
+        let content_cut_short = [0x30, 0x84, 0xff, 0xff, 0xff, 0xff, 1];
+
         assert_eq!(common_name(&[]), None);
-        assert_eq!(common_name(&[0x30, 0x82, 0xff]), None);
-        assert_eq!(common_name(&[0x30, 0x84, 0xff, 0xff, 0xff, 0xff, 1]), None);
+        assert_eq!(common_name(&length_cut_short), None);
+        assert_eq!(common_name(&content_cut_short), None);
     }
 }

@@ -18,12 +18,14 @@ pub(crate) enum Readiness {
 
 const MAX_HEAD: u64 = 16 << 10;
 
-/// Serves one HTTP connection until it closes.
+/// Serves one HTTP connection until it closes. A secure node, which has `tls`, also answers `/health` without
+/// TLS.
 pub(crate) async fn serve<S: Stream>(
     mut stream: S,
     tls: Option<TlsAcceptor>,
     readiness: impl Fn() -> Readiness,
 ) -> io::Result<()> {
+    // Look at the first byte, and put it back.
     let first = stream.read_u8().await?;
     let stream = with_prefix(vec![first], stream);
     match tls {
@@ -148,10 +150,15 @@ mod tests {
     #[tokio::test]
     async fn health_succeeds_but_readiness_fails_while_the_node_is_not_ready() {
         assert!(get("/health", Readiness::Not("node is waiting")).await.starts_with("HTTP/1.1 200 OK\r\n"));
+        // The body of a healthy answer is an empty JSON object.
         assert!(get("/health?ready=1", Readiness::Ready).await.ends_with("\r\n\r\n{\n\n}"));
         let answer = get("/health?ready=1", Readiness::Not("node is shutting down")).await;
         assert!(answer.starts_with("HTTP/1.1 503 Service Unavailable\r\n"));
         assert!(answer.contains("\"message\": \"node is shutting down\""));
+    }
+
+    #[tokio::test]
+    async fn unknown_path_is_not_found() {
         assert!(get("/nowhere", Readiness::Ready).await.starts_with("HTTP/1.1 404"));
     }
 }

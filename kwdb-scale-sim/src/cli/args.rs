@@ -142,6 +142,7 @@ impl Args {
         self.flags.get(flag).cloned().unwrap_or_default()
     }
 
+    /// Returns `true` if a switch was given, and not as `--flag=false`.
     pub(crate) fn is_set(&self, flag: &str) -> bool {
         self.get(flag).is_some_and(|value| value != "false")
     }

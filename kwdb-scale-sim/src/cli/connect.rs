@@ -15,7 +15,7 @@ pub(crate) const LATENCY: Duration = Duration::from_millis(70);
 /// Timeout for a connection that is accepted but gets no reply (`KWBASE_CONNECT_TIMEOUT`).
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-const DIAL: &str = "cannot dial server.\nIs the server running?\nIf the server is running, check --host client-side and --advertise server-side.\n\n";
+const CANNOT_DIAL: &str = "cannot dial server.\nIs the server running?\nIf the server is running, check --host client-side and --advertise server-side.\n\n";
 const NO_CERTS: &str = "cannot load certificates.\nCheck your certificate settings, set --certs-dir, or use --insecure for insecure clusters.\n\n";
 
 /// The client side of a connection.
@@ -77,7 +77,8 @@ impl Client {
         }
     }
 
-    /// Connects over SQL. Returns `Ok(None)` while the server has not replied yet.
+    /// Connects over SQL, in an attempt that began at `since`. Returns the server's address, `None` while it
+    /// has not replied, or kwbase's error message. A password prompt goes to `stdout`.
     pub(crate) fn connect_sql(
         &self,
         cluster: &Cluster,
@@ -86,12 +87,14 @@ impl Client {
     ) -> Result<Option<Address>, String> {
         let address = self.server_address(cluster);
         let Some(process) = running_process(cluster, &address) else {
-            return Err(format!("{DIAL}dial tcp {}: connect: connection refused", self.address));
+            return Err(format!("{CANNOT_DIAL}dial tcp {}: connect: connection refused", self.address));
         };
+        // The client has dialled another port of the node.
         if process.sql_address != address {
             return Err("server closed the connection.\nIs this a KwDB node?\n\nEOF".to_owned());
         }
 
+        // A node that is frozen or has not joined is silent even before the security check.
         let answers = cluster.gateway(&address) != Err(QueryError::Hang);
         if process.frozen || (!answers && process.node.is_none()) {
             return self.wait_or_time_out(cluster, since);
@@ -114,7 +117,7 @@ impl Client {
             (Security::Ca(_), Security::Insecure) => {
                 "cannot establish secure connection to insecure server.\nMaybe use --insecure?\n\npq: SSL is not enabled on the server"
             }
-            (own, other) if !own.meets(other) => {
+            (own, other) if !own.shares_ca_with(other) => {
                 "SSL authentication error while connecting.\n\nx509: certificate signed by unknown authority"
             }
             (Security::Ca(_), _) if !self.has_root_certificate => {
@@ -135,7 +138,7 @@ impl Client {
 
         // The message shows the client's ephemeral port, so make one up.
         let port = 40_000 + since.subsec_microsecond() % 20_000;
-        Err(format!("{DIAL}read tcp 127.0.0.1:{port}->{}: i/o timeout", self.address))
+        Err(format!("{CANNOT_DIAL}read tcp 127.0.0.1:{port}->{}: i/o timeout", self.address))
     }
 
     /// Returns the time at which an unanswered connection times out.
@@ -153,8 +156,9 @@ impl Client {
         let Some(process) = running_process(cluster, &address) else {
             let reason = format!("dial tcp {}: connect: connection refused", self.address);
             let reason = format!("connection error: desc = \"transport: Error while dialing {reason}\"");
-            return Err(format!("{DIAL}{}", heartbeat_error(&reason)));
+            return Err(format!("{CANNOT_DIAL}{}", heartbeat_error(&reason)));
         };
+        // The client has dialled another port of the node.
         if process.address != address {
             return Err(heartbeat_error("connection closed"));
         }
@@ -175,7 +179,7 @@ impl Client {
                 "cannot establish secure connection to insecure server.\nMaybe use --insecure?\n\n{}",
                 handshake_error("tls: first record does not look like a TLS handshake")
             )),
-            (own, other) if !own.meets(other) => Err(format!(
+            (own, other) if !own.shares_ca_with(other) => Err(format!(
                 "SSL authentication error while connecting.\n\n{}",
                 handshake_error("x509: certificate signed by unknown authority")
             )),
@@ -189,6 +193,7 @@ impl Client {
         if flags.disable_cluster_name_verification {
             return Ok(());
         }
+        // The client can disable the verification too.
         let Some(own) = self.cluster_name.as_deref() else { return Ok(()) };
 
         let why = match (own, flags.cluster_name.as_deref().unwrap_or_default()) {

@@ -43,6 +43,8 @@ impl Wait {
         }
     }
 
+    /// Marks the nodes again if the next call is due, and prints their status. Ends once they have no
+    /// replicas, or after one call with `--wait=none`.
     pub(crate) fn step(&mut self, cluster: &mut Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
         let due = *self.due.get_or_insert(now + LATENCY);
@@ -140,6 +142,7 @@ impl Wait {
     }
 }
 
+/// Runs `node recommission`: warns about nodes that are not marked, clears the marks and prints the status.
 pub(crate) fn recommission(cluster: &mut Cluster, args: &Args, client: &Client, out: &mut Output) -> Step {
     let nodes = match parse_node_ids(args) {
         Ok(nodes) => nodes,

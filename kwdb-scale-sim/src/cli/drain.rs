@@ -42,10 +42,12 @@ enum Stage {
 }
 
 impl Drain {
+    /// Prepares the command. `--drain-wait` is its timeout: ten minutes by default, and none if it is zero.
     pub(crate) fn new(args: &Args, client: Client, after: AfterDrain) -> Self {
         let wait = args.get("drain-wait").and_then(crate::model::parse_duration);
         let timeout = wait.unwrap_or(Duration::from_secs(600));
         let timeout = (!timeout.is_zero()).then_some(timeout);
+        // The first `step` sets the real times.
         Self { client, after, timeout, began: None, stage: Stage::Begin(Timestamp::MIN) }
     }
 
@@ -56,6 +58,7 @@ impl Drain {
         }
     }
 
+    /// Runs the current stage if its time has come, or else returns that time.
     pub(crate) fn step(&mut self, cluster: &mut Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
         let began = match self.began {
@@ -171,7 +174,7 @@ impl Drain {
             return Step::At(soon);
         }
 
-        // The real kwbase sometimes logs this harmless error.
+        // The real kwbase sometimes logs this harmless error. Here the clock stands in for chance.
         if now.subsec_millisecond() % 2 == 0 {
             out.stderr += &format!(
                 "E{} 26 rpc/context.go:1029  removing connection to {} due to error: cannot reuse client connection\n",

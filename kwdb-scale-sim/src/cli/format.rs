@@ -28,7 +28,7 @@ impl Format {
         })
     }
 
-    /// Prints `rows` under `columns`.
+    /// Returns the text of `rows` under the headings `columns`, in this format.
     pub(crate) fn print(self, columns: &[&str], rows: &[Vec<String>]) -> String {
         match self {
             Self::Tsv => print_separated(columns, rows, '\t'),
@@ -128,6 +128,7 @@ fn print_sql(columns: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
+/// Returns the text of `--format=raw`, in which each field follows a line with its length.
 fn print_raw(columns: &[&str], rows: &[Vec<String>]) -> String {
     let mut text = format!("# {}\n", pluralize(columns.len(), "column"));
     for (index, row) in rows.iter().enumerate() {

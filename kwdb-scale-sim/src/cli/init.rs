@@ -19,6 +19,7 @@ impl Init {
         Self { client, due: None }
     }
 
+    /// Tries to initialise the cluster if the next attempt is due. Retries while the node is not yet up.
     pub(crate) fn step(&mut self, cluster: &mut Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
         let due = *self.due.get_or_insert(now + LATENCY);
@@ -57,7 +58,8 @@ impl Init {
     }
 }
 
-/// Prints the error three times, as the real kwbase does.
+/// Fails with the error three times, as the real kwbase does: in a box, as a log line, and as the command's
+/// result.
 fn fail_with_join_hint(now: Timestamp, error: &str, out: &mut Output) -> Step {
     const HINT: &str = "HINT: Please ensure all your start commands are using --join.";
     out.stderr += &format!(

@@ -199,6 +199,7 @@ impl Session {
     /// Runs the command as far as the cluster's current time allows.
     pub fn poll(&mut self, cluster: &mut Cluster) -> Poll {
         let (step, name) = match &mut self.state {
+            // Only a failing step prints the command's name.
             State::Ended(code) => (Step::Exit(*code), ""),
             State::Decommission(wait) => (wait.step(cluster, &mut self.out), "node decommission"),
             State::Drain(drain) => (drain.step(cluster, &mut self.out), drain.name()),
@@ -347,6 +348,7 @@ impl Syntax {
         Self { name, flags, argument_count }
     }
 
+    /// Returns the syntax of the command that `words` begin with, if it is one that connects to a node.
     fn of_client_command(words: &[&str]) -> Option<Self> {
         Some(match words {
             ["node", "status", ..] => Self::new("node status", &[CLIENT, FORMAT, STATUS], 0..=1),
@@ -423,6 +425,7 @@ impl Once {
         }
     }
 
+    /// Waits for the connection latency, and then runs the whole command.
     fn step(&mut self, cluster: &mut Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
         let due = *self.due.get_or_insert(now + connect::LATENCY);
@@ -433,8 +436,8 @@ impl Once {
         match self.kind {
             OnceKind::Status => {
                 // Up to V3.2.0 times are printed with their zone.
-                let zone = if self.release < Version::new(3, 2, 1) { "+00:00" } else { "" };
-                status::status(cluster, &self.args, &self.client, due, zone, out)
+                let time_zone = if self.release < Version::new(3, 2, 1) { "+00:00" } else { "" };
+                status::status(cluster, &self.args, &self.client, due, time_zone, out)
             }
             OnceKind::Ls => status::ls(cluster, &self.args, &self.client, due, out),
             OnceKind::Recommission => decommission::recommission(cluster, &self.args, &self.client, out),

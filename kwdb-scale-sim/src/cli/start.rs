@@ -154,7 +154,6 @@ impl StartArgs {
             http_address: Some(self.advertised_http()),
             locality: self.locality.clone(),
             mode: self.mode.clone(),
-            // The list may contain the node's own address, through which it cannot join.
             join: self.join.clone(),
             stores: self.stores.iter().map(|path| store_key(host, path)).collect(),
             build: build.map(str::to_owned),
@@ -309,6 +308,8 @@ pub(crate) fn begin(cluster: &mut Cluster, words: &[String], env: &ClientEnv, ou
 }
 
 impl Starting {
+    /// Follows the started process. The command exits when that does, or with `--background` once it is
+    /// ready.
     pub(crate) fn step(&mut self, cluster: &Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
         let soon = now + Duration::from_millis(100);

@@ -30,13 +30,13 @@ const RANGES: [&str; 5] =
 const STATS: [&str; 5] = ["live_bytes", "key_bytes", "value_bytes", "intent_bytes", "system_bytes"];
 const DECOMMISSION: [&str; 3] = ["gossiped_replicas", "is_decommissioning", "is_draining"];
 
-/// Runs `node status` on a connection that was opened at `since`. `zone` is the suffix of printed times.
+/// Runs `node status` on a connection that was opened at `since`. `time_zone` is the suffix of printed times.
 pub(crate) fn status(
     cluster: &Cluster,
     args: &Args,
     client: &Client,
     since: Timestamp,
-    zone: &str,
+    time_zone: &str,
     out: &mut Output,
 ) -> Step {
     let only_node = match parse_node_argument(args) {
@@ -60,7 +60,7 @@ pub(crate) fn status(
     }
 
     let columns = selected_columns(args);
-    let table: Vec<Vec<String>> = rows.iter().map(|row| row.cells(&columns, now, zone)).collect();
+    let table: Vec<Vec<String>> = rows.iter().map(|row| row.cells(&columns, now, time_zone)).collect();
     out.stdout += &format_of(args).print(&columns, &table);
     Step::Done
 }
@@ -181,21 +181,21 @@ impl Row {
         total.map(|total| total.to_string())
     }
 
-    fn cells(&self, columns: &[&str], now: Timestamp, zone: &str) -> Vec<String> {
-        let fields = columns.iter().map(|column| self.field(column, now, zone));
+    fn cells(&self, columns: &[&str], now: Timestamp, time_zone: &str) -> Vec<String> {
+        let fields = columns.iter().map(|column| self.field(column, now, time_zone));
         fields.map(|field| field.unwrap_or_else(|| "NULL".to_owned())).collect()
     }
 
     /// The text of a column; `None` is SQL NULL.
-    fn field(&self, column: &str, now: Timestamp, zone: &str) -> Option<String> {
+    fn field(&self, column: &str, now: Timestamp, time_zone: &str) -> Option<String> {
         let node = self.node.as_ref();
         match column {
             "id" => Some(self.liveness.node_id.0.to_string()),
             "address" => node?.address.as_ref().map(ToString::to_string),
             "sql_address" => node?.sql_address.as_ref().map(ToString::to_string),
             "build" => node?.build.clone(),
-            "started_at" => node?.started_at.map(|time| time_text(time) + zone),
-            "updated_at" => self.liveness.updated_at.map(|time| time_text(time) + zone),
+            "started_at" => node?.started_at.map(|time| time_text(time) + time_zone),
+            "updated_at" => self.liveness.updated_at.map(|time| time_text(time) + time_zone),
             "locality" => node?.locality.as_ref().map(ToString::to_string),
             "start_mode" => node?.start_mode.as_ref().map(ToString::to_string),
             "is_available" => {
@@ -206,6 +206,7 @@ impl Row {
             "ranges" => self.sum(|store| store.range_count),
             "ranges_unavailable" => self.sum(|store| store.ranges_unavailable),
             "ranges_underreplicated" => self.sum(|store| store.ranges_underreplicated),
+            // The model has no such statistics, so these are made up from the store's size and ranges.
             "live_bytes" => self.sum(|store| store.used),
             "key_bytes" => self.sum(|store| Some(store.used? / 20)),
             "value_bytes" => self.sum(|store| Some(store.used? - store.used? / 20)),

@@ -28,7 +28,7 @@ pub struct ControlFixture<'a> {
 }
 
 /// A node id that no test cluster has.
-const NO_NODE: NodeId = NodeId(999_999);
+const UNKNOWN_NODE: NodeId = NodeId(999_999);
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The expected state of a node's decommissioning flag.
@@ -98,11 +98,11 @@ async fn unknown_node_is_refused(fixture: &ControlFixture<'_>) {
     let errors = [
         expect_error(
             "marking an unknown node",
-            fixture.control.mark(&fixture.via, &[NO_NODE], DEADLINE).await,
+            fixture.control.mark(&fixture.via, &[UNKNOWN_NODE], DEADLINE).await,
         ),
         expect_error(
             "recommissioning one",
-            fixture.control.recommission(&fixture.via, &[NO_NODE], DEADLINE).await,
+            fixture.control.recommission(&fixture.via, &[UNKNOWN_NODE], DEADLINE).await,
         ),
     ];
     for error in errors {
@@ -110,6 +110,7 @@ async fn unknown_node_is_refused(fixture: &ControlFixture<'_>) {
     }
 }
 
+/// Checks calls through `fixture.nobody`, an address at which nothing listens.
 async fn closed_port_is_unreachable(fixture: &ControlFixture<'_>) {
     let nobody = Gateway {
         address: fixture.nobody.clone(),
@@ -144,6 +145,7 @@ async fn mark_affects_only_the_named_nodes(fixture: &ControlFixture<'_>) {
     assert_none_marked_except(fixture, &fixture.leaving).await;
 }
 
+/// Expects that both leaving nodes are already marked, and marks the first again.
 async fn mark_can_be_repeated(fixture: &ControlFixture<'_>) {
     let first = &fixture.leaving[..1];
     let marked = expect_ok("marking again", fixture.control.mark(&fixture.via, first, DEADLINE).await);
@@ -161,6 +163,7 @@ async fn recommission_can_be_repeated(fixture: &ControlFixture<'_>) {
     status_only_reports_the_mark(fixture, &fixture.leaving, Mark::Cleared).await;
 }
 
+/// Expects that both leaving nodes are marked, and recommissions one after the other.
 async fn recommission_affects_only_the_named_nodes(fixture: &ControlFixture<'_>) {
     let (first, second) = fixture.leaving.split_at(1);
 
@@ -232,6 +235,7 @@ async fn replica_counts_fall_to_zero(fixture: &ControlFixture<'_>) {
 
     let mut most_replicas = 0;
     wait_on_clock(fixture.clock, "the nodes are empty", async || {
+        // Replicas move during the call, so count those of each leaving node before and after it.
         let before = [count_replicas(fixture, &stores[0]).await, count_replicas(fixture, &stores[1]).await];
         let marked =
             expect_ok("marking", fixture.control.mark(&fixture.via, &fixture.leaving, DEADLINE).await);

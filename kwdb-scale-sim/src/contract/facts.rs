@@ -40,8 +40,8 @@ impl fmt::Debug for FactsFixture<'_> {
     }
 }
 
-const NO_STORE: StoreId = StoreId(2_000_000_000);
-const NO_RANGE: RangeId = RangeId(9_000_000_000);
+const UNKNOWN_STORE: StoreId = StoreId(2_000_000_000);
+const UNKNOWN_RANGE: RangeId = RangeId(9_000_000_000);
 
 /// Checks the contract of a `FactSource`.
 ///
@@ -97,7 +97,7 @@ fn queries_to_check(stores: Vec<StoreId>) -> Vec<Query> {
         Query::RangesOn { stores: Vec::new(), limit: 3 },
         Query::LeasesOn { stores, limit: 3 },
         Query::LeasesOn { stores: Vec::new(), limit: 3 },
-        Query::LeasesOf(vec![RangeId(1), NO_RANGE]),
+        Query::LeasesOf(vec![RangeId(1), UNKNOWN_RANGE]),
         Query::LeasesOf(Vec::new()),
         Query::Zones,
         Query::Jobs,
@@ -106,6 +106,7 @@ fn queries_to_check(stores: Vec<StoreId>) -> Vec<Query> {
     ]
 }
 
+/// Asserts that the answer names its gateway, has the query's kind of rows, and is empty only if it may be.
 fn answer_fits_the_query(query: &Query, answer: &Answer, gateway: &Address) {
     assert_eq!(&answer.gateway, gateway, "the answer names who gave it");
     let fits = match (query, &answer.rows) {
@@ -192,7 +193,8 @@ struct RangeAnswers {
 /// range moves between the queries.
 async fn range_queries_agree(fixture: &FactsFixture<'_>, gateway: &Address) {
     let mut stores = fetch_store_ids(fixture, gateway).await;
-    stores.push(NO_STORE);
+    // A store that does not exist must be counted too, with zero replicas.
+    stores.push(UNKNOWN_STORE);
     let answers = wait_on_clock(fixture.clock, "two readings of the ranges agree", async || {
         ask_about_ranges(fixture.source, gateway, &stores).await
     })
@@ -213,15 +215,16 @@ async fn ask_about_ranges(
 ) -> Option<RangeAnswers> {
     let before = fetch_ranges(source, gateway).await;
 
-    let first_store = vec![stores[0], NO_STORE];
-    let first_two_ranges = before.iter().take(2).map(|range| range.range_id).chain([NO_RANGE]).collect();
+    // Each list also has an id that does not exist, which must add no row.
+    let first_store = vec![stores[0], UNKNOWN_STORE];
+    let first_two_ranges = before.iter().take(2).map(|range| range.range_id).chain([UNKNOWN_RANGE]).collect();
     let ask = async |query: Query| fetch_rows(source, gateway, &query).await;
     let answers = RangeAnswers {
         ranges: before,
         replica_counts: ask(Query::ReplicaCounts(stores.to_vec())).await,
         all_on_first_store: ask(Query::RangesOn { stores: first_store.clone(), limit: 1_000_000 }).await,
         two_on_first_store: ask(Query::RangesOn { stores: first_store.clone(), limit: 2 }).await,
-        on_unknown_store: ask(Query::RangesOn { stores: vec![NO_STORE], limit: 2 }).await,
+        on_unknown_store: ask(Query::RangesOn { stores: vec![UNKNOWN_STORE], limit: 2 }).await,
         two_leases_on_first_store: ask(Query::LeasesOn { stores: first_store, limit: 2 }).await,
         leases_of_first_two_ranges: ask(Query::LeasesOf(first_two_ranges)).await,
     };
@@ -256,7 +259,8 @@ fn replica_counts_match_the_ranges(answers: &RangeAnswers, stores: &[StoreId]) {
 }
 
 fn ranges_on_a_store_come_lowest_id_first(answers: &RangeAnswers, store: StoreId) {
-    let asked = [store, NO_STORE];
+    // The stores that `ask_about_ranges` has named in the query.
+    let asked = [store, UNKNOWN_STORE];
     let all = ranges_on(&answers.ranges, store);
     let lowest_two = all.iter().take(2).cloned().collect();
 
@@ -288,6 +292,8 @@ fn leases_on_a_store_are_held_by_replicas(answers: &RangeAnswers, store: StoreId
     }
 }
 
+/// Checks the leases of the first two ranges and of an unknown one. Lease queries skip a range with a
+/// learner.
 fn leases_are_listed_for_named_ranges_that_exist(answers: &RangeAnswers) {
     let Rows::Leases(leases) = &answers.leases_of_first_two_ranges else { panic!("leases") };
     let listed: BTreeSet<_> = leases.iter().map(|lease| lease.range_id).collect();
@@ -311,9 +317,10 @@ async fn unknown_setting_has_no_row(fixture: &FactsFixture<'_>, gateway: &Addres
     let Rows::Settings(found) = fetch_rows(fixture.source, gateway, &Query::Settings(names)).await else {
         panic!("settings")
     };
-    let found: Vec<_> =
-        found.iter().map(|setting| (setting.name.as_str(), setting.value.is_empty())).collect();
-    assert_eq!(found, [("server.time_until_store_dead", false)], "only what the server knows");
+
+    let listed: Vec<_> = found.iter().map(|setting| setting.name.as_str()).collect();
+    assert_eq!(listed, ["server.time_until_store_dead"], "only what the server knows");
+    assert!(!found[0].value.is_empty(), "a known setting has a value");
 }
 
 async fn default_zone_names_no_table(fixture: &FactsFixture<'_>, gateway: &Address) {
@@ -353,7 +360,7 @@ async fn node_rows_have_no_empty_strings(fixture: &FactsFixture<'_>, gateway: &A
 }
 
 async fn closed_port_is_unreachable(fixture: &FactsFixture<'_>) {
-    for query in [Query::Cluster, Query::ReplicaCounts(vec![NO_STORE])] {
+    for query in [Query::Cluster, Query::ReplicaCounts(vec![UNKNOWN_STORE])] {
         let error =
             expect_error("asking where nobody listens", fixture.source.fetch(&fixture.nobody, &query).await);
         assert_kind(&error, PortErrorKind::Unreachable);
@@ -366,6 +373,7 @@ async fn closed_port_is_unreachable(fixture: &FactsFixture<'_>) {
     }
 }
 
+/// Kills the last gateway, and checks it and the survivors. Does nothing if the fixture cannot kill a node.
 async fn dead_gateway_fails_but_stays_listed(fixture: &FactsFixture<'_>) {
     let kill = fixture.kill.lock().expect("the fixture is used by one test").take();
     let Some(kill) = kill else { return };

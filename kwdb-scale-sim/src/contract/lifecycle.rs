@@ -34,6 +34,18 @@ pub struct LifecycleFixture<'a> {
     pub control: Option<&'a dyn DecommissionControl>,
 }
 
+impl LifecycleFixture<'_> {
+    fn fresh_host(&self) -> &HostName {
+        let (host, _) = &self.fresh;
+        host
+    }
+
+    fn fresh_address(&self) -> &Address {
+        let (_, address) = &self.fresh;
+        address
+    }
+}
+
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Checks the contract of a `NodeLifecycle`.
@@ -57,8 +69,8 @@ pub async fn node_lifecycle(fixture: &LifecycleFixture<'_>) {
 
     let stop = StopNode {
         node,
-        address: fixture.fresh.1.clone(),
-        host: Some(fixture.fresh.0.clone()),
+        address: fixture.fresh_address().clone(),
+        host: Some(fixture.fresh_host().clone()),
         via: fixture.via.clone(),
         deadline: DEADLINE,
     };
@@ -108,8 +120,8 @@ async fn fresh_host_is_unused_and_inspection_leaves_it_so(
     fixture: &LifecycleFixture<'_>,
     member_host: &HostFacts,
 ) {
-    let first = expect_ok("looking at a fresh host", fixture.lifecycle.inspect(&fixture.fresh.0).await);
-    assert_eq!(first.host, fixture.fresh.0);
+    let first = expect_ok("looking at a fresh host", fixture.lifecycle.inspect(fixture.fresh_host()).await);
+    assert_eq!(&first.host, fixture.fresh_host());
     assert_eq!(first.build, member_host.build, "one program on all hosts");
     assert_eq!(first.secure, member_host.secure);
 
@@ -119,7 +131,7 @@ async fn fresh_host_is_unused_and_inspection_leaves_it_so(
     }
     assert_eq!(expect_known("what listens", &first.listening), &Vec::<Address>::new());
 
-    let second = expect_ok("looking again", fixture.lifecycle.inspect(&fixture.fresh.0).await);
+    let second = expect_ok("looking again", fixture.lifecycle.inspect(fixture.fresh_host()).await);
     assert_eq!(second.without_volatile(), first.without_volatile(), "looking changes nothing");
 }
 
@@ -133,7 +145,7 @@ async fn unknown_host_cannot_be_inspected(fixture: &LifecycleFixture<'_>) {
 async fn bad_starts_add_no_member(fixture: &LifecycleFixture<'_>) {
     let before = fetch_member_ids(fixture).await;
 
-    let alone = StartNode { join: Vec::new(), ..start_request(fixture, &fixture.fresh.0) };
+    let alone = StartNode { join: Vec::new(), ..start_request(fixture, fixture.fresh_host()) };
     let error = expect_error("a start with nobody to join", fixture.lifecycle.start(&alone).await);
     assert_kind(&error, PortErrorKind::Config);
 
@@ -161,7 +173,7 @@ async fn start_adds_one_member(fixture: &LifecycleFixture<'_>) -> NodeId {
     let before = fetch_member_ids(fixture).await;
     let outcome = expect_ok(
         "starting a node",
-        fixture.lifecycle.start(&start_request(fixture, &fixture.fresh.0)).await,
+        fixture.lifecycle.start(&start_request(fixture, fixture.fresh_host())).await,
     );
     assert!(matches!(outcome, StartOutcome::Started | StartOutcome::StillStarting(_)), "{outcome:?}");
 
@@ -176,7 +188,11 @@ async fn start_adds_one_member(fixture: &LifecycleFixture<'_>) -> NodeId {
             return None;
         }
 
-        assert_eq!(row.address.as_ref(), Some(&fixture.fresh.1), "it is known at the address of its host");
+        assert_eq!(
+            row.address.as_ref(),
+            Some(fixture.fresh_address()),
+            "it is known at the address of its host"
+        );
         assert_eq!(row.start_mode, Some(StartMode::MultiReplica));
         Some(id)
     })
@@ -184,9 +200,11 @@ async fn start_adds_one_member(fixture: &LifecycleFixture<'_>) -> NodeId {
 }
 
 async fn started_node_uses_its_port_and_store(fixture: &LifecycleFixture<'_>) {
-    let host =
-        expect_ok("looking at the host of the new node", fixture.lifecycle.inspect(&fixture.fresh.0).await);
-    assert!(expect_known("what listens", &host.listening).contains(&fixture.fresh.1), "{host:?}");
+    let host = expect_ok(
+        "looking at the host of the new node",
+        fixture.lifecycle.inspect(fixture.fresh_host()).await,
+    );
+    assert!(expect_known("what listens", &host.listening).contains(fixture.fresh_address()), "{host:?}");
     let content = host.stores.first().map(|store| expect_known(&store.path, &store.content));
     assert!(matches!(content, Some(StoreContent::InUse(_))), "{host:?}");
 }
@@ -207,6 +225,7 @@ async fn mark_and_wait_until_empty(
     node: NodeId,
 ) {
     wait_on_clock(fixture.clock, "the node is marked and empty", async || {
+        // Marking again is harmless, and returns the current replica count.
         let marked = expect_ok("marking it", control.mark(&fixture.via, &[node], DEADLINE).await);
         marked.iter().all(|status| status.replicas == 0).then_some(())
     })
@@ -237,13 +256,15 @@ async fn stop_ends_the_process_and_can_be_repeated(fixture: &LifecycleFixture<'_
 }
 
 async fn stopped_node_frees_its_port_and_keeps_its_store(fixture: &LifecycleFixture<'_>) {
-    let host = expect_ok("looking at the host afterwards", fixture.lifecycle.inspect(&fixture.fresh.0).await);
+    let host =
+        expect_ok("looking at the host afterwards", fixture.lifecycle.inspect(fixture.fresh_host()).await);
     assert_eq!(expect_known("what listens", &host.listening), &Vec::<Address>::new());
     let content = host.stores.first().map(|store| expect_known(&store.path, &store.content));
     assert!(matches!(content, Some(StoreContent::InUse(_))), "its store stays: {host:?}");
 }
 
 async fn gateway_still_runs(fixture: &LifecycleFixture<'_>, stop: &StopNode) {
+    // `process` takes a `StopNode` only to name the node. Nothing is stopped here.
     let gateway = StopNode {
         address: fixture.via.address.clone(),
         node: fixture.via.node,

@@ -198,6 +198,8 @@ pub async fn deadline_ends_descendants(fixture: &TransportFixture) {
     tokio::join!(fixture.wait_until_heartbeat_stops("first"), fixture.wait_until_heartbeat_stops("second"));
 }
 
+/// Runs a script that never ends. Its argument `hunter2` stands for a password, which the error must not
+/// show.
 async fn ends_at_the_deadline(fixture: &TransportFixture, script: &str) {
     let command = Command::new(["sh", "-c", script, "hunter2"]).deadline(Duration::from_secs(3));
     let start = Instant::now();
@@ -268,6 +270,7 @@ pub async fn put_and_get(fixture: &TransportFixture) {
 /// Panics if the implementation breaks the contract.
 pub async fn put_replaces_atomically(fixture: &TransportFixture) {
     fixture.put("file", b"old", 0o400).await;
+    // A hard link keeps the old file, and would show a write into it.
     fixture.run_ok(&["ln", &fixture.path("file"), &fixture.path("kept")]).await;
 
     fixture.put("file", b"new", 0o640).await;
@@ -318,6 +321,7 @@ pub async fn put_replaces_files_only(fixture: &TransportFixture) {
     put_replaces_a_link_and_not_its_target(fixture).await;
 }
 
+/// Expects the directory `dir`, the named pipe `pipe`, and the symlinks `to-dir` and `to-pipe`.
 async fn put_refuses_directories_and_pipes(fixture: &TransportFixture) {
     let before = fixture.run_ok(&["ls", "-lA", &fixture.scratch]).await;
     for name in ["dir", "pipe", "to-dir", "to-pipe"] {
@@ -336,6 +340,7 @@ async fn put_refuses_directories_and_pipes(fixture: &TransportFixture) {
     );
 }
 
+/// Expects the symlink `to-target` to the file `target`, and the dangling symlink `to-nothing`.
 async fn put_replaces_a_link_and_not_its_target(fixture: &TransportFixture) {
     for name in ["to-target", "to-nothing"] {
         fixture.put(name, b"new", 0o600).await;
@@ -362,6 +367,7 @@ pub async fn detached_that_ends(fixture: &TransportFixture) {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn detached_output(fixture: &TransportFixture) {
+    // Prints its input, a line on each stream, its argument, and 1 if `LC_ALL` is `C`.
     let script = "cat; echo out; echo err >&2; printf '%s\\n' \"$1\"; env | grep -c '^LC_ALL=C$'";
     for _ in 0..2 {
         let ended = fixture.spawn(&["sh", "-c", script, "sh", "it's $x"], "log", TIMEOUT).await;
@@ -398,6 +404,7 @@ pub async fn detached_stays(fixture: &TransportFixture) {
     assert!(start.elapsed() >= wait);
 
     let Spawned::Running(pid) = spawned else { panic!("it runs: {spawned:?}") };
+    // Signal 0 only tests that the process exists.
     fixture.run_ok(&["kill", "-0", &pid.to_string()]).await;
     stop_script_and_wait(fixture).await;
 }

@@ -34,6 +34,7 @@ pub async fn journal_reopened(journal: &dyn Journal) {
     appended_records_are_read_back(journal, 6..=8).await;
 }
 
+/// Appends the sample records numbered `seqs` to a journal that already holds all earlier ones.
 async fn appended_records_are_read_back(journal: &dyn Journal, seqs: std::ops::RangeInclusive<u64>) {
     let before: Vec<_> = (1..*seqs.start()).map(sample_record).collect();
     assert_eq!(expect_ok("reading the journal", journal.records().await), before, "what was appended before");
@@ -61,7 +62,7 @@ pub async fn journals(store: &dyn Journals) {
 const IDS: [&str; 6] = ["1-B", "1-a", "1.2-ops@host", "10", "11", "12"];
 
 async fn new_store_is_empty(store: &dyn Journals) {
-    assert_eq!(expect_ok("listing a new store", store.list().await), [""; 0]);
+    assert_eq!(expect_ok("listing a new store", store.list().await), Vec::<String>::new());
     assert_eq!(
         expect_ok("reading the first record", store.first(IDS[0]).await),
         None,
@@ -78,7 +79,9 @@ async fn journals_are_kept_apart_and_listed_in_order(store: &dyn Journals) {
     assert_eq!(expect_ok("listing the store", store.list().await), IDS);
 }
 
+/// Expects an unfinished journal with records 1 to 8 for each of `IDS`.
 async fn unfinished_and_last_written_journals_are_recent(store: &dyn Journals) {
+    // An early id, so that its place in the list cannot be what makes this journal recent.
     let ends_last = IDS[1].to_owned();
     let end = JournalRecord { record: Record::Ended { end: End::Done(Vec::new()) }, ..sample_record(9) };
 
@@ -122,6 +125,7 @@ async fn list_recent(store: &dyn Journals, count: usize) -> Vec<String> {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn operation_lock(first: &dyn OperationLock, second: &dyn OperationLock) {
+    // The second round shows that the lock can be used again.
     for round in 0..2 {
         let label = format!("scale-in of n{round}");
         let held = expect_ok("taking a free lock", first.acquire(&label).await);
@@ -142,6 +146,7 @@ pub async fn operation_lock(first: &dyn OperationLock, second: &dyn OperationLoc
     }
 }
 
+/// Expects that `first` holds the lock under `label`.
 async fn held_lock_is_denied_to_everyone(first: &dyn OperationLock, second: &dyn OperationLock, label: &str) {
     for (who, handle) in [("another handle", second), ("the same handle", first)] {
         let error = expect_error(&format!("a second lock by {who}"), handle.acquire("somebody else").await);
@@ -153,6 +158,7 @@ async fn held_lock_is_denied_to_everyone(first: &dyn OperationLock, second: &dyn
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
 }
 
+/// Checks `extend`. A lock may not support it, or may have no end at all.
 async fn extended_lease_ends_later(held: &dyn LockGuard) {
     let before = held.held_until();
     let one_day = Duration::from_secs(24 * 3600);
@@ -173,6 +179,7 @@ async fn holder_is_reported(lock: &dyn OperationLock, label: &str) {
 }
 
 async fn lock_is_held_until_it_is_dropped(first: &dyn OperationLock, second: &dyn OperationLock) {
+    // `expect_error` checks that the refusal stays one line, even with this label.
     let theirs = expect_ok("taking a lock that was given back", second.acquire("two\nlines").await);
     let error = expect_error("a lock held by the other handle", first.acquire("mine again").await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");

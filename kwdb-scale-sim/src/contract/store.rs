@@ -51,7 +51,9 @@ async fn append_can_be_repeated_but_not_replace_or_skip(journal: &dyn Journal) {
     }
 }
 
+/// Runs two operations in a row on `first`, and reads their events through `second`.
 async fn each_run_reports_its_progress(first: &dyn SharedStore, second: &dyn SharedStore) {
+    // More than the 1000 lines that a store must keep, with characters that it must escape.
     let lines = Vec::from_iter((0..1200).map(|number| format!("{{\"text\":\"'{number}' 数据库\"}}")));
     let mut last_event = 0;
     for _run in 0..2 {
@@ -61,6 +63,7 @@ async fn each_run_reports_its_progress(first: &dyn SharedStore, second: &dyn Sha
     }
 }
 
+/// Lets `first` take the lock and append `lines`, while `second` watches it and asks it to pause.
 async fn events_and_pause_requests_belong_to_the_holder(
     first: &dyn SharedStore,
     second: &dyn SharedStore,
@@ -89,7 +92,8 @@ async fn events_and_pause_requests_belong_to_the_holder(
     assert!(!is_running().await, "the lock is free");
 }
 
-/// Checks the events that follow the number `after`, and returns the number of the last one.
+/// Checks the events that follow the number `after`, and returns the number of the last one. A store may drop
+/// all but the newest 1000.
 async fn newest_events_are_read_in_order(store: &dyn SharedStore, appended: &[String], after: u64) -> u64 {
     let events = expect_ok("reading events", store.events(after).await);
     let (numbers, read): (Vec<u64>, Vec<String>) = events.into_iter().unzip();

@@ -70,6 +70,8 @@ impl TransportFixture {
         }
     }
 
+    /// Starts a detached command that writes to the scratch file `output`, and waits up to `wait` for its
+    /// end.
     pub(super) async fn spawn(&self, argv: &[&str], output: &str, wait: Duration) -> Spawned {
         let detached = self.detached(argv, output, wait);
         expect_ok(&format!("starting {argv:?}"), self.transport.spawn(&self.host, &detached).await)
@@ -141,7 +143,7 @@ pub async fn unknown_host(fixture: &TransportFixture) {
     let command = Command::new(fixture.says.clone());
     let detached = Detached { command: command.clone(), output_file: fixture.path("log"), wait: TIMEOUT };
     let path = fixture.path("file");
-    let address = &fixture.open_and_closed.0;
+    let (address, _) = &fixture.open_and_closed;
 
     let errors = [
         expect_error("run", fixture.transport.run(&stranger, &command).await),
@@ -195,6 +197,7 @@ pub async fn output_is_cut(fixture: &TransportFixture) {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn no_such_program(fixture: &TransportFixture) {
+    // `hunter2` stands for a password.
     let argv = ["kwdb-scale-no-such-program", "hunter2"];
     let detached = fixture.detached(&argv, "log", TIMEOUT);
     let errors = [
@@ -250,6 +253,7 @@ pub async fn files(fixture: &TransportFixture) {
         }
     }
 
+    // The file now has four bytes.
     let path = fixture.path("it's a $(file)");
     assert_eq!(expect_ok("exactly the limit", fixture.transport.get(&fixture.host, &path, 4).await), b"1234");
     let error = expect_error("one more than the limit", fixture.transport.get(&fixture.host, &path, 3).await);

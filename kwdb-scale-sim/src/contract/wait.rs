@@ -20,20 +20,20 @@ const POLL_INTERVAL: SignedDuration = SignedDuration::from_millis(250);
 /// `kwdb-scale-local`.
 #[derive(Clone, Copy, Debug)]
 pub struct WallClock {
-    wall: Timestamp,
-    anchor: tokio::time::Instant,
+    start_time: Timestamp,
+    start_instant: tokio::time::Instant,
 }
 
 impl Default for WallClock {
     fn default() -> Self {
-        Self { wall: Timestamp::now(), anchor: tokio::time::Instant::now() }
+        Self { start_time: Timestamp::now(), start_instant: tokio::time::Instant::now() }
     }
 }
 
 #[async_trait]
 impl Clock for WallClock {
     fn now(&self) -> Timestamp {
-        self.wall + self.anchor.elapsed()
+        self.start_time + self.start_instant.elapsed()
     }
 
     async fn sleep_until(&self, until: Timestamp) {

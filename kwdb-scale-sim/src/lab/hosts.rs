@@ -207,6 +207,7 @@ impl Lab {
     /// Writes the stand-in programs under `/usr/bin`, which are the same on all hosts.
     fn prepare_programs(&self) -> io::Result<()> {
         let root = self.info.dir.join("files");
+        // These programs contain neither a host's address nor its role, so any will do.
         let standin = self.standin(Ipv4Addr::UNSPECIFIED, Role::Spare);
         for (path, text, mode) in standin.files() {
             if path.starts_with("/usr/bin") {
@@ -245,6 +246,7 @@ impl Lab {
             user: netns::ORDINARY_USER.to_owned(),
             start_arg: "--cache=1GiB --max-sql-memory=256MiB".to_owned(),
             join: if role == Role::Member { first_address } else { None },
+            // The root is empty, because the host has a file system of its own.
             ..Standin::new("", netns::INSTALL_DIR, netns::PROGRAM, address.to_string())
         }
     }
@@ -287,8 +289,8 @@ impl Lab {
         Ok(matches!(output.stdout.trim(), "active" | "activating"))
     }
 
-    /// Creates a host's certificates. The first host holds the CA's key, like the host from which a real
-    /// cluster was installed.
+    /// Creates the certificates of the host at `index`, valid for `names`. The first host holds the CA's key,
+    /// like the host from which a real cluster was installed, and gives the operator root's certificate.
     fn prepare_certs(&self, machine: &Machine<'_>, index: usize, names: &[&str]) -> io::Result<()> {
         let Some(operator_dir) = &self.info.certs_dir else { return Ok(()) };
         let Some(net) = &self.info.net else { return Ok(()) };
@@ -334,7 +336,7 @@ impl Lab {
         net.remove(&tools)
     }
 
-    /// Looks up a namespaced host.
+    /// Returns a namespaced host, its network, and the programs that manage both.
     fn machine(&self, name: &str) -> Result<(Machine<'_>, &LabNet, Tools), LabError> {
         let host = self.host(name)?;
         let net = self.info.net.as_ref().ok_or(LabError::NoMachines)?;

@@ -92,7 +92,7 @@ pub use netns::{CERTS, HostFile, Hosts, INSTALL_DIR, LabNet, Login, NetnsOptions
 /// querying cloud metadata addresses, which it otherwise does at each start.
 pub const NO_REPORTS: (&str, &str) = ("KWBASE_SKIP_ENABLING_DIAGNOSTIC_REPORTING", "true");
 
-const STATE: &str = "lab.json";
+const STATE_FILE: &str = "lab.json";
 
 /// A local cluster of processes. It keeps running when dropped; see [`scoped`](Self::scoped).
 #[derive(Debug)]
@@ -124,6 +124,7 @@ impl Lab {
         flags::validate(&options, &flags)?;
         let deadline = Instant::now() + options.deadline;
 
+        // `_ports` keeps the ports reserved until the nodes listen on them.
         let (mut lab, _ports) = Self::prepare(&options, flags)?;
         match lab.start_all(&options, deadline) {
             Ok(()) => Ok(lab),
@@ -139,7 +140,7 @@ impl Lab {
     /// # Errors
     /// Fails if the directory holds no lab.
     pub fn open(dir: &Path) -> Result<Self, LabError> {
-        let text = fs::read(dir.join(STATE)).map_err(|_| LabError::NoLab(dir.to_owned()))?;
+        let text = fs::read(dir.join(STATE_FILE)).map_err(|_| LabError::NoLab(dir.to_owned()))?;
         let info = serde_json::from_slice(&text).map_err(|_| LabError::NoLab(dir.to_owned()))?;
         Ok(Self { info, cancel: Arc::default() })
     }
@@ -284,7 +285,7 @@ impl Lab {
         for file in netns::OPERATOR_FILES {
             ignore_not_found(fs::remove_file(self.info.dir.join(file)))?;
         }
-        for file in [CONFIG, "twin.addr", "twin.log", STATE] {
+        for file in [CONFIG, "twin.addr", "twin.log", STATE_FILE] {
             ignore_not_found(fs::remove_file(self.info.dir.join(file)))?;
         }
         // This fails, as it should, if the directory holds files that are not the lab's.
@@ -347,6 +348,7 @@ impl Lab {
         self.node_process(self.host(name)?).ok_or_else(|| LabError::NotRunning(name.to_owned()))
     }
 
+    /// Finds a host's running node: in its namespace if it has one, or else by its pid file.
     fn node_process(&self, host: &LabHost) -> Option<Process> {
         if let Some(net) = &self.info.net {
             return Machine::new(&self.info.dir, net, host.name.as_str()).node();
@@ -355,8 +357,9 @@ impl Lab {
     }
 
     fn save(&self) -> Result<(), LabError> {
-        let text = serde_json::to_vec_pretty(&self.info).map_err(|error| io_error(STATE)(error.into()))?;
-        write_private(&self.info.dir.join(STATE), &text).map_err(io_error(STATE))
+        let text =
+            serde_json::to_vec_pretty(&self.info).map_err(|error| io_error(STATE_FILE)(error.into()))?;
+        write_private(&self.info.dir.join(STATE_FILE), &text).map_err(io_error(STATE_FILE))
     }
 }
 
@@ -425,6 +428,7 @@ fn host_flag(host: &LabHost) -> String {
     format!("--host={}", host.sql_address)
 }
 
+/// Converts the result of deleting one of the lab's files. It is no error if the file was already gone.
 fn ignore_not_found(removed: io::Result<()>) -> Result<(), LabError> {
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("what the lab made")(error)),

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use crate::process::random;
 
 /// Size of a block: one port for the lab, and three for each of 21 nodes.
-const BLOCK: u16 = 64;
-const PER_NODE: u16 = 3;
-const LOWEST: u16 = 10_240;
+const BLOCK_SIZE: u16 = 64;
+const PORTS_PER_NODE: u16 = 3;
+const LOWEST_PORT: u16 = 10_240;
 
 /// A block of ports, reserved until this value is dropped.
 pub(super) struct Block {
@@ -38,14 +38,15 @@ fn lock_file(first: u16) -> PathBuf {
     std::env::temp_dir().join(format!("kwdb-scale-lab-ports.{first}"))
 }
 
+/// Returns `true` if `path` still names the open `file`.
 fn is_still_at(file: &File, path: &Path) -> bool {
     let Ok(opened) = file.metadata() else { return false };
     fs::metadata(path).is_ok_and(|current| current.ino() == opened.ino())
 }
 
 impl Block {
-    /// Reserves a block. Returns `None` if another starting lab has reserved it, or if a needed port is in
-    /// use.
+    /// Reserves the block that begins at the port `first`. Returns `None` if another starting lab has
+    /// reserved it, or if that port or one of the `needed` ports after it is in use.
     fn take(first: u16, needed: u16) -> Option<Self> {
         let path = lock_file(first);
         // Any user can write to this directory, so never truncate an existing file.
@@ -65,38 +66,44 @@ impl Block {
 
 /// Reserves a block with enough free ports for `nodes` nodes.
 pub(super) fn find_block(nodes: usize) -> io::Result<Block> {
-    let end = first_ephemeral().unwrap_or(32_768).max(LOWEST + 8 * BLOCK);
-    let block_count = (end - LOWEST) / BLOCK;
+    // Stay below the ports of outgoing connections, unless that leaves fewer than eight blocks.
+    let end = first_ephemeral().unwrap_or(32_768).max(LOWEST_PORT + 8 * BLOCK_SIZE);
+    let block_count = (end - LOWEST_PORT) / BLOCK_SIZE;
     let start = u16::try_from(random() % u64::from(block_count)).unwrap_or(0);
 
     let needed = u16::try_from(nodes)
         .ok()
-        .and_then(|nodes| nodes.checked_mul(PER_NODE))
-        .filter(|ports| *ports < BLOCK);
+        .and_then(|nodes| nodes.checked_mul(PORTS_PER_NODE))
+        .filter(|ports| *ports < BLOCK_SIZE);
     let Some(needed) = needed else {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            format!("a lab has at most {} nodes", BLOCK / PER_NODE),
+            format!("a lab has at most {} nodes", BLOCK_SIZE / PORTS_PER_NODE),
         ));
     };
 
     // Try every block once. Begin at a random one, so that labs that start together rarely compete.
     (0..block_count)
-        .map(|attempt| LOWEST + (start + attempt) % block_count * BLOCK)
+        .map(|attempt| LOWEST_PORT + (start + attempt) % block_count * BLOCK_SIZE)
         .find_map(|first_port| Block::take(first_port, needed))
         .ok_or_else(|| io::Error::new(io::ErrorKind::AddrInUse, "no block of loopback ports is free"))
 }
 
-/// The three ports of the `index`-th node, counted from zero.
+/// Returns the RPC, HTTP and brpc ports of the `index`-th node, counted from zero, if they fit into the block
+/// that begins at the port `block`.
 pub(super) fn of_node(block: u16, index: usize) -> Option<[u16; 3]> {
     // The block's first port belongs to the lab's process.
-    let offset = u16::try_from(index).ok()?.checked_mul(PER_NODE)?.checked_add(1)?;
-    (offset + PER_NODE <= BLOCK).then_some([block + offset, block + offset + 1, block + offset + 2])
+    let offset = u16::try_from(index).ok()?.checked_mul(PORTS_PER_NODE)?.checked_add(1)?;
+    (offset + PORTS_PER_NODE <= BLOCK_SIZE).then_some([
+        block + offset,
+        block + offset + 1,
+        block + offset + 2,
+    ])
 }
 
 /// Returns a fourth port for one of the first ten nodes, from the end of the block.
 pub(super) fn spare(block: u16, index: usize) -> Option<u16> {
-    u16::try_from(index).ok().filter(|index| *index < 10).map(|index| block + BLOCK - 1 - index)
+    u16::try_from(index).ok().filter(|index| *index < 10).map(|index| block + BLOCK_SIZE - 1 - index)
 }
 
 /// Returns `true` if nothing listens on the port.
@@ -104,6 +111,7 @@ pub(super) fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
 
+/// Returns the lowest port that the kernel gives to outgoing connections.
 fn first_ephemeral() -> Option<u16> {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
     range.split_whitespace().next()?.parse().ok()
@@ -118,7 +126,8 @@ mod tests {
         let held = find_block(6).unwrap();
         let block = held.first;
 
-        assert!(block >= LOWEST && (block - LOWEST).is_multiple_of(BLOCK));
+        // A block has 64 ports: the first for the lab, and then three for each node.
+        assert!(block >= LOWEST_PORT && (block - LOWEST_PORT).is_multiple_of(BLOCK_SIZE));
         assert_eq!(of_node(block, 0).unwrap(), [block + 1, block + 2, block + 3]);
         assert_eq!(of_node(block, 20).unwrap().last(), Some(&(block + 63)));
         assert_eq!(of_node(block, 21), None);

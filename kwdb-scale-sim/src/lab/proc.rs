@@ -145,11 +145,13 @@ mod tests {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         let process = Process::open(child.id()).unwrap();
 
+        // The handle of a process that had the same pid before must not kill the child.
         let earlier = Process { start_time: process.start_time - 1, ..process };
         earlier.signal(Signal::KILL);
         assert!(earlier.ends_within(Duration::ZERO));
         assert!(!process.ends_within(Duration::from_millis(100)));
 
+        // The killed child is a zombie until it is waited for.
         process.signal(Signal::KILL);
         assert!(process.ends_within(Duration::from_secs(30)));
         child.wait().unwrap();

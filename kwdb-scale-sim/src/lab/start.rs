@@ -30,8 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the release of a kwbase, if its build tag names one.
 ///
-/// Fails for any other program. With one that succeeds and does nothing, the lab would wait until its
-/// deadline.
+/// Fails if the program is not a kwbase. Otherwise the lab could wait until its deadline for nodes that
+/// never start.
 fn read_release(program: &Path) -> Result<Option<Version>, LabError> {
     let output = proc::run(Command::new(program).arg("version"), START_TIMEOUT);
     let output = output.map_err(io_error(format!("{} version", program.display())))?;
@@ -178,7 +178,7 @@ impl Lab {
         self.kwbase(&args, time_left(deadline)).map(drop)
     }
 
-    /// Starts the lab's process.
+    /// Starts the process that holds the model for all simulated nodes, and waits until it answers.
     fn start_simulator(&mut self, options: &LabOptions) -> Result<(), LabError> {
         self.write_simulator_config(options)?;
 
@@ -296,6 +296,7 @@ impl Lab {
             command.args(["setsid", "--wait"]).arg(self.info.host_program());
             return Ok(command);
         }
+        // In this role, the simulator's executable does the work of `setsid`.
         let mut command = Command::new(&self.info.executable);
         command.arg(&self.info.kwbase).env(ROLE, ROLE_DETACH);
         Ok(command)
@@ -354,6 +355,7 @@ impl Lab {
         self.run_sql("CREATE DATABASE app", deadline)?;
         self.run_sql("CREATE TABLE app.kv (k INT PRIMARY KEY, v STRING)", deadline)?;
         if ranges > 1 {
+            // Split at every thousandth key.
             let last = u64::from(ranges - 1) * 1000;
             self.run_sql(
                 &format!("ALTER TABLE app.kv SPLIT AT SELECT generate_series(1000, {last}, 1000)"),

@@ -16,30 +16,31 @@ use super::{SimHost, World};
 use crate::model::Security;
 
 /// Virtual time that a call takes.
-const CALL: Duration = Duration::from_millis(60);
+const CALL_DURATION: Duration = Duration::from_millis(60);
 const FILES: [&str; 5] = ["ca.crt", "node.crt", "node.key", "client.root.crt", "client.root.key"];
 
 /// State of the installation of certificates on one host.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Installed {
     /// The certificates that existed before the installation.
-    before: Option<HeldCertificates>,
+    original: Option<HeldCertificates>,
     /// The installation was interrupted after its commit point.
     is_half_done: bool,
     /// Temporary files are left behind.
     has_leftovers: bool,
     /// The next installation will be interrupted.
     interrupts_next: bool,
-    /// An installation created the certificate directory.
-    made_directory: bool,
+    /// The certificate directory exists because an installation created it.
+    has_new_directory: bool,
 }
 
 impl Installed {
-    /// Notes what a host had before its first installation. Fails if this one is to be interrupted.
+    /// Begins an installation on a host that has `held`, and remembers those for a restore unless an earlier
+    /// attempt has. Fails, half done, if a test has asked for an interruption.
     fn begin(&mut self, held: HeldCertificates) -> Result<(), PortError> {
-        if self.before.is_none() {
-            self.before = Some(held);
-            self.made_directory |= held.is_empty();
+        if self.original.is_none() {
+            self.original = Some(held);
+            self.has_new_directory |= held.is_empty();
         }
 
         if self.interrupts_next {
@@ -51,11 +52,12 @@ impl Installed {
         Ok(())
     }
 
-    /// Returns how far the installation has replaced older certificates.
+    /// Returns how far the installation has replaced older certificates. A host that had none counts as
+    /// untouched once the installation is complete.
     fn state(&self) -> CertificateState {
         if self.is_half_done {
             CertificateState::Half
-        } else if self.before.is_none_or(HeldCertificates::is_empty) {
+        } else if self.original.is_none_or(HeldCertificates::is_empty) {
             CertificateState::Untouched
         } else {
             CertificateState::Installed
@@ -108,16 +110,20 @@ impl SimCertificates {
         Self(world.clone())
     }
 
+    fn world(&self) -> &World {
+        &self.0
+    }
+
     fn complete_installation(&self, name: &HostName) {
-        self.0.edit_host(name, |host| HeldCertificates::BOTH.put_on(host));
-        self.0.with_installation(name, |installed| {
+        self.world().edit_host(name, |host| HeldCertificates::BOTH.put_on(host));
+        self.world().with_installation(name, |installed| {
             installed.is_half_done = false;
             installed.has_leftovers = false;
         });
     }
 }
 
-/// Returns a fake SHA-256 fingerprint of the CA's certificate.
+/// Returns a fake SHA-256 fingerprint: the CA's name in hex, padded or cut to 64 digits.
 fn fingerprint(security: &Security) -> Fact<String> {
     let Security::Ca(ca) = security else { return Fact::unknown("it is insecure") };
     let digits = hex(ca.as_bytes());
@@ -127,25 +133,26 @@ fn fingerprint(security: &Security) -> Fact<String> {
 #[async_trait]
 impl CertificateControl for SimCertificates {
     fn issues(&self) -> bool {
-        matches!(self.0.cluster().config().security, Security::Ca(_))
+        matches!(self.world().cluster().config().security, Security::Ca(_))
     }
 
+    /// Describes the cluster's CA, as if it were on host n1 and valid for ten more years.
     async fn authority(&self, members: &[HostName]) -> Result<AuthorityFacts, PortError> {
-        self.0.advance(CALL);
-        let security = self.0.cluster().config().security.clone();
+        self.world().advance(CALL_DURATION);
+        let security = self.world().cluster().config().security.clone();
         let Fact::Known(ca_fingerprint) = fingerprint(&security) else {
             return Err(PortError::new(PortErrorKind::Config, "the cluster is insecure"));
         };
 
         let mut trusted = BTreeMap::from([("the operator".to_owned(), fingerprint(&security))]);
         for host in members {
-            trusted.insert(format!("host {host}"), fingerprint(&self.0.host(host)?.security));
+            trusted.insert(format!("host {host}"), fingerprint(&self.world().host(host)?.security));
         }
 
         Ok(AuthorityFacts {
             place: "host n1".to_owned(),
             fingerprint: ca_fingerprint,
-            not_after: self.0.now() + Duration::from_secs(10 * 365 * 86_400),
+            not_after: self.world().now() + Duration::from_secs(10 * 365 * 86_400),
             can_sign: Fact::Known(true),
             key: None,
             build: None,
@@ -155,21 +162,23 @@ impl CertificateControl for SimCertificates {
         })
     }
 
+    /// Reports a host's certificates, and what an installation has left behind there.
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
-        self.0.advance(CALL);
-        let host = self.0.host(&job.host)?;
-        let installed = self.0.with_installation(&job.host, |installed| installed.clone());
+        self.world().advance(CALL_DURATION);
+        let host = self.world().host(&job.host)?;
+        let installed = self.world().with_installation(&job.host, |installed| installed.clone());
         let held = HeldCertificates::of(&host);
 
         let mut leftovers = Vec::new();
         if installed.has_leftovers {
             leftovers.push(format!("/tmp/kwdb-scale-{} on host n1", job.tag));
         }
-        if installed.made_directory && held.is_empty() && job.made.is_some() {
+        // An empty directory is a leftover only if the job names it as one that did not exist before.
+        if installed.has_new_directory && held.is_empty() && job.made.is_some() {
             leftovers.push(host.certs_dir.clone());
         }
 
-        let lacks_directory = held.is_empty() && !installed.made_directory;
+        let lacks_directory = held.is_empty() && !installed.has_new_directory;
         Ok(CertificateFacts {
             remains: Vec::new(),
             joining: None,
@@ -183,37 +192,41 @@ impl CertificateControl for SimCertificates {
     }
 
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
-        self.0.advance(CALL);
-        let host = self.0.host(&job.host)?;
+        self.world().advance(CALL_DURATION);
+        let host = self.world().host(&job.host)?;
 
-        self.0.with_installation(&job.host, |installed| installed.begin(HeldCertificates::of(&host)))?;
+        self.world()
+            .with_installation(&job.host, |installed| installed.begin(HeldCertificates::of(&host)))?;
         self.complete_installation(&job.host);
         Ok(())
     }
 
+    /// Undoes an installation: the host gets back the certificates that it had before.
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
-        self.0.advance(CALL);
+        self.world().advance(CALL_DURATION);
 
-        let before = self.0.with_installation(&job.host, |installed| {
-            let before = installed.before;
-            // The directory is removed only if the job says that it was made.
-            let made_directory = installed.made_directory && job.made.is_none();
-            *installed = Installed { made_directory, ..Installed::default() };
-            before
+        let original = self.world().with_installation(&job.host, |installed| {
+            let original = installed.original;
+            // A directory that the installation created stays behind, unless the job names it for removal.
+            let removes_directory = job.made.is_some();
+            let directory_remains = installed.has_new_directory && !removes_directory;
+            *installed = Installed { has_new_directory: directory_remains, ..Installed::default() };
+            original
         });
 
-        if let Some(before) = before {
-            self.0.edit_host(&job.host, |host| before.put_on(host));
+        if let Some(original) = original {
+            self.world().edit_host(&job.host, |host| original.put_on(host));
         }
         Ok(())
     }
 
+    /// Completes an interrupted installation, and removes its temporary files.
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
-        self.0.advance(CALL);
-        if self.0.with_installation(&job.host, |installed| installed.is_half_done) {
+        self.world().advance(CALL_DURATION);
+        if self.world().with_installation(&job.host, |installed| installed.is_half_done) {
             self.complete_installation(&job.host);
         }
-        self.0.with_installation(&job.host, |installed| installed.has_leftovers = false);
+        self.world().with_installation(&job.host, |installed| installed.has_leftovers = false);
         Ok(())
     }
 }
@@ -227,7 +240,7 @@ impl World {
 
     /// Returns `true` if an installation created the host's certificate directory and it is now empty.
     pub fn certificates_left_empty(&self, host: &SimHost) -> bool {
-        self.with_installation(&host.name, |installed| installed.made_directory)
+        self.with_installation(&host.name, |installed| installed.has_new_directory)
             && HeldCertificates::of(host).is_empty()
     }
 

@@ -211,6 +211,7 @@ impl<T: FactSource + ?Sized> FactSource for Faulty<T> {
 #[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: SettingsControl + ?Sized> SettingsControl for Faulty<T> {
+    /// Returns `None` because this impl forwards every method itself.
     fn wrapped(&self) -> Option<Arc<dyn SettingsControl>> {
         None
     }
@@ -223,6 +224,7 @@ impl<T: SettingsControl + ?Sized> SettingsControl for Faulty<T> {
         with_faults!(self, SetSetting, self.inner.set(gateway, name, value).await)
     }
 
+    /// Counts as [`Call::SetSetting`], and gets its faults.
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
         with_faults!(self, SetSetting, self.inner.reset(gateway, name).await)
     }
@@ -231,6 +233,7 @@ impl<T: SettingsControl + ?Sized> SettingsControl for Faulty<T> {
 #[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
+    /// Returns `None` because this impl forwards every method itself.
     fn wrapped(&self) -> Option<Arc<dyn DecommissionControl>> {
         None
     }
@@ -248,6 +251,7 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         with_faults!(self, Mark, self.inner.mark(via, nodes, deadline).await)
     }
 
+    /// Counts as [`Call::Mark`], and gets its faults.
     async fn mark_gone(
         &self,
         via: &Gateway,
@@ -275,6 +279,7 @@ impl<T: DecommissionControl + ?Sized> DecommissionControl for Faulty<T> {
         with_faults!(self, Status, self.inner.status(via, nodes, deadline).await)
     }
 
+    /// Counts as [`Call::Status`], and gets its faults.
     async fn raft_progress(
         &self,
         node: &Address,
@@ -310,6 +315,7 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
         with_faults!(self, Inspect, self.inner.inspect(host).await)
     }
 
+    /// Counts as [`Call::Inspect`], and gets its faults.
     async fn resolve(
         &self,
         host: &HostName,
@@ -318,6 +324,7 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
         with_faults!(self, Inspect, self.inner.resolve(host, names).await)
     }
 
+    /// Counts as [`Call::Inspect`], and gets its faults.
     async fn reach(
         &self,
         host: &HostName,
@@ -388,6 +395,7 @@ impl<T: NodeLifecycle + ?Sized> NodeLifecycle for Faulty<T> {
 #[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: CertificateControl + ?Sized> CertificateControl for Faulty<T> {
+    /// Returns `None` because this impl forwards every method itself.
     fn wrapped(&self) -> Option<Arc<dyn CertificateControl>> {
         None
     }
@@ -420,6 +428,7 @@ impl<T: CertificateControl + ?Sized> CertificateControl for Faulty<T> {
 #[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<T: HostTransport + ?Sized> HostTransport for Faulty<T> {
+    /// Returns `None` because this impl forwards every method itself.
     fn wrapped(&self) -> Option<Arc<dyn HostTransport>> {
         None
     }

@@ -63,7 +63,8 @@ impl CertificateControl for WithIssuer {
     }
 }
 
-/// Orders the certificates of a job, and checks them.
+/// Asks the issuer for a job's certificates only to see whether that works, since simulated hosts keep none.
+/// An archive is not checked.
 async fn order_certificates(issuer: &dyn CertificateIssuer, job: &CertifyHost) -> Result<(), PortError> {
     let order = IssueOrder {
         names: job.names.clone(),

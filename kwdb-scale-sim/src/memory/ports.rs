@@ -20,13 +20,13 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode};
 use kwdb_scale_rpc::EnqueueError;
 
 use super::World;
-use super::silence::give_way;
+use super::silence::yield_once;
 use crate::model::{Enqueue, EnqueueRun, MarkChange, Phase, QueryError, RpcError};
 
 /// Virtual time that a query takes.
-const QUERY: Duration = Duration::from_millis(8);
+const QUERY_DURATION: Duration = Duration::from_millis(8);
 /// Virtual time that a call of the admin service takes.
-const CALL: Duration = Duration::from_millis(20);
+const CALL_DURATION: Duration = Duration::from_millis(20);
 
 /// Step by which time advances while requests to replicate queues are pending.
 const STEP: Duration = Duration::from_millis(50);
@@ -36,8 +36,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Virtual time after which a drain or a stop fails that cannot reach its node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A call to a caller's own port that takes this much real time has missed its deadline, however far away
-/// that is.
+/// The real time after which a call counts as hung, however far away its deadline is.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 
 /// Returns a fake process id for the model's process `number`.
@@ -77,18 +76,27 @@ impl SimClock {
         Self(world.clone())
     }
 
-    fn has_silent_calls(&self) -> bool {
-        self.0.silent_calls().load(Ordering::Relaxed) > 0
+    fn world(&self) -> &World {
+        &self.0
     }
 
-    /// Gives a call to a caller's own port real time, up to `deadline`.
+    /// Returns `true` while a call waits for an answer that will never come.
+    fn has_silent_calls(&self) -> bool {
+        self.world().silent_calls().load(Ordering::Relaxed) > 0
+    }
+
+    /// Sleeps on tokio's timer for as long as `deadline` is ahead of the virtual clock, which does not move.
+    ///
+    /// A port that the user has implemented may do real I/O, and this gives it the time to answer. The sleep
+    /// ends early after `HANGS_AFTER` of real time.
     async fn wait_in_real_time(&self, deadline: Timestamp) {
+        // Outside a tokio runtime there is no timer to sleep on.
         if tokio::runtime::Handle::try_current().is_err() {
             return;
         }
 
         let mut left = Duration::try_from(deadline.duration_since(self.now())).unwrap_or_default();
-        // Measure real time too: it differs from tokio's while tokio's time is paused.
+        // Use the system's clock for the limit, because a test may have paused tokio's.
         let began = std::time::Instant::now();
         while !left.is_zero() && began.elapsed() < HANGS_AFTER {
             let step = left.min(Duration::from_secs(1));
@@ -101,24 +109,29 @@ impl SimClock {
 #[async_trait]
 impl Clock for SimClock {
     fn now(&self) -> Timestamp {
-        self.0.now()
+        self.world().now()
     }
 
+    /// Advances the virtual time to `until`: in one jump, unless other calls are waiting too.
     async fn sleep_until(&self, until: Timestamp) {
-        while self.has_silent_calls() && self.0.now() < until {
-            self.0.let_time_pass(STEP).await;
+        // Let calls that get no answer time out on the way.
+        while self.has_silent_calls() && self.world().now() < until {
+            self.world().let_time_pass(STEP).await;
         }
 
         // Advance in small steps, since a pending request may finish and wake the caller.
-        while self.0.requests().load(Ordering::Relaxed) > 0 && self.0.now() + STEP < until {
-            self.0.advance(STEP);
-            give_way().await;
+        while self.world().pending_enqueues().load(Ordering::Relaxed) > 0 && self.world().now() + STEP < until
+        {
+            self.world().advance(STEP);
+            yield_once().await;
         }
-        self.0.advance_to(until);
+        self.world().advance_to(until);
     }
 
+    /// Gives a pending call real time to finish, and then advances the virtual time to its deadline.
     async fn await_deadline(&self, deadline: Timestamp) {
-        // A silent call advances the virtual time itself, and wakes its task at each step.
+        // A simulated call that gets no answer advances the virtual time itself, and wakes this task at
+        // each step. Stop waiting once it has reached the deadline.
         let mut waiting = pin!(self.wait_in_real_time(deadline));
         poll_fn(|cx| {
             if self.has_silent_calls() && self.now() >= deadline {
@@ -147,8 +160,8 @@ impl FactSource for SimFacts {
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         self.world.connect_to_node(gateway, STATEMENT_TIMEOUT).await?;
-        self.world.advance(QUERY);
-        self.world.cluster().touch_for(query);
+        self.world.advance(QUERY_DURATION);
+        self.world.cluster().apply_side_effects_of(query);
 
         let answer = self.world.cluster().rows(gateway, query);
         finish_statement(&self.world, gateway, answer).await
@@ -160,12 +173,17 @@ impl SimSettings {
         Self(world.clone())
     }
 
-    async fn connect(&self, gateway: &Address) -> Result<(), PortError> {
-        self.0.connect_to_node(gateway, STATEMENT_TIMEOUT).await?;
-        self.0.advance(QUERY);
+    fn world(&self) -> &World {
+        &self.0
+    }
 
-        let answer = self.0.cluster().gateway(gateway);
-        finish_statement(&self.0, gateway, answer).await.map(drop)
+    /// Spends the time of a statement, and fails if the gateway could not run one.
+    async fn connect(&self, gateway: &Address) -> Result<(), PortError> {
+        self.world().connect_to_node(gateway, STATEMENT_TIMEOUT).await?;
+        self.world().advance(QUERY_DURATION);
+
+        let answer = self.world().cluster().gateway(gateway);
+        finish_statement(self.world(), gateway, answer).await.map(drop)
     }
 }
 
@@ -173,18 +191,18 @@ impl SimSettings {
 impl SettingsControl for SimSettings {
     async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
         self.connect(gateway).await?;
-        Ok(self.0.cluster().setting(name).map(str::to_owned))
+        Ok(self.world().cluster().setting(name).map(str::to_owned))
     }
 
     async fn set(&self, gateway: &Address, name: &str, value: &str) -> Result<(), PortError> {
         self.connect(gateway).await?;
-        let result = self.0.cluster().set_setting(name, value);
+        let result = self.world().cluster().set_setting(name, value);
         result.map_err(|refusal| PortError::new(PortErrorKind::CommandFailed, refusal.to_string()))
     }
 
     async fn reset(&self, gateway: &Address, name: &str) -> Result<(), PortError> {
         self.connect(gateway).await?;
-        let result = self.0.cluster().reset_setting(name);
+        let result = self.world().cluster().reset_setting(name);
         result.map_err(|refusal| PortError::new(PortErrorKind::CommandFailed, refusal.to_string()))
     }
 }
@@ -201,6 +219,8 @@ impl SimControl {
         Self { has_status: false, ..self }
     }
 
+    /// Decommissions or recommissions nodes. If a cut link is in the way, the call times out, but may still
+    /// take effect later.
     async fn set_mark(
         &self,
         via: &Address,
@@ -209,7 +229,7 @@ impl SimControl {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         Self::refuse_empty(nodes)?;
-        self.world.advance(CALL);
+        self.world.advance(CALL_DURATION);
         if self.world.cluster().hold_call(via, nodes, change) {
             return Err(self.world.time_out(via, deadline).await);
         }
@@ -258,7 +278,7 @@ impl DecommissionControl for SimControl {
         }
         Self::refuse_empty(nodes)?;
         self.world.connect_to_node(&via.address, deadline).await?;
-        self.world.advance(CALL);
+        self.world.advance(CALL_DURATION);
 
         let done = self.world.cluster().decommission_status(&via.address, nodes);
         finish_call(&self.world, &via.address, done, deadline).await.map(Some)
@@ -274,22 +294,25 @@ impl DecommissionControl for SimControl {
             return Ok(None);
         }
         self.world.connect_to_node(node, deadline).await?;
-        self.world.advance(CALL);
+        self.world.advance(CALL_DURATION);
 
         let replicas = self.world.cluster().raft_status(node, ranges);
         let replicas = finish_call(&self.world, node, replicas, deadline).await?;
+        // Only the replicas that lead their range report progress.
         Ok(Some(replicas.into_iter().filter_map(|(_, progress)| progress).collect()))
     }
 
     /// Returns `None`. As with the admin RPC, a call that a cut link holds up leaves no trace.
     async fn mark_under_way(&self, _begun: &BegunMark) -> Result<Option<String>, PortError> {
-        self.world.advance(CALL);
+        self.world.advance(CALL_DURATION);
         Ok(None)
     }
 }
 
 #[async_trait]
 impl ReplicateQueue for SimControl {
+    /// Runs a range through a node's replicate queue, and lets time pass until that is done or `deadline`
+    /// ends.
     async fn enqueue(
         &self,
         via: &Gateway,
@@ -309,7 +332,8 @@ impl ReplicateQueue for SimControl {
         let begun = self.world.cluster().enqueue_range(&via.address, &job);
         let runs = finish_call(&self.world, &via.address, begun, deadline).await?;
 
-        self.world.requests().fetch_add(1, Ordering::Relaxed);
+        // Dropping `request` takes it out of this count again.
+        self.world.pending_enqueues().fetch_add(1, Ordering::Relaxed);
         let mut request = Request { world: &self.world, runs };
         loop {
             self.world.let_time_pass(STEP).await;
@@ -324,6 +348,7 @@ impl ReplicateQueue for SimControl {
             }
         }
 
+        // A run that has succeeded ends with an empty message.
         let error = request.runs.iter().find_map(|run| run.ended.clone().filter(|error| !error.is_empty()));
         error.map_or(Ok(Enqueued::Processed), |error| EnqueueError::new(&error).into_outcome())
     }
@@ -336,11 +361,12 @@ struct Request<'a> {
 }
 
 impl Drop for Request<'_> {
+    /// Cancels the unfinished runs, and stops counting the request as pending.
     fn drop(&mut self) {
         for run in &self.runs {
             self.world.cluster().enqueue_left(run);
         }
-        self.world.requests().fetch_sub(1, Ordering::Relaxed);
+        self.world.pending_enqueues().fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -348,15 +374,19 @@ impl SimLifecycle {
     pub(crate) fn new(world: &World) -> Self {
         Self(world.clone())
     }
+
+    fn world(&self) -> &World {
+        &self.0
+    }
 }
 
 #[async_trait]
 impl NodeLifecycle for SimLifecycle {
     async fn inspect(&self, name: &HostName) -> Result<HostFacts, PortError> {
-        let host = self.0.connect_to_host(name).await?;
-        self.0.advance(CALL);
+        let host = self.world().connect_to_host(name).await?;
+        self.world().advance(CALL_DURATION);
 
-        let cluster = self.0.cluster();
+        let cluster = self.world().cluster();
         let stores =
             host.stores.iter().map(|path| store_facts(path, &cluster.store_files(&host.store_key(path))));
         let users: Vec<DirectoryUser> = host
@@ -385,15 +415,15 @@ impl NodeLifecycle for SimLifecycle {
         to: &[Address],
         _deadline: Duration,
     ) -> Result<Vec<Fact<PortState>>, PortError> {
-        let host = self.0.connect_to_host(name).await?;
-        self.0.advance(CALL);
+        let host = self.world().connect_to_host(name).await?;
+        self.world().advance(CALL_DURATION);
 
-        let cluster = self.0.cluster();
+        let cluster = self.world().cluster();
         Ok(to.iter().map(|address| Fact::Known(cluster.port_state(&host.address, address))).collect())
     }
 
     async fn start(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
-        let host = self.0.connect_to_host(&node.host).await?;
+        let host = self.world().connect_to_host(&node.host).await?;
         if node.join.is_empty() {
             let text = "a start without --join would initialise a second cluster";
             return Err(PortError::new(PortErrorKind::Config, text));
@@ -403,16 +433,18 @@ impl NodeLifecycle for SimLifecycle {
             return Ok(StartOutcome::Failed(text.to_owned()));
         }
 
-        let started = self.0.cluster().start_node(host.node_start(node.mode.clone(), node.join.clone()));
+        let started =
+            self.world().cluster().start_node(host.node_start(node.mode.clone(), node.join.clone()));
         match started {
-            Ok(reply) => Ok(await_start(&self.0, &host.address, reply.ready_at, node.deadline)),
+            Ok(reply) => Ok(await_start(self.world(), &host.address, reply.ready_at, node.deadline)),
             Err(error) => Ok(StartOutcome::Failed(error.to_string())),
         }
     }
 
+    /// Returns the last lines of a node's log. Only a node that has exited or waits to join has any.
     async fn log_end(&self, host: &HostName) -> Result<Vec<String>, PortError> {
-        let host = self.0.connect_to_host(host).await?;
-        Ok(match self.0.cluster().process(&host.address).map(|view| view.phase) {
+        let host = self.world().connect_to_host(host).await?;
+        Ok(match self.world().cluster().process(&host.address).map(|view| view.phase) {
             Some(Phase::Exited { message, .. }) => message.lines().map(str::to_owned).collect(),
             Some(Phase::Waiting) => vec![
                 "no stores bootstrapped and --join flag specified, awaiting init command or join".to_owned(),
@@ -422,11 +454,11 @@ impl NodeLifecycle for SimLifecycle {
     }
 
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
-        let host = self.0.connect_to_host(&job.host).await?;
-        self.0.advance(CALL);
+        let host = self.world().connect_to_host(&job.host).await?;
+        self.world().advance(CALL_DURATION);
 
         for directory in &job.directories {
-            if !self.0.cluster().wipe_store(&host.store_key(&directory.path)) {
+            if !self.world().cluster().wipe_store(&host.store_key(&directory.path)) {
                 let message = format!("a process runs on {}; end it first", directory.path);
                 return Err(PortError::new(PortErrorKind::CommandFailed, message));
             }
@@ -440,55 +472,57 @@ impl NodeLifecycle for SimLifecycle {
         mode: &StartMode,
         _: Duration,
     ) -> Result<(), PortError> {
-        let host = self.0.connect_to_host(host).await?;
-        self.0.advance(CALL);
+        let host = self.world().connect_to_host(host).await?;
+        self.world().advance(CALL_DURATION);
 
         let first_store = host.stores.first().map(|path| host.store_key(path)).unwrap_or_default();
-        self.0.cluster().write_start_mode(&first_store, mode);
+        self.world().cluster().write_start_mode(&first_store, mode);
         Ok(())
     }
 
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
-        self.0.connect_to_node(&node.address, node.deadline.min(CONNECT_TIMEOUT)).await?;
-        drain(&self.0, node).await
+        self.world().connect_to_node(&node.address, node.deadline.min(CONNECT_TIMEOUT)).await?;
+        drain(self.world(), node).await
     }
 
+    /// Drains a node, shuts it down, and waits up to ten seconds for its exit. A node that is down stays so.
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
-        self.0.connect_to_node(&node.address, node.deadline.min(CONNECT_TIMEOUT)).await?;
-        if !self.0.cluster().listening(&node.address) {
+        self.world().connect_to_node(&node.address, node.deadline.min(CONNECT_TIMEOUT)).await?;
+        if !self.world().cluster().listening(&node.address) {
             return Ok(());
         }
 
-        drain(&self.0, node).await?;
-        let done = self.0.cluster().shutdown(&node.address);
-        finish_call(&self.0, &node.address, done, node.deadline).await?;
+        drain(self.world(), node).await?;
+        let done = self.world().cluster().shutdown(&node.address);
+        finish_call(self.world(), &node.address, done, node.deadline).await?;
 
-        let until = self.0.now() + Duration::from_secs(10);
-        while self.0.cluster().listening(&node.address) && self.0.now() < until {
-            self.0.advance(Duration::from_millis(20));
+        let until = self.world().now() + Duration::from_secs(10);
+        while self.world().cluster().listening(&node.address) && self.world().now() < until {
+            self.world().advance(Duration::from_millis(20));
         }
         Ok(())
     }
 
+    /// Tells whether a node runs. That is unknown if its host does not answer.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if let Some(host) = &node.host
-            && self.0.connect_to_host(host).await.is_err_and(|error| error.kind().is_transient())
+            && self.world().connect_to_host(host).await.is_err_and(|error| error.kind().is_transient())
         {
             return Ok(ProcessState::Unknown);
         }
 
-        self.0.advance(Duration::from_millis(2));
-        let running = self.0.cluster().listening(&node.address);
+        self.world().advance(Duration::from_millis(2));
+        let running = self.world().cluster().listening(&node.address);
         Ok(if running { ProcessState::Running } else { ProcessState::Stopped })
     }
 
     /// Reports only a started node that is still running. No other simulated work outlives its call.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
-        self.0.advance(CALL);
+        self.world().advance(CALL_DURATION);
         let BegunWork::Start(name) = begun else { return Ok(None) };
-        let host = self.0.connect_to_host(name).await?;
+        let host = self.world().connect_to_host(name).await?;
 
-        let is_running = match self.0.cluster().process(&host.address) {
+        let is_running = match self.world().cluster().process(&host.address) {
             Some(view) => !matches!(view.phase, Phase::Exited { .. }),
             None => false,
         };
@@ -535,6 +569,7 @@ async fn drain(world: &World, node: &StopNode) -> Result<(), PortError> {
         let call_ends_at = clients_gone_at.unwrap_or_else(|| world.now()) + Duration::from_secs(1);
         world.advance_to(call_ends_at.min(until));
         if world.now() >= until {
+            // The deadline has passed, so fail without further waiting.
             return Err(world.time_out(&node.address, Duration::ZERO).await);
         }
 

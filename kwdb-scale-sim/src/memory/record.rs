@@ -1,7 +1,7 @@
 //! A journal and a lock in memory.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
@@ -13,9 +13,13 @@ use kwdb_scale_core::ports::{Journal, Journals, LockGuard, OperationLock, PortEr
 pub struct MemJournal(Arc<Mutex<Vec<JournalRecord>>>);
 
 impl MemJournal {
+    fn locked_records(&self) -> MutexGuard<'_, Vec<JournalRecord>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns an independent copy with only the first `n` records, as a crash after the n-th would leave it.
     pub fn cut(&self, n: usize) -> Self {
-        let records = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let records = self.locked_records();
         Self(Arc::new(Mutex::new(records.iter().take(n).cloned().collect())))
     }
 }
@@ -23,12 +27,12 @@ impl MemJournal {
 #[async_trait]
 impl Journal for MemJournal {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(record.clone());
+        self.locked_records().push(record.clone());
         Ok(())
     }
 
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
-        Ok(self.0.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Ok(self.locked_records().clone())
     }
 }
 
@@ -39,7 +43,8 @@ pub struct MemJournals(Arc<Mutex<BTreeMap<String, MemJournal>>>);
 #[async_trait]
 impl Journals for MemJournals {
     async fn list(&self) -> Result<Vec<String>, PortError> {
-        Ok(self.0.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect())
+        let journals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(journals.keys().cloned().collect())
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
@@ -76,6 +81,7 @@ impl OperationLock for MemLock {
 }
 
 impl LockGuard for Guard {
+    /// Returns `None`, because this lock never expires.
     fn held_until(&self) -> Option<Timestamp> {
         None
     }

@@ -21,6 +21,7 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(20);
 struct SilentCall<'a>(&'a World);
 
 impl Drop for SilentCall<'_> {
+    /// Stops counting the call among those that wait for an answer.
     fn drop(&mut self) {
         self.0.silent_calls().fetch_sub(1, Ordering::Relaxed);
     }
@@ -45,14 +46,14 @@ impl World {
         address: &Address,
         deadline: Duration,
     ) -> Result<(), PortError> {
-        let is_hidden = self.cluster().is_node_hidden(address);
+        let is_hidden = self.cluster().is_node_hidden_from_operator(address);
         if is_hidden { Err(self.time_out(address, deadline).await) } else { Ok(()) }
     }
 
     /// Returns a host, or fails after a while if the operator's packets to it are dropped.
     pub(super) async fn connect_to_host(&self, name: &HostName) -> Result<SimHost, PortError> {
         let host = self.host(name)?;
-        if !self.cluster().is_host_hidden(&host.address) {
+        if !self.cluster().is_host_hidden_from_operator(&host.address) {
             return Ok(host);
         }
 
@@ -64,8 +65,9 @@ impl World {
     /// this advances it by `step`.
     pub(super) async fn let_time_pass(&self, step: Duration) {
         let before = self.now();
+        // Another future may need several turns before it moves the clock.
         for _ in 0..3 {
-            give_way().await;
+            yield_once().await;
             if self.now() != before {
                 return;
             }
@@ -74,8 +76,8 @@ impl World {
     }
 }
 
-/// Lets the other futures of the task run.
-pub(super) async fn give_way() {
+/// Yields once, so that the other futures of the task run. This needs no particular runtime.
+pub(super) async fn yield_once() {
     let mut has_yielded = false;
     poll_fn(|cx| {
         if std::mem::replace(&mut has_yielded, true) {

@@ -51,7 +51,7 @@ struct Data {
     /// The times at which one machine, or all, cannot reach the store. Sorted by their start.
     outages: Vec<(Option<Machine>, Range<Timestamp>)>,
     holder: Option<Holder>,
-    tokens: u64,
+    last_token: u64,
     /// The token and the label of each machine that has a guard, even if that has lost the lock.
     claims: BTreeMap<Machine, (u64, String)>,
     journals: BTreeMap<String, Vec<JournalRecord>>,
@@ -106,7 +106,7 @@ impl MemStore {
     }
 
     /// Locks the store's data, or fails if this machine is cut off from it.
-    fn reach(&self) -> Result<MutexGuard<'_, Data>, PortError> {
+    fn reachable_data(&self) -> Result<MutexGuard<'_, Data>, PortError> {
         let now = self.world.now();
         let data = self.data();
         match data.cut_off_since(self.machine, now) {
@@ -115,9 +115,10 @@ impl MemStore {
         }
     }
 
+    /// Takes the lock, unless this machine still has a guard or another machine's lease is in force.
     fn take_lock(&self, label: &str, purpose: LockPurpose) -> Result<Box<dyn LockGuard>, PortError> {
         let now = self.world.now();
-        let mut data = self.reach()?;
+        let mut data = self.reachable_data()?;
 
         if let Some((_, label)) = data.claims.get(&self.machine) {
             return Err(lock_held_error(label));
@@ -129,8 +130,9 @@ impl MemStore {
             return Err(lock_held_error(&holder.label));
         }
 
-        data.tokens += 1;
-        let token = data.tokens;
+        // A new token makes the guards of all earlier holders invalid.
+        data.last_token += 1;
+        let token = data.last_token;
         let label = label.replace(char::is_control, " ");
         data.claims.insert(self.machine, (token, label.clone()));
         data.holder = Some(Holder {
@@ -147,6 +149,7 @@ impl MemStore {
 }
 
 impl Data {
+    /// Records an outage for one machine, or with `None` for all.
     fn add_outage(&mut self, machine: Option<Machine>, time: Range<Timestamp>) {
         self.outages.push((machine, time));
         self.outages.sort_by_key(|(_, time)| time.start);
@@ -164,6 +167,7 @@ impl Data {
         merged
     }
 
+    /// Returns the start of the outage that a machine is in, if any.
     fn cut_off_since(&self, machine: Machine, now: Timestamp) -> Option<Timestamp> {
         self.outages_of(machine).iter().find(|time| time.contains(&now)).map(|time| time.start)
     }
@@ -189,15 +193,15 @@ impl Data {
     }
 
     /// Returns the holder of the lock, or fails unless it has this token.
-    fn held_with(&mut self, token: u64) -> Result<&mut Holder, PortError> {
+    fn require_token(&mut self, token: u64) -> Result<&mut Holder, PortError> {
         let holder = self.holder.as_mut().filter(|holder| holder.token == token);
         holder.ok_or_else(|| PortError::new(PortErrorKind::Denied, "another process has taken over the lock"))
     }
 
     /// Returns the holder of the lock, or fails unless it is this machine.
-    fn held_by(&mut self, machine: Machine) -> Result<&mut Holder, PortError> {
+    fn require_holder(&mut self, machine: Machine) -> Result<&mut Holder, PortError> {
         match self.claims.get(&machine) {
-            Some(&(token, _)) => self.held_with(token),
+            Some(&(token, _)) => self.require_token(token),
             None => {
                 Err(PortError::new(PortErrorKind::Denied, "only the holder of the store's lock may write"))
             }
@@ -224,7 +228,7 @@ impl OperationLock for MemStore {
 
     async fn holder(&self) -> Result<Option<String>, PortError> {
         let now = self.world.now();
-        Ok(self.reach()?.live_holder(now).map(|holder| lock_held_error(&holder.label).to_string()))
+        Ok(self.reachable_data()?.live_holder(now).map(|holder| lock_held_error(&holder.label).to_string()))
     }
 }
 
@@ -243,9 +247,10 @@ impl Guard {
         data.claims.retain(|_, (token, _)| *token != self.token);
 
         let cut_off_since = data.cut_off_since(self.store.machine, now);
-        match data.held_with(self.token) {
+        match data.require_token(self.token) {
             Ok(holder) if cut_off_since.is_some() => holder.abandoned_at = cut_off_since,
             Ok(_) => data.holder = None,
+            // Already released, or taken over by another machine.
             Err(_) => {}
         }
     }
@@ -253,6 +258,7 @@ impl Guard {
 
 #[async_trait]
 impl LockGuard for Guard {
+    /// Returns the end of the lease or of its extension. If the lock is lost, that time is long past.
     fn held_until(&self) -> Option<Timestamp> {
         let now = self.store.world.now();
         let data = self.store.data();
@@ -266,16 +272,19 @@ impl LockGuard for Guard {
 
     async fn extend(&self, length: Duration) -> Result<(), PortError> {
         let until = self.store.world.now().checked_add(length).unwrap_or(Timestamp::MAX);
-        self.store.reach()?.held_with(self.token)?.extended_until = until;
+        self.store.reachable_data()?.require_token(self.token)?.extended_until = until;
         Ok(())
     }
 
+    /// Takes back an extension, so that only the ordinary lease remains.
     fn shorten(&self) {
-        if let Ok(holder) = self.store.data().held_with(self.token) {
+        if let Ok(holder) = self.store.data().require_token(self.token) {
             holder.extended_until = Timestamp::MIN;
         }
     }
 
+    /// Returns how often the lease has expired and been renewed. Fails while it is expired, or once it is
+    /// lost.
     fn lapses(&self) -> Result<u32, PortError> {
         let now = self.store.world.now();
         let mut data = self.store.data();
@@ -285,7 +294,7 @@ impl LockGuard for Guard {
             let message = "the lease of the simulated store has expired, and cannot be renewed";
             return Err(PortError::new(PortErrorKind::Unreachable, message));
         }
-        data.held_with(self.token)?;
+        data.require_token(self.token)?;
 
         // Count the outages that have ended since the lock was taken, and were at least as long as the lease.
         let mut lapses = data.outages_of(self.store.machine);
@@ -295,9 +304,10 @@ impl LockGuard for Guard {
         Ok(lapses.len() as u32)
     }
 
+    /// Gives up the lock. Fails if the store is unreachable, in which case the lease has to run out.
     async fn release(&self) -> Result<(), PortError> {
         self.give_up();
-        self.store.reach().map(drop)
+        self.store.reachable_data().map(drop)
     }
 }
 
@@ -310,7 +320,7 @@ impl Drop for Guard {
 #[async_trait]
 impl Journals for MemStore {
     async fn list(&self) -> Result<Vec<String>, PortError> {
-        Ok(self.reach()?.journals.keys().cloned().collect())
+        Ok(self.reachable_data()?.journals.keys().cloned().collect())
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
@@ -326,9 +336,10 @@ struct StoredJournal {
 
 #[async_trait]
 impl Journal for StoredJournal {
+    /// Appends the next record, if this machine holds the lock. Repeating an earlier append changes nothing.
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
-        let mut data = self.store.reach()?;
-        data.held_by(self.store.machine)?;
+        let mut data = self.store.reachable_data()?;
+        data.require_holder(self.store.machine)?;
 
         let records = data.journals.entry(self.id.clone()).or_default();
         if record.seq == records.len() as u64 + 1 {
@@ -342,15 +353,16 @@ impl Journal for StoredJournal {
     }
 
     async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
-        Ok(self.store.reach()?.journals.get(&self.id).cloned().unwrap_or_default())
+        Ok(self.store.reachable_data()?.journals.get(&self.id).cloned().unwrap_or_default())
     }
 }
 
 #[async_trait]
 impl SharedStore for MemStore {
+    /// Numbers and appends the lines, if this machine holds the lock. Only the newest are kept.
     async fn append_events(&self, lines: &[String]) -> Result<(), PortError> {
-        let mut data = self.reach()?;
-        data.held_by(self.machine)?.has_events = true;
+        let mut data = self.reachable_data()?;
+        data.require_holder(self.machine)?.has_events = true;
 
         let next = data.events.back().map_or(1, |(last, _)| last + 1);
         data.events.extend((next..).zip(lines.iter().cloned()));
@@ -360,22 +372,23 @@ impl SharedStore for MemStore {
     }
 
     async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError> {
-        Ok(self.reach()?.events.iter().filter(|(number, _)| *number > after).cloned().collect())
+        Ok(self.reachable_data()?.events.iter().filter(|(number, _)| *number > after).cloned().collect())
     }
 
+    /// Returns `true` if the lock's holder has appended events, and still renews its lease.
     async fn is_running(&self) -> Result<bool, PortError> {
         let now = self.world.now();
-        Ok(self.reach()?.live_holder(now).is_some_and(|holder| holder.has_events))
+        Ok(self.reachable_data()?.live_holder(now).is_some_and(|holder| holder.has_events))
     }
 
     async fn request_pause(&self) -> Result<(), PortError> {
-        if let Some(holder) = &mut self.reach()?.holder {
+        if let Some(holder) = &mut self.reachable_data()?.holder {
             holder.is_asked_to_pause = true;
         }
         Ok(())
     }
 
     async fn is_pause_requested(&self) -> Result<bool, PortError> {
-        Ok(self.reach()?.holder.as_ref().is_some_and(|holder| holder.is_asked_to_pause))
+        Ok(self.reachable_data()?.holder.as_ref().is_some_and(|holder| holder.is_asked_to_pause))
     }
 }

@@ -45,26 +45,30 @@ impl SimTransport {
         Self(world.clone())
     }
 
+    fn world(&self) -> &World {
+        &self.0
+    }
+
     /// Runs `kwbase` until it exits or until `until`.
     fn run_kwbase(&self, host: &SimHost, argv: &[String], until: Timestamp) -> Output {
         let env = host.client_env();
-        let mut session = Session::new(&mut self.0.cluster(), argv, &env);
+        let mut session = Session::new(&mut self.world().cluster(), argv, &env);
 
         let mut output = Output::default();
         loop {
-            let poll = session.poll(&mut self.0.cluster());
+            let poll = session.poll(&mut self.world().cluster());
             output.stdout += &poll.stdout;
             output.stderr += &poll.stderr;
 
             let next_poll = match poll.next {
                 Next::Done(code) => return Output { exit_code: Some(code), ..output },
                 Next::At(at) => at,
-                Next::Hanging => self.0.now() + Duration::from_secs(1),
+                Next::Hanging => self.world().now() + Duration::from_secs(1),
             };
-            if self.0.now() >= until {
+            if self.world().now() >= until {
                 return output;
             }
-            self.0.advance_to(next_poll.min(until));
+            self.world().advance_to(next_poll.min(until));
         }
     }
 
@@ -87,9 +91,11 @@ impl SimTransport {
         // Without a command that counts replicas, this is a dry run of the script.
         let is_dry_run = words.get(3).is_some_and(String::is_empty);
 
+        // The node may quit only if it is marked and has no replicas.
         let checks = [(status_command, "is_decommissioning", "true"), (count_command, "replicas", "0")];
         for (command, column, expected) in checks {
             let output = self.run_kwbase_line(host, command, until)?;
+            // Without an exit code, the command has run out of time.
             let Some(exit_code) = output.exit_code else { return Ok(output) };
             if exit_code != 0 {
                 return Ok(Output::declined_quit(&format!("unasked {}", output.stderr.replace('\n', " "))));
@@ -113,8 +119,8 @@ impl SimTransport {
     /// store, `C` a certificate file, and `L` a listening port. `T` opens the ports; `E` and `Z` mark the
     /// end.
     fn inspect(&self, host: &SimHost, words: &[String]) -> String {
-        let time = self.0.now();
-        let cluster = self.0.cluster();
+        let time = self.world().now();
+        let cluster = self.world().cluster();
 
         // The outer script is given the command line of the inner one:
         // `… sh -c SCRIPT sh PROGRAM CERTS CA_KEY NAME N DIR…`.
@@ -146,6 +152,7 @@ impl SimTransport {
 
         items.push("T".to_owned());
         let ports = host.addresses().filter(|address| cluster.listening(address)).filter_map(Address::port);
+        // The address 0.0.0.0 and the port, in hex as in `/proc/net/tcp`.
         items.extend(ports.map(|port| format!("L00000000:{port:04X}")));
 
         items.extend(["E".to_owned(), clock, "Z0".to_owned()]);
@@ -202,10 +209,13 @@ fn recognise_program(argv: &[String]) -> Result<Program<'_>, PortError> {
 
     match command {
         [first, ..] if file_name(first) == "kwbase" => Ok(Program::Kwbase(command)),
-        [_, dash_c, _, script_name, rest @ ..] if dash_c == "-c" && script_name == "sh" => {
+        // The inspection runs under the script name `sh`.
+        [_shell, dash_c, _script, script_name, rest @ ..] if dash_c == "-c" && script_name == "sh" => {
             Ok(Program::Inspect(rest))
         }
-        [_, _, _, script_name, quit, _, _, rest @ ..] if script_name == "kwdb-scale" && quit == "quit" => {
+        [_shell, _dash_c, _script, script_name, quit, _, _, rest @ ..]
+            if script_name == "kwdb-scale" && quit == "quit" =>
+        {
             Ok(Program::Quit(rest))
         }
         _ => {
@@ -221,12 +231,12 @@ fn recognise_program(argv: &[String]) -> Result<Program<'_>, PortError> {
 #[async_trait]
 impl HostTransport for SimTransport {
     async fn run(&self, host: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
-        let host = self.0.connect_to_host(host).await?;
-        let until = self.0.now() + command.deadline;
+        let host = self.world().connect_to_host(host).await?;
+        let until = self.world().now() + command.deadline;
 
         let Output { stdout, stderr, exit_code } = match recognise_program(&command.argv)? {
             Program::Inspect(words) => {
-                self.0.advance(Duration::from_millis(10));
+                self.world().advance(Duration::from_millis(10));
                 Output::success(self.inspect(&host, words))
             }
             Program::Quit(words) => self.quit(&host, words, until)?,
@@ -244,7 +254,7 @@ impl HostTransport for SimTransport {
     }
 
     async fn spawn(&self, host: &HostName, detached: &Detached) -> Result<Spawned, PortError> {
-        let machine = self.0.connect_to_host(host).await?;
+        let machine = self.world().connect_to_host(host).await?;
         let Program::Kwbase(argv) = recognise_program(&detached.command.argv)? else {
             return Err(PortError::new(PortErrorKind::Unsupported, "only kwbase can be spawned here"));
         };
@@ -253,29 +263,29 @@ impl HostTransport for SimTransport {
             return Err(PortError::new(PortErrorKind::Config, text));
         }
 
-        let until = self.0.now() + detached.wait;
+        let until = self.world().now() + detached.wait;
         let Output { stdout, stderr, exit_code } = self.run_kwbase(&machine, argv, until);
         let output_file = (host.clone(), detached.output_file.clone());
-        self.0.files().entry(output_file).or_default().extend((stderr + &stdout).into_bytes());
+        self.world().files().entry(output_file).or_default().extend((stderr + &stdout).into_bytes());
 
         match exit_code {
             Some(code) => Ok(Spawned::Ended(CommandEnd::Exit(code))),
             None => {
-                let number = self.0.cluster().process(&machine.address).map_or(0, |view| view.process);
+                let number = self.world().cluster().process(&machine.address).map_or(0, |view| view.process);
                 Ok(Spawned::Running(pid(number)))
             }
         }
     }
 
     async fn put(&self, host: &HostName, path: &str, content: &[u8], _mode: u32) -> Result<(), PortError> {
-        self.0.connect_to_host(host).await?;
-        self.0.files().insert((host.clone(), path.to_owned()), content.to_vec());
+        self.world().connect_to_host(host).await?;
+        self.world().files().insert((host.clone(), path.to_owned()), content.to_vec());
         Ok(())
     }
 
     async fn get(&self, host: &HostName, path: &str, max: usize) -> Result<Vec<u8>, PortError> {
-        self.0.connect_to_host(host).await?;
-        let files = self.0.files();
+        self.world().connect_to_host(host).await?;
+        let files = self.world().files();
         let Some(content) = files.get(&(host.clone(), path.to_owned())) else {
             return Err(PortError::new(PortErrorKind::NotFound, format!("{host}: no file {path}")));
         };
@@ -292,8 +302,8 @@ impl HostTransport for SimTransport {
         address: &Address,
         _deadline: Duration,
     ) -> Result<PortState, PortError> {
-        let host = self.0.connect_to_host(host).await?;
-        self.0.advance(Duration::from_millis(1));
-        Ok(self.0.cluster().port_state(&host.address, address))
+        let host = self.world().connect_to_host(host).await?;
+        self.world().advance(Duration::from_millis(1));
+        Ok(self.world().cluster().port_state(&host.address, address))
     }
 }

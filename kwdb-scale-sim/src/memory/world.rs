@@ -169,7 +169,7 @@ struct Inner {
     journals: MemJournals,
     lock: MemLock,
     /// The number of unanswered requests to replicate queues.
-    requests: AtomicUsize,
+    pending_enqueues: AtomicUsize,
     /// The number of calls that wait for an answer which never comes.
     silent_calls: AtomicUsize,
 }
@@ -201,7 +201,7 @@ impl World {
                 certificates: Mutex::new(BTreeMap::new()),
                 journals: MemJournals::default(),
                 lock: MemLock::default(),
-                requests: AtomicUsize::new(0),
+                pending_enqueues: AtomicUsize::new(0),
                 silent_calls: AtomicUsize::new(0),
             }),
         }
@@ -289,10 +289,12 @@ impl World {
         Arc::clone(&self.inner.cluster)
     }
 
-    pub(super) fn requests(&self) -> &AtomicUsize {
-        &self.inner.requests
+    /// Returns the counter of unanswered requests to replicate queues.
+    pub(super) fn pending_enqueues(&self) -> &AtomicUsize {
+        &self.inner.pending_enqueues
     }
 
+    /// Returns the counter of calls that wait for an answer which never comes.
     pub(super) fn silent_calls(&self) -> &AtomicUsize {
         &self.inner.silent_calls
     }

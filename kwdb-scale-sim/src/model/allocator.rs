@@ -30,6 +30,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
+    /// Returns the action's rank in the replicate queue. Higher numbers come first.
     pub(crate) fn priority(self) -> u32 {
         match self {
             Self::RemoveLearner(_) => 11_000,
@@ -83,23 +84,25 @@ const FULL_FOR_REBALANCE: f64 = 0.925;
 
 impl Cluster {
     /// Gives `store` the lease of a range whose leaseholder is no longer live.
-    pub(crate) fn take_lease_if_expired(&mut self, index: usize, store: StoreId) {
-        self.touch(index);
+    pub(crate) fn take_lease_if_expired(&mut self, range_index: usize, store: StoreId) {
+        self.wake_range(range_index);
 
-        let Some(range) = self.ranges.get(index) else { return };
+        let Some(range) = self.ranges.get(range_index) else { return };
         let has_live_holder = range.leaseholder.is_some_and(|holder| self.store_live(holder));
         if !has_live_holder && range.voters.contains(&store) {
-            self.take_over_lease(index, Some(store));
+            self.take_over_lease(range_index, Some(store));
         }
     }
 
-    /// Returns `true` if the replicate queue of `store` has work for the range (`shouldQueue`). The two
-    /// settings that exclude time-series ranges apply only here, so they have no effect on a range that is
-    /// queued for another reason.
-    pub(crate) fn should_queue(&self, index: usize, store: StoreId) -> bool {
-        let Some(range) = self.ranges.get(index) else { return false };
-        match self.next_action_seen_by(index, store) {
-            Action::None => self.is_copied_by_request(index),
+    /// Returns `true` if the replicate queue of `store` has work for the range (KWDB's `shouldQueue`).
+    ///
+    /// Two settings can keep time-series ranges out of the queue. They are checked only here, so they do not
+    /// stop a range that is queued in another way.
+    pub(crate) fn should_queue(&self, range_index: usize, store: StoreId) -> bool {
+        let Some(range) = self.ranges.get(range_index) else { return false };
+        match self.next_action_seen_by(range_index, store) {
+            // The queue takes the learner of an `EnqueueRange` request for abandoned, and wants to remove it.
+            Action::None => self.is_copied_by_request(range_index),
             Action::Replace(old) | Action::Remove(old)
                 if self.status_seen_by(store, old) == StoreStatus::Dead =>
             {
@@ -107,8 +110,8 @@ impl Cluster {
             }
             Action::Consider => {
                 !self.is_held_back_by(range, "kv.allocator.ts_consider_rebalance.enabled")
-                    && (self.rebalance_targets(index).is_some()
-                        || self.lease_rebalance_target(index, store).is_some())
+                    && (self.rebalance_targets(range_index).is_some()
+                        || self.lease_rebalance_target(range_index, store).is_some())
             }
             _ => true,
         }
@@ -116,7 +119,7 @@ impl Cluster {
 
     /// Returns `true` for a time-series range while `setting` is off. Partitions by hash points ignore it.
     fn is_held_back_by(&self, range: &Range, setting: &str) -> bool {
-        let has_hash_points = self.policies.get(range.policy).is_some_and(|policy| policy.lenient);
+        let has_hash_points = self.policies.get(range.policy).is_some_and(|policy| policy.has_hash_points);
         range.kind == RangeKind::TimeSeries && !has_hash_points && !self.is_setting_on(setting)
     }
 
@@ -131,12 +134,14 @@ impl Cluster {
 
     /// Runs a store's replicate queue in order of priority, until it is empty or has started a copy.
     pub(crate) fn run_replicate_queue(&mut self, process: usize, id: StoreId) {
-        if !self.is_working_node(process) || !self.store_up(id) || self.is_mpp() {
+        if !self.is_working_node(process) || !self.store_up(id) || self.is_single_replica() {
             return;
         }
 
         loop {
-            let Some(store) = self.store_mut(id).filter(|store| store.busy.is_none()) else { return };
+            let Some(store) = self.store_mut(id).filter(|store| store.awaited_change.is_none()) else {
+                return;
+            };
             let Some(range) = store.queue.pop() else { return };
             store.purgatory.remove(&range);
 
@@ -156,6 +161,7 @@ impl Cluster {
         if self.leaseholder_of(range) != Some(holder) {
             return Processed::NothingCopied;
         }
+        // Using the lease renews it, if a restart had let it lapse.
         if let Some(range) = self.ranges.get_mut(range) {
             range.lease_lapsed = false;
         }
@@ -227,8 +233,8 @@ impl Cluster {
     /// Picks the replica to remove from an over-replicated range (`RemoveTarget`). Only stores that the
     /// leaseholder considers live are candidates, so a store that has been down for less than
     /// `server.time_until_store_dead` keeps its replica.
-    fn pick_surplus_replica(&mut self, index: usize, holder: StoreId) -> Option<StoreId> {
-        let range = self.ranges.get(index)?;
+    fn pick_surplus_replica(&mut self, range_index: usize, holder: StoreId) -> Option<StoreId> {
+        let range = self.ranges.get(range_index)?;
         let candidates = self.removable_voters(range, holder);
         let total_load: usize = candidates.iter().map(|store| self.load_of(*store)).sum();
         let mean_load = total_load / candidates.len().max(1);
@@ -236,7 +242,7 @@ impl Cluster {
         let worth_of = |store: StoreId| {
             let others = range.voters_except(store);
             ReplicaWorth {
-                meets_constraints: self.meets_constraints(index, store, &others),
+                meets_constraints: self.meets_constraints(range_index, store, &others),
                 diversity: self.diversity(store, &others),
                 is_lightly_loaded: self.load_of(store) <= mean_load,
             }
@@ -250,8 +256,9 @@ impl Cluster {
         worst.into_iter().take(2).max_by_key(|store| (self.load_of(*store), *store))
     }
 
+    /// Returns the voters that the leaseholder sees as live, and without which the range keeps a quorum.
     fn removable_voters(&self, range: &Range, holder: StoreId) -> Vec<StoreId> {
-        // The remaining replicas must include an up-to-date quorum. This is checked before liveness.
+        // If every voter that is up is needed, only one that is down but still seen as live can go.
         let voters_up = range.voters.iter().filter(|store| self.store_up(**store)).count();
         let can_spare_any = voters_up > quorum(range.voters.len() - 1);
 
@@ -292,8 +299,8 @@ impl Cluster {
             return Processed::CopyStarted;
         }
 
-        // No store can take the replica. The range waits in purgatory, which shows on only one gauge. While a
-        // store is throttled, it waits for the scanner instead.
+        // No store can take the replica. The range waits in purgatory, the list of ranges to retry. While a
+        // store is throttled after a failed copy, the range waits for the scanner instead.
         let is_any_throttled = self.stores.iter().any(|store| store.throttled_until > self.now);
         if !is_any_throttled && let Some(holder) = self.store_mut(holder) {
             holder.purgatory.insert(range);
@@ -309,8 +316,8 @@ impl Cluster {
 
     /// Returns the range's next action as the store `viewer` sees it, in the allocator's order
     /// (`computeAction`).
-    fn next_action_seen_by(&self, index: usize, viewer: StoreId) -> Action {
-        let Some(range) = self.ranges.get(index) else { return Action::None };
+    fn next_action_seen_by(&self, range_index: usize, viewer: StoreId) -> Action {
+        let Some(range) = self.ranges.get(range_index) else { return Action::None };
         if range.change.is_some() {
             return Action::None;
         }
@@ -321,7 +328,7 @@ impl Cluster {
             return Action::None;
         }
 
-        let need = self.replicas_needed_by(index) as usize;
+        let need = self.replicas_needed_by(range_index) as usize;
         let have = range.voters.len();
         if have < need {
             return Action::Add;
@@ -355,15 +362,16 @@ impl Cluster {
 
     /// Returns `true` if adding a replica would give an even count, with no store available for the next one
     /// ("avoid up-replicating to fragile quorum", replicate_queue.go).
-    pub(crate) fn would_be_fragile(&self, index: usize) -> bool {
-        let Some(range) = self.ranges.get(index) else { return false };
+    pub(crate) fn would_be_fragile(&self, range_index: usize) -> bool {
+        let Some(range) = self.ranges.get(range_index) else { return false };
         let with_one_more = range.voters.len() + 1;
-        if with_one_more >= self.replicas_needed_by(index) as usize || !with_one_more.is_multiple_of(2) {
+        if with_one_more >= self.replicas_needed_by(range_index) as usize || !with_one_more.is_multiple_of(2)
+        {
             return false;
         }
 
         let free_nodes: BTreeSet<NodeId> = self
-            .candidate_targets(index, None)
+            .candidate_targets(range_index, None)
             .into_iter()
             .filter_map(|(_, store)| self.node_of(store))
             .collect();
@@ -383,6 +391,7 @@ impl Cluster {
     /// Returns `true` if a store accepts new replicas. `max_usage` is a fraction of its disk.
     fn accepts_replicas(&self, store: StoreId, max_usage: f64) -> bool {
         let Some(member) = self.owner_of(store) else { return false };
+        // `store_foreign` is the space that other programs use.
         let used =
             self.store(store).map_or(0, |store| store.disk_bytes(self.now)) + self.config.store_foreign;
 
@@ -422,9 +431,10 @@ impl Cluster {
             .collect()
     }
 
-    /// Returns every store that can take a replica, with its diversity.
-    fn candidate_targets(&self, index: usize, old: Option<StoreId>) -> Vec<(u64, StoreId)> {
-        let Some(range) = self.ranges.get(index) else { return Vec::new() };
+    /// Returns every store that can take a new replica, which replaces `old` if that is given. Each comes
+    /// with a score of how much its locality differs from those of the replicas that stay.
+    fn candidate_targets(&self, range_index: usize, old: Option<StoreId>) -> Vec<(u64, StoreId)> {
+        let Some(range) = self.ranges.get(range_index) else { return Vec::new() };
         let staying: Vec<StoreId> =
             range.voters.iter().copied().filter(|store| Some(*store) != old).collect();
         let taken_nodes: Vec<NodeId> = range.replicas().filter_map(|store| self.node_of(store)).collect();
@@ -435,7 +445,7 @@ impl Cluster {
                 !taken_nodes.contains(&store.node) && self.accepts_replicas(store.id, FULL_FOR_REPAIR)
             })
             .filter(|store| store.throttled_until <= self.now)
-            .filter(|store| self.meets_constraints(index, store.id, &staying))
+            .filter(|store| self.meets_constraints(range_index, store.id, &staying))
             .map(|store| (self.diversity(store.id, &staying), store.id))
             .collect()
     }
@@ -446,7 +456,8 @@ impl Cluster {
 
         let mut unmet: Vec<&Constraint> = Vec::new();
         for constraint in &policy.constraints {
-            if policy.lenient && !self.can_be_satisfied(constraint) {
+            // A partition by hash points ignores a constraint that no store can meet.
+            if policy.has_hash_points && !self.can_be_satisfied(constraint) {
                 continue;
             }
 
@@ -494,8 +505,8 @@ impl Cluster {
 
     /// Finds a move that improves a range's diversity or balances replica counts. Returns the source and the
     /// possible targets.
-    fn rebalance_targets(&self, index: usize) -> Option<(StoreId, Vec<StoreId>)> {
-        let range = self.ranges.get(index)?;
+    fn rebalance_targets(&self, range_index: usize) -> Option<(StoreId, Vec<StoreId>)> {
+        let range = self.ranges.get(range_index)?;
 
         // The live replicas must still form a quorum after one replica is added.
         let live = self.voters_seen_as(range, range.leaseholder?, StoreStatus::Available).count();
@@ -510,16 +521,16 @@ impl Cluster {
             return None;
         }
 
-        match self.conforming_move(index, &open) {
+        match self.conforming_move(range_index, &open) {
             Some((from, to)) => Some((from, vec![to])),
-            None => self.spreading_move(index, &open),
+            None => self.spreading_move(range_index, &open),
         }
     }
 
     /// Finds a move to one of the `open` stores that improves the diversity, or else one that evens out the
     /// load (`rebalanceCandidates`, allocator_scorer.go). Returns the source and the possible targets.
-    fn spreading_move(&self, index: usize, open: &[StoreId]) -> Option<(StoreId, Vec<StoreId>)> {
-        let range = self.ranges.get(index)?;
+    fn spreading_move(&self, range_index: usize, open: &[StoreId]) -> Option<(StoreId, Vec<StoreId>)> {
+        let range = self.ranges.get(range_index)?;
         let mut fullest_first = range.voters.clone();
         fullest_first.sort_by_key(|store| std::cmp::Reverse((self.load_of(*store), *store)));
 
@@ -528,7 +539,7 @@ impl Cluster {
             // Each replica is compared only with the most diverse stores that could replace it.
             let staying = range.voters_except(from);
             let diversity_at = |store: &StoreId| self.diversity_from_other_nodes(*store, &staying);
-            let mut targets = self.allowed_targets(index, open, &staying);
+            let mut targets = self.allowed_targets(range_index, open, &staying);
             let current = self.diversity(from, &staying);
             let best = targets.iter().map(diversity_at).fold(current, u64::max);
 
@@ -559,14 +570,14 @@ impl Cluster {
     }
 
     /// Returns the `open` stores that meet the range's constraints, and whose node has no replica of it.
-    fn allowed_targets(&self, index: usize, open: &[StoreId], staying: &[StoreId]) -> Vec<StoreId> {
-        let Some(range) = self.ranges.get(index) else { return Vec::new() };
+    fn allowed_targets(&self, range_index: usize, open: &[StoreId], staying: &[StoreId]) -> Vec<StoreId> {
+        let Some(range) = self.ranges.get(range_index) else { return Vec::new() };
         let taken_nodes: Vec<NodeId> = range.replicas().filter_map(|store| self.node_of(store)).collect();
 
         open.iter()
             .copied()
             .filter(|store| self.node_of(*store).is_some_and(|node| !taken_nodes.contains(&node)))
-            .filter(|store| self.meets_constraints(index, *store, staying))
+            .filter(|store| self.meets_constraints(range_index, *store, staying))
             .collect()
     }
 
@@ -584,20 +595,21 @@ impl Cluster {
         relieves_source || fills_target
     }
 
-    /// Finds a move from a store that violates the constraints to one that satisfies them.
-    fn conforming_move(&self, index: usize, open: &[StoreId]) -> Option<(StoreId, StoreId)> {
-        let range = self.ranges.get(index)?;
-        if self.policy_of(index)?.constraints.is_empty() {
+    /// Finds a move from a store that violates the constraints to one that satisfies them. Returns the source
+    /// and the target, which is among the `open` stores.
+    fn conforming_move(&self, range_index: usize, open: &[StoreId]) -> Option<(StoreId, StoreId)> {
+        let range = self.ranges.get(range_index)?;
+        if self.policy_of(range_index)?.constraints.is_empty() {
             return None;
         }
 
         for &from in &range.voters {
             let staying = range.voters_except(from);
-            if self.meets_constraints(index, from, &staying) {
+            if self.meets_constraints(range_index, from, &staying) {
                 continue;
             }
 
-            let targets = self.allowed_targets(index, open, &staying);
+            let targets = self.allowed_targets(range_index, open, &staying);
             if let Some(to) = targets.into_iter().min_by_key(|store| (self.load_of(*store), *store)) {
                 return Some((from, to));
             }
@@ -608,9 +620,11 @@ impl Cluster {
     /// Returns the store to which a lease should move to balance lease counts
     /// (`shouldTransferLeaseWithoutStats` and `TransferLeaseTarget`, allocator.go).
     fn lease_rebalance_target(&self, range: usize, holder: StoreId) -> Option<StoreId> {
+        let whole_disk = 1.0;
         let open: Vec<&Store> =
-            self.stores.iter().filter(|store| self.accepts_replicas(store.id, 1.0)).collect();
+            self.stores.iter().filter(|store| self.accepts_replicas(store.id, whole_disk)).collect();
         let mean = open.iter().map(|store| store.leases).sum::<u32>() as f64 / open.len().max(1) as f64;
+        // A store may differ from the mean by 5 %, and at least by five leases.
         let slack = (mean * 0.05).max(5.0);
 
         let target = self.lease_target(range, holder)?;
@@ -619,10 +633,12 @@ impl Cluster {
 
         let is_holder_overfull = holder_leases > (mean + slack).ceil();
         let is_target_underfull = holder_leases > mean && target_leases < (mean - slack).ceil();
-        ((is_holder_overfull || is_target_underfull) && target_leases < mean - 0.5).then_some(target)
+        let target_has_room = target_leases < mean - 0.5;
+        ((is_holder_overfull || is_target_underfull) && target_has_room).then_some(target)
     }
 
-    /// Queues every range in purgatory again. If there were any, repeats this in a minute.
+    /// Queues every range again that is in purgatory, because no store could take its replica. If there were
+    /// any, repeats this in a minute.
     pub(crate) fn retry_purgatories(&mut self) {
         let mut waiting: Vec<(usize, StoreId)> = Vec::new();
         for store in &self.stores {
@@ -635,7 +651,7 @@ impl Cluster {
         for (range, store) in waiting {
             self.enqueue(range, store, Action::Add.priority());
         }
-        self.events.push(self.now + nanos(Duration::from_secs(60)), Event::Purgatory);
+        self.events.push(self.now + nanos(Duration::from_secs(60)), Event::RetryPurgatories);
     }
 }
 

@@ -10,7 +10,7 @@ use kwdb_scale_core::topology::{Address, ClusterId, NodeId, RangeId, StartMode, 
 
 use super::config::Config;
 use super::network::Network;
-use super::settings::ReadSettings;
+use super::settings::ParsedSettings;
 use super::state::{Disk, Gossiped, Member, Process, Range, Store, Table};
 use super::time::{self, MILLISECOND, Nanos, Queue, Rng, nanos};
 use super::types::ZoneTarget;
@@ -30,7 +30,7 @@ pub(crate) enum Event {
     /// A store's scanner visits its next replica.
     Scan { process: usize, store: StoreId },
     /// A store's replicate queue takes the next range.
-    Work { process: usize, store: StoreId },
+    RunQueue { process: usize, store: StoreId },
     /// A replica change finishes.
     Finish { range: usize, number: u64 },
     /// A store gossips its counts, because they have changed.
@@ -38,7 +38,7 @@ pub(crate) enum Event {
     /// A store gossips its counts, because its period is over.
     PeriodicGossip { process: usize, store: StoreId },
     /// All stores retry the ranges for which they found no target.
-    Purgatory,
+    RetryPurgatories,
     /// The data of a moved replica is deleted.
     ReplicaGc { store: StoreId },
     /// Another replica takes the lease of a node that is no longer live.
@@ -80,7 +80,7 @@ pub struct Cluster {
     pub(crate) settings: BTreeMap<String, String>,
     /// The rows of `system.settings`.
     pub(crate) stored_settings: BTreeMap<String, String>,
-    pub(crate) read_settings: ReadSettings,
+    pub(crate) parsed_settings: ParsedSettings,
     pub(crate) jobs: Vec<JobRow>,
     /// The ids of the exports whose statement was interrupted.
     pub(crate) interrupted_exports: Vec<u64>,
@@ -97,7 +97,7 @@ pub struct Cluster {
     /// Attributes of all stores of the node at each RPC address.
     pub(crate) attributes: BTreeMap<Address, std::collections::BTreeSet<String>>,
     /// Number of nodes that are not marked as decommissioning, including dead ones.
-    pub(crate) counted_nodes: usize,
+    pub(crate) unmarked_nodes: usize,
     pub(crate) replicas_added: u64,
     pub(crate) bytes_abandoned: u64,
     /// See [`take_weakened_ranges`](Self::take_weakened_ranges).
@@ -130,7 +130,7 @@ impl Cluster {
             databases: ["system", "defaultdb", "postgres"].map(str::to_owned).to_vec(),
             settings: super::settings::defaults(&config.version),
             stored_settings: BTreeMap::new(),
-            read_settings: ReadSettings::default(),
+            parsed_settings: ParsedSettings::default(),
             jobs: Vec::new(),
             interrupted_exports: Vec::new(),
             streams: BTreeMap::new(),
@@ -140,7 +140,7 @@ impl Cluster {
             connections_per_node: 0,
             start_flags: BTreeMap::new(),
             attributes: BTreeMap::new(),
-            counted_nodes: 0,
+            unmarked_nodes: 0,
             replicas_added: 0,
             bytes_abandoned: 0,
             weakened: BTreeMap::new(),
@@ -148,7 +148,7 @@ impl Cluster {
             config,
         };
 
-        cluster.read_settings = ReadSettings::of(&cluster.settings);
+        cluster.parsed_settings = ParsedSettings::of(&cluster.settings);
         cluster.refresh_policies();
         cluster
     }
@@ -182,17 +182,23 @@ impl Cluster {
     /// rest.
     #[doc(hidden)]
     pub fn skip(&mut self, span: Duration) {
+        // Every time in the model is an offset from the base time, so all of them move with it.
         self.config.base_time = self.timestamp(nanos(span));
     }
 
     /// The cluster's UUID, once initialised.
     pub fn cluster_id(&self) -> Option<&ClusterId> {
-        self.mode.as_ref().map(|_| &self.cluster_id)
+        self.is_initialised().then_some(&self.cluster_id)
     }
 
     /// The cluster's start mode, once initialised.
     pub fn start_mode(&self) -> Option<&StartMode> {
         self.mode.as_ref()
+    }
+
+    /// Returns `true` once a first node has founded the cluster, and so given it a start mode.
+    pub(crate) fn is_initialised(&self) -> bool {
+        self.mode.is_some()
     }
 
     pub(crate) fn timestamp(&self, at: Nanos) -> Timestamp {
@@ -205,18 +211,22 @@ impl Cluster {
         self.events.push(at, event);
     }
 
+    /// Looks up a member. Node ids count from 1, in the order of joining.
     pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.get((node.0 as usize).checked_sub(1)?)
     }
 
+    /// Looks up a member to change it. Node ids count from 1, in the order of joining.
     pub(crate) fn member_mut(&mut self, node: NodeId) -> Option<&mut Member> {
         self.members.get_mut((node.0 as usize).checked_sub(1)?)
     }
 
+    /// Looks up a store. Store ids count up from the configured first one.
     pub(crate) fn store(&self, store: StoreId) -> Option<&Store> {
         self.stores.get(store.0.checked_sub(self.config.first_store_id)? as usize)
     }
 
+    /// Looks up a store to change it. Store ids count up from the configured first one.
     pub(crate) fn store_mut(&mut self, store: StoreId) -> Option<&mut Store> {
         self.stores.get_mut(store.0.checked_sub(self.config.first_store_id)? as usize)
     }
@@ -245,7 +255,7 @@ impl Cluster {
     /// The process of a node, if the other nodes can reach it.
     pub(crate) fn reachable_process(&self, node: NodeId) -> Option<&Process> {
         let process = self.processes.get(self.member(node)?.process as usize)?;
-        (process.is_node() && !process.hangs() && process.stale_gossip.is_none()).then_some(process)
+        (process.runs_as_node() && !process.hangs() && !process.is_cut_off()).then_some(process)
     }
 
     /// Returns `true` if the store's process is running, and neither frozen nor cut off. Raft depends on
@@ -269,13 +279,15 @@ impl Cluster {
         up * 2 > range.voters.len()
     }
 
-    /// Returns `true` if the meta, liveness and system ranges have a quorum. Nothing works without them.
+    /// Returns `true` if the meta, liveness and system ranges have a quorum. Nothing works without them. They
+    /// are the first three ranges.
     pub(crate) fn system_available(&self) -> bool {
-        self.mode.is_some() && self.ranges.iter().take(3).all(|range| self.has_quorum(range))
+        self.is_initialised() && self.ranges.iter().take(3).all(|range| self.has_quorum(range))
     }
 
-    /// Returns `true` unless the cluster is multi-replica. In MPP mode no replica moves automatically.
-    pub(crate) fn is_mpp(&self) -> bool {
+    /// Returns `true` unless the cluster is multi-replica. No replica then moves by itself (KWDB's "MPP
+    /// mode").
+    pub(crate) fn is_single_replica(&self) -> bool {
         !matches!(self.mode, Some(StartMode::MultiReplica))
     }
 
@@ -286,11 +298,11 @@ impl Cluster {
             Event::Expiry { node, at } => self.expire_liveness(node, at),
             Event::Status { process } => self.write_status(process),
             Event::Scan { process, store } => self.scan(process, store),
-            Event::Work { process, store } => self.run_replicate_queue(process, store),
+            Event::RunQueue { process, store } => self.run_replicate_queue(process, store),
             Event::Finish { range, number } => self.finish_change(range, number),
             Event::GossipStore { process, store } => self.gossip_store(process, store),
             Event::PeriodicGossip { process, store } => self.gossip_periodically(process, store),
-            Event::Purgatory => self.retry_purgatories(),
+            Event::RetryPurgatories => self.retry_purgatories(),
             Event::ReplicaGc { store } => self.delete_leftover(store),
             Event::Takeover { range } => self.take_over_lease(range, None),
             Event::Elected { range } => self.finish_election(range),
@@ -303,7 +315,7 @@ impl Cluster {
 
     /// Returns `true` if `process` has joined as a node and does not hang.
     pub(crate) fn is_working_node(&self, process: usize) -> bool {
-        self.processes.get(process).is_some_and(|process| process.is_node() && !process.hangs())
+        self.processes.get(process).is_some_and(|process| process.runs_as_node() && !process.hangs())
     }
 
     /// Deletes the data of one replica that has moved away from a store.
@@ -328,15 +340,16 @@ impl Cluster {
         }
 
         let Some(sender) = self.processes.get_mut(process) else { return };
-        let is_first = !sender.has_beaten;
-        sender.has_beaten = true;
+        let is_first = !sender.has_sent_heartbeat;
+        sender.has_sent_heartbeat = true;
 
         let was_live = self.node_live(node);
         let expiration = self.now + nanos(self.config.timings.liveness_expiry);
+        // The write takes 1 to 31 ms.
         let written_at = self.now + MILLISECOND + self.rng.next() % (30 * MILLISECOND);
 
         let Some(member) = self.member_mut(node) else { return };
-        member.before = member.liveness.clone();
+        member.previous_liveness = member.liveness.clone();
         member.liveness.expiration = expiration;
         member.liveness.updated_at = written_at;
         if is_first || !was_live {
@@ -370,7 +383,7 @@ impl Cluster {
             // Before taking over a lease, a node invalidates it by incrementing the old holder's epoch.
             let written_at = self.now + 140 * MILLISECOND;
             if let Some(member) = self.member_mut(node) {
-                member.before = member.liveness.clone();
+                member.previous_liveness = member.liveness.clone();
                 member.liveness.epoch += 1;
                 member.liveness.updated_at = written_at;
             }
@@ -410,6 +423,7 @@ impl Cluster {
         }
     }
 
+    /// Returns a store's row of `kv_store_status`. Some values are zero for a while after the node's start.
     fn store_status_row(&self, member: &Member, store: &Store) -> StoreRow {
         // The first row is written before the gauges are first computed.
         let uptime = self.now.saturating_sub(member.started_at);
@@ -447,6 +461,7 @@ impl Cluster {
         self.gossip_store(process, store);
     }
 
+    /// Publishes a store's current numbers of replicas and leases to the other nodes.
     fn gossip_store(&mut self, process: usize, store: StoreId) {
         if !self.is_working_node(process) || !self.store_up(store) {
             return;
@@ -462,7 +477,7 @@ impl Cluster {
 
         if is_first {
             // A new store is available, so retry the ranges in purgatory.
-            self.events.push(now, Event::Purgatory);
+            self.events.push(now, Event::RetryPurgatories);
         }
     }
 }
@@ -471,6 +486,7 @@ impl Cluster {
 pub(crate) fn uuid(seed: u64) -> ClusterId {
     let high = time::hash(seed, 1, 0);
     let low = time::hash(seed, 2, 0);
+    // The literal 4 is the UUID's version, and the bit 0x8000 its variant.
     ClusterId::new(format!(
         "{:08x}-{:04x}-4{:03x}-{:04x}-{:012x}",
         high >> 32,

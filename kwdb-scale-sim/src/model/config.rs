@@ -28,6 +28,8 @@ impl Security {
         self.is_secure() == other.is_secure() && self.knows_issuer_of(other) && other.knows_issuer_of(self)
     }
 
+    /// Returns `true` if this side trusts the issuer of the other's certificate, which is the other's first
+    /// CA.
     fn knows_issuer_of(&self, other: &Self) -> bool {
         let trusted = self.authorities();
         other.authorities().first().is_none_or(|issuer| trusted.contains(issuer))
@@ -35,11 +37,12 @@ impl Security {
 
     /// Returns `true` if a client and a node have a CA in common. The TLS handshake has already checked the
     /// client's certificate.
-    pub(crate) fn meets(&self, other: &Self) -> bool {
+    pub(crate) fn shares_ca_with(&self, other: &Self) -> bool {
         let others = other.authorities();
         self == other || self.authorities().iter().any(|authority| others.contains(authority))
     }
 
+    /// Returns each trusted CA: the certificates of a PEM text, or a plain name as it is.
     fn authorities(&self) -> Vec<&str> {
         let Self::Ca(text) = self else { return Vec::new() };
         let certificates = text.split_inclusive("-----END CERTIFICATE-----").map(str::trim);

@@ -8,7 +8,7 @@ use kwdb_scale_core::rows::ZoneRow;
 
 use super::cluster::{Cluster, Event};
 use super::schema::SYSTEM_DATABASE;
-use super::settings::{ReadSettings, defaults, parse_duration, print_duration};
+use super::settings::{ParsedSettings, defaults, parse_duration, print_duration};
 use super::state::{Range, Table};
 use super::time::MILLISECOND;
 use super::types::{SqlRefusal, ZoneTarget};
@@ -37,7 +37,7 @@ impl Cluster {
         let new = SettingValue::parse(name, old, value)?;
         self.settings.insert(name.to_owned(), new.shown);
         self.stored_settings.insert(name.to_owned(), new.stored);
-        self.read_settings = ReadSettings::of(&self.settings);
+        self.parsed_settings = ParsedSettings::of(&self.settings);
         Ok(())
     }
 
@@ -59,15 +59,16 @@ impl Cluster {
     }
 
     pub(crate) fn time_until_store_dead(&self) -> Duration {
-        self.read_settings.time_until_store_dead
+        self.parsed_settings.time_until_store_dead
     }
 
+    /// Returns `true` unless the setting is `false`. One that this release lacks counts as on.
     pub(crate) fn is_setting_on(&self, name: &str) -> bool {
         self.setting(name) != Some("false")
     }
 
     pub(crate) fn rebalance_threshold(&self) -> f64 {
-        self.read_settings.rebalance_threshold
+        self.parsed_settings.rebalance_threshold
     }
 
     /// `ALTER … CONFIGURE ZONE USING num_replicas = n, constraints = 'text'`.
@@ -111,7 +112,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// `ALTER … CONFIGURE ZONE DISCARD`. Returns `true` if a zone configuration was removed.
+    /// `ALTER … CONFIGURE ZONE DISCARD`. Returns `true` if a zone configuration was removed. That of a named
+    /// range, such as `default`, always stays.
     pub fn discard_zone(&mut self, target: &ZoneTarget) -> bool {
         let is_removed = !matches!(target, ZoneTarget::Range(_)) && self.zones.remove(target).is_some();
         self.refresh_policies();
@@ -173,7 +175,8 @@ impl Cluster {
         self.policies = policies;
 
         self.update_all_gauges();
-        self.events.push(self.now + 200 * MILLISECOND, Event::Purgatory);
+        // Ranges that found no target store may find one under the new policy.
+        self.events.push(self.now + 200 * MILLISECOND, Event::RetryPurgatories);
     }
 
     /// Takes each part of a policy from the most specific zone configuration that sets it.
@@ -185,7 +188,7 @@ impl Cluster {
         Policy {
             num_replicas: zones.iter().find_map(|zone| zone.num_replicas).unwrap_or(3),
             constraints: parse_constraints(&constraints).unwrap_or_default(),
-            lenient: is_partition && table.is_some_and(|table| table.hash_points),
+            has_hash_points: is_partition && table.is_some_and(|table| table.hash_points),
         }
     }
 
@@ -236,6 +239,7 @@ impl Cluster {
                 "meta" => 16,
                 "system" => 17,
                 "timeseries" => 18,
+                // The only other named range is `liveness`.
                 _ => 22,
             },
             ZoneTarget::Database(name) => {
@@ -332,6 +336,7 @@ mod tests {
 
         cluster.set_setting("server.time_until_store_dead", "75s").unwrap();
         assert_eq!(cluster.setting("server.time_until_store_dead"), Some("1m15s"));
+        // KWDB's minimum for this setting is 75 s.
         assert!(cluster.set_setting("server.time_until_store_dead", "10s").is_err());
 
         cluster.set_setting("kv.allocator.ts_consider_rebalance.enabled", "off").unwrap();

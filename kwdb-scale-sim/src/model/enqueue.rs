@@ -25,6 +25,9 @@ const QUEUES: [&str; 9] = [
 /// How often a run starts again after a queue has displaced its snapshot.
 const MAX_RETRIES: u32 = 5;
 
+/// The error message of a run that has succeeded.
+const NO_ERROR: String = String::new();
+
 /// An `EnqueueRange` request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Enqueue {
@@ -102,10 +105,12 @@ impl Cluster {
             return;
         }
         let Some(range) = self.ranges.get(run.range) else { return };
+        // The change that the run waits for, or its snapshot, is still under way.
         if range.change.is_some_and(|change| change.number == run.change) || self.now < run.arrives {
             return;
         }
 
+        // Someone else's change has finished first.
         if let ChangeOwner::Rival { planned_removal } = run.change_owner {
             let error = self.outdated_plan_error(range, planned_removal);
             self.end_run(run, error);
@@ -122,7 +127,7 @@ impl Cluster {
             // Like the queue, repeat until the range needs nothing more.
             self.process_run(run);
         } else {
-            self.end_run(run, String::new());
+            self.end_run(run, NO_ERROR);
         }
     }
 
@@ -168,6 +173,7 @@ impl Cluster {
             node,
             events: Vec::new(),
             ended: None,
+            // Placeholders, until `prepare_run` has found the replica.
             range: usize::MAX,
             store: StoreId(0),
             change: 0,
@@ -194,7 +200,7 @@ impl Cluster {
         // The other queues are not modelled, and succeed at once.
         if queue != "replicate" {
             self.add_to_trace(run, &format!("running {queue}.process"));
-            run.ended = Some(String::new());
+            run.ended = Some(NO_ERROR);
             return Ok(());
         }
 
@@ -207,10 +213,10 @@ impl Cluster {
 
         if !job.skip_should_queue {
             // Only `shouldQueue` keeps the ranges of a single-replica cluster where they are.
-            let has_work = !self.is_mpp() && self.should_queue(range, store);
+            let has_work = !self.is_single_replica() && self.should_queue(range, store);
             self.add_to_trace(run, &format!("running replicate.shouldQueue: {has_work}"));
             if !has_work {
-                run.ended = Some(String::new());
+                run.ended = Some(NO_ERROR);
             }
         }
         Ok(())
@@ -311,7 +317,7 @@ impl Cluster {
 
             let has_removed_one = range.voters.len() < voters_before;
             if !has_removed_one || !self.has_more_work(run) {
-                self.end_run(run, String::new());
+                self.end_run(run, NO_ERROR);
                 return;
             }
         }
@@ -379,6 +385,7 @@ mod tests {
         free: StoreId,
     }
 
+    /// Starts four nodes, and prepares a request for a range that has replicas on three of them.
     fn four_nodes() -> Scene {
         let world = World::started(4);
         let via = world.hosts()[0].address.clone();
@@ -403,6 +410,7 @@ mod tests {
     fn request_fails_when_another_change_finishes_first() {
         let Scene { world, via, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
+        // Another request has just begun to add a replica on the one store that has none.
         cluster.begin_change(range, free, None, None);
 
         let runs = run_to_end(&mut cluster, &via, &job);
@@ -428,6 +436,7 @@ mod tests {
         let begun = cluster.now();
         let runs = run_to_end(&mut cluster, &via, &job);
 
+        // An empty error means success.
         assert_eq!(runs[0].ended.as_deref(), Some(""), "{runs:?}");
         assert!(cluster.now().duration_since(begun).as_secs() < 2, "no scanner was waited for");
         let voters = &cluster.ranges[range].voters;
@@ -441,26 +450,28 @@ mod tests {
         let mut cluster = world.cluster();
         let holder = cluster.ranges[range].leaseholder.unwrap();
         let other = cluster.ranges[range].voters.iter().copied().find(|store| *store != holder);
+        // The leaseholder's queue moves the replica on `other` to the free store, and waits for that.
         cluster.begin_change(range, free, other, Some(holder));
-        assert!(cluster.store(holder).unwrap().busy.is_some());
+        assert!(cluster.store(holder).unwrap().awaited_change.is_some());
 
         cluster.set_lease(range, other);
         cluster.advance(Duration::from_secs(1));
 
-        assert_eq!(cluster.store(holder).unwrap().busy, None);
+        assert_eq!(cluster.store(holder).unwrap().awaited_change, None);
     }
 
     #[test]
     fn request_to_a_dead_node_reports_a_dial_error() {
         let Scene { world, via, job, .. } = four_nodes();
         let mut cluster = world.cluster();
-        let down = cluster.members[3].address.clone();
+        let down = cluster.member(NodeId(4)).unwrap().address.clone();
         cluster.kill_node(&down);
 
         let error =
             cluster.enqueue_range(&via, &Enqueue { node: Some(NodeId(4)), ..job.clone() }).unwrap_err();
         assert!(error.to_string().starts_with("initial connection heartbeat failed: "), "{error}");
 
+        // A request to all nodes succeeds as a whole, and has the error in the dead node's run.
         let runs = cluster.enqueue_range(&via, &Enqueue { node: None, ..job }).unwrap();
         let error = runs.iter().find(|run| run.node == NodeId(4)).unwrap().ended.clone().unwrap();
         assert!(error.starts_with("failed to dial into node 4 ("), "{error}");

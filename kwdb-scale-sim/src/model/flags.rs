@@ -25,15 +25,17 @@ impl Cluster {
     ///
     /// A node panics if the sender's `--max-offset` differs from its own, and the sender survives
     /// (rpc/heartbeat.go). The sender drops the connection if the cluster names differ (rpc/context.go).
-    pub(super) fn greet(&mut self, process: usize) -> bool {
+    pub(super) fn send_first_heartbeats(&mut self, process: usize) -> bool {
         let Some(sender) = self.processes.get(process) else { return false };
         let address = sender.start.address.clone();
         let sent = sender.flags.clone();
 
-        let receivers = self.processes.iter().enumerate().filter(|(_, node)| node.is_node() && !node.frozen);
+        let receivers =
+            self.processes.iter().enumerate().filter(|(_, node)| node.runs_as_node() && !node.frozen);
         let receivers: Vec<(usize, SharedFlags)> =
             receivers.map(|(number, node)| (number, node.flags.clone())).collect();
 
+        // The first node has nobody to disagree with.
         let mut is_connected = receivers.is_empty();
         for (number, own) in receivers {
             if own.max_offset != sent.max_offset && !own.max_offset.is_zero() && !sent.max_offset.is_zero() {
@@ -41,6 +43,7 @@ impl Cluster {
                     "panic: locally configured maximum clock offset ({:#}) does not match that of node {address} ({:#})",
                     own.max_offset, sent.max_offset
                 );
+                // A Go program that panics exits with code 2.
                 self.exit(number, 2, message);
                 continue;
             }

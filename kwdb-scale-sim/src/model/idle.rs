@@ -12,7 +12,7 @@ use super::cluster::{Cluster, Event};
 use super::state::Activity;
 
 /// The time from the first touch until a range has a leader.
-const ELECTION: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
+const ELECTION_TIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
 
 impl Cluster {
     /// Ends all reads and writes of a table. If the leader of one of its ranges dies, that range then elects
@@ -39,32 +39,35 @@ impl Cluster {
         }
     }
 
-    /// Touches the ranges that a query contacts. A list of lease holders gets no further than the first range
-    /// without a leader.
-    pub(crate) fn touch_for(&mut self, query: &Query) {
+    /// Applies what a query does besides answering: it wakes the leaderless ranges that it contacts, and a
+    /// count of rows crashes a node with damaged files.
+    pub(crate) fn apply_side_effects_of(&mut self, query: &Query) {
         if let Query::RowCounts { nodes, .. } = query {
-            self.crash_first_torn(nodes);
+            self.crash_first_damaged_node(nodes);
         }
 
+        // Every query but `Touch` hangs at the first such range, and so never reaches the others.
         let most = if matches!(query, Query::Touch { .. }) { usize::MAX } else { 1 };
         let leaderless = self.contacted_ranges(query).into_iter().filter(|range| range.is_leaderless());
         let ids: Vec<u64> = leaderless.take(most).map(|range| range.id).collect();
 
         for id in ids {
-            self.touch(id as usize - 1);
+            // Range ids count from 1, and indices from 0.
+            self.wake_range(id as usize - 1);
         }
     }
 
     /// Starts an election if the range is asleep.
-    pub(crate) fn touch(&mut self, range: usize) {
+    pub(crate) fn wake_range(&mut self, range: usize) {
         if let Some(touched) = self.ranges.get_mut(range)
             && touched.activity == Activity::Asleep
         {
             touched.activity = Activity::Electing;
-            self.schedule_after(ELECTION, Event::Elected { range });
+            self.schedule_after(ELECTION_TIME, Event::Elected { range });
         }
     }
 
+    /// Gives a woken range a leader again, and a new leaseholder if its old one is no longer live.
     pub(crate) fn finish_election(&mut self, range: usize) {
         if let Some(elected) = self.ranges.get_mut(range) {
             elected.activity = Activity::Idle;

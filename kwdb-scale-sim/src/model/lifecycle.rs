@@ -35,14 +35,14 @@ impl Cluster {
             phase: Phase::Booting,
             node: None,
             joined_at: 0,
-            has_beaten: false,
+            has_sent_heartbeat: false,
             refuses_since: None,
             silent_since: None,
             status: "",
             frozen: false,
             stalled: false,
             stale_gossip: None,
-            foreign: false,
+            is_separate_cluster: false,
             transaction_until: 0,
             start,
         });
@@ -73,7 +73,7 @@ impl Cluster {
         let owners: BTreeSet<NodeId> =
             start.stores.iter().filter_map(|store| self.node_on_disk(store)).collect();
         let Some(owner) = owners.first() else {
-            let founds_second_cluster = start.join.is_empty() && self.mode.is_some();
+            let founds_second_cluster = start.join.is_empty() && self.is_initialised();
             return if founds_second_cluster { Err(StartError::SecondCluster) } else { Ok(()) };
         };
 
@@ -153,13 +153,14 @@ impl Cluster {
     /// Fails with [`RpcError::AlreadyInitialised`], or if the process is down or frozen.
     pub fn init(&mut self, address: &Address) -> Result<(), RpcError> {
         let number = self.answering_process(address)?;
+        let cluster_exists = self.is_initialised();
         let Some(process) = self.processes.get_mut(number) else { return Err(RpcError::Unreachable) };
-        if process.is_node() || process.foreign {
+        if process.runs_as_node() || process.is_separate_cluster {
             return Err(RpcError::AlreadyInitialised);
         }
 
-        if self.mode.is_some() {
-            process.foreign = true;
+        if cluster_exists {
+            process.is_separate_cluster = true;
             return Ok(());
         }
         self.bootstrap(number);
@@ -169,6 +170,7 @@ impl Cluster {
     /// Sends SIGKILL. Returns `true` if a process was running there.
     pub fn kill_node(&mut self, address: &Address) -> bool {
         let Some(process) = self.running_process(address) else { return false };
+        // A shell reports SIGKILL as 128 + 9.
         self.exit(process, 137, "Killed".to_owned());
         true
     }
@@ -200,7 +202,7 @@ impl Cluster {
     }
 
     /// Freezes or thaws a process, like SIGSTOP or a hung machine. While frozen it accepts connections, but
-    /// sends no replies and no heartbeats.
+    /// sends no replies and no heartbeats. Returns `false` if no process runs at this address.
     pub fn freeze_node(&mut self, address: &Address, frozen: bool) -> bool {
         let Some(process) = self.running_process(address) else { return false };
         let now = self.now;
@@ -216,7 +218,7 @@ impl Cluster {
         successor.frozen = frozen;
         successor.silent_since = frozen.then_some(now);
         successor.joined_at = now;
-        successor.has_beaten = false;
+        successor.has_sent_heartbeat = false;
 
         let node = successor.node;
         let stores = self.stores_of(process);
@@ -325,15 +327,15 @@ impl Cluster {
 
         let can_connect =
             !self.is_isolated(&start.address) && start.security.is_trusted_by(&self.config.security);
-        if !can_connect || !self.greet(process) {
+        if !can_connect || !self.send_first_heartbeats(process) {
             self.wait_to_join(process);
             return;
         }
 
         if let Some(node) = start.stores.iter().find_map(|store| self.node_on_disk(store)) {
-            self.fall_behind(node);
+            self.schedule_catch_up(node);
             self.become_node(process, node, "restarted pre-existing node");
-        } else if self.mode.is_none() && start.join.is_empty() {
+        } else if !self.is_initialised() && start.join.is_empty() {
             self.bootstrap(process);
         } else if let Some(contact) = self.find_contact(&start)
             && self.system_available()
@@ -347,7 +349,7 @@ impl Cluster {
     /// Returns a node through which a new one can join. One of the two must have the other in its `--join`.
     fn find_contact(&self, start: &NodeStart) -> Option<NodeId> {
         let contact = self.processes.iter().find(|peer| {
-            let is_reachable = peer.is_node() && !peer.frozen && peer.stale_gossip.is_none();
+            let is_reachable = peer.runs_as_node() && !peer.frozen && !peer.is_cut_off();
             let is_listed =
                 start.join.contains(&peer.start.address) || peer.start.join.contains(&start.address);
             is_reachable && is_listed && start.security.is_trusted_by(&peer.start.security)
@@ -359,9 +361,9 @@ impl Cluster {
     fn join_as_new_node(&mut self, process: usize, start: &NodeStart, contact: NodeId) {
         let Some(cluster_mode) = self.mode.clone() else { return };
 
-        // KWDB neither writes nor compares the mode if the first node that it learns of has the new node's
-        // own address. On a real cluster that order depends on chance.
-        let hears_itself = self
+        // An earlier member may have had the same address. If KWDB learns of that one first, it neither
+        // writes nor compares the mode. On a real cluster that depends on chance; here it always does.
+        let reuses_known_address = self
             .members
             .iter()
             .any(|member| member.address == start.address && self.node_row(contact, member).is_some());
@@ -369,9 +371,9 @@ impl Cluster {
         // KWDB writes the cluster's mode to the store before comparing it, and skips the check if the file
         // already exists. That is why a second attempt on the same directory joins despite a wrong mode.
         let stored_mode = self.mode_on_disk(start);
-        let compares_modes = stored_mode.is_none() && !hears_itself;
+        let compares_modes = stored_mode.is_none() && !reuses_known_address;
         if let Some(first_store) = start.stores.first() {
-            let start_mode = if hears_itself { stored_mode } else { Some(cluster_mode.clone()) };
+            let start_mode = if reuses_known_address { stored_mode } else { Some(cluster_mode.clone()) };
             self.disks.insert(first_store.clone(), Disk { start_mode, identity: None });
         }
 
@@ -409,6 +411,7 @@ impl Cluster {
             self.create_system_ranges(store);
         }
         self.become_node(process, node, "initialized new cluster");
+        // A fresh cluster splits off its remaining system ranges a moment later.
         self.events.push(self.now + 700 * MILLISECOND, Event::SystemSplit);
     }
 
@@ -422,7 +425,7 @@ impl Cluster {
         self.members.push(Member {
             id,
             liveness: Liveness::default(),
-            before: Liveness::default(),
+            previous_liveness: Liveness::default(),
             address: joiner.start.address.clone(),
             sql_address: joiner.sql_address,
             locality,
@@ -433,7 +436,7 @@ impl Cluster {
             stores: Vec::new(),
             status: Vec::new(),
         });
-        self.counted_nodes += 1;
+        self.unmarked_nodes += 1;
 
         for key in &joiner.start.stores {
             self.add_store(key, id, &joiner.start.mode);
@@ -482,6 +485,7 @@ impl Cluster {
         let id = StoreId(self.config.first_store_id + self.stores.len() as u32);
         self.stores.push(Store::empty(id, node));
 
+        // A directory that exists keeps its start mode file, or its lack of one.
         let start_mode =
             self.disks.get(key).map_or_else(|| Some(mode.clone()), |disk| disk.start_mode.clone());
         self.disks.insert(key.to_owned(), Disk { start_mode, identity: Some((node, id)) });
@@ -522,6 +526,7 @@ impl Cluster {
         }
     }
 
+    /// Ends a process with this code and last output, unless it has already ended.
     pub(crate) fn exit(&mut self, process: usize, code: i32, message: String) {
         let now = self.now;
         let stores = self.stores_of(process);
@@ -542,7 +547,7 @@ impl Cluster {
                 store.queue = Default::default();
                 store.scan = Default::default();
                 store.purgatory.clear();
-                store.busy = None;
+                store.awaited_change = None;
                 store.gossip_pending = false;
             }
         }

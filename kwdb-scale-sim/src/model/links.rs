@@ -74,7 +74,7 @@ impl Cluster {
     /// Returns `true` if the node runs, but is cut off from the other nodes.
     pub fn is_cut_off(&self, node: NodeId) -> bool {
         let process = self.member(node).and_then(|member| self.processes.get(member.process as usize));
-        process.is_some_and(|process| process.is_running() && process.stale_gossip.is_some())
+        process.is_some_and(|process| process.is_running() && process.is_cut_off())
     }
 
     /// Returns `true` if a node at this RPC address cannot reach the cluster.
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     /// Returns `true` if the operator's packets to this RPC or SQL address are dropped.
-    pub(crate) fn is_node_hidden(&self, address: &Address) -> bool {
+    pub(crate) fn is_node_hidden_from_operator(&self, address: &Address) -> bool {
         self.network.cut.keys().any(|link| match link {
             Link::Node(node) | Link::Host(node) => {
                 node == address || self.process(node).is_some_and(|process| process.sql_address == *address)
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Returns `true` if the operator's packets to the host with this RPC address are dropped.
-    pub(crate) fn is_host_hidden(&self, address: &Address) -> bool {
+    pub(crate) fn is_host_hidden_from_operator(&self, address: &Address) -> bool {
         self.network.cut.contains_key(&Link::Host(address.clone()))
     }
 
@@ -156,6 +156,7 @@ impl Cluster {
             Query::Liveness => Ok(Rows::Liveness(gossip.liveness.clone())),
             Query::Nodes => {
                 let mut nodes = gossip.nodes.clone();
+                // Once its gossip has expired, the node sees only its own side of the cut as live.
                 if self.now >= gossip.since + nanos(self.config.timings.client_gossip_ttl) {
                     for node in &mut nodes {
                         node.is_live = Some(node.node_id == own || self.is_on_side_of(process, node.node_id));
@@ -170,7 +171,7 @@ impl Cluster {
     /// Returns `true` if a call cannot get from the operator to this gateway, or from there to other nodes.
     fn is_call_blocked(&self, via: &Address) -> bool {
         let process = self.running_process(via).and_then(|process| self.processes.get(process));
-        self.is_node_hidden(via) || process.is_some_and(|process| process.stale_gossip.is_some())
+        self.is_node_hidden_from_operator(via) || process.is_some_and(|process| process.is_cut_off())
     }
 
     /// Returns the smaller side of each split.
@@ -190,10 +191,12 @@ impl Cluster {
         self.splits().any(|side| side.contains(&process.start.address) && side.contains(&member.address))
     }
 
+    /// Returns the nodes that can no longer renew their liveness once this link is cut.
     fn nodes_cut_off_by(&self, link: &Link) -> Vec<Address> {
         match link {
             Link::Peers(address) => vec![address.clone()],
             Link::Split(side) => side.clone(),
+            // These are the operator's links, which the nodes do not use.
             Link::Node(_) | Link::Host(_) => Vec::new(),
             // A heartbeat needs both directions, because its answer has to return.
             Link::OneWay { from, to } => match self.holder_of_liveness_range() {
@@ -225,9 +228,10 @@ impl Cluster {
         self.orphan_idle_ranges(&stores);
     }
 
+    /// Lets a process that was cut off gossip again, and catch up on the writes that it has missed.
     fn reconnect(&mut self, process: usize) {
         let Some(node) = self.node_run_by(process) else { return };
-        self.fall_behind(node);
+        self.schedule_catch_up(node);
 
         if let Some(process) = self.processes.get_mut(process) {
             process.stale_gossip = None;

@@ -114,6 +114,7 @@ impl Cluster {
             .and_then(super::settings::parse_duration)
             .unwrap_or_default();
 
+        // Wait for the transaction up to its deadline, but at least for `drain_wait`.
         let until = process.transaction_until.min(query_deadline).max(self.now + nanos(drain_wait));
         (until > self.now).then(|| self.timestamp(until))
     }
@@ -130,6 +131,7 @@ impl Cluster {
             node.and_then(|node| self.member(node)).is_some_and(|member| member.liveness.draining);
 
         let moved_leases = self.begin_drain(process);
+        // Setting the draining flag counts as one piece of work.
         Ok(if was_drained { 0 } else { 1 + moved_leases })
     }
 
@@ -182,7 +184,7 @@ impl Cluster {
         if !self.is_working_node(process) {
             return Err(RpcError::WaitingForInit);
         }
-        let is_cut_off = self.processes.get(process).is_some_and(|process| process.stale_gossip.is_some());
+        let is_cut_off = self.processes.get(process).is_some_and(|process| process.is_cut_off());
         if is_cut_off || !self.system_available() {
             return Err(RpcError::Hang);
         }
@@ -197,7 +199,7 @@ impl Cluster {
         change: MarkChange,
     ) -> Result<Vec<DecommissionStatus>, RpcError> {
         let process = self.serving_process(via)?;
-        if self.is_mpp() {
+        if self.is_single_replica() {
             return Err(RpcError::SingleReplica);
         }
         if self.bars_marks() {
@@ -223,7 +225,7 @@ impl Cluster {
                 break;
             };
             if member.liveness.decommissioning != mark {
-                member.before = member.liveness.clone();
+                member.previous_liveness = member.liveness.clone();
                 member.liveness.decommissioning = mark;
                 member.liveness.updated_at = now;
                 has_changed = true;
@@ -232,10 +234,10 @@ impl Cluster {
 
         // The replicas that a range needs depend on the number of unmarked nodes.
         if has_changed {
-            self.counted_nodes =
+            self.unmarked_nodes =
                 self.members.iter().filter(|member| !member.liveness.decommissioning).count();
             self.update_all_gauges();
-            self.events.push(now + MILLISECOND, Event::Purgatory);
+            self.events.push(now + MILLISECOND, Event::RetryPurgatories);
         }
         result
     }
@@ -280,11 +282,12 @@ impl Cluster {
         self.start_refusing_clients(process);
         let Some(draining) = self.processes.get_mut(process) else { return 0 };
         let Some(node) = draining.node else { return 0 };
+        // Open transactions are cut off.
         draining.transaction_until = 0;
 
         let Some(member) = self.member_mut(node) else { return 0 };
         if !member.liveness.draining {
-            member.before = member.liveness.clone();
+            member.previous_liveness = member.liveness.clone();
             member.liveness.draining = true;
             member.liveness.updated_at = now;
         }

@@ -26,6 +26,7 @@ pub(crate) enum StoreStatus {
 impl Cluster {
     /// Returns the status of `store` as the process of `viewer` sees it.
     pub(crate) fn status_seen_by(&self, viewer: StoreId, store: StoreId) -> StoreStatus {
+        // First judge by gossip. The viewer counts a store's silence at most from its own start.
         let viewer_started = self.owner_of(viewer).map_or(0, |member| member.started_at);
         let last_gossip = self.store(store).and_then(|store| store.last_gossip);
         let last_heard = last_gossip.filter(|at| self.has_heard(viewer_started, *at));
@@ -39,6 +40,7 @@ impl Cluster {
             return StoreStatus::Unknown;
         }
 
+        // Then judge by the liveness record of the store's node.
         let Some(member) = self.owner_of(store) else { return StoreStatus::Unknown };
         let liveness = &member.liveness;
         if liveness.expiration.saturating_add(dead_after) < self.now {
@@ -53,6 +55,7 @@ impl Cluster {
     }
 
     /// Returns `true` if a process that started at `started` has received what a store gossiped at `sent`.
+    /// One that started later has, if the message had not expired and other nodes still carried it.
     fn has_heard(&self, started: Nanos, sent: Nanos) -> bool {
         let ttl = nanos(self.config.timings.store_gossip_ttl);
         started <= sent || (started < sent.saturating_add(ttl) && self.gossip_lived_on(sent))

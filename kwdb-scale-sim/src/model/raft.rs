@@ -16,11 +16,11 @@ use super::time::{Nanos, nanos};
 use super::types::RpcError;
 
 /// The time between two entries of a log.
-const ENTRY: Duration = Duration::from_millis(10);
+const ENTRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The time for which a leader keeps its log for a silent follower (`MaxQuotaReplicaLivenessDuration`).
 const LOG_KEPT: Duration = Duration::from_secs(10);
 /// The time that a restarted node takes to replay logs.
-const REPLAY: Duration = Duration::from_secs(1);
+const REPLAY_TIME: Duration = Duration::from_secs(1);
 
 /// How a replica gets the writes that it has missed.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -53,6 +53,7 @@ impl Cluster {
 
         let stores = self.stores_of(process);
         let mut replicas = Vec::new();
+        // Range ids count from 1, and indices from 0.
         for range in ranges.iter().filter_map(|id| self.ranges.get((id.0 as usize).checked_sub(1)?)) {
             if range.voters.iter().any(|store| stores.contains(store)) {
                 let leads = self.leader(range).is_some_and(|store| stores.contains(&store));
@@ -63,7 +64,7 @@ impl Cluster {
     }
 
     /// Schedules the catching up of a node that is about to run again.
-    pub(crate) fn fall_behind(&mut self, node: NodeId) {
+    pub(crate) fn schedule_catch_up(&mut self, node: NodeId) {
         let Some(member) = self.member(node) else { return };
         let stopped_at = self.processes.get(member.process as usize).and_then(|process| process.silent_since);
         let needs_snapshots = stopped_at.is_some_and(|at| self.now.saturating_sub(at) > nanos(LOG_KEPT));
@@ -83,9 +84,10 @@ impl Cluster {
         let ranges = replicas.filter_map(|index| self.ranges.get(*index));
 
         let mut times = BTreeMap::new();
-        let mut at = self.now + nanos(REPLAY);
+        let mut at = self.now + nanos(REPLAY_TIME);
         // A range that is idle or has no quorum was not written.
         for range in ranges.filter(|range| range.activity == Activity::Busy && self.has_quorum(range)) {
+            // A replica that still lags from an earlier outage needs a snapshot in any case.
             if method == CatchUp::FromSnapshot || self.lags(range, store) {
                 at += self.snapshot_time(range);
             }
@@ -117,12 +119,14 @@ impl Cluster {
 
     /// Returns each voter's position in the log. A healthy follower is one entry behind, any other at zero.
     fn progress(&self, range: &Range) -> RaftProgress {
-        let commit = self.now / nanos(ENTRY);
+        // The log grows at a steady rate, so the clock gives its length.
+        let commit = self.now / nanos(ENTRY_INTERVAL);
 
         let mut matched: BTreeMap<StoreId, u64> = range.voters.iter().map(|store| (*store, 0)).collect();
         matched.extend(self.current_voters(range).map(|store| (store, commit.saturating_sub(1))));
         matched.extend(self.leader(range).map(|store| (store, commit)));
 
-        RaftProgress::new(RangeId(range.id), 1, commit, matched)
+        let term = 1;
+        RaftProgress::new(RangeId(range.id), term, commit, matched)
     }
 }

@@ -51,12 +51,12 @@ impl Cluster {
     }
 
     /// Records the range if it has just dropped a live replica, and now has too few live ones.
-    pub(crate) fn note_if_weakened(&mut self, index: usize, dropped: StoreId) {
-        let Some(range) = self.ranges.get(index) else { return };
+    pub(crate) fn note_if_weakened(&mut self, range_index: usize, dropped: StoreId) {
+        let Some(range) = self.ranges.get(range_index) else { return };
         let (live, down): (Vec<StoreId>, Vec<StoreId>) =
             range.voters.iter().partition(|store| self.store_up(**store));
 
-        if self.store_up(dropped) && live.len() < self.replicas_needed_by(index) as usize {
+        if self.store_up(dropped) && live.len() < self.replicas_needed_by(range_index) as usize {
             let kept = down.into_iter().filter_map(|store| self.node_of(store)).collect();
             self.weakened.insert(RangeId(range.id), kept);
         }
@@ -71,7 +71,7 @@ impl Cluster {
     pub fn empty_since(&self, node: NodeId) -> Option<Timestamp> {
         let stores = &self.member(node)?.stores;
         let last =
-            stores.iter().filter_map(|store| self.store(*store)).map(|store| store.gave_up_at).max()?;
+            stores.iter().filter_map(|store| self.store(*store)).map(|store| store.last_removal_at).max()?;
         (self.replicas_on(stores) == 0).then(|| self.timestamp(last))
     }
 
@@ -91,11 +91,12 @@ impl Cluster {
 
     pub(crate) fn replicas_needed_by(&self, range: usize) -> u32 {
         let configured = self.policy_of(range).map_or(3, |policy| policy.num_replicas);
-        Self::needed_replicas(configured, self.counted_nodes)
+        Self::needed_replicas(configured, self.unmarked_nodes)
     }
 
-    pub(crate) fn set_lease(&mut self, index: usize, to: Option<StoreId>) {
-        let Some(range) = self.ranges.get_mut(index) else { return };
+    /// Moves a range's lease to a store, or to none. The old holder drops the range from its queues.
+    pub(crate) fn set_lease(&mut self, range_index: usize, to: Option<StoreId>) {
+        let Some(range) = self.ranges.get_mut(range_index) else { return };
         range.lease_lapsed = false;
         let from = std::mem::replace(&mut range.leaseholder, to);
         if from == to {
@@ -104,13 +105,13 @@ impl Cluster {
 
         if let Some(store) = from.and_then(|id| self.store_mut(id)) {
             store.leases = store.leases.saturating_sub(1);
-            store.queue.remove(index);
-            store.purgatory.remove(&index);
+            store.queue.remove(range_index);
+            store.purgatory.remove(&range_index);
         }
         if let Some(store) = to.and_then(|id| self.store_mut(id)) {
             store.leases += 1;
         }
-        self.update_gauges(index);
+        self.update_gauges(range_index);
     }
 
     /// Picks a store for a lease: the voter with the fewest leases among those that are up, live, and neither
@@ -141,8 +142,8 @@ impl Cluster {
 
     /// Replaces a leaseholder that is no longer live with `to`, or else with any voter that can take the
     /// lease.
-    pub(crate) fn take_over_lease(&mut self, index: usize, to: Option<StoreId>) {
-        let Some(range) = self.ranges.get(index) else { return };
+    pub(crate) fn take_over_lease(&mut self, range_index: usize, to: Option<StoreId>) {
+        let Some(range) = self.ranges.get(range_index) else { return };
         let has_live_holder = range.leaseholder.is_some_and(|holder| self.store_live(holder));
         if has_live_holder || !self.has_quorum(range) || range.is_leaderless() {
             return;
@@ -152,7 +153,7 @@ impl Cluster {
             range.voters.iter().copied().filter(|store| self.store_up(*store) && self.store_live(*store));
         let new_holder = to.or_else(|| live_voters.min_by_key(|store| (self.leases_on(*store), *store)));
         if new_holder.is_some() {
-            self.set_lease(index, new_holder);
+            self.set_lease(range_index, new_holder);
         }
     }
 
@@ -160,7 +161,7 @@ impl Cluster {
     /// `remove` is dropped. Until then, the replicate queue of the store `queue` is blocked.
     pub(crate) fn begin_change(
         &mut self,
-        index: usize,
+        range_index: usize,
         add: StoreId,
         remove: Option<StoreId>,
         queue: Option<StoreId>,
@@ -168,25 +169,25 @@ impl Cluster {
         self.next_change += 1;
         let number = self.next_change;
         let began = self.now;
-        let arrives = self.schedule_snapshot(index, add);
+        let arrives = self.schedule_snapshot(range_index, add);
 
-        let Some(range) = self.ranges.get_mut(index) else { return };
+        let Some(range) = self.ranges.get_mut(range_index) else { return };
         range.learners.push(add);
         range.copy_rows_to(add);
         range.change = Some(Change { number, add, remove, queue, began, arrives });
         let bytes = range.bytes;
 
         if let Some(store) = queue.and_then(|store| self.store_mut(store)) {
-            store.busy = Some(number);
+            store.awaited_change = Some(number);
         }
         if let Some(store) = self.store_mut(add) {
-            store.replicas.insert(index);
+            store.replicas.insert(range_index);
             store.bytes += bytes;
         }
         self.schedule_gossip(add);
 
         let finishes_at = arrives + self.rng.between(self.config.timings.change);
-        self.events.push(finishes_at, Event::Finish { range: index, number });
+        self.events.push(finishes_at, Event::Finish { range: range_index, number });
     }
 
     /// Leaves a learner on `store` in up to `count` ranges, as copies do whose rollback has failed. Each
@@ -197,9 +198,9 @@ impl Cluster {
             ranges.filter(|(_, range)| range.learners.is_empty() && !range.voters.contains(&store));
 
         let mut left = BTreeMap::new();
-        for (index, range) in elsewhere.take(count) {
+        for (range_index, range) in elsewhere.take(count) {
             range.learners.push(store);
-            left.insert(index, RangeId(range.id));
+            left.insert(range_index, RangeId(range.id));
         }
         if let Some(store) = self.store_mut(store) {
             store.replicas.extend(left.keys());
@@ -221,11 +222,11 @@ impl Cluster {
 
     /// Returns the time that it takes to send the data of a range.
     pub(crate) fn snapshot_time(&self, range: &Range) -> Nanos {
-        // Time-series snapshots ignore the settings.
+        // The rate setting scales the configured speed. Time-series snapshots ignore it.
         let factor = if range.kind == RangeKind::TimeSeries {
             1.0
         } else {
-            self.read_settings.snapshot_rate as f64 / self.default_snapshot_rate()
+            self.parsed_settings.snapshot_rate as f64 / self.default_snapshot_rate()
         };
         let rate = (self.config.timings.snapshot_bytes_per_second as f64 * factor).max(1.0);
         nanos(Duration::from_secs_f64(self.sent_bytes(range) as f64 / rate))
@@ -243,49 +244,51 @@ impl Cluster {
     }
 
     /// Ends the change with this number, unless it was aborted. If its copy has failed, it is rolled back.
-    pub(crate) fn finish_change(&mut self, index: usize, number: u64) {
-        let Some(range) = self.ranges.get_mut(index) else { return };
+    pub(crate) fn finish_change(&mut self, range_index: usize, number: u64) {
+        let Some(range) = self.ranges.get_mut(range_index) else { return };
         let Some(change) = range.change.take_if(|change| change.number == number) else { return };
 
-        let Some(range) = self.ranges.get(index) else { return };
+        let Some(range) = self.ranges.get(range_index) else { return };
         let can_commit =
             range.leaseholder.is_some_and(|holder| self.store_up(holder)) && self.has_quorum(range);
         let is_refused = self.refuses_copy(change.add, range);
+        // A rollback needs a leaseholder and a quorum too. Without them, the learner stays.
         if can_commit && self.store_up(change.add) && !is_refused {
-            self.commit_change(index, &change);
+            self.commit_change(range_index, &change);
         } else if can_commit {
-            self.drop_learner(index, change.add);
+            self.drop_learner(range_index, change.add);
         }
-        self.update_gauges(index);
+        self.update_gauges(range_index);
         self.free_queue(&change);
 
         if is_refused {
             self.throttle(change.add);
             // The queue would try other stores immediately. With none left, it gives up until the scanner
             // returns.
-            if self.best_targets(index, change.remove).is_empty() {
+            if self.best_targets(range_index, change.remove).is_empty() {
                 return;
             }
         }
 
         // Queue the range again immediately, so that a second missing replica need not wait for the scanner.
-        if let Some(holder) = self.leaseholder_of(index) {
-            self.enqueue(index, holder, ROUTINE_PRIORITY);
+        if let Some(holder) = self.leaseholder_of(range_index) {
+            self.enqueue(range_index, holder, ROUTINE_PRIORITY);
         }
     }
 
     /// Makes the learner of a change a voter, and removes the voter that it replaces.
-    fn commit_change(&mut self, index: usize, change: &Change) {
-        let Some(range) = self.ranges.get_mut(index) else { return };
+    fn commit_change(&mut self, range_index: usize, change: &Change) {
+        let Some(range) = self.ranges.get_mut(range_index) else { return };
         range.learners.retain(|learner| *learner != change.add);
         range.voters.push(change.add);
         self.replicas_added += 1;
 
         if let Some(replaced) = change.remove {
-            self.remove_voter(index, replaced);
+            self.remove_voter(range_index, replaced);
         }
     }
 
+    /// Keeps a store from being chosen for new replicas for a while.
     fn throttle(&mut self, store: StoreId) {
         let until = self.now + nanos(THROTTLED_FOR);
         if let Some(store) = self.store_mut(store) {
@@ -297,80 +300,83 @@ impl Cluster {
     fn free_queue(&mut self, change: &Change) {
         let Some(id) = change.queue else { return };
         let Some(store) = self.store_mut(id) else { return };
-        if store.busy != Some(change.number) {
+        if store.awaited_change != Some(change.number) {
             return;
         }
 
-        store.busy = None;
+        store.awaited_change = None;
         if let Some(process) = self.process_number(id) {
-            self.events.push(self.now + MILLISECOND, Event::Work { process, store: id });
+            self.events.push(self.now + MILLISECOND, Event::RunQueue { process, store: id });
         }
     }
 
     /// Aborts a range's change: removes its learner and discards the data copied so far. The change fails for
     /// its initiator.
-    pub(crate) fn abort_change(&mut self, index: usize) {
-        let Some(change) = self.ranges.get_mut(index).and_then(|range| range.change.take()) else { return };
-        self.bytes_abandoned += self.ranges.get(index).map_or(0, |range| range.bytes);
-        self.drop_learner(index, change.add);
+    pub(crate) fn abort_change(&mut self, range_index: usize) {
+        let Some(change) = self.ranges.get_mut(range_index).and_then(|range| range.change.take()) else {
+            return;
+        };
+        self.bytes_abandoned += self.ranges.get(range_index).map_or(0, |range| range.bytes);
+        self.drop_learner(range_index, change.add);
         self.free_queue(&change);
 
         // A queue retries its aborted change.
         if let Some(store) = change.queue {
-            self.enqueue(index, store, ROUTINE_PRIORITY);
+            self.enqueue(range_index, store, ROUTINE_PRIORITY);
         }
     }
 
     /// Removes the learner of a change as a queue does, which `system.rangelog` records.
-    pub(crate) fn abandon_learner(&mut self, index: usize) {
-        if let Some(range) = self.ranges.get(index) {
+    pub(crate) fn abandon_learner(&mut self, range_index: usize) {
+        if let Some(range) = self.ranges.get(range_index) {
             self.abandoned.insert(range.id, self.now);
         }
-        self.abort_change(index);
+        self.abort_change(range_index);
     }
 
-    pub(crate) fn drop_learner(&mut self, index: usize, store: StoreId) {
-        if let Some(range) = self.ranges.get_mut(index) {
+    pub(crate) fn drop_learner(&mut self, range_index: usize, store: StoreId) {
+        if let Some(range) = self.ranges.get_mut(range_index) {
             range.learners.retain(|learner| *learner != store);
         }
-        self.forget_replica(index, store);
+        self.forget_replica(range_index, store);
     }
 
-    pub(crate) fn remove_voter(&mut self, index: usize, store: StoreId) {
-        if self.leaseholder_of(index) == Some(store) {
-            let voters = self.ranges.get(index).map(|range| range.voters.clone()).unwrap_or_default();
+    /// Removes a range's voter from a store. If that has the lease, another voter gets it first.
+    pub(crate) fn remove_voter(&mut self, range_index: usize, store: StoreId) {
+        if self.leaseholder_of(range_index) == Some(store) {
+            let voters = self.ranges.get(range_index).map(|range| range.voters.clone()).unwrap_or_default();
             let new_holder = self
-                .lease_target(index, store)
+                .lease_target(range_index, store)
                 .or_else(|| voters.into_iter().find(|voter| *voter != store && self.store_up(*voter)));
-            self.set_lease(index, new_holder);
+            self.set_lease(range_index, new_holder);
         }
 
-        if let Some(range) = self.ranges.get_mut(index) {
+        if let Some(range) = self.ranges.get_mut(range_index) {
             range.voters.retain(|voter| *voter != store);
         }
-        self.forget_replica(index, store);
-        self.update_gauges(index);
+        self.forget_replica(range_index, store);
+        self.update_gauges(range_index);
     }
 
     /// Takes a replica that its range has dropped out of the store's counts and queues.
-    fn forget_replica(&mut self, index: usize, id: StoreId) {
-        if let Some(range) = self.ranges.get_mut(index) {
-            range.short.remove(&id);
+    fn forget_replica(&mut self, range_index: usize, id: StoreId) {
+        if let Some(range) = self.ranges.get_mut(range_index) {
+            range.lacking_rows.remove(&id);
         }
 
-        let bytes = self.ranges.get(index).map_or(0, |range| range.bytes);
-        let old_files = self.ranges.get(index).and_then(|range| self.files_left_by(range));
+        let bytes = self.ranges.get(range_index).map_or(0, |range| range.bytes);
+        let old_files = self.ranges.get(range_index).and_then(|range| self.files_left_by(range));
         let is_up = self.store_up(id);
         let now = self.now;
 
         if let Some(store) = self.store_mut(id)
-            && store.replicas.remove(&index)
+            && store.replicas.remove(&range_index)
         {
-            store.gave_up_at = now;
+            store.last_removal_at = now;
             store.bytes = store.bytes.saturating_sub(bytes);
             store.old_files.extend(old_files);
-            store.queue.remove(index);
-            store.purgatory.remove(&index);
+            store.queue.remove(range_index);
+            store.purgatory.remove(&range_index);
 
             // The old replica's data is deleted later, and until then it counts in the node's own metrics.
             if is_up {
@@ -399,9 +405,9 @@ impl Cluster {
     }
 
     /// Recomputes a range's contribution to the gauges.
-    pub(crate) fn update_gauges(&mut self, index: usize) {
-        let new = self.gauge_entry(index);
-        let Some(range) = self.ranges.get_mut(index) else { return };
+    pub(crate) fn update_gauges(&mut self, range_index: usize) {
+        let new = self.gauge_entry(range_index);
+        let Some(range) = self.ranges.get_mut(range_index) else { return };
         let old = std::mem::replace(&mut range.gauge, new);
         if old == new {
             return;
@@ -423,14 +429,14 @@ impl Cluster {
     }
 
     /// Returns what a range adds to the gauges now. It counts on one store that has a live replica.
-    fn gauge_entry(&self, index: usize) -> Option<GaugeEntry> {
-        let range = self.ranges.get(index)?;
+    fn gauge_entry(&self, range_index: usize) -> Option<GaugeEntry> {
+        let range = self.ranges.get(range_index)?;
         let live_voters = range.voters.iter().filter(|store| self.store_live(**store)).count();
         let mut holder_then_voters = range.leaseholder.iter().chain(&range.voters).copied();
 
         Some(GaugeEntry {
             store: holder_then_voters.find(|store| self.store_live(*store))?,
-            is_under_replicated: live_voters < self.replicas_needed_by(index) as usize,
+            is_under_replicated: live_voters < self.replicas_needed_by(range_index) as usize,
             is_unavailable: live_voters * 2 <= range.voters.len(),
         })
     }
@@ -449,9 +455,19 @@ mod tests {
 
     #[test]
     fn computes_needed_replicas_like_the_allocator() {
-        let need = Cluster::needed_replicas;
-        assert_eq!((need(3, 5), need(3, 3), need(3, 2), need(3, 1)), (3, 3, 3, 3));
-        assert_eq!((need(5, 6), need(5, 5), need(5, 4), need(5, 3)), (5, 5, 3, 3));
-        assert_eq!((need(7, 6), need(1, 1), need(1, 0)), (5, 1, 1));
+        // With enough nodes, a range needs what its zone configures.
+        for (configured, nodes) in [(3, 5), (3, 3), (5, 6), (5, 5), (1, 1)] {
+            assert_eq!(Cluster::needed_replicas(configured, nodes), configured, "{nodes} nodes");
+        }
+
+        // With fewer, it needs the largest odd number that fits.
+        for (configured, nodes, needed) in [(5, 4, 3), (5, 3, 3), (7, 6, 5)] {
+            assert_eq!(Cluster::needed_replicas(configured, nodes), needed, "{nodes} nodes");
+        }
+
+        // Three replicas or fewer are never reduced.
+        for (configured, nodes) in [(3, 2), (3, 1), (1, 0)] {
+            assert_eq!(Cluster::needed_replicas(configured, nodes), configured, "{nodes} nodes");
+        }
     }
 }

@@ -22,7 +22,7 @@ impl Cluster {
     pub fn lose_rows(&mut self, node: NodeId) {
         let stores = self.member(node).map(|member| member.stores.clone()).unwrap_or_default();
         for range in self.ranges.iter_mut().filter(|range| range.kind == RangeKind::TimeSeries) {
-            range.short.extend(range.voters.iter().filter(|store| stores.contains(store)));
+            range.lacking_rows.extend(range.voters.iter().filter(|store| stores.contains(store)));
         }
     }
 
@@ -36,7 +36,7 @@ impl Cluster {
     /// Kills the first of `nodes` that has damaged files.
     ///
     /// A statement counts on one node after another, and ends at the first error.
-    pub(super) fn crash_first_torn(&mut self, nodes: &[NodeId]) {
+    pub(super) fn crash_first_damaged_node(&mut self, nodes: &[NodeId]) {
         let is_torn =
             |node: &&NodeId| self.stores.iter().any(|store| store.node == **node && store.has_torn_files);
         if let Some(member) = nodes.iter().find(is_torn).and_then(|node| self.member(*node)) {
@@ -48,7 +48,7 @@ impl Cluster {
     pub fn short_replicas(&self) -> Vec<(RangeId, NodeId)> {
         let mut replicas = Vec::new();
         for range in &self.ranges {
-            for store in range.voters.iter().filter(|store| range.short.contains(store)) {
+            for store in range.voters.iter().filter(|store| range.lacking_rows.contains(store)) {
                 replicas.extend(self.node_of(*store).map(|node| (RangeId(range.id), node)));
             }
         }
@@ -66,17 +66,18 @@ impl Cluster {
         nodes.iter().map(|node| Ok(RowCountRow::new(*node, self.count_rows(range, *node)?))).collect()
     }
 
+    /// Returns the number of rows in a node's replica. Fails if it has none, or if the node does not answer.
     fn count_rows(&self, range: &Range, node: NodeId) -> Result<u64, QueryError> {
         let mut replicas = range.replicas();
         let store = replicas.find(|store| self.node_of(*store) == Some(node)).ok_or(QueryError::NoReplica)?;
 
         let process = self.member(node).and_then(|member| self.processes.get(member.process as usize));
         let process = process.filter(|process| process.is_running()).ok_or(QueryError::NoReplica)?;
-        if process.hangs() || process.stale_gossip.is_some() {
+        if process.hangs() || process.is_cut_off() {
             return Err(QueryError::Hang);
         }
 
-        if range.short.contains(&store) || range.learners.contains(&store) {
+        if range.lacking_rows.contains(&store) || range.learners.contains(&store) {
             return Ok(0);
         }
         Ok(if self.lags(range, store) { ROWS_WHILE_BEHIND } else { ALL_ROWS })
@@ -84,10 +85,11 @@ impl Cluster {
 }
 
 impl Range {
-    /// Gives a new replica the rows of the lease holder, which sends the copy (replica_command.go).
+    /// Makes a new replica on `store` lack its rows if the leaseholder does, which sends the copy
+    /// (replica_command.go).
     pub(super) fn copy_rows_to(&mut self, store: StoreId) {
-        if self.leaseholder.is_some_and(|holder| self.short.contains(&holder)) {
-            self.short.insert(store);
+        if self.leaseholder.is_some_and(|holder| self.lacking_rows.contains(&holder)) {
+            self.lacking_rows.insert(store);
         }
     }
 }

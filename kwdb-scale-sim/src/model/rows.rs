@@ -24,12 +24,14 @@ impl Cluster {
     /// # Errors
     /// See [`QueryError`].
     pub fn rows(&self, gateway: &Address, query: &Query) -> Result<Answer, QueryError> {
+        // A node that is cut off answers from its old gossip.
         if let Some(rows) = self.stale_rows(gateway, query) {
             return Ok(Answer { gateway: gateway.clone(), server_time: self.now(), rows: rows? });
         }
 
         let gateway_node = self.gateway(gateway)?;
         let contacted = self.contacted_ranges(query);
+        // Only `Touch` does not wait for a range that has no leader.
         if !matches!(query, Query::Touch { .. }) && contacted.iter().any(|range| range.is_leaderless()) {
             return Err(QueryError::Hang);
         }
@@ -80,9 +82,7 @@ impl Cluster {
         match (&process.phase, process.node) {
             _ if process.hangs() => Err(QueryError::Hang),
             (Phase::Draining, _) => Err(QueryError::NotAccepting),
-            (Phase::Serving, Some(node)) if self.system_available() && process.stale_gossip.is_none() => {
-                Ok(node)
-            }
+            (Phase::Serving, Some(node)) if self.system_available() && !process.is_cut_off() => Ok(node),
             _ => Err(QueryError::Hang),
         }
     }
@@ -104,7 +104,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the ranges that [`Query::Moves`] lists.
+    /// Returns up to `limit` ranges for [`Query::Moves`]: those that are being copied, are `named`, or have a
+    /// voter on one of `stores`.
     fn select_moves(&self, stores: &[StoreId], named: &[RangeId], limit: u32) -> Vec<&Range> {
         let is_named = |range: &Range| named.contains(&RangeId(range.id));
         let listed = self.ranges.iter().filter(|range| {
@@ -211,8 +212,8 @@ impl Cluster {
         Rows::Settings(rows.collect())
     }
 
-    /// Exports and vacuums run on the gateway. Other nodes run no statement, and have a row only if they do
-    /// not answer.
+    /// Lists the running statements by node. Exports and vacuums run on the gateway. Another node has a row
+    /// only if it is down, and that row says "unknown".
     fn statement_rows(&self, gateway: NodeId) -> Vec<StatementsRow> {
         let runs_export = self.jobs.iter().any(|job| {
             job.job_type == "EXPORT"
@@ -240,8 +241,11 @@ impl Cluster {
     /// Returns a member's liveness as a gateway sees it, or `None` until its first heartbeat has arrived.
     fn liveness_row(&self, gateway: NodeId, member: &Member) -> Option<LivenessRow> {
         let lag = self.gossip_lag(gateway, member.id, LIVENESS_SALT, self.config.timings.liveness_lag);
-        let seen =
-            if self.now < member.liveness.updated_at + lag { &member.before } else { &member.liveness };
+        let seen = if self.now < member.liveness.updated_at + lag {
+            &member.previous_liveness
+        } else {
+            &member.liveness
+        };
         if seen.epoch <= 0 {
             return None;
         }
@@ -258,7 +262,7 @@ impl Cluster {
     }
 
     /// Returns how long news of `node` takes to reach `gateway`. The same arguments always give the same lag,
-    /// so that queries do not change the course of a run.
+    /// so that queries do not change the course of a run. `salt` gives each kind of news its own lag.
     fn gossip_lag(
         &self,
         gateway: NodeId,
@@ -271,7 +275,7 @@ impl Cluster {
         spread(random, shortest, longest)
     }
 
-    /// KWDB's TIMESTAMP columns hold microseconds.
+    /// Converts a time of the model, rounded down to the microseconds that KWDB's TIMESTAMP columns hold.
     fn timestamp_in_micros(&self, at: Nanos) -> jiff::Timestamp {
         self.timestamp(at - at % 1000)
     }
@@ -321,6 +325,7 @@ impl Cluster {
             return false;
         }
 
+        // A silent node is forgotten when its descriptor expires, or when no node is left that knew it.
         let Some(silent_since) = process.silent_since else { return true };
         self.now <= silent_since + nanos(timings.descriptor_ttl) && self.gossip_lived_on(silent_since)
     }
@@ -328,6 +333,7 @@ impl Cluster {
     /// Returns the `is_live` that other nodes show for a node.
     fn is_live_in_gossip(&self, node: NodeId, process: &Process) -> bool {
         let Some(silent_since) = process.silent_since else {
+            // A node that gossips is live, unless a test has called `miss_in_gossip`.
             return self.network.missed_until.get(&node).is_none_or(|until| self.now >= *until);
         };
 
@@ -362,6 +368,7 @@ impl Cluster {
             .max_by_key(|process| process.silent_since.unwrap_or(Nanos::MAX))
     }
 
+    /// Returns the rows of `kv_store_status` as each node last wrote them, even if it is down now.
     fn store_rows(&self) -> Vec<StoreRow> {
         let mut rows: Vec<StoreRow> =
             self.members.iter().flat_map(|member| member.status.iter().cloned()).collect();

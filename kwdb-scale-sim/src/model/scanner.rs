@@ -47,7 +47,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the scanner's pause before the next replica.
+    /// Returns the scanner's pause before the next replica. It spreads the rest of the cycle evenly over the
+    /// remaining replicas, within limits.
     fn scanner_pause(&self, scan: &Scan) -> Nanos {
         let timings = &self.config.timings;
         let elapsed = self.now.saturating_sub(scan.began);
@@ -60,7 +61,7 @@ impl Cluster {
     /// Lets a store take a vacant lease, and queues the range if the store has its lease and work for it.
     fn visit(&mut self, range: usize, store: StoreId) {
         self.take_lease_if_expired(range, store);
-        if self.is_mpp() {
+        if self.is_single_replica() {
             return;
         }
 
@@ -76,6 +77,7 @@ impl Cluster {
     /// vacant until a queue needs them.
     pub(crate) fn lapse_leases(&mut self, node: NodeId) {
         let stores = self.member(node).map(|member| member.stores.clone()).unwrap_or_default();
+        // These are the ranges of user tables.
         for range in self.ranges.iter_mut().filter(|range| range.table.is_some() && range.zone == "default") {
             range.lease_lapsed |= range.leaseholder.is_some_and(|holder| stores.contains(&holder));
         }
@@ -84,8 +86,8 @@ impl Cluster {
     /// Gives `store` a lapsed lease if one of its queues needs it. The replicate queue does when it has work,
     /// and the merge queue does for every small range except the last of its table. So after a restart, the
     /// first scanner to reach any replica of a range processes it.
-    fn claim_lapsed_lease(&mut self, index: usize, store: StoreId) {
-        let Some(range) = self.ranges.get(index) else { return };
+    fn claim_lapsed_lease(&mut self, range_index: usize, store: StoreId) {
+        let Some(range) = self.ranges.get(range_index) else { return };
         if !range.lease_lapsed || !range.voters.contains(&store) || !self.has_quorum(range) {
             return;
         }
@@ -93,10 +95,10 @@ impl Cluster {
         let may_merge = range.bytes < MERGED_BELOW
             && self
                 .ranges
-                .get(index + 1)
+                .get(range_index + 1)
                 .is_some_and(|next| next.table == range.table && next.partition == range.partition);
-        if may_merge || self.should_queue(index, store) {
-            self.set_lease(index, Some(store));
+        if may_merge || self.should_queue(range_index, store) {
+            self.set_lease(range_index, Some(store));
         }
     }
 }

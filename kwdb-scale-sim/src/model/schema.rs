@@ -88,6 +88,7 @@ impl Placement {
 impl Cluster {
     /// `CREATE TABLE`, already split. As after a real split, the new ranges are on the same stores as their
     /// neighbour. In a single-replica cluster, a time-series table is spread over the live nodes instead.
+    /// Returns the table's id.
     ///
     /// # Errors
     /// Fails if the cluster is not initialised or has no quorum, or if the table exists.
@@ -119,7 +120,7 @@ impl Cluster {
 
     /// Adds the ranges of each partition of a new table, whose index is `table`.
     fn add_table_ranges(&mut self, table: usize, table_id: u64, spec: &TableSpec) {
-        let is_spread = self.is_mpp() && spec.kind == RangeKind::TimeSeries;
+        let is_spread = self.is_single_replica() && spec.kind == RangeKind::TimeSeries;
 
         // A table without partitions counts as one partition without a name.
         for partition_index in 0..spec.partitions.len().max(1) {
@@ -152,7 +153,7 @@ impl Cluster {
             return;
         }
         self.databases.push(name.to_owned());
-        if self.is_mpp() {
+        if self.is_single_replica() {
             self.set_single_replica_zone(name);
         }
     }
@@ -189,6 +190,7 @@ impl Cluster {
 
     /// Adds a job, as it shows in `kwdb_internal.jobs`; returns its id.
     pub fn add_job(&mut self, job_type: &str, status: &str, description: &str) -> u64 {
+        // Any unique number will do.
         let job_id = 600_000_000_000_000_000 + self.now / MILLISECOND + self.jobs.len() as u64;
         self.jobs.push(JobRow {
             job_id,
@@ -221,7 +223,9 @@ impl Cluster {
         self.tables.iter().position(|table| table.database == database && table.name == name)
     }
 
+    /// Creates the ranges of a new cluster, all on its first store.
     pub(crate) fn create_system_ranges(&mut self, store: StoreId) {
+        // The start key, the zone and the bytes of each range that precedes the system tables.
         let spans = [
             ("/Min", "meta", 66_360),
             ("/System/NodeLiveness", "liveness", 20_355),
@@ -242,7 +246,7 @@ impl Cluster {
             for zone in self.zones.values_mut() {
                 zone.num_replicas = zone.num_replicas.map(|_| 1);
             }
-        } else if self.is_mpp() {
+        } else if self.is_single_replica() {
             for database in ["defaultdb", "postgres"] {
                 self.set_single_replica_zone(database);
             }
@@ -252,6 +256,7 @@ impl Cluster {
 
     /// Adds the range of an entry of `SYSTEM_TABLES`, and its table if it has a name.
     fn add_system_table(&mut self, id: u64, name: &str, store: StoreId) {
+        // KWDB prints the two bounds of the namespace table by name.
         let start_key = match id {
             30 => "/NamespaceTable/30".to_owned(),
             31 => "/NamespaceTable/Max".to_owned(),
@@ -287,6 +292,7 @@ impl Cluster {
         self.ranges.last().map(Placement::same_as).unwrap_or_default()
     }
 
+    /// Adds a range with the next id. The caller must then call `refresh_policies`, which sets its policy.
     fn add_range(&mut self, range: NewRange, placement: Placement) {
         let NewRange { start_key, table, partition, zone, kind, bytes } = range;
         let Placement { voters, leaseholder } = placement;
@@ -309,7 +315,7 @@ impl Cluster {
             zone,
             voters,
             learners: Vec::new(),
-            short: BTreeSet::new(),
+            lacking_rows: BTreeSet::new(),
             leaseholder: None,
             lease_lapsed: false,
             activity: Activity::Busy,
@@ -337,15 +343,15 @@ impl Cluster {
 
     /// Puts a range into the replicate queue of a store, and wakes that queue unless it waits for a copy.
     pub(crate) fn enqueue(&mut self, range: usize, id: StoreId, priority: u32) {
-        if !self.store_up(id) || self.is_mpp() {
+        if !self.store_up(id) || self.is_single_replica() {
             return;
         }
         let Some(process) = self.process_number(id) else { return };
         let Some(store) = self.store_mut(id) else { return };
 
         store.queue.insert(range, priority);
-        if store.busy.is_none() {
-            self.events.push(self.now + MILLISECOND, Event::Work { process, store: id });
+        if store.awaited_change.is_none() {
+            self.events.push(self.now + MILLISECOND, Event::RunQueue { process, store: id });
         }
     }
 

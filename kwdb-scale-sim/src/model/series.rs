@@ -42,6 +42,7 @@ impl Cluster {
     pub fn drop_series_database(&mut self, database: &str) {
         let newest = self.members.last().map(|member| member.id);
         for table in self.tables.iter_mut().filter(|table| table.database == database) {
+            // KWDB reports an empty name for a dropped database.
             table.database.clear();
             table.dropped_after = newest;
         }
@@ -55,6 +56,7 @@ impl Cluster {
     /// Returns `true` if a copy of the range to a store fails after its data has been sent.
     pub(super) fn refuses_copy(&self, store: StoreId, range: &Range) -> bool {
         let Some(store) = self.store(store) else { return false };
+        // A node that joined after the database was dropped never gets the table.
         let lacks_table = self.dropped_after(range).is_some_and(|newest| store.node > newest);
         range.kind == RangeKind::TimeSeries && (store.refuses_series || lacks_table)
     }
@@ -76,6 +78,7 @@ impl Cluster {
         Ok(running.map(|member| self.blocks_on(member, database)).collect())
     }
 
+    /// Adds up the compressed and the logical size of a database's time-series replicas on a member.
     fn blocks_on(&self, member: &Member, database: &str) -> BlocksRow {
         let mut row = BlocksRow::new(member.id, 0, 0);
         for range in self.ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries) {

@@ -50,13 +50,13 @@ pub(crate) fn defaults(build: &str) -> BTreeMap<String, String> {
 
 /// Parsed values of the settings that the model reads often.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReadSettings {
+pub(crate) struct ParsedSettings {
     pub(crate) time_until_store_dead: Duration,
     pub(crate) rebalance_threshold: f64,
     pub(crate) snapshot_rate: u64,
 }
 
-impl ReadSettings {
+impl ParsedSettings {
     pub(crate) fn of(settings: &BTreeMap<String, String>) -> Self {
         let text = |name: &str| settings.get(name).map(String::as_str).unwrap_or_default();
         Self {

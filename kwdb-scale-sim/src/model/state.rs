@@ -32,7 +32,7 @@ pub(crate) struct Process {
     pub(crate) node: Option<NodeId>,
     pub(crate) joined_at: Nanos,
     /// True once it has sent a heartbeat since it joined.
-    pub(crate) has_beaten: bool,
+    pub(crate) has_sent_heartbeat: bool,
     /// Time at which a drain began and it started refusing new clients.
     pub(crate) refuses_since: Option<Nanos>,
     /// Time at which it stopped gossiping, because it froze, exited or was cut off.
@@ -44,7 +44,7 @@ pub(crate) struct Process {
     /// Set while it is cut off from the other nodes.
     pub(crate) stale_gossip: Option<StaleGossip>,
     /// True if `init` was run on it instead of joining, which made it a separate cluster.
-    pub(crate) foreign: bool,
+    pub(crate) is_separate_cluster: bool,
     /// Time until which a client keeps a transaction open.
     pub(crate) transaction_until: Nanos,
 }
@@ -52,17 +52,22 @@ pub(crate) struct Process {
 impl Process {
     /// Returns `true` if the process has yet to join, and can still do so.
     pub(crate) fn tries_to_join(&self) -> bool {
-        matches!(self.phase, Phase::Booting | Phase::Waiting) && !self.frozen && !self.foreign
+        matches!(self.phase, Phase::Booting | Phase::Waiting) && !self.frozen && !self.is_separate_cluster
     }
 
     /// Returns `true` if the process has joined and is still running, even if it is draining.
-    pub(crate) fn is_node(&self) -> bool {
+    pub(crate) fn runs_as_node(&self) -> bool {
         matches!(self.phase, Phase::Serving | Phase::Draining)
     }
 
     /// Returns `true` if the process is frozen, or waits for its disk.
     pub(crate) fn hangs(&self) -> bool {
         self.frozen || self.stalled
+    }
+
+    /// Returns `true` if a cut link separates the process from the other nodes.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.stale_gossip.is_some()
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -87,7 +92,7 @@ pub(crate) struct Member {
     pub(crate) id: NodeId,
     pub(crate) liveness: Liveness,
     /// The record before the last change, which gateways still see for a moment.
-    pub(crate) before: Liveness,
+    pub(crate) previous_liveness: Liveness,
     pub(crate) address: Address,
     pub(crate) sql_address: Address,
     pub(crate) locality: Locality,
@@ -109,7 +114,7 @@ pub(crate) struct Store {
     /// Indices of the ranges that have a voter or a learner on this store.
     pub(crate) replicas: BTreeSet<usize>,
     /// Time at which it last lost a replica.
-    pub(crate) gave_up_at: Nanos,
+    pub(crate) last_removal_at: Nanos,
     pub(crate) leases: u32,
     pub(crate) bytes: u64,
     /// Gauge `ranges.underreplicated`.
@@ -128,7 +133,8 @@ pub(crate) struct Store {
     /// The replicate queue, by priority.
     pub(crate) queue: WorkQueue,
     /// The change that the queue waits for, by number.
-    pub(crate) busy: Option<u64>,
+    pub(crate) awaited_change: Option<u64>,
+    /// The ranges that wait to be retried, because no store could take their new replica.
     pub(crate) purgatory: BTreeSet<usize>,
     /// True if copies of time-series ranges to this store fail.
     pub(crate) refuses_series: bool,
@@ -148,7 +154,7 @@ impl Store {
             id,
             node,
             replicas: BTreeSet::new(),
-            gave_up_at: 0,
+            last_removal_at: 0,
             leases: 0,
             bytes: 0,
             under_replicated: 0,
@@ -160,7 +166,7 @@ impl Store {
             last_gossip: None,
             scan: Scan::default(),
             queue: WorkQueue::default(),
-            busy: None,
+            awaited_change: None,
             purgatory: BTreeSet::new(),
             refuses_series: false,
             has_torn_files: false,
@@ -220,6 +226,7 @@ impl WorkQueue {
         self.by_range.len()
     }
 
+    /// Queues a range, or changes its priority if it is already queued.
     pub(crate) fn insert(&mut self, range: usize, priority: u32) {
         self.remove(range);
         self.by_range.insert(range, priority);
@@ -292,7 +299,7 @@ pub(crate) struct Range {
     pub(crate) voters: Vec<StoreId>,
     pub(crate) learners: Vec<StoreId>,
     /// The voters and learners that lack their time-series rows.
-    pub(crate) short: BTreeSet<StoreId>,
+    pub(crate) lacking_rows: BTreeSet<StoreId>,
     pub(crate) leaseholder: Option<StoreId>,
     /// True if the leaseholder has restarted. The first replica that needs the lease then takes it.
     pub(crate) lease_lapsed: bool,

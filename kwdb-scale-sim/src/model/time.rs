@@ -36,6 +36,7 @@ impl Rng {
         Self(seed)
     }
 
+    /// Returns the next random number, by splitmix64: adds its constant to the state, and scrambles that.
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0)
@@ -105,6 +106,7 @@ impl<E: Eq> Queue<E> {
         Self { heap: BinaryHeap::new(), order: 0 }
     }
 
+    /// Schedules an event for the time `at`, after all that already have that time.
     pub(crate) fn push(&mut self, at: Nanos, event: E) {
         self.order += 1;
         self.heap.push(Reverse(Item { at, order: self.order, event }));

@@ -9,7 +9,7 @@ use super::types::ZoneTarget;
 /// One zone configuration. Fields that are `None` are inherited.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ZoneConfig {
-    pub(crate) sized: bool,
+    pub(crate) sets_range_sizes: bool,
     pub(crate) gc_seconds: Option<u64>,
     pub(crate) num_replicas: Option<u32>,
     pub(crate) ts_merge: bool,
@@ -21,8 +21,8 @@ pub(crate) struct ZoneConfig {
 pub(crate) struct Policy {
     pub(crate) num_replicas: u32,
     pub(crate) constraints: Vec<Constraint>,
-    /// True to ignore constraints that no available store meets, as for partitions by hash points.
-    pub(crate) lenient: bool,
+    /// True for a partition by hash points, which ignores constraints that no available store meets.
+    pub(crate) has_hash_points: bool,
 }
 
 /// `+key=value` or `-key=value`. The key of an attribute is empty.
@@ -37,17 +37,18 @@ pub(crate) struct Constraint {
 
 impl Constraint {
     /// Returns `true` if a store with this locality and these attributes satisfies the constraint. Ignores
-    /// `replicas`.
+    /// `replicas`. A constraint without a key names an attribute.
     pub(crate) fn allows(&self, locality: &Locality, attributes: Option<&BTreeSet<String>>) -> bool {
         let has_attribute = self.key.is_empty() && attributes.is_some_and(|all| all.contains(&self.value));
-        (has_attribute || locality.has(&self.key, &self.value)) != self.prohibited
+        let is_match = has_attribute || locality.has(&self.key, &self.value);
+        if self.prohibited { !is_match } else { is_match }
     }
 }
 
 /// Returns the zone configurations of a fresh cluster.
 pub(crate) fn defaults() -> BTreeMap<ZoneTarget, ZoneConfig> {
     let full_zone = |gc_ttl_seconds, replicas| ZoneConfig {
-        sized: true,
+        sets_range_sizes: true,
         gc_seconds: Some(gc_ttl_seconds),
         num_replicas: Some(replicas),
         ts_merge: false,
@@ -83,7 +84,7 @@ pub(crate) fn target_name(target: &ZoneTarget) -> String {
 /// `chain` that has it.
 pub(crate) fn config_sql(name: &str, chain: &[&ZoneConfig]) -> String {
     let mut fields = Vec::new();
-    if chain.iter().any(|zone| zone.sized) {
+    if chain.iter().any(|zone| zone.sets_range_sizes) {
         fields.push("range_min_bytes = 134217728".to_owned());
         fields.push("range_max_bytes = 536870912".to_owned());
     }
@@ -150,9 +151,9 @@ mod tests {
     fn parses_constraints_as_list_and_as_map() {
         let list = parse_constraints("[-region=NODE3]").unwrap();
         assert!(list[0].prohibited && list[0].replicas.is_none());
-        assert!(
-            !list[0].allows(&"region=NODE3".into(), None) && list[0].allows(&"region=NODE1".into(), None)
-        );
+        let no_attributes = None;
+        assert!(!list[0].allows(&"region=NODE3".into(), no_attributes));
+        assert!(list[0].allows(&"region=NODE1".into(), no_attributes));
 
         let map = parse_constraints("{\"+region=NODE1\": 1, \"+region=NODE2\": 2}").unwrap();
         assert_eq!(map[1].replicas, Some(2));

@@ -183,6 +183,7 @@ impl<S: Stream, H: Handler> Session<S, H> {
     /// Answers the client's messages until it leaves or the node shuts down.
     async fn serve_messages(mut self, mut phase: watch::Receiver<Phase>) -> io::Result<()> {
         loop {
+            // A shutdown closes idle sessions first, with an error. Those in a transaction are cut later.
             let closes_at = if self.in_transaction() { Phase::Cut } else { Phase::Closing };
             let message = tokio::select! {
                 message = wire::read_message(&mut self.stream) => message,
@@ -292,7 +293,8 @@ impl<S: Stream, H: Handler> Session<S, H> {
         }
     }
 
-    /// Authenticates the client. The inner error is the one to send to it.
+    /// Authenticates the client. The outer error is a broken connection, and the inner one a refusal to send
+    /// to the client.
     async fn authenticate(&mut self, access: Access) -> io::Result<Result<(), SqlError>> {
         let refused =
             SqlError::new("XXUUU", format!("password authentication failed for user {}", self.user));

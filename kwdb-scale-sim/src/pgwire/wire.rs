@@ -169,6 +169,7 @@ impl Out {
         self.message(b'E', &body);
     }
 
+    /// Appends the messages of a statement's result. `I` is `EmptyQueryResponse`.
     pub(crate) fn reply(&mut self, reply: &Reply) {
         match reply {
             Reply::Empty => self.message(b'I', &[]),
@@ -188,9 +189,13 @@ impl Out {
         let mut body = encode_count(columns.len()).to_vec();
         for column in columns {
             body.extend_from_slice(column.as_bytes());
-            // No table, no attribute; type text (25) of variable length; text format.
-            body.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 25]);
-            body.extend_from_slice(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]);
+            body.push(0); // The end of the name.
+            body.extend_from_slice(&0_u32.to_be_bytes()); // No table.
+            body.extend_from_slice(&0_u16.to_be_bytes()); // No column of a table.
+            body.extend_from_slice(&25_u32.to_be_bytes()); // The type `text`.
+            body.extend_from_slice(&(-1_i16).to_be_bytes()); // A variable length.
+            body.extend_from_slice(&(-1_i32).to_be_bytes()); // No type modifier.
+            body.extend_from_slice(&0_u16.to_be_bytes()); // The text format.
         }
         self.message(b'T', &body);
     }
@@ -261,6 +266,8 @@ mod tests {
         let mut out = Out::default();
         out.error(&SqlError::new("57P01", "server is not accepting clients"));
         assert_eq!(out.bytes(), b"E\0\0\0\x34SERROR\0C57P01\0Mserver is not accepting clients\0\0");
+
+        // One line for each message: `RowDescription`, `DataRow` and `CommandComplete`.
         let mut out = Out::default();
         out.reply(&Reply::value("version", "KaiwuDB"));
         assert_eq!(
@@ -279,16 +286,20 @@ mod tests {
 
     #[tokio::test]
     async fn parses_startup_messages_and_rejects_malformed_ones() {
+        // A message begins with four bytes of length and four of a code, here `SSL_REQUEST`.
         let mut ssl: &[u8] = &[0, 0, 0, 8, 4, 0xd2, 0x16, 0x2f];
         assert_eq!(read_startup(&mut ssl).await.unwrap(), Startup::Ssl);
 
+        // The code is protocol 3.0, and names and values follow it.
         let mut session: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0root\0a\0b\0\0\0";
         let Startup::Session(parameters) = read_startup(&mut session).await.unwrap() else { panic!() };
         assert_eq!(parameters, [("user".into(), "root".into()), ("a".into(), "b".into())]);
 
-        for nonsense in [&[0, 0, 0, 3, 0][..], &[0xff; 12], &[0, 0, 0, 5, 0]] {
-            let mut nonsense = nonsense;
-            assert!(read_startup(&mut nonsense).await.is_err());
+        let length_below_four: &[u8] = &[0, 0, 0, 3, 0];
+        let huge_length: &[u8] = &[0xff; 12];
+        let code_cut_short: &[u8] = &[0, 0, 0, 5, 0];
+        for mut malformed in [length_below_four, huge_length, code_cut_short] {
+            assert!(read_startup(&mut malformed).await.is_err());
         }
     }
 }

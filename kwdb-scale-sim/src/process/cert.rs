@@ -164,6 +164,7 @@ impl CertCommand {
         Key::new(bits).map_err(|error| error.to_string())
     }
 
+    /// Writes a file. An existing one is an error, unless the command has `--overwrite`.
     fn write(&self, path: &str, mode: u32, content: &[u8]) -> Result<(), String> {
         let mut options = fs::OpenOptions::new();
         options.write(true).mode(mode);
@@ -176,7 +177,8 @@ impl CertCommand {
         written.map_err(|error| format!("open {path}: {}", go_error_text(&error)))
     }
 
-    /// Writes a new CA certificate to `file`. Errors call the CA `label`.
+    /// Writes a new CA certificate to `file`, and returns the command's output, which is empty. `label` names
+    /// the CA in errors.
     fn create_ca(&self, file: &str, label: &str) -> Result<String, String> {
         let key_path = self.ca_key_path()?;
         let dir = self.certs_dir();
@@ -214,7 +216,8 @@ impl CertCommand {
         Ok(key)
     }
 
-    /// Loads the CA. Fails if it expires before `lifetime` has passed.
+    /// Loads the CA. Fails if it expires before `lifetime` has passed. `what` names the new certificate in
+    /// that error.
     fn load_authority(&self, what: &str, lifetime: Duration) -> Result<Authority, String> {
         let key_path = self.ca_key_path()?;
         let ca_path = format!("{}/ca.crt", self.certs_dir());
@@ -234,6 +237,7 @@ impl CertCommand {
         Ok(authority)
     }
 
+    /// Writes `node.crt` and `node.key` for these hosts. Returns the command's output, which is empty.
     fn create_node(&self, hosts: &[&str]) -> Result<String, String> {
         // A missing `--ca-key` is reported before any other problem.
         self.ca_key_path()?;
@@ -252,6 +256,7 @@ impl CertCommand {
         Ok(String::new())
     }
 
+    /// Writes a user's certificate and key. Returns the command's output, which is empty.
     fn create_client(&self, user: &str) -> Result<String, String> {
         // A missing `--ca-key` is reported before any other problem.
         self.ca_key_path()?;
@@ -324,6 +329,7 @@ impl CertCommand {
         names.into_iter().map(|name| (format!("{dir}/{name}.crt"), format!("{dir}/{name}.key"))).collect()
     }
 
+    /// Returns the output of `cert list`.
     fn list(&self) -> Result<String, String> {
         let dir = self.certs_dir();
         self.check_keys_are_private().map_err(|error| format!("cannot load certificates: {error}"))?;
@@ -331,6 +337,7 @@ impl CertCommand {
         let mut text = format!(
             "Certificate directory: {dir}\nUsage\tCertificate File\tKey File\tExpires\tNotes\tError\n"
         );
+        // The CA is listed without a key.
         let ca = [(format!("{dir}/ca.crt"), String::new())];
         for (path, key) in ca.into_iter().chain(self.certificate_and_key_paths()) {
             if let Ok(pem) = fs::read_to_string(&path) {
@@ -401,7 +408,7 @@ fn certified_hosts(pem: &str) -> Vec<String> {
     hosts
 }
 
-/// Formats a file mode as Go does.
+/// Formats a file mode as Go does, such as `-rw-r-----` for 0o640.
 fn go_mode_text(mode: u32) -> String {
     let letters = "rwxrwxrwx".chars().enumerate();
     let text: String =
@@ -585,12 +592,14 @@ mod tests {
         let run = |line: &str| run_command(&args_in(&root, line));
         assert_eq!(run("create-ca --certs-dir=c --ca-key=c/ca.key --lifetime=100h").code, 0);
 
+        // By default, a node's certificate lasts five years.
         let outlives_ca = run("create-node --certs-dir=c --ca-key=c/ca.key a");
         assert_eq!(outlives_ca.code, 1);
         assert!(outlives_ca.stderr.contains("CA lifetime is 99.99"), "{}", outlives_ca.stderr);
         assert!(outlives_ca.stderr.contains("--lifetime=99h"), "{}", outlives_ca.stderr);
         assert_eq!(run("create-node --certs-dir=c --ca-key=c/ca.key --lifetime=99h a").code, 0);
 
+        // The key of a second CA, in `d`, does not fit the certificate of the first, in `c`.
         assert_eq!(run("create-ca --certs-dir=d --ca-key=d/ca.key").code, 0);
         let wrong_key = run("create-client --certs-dir=c --ca-key=d/ca.key root");
         assert_eq!(wrong_key.code, 1);

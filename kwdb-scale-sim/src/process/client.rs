@@ -42,6 +42,7 @@ pub(crate) fn main(args: &[String]) -> i32 {
         };
         match answer {
             Ok(code) => return code,
+            // An empty model prints help and usage errors, and the message for a server that is down.
             Err(Failure::Unreachable) => {
                 let reply = command::run_locally(args);
                 print(&reply.stdout, &reply.stderr);
@@ -66,6 +67,7 @@ enum Failure {
     Text(String),
 }
 
+/// Returns `true` if the command talks to a node. Help does not, nor does `node` without a sub-command.
 fn needs_connection(args: &[String]) -> bool {
     let asks_for_help = args.iter().any(|arg| arg == "--help" || arg == "-h");
     match args.first().map(String::as_str) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::topology::Address;
 
-use super::hub::Front;
+use super::hub::NodeServer;
 use super::wire::{ClientEvent, ClientHello, send};
 use crate::cli::{Certs, CliReply, ClientEnv, Next, Session, run};
 use crate::model::{Cluster, Config, Security};
@@ -21,7 +21,7 @@ use crate::pgwire::{Handler, Stream};
 /// code means that the command would retry.
 pub(super) fn run_locally(args: &[String]) -> CliReply {
     let mut cluster = Cluster::new(Config::default());
-    // Only `init` retries, after a second. Every other command eventually gives up.
+    // Stop `init` just before its retry after a second. Every other command gives up within a minute.
     let retries = args.first().is_some_and(|command| command == "init");
     let limit = Duration::from_millis(if retries { 900 } else { 60_000 });
 
@@ -36,7 +36,7 @@ pub(super) fn run_locally(args: &[String]) -> CliReply {
     run(&mut cluster, &with_program_name(args), &local_env(args), limit)
 }
 
-impl Front {
+impl NodeServer {
     /// Runs a client's command and streams its output back.
     pub(super) async fn run_command<S: Stream>(
         &self,

@@ -107,6 +107,7 @@ impl Hub {
     pub(crate) async fn sleep_until(&self, at: Timestamp) {
         loop {
             let left = at.duration_since(self.cluster().now());
+            // This fails if the time is already past.
             let Ok(left) = Duration::try_from(left) else { return };
             match self.pace {
                 _ if left.is_zero() => return,
@@ -198,6 +199,7 @@ struct Tls {
 }
 
 impl Tls {
+    /// Derives the RPC acceptor from the SQL one, by also offering HTTP/2 for gRPC.
     fn new(sql: TlsAcceptor) -> Self {
         let mut config = ServerConfig::clone(sql.config());
         config.alpn_protocols = vec![b"h2".to_vec()];
@@ -237,8 +239,8 @@ impl Caller {
     }
 }
 
-/// The ports of one process of the model.
-pub(crate) struct Front {
+/// Serves the ports of one process of the model.
+pub(crate) struct NodeServer {
     hub: Arc<Hub>,
     process: u64,
     address: Address,
@@ -249,7 +251,7 @@ pub(crate) struct Front {
     transactions: Mutex<u32>,
 }
 
-impl Front {
+impl NodeServer {
     pub(crate) fn new(
         hub: Arc<Hub>,
         process: u64,
@@ -280,6 +282,7 @@ impl Front {
         let remaining = if *transactions > 0 { Duration::from_secs(86_400) } else { Duration::ZERO };
         let mut cluster = self.hub.cluster();
         let until = cluster.now() + remaining;
+        // Another process may have started at this address since.
         if cluster.process(&self.address).is_some_and(|view| view.process == self.process) {
             cluster.hold_transaction(&self.address, until);
         }
@@ -301,6 +304,7 @@ impl Front {
         &self.sql_address
     }
 
+    /// Returns a channel with the stage of the node's shutdown.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Phase> {
         self.phase.subscribe()
     }
@@ -406,6 +410,7 @@ impl Front {
         }
     }
 
+    /// Returns the answer to `/health?ready=1`. A node that is down or frozen is not healthy.
     fn readiness(&self) -> Readiness {
         match self.hub.cluster().health(&self.address, true) {
             Some(Health::Ok) => Readiness::Ready,

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::hub::{self, Front, Pace, Port, User, acceptor, authorities};
+use super::hub::{self, NodeServer, Pace, Port, User, acceptor, authorities};
 use super::store::START_MODE;
 use super::wire::{
     Ask, Control, ControlReply, Hello, NodeCerts, NodeEvent, NodeSignal, Registration, receive, send,
@@ -124,8 +124,10 @@ pub(crate) fn main(dir: &Path) -> i32 {
     }
 }
 
-/// Returns the bytes that make a simulated store as full as the real disk under the lab, which its hosts
-/// report. A store keeps some room, however full that disk is.
+/// Returns how many bytes of a simulated store count as used by other programs.
+///
+/// The lab's hosts report the usage of the real disk under `dir`, so the store is made equally full, up to 85
+/// %.
 fn foreign_bytes_as_on_disk_of(dir: &Path) -> u64 {
     const FULLEST: f64 = 0.85;
 
@@ -154,7 +156,7 @@ async fn run(dir: &Path) -> io::Result<()> {
     let lab = Arc::new(Lab {
         hub: hub::Hub::start(cluster, Pace::Times(config.speed)),
         token: config.token.clone(),
-        fronts: tokio::sync::RwLock::default(),
+        servers: tokio::sync::RwLock::default(),
         down: tokio::sync::Notify::new(),
     });
 
@@ -201,6 +203,7 @@ async fn wait_until_owner_exits() {
     let _ = is_closed.await;
 }
 
+/// Serves each connection to the lab's port in a task of its own. Never returns.
 async fn accept_at_port(listener: TcpListener, lab: &Arc<Lab>) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -223,6 +226,7 @@ fn bind_public_socket(dir: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
+/// Serves each connection from a namespaced host in a task of its own. Never returns, even without a socket.
 async fn accept_at_socket(listener: Option<UnixListener>, lab: &Arc<Lab>) {
     let Some(listener) = listener else { return std::future::pending().await };
     loop {
@@ -245,11 +249,12 @@ async fn wait_until_file_changes(file: PathBuf, text: Vec<u8>) {
 struct Lab {
     hub: Arc<hub::Hub>,
     token: String,
-    fronts: tokio::sync::RwLock<std::collections::BTreeMap<u64, Arc<Front>>>,
+    servers: tokio::sync::RwLock<std::collections::BTreeMap<u64, Arc<NodeServer>>>,
     down: tokio::sync::Notify,
 }
 
 impl Lab {
+    /// Serves one connection to the lab, as its first line asks. One with a wrong token is closed.
     async fn serve<S: Stream + 'static>(&self, stream: S) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let Some(hello) = receive::<_, Hello>(&mut stream).await? else { return Ok(()) };
@@ -259,10 +264,11 @@ impl Lab {
 
         match hello.ask {
             Ask::Node(registration) => self.serve_node(stream, *registration).await,
+            // The RPC port also serves SQL, unless the node has `--sql-addr`.
             Ask::Sql(process) => self.serve_client(stream, process, Port::Rpc).await,
             Ask::SqlOnly(process) => self.serve_client(stream, process, Port::Sql).await,
-            Ask::Http(process) => match self.front(process).await {
-                Some(front) => front.serve_http(unbuffered(stream)).await,
+            Ask::Http(process) => match self.server(process).await {
+                Some(server) => server.serve_http(unbuffered(stream)).await,
                 None => Ok(()),
             },
             Ask::Control(control) => {
@@ -279,12 +285,12 @@ impl Lab {
         process: u64,
         port: Port,
     ) -> io::Result<()> {
-        let Some(front) = self.front(process).await else { return Ok(()) };
-        front.serve_sql_or_rpc(unbuffered(stream), port).await
+        let Some(server) = self.server(process).await else { return Ok(()) };
+        server.serve_sql_or_rpc(unbuffered(stream), port).await
     }
 
-    async fn front(&self, process: u64) -> Option<Arc<Front>> {
-        self.fronts.read().await.get(&process).cloned()
+    async fn server(&self, process: u64) -> Option<Arc<NodeServer>> {
+        self.servers.read().await.get(&process).cloned()
     }
 
     /// Starts a node in the model, and keeps it there for as long as its OS process stays connected.
@@ -294,31 +300,33 @@ impl Lab {
         registration: Registration,
     ) -> io::Result<()> {
         let store = registration.stores.first().cloned().unwrap_or_default();
-        let (front, ready_at) = match self.start_in_model(registration) {
+        let (server, ready_at) = match self.start_in_model(registration) {
             Ok(started) => started,
             Err(message) => return send(&mut stream, &NodeEvent::Exit { code: 1, message }).await,
         };
 
-        self.fronts.write().await.insert(front.process(), Arc::clone(&front));
-        let ended = self.report_to_node(stream, &front, ready_at, &store).await;
+        self.servers.write().await.insert(server.process(), Arc::clone(&server));
+        let ended = self.report_to_node(stream, &server, ready_at, &store).await;
 
         // The OS process is gone, so kill the node in the model too.
-        if front.publish_phase().is_some() {
-            self.hub.cluster().kill_node(front.address());
+        // Spare a later process that has started at the same address.
+        if server.publish_phase().is_some() {
+            self.hub.cluster().kill_node(server.address());
         }
-        front.close();
-        self.fronts.write().await.remove(&front.process());
+        server.close();
+        self.servers.write().await.remove(&server.process());
         ended
     }
 
     /// Starts a process in the model. Also returns the time at which `start --background` returns.
-    fn start_in_model(&self, registration: Registration) -> Result<(Arc<Front>, Timestamp), String> {
+    fn start_in_model(&self, registration: Registration) -> Result<(Arc<NodeServer>, Timestamp), String> {
         let args = StartArgs::parse(&registration.args).map_err(|text| format!("ERROR: {text}"))?;
         let tls = registration.certs.as_ref().map(acceptor).transpose();
         let tls = tls.map_err(certificate_error)?;
 
         let mut cluster = self.hub.cluster();
         let ca = model_authority(&cluster, &registration).map_err(certificate_error)?;
+        // The registered store keys replace those that a host's name would give, so no name is needed.
         let start = NodeStart { stores: registration.stores, ..args.node_start("", ca.as_deref(), None) };
         let sql_address = start.sql_address.clone().unwrap_or_else(|| start.address.clone());
         let address = start.address.clone();
@@ -341,28 +349,30 @@ impl Lab {
         drop(cluster);
 
         self.hub.record_start_command(reply.process, registration.reported_command);
-        let front = Front::new(Arc::clone(&self.hub), reply.process, address, sql_address, tls);
-        Ok((front, reply.ready_at))
+        let server = NodeServer::new(Arc::clone(&self.hub), reply.process, address, sql_address, tls);
+        Ok((server, reply.ready_at))
     }
 
-    /// Sends a node's process the changes of its state, until it disconnects or is told to exit.
+    /// Sends a node's process the changes of its state, until it disconnects or is told to exit. Also applies
+    /// the signals that it reports. `store` is the key of its first store.
     async fn report_to_node<S: Stream + 'static>(
         &self,
         stream: BufReader<S>,
-        front: &Front,
+        server: &NodeServer,
         ready_at: Timestamp,
         store: &str,
     ) -> io::Result<()> {
         let (read, mut stream) = tokio::io::split(stream);
         let mut signals = spawn_receiver::<_, NodeSignal>(BufReader::new(read));
-        send(&mut stream, &NodeEvent::Accepted(front.process())).await?;
+        send(&mut stream, &NodeEvent::Accepted(server.process())).await?;
 
         let mut sent_joined = false;
         let mut sent_waiting = false;
         let mut sent_ready = false;
         loop {
             let now = self.hub.cluster().now();
-            let Some(view) = front.publish_phase() else { return Ok(()) };
+            // Without a view, another process has taken this one's address.
+            let Some(view) = server.publish_phase() else { return Ok(()) };
             if let Phase::Exited { code, message } = view.phase {
                 return send(&mut stream, &NodeEvent::Exit { code, message }).await;
             }
@@ -384,14 +394,16 @@ impl Lab {
             tokio::select! {
                 () = self.hub.tick() => {}
                 signal = signals.recv() => match signal {
-                    Some(NodeSignal::Terminate) => { self.hub.cluster().stop_node(front.address()); }
-                    Some(NodeSignal::Certificates(certs)) => self.reload_certificates(front, &certs),
+                    Some(NodeSignal::Terminate) => { self.hub.cluster().stop_node(server.address()); }
+                    Some(NodeSignal::Certificates(certs)) => self.reload_certificates(server, &certs),
                     None => return Ok(()),
                 },
             }
         }
     }
 
+    /// Returns the message that a node has joined. It writes a start mode file if the model's `store` has
+    /// one.
     fn joined_event(&self, node: NodeId, status: &str, store: &str) -> NodeEvent {
         let cluster = self.hub.cluster().cluster_id().map(ToString::to_string).unwrap_or_default();
         let writes_mode = self.hub.cluster().store_files(store).contains(&START_MODE);
@@ -399,12 +411,12 @@ impl Lab {
     }
 
     /// Gives a node new certificates. If they are unusable, it keeps its old ones.
-    fn reload_certificates(&self, front: &Front, certs: &NodeCerts) {
+    fn reload_certificates(&self, server: &NodeServer, certs: &NodeCerts) {
         if let Ok(tls) = acceptor(certs)
             && let Ok(ca) = authorities(certs)
         {
-            front.renew_certificates(tls);
-            self.hub.cluster().reload_certificates(front.address(), Security::Ca(ca));
+            server.renew_certificates(tls);
+            self.hub.cluster().reload_certificates(server.address(), Security::Ca(ca));
         }
     }
 
@@ -421,6 +433,7 @@ impl Lab {
         rows_agree && gauges_agree
     }
 
+    /// Carries out a request of the lab's owner.
     fn control(&self, control: Control) -> ControlReply {
         match control {
             Control::Ping => ControlReply::Done,

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use super::hub::{Front, Hub, Port, User, acceptor};
+use super::hub::{Hub, NodeServer, Port, User, acceptor};
 use super::socket_address;
 use super::wire::NodeCerts;
 use crate::model::{Phase, ProcessView, Shared};
@@ -94,17 +94,18 @@ impl Listeners {
         }
 
         let tls = if view.security.is_secure() { self.tls.clone() } else { None };
-        let front = Front::new(
+        let server = NodeServer::new(
             Arc::clone(&self.hub),
             view.process,
             view.address.clone(),
             view.sql_address.clone(),
             tls,
         );
-        let ports = serve_ports(&front, &view).await?;
+        let ports = serve_ports(&server, &view).await?;
 
+        // Unlike a plain task, one in a set is aborted when the set is dropped.
         let mut keeper = JoinSet::new();
-        keeper.spawn(close_ports_on_exit(front, ports));
+        keeper.spawn(close_ports_on_exit(server, ports));
         self.open.insert(address.clone(), keeper);
         Ok(())
     }
@@ -138,30 +139,31 @@ pub fn refusing_address() -> io::Result<(TcpSocket, Address)> {
 }
 
 /// Binds the ports of a process, and returns the tasks that serve them.
-async fn serve_ports(front: &Arc<Front>, view: &ProcessView) -> io::Result<JoinSet<()>> {
+async fn serve_ports(server: &Arc<NodeServer>, view: &ProcessView) -> io::Result<JoinSet<()>> {
     let mut tasks = JoinSet::new();
 
     // The two addresses are the same unless the node has `--sql-addr`.
     for address in BTreeSet::from([&view.address, &view.sql_address]) {
         let listener = bind(address).await?;
-        let front = Arc::clone(front);
+        let server = Arc::clone(server);
         let port = if *address == view.sql_address { Port::Sql } else { Port::Rpc };
-        tasks
-            .spawn(accept_forever(listener, move |stream| Arc::clone(&front).serve_sql_or_rpc(stream, port)));
+        tasks.spawn(accept_forever(listener, move |stream| {
+            Arc::clone(&server).serve_sql_or_rpc(stream, port)
+        }));
     }
 
     if let Some(address) = &view.http_address {
         let listener = bind(address).await?;
-        let front = Arc::clone(front);
-        tasks.spawn(accept_forever(listener, move |stream| Arc::clone(&front).serve_http(stream)));
+        let server = Arc::clone(server);
+        tasks.spawn(accept_forever(listener, move |stream| Arc::clone(&server).serve_http(stream)));
     }
     Ok(tasks)
 }
 
 /// Follows the model's process until it exits, and then stops the tasks that serve its ports.
-async fn close_ports_on_exit(front: Arc<Front>, mut ports: JoinSet<()>) {
-    while front.publish_phase().is_some_and(|view| !matches!(view.phase, Phase::Exited { .. })) {
-        front.hub().tick().await;
+async fn close_ports_on_exit(server: Arc<NodeServer>, mut ports: JoinSet<()>) {
+    while server.publish_phase().is_some_and(|view| !matches!(view.phase, Phase::Exited { .. })) {
+        server.hub().tick().await;
     }
 
     // Give the last replies time to reach the clients.
@@ -191,6 +193,7 @@ where
                 }
                 Err(_) => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
             },
+            // Forget the connections that have ended.
             Some(_) = connections.join_next() => {}
         }
     }

@@ -42,7 +42,7 @@ pub(crate) const LAB: &str = "KWDB_SCALE_SIM_LAB";
 /// Environment variable with the program's path, for the start command that a node reports.
 pub(crate) const PROGRAM: &str = "KWDB_SCALE_SIM_PROGRAM";
 /// Environment variable with the address at which `start --background` waits for its child to become ready.
-const READY: &str = "KWDB_SCALE_SIM_READY";
+const READY_ADDRESS_VARIABLE: &str = "KWDB_SCALE_SIM_READY";
 
 /// The values of [`ROLE`].
 pub(crate) const ROLE_LAB: &str = "lab";
@@ -81,7 +81,8 @@ pub fn hook() {
     })
 }
 
-/// Executes the given program in a new session, so that no terminal's signals reach it.
+/// Executes the given program in a new session, so that no terminal's signals reach it. Returns only if that
+/// fails, with a shell's exit code: 2 without a program, and 127 if it cannot start.
 fn detach(args: Vec<OsString>) -> i32 {
     let mut args = args.into_iter();
     let Some(program) = args.next() else { return 2 };

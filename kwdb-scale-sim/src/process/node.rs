@@ -22,7 +22,7 @@ use super::store::Store;
 use super::wire::{
     Ask, NodeCerts, NodeEvent, NodeSignal, Registration, ReportedCommand, send, spawn_receiver,
 };
-use super::{READY, client, print, socket_address};
+use super::{READY_ADDRESS_VARIABLE, client, print, socket_address};
 use crate::cli::StartArgs;
 
 /// Runs `kwbase start …` and returns the exit code.
@@ -53,7 +53,8 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
         return fail_boxed(command, "failed create tsEngine, err: open TSEngineImpl Error!");
     }
 
-    if start.background && env::var_os(READY).is_none() {
+    // The variable is set in the child that already runs in the background.
+    if start.background && env::var_os(READY_ADDRESS_VARIABLE).is_none() {
         return match start_in_background(args) {
             Ok(code) => code,
             Err(error) => {
@@ -92,11 +93,14 @@ fn open_and_run(lab: &Path, args: &[String], start: &StartArgs) -> Result<i32, S
 /// Re-executes this program as a child. Returns 0 once the child is ready, or its exit code if it exits
 /// first.
 fn start_in_background(args: &[String]) -> io::Result<i32> {
+    // The child reports that it is ready by connecting to this port.
     let ready = StdListener::bind("127.0.0.1:0")?;
     ready.set_nonblocking(true)?;
     // As with the real kwbase, the child inherits the file descriptors, so a caller's pipe stays open.
-    let mut child =
-        Command::new(env::current_exe()?).args(args).env(READY, ready.local_addr()?.to_string()).spawn()?;
+    let mut child = Command::new(env::current_exe()?)
+        .args(args)
+        .env(READY_ADDRESS_VARIABLE, ready.local_addr()?.to_string())
+        .spawn()?;
 
     loop {
         if ready.accept().is_ok() {
@@ -224,6 +228,7 @@ async fn follow_events_and_signals(
                 return Ok(report_exit(&message, code));
             }
             Some(NodeEvent::Accepted(_)) => {}
+            // The lab has ended.
             None => return Ok(1),
         }
     }
@@ -255,7 +260,7 @@ fn reported_command(args: &[String]) -> ReportedCommand {
     let args = args.iter().filter(|arg| *arg != "--background" && !arg.starts_with("--background="));
     let command_line = std::iter::once(program).chain(args.cloned()).collect();
 
-    let background = env::var_os(READY).map(|_| format!("{BACKGROUND}=1"));
+    let background = env::var_os(READY_ADDRESS_VARIABLE).map(|_| format!("{BACKGROUND}=1"));
     let kwbase_variables = env::vars_os().filter_map(|(name, value)| {
         let name = name.to_str().filter(|name| name.starts_with("KWBASE_"))?;
         Some(format!("{name}={}", value.to_string_lossy()))
@@ -279,7 +284,8 @@ impl Ports {
         Self { listeners: JoinSet::new(), connection_guard, connections_ended, lab }
     }
 
-    /// Accepts clients in a background task and forwards their bytes to the lab.
+    /// Accepts clients in a background task and forwards their bytes to the lab. `ask` makes the first line
+    /// of each connection, which tells the lab the node and the port.
     fn serve(&mut self, listener: TcpListener, ask: impl Fn() -> Ask + Send + 'static) {
         let lab = self.lab.clone();
         let guard = self.connection_guard.clone();
@@ -343,6 +349,7 @@ fn lacks_brpc_host(args: &[String]) -> bool {
     port_without_host(&brpc).is_some() && listen.is_none_or(|listen| listen.starts_with(':'))
 }
 
+/// Returns the port of an address whose host is missing or 0.0.0.0.
 fn port_without_host(brpc: &str) -> Option<&str> {
     brpc.strip_prefix(':').or_else(|| brpc.strip_prefix("0.0.0.0:"))
 }
@@ -382,7 +389,7 @@ fn write_address_and_pid_files(start: &StartArgs, stores: &[Store]) -> io::Resul
 
 /// Tells a waiting `start --background` that the node is ready.
 fn report_ready_to_parent() {
-    let parent = env::var(READY).ok().and_then(|address| address.parse::<SocketAddr>().ok());
+    let parent = env::var(READY_ADDRESS_VARIABLE).ok().and_then(|address| address.parse::<SocketAddr>().ok());
     if let Some(address) = parent {
         // Ignore errors: the parent may already have exited.
         let _ = std::net::TcpStream::connect(address);
@@ -409,11 +416,12 @@ fn announce_startup(start: &StartArgs, stores: &[Store], status: &str, cluster: 
     );
 
     log(stores, &format!("node startup completed:\n{summary}"));
-    if env::var_os(READY).is_none() {
+    if env::var_os(READY_ADDRESS_VARIABLE).is_none() {
         print(&format!("{summary}\n"), "");
     }
 }
 
+/// Appends a line to the node's log, which is in its first store.
 fn log(stores: &[Store], text: &str) {
     if let Some(store) = stores.first() {
         store.log(text);

@@ -33,6 +33,8 @@ impl Replicas {
 }
 
 impl Replica {
+    /// Describes a replica: a leader if it has `progress`, or else a follower. Padding gives it the size of a
+    /// real entry.
     fn new(range: RangeId, progress: Option<RaftProgress>) -> Self {
         let mut replica = Self { padding: vec![0; OTHER_FIELDS], ..Self::default() };
         let raft = &mut replica.raft_state;

@@ -27,7 +27,7 @@ use tonic::server::Grpc;
 use tonic_prost::ProstCodec;
 use tower_service::Service;
 
-use super::hub::{Caller, Front};
+use super::hub::{Caller, NodeServer};
 use super::ranges::Replicas;
 use crate::model::{Cluster, Enqueue, EnqueueRun, Health, RpcError};
 use crate::pgwire::{self, Phase, Stream};
@@ -35,11 +35,11 @@ use crate::pgwire::{self, Phase, Stream};
 /// Duration of a `Drain` call that has no client to wait for.
 const DRAIN_CALL: Duration = Duration::from_millis(1_005);
 
-impl Front {
+impl NodeServer {
     /// Serves an HTTP/2 connection until it closes.
     pub(super) async fn serve_rpc<S: Stream>(self: Arc<Self>, stream: S, caller: Caller) -> io::Result<()> {
         let mut phase = self.subscribe();
-        let admin = Admin { front: Arc::clone(&self), caller };
+        let admin = Admin { server: Arc::clone(&self), caller };
         let service = service_fn(move |request| {
             let admin = admin.clone();
             async move { Ok::<_, Infallible>(admin.serve(request).await) }
@@ -57,7 +57,7 @@ impl Front {
 /// The service of one connection.
 #[derive(Clone)]
 struct Admin {
-    front: Arc<Front>,
+    server: Arc<NodeServer>,
     caller: Caller,
 }
 
@@ -112,12 +112,12 @@ impl Admin {
 
     async fn health(self, request: HealthRequest) -> Result<HealthResponse, Status> {
         loop {
-            let health = self.front.hub().cluster().health(self.front.address(), request.ready);
+            let health = self.server.hub().cluster().health(self.server.address(), request.ready);
             match health {
                 Some(Health::Ok) => return Ok(HealthResponse {}),
                 Some(Health::NotReady(why)) => return Err(Status::unavailable(why)),
                 // The node is frozen or has just exited.
-                None => self.front.hub().tick().await,
+                None => self.server.hub().tick().await,
             }
         }
     }
@@ -149,6 +149,7 @@ impl Admin {
             .map(Replicas::new)
     }
 
+    /// Answers `Drain` with one message. The request says whether to drain, to shut down, both or neither.
     async fn drain(self, request: DrainRequest) -> Result<DrainResponses, Status> {
         let remaining = if request.do_drain {
             self.drain_once().await?
@@ -162,7 +163,7 @@ impl Admin {
             return Ok(Box::pin(responses));
         }
 
-        let shutdown = self.front.hub().cluster().shutdown(self.front.address());
+        let shutdown = self.server.hub().cluster().shutdown(self.server.address());
         shutdown.map_err(|error| grpc_status(&error, "Drain"))?;
         // The node exits without sending another message.
         Ok(Box::pin(responses.chain(stream::pending())))
@@ -172,18 +173,20 @@ impl Admin {
     async fn drain_once(&self) -> Result<u64, Status> {
         self.call_model("Drain", |cluster, address| cluster.refuse_clients(address)).await?;
 
-        let hub = self.front.hub();
+        let hub = self.server.hub();
         let returns_at = {
             let cluster = hub.cluster();
-            cluster.drain_waits_until(self.front.address()).unwrap_or_else(|| cluster.now()) + DRAIN_CALL
+            cluster.drain_waits_until(self.server.address()).unwrap_or_else(|| cluster.now()) + DRAIN_CALL
         };
         hub.sleep_until(returns_at).await;
 
         self.call_model("Drain", |cluster, address| cluster.drain(address)).await
     }
 
+    /// Words the work of a drain as KWDB does. One piece of `remaining` is the liveness record, and the rest
+    /// are leases.
     fn drain_response(&self, remaining: u64) -> DrainResponse {
-        let health = self.front.hub().cluster().health(self.front.address(), true);
+        let health = self.server.hub().cluster().health(self.server.address(), true);
         let is_draining = health == Some(Health::NotReady("node is shutting down"));
         let description = match remaining {
             0 => String::new(),
@@ -192,6 +195,7 @@ impl Admin {
         };
 
         DrainResponse {
+            // The older form of `is_draining`, which old clients read.
             deprecated_drain_status: if is_draining { vec![0, 1] } else { Vec::new() },
             is_draining,
             drain_remaining_indicator: remaining,
@@ -203,10 +207,10 @@ impl Admin {
         let job = validate_enqueue(request)?;
         let begun = self.call_model("EnqueueRange", |cluster, via| cluster.enqueue_range(via, &job)).await?;
 
-        let mut call = Runs { front: &self.front, runs: begun };
+        let mut call = Runs { server: &self.server, runs: begun };
         while call.runs.iter().any(|run| run.ended.is_none()) {
-            self.front.hub().tick().await;
-            let mut cluster = self.front.hub().cluster();
+            self.server.hub().tick().await;
+            let mut cluster = self.server.hub().cluster();
             for run in &mut call.runs {
                 cluster.enqueue_goes_on(run);
             }
@@ -224,10 +228,10 @@ impl Admin {
         mut ask: impl FnMut(&mut Cluster, &kwdb_scale_core::topology::Address) -> Result<R, RpcError>,
     ) -> Result<R, Status> {
         loop {
-            let answer = ask(&mut self.front.hub().cluster(), self.front.address());
+            let answer = ask(&mut self.server.hub().cluster(), self.server.address());
             match answer {
                 Ok(answer) => return Ok(answer),
-                Err(RpcError::Hang) => self.front.hub().tick().await,
+                Err(RpcError::Hang) => self.server.hub().tick().await,
                 Err(error) => return Err(grpc_status(&error, method)),
             }
         }
@@ -236,13 +240,13 @@ impl Admin {
 
 /// The runs of one `EnqueueRange` call. Dropping this cancels them, for example when the caller disconnects.
 struct Runs<'a> {
-    front: &'a Front,
+    server: &'a NodeServer,
     runs: Vec<EnqueueRun>,
 }
 
 impl Drop for Runs<'_> {
     fn drop(&mut self) {
-        let mut cluster = self.front.hub().cluster();
+        let mut cluster = self.server.hub().cluster();
         for run in &self.runs {
             cluster.enqueue_left(run);
         }
@@ -264,6 +268,7 @@ fn validate_enqueue(request: EnqueueRangeRequest) -> Result<Enqueue, Status> {
     })?;
 
     Ok(Enqueue {
+        // Zero means every node.
         node: u32::try_from(request.node_id).ok().filter(|id| *id > 0).map(NodeId),
         queue: request.queue,
         range,

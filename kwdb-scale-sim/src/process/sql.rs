@@ -5,7 +5,7 @@ use kwdb_scale_core::topology::RangeId;
 use kwdb_scale_core::{start_command, statement};
 use tokio::sync::watch;
 
-use super::hub::{Front, User};
+use super::hub::{NodeServer, User};
 use super::statement::{Statement, Value};
 use crate::model::{Cluster, QueryError, SqlRefusal, TableSpec};
 use crate::pgwire::wire::{Reply, SqlError};
@@ -14,11 +14,12 @@ use crate::pgwire::{Handler, Phase, VERSION};
 /// The number of ranges into which KWDB splits a new time-series table.
 const RANGES_PER_SERIES_TABLE: u32 = 5;
 
-impl Handler for Front {
+impl Handler for NodeServer {
     fn phase(&self) -> watch::Receiver<Phase> {
         self.subscribe()
     }
 
+    /// Waits until the node can look up users.
     async fn admitted(&self) {
         // Looking up a user needs a quorum like any query. Test for that with the cheapest one.
         while matches!(self.query_model(&Query::Cluster), Err(QueryError::Hang)) {
@@ -42,6 +43,7 @@ impl Handler for Front {
         self.add_transactions(-1);
     }
 
+    /// Answers a statement. While the node hangs, retries at every tick.
     async fn query(&self, user: &str, sql: &str) -> Result<Reply, SqlError> {
         loop {
             match self.answer(user, sql) {
@@ -67,10 +69,10 @@ impl From<SqlRefusal> for SqlError {
     }
 }
 
-impl Front {
+impl NodeServer {
     fn query_model(&self, query: &Query) -> Result<kwdb_scale_core::rows::Answer, QueryError> {
         let mut cluster = self.hub().cluster();
-        cluster.touch_for(query);
+        cluster.apply_side_effects_of(query);
         cluster.rows(self.sql_address(), query)
     }
 
@@ -79,6 +81,7 @@ impl Front {
         if let Some(query) = statement::query_of(sql) {
             return self.answer_query(user, &query);
         }
+        // The library wakes idle ranges in two steps: it lists their keys, and asks for each lease holder.
         if let Some(query) = statement::touch::query_of(sql) {
             return Answered::Now(Ok(self.start_keys(&query)));
         }
@@ -129,6 +132,7 @@ impl Front {
         }
 
         let (columns, mut rows) = statement::encode(query, &answer.rows, answer.server_time);
+        // These two results also have a column that tells whether the user could see everything.
         if matches!(query, Query::Zones | Query::Jobs)
             && let Some(admin_column) = columns.iter().position(|name| *name == "is_admin")
         {
@@ -291,8 +295,8 @@ fn first_flag_value(command: &start_command::StartCommand, name: &str) -> Option
 }
 
 /// Answers the health query of KWDB's scaling page. As on a real KWDB, the sums include removed nodes.
-fn answer_health_query(cluster: &Cluster, front: &Front) -> Result<Reply, SqlError> {
-    let answer = cluster.rows(front.sql_address(), &Query::Stores).map_err(to_sql_error)?;
+fn answer_health_query(cluster: &Cluster, server: &NodeServer) -> Result<Reply, SqlError> {
+    let answer = cluster.rows(server.sql_address(), &Query::Stores).map_err(to_sql_error)?;
     let Rows::Stores(stores) = answer.rows else { return Err(SqlError::new("XX000", "no stores")) };
 
     let unavailable: u64 = stores.iter().filter_map(|store| store.ranges_unavailable).sum();

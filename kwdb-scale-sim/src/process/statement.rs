@@ -114,7 +114,8 @@ fn with_original_case<'a>(rest: &[&str], original: &'a [String]) -> &'a [String]
     original.get(original.len() - rest.len()..).unwrap_or_default()
 }
 
-/// Parses `name = value` or `name TO value`.
+/// Parses `name = value` or `name TO value`. `rest` has these tokens in lower case, and `original` the whole
+/// statement as it was typed.
 fn parse_set_cluster_setting(rest: &[&str], original: &[String]) -> Option<Statement> {
     let operator = rest.iter().position(|token| matches!(*token, "=" | "to"))?;
     let name = rest.get(..operator)?.concat();
@@ -122,7 +123,8 @@ fn parse_set_cluster_setting(rest: &[&str], original: &[String]) -> Option<State
     Some(Statement::SetClusterSetting { name, value: unquoted(&value) })
 }
 
-/// Parses `name [WITH PASSWORD 'password']`.
+/// Parses `name [WITH PASSWORD 'password']`. The password comes from `original`, whose tokens have kept their
+/// case.
 fn parse_create_user(rest: &[&str], original: &[String]) -> Option<Statement> {
     let name = unquoted(rest.first()?);
     let keyword = rest.iter().position(|token| *token == "password");
@@ -203,7 +205,8 @@ fn parse_zone_fields(target: ZoneTarget, fields: &[&str], original: &[String]) -
     Some(Statement::ConfigureZone { target, num_replicas, constraints })
 }
 
-/// Returns the value of `name = value` among `fields`.
+/// Returns the value of `name = value` among `fields`. It comes from `original`, whose tokens have kept their
+/// case.
 fn field_value(name: &str, fields: &[&str], original: &[String]) -> Option<String> {
     let start = fields.iter().position(|token| *token == name)?;
     match with_original_case(fields, original).get(start..)? {
@@ -292,6 +295,7 @@ fn is_word_character(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
+/// Removes the quotes around a token, if any, and makes doubled quotes inside it single.
 fn unquoted(token: &str) -> String {
     for quote in ["'", "\""] {
         if let Some(inner) = token.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote)) {

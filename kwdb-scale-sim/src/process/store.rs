@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-const IDENTITY: &str = "MANIFEST-000001";
+const MANIFEST_FILE: &str = "MANIFEST-000001";
 pub(crate) const START_MODE: &str = "kwbase.start_mode";
 
 /// The store's identity, kept in the file where the real engine keeps its manifest.
@@ -41,7 +41,7 @@ impl Store {
             .map_err(|error| engine_error(path, &error))?;
         let lock = lock_directory(path)?;
 
-        let manifest = match fs::read(path.join(IDENTITY)) {
+        let manifest = match fs::read(path.join(MANIFEST_FILE)) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| {
                 format!("failed to create engines: {}: not a store of the simulator: {error}", path.display())
             })?,
@@ -113,7 +113,7 @@ impl Store {
     }
 
     fn save_manifest(&self) -> io::Result<()> {
-        self.write(IDENTITY, &serde_json::to_string(&self.manifest)?)
+        self.write(MANIFEST_FILE, &serde_json::to_string(&self.manifest)?)
     }
 }
 
@@ -170,14 +170,16 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("n1");
         let mut store = Store::open(&path).unwrap();
+        // An open store is locked.
         assert!(Store::open(&path).unwrap_err().contains("Resource temporarily unavailable"));
-        store.record_join("c", Some("start")).unwrap();
+
+        store.record_join("cluster-id", Some("start")).unwrap();
         let name = store.name();
         drop(store);
         assert_eq!(fs::read_to_string(path.join(START_MODE)).unwrap(), "start");
 
         let store = Store::open(&path).unwrap();
-        assert_eq!((store.name(), store.cluster()), (name.clone(), Some("c".to_owned())));
+        assert_eq!((store.name(), store.cluster()), (name.clone(), Some("cluster-id".to_owned())));
         drop(store);
 
         fs::remove_dir_all(&path).unwrap();

@@ -20,6 +20,8 @@ impl Standin {
         if self.secure { "--certs-dir=/kaiwudb/certs" } else { "--insecure" }
     }
 
+    /// Returns the path, content and mode of the files that only a container installation has. One script
+    /// stands in for both programs.
     pub(super) fn container_files(&self) -> Vec<(PathBuf, String, u32)> {
         vec![
             (self.at("/usr/bin/docker"), self.fill_in_script(DOCKER), 0o755),
@@ -28,6 +30,7 @@ impl Standin {
         ]
     }
 
+    /// Returns the `kw-status` script of a container installation.
     pub(super) fn container_kw_status(&self) -> String {
         let flag = self.container_security_flag();
         format!(
@@ -35,6 +38,7 @@ impl Standin {
         )
     }
 
+    /// Returns the systemd unit of a container installation.
     pub(super) fn container_unit(&self) -> String {
         let extra_lines: String = self.service.iter().map(|line| format!("{line}\n")).collect();
         format!(

@@ -114,7 +114,8 @@ impl<'a> Machine<'a> {
         write_into(&self.home().join("root"), &HostFile::new(path, text, mode)?)
     }
 
-    /// Creates the host's namespaces, and waits until its init process runs.
+    /// Creates the host's namespaces, and waits until its init process runs. `executable` is the simulator's
+    /// program, and `kwbase` the real one, if the lab has one.
     pub(in crate::lab) fn boot(
         &self,
         tools: &Tools,
@@ -190,6 +191,7 @@ impl<'a> Machine<'a> {
 
     /// Returns a command that runs a program on the host as root.
     pub(in crate::lab) fn enter(&self, tools: &Tools) -> Result<Command, LabError> {
+        // The `unshare` process that booted the host leads to its namespaces.
         let marker = self.marker();
         let parent = processes_in(&self.namespace())
             .find(|found| found.program() == "unshare" && found.arguments.contains(&marker))
@@ -225,6 +227,7 @@ impl<'a> Machine<'a> {
             .spawn()
             .map_err(io_error(&what))?;
 
+        // If the script fails, its own message explains more than the broken pipe does.
         let written = child.stdin.take().map(|mut input| input.write_all(&file.content));
         let output = child.wait_with_output().map_err(io_error(&what))?;
         if output.status.success() {
@@ -289,6 +292,7 @@ impl HostProcess {
 
 /// Lists the processes in a network namespace.
 fn processes_in(namespace: &str) -> impl Iterator<Item = HostProcess> + use<> {
+    // A namespace is identified by the device and inode of its file.
     let wanted = fs::metadata(network::namespace_file(namespace)).map(|file| (file.dev(), file.ino())).ok();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(move |entry| {

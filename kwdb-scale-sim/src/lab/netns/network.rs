@@ -291,8 +291,10 @@ mod tests {
         assert_eq!(free_subnet(&taken, draw), Some([10, 200, 8]));
 
         let all_of_ten = (u32::from(Ipv4Addr::new(10, 0, 0, 0)), 0xff00_0000);
+        // The next private range is 172.16.0.0/12, in which the bytes 7 and 5 give 172.(16 + 7).5.
         assert_eq!(free_subnet(&[all_of_ten], || 0x0507), Some([172, 23, 5]));
 
+        // An empty mask matches every address.
         let everything = (0, 0);
         assert_eq!(free_subnet(&[everything], || 1), None);
     }
@@ -301,9 +303,11 @@ mod tests {
     fn derives_host_addresses_and_namespace_names() {
         let net =
             LabNet { id: "kw01234567".to_owned(), subnet: [10, 1, 2], login: Login::Root, deploy: false };
-        assert!(net.id.len() <= 15, "IFNAMSIZ");
+        assert!(net.id.len() <= 15, "Linux limits the name of an interface");
+        // Addresses begin at .11, and a lab has at most 200 hosts.
         assert_eq!(net.host_address(0), Some(Ipv4Addr::new(10, 1, 2, 11)));
-        assert_eq!((net.host_address(199).is_some(), net.host_address(200)), (true, None));
+        assert!(net.host_address(199).is_some());
+        assert_eq!(net.host_address(200), None);
         assert_eq!(net.namespace("n3"), "kw01234567-n3");
     }
 }

@@ -170,6 +170,10 @@ mod tests {
     #[test]
     fn quotes_and_escapes_paths_for_ssh_config() {
         assert_eq!(quote_for_ssh_config(Path::new("/a b/50%/id")), "\"/a b/50%%/id\"");
+    }
+
+    #[test]
+    fn public_key_is_beside_the_private_one() {
         assert_eq!(public_key_path(Path::new("/a/b.c/id")), Path::new("/a/b.c/id.pub"));
     }
 }
