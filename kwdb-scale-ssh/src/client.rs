@@ -14,6 +14,9 @@ use crate::config::SshLimits;
 use crate::error::{HandshakeError, sanitize};
 use crate::host_keys::HostCheck;
 
+/// Maximum number of characters that are kept of a reason that the server gives.
+const MAX_REASON_CHARS: usize = 200;
+
 /// Number of unanswered keepalives after which the connection counts as lost.
 pub(crate) const MAX_UNANSWERED_KEEPALIVES: usize = 3;
 /// Timeout for passing a [`RefusalReason`] between two tasks of this process. No network is involved.
@@ -108,6 +111,8 @@ impl client::Handler for Client {
         self.check.check(presented).map(|()| true).map_err(HandshakeError::Refused)
     }
 
+    /// Passes the server's reason to the task that asked for the channel. Waits until that task has it, so
+    /// that two refusals cannot be mixed up.
     async fn channel_open_failure(
         &mut self,
         _: ChannelId,
@@ -116,7 +121,7 @@ impl client::Handler for Client {
         _: &str,
         _: &mut client::Session,
     ) -> Result<(), HandshakeError> {
-        let text = sanitize(description, 200);
+        let text = sanitize(description, MAX_REASON_CHARS);
         let (_taken, taken) = oneshot::channel();
         if self.refusal_sender.send(RefusalReason { text, _taken }).is_ok() {
             // Resolves (with an error) once the receiver has dropped the `RefusalReason`.
@@ -203,10 +208,11 @@ impl client::Handler for Client {
         Ok(())
     }
 
+    /// Stores why the connection ended, for the errors of the calls that were using it.
     async fn disconnected(&mut self, reason: DisconnectReason<HandshakeError>) -> Result<(), HandshakeError> {
         let why = match reason {
             DisconnectReason::ReceivedDisconnect(info) => {
-                let message = sanitize(&info.message, 200);
+                let message = sanitize(&info.message, MAX_REASON_CHARS);
                 Loss::Disconnected(if message.is_empty() {
                     format!("{:?}", info.reason_code)
                 } else {

@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use kwdb_scale_core::ports::{PortError, PortErrorKind};
 
-/// Advice for a user who types a password into `may_be_ssh`. This crate cannot prompt for one.
+/// Advice for a user who types a password into `ssh`. This crate cannot prompt for one.
 pub(crate) const KEY_FOR_PASSWORD: &str =
     "if you log in with a password, install a key on the host with ssh-copy-id and load it with ssh-add";
 
@@ -57,7 +57,7 @@ pub(crate) fn local_file_kind(error: &io::Error) -> PortErrorKind {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum SshFault {
-    /// No host of the ssh_config can be resolved: `may_be_ssh` cannot be run, hangs, or rejects the file.
+    /// No host of the ssh_config can be resolved: `ssh` cannot be run, hangs, or rejects the file.
     SshConfig,
     /// A key file is encrypted, and the passphrase is missing or wrong.
     Passphrase,
@@ -153,8 +153,8 @@ impl HandshakeError {
         }
     }
 
-    /// Converts this into a connection error. Nothing was done on the host. `first_bytes` is the first bytes
-    /// that the server sent.
+    /// Converts this into a connection error. Nothing was done on the host. `first_bytes` is the start of
+    /// what the server sent.
     pub(crate) fn into_not_connected(self, host: &str, first_bytes: &[u8]) -> NotConnected {
         let text = String::from_utf8_lossy(first_bytes);
         let first_line = sanitize(text.lines().next().unwrap_or_default(), 80);

@@ -62,6 +62,12 @@ mod tests {
         }
 
         assert_eq!(read(Path::new("/dev/null")).unwrap(), b"");
+    }
+
+    #[test]
+    fn text_is_decoded_and_an_error_does_not_show_its_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+
         let text = dir.path().join("text");
         std::fs::write(&text, "a\n").unwrap();
         assert_eq!(read_text(&text).unwrap(), "a\n");

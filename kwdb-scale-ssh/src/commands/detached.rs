@@ -60,6 +60,7 @@ pub(crate) async fn spawn(
     let mut guard = RetireGuard { link: &link, process_may_run: true };
     let mut exchange = Exchange::start(session, request).await.map_err(|_| lost_error())?;
 
+    // The wrapper script reports either the process or why it could not start one.
     let starting = timeout_at(until, async {
         while exchange.wrapper_status.is_none()
             && !exchange.was_refused()
@@ -73,17 +74,17 @@ pub(crate) async fn spawn(
         ));
     }
 
-    let shown = host.endpoint();
+    let endpoint = host.endpoint();
     let process = match exchange.wrapper_status.clone() {
         Some(WrapperStatus::Start(process)) => process,
         Some(status) => {
             guard.process_may_run = false;
-            return Err(not_started_error(&status, &shown, program, output_file));
+            return Err(not_started_error(&status, &endpoint, program, output_file));
         }
         None if exchange.end.is_some() || exchange.was_refused() => {
             // The shell has exited or was refused, so no process remains.
             guard.process_may_run = false;
-            return Err(exchange.not_started_error(&shown, program, &host.privilege));
+            return Err(exchange.not_started_error(&endpoint, program, &host.privilege));
         }
         None => return Err(lost_error()),
     };
@@ -95,14 +96,14 @@ pub(crate) async fn spawn(
     match exchange.end {
         Some(end) => {
             guard.process_may_run = false;
-            tracing::debug!(host = shown, program, %end, "detached command ended");
+            tracing::debug!(host = endpoint, program, %end, "detached command ended");
             Ok(Spawned::Ended(end))
         }
         None if !timed_out => {
             Err(link.lost_error(&format!("waiting for '{program}' (process {})", process.pid)))
         }
         None => {
-            tracing::debug!(host = shown, program, pid = process.pid, "detached command runs");
+            tracing::debug!(host = endpoint, program, pid = process.pid, "detached command runs");
             Ok(Spawned::Running(process.pid))
         }
     }

@@ -16,7 +16,7 @@ use super::script::{
 use super::sudo::SudoDialogue;
 use crate::config::{Answer, Privilege};
 use crate::connection::Session;
-use crate::connection::link::{InputPipe, Messages};
+use crate::connection::link::{InputPipe, Messages, STDERR_STREAM};
 use crate::login::lockout::Offer;
 
 /// Bytes of login output that are kept while waiting for the mark. Older output is discarded.
@@ -144,6 +144,7 @@ impl Exchange {
 
     /// Processes the next channel message. Cancel safe.
     pub(crate) async fn read_message(&mut self) -> ChannelState {
+        // The previous message may have been sudo's password prompt.
         if let Some(password) = self.sudo.answer().await {
             self.send(Feed::Bytes(format!("{}\n", password.expose()).into_bytes()));
         }
@@ -156,7 +157,7 @@ impl Exchange {
                 let output = self.out.push(&data);
                 self.scan_output(&output, data.len());
             }
-            Some(ChannelMsg::ExtendedData { data, ext: 1 }) => {
+            Some(ChannelMsg::ExtendedData { data, ext: STDERR_STREAM }) => {
                 self.err.push(&data);
                 self.scan_output(&[], data.len());
             }
@@ -193,6 +194,8 @@ impl Exchange {
         })
     }
 
+    /// Stores the exit status. Also releases the deadline's watcher on the host, if that waits for the input
+    /// to close.
     fn record_exit(&mut self, end: CommandEnd) {
         self.end = Some(end);
         // OpenSSH closes the input itself when the command exits, but other servers may not.
@@ -240,6 +243,8 @@ impl Exchange {
         }
     }
 
+    /// Sends the command's input once, and closes it. If closing starts the deadline's watcher on the host,
+    /// it is delayed, so that a short command ends first.
     fn send_stdin(&mut self) {
         let Some(bytes) = self.stdin.take() else { return };
         if !bytes.is_empty() {
@@ -264,6 +269,7 @@ impl Exchange {
             self.send(Feed::Bytes(typed));
         }
 
+        // Keep the end of the output, because a prompt may arrive in several pieces.
         let keep = PROMPT_TAIL.max(self.next_answer.as_ref().map_or(0, |a| a.prompt.len()));
         self.recent_output.drain(..self.recent_output.len().saturating_sub(keep));
     }
@@ -376,6 +382,7 @@ fn explain_failure_with_sudo(printed: Option<&str>, end: &str, privilege: &Privi
     format!("sudo did not run it{end}: {line}{advice}")
 }
 
+/// Returns `true` if the line looks like an error message of sudo.
 fn is_from_sudo(line: &str) -> bool {
     // sudo always prints this warning on a host that cannot resolve its own name.
     let is_warning = line.contains("unable to resolve host");
@@ -389,6 +396,7 @@ fn position_of(needle: &[u8], haystack: &[u8]) -> Option<usize> {
     haystack.windows(needle.len()).position(|window| window == needle)
 }
 
+/// Writes what arrives on `fed` to the command's input, until an item asks to close it.
 async fn write_input(mut writer: InputPipe, mut fed: mpsc::UnboundedReceiver<Feed>) {
     use tokio::io::AsyncWriteExt;
     loop {

@@ -14,6 +14,8 @@ use crate::connection::pool::Pool;
 use crate::connection::{Forwarding, OpenError};
 use crate::error::{config_error, unreachable_error};
 
+/// Returns the state of the port at `address`, as `host` sees it. Asks the SSH server to connect there, or
+/// bash if the server refuses to forward.
 pub(crate) async fn probe(
     pool: &Arc<Pool>,
     host: &SshHost,

@@ -63,6 +63,8 @@ pub(crate) async fn run(
     run_supervised(pool, host, command, terminal, Backstop::Watcher(command.deadline), what).await
 }
 
+/// Runs a command, and terminates it at its deadline or if this future is dropped. `backstop` ends it if the
+/// connection is lost. `what` names it in errors.
 async fn run_supervised(
     pool: &Arc<Pool>,
     host: &SshHost,
@@ -147,6 +149,8 @@ impl Supervisor {
         self.link.lost_error(&self.what)
     }
 
+    /// Reads a command's output to the end, and returns its result. Terminates it at the deadline or when the
+    /// caller is gone, which is an error.
     async fn supervise(
         &self,
         mut exchange: Exchange,
@@ -233,11 +237,13 @@ impl Supervisor {
                 let err = exchange.err.take_bytes();
                 Ok(Finished { end, outputs: Outputs { out, err, truncated } })
             }
+            // The command started, but no exit status arrived.
             (Some(WrapperStatus::Start(_)), None) => Err(self.lost_error()),
             (Some(_), _) => Err(PortError::new(
                 PortErrorKind::Malformed,
                 format!("'{host}' sent unexpected output when starting {}", self.what),
             )),
+            // The wrapper script that starts the command has reported nothing.
             (None, None) if !exchange.was_refused() => Err(self.lost_error()),
             (None, _) => Err(exchange.not_started_error(&host, &self.program, &self.host.privilege)),
         }
@@ -292,6 +298,7 @@ impl Supervisor {
             let session = self.link.spare_session().await.ok()?;
             let mut exchange = Exchange::start(session, request).await.ok()?;
             read_until_closed(&mut exchange).await;
+            // The script that sends the signals must have both started and exited.
             let ended = exchange.process().is_some() && exchange.end.is_some();
             exchange.close().await;
             Some(ended)

@@ -9,8 +9,11 @@ pub(crate) enum SudoDialogue {
     /// No password is configured, or it is no longer needed.
     #[default]
     Over,
+    /// sudo has not prompted yet.
     Unasked(Offer),
+    /// sudo has prompted, and waits for the password.
     Asked(Offer),
+    /// The password was sent, and sudo's verdict is not known yet.
     Answered(Offer),
     /// The password is held back for this reason, so sudo runs without asking.
     HeldBack(String),
@@ -19,12 +22,14 @@ pub(crate) enum SudoDialogue {
 }
 
 impl SudoDialogue {
+    /// Starts without having been asked. Without an `offer` there is no password, and so nothing to follow.
     pub(crate) fn new(offer: Option<Offer>) -> Self {
         let Some(offer) = offer else { return Self::Over };
         offer.why_held_back().map_or(Self::Unasked(offer), Self::HeldBack)
     }
 
     /// Reads all that the host has printed before the start of the command.
+    /// A first prompt asks for the password, and a second one means that sudo has rejected it.
     pub(crate) fn read(&mut self, output: &str, prompt: &str) {
         let prompts = output.matches(prompt).count();
         *self = match std::mem::take(self) {
@@ -56,6 +61,7 @@ impl SudoDialogue {
         Self::Refused(format!("sudo needs the password, but {why}: correct it"))
     }
 
+    /// Ends the dialogue because the command has started. That proves a password that was sent to be right.
     pub(crate) fn note_start(&mut self) {
         if let Self::Answered(offer) = std::mem::take(self) {
             offer.record(Verdict::Accepted);

@@ -19,6 +19,9 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::{Connection, OpenError, Session};
 
+/// SSH's number for standard error in extended data.
+pub(crate) const STDERR_STREAM: u32 = 1;
+
 pub(crate) type InputPipe = Pin<Box<dyn AsyncWrite + Send>>;
 
 /// The source of a host's sessions.
@@ -28,6 +31,7 @@ pub(crate) enum Link {
 }
 
 impl Link {
+    /// Opens one of the sessions that are reserved for terminating commands.
     pub(crate) async fn spare_session(&self) -> Result<Session, OpenError> {
         match self {
             Self::Ssh(connection) => connection.spare_session().await,
@@ -35,6 +39,7 @@ impl Link {
         }
     }
 
+    /// Stops new work from using the SSH connection. Running work continues.
     pub(crate) fn retire(&self) {
         if let Self::Ssh(connection) = self {
             connection.retire();
@@ -78,12 +83,18 @@ impl Messages {
         // cancelled.
         let messages = Self::Ssh { read, write: Some(write), _permit: permit };
         if let Self::Ssh { write: Some(write), .. } = &messages {
+            let want_reply = true;
             if on_terminal {
                 // Disable echo of the input, and carriage returns in the output.
                 let modes = [(Pty::ECHO, 0), (Pty::OPOST, 0), (Pty::ICRNL, 1)];
-                write.request_pty(true, "dumb", 80, 24, 0, 0, &modes).await?;
+                let columns = 80;
+                let rows = 24;
+                let unknown_pixels = 0;
+                write
+                    .request_pty(want_reply, "dumb", columns, rows, unknown_pixels, unknown_pixels, &modes)
+                    .await?;
             }
-            write.exec(true, line).await?;
+            write.exec(want_reply, line).await?;
         }
         Ok((messages, input))
     }
@@ -140,10 +151,13 @@ fn start_shell(line: &str) -> io::Result<(Messages, InputPipe)> {
     Ok((Messages::ThisMachine(messages), Box::pin(stdin)))
 }
 
+/// Sends the outputs of a local shell as the messages that an SSH channel would deliver.
 async fn forward_outputs(stdout: ChildStdout, stderr: ChildStderr, sender: mpsc::Sender<ChannelMsg>) {
     let out = forward(stdout, &sender, |bytes| ChannelMsg::Data { data: bytes.into() });
-    let err = forward(stderr, &sender, |bytes| ChannelMsg::ExtendedData { data: bytes.into(), ext: 1 });
-    if tokio::join!(out, err) == (true, true) {
+    let err =
+        forward(stderr, &sender, |bytes| ChannelMsg::ExtendedData { data: bytes.into(), ext: STDERR_STREAM });
+    let (out_is_complete, err_is_complete) = tokio::join!(out, err);
+    if out_is_complete && err_is_complete {
         let _ = sender.send(ChannelMsg::Eof).await;
     }
 }

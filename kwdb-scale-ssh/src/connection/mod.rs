@@ -36,7 +36,7 @@ const SESSION_LIMIT_PAUSE: Duration = Duration::from_millis(100);
 /// An authenticated connection. Dropping the last handle closes it.
 pub(crate) struct Connection {
     handle: Handle<Client>,
-    shown: String,
+    endpoint: String,
     sessions: Arc<Semaphore>,
     /// See [`SPARE_SESSIONS`].
     spare: Arc<Semaphore>,
@@ -49,12 +49,16 @@ pub(crate) struct Connection {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection").field("to", &self.shown).finish_non_exhaustive()
+        f.debug_struct("Connection").field("to", &self.endpoint).finish_non_exhaustive()
     }
 }
 
 /// The error of opening a channel, and the reason that the server gave.
 type Refusal = (russh::Error, String);
+
+fn without_server_reason(error: russh::Error) -> Refusal {
+    (error, String::new())
+}
 
 /// The reason why a channel could not be opened.
 #[derive(Debug)]
@@ -100,7 +104,7 @@ impl Connection {
         let lost = SharedLoss::default();
         let client = Client { check, refusal_sender, lost: Arc::clone(&lost) };
 
-        let shown = host.endpoint();
+        let endpoint = host.endpoint();
         let first_bytes = FirstBytes::default();
         // Give a blocked write as much time as unanswered keepalives get.
         let time_limit = limits.keepalive.saturating_mul(MAX_UNANSWERED_KEEPALIVES as u32 + 1);
@@ -114,14 +118,14 @@ impl Connection {
                 client::connect_stream(config, stream, client).await
             }
         };
-        let mut handle = handshake.map_err(|e| e.into_not_connected(&shown, &first_bytes.bytes()))?;
+        let mut handle = handshake.map_err(|e| e.into_not_connected(&endpoint, &first_bytes.bytes()))?;
 
         log_in(&mut handle, &lost, host, keys, lockout, host.time_limit(limits)).await?;
-        tracing::debug!(host = shown, user = host.user, "connected");
+        tracing::debug!(host = endpoint, user = host.user, "connected");
 
         Ok(Arc::new(Self {
             handle,
-            shown,
+            endpoint,
             sessions: Arc::new(Semaphore::new(limits.sessions)),
             spare: Arc::new(Semaphore::new(SPARE_SESSIONS)),
             refusals: Mutex::new(refusals),
@@ -151,7 +155,7 @@ impl Connection {
         };
         PortError::new(
             PortErrorKind::ConnectionLost,
-            format!("the connection to '{}' was lost{why} in the middle of {what}", self.shown),
+            format!("the connection to '{}' was lost{why} in the middle of {what}", self.endpoint),
         )
     }
 
@@ -165,12 +169,14 @@ impl Connection {
         self.open_session_within(&self.spare).await
     }
 
+    /// Takes one of `permits` and opens a session. Retries for as long as the server is at its own session
+    /// limit.
     async fn open_session_within(self: &Arc<Self>, permits: &Arc<Semaphore>) -> Result<Session, OpenError> {
         let permit = Arc::clone(permits).acquire_owned().await.map_err(|_| OpenError::Gone)?;
         loop {
             let opening =
                 PendingChannel::start(self, |c| async move { c.handle.channel_open_session().await });
-            let failure = match opening.channel().await {
+            let failure = match opening.wait_until_open().await {
                 Ok(channel) => return Ok(Session::Ssh { channel, permit }),
                 Err((russh::Error::ChannelOpenFailure(failure), _)) => failure,
                 Err(_) => return Err(OpenError::Gone),
@@ -180,11 +186,11 @@ impl Connection {
                 matches!(failure, ChannelOpenFailure::ConnectFailed | ChannelOpenFailure::ResourceShortage);
             if !is_at_session_limit {
                 let message =
-                    format!("'{}' refused to open a session: {}", self.shown, failure.description());
+                    format!("'{}' refused to open a session: {}", self.endpoint, failure.description());
                 return Err(OpenError::Refused(PortError::new(PortErrorKind::Denied, message)));
             }
 
-            tracing::debug!(host = self.shown, "the server allows no more sessions for now");
+            tracing::debug!(host = self.endpoint, "the server allows no more sessions for now");
             sleep(SESSION_LIMIT_PAUSE).await;
         }
     }
@@ -194,10 +200,12 @@ impl Connection {
     pub(crate) async fn forward(self: &Arc<Self>, address: &str, port: u16) -> Result<Forwarding, OpenError> {
         let to = address.to_owned();
         let opening = PendingChannel::start(self, move |c| async move {
-            c.handle.channel_open_direct_tcpip(to, port.into(), "127.0.0.1", 0).await
+            let origin_address = "127.0.0.1";
+            let origin_port = 0;
+            c.handle.channel_open_direct_tcpip(to, port.into(), origin_address, origin_port).await
         });
 
-        match opening.channel().await {
+        match opening.wait_until_open().await {
             Ok(channel) => Ok(Forwarding::Open(channel)),
             Err((russh::Error::ChannelOpenFailure(ChannelOpenFailure::ConnectFailed), reason)) => {
                 Ok(Forwarding::Failed(reason))
@@ -207,7 +215,7 @@ impl Connection {
                 format!(
                     "'{}' does not forward connections ({}): allow it in its sshd_config \
                      (AllowTcpForwarding, PermitOpen), or, for probes, install bash",
-                    self.shown,
+                    self.endpoint,
                     failure.description()
                 ),
             ))),
@@ -222,28 +230,34 @@ impl Connection {
             Ok(Forwarding::Failed(reason)) => Err(unreachable_error(format!(
                 "'{}' cannot be reached from '{}': {}",
                 host.endpoint(),
-                self.shown,
+                self.endpoint,
                 if reason.is_empty() { "connect failed" } else { &reason }
             ))),
             Err(OpenError::Refused(error)) => Err(error),
-            Err(OpenError::Gone) => {
-                Err(unreachable_error(format!("the connection to the jump host '{}' was lost", self.shown)))
-            }
+            Err(OpenError::Gone) => Err(unreachable_error(format!(
+                "the connection to the jump host '{}' was lost",
+                self.endpoint
+            ))),
         }
     }
 }
 
 /// A task that opens a channel. If this is dropped first, a background task closes the channel once it opens.
-struct PendingChannel(Option<tokio::task::JoinHandle<Result<Channel<Msg>, Refusal>>>);
+struct PendingChannel {
+    /// `None` once its result has been taken.
+    task: Option<tokio::task::JoinHandle<Result<Channel<Msg>, Refusal>>>,
+}
 
 impl PendingChannel {
+    /// Runs `open` in a task. If the server refuses, the task also fetches its reason, which russh delivers
+    /// separately.
     fn start<F>(connection: &Arc<Connection>, open: impl FnOnce(Arc<Connection>) -> F) -> Self
     where
         F: Future<Output = Result<Channel<Msg>, russh::Error>> + Send + 'static,
     {
         let connection = Arc::clone(connection);
         let opening = open(Arc::clone(&connection));
-        Self(Some(tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             match opening.await {
                 Ok(channel) => Ok(channel),
                 Err(e @ russh::Error::ChannelOpenFailure(_)) => {
@@ -251,24 +265,30 @@ impl PendingChannel {
                     let reason = timeout(REASON_TIMEOUT, refusals.recv()).await;
                     Err((e, reason.ok().flatten().map(|reason| reason.text).unwrap_or_default()))
                 }
-                Err(e) => Err((e, String::new())),
+                Err(e) => Err(without_server_reason(e)),
             }
-        })))
+        });
+        Self { task: Some(task) }
     }
 
-    async fn channel(mut self) -> Result<Channel<Msg>, Refusal> {
-        let result = match self.0.as_mut() {
+    /// Returns the channel, or why it did not open. A task that was cancelled or has panicked counts as a
+    /// disconnect.
+    async fn wait_until_open(mut self) -> Result<Channel<Msg>, Refusal> {
+        // Only borrow the task, so that `Drop` still finds it if the caller stops waiting.
+        let result = match self.task.as_mut() {
             Some(opening) => opening.await.ok(),
             None => None,
         };
-        self.0 = None;
-        result.unwrap_or_else(|| Err((russh::Error::Disconnect, String::new())))
+
+        // The task has ended, so `Drop` must not await it again.
+        self.task = None;
+        result.unwrap_or_else(|| Err(without_server_reason(russh::Error::Disconnect)))
     }
 }
 
 impl Drop for PendingChannel {
     fn drop(&mut self) {
-        if let Some(opening) = self.0.take()
+        if let Some(opening) = self.task.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn(async move {

@@ -67,6 +67,8 @@ struct State {
     is_idle: bool,
 }
 
+/// Closes the slot's connection if nobody has requested it between two checks. Each request clears `is_idle`.
+/// Ends when the pool is dropped.
 async fn close_when_idle(slot: Weak<Slot>) {
     loop {
         sleep(IDLE_TIMEOUT).await;
@@ -98,6 +100,7 @@ impl Pool {
         self.handshakes.acquire().await.map_err(|_| config_error("the transport is closed"))
     }
 
+    /// Returns the place that holds the host's connection, and creates it on first use.
     fn slot(&self, host: &SshHost) -> Arc<Slot> {
         let key = host.connection_key();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
@@ -144,6 +147,8 @@ impl Pool {
         }
     }
 
+    /// Connects within the host's time limit. On a timeout, reports the server's last rejection if there was
+    /// one.
     async fn connect_with_timeout(&self, host: &SshHost, slot: &Slot) -> Result<Arc<Connection>, PortError> {
         // Connect to the jump host before taking a handshake permit. It needs one too, and must not wait for
         // ours.
@@ -197,6 +202,8 @@ impl Pool {
         self.connect_once(host, via, permit).await.map_err(NotConnected::into_error)
     }
 
+    /// Opens a stream to the host and logs in. `permit` counts this against the limit of concurrent
+    /// handshakes.
     async fn connect_once<'a>(
         &'a self,
         host: &SshHost,

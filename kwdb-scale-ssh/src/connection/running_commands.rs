@@ -8,24 +8,28 @@ use tokio::sync::watch;
 /// The channel's value lists the hosts on which a cancelled command could not be terminated. Each running
 /// command holds a receiver.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Running(watch::Sender<BTreeSet<String>>);
+pub(crate) struct Running {
+    leftover_hosts: watch::Sender<BTreeSet<String>>,
+}
 
 impl Running {
     /// Counts a command as running until the result is dropped.
     pub(crate) fn begin(&self) -> impl Send + use<> {
-        self.0.subscribe()
+        self.leftover_hosts.subscribe()
     }
 
     /// Records that a cancelled command may still be running on `host`.
     pub(crate) fn record_leftover_on(&self, host: String) {
-        self.0.send_modify(|hosts| {
+        self.leftover_hosts.send_modify(|hosts| {
             hosts.insert(host);
         });
     }
 
+    /// Waits until no command runs. Fails, only once, if a cancelled command could not be terminated.
     pub(crate) async fn wait_idle(&self) -> Result<(), PortError> {
-        self.0.closed().await;
-        let hosts = Vec::from_iter(self.0.send_replace(BTreeSet::new()));
+        // Each running command holds a receiver of this channel.
+        self.leftover_hosts.closed().await;
+        let hosts = Vec::from_iter(self.leftover_hosts.send_replace(BTreeSet::new()));
         if hosts.is_empty() {
             return Ok(());
         }

@@ -71,6 +71,7 @@ impl<S> RecordingStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
+    /// Reads, and copies the start of the stream to `first_bytes`.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -120,6 +121,7 @@ async fn connect(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<
         match timeout(HEAD_START, attempts.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
             Ok(Some(Ok(Err(e)))) => last_error = e,
+            // No attempt has given a result in time, so start the next one as well.
             _ => {}
         }
     }
@@ -218,9 +220,15 @@ mod tests {
         assert_eq!(stream.peer_addr().unwrap(), good);
 
         assert_eq!(connect([refused]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    }
 
-        let none = QuickAckStream::connect("127.0.0.1", good.port(), AddressFamily::V6).await;
-        assert!(none.err().unwrap().to_string().contains("AddressFamily"));
-        QuickAckStream::connect("127.0.0.1", good.port(), AddressFamily::V4).await.unwrap();
+    #[tokio::test]
+    async fn only_addresses_of_the_chosen_family_are_tried() {
+        let open = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let ipv4 = open.local_addr().unwrap();
+
+        let as_ipv6 = QuickAckStream::connect("127.0.0.1", ipv4.port(), AddressFamily::V6).await;
+        assert!(as_ipv6.err().unwrap().to_string().contains("AddressFamily"));
+        QuickAckStream::connect("127.0.0.1", ipv4.port(), AddressFamily::V4).await.unwrap();
     }
 }

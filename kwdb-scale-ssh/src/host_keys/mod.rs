@@ -53,6 +53,7 @@ impl HostCheck {
         };
 
         let mut known = read_known_hosts(host, &name)?;
+        // On another port, OpenSSH also trusts a key that is listed without a port.
         let portless = if host.known_as.is_none() && host.port != 22 {
             read_known_hosts(host, &lookup_name(&host.address, 22))?
         } else {
@@ -90,6 +91,7 @@ impl HostCheck {
         self.known.authorities().next().is_some()
     }
 
+    /// Accepts a valid certificate of a known CA, or a key that the policy allows.
     pub(crate) fn check(&self, presented: &PublicKeyOrCertificate) -> Result<(), PortError> {
         if let Some(certificate) = presented.certificate()
             && self.is_signed_by_known_ca(certificate)?
@@ -100,6 +102,7 @@ impl HostCheck {
         self.check_key(presented.public_key().key_data())
     }
 
+    /// Applies the policy to a bare key. Under `AcceptNew`, also writes an unknown key to the file.
     fn check_key(&self, key: &KeyData) -> Result<(), PortError> {
         match (self.known.verdict_on(key), &self.policy) {
             (KeyStatus::Revoked(place), _) => {

@@ -8,23 +8,26 @@ use russh::keys::{PrivateKey, PublicKey};
 
 use super::*;
 
-fn private() -> PrivateKey {
+fn random_key() -> PrivateKey {
     PrivateKey::random(&mut safe_rng(), Algorithm::Ed25519).unwrap()
 }
 
-fn plain(key: &PrivateKey) -> PublicKeyOrCertificate {
+/// Returns the public key as a host without a certificate presents it.
+fn bare_key(key: &PrivateKey) -> PublicKeyOrCertificate {
     PublicKey::new(key.public_key().key_data().clone(), "").into()
 }
 
-fn text(key: &PrivateKey) -> String {
+fn public_text(key: &PrivateKey) -> String {
     PublicKey::new(key.public_key().key_data().clone(), "").to_openssh().unwrap()
 }
 
-fn check(policy: &HostKeyPolicy) -> HostCheck {
+/// Returns the host key check for `Node.Example.com` on port 2222.
+fn node_verifier(policy: &HostKeyPolicy) -> HostCheck {
     HostCheck::load(&SshHost::new("Node.Example.com", "root", policy.clone()).port(2222)).unwrap()
 }
 
 /// Writes `content` to a known_hosts file, and returns it with a strict policy that reads it.
+/// The policy also names the missing file `/nonexistent/known_hosts`.
 fn strict(content: &str) -> (tempfile::NamedTempFile, HostKeyPolicy) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), content).unwrap();
@@ -34,28 +37,28 @@ fn strict(content: &str) -> (tempfile::NamedTempFile, HostKeyPolicy) {
 
 #[test]
 fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
-    let key = private();
-    let other = private();
-    let (file, policy) = strict(&format!("# mine\n[node.example.com]:2222 {}\n", text(&key)));
-    check(&policy).check(&plain(&key)).unwrap();
-    let error = check(&policy).check(&plain(&other)).unwrap_err();
+    let key = random_key();
+    let other = random_key();
+    let (file, policy) = strict(&format!("# mine\n[node.example.com]:2222 {}\n", public_text(&key)));
+    node_verifier(&policy).check(&bare_key(&key)).unwrap();
+    let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let place = format!("{}:2", file.path().display());
     let fingerprint = other.fingerprint(HashAlg::Sha256).to_string();
     assert!(error.to_string().contains(&place) && error.to_string().contains(&fingerprint), "{error}");
 
     // As in OpenSSH, an entry without the port is trusted, but does not make another key count as changed.
-    let (file, policy) = strict(&format!("node.example.com {}\n", text(&key)));
-    check(&policy).check(&plain(&key)).unwrap();
-    let error = check(&policy).check(&plain(&other)).unwrap_err();
+    let (file, policy) = strict(&format!("node.example.com {}\n", public_text(&key)));
+    node_verifier(&policy).check(&bare_key(&key)).unwrap();
+    let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     let named = ["'[node.example.com]:2222'", file.path().to_str().unwrap(), "/nonexistent/known_hosts"];
     assert!(named.iter().all(|n| error.to_string().contains(n)), "{error}");
 }
 
 #[test]
 fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
-    let key = private();
-    let (global, _) = strict(&format!("node.example.com {}\n", text(&key)));
+    let key = random_key();
+    let (global, _) = strict(&format!("node.example.com {}\n", public_text(&key)));
 
     for policy in [
         HostKeyPolicy::Strict { files: vec!["/dev/null".into(), global.path().into()] },
@@ -65,23 +68,23 @@ fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
             hashed: false,
         },
     ] {
-        check(&policy).check(&plain(&key)).unwrap();
-        let error = check(&policy).check(&plain(&private())).unwrap_err();
+        node_verifier(&policy).check(&bare_key(&key)).unwrap();
+        let error = node_verifier(&policy).check(&bare_key(&random_key())).unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains("'UserKnownHostsFile ~/.ssh/known_hosts'"), "{error}");
     }
 
     // `GlobalKnownHostsFile /dev/null` does no harm.
     let policy = HostKeyPolicy::Strict { files: vec![global.path().into(), "/dev/null".into()] };
-    let error = check(&policy).check(&plain(&private())).unwrap_err();
+    let error = node_verifier(&policy).check(&bare_key(&random_key())).unwrap_err();
     assert!(!error.to_string().contains("UserKnownHostsFile"), "{error}");
 }
 
 #[test]
 fn revoked_keys_are_never_accepted() {
-    let key = private();
-    let other = private();
-    let (_known, policy) = strict(&format!("[node.example.com]:2222 {}\n", text(&key)));
+    let key = random_key();
+    let other = random_key();
+    let (_known, policy) = strict(&format!("[node.example.com]:2222 {}\n", public_text(&key)));
     let pinned = HostKeyPolicy::Pinned { fingerprints: vec![key.fingerprint(HashAlg::Sha256).to_string()] };
 
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -92,15 +95,17 @@ fn revoked_keys_are_never_accepted() {
     };
 
     for policy in [&policy, &pinned] {
-        load(policy, &format!("{}\n", text(&other))).unwrap().check(&plain(&key)).unwrap();
-        let error =
-            load(policy, &format!("# gone\n{}\n", text(&key))).unwrap().check(&plain(&key)).unwrap_err();
+        load(policy, &format!("{}\n", public_text(&other))).unwrap().check(&bare_key(&key)).unwrap();
+        let error = load(policy, &format!("# gone\n{}\n", public_text(&key)))
+            .unwrap()
+            .check(&bare_key(&key))
+            .unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:2 revokes", file.path().display())), "{error}");
     }
 
     // A list that cannot be read is an error.
-    let error = load(&policy, &format!("{}\nSSHKRL\n", text(&other))).unwrap_err();
+    let error = load(&policy, &format!("{}\nSSHKRL\n", public_text(&other))).unwrap_err();
     assert!(error.to_string().starts_with("line 2 of the file of revoked host keys"), "{error}");
     let gone = SshHost::new("h", "root", policy).revoked_keys("/nonexistent/revoked");
     assert!(HostCheck::load(&gone).unwrap_err().to_string().contains("/nonexistent/revoked"));
@@ -118,18 +123,21 @@ fn an_unreadable_known_hosts_file_is_an_error() {
 
 #[test]
 fn pinned_policy_accepts_only_the_listed_fingerprints() {
-    let key = private();
-    let other = private();
+    let key = random_key();
+    let other = random_key();
     let pin = |key: &PrivateKey| key.fingerprint(HashAlg::Sha256).to_string();
 
     let policy = HostKeyPolicy::Pinned { fingerprints: vec![pin(&other), pin(&key)] };
     policy.check().unwrap();
-    check(&policy).check(&plain(&key)).unwrap();
+    node_verifier(&policy).check(&bare_key(&key)).unwrap();
 
     let policy = HostKeyPolicy::Pinned { fingerprints: vec![pin(&other)] };
-    let error = check(&policy).check(&plain(&key)).unwrap_err();
+    let error = node_verifier(&policy).check(&bare_key(&key)).unwrap_err();
     assert!(error.to_string().contains(&pin(&key)), "{error}");
+}
 
+#[test]
+fn a_pinned_policy_needs_valid_fingerprints() {
     // A policy with a malformed fingerprint, or with none, is itself invalid.
     for wrong in ["", "SHA256:", "MD5:00", "SHA256:AAAA"] {
         let policy = HostKeyPolicy::Pinned { fingerprints: vec![wrong.into()] };
@@ -140,57 +148,76 @@ fn pinned_policy_accepts_only_the_listed_fingerprints() {
 
 #[test]
 fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
-    let key = private();
-    let other = private();
+    let key = random_key();
+    let other = random_key();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
     let policy =
         HostKeyPolicy::AcceptNew { file: file.clone(), also: vec![dir.path().join("also")], hashed: false };
 
     // The key is presented twice, and recorded once.
-    check(&policy).check(&plain(&key)).unwrap();
-    check(&policy).check(&plain(&key)).unwrap();
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), format!("[node.example.com]:2222 {}\n", text(&key)));
+    node_verifier(&policy).check(&bare_key(&key)).unwrap();
+    node_verifier(&policy).check(&bare_key(&key)).unwrap();
+    assert_eq!(
+        std::fs::read_to_string(&file).unwrap(),
+        format!("[node.example.com]:2222 {}\n", public_text(&key))
+    );
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 
-    let error = check(&policy).check(&plain(&other)).unwrap_err();
+    let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     assert!(error.to_string().contains(&format!("{}:1", file.display())), "{error}");
 
     // Appending works if the last line has no line break, and a revoked key is never added.
-    std::fs::write(&file, format!("@revoked * {}", text(&other))).unwrap();
-    check(&policy).check(&plain(&key)).unwrap();
+    std::fs::write(&file, format!("@revoked * {}", public_text(&other))).unwrap();
+    node_verifier(&policy).check(&bare_key(&key)).unwrap();
     assert_eq!(std::fs::read_to_string(&file).unwrap().lines().count(), 2);
-    let error = check(&policy).check(&plain(&other)).unwrap_err();
+    let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     assert!(error.to_string().contains("revokes"), "{error}");
+}
 
-    // Keys in the read-only files count too.
-    std::fs::remove_file(&file).unwrap();
-    std::fs::write(dir.path().join("also"), format!("[node.example.com]:2222 {}", text(&other))).unwrap();
-    assert!(check(&policy).check(&plain(&key)).is_err());
-    check(&policy).check(&plain(&other)).unwrap();
+#[test]
+fn accept_new_respects_the_keys_of_read_only_files() {
+    let key = random_key();
+    let other = random_key();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("known_hosts");
+    let policy =
+        HostKeyPolicy::AcceptNew { file: file.clone(), also: vec![dir.path().join("also")], hashed: false };
+
+    std::fs::write(dir.path().join("also"), format!("[node.example.com]:2222 {}", public_text(&other)))
+        .unwrap();
+    assert!(node_verifier(&policy).check(&bare_key(&key)).is_err());
+    node_verifier(&policy).check(&bare_key(&other)).unwrap();
     assert!(!file.exists());
+}
+
+#[test]
+fn accept_new_rejects_a_key_that_it_cannot_record() {
+    let key = random_key();
+    let dir = tempfile::tempdir().unwrap();
 
     let policy =
         HostKeyPolicy::AcceptNew { file: dir.path().join("absent/known_hosts"), also: vec![], hashed: false };
-    let error = check(&policy).check(&plain(&key)).unwrap_err();
+    let error = node_verifier(&policy).check(&bare_key(&key)).unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::NotFound, "not recorded, not accepted: {error}");
 }
 
 /// Both this crate and `ssh-keygen -F` must find the hashed entry.
 #[test]
 fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
-    let key = private();
-    let other = private();
+    let key = random_key();
+    let other = random_key();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
     let policy = HostKeyPolicy::AcceptNew { file: file.clone(), also: vec![], hashed: true };
     let hosts = [("Node.Example.com", 2222), ("10.0.0.1", 22), ("::1", 22)];
 
+    // For each host, the first check records the key and the second finds it again.
     for (address, port) in hosts {
         let check = || HostCheck::load(&SshHost::new(address, "root", policy.clone()).port(port)).unwrap();
-        check().check(&plain(&key)).unwrap();
-        check().check(&plain(&key)).unwrap();
-        assert!(check().check(&plain(&other)).unwrap_err().to_string().contains("has a different one"));
+        check().check(&bare_key(&key)).unwrap();
+        check().check(&bare_key(&key)).unwrap();
+        assert!(check().check(&bare_key(&other)).unwrap_err().to_string().contains("has a different one"));
     }
 
     let text = std::fs::read_to_string(&file).unwrap();
@@ -221,7 +248,7 @@ fn types_of_known_host_keys_are_requested_first() {
     let rsa = "ssh-rsa AAAAB3NzaC1yc2EAAAADAQABAAAAgQC7vbqajDw4o6gJy8UtmIbkcpnkO3Kwc4qsEnSZp/TR+fQi62F79RHWmwKOtFmwteURgLbj7D/WGuNLGOfa/2vse3G2eHnHl5CB8ruRX9fBl/KgwCVr2JaEuUm66bBQeP5XeBotdR4cvX38uPYivCDdPjJ1QWPdspTBKcxeFbccDw==";
     let (_file, policy) = strict(&format!("[node.example.com]:2222 {rsa}\n"));
 
-    let algorithms = check(&policy).algorithms();
+    let algorithms = node_verifier(&policy).algorithms();
 
     // An RSA key has two algorithms: with SHA-512 and with SHA-256.
     assert!(
@@ -229,22 +256,29 @@ fn types_of_known_host_keys_are_requested_first() {
         "{algorithms:?}"
     );
     assert_eq!(algorithms.len(), ALGORITHMS.len());
-    assert!(!check(&policy).has_known_ca());
+    assert!(!node_verifier(&policy).has_known_ca());
 }
 
 const DAY: u64 = 86_400;
 
+/// The fields of a certificate to sign. Days count from now. The default is valid for `node.example.com`.
 struct Cert {
     kind: CertType,
     principals: Vec<&'static str>,
-    from: i64,
-    to: i64,
+    from_day: i64,
+    to_day: i64,
     critical: bool,
 }
 
 impl Default for Cert {
     fn default() -> Self {
-        Self { kind: CertType::Host, principals: vec!["node.example.com"], from: -1, to: 1, critical: false }
+        Self {
+            kind: CertType::Host,
+            principals: vec!["node.example.com"],
+            from_day: -1,
+            to_day: 1,
+            critical: false,
+        }
     }
 }
 
@@ -252,9 +286,13 @@ impl Cert {
     fn sign(&self, authority: &PrivateKey, key: &PrivateKey) -> PublicKeyOrCertificate {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let day = |n: i64| now.saturating_add_signed(n * i64::try_from(DAY).unwrap());
-        let mut builder =
-            Builder::new_with_random_nonce(&mut safe_rng(), key.public_key(), day(self.from), day(self.to))
-                .unwrap();
+        let mut builder = Builder::new_with_random_nonce(
+            &mut safe_rng(),
+            key.public_key(),
+            day(self.from_day),
+            day(self.to_day),
+        )
+        .unwrap();
         builder.cert_type(self.kind).unwrap();
         if self.principals.is_empty() {
             builder.all_principals_valid().unwrap();
@@ -271,11 +309,11 @@ impl Cert {
 
 #[test]
 fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
-    let authority = private();
-    let key = private();
+    let authority = random_key();
+    let key = random_key();
     let (_file, policy) =
-        strict(&format!("@cert-authority *.example.com,[*.example.com]:* {}\n", text(&authority)));
-    let check = check(&policy);
+        strict(&format!("@cert-authority *.example.com,[*.example.com]:* {}\n", public_text(&authority)));
+    let check = node_verifier(&policy);
     assert!(check.has_known_ca());
 
     check.check(&Cert::default().sign(&authority, &key)).unwrap();
@@ -289,8 +327,8 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
         (Cert { principals: vec!["*.example.com", "node.example.co?"], ..Cert::default() }, "is not for"),
         (Cert { principals: vec!["Node.Example.com"], ..Cert::default() }, "is not for"),
         (Cert { principals: vec![], ..Cert::default() }, "is not for"),
-        (Cert { from: -2, to: -1, ..Cert::default() }, "not valid now"),
-        (Cert { from: 1, to: 2, ..Cert::default() }, "not valid now"),
+        (Cert { from_day: -2, to_day: -1, ..Cert::default() }, "not valid now"),
+        (Cert { from_day: 1, to_day: 2, ..Cert::default() }, "not valid now"),
         (Cert { critical: true, ..Cert::default() }, "critical option"),
     ];
     for (certificate, expected) in wrong {
@@ -300,59 +338,63 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
     }
 
     // The CA's own key is not accepted as a host key.
-    assert!(check.check(&plain(&authority)).is_err());
+    assert!(check.check(&bare_key(&authority)).is_err());
 }
 
 #[test]
 fn certificates_from_unknown_or_revoked_cas_are_not_trusted() {
-    let authority = private();
-    let unknown_authority = private();
-    let key = private();
+    let authority = random_key();
+    let unknown_authority = random_key();
+    let key = random_key();
     let certificate = Cert::default().sign(&unknown_authority, &key);
-    let known = format!("@cert-authority * {}\n", text(&authority));
-    assert!(check(&strict(&known).1).check(&certificate).is_err());
+    let known = format!("@cert-authority * {}\n", public_text(&authority));
+    assert!(node_verifier(&strict(&known).1).check(&certificate).is_err());
 
     // The certificate is accepted if its key is itself known.
-    let (_file, policy) = strict(&format!("{known}[node.example.com]:2222 {}\n", text(&key)));
-    check(&policy).check(&certificate).unwrap();
+    let (_file, policy) = strict(&format!("{known}[node.example.com]:2222 {}\n", public_text(&key)));
+    node_verifier(&policy).check(&certificate).unwrap();
 
     // A revoked CA or a revoked key is rejected.
     for revoked in [&authority, &key] {
-        let (_file, policy) = strict(&format!("{known}@revoked * {}\n", text(revoked)));
-        let error = check(&policy).check(&Cert::default().sign(&authority, &key)).unwrap_err();
+        let (_file, policy) = strict(&format!("{known}@revoked * {}\n", public_text(revoked)));
+        let error = node_verifier(&policy).check(&Cert::default().sign(&authority, &key)).unwrap_err();
         assert!(error.to_string().contains("revokes"), "{error}");
     }
 }
 
 #[test]
 fn a_revoked_certificate_revokes_its_key() {
-    let authority = private();
-    let key = private();
+    let authority = random_key();
+    let key = random_key();
     let presented = Cert::default().sign(&authority, &key);
     let revoked = presented.certificate().unwrap().to_openssh().unwrap();
     let host = "[node.example.com]:2222";
-    let known =
-        format!("@cert-authority * {}\n{host} {}\n@revoked {host} {revoked}\n", text(&authority), text(&key));
+    let known = format!(
+        "@cert-authority * {}\n{host} {}\n@revoked {host} {revoked}\n",
+        public_text(&authority),
+        public_text(&key)
+    );
     let (file, policy) = strict(&known);
 
     // Rejected: the certificate, the bare key, and another certificate for the same key.
-    for presented in [&presented, &plain(&key), &Cert::default().sign(&authority, &key)] {
-        let error = check(&policy).check(presented).unwrap_err();
+    for presented in [&presented, &bare_key(&key), &Cert::default().sign(&authority, &key)] {
+        let error = node_verifier(&policy).check(presented).unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:3 revokes", file.path().display())), "{error}");
     }
 
     // Also rejected: a certificate that the key signed as a CA.
-    let (_file, policy) = strict(&format!("@cert-authority * {}\n@revoked {host} {revoked}\n", text(&key)));
-    let error = check(&policy).check(&Cert::default().sign(&key, &private())).unwrap_err();
+    let (_file, policy) =
+        strict(&format!("@cert-authority * {}\n@revoked {host} {revoked}\n", public_text(&key)));
+    let error = node_verifier(&policy).check(&Cert::default().sign(&key, &random_key())).unwrap_err();
     assert!(error.to_string().contains("revokes"), "{error}");
 }
 
 #[test]
 fn an_unparsable_revoked_line_blocks_connections_to_that_host() {
-    let key = private();
+    let key = random_key();
     let host = "[node.example.com]:2222";
-    let (file, policy) = strict(&format!("{host} {}\n@revoked {host} ssh-ed25519 AAAA\n", text(&key)));
+    let (file, policy) = strict(&format!("{host} {}\n@revoked {host} ssh-ed25519 AAAA\n", public_text(&key)));
 
     let error =
         HostCheck::load(&SshHost::new("node.example.com", "root", policy.clone()).port(2222)).unwrap_err();

@@ -20,7 +20,7 @@ use crate::error::{KEY_FOR_PASSWORD, blocking, config_error};
 pub(crate) struct AgentSigner {
     client: AgentClient<tokio::net::UnixStream>,
     /// The socket path, for messages.
-    pub(crate) shown: String,
+    pub(crate) shown_path: String,
     pub(crate) time_limit: Duration,
     /// Set once a request has timed out.
     pub(crate) timed_out: bool,
@@ -37,6 +37,7 @@ impl russh::Signer for AgentSigner {
         hash: Option<HashAlg>,
         data: Vec<u8>,
     ) -> Result<Vec<u8>, AgentAuthError> {
+        // The agent does not know a certificate that came from a file, so ask it to sign with the bare key.
         let bare_key: AgentIdentity;
         let mut key = key;
         if certificate_of(key).is_some_and(|certificate| self.certificates.contains(certificate)) {
@@ -52,9 +53,10 @@ impl russh::Signer for AgentSigner {
     }
 }
 
-pub(crate) fn agent_timeout_error(shown: &str, time_limit: Duration) -> PortError {
-    let message =
-        format!("the SSH agent at '{shown}' did not answer within {time_limit:?}: end it and start another");
+pub(crate) fn agent_timeout_error(shown_path: &str, time_limit: Duration) -> PortError {
+    let message = format!(
+        "the SSH agent at '{shown_path}' did not answer within {time_limit:?}: end it and start another"
+    );
     PortError::new(PortErrorKind::Authentication, message)
 }
 
@@ -71,30 +73,30 @@ pub(crate) async fn connect_agent(
             .ok_or_else(|| config_error("no SSH agent is known: SSH_AUTH_SOCK is not set"))?,
     };
 
-    let shown = socket.display().to_string();
-    let listing = timeout(time_limit, list_identities(agent, &socket, &shown)).await;
+    let shown_path = socket.display().to_string();
+    let listing = timeout(time_limit, list_identities(agent, &socket, &shown_path)).await;
     let (client, identities, certificates) =
-        listing.unwrap_or_else(|_| Err(agent_timeout_error(&shown, time_limit)))?;
-    Ok((AgentSigner { client, shown, time_limit, timed_out: false, certificates }, identities))
+        listing.unwrap_or_else(|_| Err(agent_timeout_error(&shown_path, time_limit)))?;
+    Ok((AgentSigner { client, shown_path, time_limit, timed_out: false, certificates }, identities))
 }
 
 /// Does the work of [`connect_agent`] without the timeout. Also returns the certificates read from files.
 async fn list_identities(
     agent: &Agent,
     socket: &Path,
-    shown: &str,
+    shown_path: &str,
 ) -> Result<(AgentClient<tokio::net::UnixStream>, Vec<AgentIdentity>, Vec<Certificate>), PortError> {
     let mut client = AgentClient::connect_uds(socket).await.map_err(|e| {
         PortError::new(
             PortErrorKind::Authentication,
             format!(
-                "no SSH agent answers at '{shown}': start one, or correct SSH_AUTH_SOCK or IdentityAgent"
+                "no SSH agent answers at '{shown_path}': start one, or correct SSH_AUTH_SOCK or IdentityAgent"
             ),
         )
         .with_source(e)
     })?;
     let fault = |why: &str| {
-        PortError::new(PortErrorKind::Authentication, format!("the SSH agent at '{shown}' {why}"))
+        PortError::new(PortErrorKind::Authentication, format!("the SSH agent at '{shown_path}' {why}"))
     };
 
     let files = agent.clone();
@@ -112,6 +114,7 @@ async fn list_identities(
         .await
         .map_err(|e| fault("does not list its keys: unlock it, or start another").with_source(e))?;
     identities.retain(|i| only.is_empty() || only.contains(i.public_key().key_data()));
+    // A certificate that the agent holds itself must not be offered twice.
     certificates.retain(|c| !identities.iter().any(|i| certificate_of(i) == Some(c)));
     arrange_identities(&mut identities, first, &certificates);
 

@@ -24,10 +24,10 @@ use crate::local;
 /// Cache of a transport's decrypted keys. Decrypting is slow by design (a large fraction of a second), and
 /// most hosts share one key.
 #[derive(Debug, Default)]
-pub(crate) struct KeyCache(
+pub(crate) struct KeyCache {
     /// Locked while a key is decrypted, so that other connections wait for the result.
-    Mutex<Vec<DecryptedKey>>,
-);
+    keys: Mutex<Vec<DecryptedKey>>,
+}
 
 pub(crate) type LoadedCertificate = Result<Option<Certificate>, PortError>;
 
@@ -45,7 +45,7 @@ impl KeyCache {
         &self,
         file: &KeyFile,
     ) -> Result<(Arc<PrivateKey>, LoadedCertificate), PortError> {
-        let mut cache = self.0.lock().await;
+        let mut cache = self.keys.lock().await;
         let cached = cache.iter().find(|entry| entry.file == *file).cloned();
 
         let given = file.clone();
@@ -107,6 +107,7 @@ fn undecodable_key_error(file: &KeyFile, text: &Secret, e: russh::keys::Error) -
     }
 }
 
+/// Reads the key's certificate, if one is configured. Fails if it is for another key.
 fn read_certificate(opened: &DecryptedKey) -> LoadedCertificate {
     let key = &opened.key;
     let Some(path) = &opened.file.certificate else { return Ok(None) };
@@ -196,7 +197,7 @@ mod tests {
 
     use super::*;
 
-    fn write(path: &Path, passphrase: &str) -> PrivateKey {
+    fn write_encrypted_key(path: &Path, passphrase: &str) -> PrivateKey {
         let rng = &mut russh::keys::key::safe_rng();
         let key = PrivateKey::random(rng, Algorithm::Ed25519).unwrap();
         let encrypted = key.encrypt(rng, passphrase).unwrap();
@@ -208,7 +209,7 @@ mod tests {
     async fn a_key_is_decrypted_again_only_when_its_file_changes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("id");
-        let first = write(&path, "secret");
+        let first = write_encrypted_key(&path, "secret");
         let keys = KeyCache::default();
         let file = KeyFile::new(&path).passphrase(Secret::new("secret"));
 
@@ -230,9 +231,9 @@ mod tests {
         assert_eq!((SshFault::of(&none), none.kind()), (None, PortErrorKind::Config), "{none}");
 
         // The file is replaced.
-        let second = write(&path, "secret");
+        let second = write_encrypted_key(&path, "secret");
         let (three, _) = keys.open(&file).await.unwrap();
         assert_eq!(three.public_key().key_data(), second.public_key().key_data());
-        assert!(!format!("{keys:?}").contains("OPENSSH"));
+        assert!(!format!("{keys:?}").contains("OPENSSH"), "debug output must not show a key file");
     }
 }

@@ -55,6 +55,7 @@ fn all_verdicts() -> MutexGuard<'static, BTreeMap<PasswordId, Verdicts>> {
 pub(crate) enum Purpose {
     Sudo,
     Login,
+    /// A keyboard-interactive login.
     Dialogue,
 }
 
@@ -78,7 +79,7 @@ impl Lockout {
         Arc::new(Self { hosts: hosts.collect(), trial: Arc::default() })
     }
 
-    /// Waits until `host` has no other offer.
+    /// Returns the right to give `password` to `host`. Waits until no other caller has that right.
     pub(crate) async fn offer(
         self: &Arc<Self>,
         host: &SshHost,
@@ -111,8 +112,10 @@ pub(crate) struct Offer {
 impl Offer {
     /// Waits until the password may be sent, or returns the reason why it is held back. Cancel safe.
     pub(crate) async fn await_turn(&mut self) -> Result<Secret, String> {
+        // A password that is not known to work goes to one host at a time.
         if self.needs_trial() {
             let trial = timeout(LONGEST_TRIAL, self.lockout.trial.clone().lock_owned()).await;
+            // Another host may have given its verdict during the wait.
             if self.needs_trial() {
                 self.trial = trial.ok();
             }
@@ -120,10 +123,13 @@ impl Offer {
         self.why_held_back().map_or_else(|| Ok(self.password.clone()), Err)
     }
 
+    /// Returns `true` if the password may be sent but no host has accepted it lately. It is then tried on one
+    /// host at a time.
     fn needs_trial(&self) -> bool {
         self.accounts_with(Verdict::Accepted, TRUSTED_FOR).is_empty() && self.why_held_back().is_none()
     }
 
+    /// Returns why the password must not be sent to this host now, or `None` if it may be.
     pub(crate) fn why_held_back(&self) -> Option<String> {
         let rejecting = self.accounts_with(Verdict::Rejected, SUSPENSION);
         let accepting = self.accounts_with(Verdict::Accepted, Duration::MAX);
@@ -147,6 +153,7 @@ impl Offer {
         verdicts.into_keys().filter(|account| self.lockout.hosts.contains_key(account)).collect()
     }
 
+    /// Stores whether the host accepted the password, and lets the next offer proceed.
     pub(crate) fn record(self, verdict: Verdict) {
         let mut all = all_verdicts();
         let verdicts = all.entry(self.id).or_default();
@@ -167,9 +174,11 @@ mod tests {
     use super::*;
     use crate::HostKeyPolicy;
 
+    const NO_HOST_ACCEPTS: &[u8] = &[];
+
     /// Asks five hosts twice each, at once and through a new transport. Returns the number of attempts that
     /// they see.
-    async fn count_attempts(password: &str, accepting: &[u8]) -> usize {
+    async fn passwords_sent_in_two_rounds(password: &str, accepting: &[u8]) -> usize {
         let host = |number: u8| {
             SshHost::new(format!("db{number}"), "ops", HostKeyPolicy::Strict { files: Vec::new() })
         };
@@ -193,15 +202,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn two_rejections_suspend_only_that_password_and_only_for_a_while() {
-        // No host accepts this password.
-        assert_eq!(count_attempts("wrong", &[]).await, 2);
-        assert_eq!(count_attempts("wrong", &[]).await, 0);
+        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 2);
+        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 0);
 
         let all_hosts = [0, 1, 2, 3, 4];
-        assert_eq!(count_attempts("corrected", &all_hosts).await, 2 * all_hosts.len());
+        assert_eq!(passwords_sent_in_two_rounds("corrected", &all_hosts).await, 2 * all_hosts.len());
 
         sleep(SUSPENSION).await;
-        assert_eq!(count_attempts("wrong", &[]).await, 2);
+        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 2);
     }
 
     #[tokio::test(start_paused = true)]
@@ -211,17 +219,19 @@ mod tests {
         let rejecting_hosts = 3;
 
         // Each of the other hosts rejects the password once, and is not asked again.
-        assert_eq!(count_attempts("local", &accepting).await, rejecting_hosts + accepted_attempts);
-        assert_eq!(count_attempts("local", &accepting).await, accepted_attempts);
+        assert_eq!(
+            passwords_sent_in_two_rounds("local", &accepting).await,
+            rejecting_hosts + accepted_attempts
+        );
+        assert_eq!(passwords_sent_in_two_rounds("local", &accepting).await, accepted_attempts);
     }
 
     #[tokio::test(start_paused = true)]
     async fn password_that_is_changed_later_fails_only_twice() {
         let all_hosts = [0, 1, 2, 3, 4];
-        count_attempts("rotated", &all_hosts).await;
+        passwords_sent_in_two_rounds("rotated", &all_hosts).await;
         sleep(TRUSTED_FOR).await;
 
-        // Now no host accepts it.
-        assert_eq!(count_attempts("rotated", &[]).await, 2);
+        assert_eq!(passwords_sent_in_two_rounds("rotated", NO_HOST_ACCEPTS).await, 2);
     }
 }

@@ -73,11 +73,12 @@ pub(crate) async fn log_in(
         }
     }
 
+    let no_detail = "";
     match login.unusable.take() {
         // Nothing reached the server, so the unusable key or agent is the cause.
         Some(error) if login.rejected.is_empty() && login.accepted.is_empty() => Err(error),
-        Some(error) => Err(login.rejection_error("").with_source(error)),
-        None => Err(login.rejection_error("")),
+        Some(error) => Err(login.rejection_error(no_detail).with_source(error)),
+        None => Err(login.rejection_error(no_detail)),
     }
 }
 
@@ -137,6 +138,7 @@ impl Attempts<'_> {
         Ok(Outcome::Declined)
     }
 
+    /// Tries one login method, if the server offers it. An error ends the whole login.
     async fn try_method(&mut self, method: &Login, keys: &KeyCache) -> Result<Outcome, PortError> {
         // Ask for the server's methods first, or the refusal of a method would look like that of the
         // password.
@@ -155,7 +157,8 @@ impl Attempts<'_> {
                 Err(error) => self.record_unusable(error),
             },
             Login::Agent(agent) if self.offers(MethodKind::PublicKey) => {
-                match connect_agent(agent, self.time_limit / 3).await {
+                let time_to_list_keys = self.time_limit / 3;
+                match connect_agent(agent, time_to_list_keys).await {
                     Ok((signer, identities)) => self.try_agent(signer, identities).await?,
                     Err(error) => self.record_unusable(error),
                 }
@@ -224,12 +227,14 @@ impl Attempts<'_> {
         }
     }
 
+    /// Notes that a key or an agent cannot be used. Keeps the first such error, in case no method succeeds.
     fn record_unusable(&mut self, error: PortError) -> Outcome {
         tracing::debug!(error = error.chain(), "a login method cannot be used");
         self.unusable.get_or_insert(error);
         Outcome::Unusable
     }
 
+    /// Returns `true` if the server offers the method, or has not listed its methods yet.
     fn offers(&self, method: MethodKind) -> bool {
         self.offered.as_ref().is_none_or(|set| set.contains(&method))
     }
@@ -332,6 +337,8 @@ impl Attempts<'_> {
         Ok(outcome)
     }
 
+    /// Sends the password, unless it is held back after a rejection, and records whether the host accepted
+    /// it.
     async fn try_password(&mut self, password: &Secret) -> Result<Outcome, PortError> {
         let Some(offer) = self.await_turn(Purpose::Login, password).await else {
             return Ok(Outcome::Declined);
@@ -381,6 +388,7 @@ impl Attempts<'_> {
     }
 
     async fn try_keyboard_interactive(&mut self, answers: &[Answer]) -> Result<Outcome, PortError> {
+        // The protection against a locked account treats all prompts and answers together as one password.
         let all = Secret::new(String::from_iter(
             answers.iter().flat_map(|answer| [answer.prompt.as_str(), answer.secret.expose()]),
         ));
@@ -393,6 +401,7 @@ impl Attempts<'_> {
         result
     }
 
+    /// Runs a keyboard-interactive login until the server accepts or rejects it.
     async fn answer_prompts(&mut self, answers: &[Answer]) -> Result<Outcome, PortError> {
         let mut reply = self.handle.authenticate_keyboard_interactive_start(&self.host.user, None).await;
         let mut dialogue = Dialogue::default();
@@ -472,6 +481,7 @@ impl Attempts<'_> {
             return Ok(None);
         }
         match self.handle.best_supported_rsa_hash().await {
+            // For russh, RSA without a named hash means SHA-1.
             Ok(Some(None)) => Err(PortError::new(
                 PortErrorKind::Unsupported,
                 format!("'{}' accepts RSA keys with SHA-1 only: use an Ed25519 key", self.host.endpoint()),
@@ -488,6 +498,7 @@ impl Attempts<'_> {
         mut signer: AgentSigner,
         identities: Vec<AgentIdentity>,
     ) -> Result<Outcome, PortError> {
+        // Signing may need a person's confirmation, so it gets half of the login's time.
         signer.time_limit = self.time_limit / 2;
         for identity in &identities {
             if !self.offers(MethodKind::PublicKey) {
@@ -508,7 +519,9 @@ impl Attempts<'_> {
                 }
                 // Stop using the agent: its late reply would be mistaken for the reply to the next request.
                 Err(_) if signer.timed_out => {
-                    return Ok(self.record_unusable(agent_timeout_error(&signer.shown, signer.time_limit)));
+                    return Ok(
+                        self.record_unusable(agent_timeout_error(&signer.shown_path, signer.time_limit))
+                    );
                 }
                 // The agent refused to sign, for example because confirmation was denied or a token was
                 // unplugged.
@@ -567,6 +580,7 @@ impl Attempts<'_> {
     }
 }
 
+/// Records whether a login proved its password right or wrong. Other failures say nothing about it.
 fn record_verdict(offer: Offer, result: &Result<Outcome, PortError>) {
     match result {
         Ok(Outcome::LoggedIn | Outcome::NeedsAnother) => offer.record(Verdict::Accepted),
@@ -597,6 +611,7 @@ impl Dialogue {
         answer.map(|answer| answer.secret.expose().to_owned()).unwrap_or_default()
     }
 
+    /// Names this login for an error message, such as `the answers to 'Password:'`.
     fn describe(&self) -> String {
         let mut what = "the answers".to_owned();
         if !self.answered.is_empty() {

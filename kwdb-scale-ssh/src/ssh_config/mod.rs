@@ -152,6 +152,8 @@ impl SshConfig {
         }
     }
 
+    /// Returns the settings of `target`, with its jump hosts. `depth` counts the jumps that led here, to
+    /// detect a cycle.
     async fn resolve(&self, target: &Target, depth: usize) -> Result<SshHost, PortError> {
         if let Some((login, host_keys)) = &self.in_memory {
             let Target { user, host, port } = target;
@@ -168,6 +170,7 @@ impl SshConfig {
 
         let mut settings = Settings::parse(&self.settings_text(target).await?);
         if let Some(key) = &self.key {
+            // `%` starts a token in the paths of an ssh_config, so escape it.
             let path = key.to_string_lossy().replace('%', "%%");
             settings.0.entry("identityfile".to_owned()).or_default().insert(0, path);
         }
@@ -233,6 +236,7 @@ impl SshConfig {
     /// Runs `ssh -G` for the target.
     async fn run_ssh_g(&self, target: &Target) -> Result<Output, PortError> {
         let mut command = Command::new(&self.program);
+        // `ssh -G` prints the ControlPath expanded, which reveals the values of the percent tokens.
         let tokens: String = TOKENS.iter().map(|token| format!("{SEPARATOR}%{token}")).collect();
         command.arg("-G").arg("-o").arg(format!("ControlPath=/{tokens}"));
         if let Some(file) = &self.file {
@@ -307,12 +311,13 @@ fn split_host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
     Some((host, Some(port.parse().ok()?)))
 }
 
+/// Returns `true` if `ssh` cannot mistake the text for an option, and it has no control character.
 fn is_safe_argument(text: &str) -> bool {
     !text.is_empty() && !text.starts_with('-') && !text.chars().any(char::is_control)
 }
 
 /// Returns the output that `ssh -G` would give without any ssh_config, for the supported keywords.
-/// `current_user` is the current user.
+/// `current_user` logs in if the target names no user.
 fn default_settings_text(target: &Target, current_user: Option<&str>) -> String {
     let mut text = format!(
         "hostname {}\nport {}\nidentityfile ~/.ssh/id_rsa\nidentityfile ~/.ssh/id_ecdsa\n\
@@ -472,6 +477,7 @@ impl Settings {
 
     /// Returns the values of the percent tokens for paths.
     fn tokens(&self, address: &str, user: &str, alias: Option<&str>) -> BTreeMap<char, String> {
+        // `run_ssh_g` has made `ssh` print the values of `TOKENS` here.
         let printed = self.value("controlpath").unwrap_or_default().split(SEPARATOR).skip(1);
         let printed = TOKENS.into_iter().zip(printed.map(str::to_owned));
         // A release of `ssh` that does not know a token leaves it unexpanded. Skip those.
@@ -479,6 +485,7 @@ impl Settings {
             printed.filter(|(token, value)| *value != format!("%{token}")).collect();
 
         tokens.extend([('h', address.to_owned()), ('r', user.to_owned())]);
+        // `%k` is the HostKeyAlias, or else the host's name as it was given (`%n`).
         if let Some(alias) = alias.map(str::to_owned).or_else(|| tokens.get(&'n').cloned()) {
             tokens.insert('k', alias);
         }
@@ -494,6 +501,8 @@ impl Settings {
         files.filter(|file| *file != "none").map(path).collect()
     }
 
+    /// Returns `AcceptNew` if StrictHostKeyChecking asks for it and the user has a file. Anything else, even
+    /// `no`, is strict.
     fn host_key_policy(&self, home: Option<&Path>) -> Result<HostKeyPolicy, PortError> {
         let user_files = self.files("userknownhostsfile", home)?;
         let global_files = self.files("globalknownhostsfile", home)?;
@@ -510,6 +519,7 @@ impl Settings {
         Ok(HostKeyPolicy::Strict { files: [user_files, global_files].concat() })
     }
 
+    /// Returns the agent that IdentityAgent names, by default that of `SSH_AUTH_SOCK`.
     fn agent(&self, expand: &dyn Fn(&str) -> Result<PathBuf, PortError>) -> Result<Option<Agent>, PortError> {
         let socket = match self.value("identityagent") {
             Some("none") => return Ok(None),
@@ -614,13 +624,20 @@ mod tests {
         assert_eq!(host("db", Some("me")).unwrap().user, "me");
         let error = host("db", None).unwrap_err().to_string();
         assert!(error.contains("write USER@h"), "{error}");
+    }
+
+    #[test]
+    fn defaults_do_not_replace_a_config_file_or_a_chosen_ssh() {
+        let home = tempfile::tempdir().unwrap();
+        let existing = home.path().join("config");
+        std::fs::write(&existing, "").unwrap();
 
         // The defaults apply only if there is no configuration file, and no `ssh` was named.
         let with_system_file = |system: PathBuf| SshConfig { system, ..SshConfig::of_user() };
-        assert!(!with_system_file(id.clone()).is_absent(), "there is something that only ssh reads");
+        assert!(!with_system_file(existing.clone()).is_absent(), "there is something that only ssh reads");
         let absent = with_system_file(home.path().join("absent"));
         assert!(!absent.clone().program("/usr/bin/ssh").is_absent(), "it was asked for");
-        assert!(!SshConfig { file: Some(id), ..absent }.is_absent());
+        assert!(!SshConfig { file: Some(existing), ..absent }.is_absent());
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub(crate) fn split_paths<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> 
     paths
 }
 
+/// Returns the length of the first path in a line of paths that may contain spaces. The longest existing file
+/// wins.
 fn end_of_first_path(line: &str, is_file: &dyn Fn(&str) -> bool) -> usize {
     let gaps = line.match_indices(' ').map(|(at, _)| at).chain([line.len()]);
     let word_ends: Vec<usize> =
@@ -32,6 +34,7 @@ fn end_of_first_path(line: &str, is_file: &dyn Fn(&str) -> bool) -> usize {
         return *end;
     }
 
+    // No such file exists. A rooted path then ends before the next rooted one, and any other after one word.
     for end in word_ends {
         let next = line.get(end..).unwrap_or_default().trim_start();
         if is_rooted(next) || !is_rooted(line) {

@@ -17,11 +17,13 @@ fn command(text: &str) -> Command {
     Command::new(["sh", "-c", text])
 }
 
+/// Returns `true` if the process exists and is not a zombie.
 fn is_alive(pid: u32) -> bool {
     std::path::Path::new(&format!("/proc/{pid}")).exists()
         && !std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default().contains(") Z ")
 }
 
+/// Returns the content of a file once it ends with a line break.
 fn read_if_complete(path: &std::path::Path) -> Option<String> {
     std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
 }
@@ -36,6 +38,7 @@ async fn an_idle_connection_is_closed() {
     limits.keepalive = Duration::from_secs(3600);
     let ssh = SshTransport::with_limits([(n1(), sshd.host())], limits).unwrap();
 
+    // The limit is 120 s since the last use, so the three short pauses do not add up.
     for (idle_seconds, logins) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
         sh(&ssh, "true").await;
         tokio::time::pause();
@@ -65,9 +68,9 @@ async fn many_commands_share_one_connection() {
     }
 
     // Two names of one host share a connection too.
-    let same = SshTransport::new([(n1(), sshd.host()), ("n2".into(), sshd.host())]).unwrap();
-    sh(&same, "true").await;
-    same.run(&"n2".into(), &command("true")).await.unwrap();
+    let two_names = SshTransport::new([(n1(), sshd.host()), ("n2".into(), sshd.host())]).unwrap();
+    sh(&two_names, "true").await;
+    two_names.run(&"n2".into(), &command("true")).await.unwrap();
     assert_eq!(sshd.logins(), 2, "one of each transport: {}", sshd.log());
 }
 
@@ -356,7 +359,7 @@ SUDO_AS=$user; export SUDO_AS
 exec "$@"
 "#;
 
-fn with_sudo(program: &std::path::Path) -> Sshd {
+fn sshd_with_fake_sudo(program: &std::path::Path) -> Sshd {
     let dir = tempfile::tempdir().unwrap();
     let sudo = dir.path().join("sudo");
     kwdb_scale_sim::programs::write_program(&sudo, SUDO, 0o755).unwrap();
@@ -384,7 +387,8 @@ fn through_sudo(sshd: &Sshd, privilege: Privilege) -> SshTransport {
 #[ignore = "needs sshd"]
 async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     let Some(program) = installed() else { return };
-    let sshd = with_sudo(&program);
+    let sshd = sshd_with_fake_sudo(&program);
+    // Each case has sudo's user and password, and the user that the fake sudo exports as `SUDO_AS`.
     let cases = [
         (sudo(None, None), "root"),
         (sudo(Some("kaiwudb"), None), "kaiwudb"),
@@ -428,7 +432,7 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
 #[ignore = "needs sshd"]
 async fn failures_under_sudo_are_reported_without_the_password() {
     let Some(program) = installed() else { return };
-    let sshd = with_sudo(&program);
+    let sshd = sshd_with_fake_sudo(&program);
 
     // A directory in which no file can be created.
     let error = through_sudo(&sshd, sudo(None, None))
@@ -447,7 +451,7 @@ async fn failures_under_sudo_are_reported_without_the_password() {
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert_eq!(std::fs::read_to_string(sshd.path("sudo.failures")).unwrap(), "wrong hunter2\n");
 
-    // A call that needs no password still works.
+    // The fake sudo needs no password for the user `trusted`, so this call still works.
     through_sudo(&sshd, sudo(Some("trusted"), Some("wrong hunter2")))
         .run(&n1(), &command("true"))
         .await
@@ -602,6 +606,7 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
 #[ignore = "needs sshd"]
 async fn a_failed_write_keeps_the_old_file() {
     let Some(program) = installed() else { return };
+    // Limit the size of files, and let programs in `~/bin` replace those of the system.
     let limit_file_size =
         "ForceCommand trap '' XFSZ; ulimit -f 64; PATH=$HOME/bin:$PATH; eval \"$SSH_ORIGINAL_COMMAND\"";
     let sshd = Sshd::start(&program, limit_file_size);
@@ -656,7 +661,7 @@ async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
     std::fs::create_dir_all(&dir).unwrap();
     std::fs::write(dir.join("file"), "x").unwrap();
     std::os::unix::fs::symlink(dir.join("file"), sshd.path("link")).unwrap();
-    std::os::unix::fs::symlink("nowhere", sshd.path("loose")).unwrap();
+    std::os::unix::fs::symlink("nowhere", sshd.path("dangling-link")).unwrap();
     set_permissions(&sshd.path("closed"), 0o600);
 
     // Root may enter any directory.
@@ -684,8 +689,9 @@ async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
         assert_eq!(download_error(&ssh, &sshd.path(absent)).await, PortErrorKind::NotFound, "{absent}");
     }
     assert_eq!(download_error(&ssh, &sshd.path("none")).await, PortErrorKind::NotFound);
-    assert_eq!(download_error(&ssh, &sshd.path("loose")).await, PortErrorKind::NotFound);
+    assert_eq!(download_error(&ssh, &sshd.path("dangling-link")).await, PortErrorKind::NotFound);
 
+    // Let the temporary directory be removed.
     set_permissions(&sshd.path("closed"), 0o700);
 }
 
@@ -791,6 +797,7 @@ async fn a_jump_host_is_shared_verified_and_reconnected() {
         [("n1".into(), first.host().via(bastion.host())), ("n2".into(), second.host().via(bastion.host()))];
     let ssh = SshTransport::new(hosts).unwrap();
 
+    // The last word of `SSH_CONNECTION` is the server's port.
     assert_eq!(sh(&ssh, "echo \"${SSH_CONNECTION##* }\"").await, format!("{}\n", first.port));
     ssh.run(&"n2".into(), &command("true")).await.unwrap();
     assert_eq!((bastion.logins(), first.logins(), second.logins()), (1, 1, 1));
@@ -836,7 +843,12 @@ async fn invalid_hosts_and_limits_are_rejected() {
     let mut limits = SshLimits::default();
     limits.handshakes = 0;
     assert!(SshTransport::with_limits([(n1(), host())], limits).is_err());
+}
 
-    let debug = format!("{:?}", host().privilege(sudo(None, Some("hunter2"))));
+#[tokio::test]
+async fn debug_output_hides_the_sudo_password() {
+    let host = SshHost::new("h", "u", HostKeyPolicy::default_files()).login(KeyFile::new("k"));
+
+    let debug = format!("{:?}", host.privilege(sudo(None, Some("hunter2"))));
     assert!(!debug.contains("hunter2"), "{debug}");
 }

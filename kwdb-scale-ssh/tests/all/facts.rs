@@ -15,10 +15,10 @@ use sshd::{Sshd, installed, n1, until, user};
 
 /// A clock for the operator that runs behind the system clock by the given duration.
 #[derive(Debug, Default)]
-struct Behind(Mutex<SignedDuration>);
+struct LaggingClock(Mutex<SignedDuration>);
 
 #[async_trait]
-impl Clock for Behind {
+impl Clock for LaggingClock {
     fn now(&self) -> jiff::Timestamp {
         jiff::Timestamp::now() - *self.0.lock().unwrap()
     }
@@ -44,8 +44,9 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     host.program = kwbase.to_str().unwrap().into();
     host.listen_addr = Some(Address::new(format!("127.0.0.1:{}", sshd.port)));
     host.stores = vec![StoreSpec::new(sshd.path("it's a $(store)").to_str().unwrap())];
-    let hosts =
-        Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(Arc::new(Behind::default()));
+    let hosts = Kwbase::new(Arc::new(sshd.transport()), [host])
+        .unwrap()
+        .with_clock(Arc::new(LaggingClock::default()));
 
     let facts = hosts.inspect(&n1()).await.unwrap();
     let sessions = || sshd.log().matches("Starting session: ").count();
@@ -76,9 +77,11 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     hosts.inspect(&n1()).await.unwrap();
     until("the second session", async || (sessions() == 2).then_some(())).await;
 
+    // The host reaches the port of its own sshd, and finds port 1 closed.
     let to = [Address::new(format!("127.0.0.1:{}", sshd.port)), Address::new("127.0.0.1:1")];
     let reached = hosts.reach(&n1(), &to, Duration::from_secs(10)).await.unwrap();
     assert_eq!(reached, [Fact::Known(PortState::Open), Fact::Known(PortState::Closed)]);
+    // The inspections have left no temporary file.
     let left: Vec<_> = std::fs::read_dir(sshd.path("")).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert!(left.iter().all(|name| !name.to_str().unwrap().starts_with(".kwdb-scale")), "{left:?}");
 }
@@ -91,7 +94,7 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let sshd = Sshd::start(&program, "");
     let host = KwbaseHost::new(n1(), Security::Insecure);
     let ssh = sshd::transport(sshd.host().connect_timeout(Duration::from_secs(2)));
-    let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(Arc::new(Behind::default()));
+    let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(Arc::new(LaggingClock::default()));
 
     sshd.hang(true);
     let addresses = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
@@ -123,7 +126,7 @@ async fn the_time_to_connect_does_not_blur_the_clock_offset() {
 
     for offset in [1, -1].map(SignedDuration::from_hours) {
         // Our clock jumps by a day while the connection hangs. After that, it is behind by `offset`.
-        let clock = Arc::new(Behind(Mutex::new(offset + SignedDuration::from_hours(24))));
+        let clock = Arc::new(LaggingClock(Mutex::new(offset + SignedDuration::from_hours(24))));
         let host = KwbaseHost::new(n1(), Security::Insecure);
         let hosts = Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(clock.clone());
 

@@ -33,23 +33,23 @@ const NEW_PASSWORD: &str = concat!(
 
 /// How the server behaves.
 #[derive(Clone, Debug)]
-enum Play {
+enum Behaviour {
     /// Prints the marker line and some output, and exits with 0.
-    Answer,
+    Normal,
     /// Prints the same, then disconnects without an exit status.
-    CutAfterOutput,
+    DisconnectAfterOutput,
     /// Closes the channel without an exit status.
-    NoEnd,
+    OmitExitStatus,
     /// Accepts the command and sends nothing more.
     Stall,
     /// Disconnects as soon as it receives the command.
-    CutAtOnce,
+    DisconnectAtOnce,
     /// Exits with 0, but its output ends partway through the marker line.
-    Cut,
+    TruncateStartLine,
     /// Prints megabytes without the marker line, then exits.
-    Flood,
+    FloodWithoutStartLine,
     /// Reports process and group 1, for which `kill` would signal every process.
-    Everybody,
+    ReportProcessOne,
     /// Refuses to run the command.
     RefuseExec,
     /// Refuses every session.
@@ -59,25 +59,31 @@ enum Play {
     /// Never answers a request to connect to the host `silent`.
     StallForward,
     /// Requires the key and then the password.
-    Both,
+    RequireKeyThenPassword,
     /// Opens a channel of every type to the client, prints the results, and exits with 0.
     OpenChannels,
     /// Accepts only one byte of the first command's input, and ends that command when the next arrives.
-    Narrow,
+    AcceptOneInputByte,
     /// Prints the first command's output one byte at a time, and ends that command when the next arrives.
-    Drip,
+    TrickleOutput,
     /// Stops reading from the whole connection as soon as a command gets input.
-    Deaf,
+    StopReading,
+}
+
+#[derive(Default)]
+struct ConcurrentLogins {
+    now: AtomicUsize,
+    most: AtomicUsize,
 }
 
 #[derive(Clone)]
 struct Host {
-    play: Play,
+    behaviour: Behaviour,
     methods: Vec<MethodKind>,
     /// Every command line received.
     lines: Arc<Mutex<Vec<String>>>,
-    /// The current and the highest number of concurrent logins.
-    busy: Arc<(AtomicUsize, AtomicUsize)>,
+    logins: Arc<ConcurrentLogins>,
+    /// A login with a key waits for a permit of this.
     gate: Arc<Semaphore>,
     /// Number of initial connections to close before the SSH handshake.
     turns_away: usize,
@@ -86,12 +92,12 @@ struct Host {
 }
 
 impl Host {
-    fn new(play: Play) -> Self {
+    fn new(behaviour: Behaviour) -> Self {
         Self {
-            play,
+            behaviour,
             methods: vec![MethodKind::PublicKey],
             lines: Arc::default(),
-            busy: Arc::default(),
+            logins: Arc::default(),
             gate: Arc::new(Semaphore::new(1000)),
             turns_away: 0,
             first: None,
@@ -100,9 +106,9 @@ impl Host {
 
     /// Returns the channel's flow-control window. A window of one byte is never refilled.
     fn window(&self) -> u32 {
-        match self.play {
-            Play::Narrow => 1,
-            Play::Deaf => 64 << 20,
+        match self.behaviour {
+            Behaviour::AcceptOneInputByte => 1,
+            Behaviour::StopReading => 64 << 20,
             _ => server::Config::default().window_size,
         }
     }
@@ -122,13 +128,13 @@ impl Drop for Server {
     }
 }
 
-fn private() -> PrivateKey {
+fn random_key() -> PrivateKey {
     PrivateKey::random(&mut safe_rng(), Algorithm::Ed25519).unwrap()
 }
 
 impl Server {
     async fn start(host: Host) -> Self {
-        Self::with_keys(host, vec![private()]).await
+        Self::with_keys(host, vec![random_key()]).await
     }
 
     /// Starts a server that presents the n-th host key to the n-th connection, and the last key to all later
@@ -137,7 +143,7 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("id"), private().to_openssh(LineEnding::LF).unwrap()).unwrap();
+        std::fs::write(dir.path().join("id"), random_key().to_openssh(LineEnding::LF).unwrap()).unwrap();
         let known = PublicKey::new(keys[0].public_key().key_data().clone(), "").to_openssh().unwrap();
         std::fs::write(dir.path().join("known_hosts"), format!("[127.0.0.1]:{port} {known}\n")).unwrap();
         let connections = Arc::new(AtomicUsize::new(0));
@@ -203,11 +209,12 @@ fn transport(host: SshHost) -> SshTransport {
 }
 
 impl Host {
+    /// Accepts a login once `gate` lets it pass, and counts it in `logins` meanwhile.
     async fn login(&self) -> Auth {
-        let (now, most) = &*self.busy;
+        let ConcurrentLogins { now, most } = &*self.logins;
         most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
         let _turn = self.gate.acquire().await.unwrap();
-        if matches!(self.play, Play::StallLogin) {
+        if matches!(self.behaviour, Behaviour::StallLogin) {
             pending::<()>().await;
         }
         now.fetch_sub(1, Ordering::SeqCst);
@@ -228,8 +235,8 @@ impl server::Handler for Host {
         if user != "me" {
             return Ok(Auth::reject());
         }
-        Ok(match (&self.play, self.login().await) {
-            (Play::Both, Auth::Accept) => Auth::Reject {
+        Ok(match (&self.behaviour, self.login().await) {
+            (Behaviour::RequireKeyThenPassword, Auth::Accept) => Auth::Reject {
                 proceed_with_methods: Some(MethodSet::from(&[MethodKind::Password][..])),
                 partial_success: true,
             },
@@ -237,6 +244,8 @@ impl server::Handler for Host {
         })
     }
 
+    /// Accepts `hunter2` and `hunter2 slow`. A password with "slow" takes longer than the client waits for a
+    /// reply, and `hunter2 and more` always leads to a further login.
     async fn auth_password(&mut self, user: &str, password: &str) -> Result<Auth, russh::Error> {
         if password.contains("slow") {
             tokio::time::sleep(Duration::from_secs(7)).await;
@@ -249,6 +258,7 @@ impl server::Handler for Host {
         Ok(if right { Auth::Accept } else { Auth::reject() })
     }
 
+    /// Asks for the password `hunter2`, and then for the code `123456`.
     async fn auth_keyboard_interactive<'a>(
         &'a mut self,
         _: &str,
@@ -278,8 +288,8 @@ impl server::Handler for Host {
         reply: ChannelOpenHandle,
         _: &mut Session,
     ) -> Result<(), russh::Error> {
-        match self.play {
-            Play::RefuseSessions => reply.reject(ChannelOpenFailure::AdministrativelyProhibited).await,
+        match self.behaviour {
+            Behaviour::RefuseSessions => reply.reject(ChannelOpenFailure::AdministrativelyProhibited).await,
             _ => reply.accept().await,
         }
         Ok(())
@@ -295,8 +305,8 @@ impl server::Handler for Host {
         reply: ChannelOpenHandle,
         _: &mut Session,
     ) -> Result<(), russh::Error> {
-        match self.play {
-            Play::StallForward if to == "silent" => {
+        match self.behaviour {
+            Behaviour::StallForward if to == "silent" => {
                 tokio::spawn(async move {
                     pending::<()>().await;
                     drop(reply);
@@ -309,12 +319,14 @@ impl server::Handler for Host {
     }
 
     async fn data(&mut self, _: ChannelId, _: &[u8], _: &mut Session) -> Result<(), russh::Error> {
-        match self.play {
-            Play::Deaf => pending().await,
+        match self.behaviour {
+            Behaviour::StopReading => pending().await,
             _ => Ok(()),
         }
     }
 
+    /// Records the command line and runs nothing. Replies as the client's wrapper script would, with the
+    /// fault that `behaviour` selects.
     async fn exec_request(
         &mut self,
         channel: ChannelId,
@@ -328,24 +340,26 @@ impl server::Handler for Host {
             lines.push(line);
             lines.len()
         };
-        let begin = |pid| format!("{mark} start {pid}\noutput");
-        let say = |session: &mut Session, text: String| {
+        let start_and_output = |pid_and_group| format!("{mark} start {pid_and_group}\noutput");
+        let send_stdout = |session: &mut Session, text: String| {
             session.data(channel, CryptoVec::from(text.as_str()).to_vec())
         };
-        match self.play {
-            Play::CutAtOnce => return Err(russh::Error::Disconnect),
-            Play::RefuseExec => return session.channel_failure(channel),
-            Play::Stall => return session.channel_success(channel),
+        match self.behaviour {
+            Behaviour::DisconnectAtOnce => return Err(russh::Error::Disconnect),
+            Behaviour::RefuseExec => return session.channel_failure(channel),
+            Behaviour::Stall => return session.channel_success(channel),
             _ => session.channel_success(channel)?,
         }
         if let Some(first) = self.first.take() {
             session.close(first)?;
         }
-        match self.play {
-            Play::Narrow | Play::Drip | Play::Deaf if count == 1 => {
+        match self.behaviour {
+            Behaviour::AcceptOneInputByte | Behaviour::TrickleOutput | Behaviour::StopReading
+                if count == 1 =>
+            {
                 self.first = Some(channel);
-                say(session, begin("99999 0"))?;
-                if matches!(self.play, Play::Drip) {
+                send_stdout(session, start_and_output("99999 0"))?;
+                if matches!(self.behaviour, Behaviour::TrickleOutput) {
                     let handle = session.handle();
                     tokio::spawn(async move {
                         while handle.data(channel, b".".to_vec()).await.is_ok() {
@@ -355,9 +369,9 @@ impl server::Handler for Host {
                 }
                 return Ok(());
             }
-            Play::OpenChannels => {
+            Behaviour::OpenChannels => {
                 let handle = session.handle();
-                let mut said = begin("99999 0");
+                let mut said = start_and_output("99999 0");
                 tokio::spawn(async move {
                     for opened in [
                         handle.channel_open_session().await,
@@ -375,8 +389,8 @@ impl server::Handler for Host {
                 });
                 return Ok(());
             }
-            Play::CutAfterOutput => {
-                say(session, begin("99999 0"))?;
+            Behaviour::DisconnectAfterOutput => {
+                send_stdout(session, start_and_output("99999 0"))?;
                 let handle = session.handle();
                 tokio::spawn(async move {
                     let _ =
@@ -384,20 +398,20 @@ impl server::Handler for Host {
                 });
                 return Ok(());
             }
-            Play::NoEnd => say(session, begin("99999 0"))?,
-            Play::Cut => {
-                say(session, format!("motd\n{mark} star"))?;
+            Behaviour::OmitExitStatus => send_stdout(session, start_and_output("99999 0"))?,
+            Behaviour::TruncateStartLine => {
+                send_stdout(session, format!("motd\n{mark} star"))?;
                 session.exit_status_request(channel, 0)?;
             }
-            Play::Everybody => say(session, begin("1 1"))?,
-            Play::Flood => {
+            Behaviour::ReportProcessOne => send_stdout(session, start_and_output("1 1"))?,
+            Behaviour::FloodWithoutStartLine => {
                 for _ in 0..300 {
-                    say(session, "noise\n".repeat(1000))?;
+                    send_stdout(session, "noise\n".repeat(1000))?;
                 }
                 session.exit_status_request(channel, 0)?;
             }
             _ => {
-                say(session, begin("99999 0"))?;
+                send_stdout(session, start_and_output("99999 0"))?;
                 session.extended_data(channel, 1, format!("{mark}\n").into_bytes())?;
                 session.exit_status_request(channel, 0)?;
             }
@@ -407,14 +421,17 @@ impl server::Handler for Host {
     }
 }
 
-async fn run(transport: &SshTransport) -> Result<String, PortError> {
+/// Runs `prog` with a secret argument and a deadline of 2 s. A normal server replies with "output".
+async fn run_prog(transport: &SshTransport) -> Result<String, PortError> {
     let command = Command::new(["prog", "hunter2"]).deadline(Duration::from_secs(2));
     transport.run(&n1(), &command).await.map(|output| output.stdout)
 }
 
+/// Asserts that a command fails in time with `kind`, without showing its secret argument. Returns the error's
+/// text.
 async fn expect_failure(transport: &SshTransport, kind: PortErrorKind) -> String {
     let start = Instant::now();
-    let error = run(transport).await.unwrap_err();
+    let error = run_prog(transport).await.unwrap_err();
     assert!(start.elapsed() < PATIENCE, "it ends: {:?}", start.elapsed());
     assert_eq!(error.kind(), kind, "{}", error.chain());
     let text = error.chain();
@@ -424,17 +441,22 @@ async fn expect_failure(transport: &SshTransport, kind: PortErrorKind) -> String
 
 #[tokio::test]
 async fn a_command_succeeds_on_a_well_behaved_server() {
-    let server = Server::start(Host::new(Play::Answer)).await;
-    assert_eq!(run(&server.transport()).await.unwrap(), "output");
+    let server = Server::start(Host::new(Behaviour::Normal)).await;
+    assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
 }
 
 #[tokio::test]
 async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
-    for play in [Play::CutAfterOutput, Play::NoEnd, Play::CutAtOnce, Play::Cut] {
-        let server = Server::start(Host::new(play.clone())).await;
+    for behaviour in [
+        Behaviour::DisconnectAfterOutput,
+        Behaviour::OmitExitStatus,
+        Behaviour::DisconnectAtOnce,
+        Behaviour::TruncateStartLine,
+    ] {
+        let server = Server::start(Host::new(behaviour.clone())).await;
 
         let text = expect_failure(&server.transport(), PortErrorKind::ConnectionLost).await;
-        assert!(text.contains("'prog'"), "{play:?}: {text}");
+        assert!(text.contains("'prog'"), "{behaviour:?}: {text}");
 
         let detached = Detached {
             command: Command::new(["prog", "hunter2"]),
@@ -442,13 +464,13 @@ async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
             wait: PATIENCE,
         };
         let error = server.transport().spawn(&n1(), &detached).await.unwrap_err();
-        assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{play:?}: {}", error.chain());
+        assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{behaviour:?}: {}", error.chain());
     }
 }
 
 #[tokio::test]
 async fn a_command_is_not_resent_after_a_lost_connection() {
-    let host = Host::new(Play::CutAtOnce);
+    let host = Host::new(Behaviour::DisconnectAtOnce);
     let received_commands = Arc::clone(&host.lines);
     let server = Server::start(host).await;
 
@@ -459,15 +481,16 @@ async fn a_command_is_not_resent_after_a_lost_connection() {
 
 #[tokio::test]
 async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
-    let stalled = Server::start(Host::new(Play::Stall)).await;
+    let stalled = Server::start(Host::new(Behaviour::Stall)).await;
     let text = expect_failure(&stalled.transport(), PortErrorKind::Deadline).await;
     assert!(text.contains("could not be terminated"), "{text}");
 
-    let login = Server::start(Host::new(Play::StallLogin)).await;
+    let login = Server::start(Host::new(Behaviour::StallLogin)).await;
     expect_failure(&login.transport(), PortErrorKind::Unreachable).await;
 
     // A stalled probe does not hold up other probes on the same connection.
-    let forward = Server::start(Host::new(Play::StallForward)).await;
+    // This server never answers a probe of the host `silent`.
+    let forward = Server::start(Host::new(Behaviour::StallForward)).await;
     let ssh = forward.transport();
     let host = n1();
     let nobody = "silent:1".into();
@@ -501,23 +524,27 @@ async fn error_with_input(transport: &SshTransport, stdin: Vec<u8>, deadline: Du
 
 #[tokio::test]
 async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
-    let assert_ends_at_deadline = async |play: Play| {
-        let server = Server::start(Host::new(play.clone())).await;
+    let assert_ends_at_deadline = async |behaviour: Behaviour| {
+        let server = Server::start(Host::new(behaviour.clone())).await;
         let ssh = server.transport();
         let error = error_with_input(&ssh, vec![7; 4 << 20], Duration::from_secs(2)).await;
 
-        assert_eq!(error.kind(), PortErrorKind::Deadline, "{play:?}: {}", error.chain());
+        assert_eq!(error.kind(), PortErrorKind::Deadline, "{behaviour:?}: {}", error.chain());
         assert!(error.to_string().contains("its process group was terminated"), "{error}");
-        assert_eq!(run(&ssh).await.unwrap(), "output", "{play:?}");
-        assert_eq!(server.connections.load(Ordering::SeqCst), 1, "{play:?}: it is as good as before");
+        assert_eq!(run_prog(&ssh).await.unwrap(), "output", "{behaviour:?}");
+        assert_eq!(server.connections.load(Ordering::SeqCst), 1, "{behaviour:?}: it is as good as before");
     };
 
-    tokio::join!(assert_ends_at_deadline(Play::Narrow), assert_ends_at_deadline(Play::Drip));
+    tokio::join!(
+        assert_ends_at_deadline(Behaviour::AcceptOneInputByte),
+        assert_ends_at_deadline(Behaviour::TrickleOutput)
+    );
 }
 
 #[tokio::test]
 async fn a_stalled_upload_does_not_block_other_commands() {
-    let host = Host::new(Play::Narrow);
+    // The server closes the upload's channel when the next command arrives.
+    let host = Host::new(Behaviour::AcceptOneInputByte);
     let received_commands = Arc::clone(&host.lines);
     let server = Server::start(host).await;
     let ssh = server.transport();
@@ -530,7 +557,7 @@ async fn a_stalled_upload_does_not_block_other_commands() {
             assert!(start.elapsed() < PATIENCE, "it begins");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        run(&ssh).await.unwrap()
+        run_prog(&ssh).await.unwrap()
     };
     let (result, output) = tokio::join!(ssh.put(&host, "/tmp/file", &content, 0o600), run_during_upload);
 
@@ -548,16 +575,16 @@ async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
     limits.keepalive = Duration::from_millis(200);
 
     let goes_silent = async |size| {
-        let server = Server::start(Host::new(Play::Deaf)).await;
+        let server = Server::start(Host::new(Behaviour::StopReading)).await;
         let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
         let error = error_with_input(&ssh, vec![7; size], 2 * PATIENCE).await;
         assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{size}: {}", error.chain());
-        assert_eq!(run(&ssh).await.unwrap(), "output", "the next call connects anew");
+        assert_eq!(run_prog(&ssh).await.unwrap(), "output", "the next call connects anew");
     };
 
     // A server that answers keepalives counts as connected, even if the command is silent.
     let says_nothing = async {
-        let server = Server::start(Host::new(Play::Stall)).await;
+        let server = Server::start(Host::new(Behaviour::Stall)).await;
         let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
         expect_failure(&ssh, PortErrorKind::Deadline).await;
     };
@@ -569,27 +596,30 @@ async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
 
 #[tokio::test]
 async fn a_probe_that_fails_without_a_reason_does_not_report_a_closed_port() {
-    let server = Server::start(Host::new(Play::Answer)).await;
+    // Unlike OpenSSH, this server fails every forwarding without saying why.
+    let server = Server::start(Host::new(Behaviour::Normal)).await;
     let state = server.transport().probe(&n1(), &"h:1".into(), Duration::from_secs(20)).await.unwrap();
     assert_eq!(state, PortState::NoAnswer);
 }
 
 #[tokio::test]
 async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
-    for play in [Play::RefuseExec, Play::RefuseSessions, Play::Flood] {
-        let server = Server::start(Host::new(play)).await;
+    // A shell that exits without the start line has not run the command, which counts as a refusal too.
+    for behaviour in [Behaviour::RefuseExec, Behaviour::RefuseSessions, Behaviour::FloodWithoutStartLine] {
+        let server = Server::start(Host::new(behaviour)).await;
         expect_failure(&server.transport(), PortErrorKind::Denied).await;
     }
 
-    let server = Server::start(Host::new(Play::Everybody)).await;
+    // A start line that names process and group 1 is invalid: signalling that group would hit every process.
+    let server = Server::start(Host::new(Behaviour::ReportProcessOne)).await;
     expect_failure(&server.transport(), PortErrorKind::Malformed).await;
 }
 
 #[tokio::test]
 async fn channels_that_the_server_opens_are_refused() {
-    let server = Server::start(Host::new(Play::OpenChannels)).await;
+    let server = Server::start(Host::new(Behaviour::OpenChannels)).await;
 
-    let said = run(&server.transport()).await.unwrap();
+    let said = run_prog(&server.transport()).await.unwrap();
 
     let channel_types = 5;
     let refusals = " ChannelOpenFailure(AdministrativelyProhibited)".repeat(channel_types);
@@ -598,9 +628,9 @@ async fn channels_that_the_server_opens_are_refused() {
 
 #[tokio::test]
 async fn a_changed_host_key_is_rejected_on_reconnect() {
-    let old = private();
-    let new = private();
-    let server = Server::with_keys(Host::new(Play::CutAfterOutput), vec![old, new.clone()]).await;
+    let old = random_key();
+    let new = random_key();
+    let server = Server::with_keys(Host::new(Behaviour::DisconnectAfterOutput), vec![old, new.clone()]).await;
     let ssh = server.transport();
 
     // The first connection gets the old key and is cut. The second gets the new key.
@@ -625,18 +655,18 @@ async fn a_server_without_the_private_host_key_is_rejected() {
     let (public, _) = new_key_pair();
     let (_, private) = new_key_pair();
     let shown = KeypairData::Ecdsa(EcdsaKeypair::NistP256 { public, private });
-    let host = Host::new(Play::Answer);
-    let busy = Arc::clone(&host.busy);
+    let host = Host::new(Behaviour::Normal);
+    let logins = Arc::clone(&host.logins);
     let server = Server::with_keys(host, vec![PrivateKey::new(shown, "").unwrap()]).await;
 
     let text = expect_failure(&server.transport(), PortErrorKind::Authentication).await;
     assert!(text.contains("could not prove that it holds its host key"), "{text}");
-    assert_eq!(busy.1.load(Ordering::SeqCst), 0, "no login was tried");
+    assert_eq!(logins.most.load(Ordering::SeqCst), 0, "no login was tried");
 }
 
 #[tokio::test]
 async fn a_valid_key_is_rejected_for_the_wrong_user() {
-    let server = Server::start(Host::new(Play::Answer)).await;
+    let server = Server::start(Host::new(Behaviour::Normal)).await;
     let policy = HostKeyPolicy::Strict { files: vec![server.path("known_hosts")] };
     let wrong_user = SshHost::new("127.0.0.1", "you", policy).port(server.port);
     let wrong_user = transport(wrong_user.login(KeyFile::new(server.path("id"))));
@@ -645,7 +675,7 @@ async fn a_valid_key_is_rejected_for_the_wrong_user() {
     assert!(text.contains("rejected the login of 'you'") && text.contains("give a user"), "{text}");
 
     // The same key works for the right user.
-    assert_eq!(run(&server.transport()).await.unwrap(), "output");
+    assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
 }
 
 /// Returns a keyboard-interactive login with these prompts and their answers.
@@ -657,15 +687,15 @@ fn interactive_login(answers: [(&str, &str); 2]) -> Login {
 
 #[tokio::test]
 async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
-    let mut host = Host::new(Play::Answer);
+    let mut host = Host::new(Behaviour::Normal);
     host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
     let server = Server::start(host).await;
     let connect_with = |login: Login| transport(server.bare_host().login(login));
     let password = |text: &str| Login::Password(Secret::new(text));
     let password_and_code = |code: &str| interactive_login([("Password for me", "hunter2"), ("Code:", code)]);
 
-    assert_eq!(run(&connect_with(password("hunter2"))).await.unwrap(), "output");
-    assert_eq!(run(&connect_with(password_and_code("123456"))).await.unwrap(), "output");
+    assert_eq!(run_prog(&connect_with(password("hunter2"))).await.unwrap(), "output");
+    assert_eq!(run_prog(&connect_with(password_and_code("123456"))).await.unwrap(), "output");
 
     // A wrong secret is rejected, and is not offered a second time.
     expect_failure(&connect_with(password("wrong hunter2")), PortErrorKind::Authentication).await;
@@ -680,12 +710,15 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
     assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");
 
     // The error lists the follow-up prompts, both answered and unanswered.
+    // The server takes "hunter2 old" for an expired password, and asks for the current one.
     let unanswered = interactive_login([("Password for me", "hunter2 old"), ("no such", "hunter2 now")]);
     let text = expect_failure(&connect_with(unanswered), PortErrorKind::Authentication).await;
     assert!(
         text.contains("the answers to 'Password for me:' (none is given to 'Current password:')"),
         "{text}"
     );
+    // Its next prompt is `NEW_PASSWORD`, which the error shows without control characters and cut to 60
+    // characters.
     let answered = interactive_login([("Password for me", "hunter2 old"), ("Current", "hunter2 now")]);
     let text = expect_failure(&connect_with(answered), PortErrorKind::Authentication).await;
     let named = format!(
@@ -700,19 +733,19 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
         .login(KeyFile::new(server.path("id")))
         .login(password("wrong hunter2"))
         .login(password_and_code("123456"));
-    assert_eq!(run(&transport(all)).await.unwrap(), "output");
+    assert_eq!(run_prog(&transport(all)).await.unwrap(), "output");
 }
 
 #[tokio::test]
 async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
-    let server = Server::start(Host::new(Play::Both)).await;
+    let server = Server::start(Host::new(Behaviour::RequireKeyThenPassword)).await;
     let key = KeyFile::new(server.path("id"));
     let password = Login::Password(Secret::new("hunter2"));
 
     for first in [key.clone().into(), password.clone()] {
         // A password that is configured before the key is tried again once the server offers that method.
         let host = server.bare_host().login(first).login(password.clone()).login(key.clone());
-        assert_eq!(run(&transport(host)).await.unwrap(), "output");
+        assert_eq!(run_prog(&transport(host)).await.unwrap(), "output");
     }
 
     let text = expect_failure(&server.transport(), PortErrorKind::Authentication).await;
@@ -728,7 +761,7 @@ async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
 /// that, but a slow reply takes the same path in the client.
 #[tokio::test]
 async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
-    let mut host = Host::new(Play::Answer);
+    let mut host = Host::new(Behaviour::Normal);
     host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
     let server = Server::start(host).await;
     let login = async |text: &str| {
@@ -737,6 +770,7 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
     };
 
     let start = Instant::now();
+    // The server takes 7 s for each of these passwords, and accepts only the first.
     let (right, wrong) = tokio::join!(login("hunter2 slow"), login("slow hunter2"));
     assert!(start.elapsed() < Duration::from_secs(18), "{:?}", start.elapsed());
 
@@ -749,10 +783,10 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_handshakes_are_limited_across_hosts() {
-    let mut host = Host::new(Play::Answer);
+    let mut host = Host::new(Behaviour::Normal);
     host.gate = Arc::new(Semaphore::new(0));
     let gate = Arc::clone(&host.gate);
-    let busy = Arc::clone(&host.busy);
+    let logins = Arc::clone(&host.logins);
     let server = Server::start(host).await;
 
     // Six hosts lead to the one server, and two handshakes may run at once.
@@ -776,7 +810,7 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
 
     // The server holds all handshakes until two are waiting.
     let start = Instant::now();
-    while busy.0.load(Ordering::SeqCst) < 2 {
+    while logins.now.load(Ordering::SeqCst) < 2 {
         assert!(start.elapsed() < PATIENCE);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -785,19 +819,19 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
         run.await.unwrap().unwrap();
     }
 
-    assert_eq!(busy.1.load(Ordering::SeqCst), 2, "the most at once");
+    assert_eq!(logins.most.load(Ordering::SeqCst), 2, "the most at once");
 }
 
 #[tokio::test]
 async fn connecting_is_retried_when_the_server_has_too_many_logins() {
-    let mut host = Host::new(Play::Answer);
+    let mut host = Host::new(Behaviour::Normal);
     host.turns_away = 3;
     let server = Server::start(host).await;
-    assert_eq!(run(&server.transport()).await.unwrap(), "output");
+    assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
     assert_eq!(server.connections.load(Ordering::SeqCst), 4);
 
     // This server turns every attempt away.
-    let mut host = Host::new(Play::Answer);
+    let mut host = Host::new(Behaviour::Normal);
     host.turns_away = usize::MAX;
     let server = Server::start(host).await;
     let text = expect_failure(&server.transport(), PortErrorKind::Unreachable).await;

@@ -19,6 +19,8 @@ async fn log_in(host: SshHost) -> Result<(), PortError> {
     result.map(|output| assert!(output.end.success(), "{output:?}"))
 }
 
+/// Returns the error of a login that must fail. Asserts that it is one line, without the tests' secret
+/// `hunter2`.
 async fn login_error(host: SshHost) -> PortError {
     let error = log_in(host).await.unwrap_err();
     assert!(!error.chain().contains("hunter2"), "no secret is shown: {}", error.chain());
@@ -26,6 +28,7 @@ async fn login_error(host: SshHost) -> PortError {
     error
 }
 
+/// Makes the server accept only these keys.
 fn authorize(sshd: &Sshd, keys: &[&Path]) {
     let text: String = keys.iter().map(|key| public(key)).collect();
     std::fs::write(sshd.path("authorized_keys"), text).unwrap();
@@ -131,6 +134,7 @@ async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
 #[ignore = "needs sshd"]
 async fn password_login_fails_if_the_server_disables_it() {
     let Some(program) = installed() else { return };
+    // The test server has `PasswordAuthentication no` by default.
     let sshd = Sshd::start(&program, "");
     let error =
         login_error(sshd.bare_host().login(kwdb_scale_ssh::Login::Password(Secret::new("hunter2")))).await;
@@ -239,6 +243,7 @@ async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
     let trusted = authority.with_extension("pub");
     let sshd = Sshd::start(&program, &format!("MaxAuthTries 3\nTrustedUserCAKeys {}", trusted.display()));
     let agent = SshAgent::start(sshd.dir.path());
+    // These keys would use up all attempts if they were offered first.
     for name in ["a", "b", "c"] {
         agent.add(&key(sshd.dir.path(), name, "ed25519", ""));
     }
@@ -260,6 +265,7 @@ async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
         certify(&sshd.path("id"), &id);
         let file = KeyFile::new(&id).certificate(&certificate);
         let text = login_error(sshd.bare_host().login(login.clone().only(&id)).login(file)).await.to_string();
+        // The agent offers the key with and without the certificate. The key file repeats neither.
         assert_eq!(text.matches("with its certificate").count(), 1, "{text}");
         assert_eq!(text.matches("the agent's").count(), 2, "{text}");
 
@@ -301,6 +307,7 @@ async fn host_keys_are_verified_under_each_policy() {
     let host = SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id));
     std::fs::write(&file, format!("[127.0.0.1]:{} {}", sshd.port, public(&rsa))).unwrap();
     log_in(host.clone()).await.unwrap();
+    // A key that is listed under an alias counts only with `known_as`.
     std::fs::write(&file, format!("alias {}", public(&rsa))).unwrap();
     assert!(login_error(host.clone()).await.to_string().contains(file.to_str().unwrap()));
     log_in(host.known_as("Alias")).await.unwrap();
@@ -316,7 +323,13 @@ async fn host_keys_are_verified_under_each_policy() {
     log_in(pinned(fingerprint.clone())).await.unwrap();
     let error = login_error(pinned("SHA256:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA".into())).await;
     assert!(error.to_string().contains(&fingerprint), "{error}");
-    assert_eq!(sshd.logins(), 5, "nobody logs in to a host that is not known: {}", sshd.log());
+    let successful_logins_above = 5;
+    assert_eq!(
+        sshd.logins(),
+        successful_logins_above,
+        "nobody logs in to a host that is not known: {}",
+        sshd.log()
+    );
 }
 
 #[tokio::test]
@@ -461,6 +474,7 @@ fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
     let key = sshd.bare_host().login(KeyFile::new(sshd.path("id")).certificate(&pipe));
 
     // Log in on another thread, so that a blocked read fails the test and does not hang it.
+    let host_count = hosts.len();
     let (sender, errors) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -473,12 +487,13 @@ fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
         let _ = sender.send(None);
     });
 
-    for _ in 0..4 {
+    for _ in 0..host_count {
         let error = errors.recv_timeout(sshd::PATIENCE).unwrap().unwrap();
         let said = error.chain();
         assert_eq!(error.kind(), PortErrorKind::Config, "{said}");
         assert!(said.contains("is a pipe") && said.contains("name a regular file"), "{said}");
     }
+    // The thread sends `None` once its runtime has shut down.
     assert!(errors.recv_timeout(sshd::PATIENCE).unwrap().is_none());
 }
 

@@ -76,6 +76,7 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
     let new_known_hosts = node.path("new");
     let config = config_with_bastion(&node, &bastion, &new_known_hosts);
 
+    // `direct` and `node` name the same server, but `node` has the bastion as its ProxyJump.
     sh(&transport(config.host("direct").await.unwrap()), "true").await;
     assert_eq!((bastion.logins(), node.logins()), (0, 1));
 
@@ -86,6 +87,7 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
     assert!(recorded.starts_with("|1|"), "as the ssh_config wants it: {recorded}");
 
     for (name, kind) in [
+        // This host has a ProxyCommand, and the next is its own jump host.
         ("commanded", PortErrorKind::Unsupported),
         ("cycle", PortErrorKind::Config),
         ("-oProxyCommand=true", PortErrorKind::Config),
@@ -97,6 +99,7 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
         assert_eq!(SshFault::of(&error), None, "of this host alone: {}", error.chain());
     }
 
+    // This host's RevokedHostKeys lists the server's key.
     let error = log_in(&config, "revoked").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert!(error.to_string().contains("revoked:1 revokes"), "{error}");
@@ -188,6 +191,7 @@ Host *
     std::fs::write(&file, text).unwrap();
     let config = SshConfig::in_file(&file);
 
+    // IdentityFile names the encrypted key, the public key, or the public key without `.pub`.
     for name in ["locked", "locked-only", "token", "token-only", "stem", "stem-only"] {
         log_in(&config, name).await.unwrap_or_else(|error| panic!("{name}: {}", error.chain()));
     }
@@ -340,6 +344,7 @@ async fn the_advice_for_known_hosts_in_dev_null_works() {
     let error = transport(config.host("node").await.unwrap()).connect(&n1()).await.unwrap_err();
     assert!(error.to_string().contains("name a real file instead"), "{error}");
 
+    // Follow the advice: name a real file, and log in once with ssh.
     std::fs::write(&file, format!("{settings}UserKnownHostsFile {}\n", node.path("real").display())).unwrap();
     let login =
         std::process::Command::new("ssh").arg("-F").arg(&file).args(["node", "true"]).output().unwrap();

@@ -60,6 +60,7 @@ pub(crate) fn key(dir: &Path, name: &str, kind: &str, passphrase: &str) -> PathB
     path
 }
 
+/// Returns the content of the `.pub` file of a private key.
 pub(crate) fn public(key: &Path) -> String {
     std::fs::read_to_string(key.with_extension("pub")).unwrap()
 }
@@ -88,6 +89,7 @@ impl Sshd {
         if user() == "root" {
             std::fs::create_dir_all("/run/sshd").unwrap();
         }
+        // A free port may be taken before sshd binds it, so allow several attempts.
         for _ in 0..10 {
             let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
             let at = |name: &str| dir.path().join(name).display().to_string();
@@ -154,6 +156,7 @@ impl Sshd {
         SshHost::new("127.0.0.1", user(), self.strict()).port(self.port)
     }
 
+    /// Returns the host's settings, with the key `id` as its login.
     pub(crate) fn host(&self) -> SshHost {
         self.bare_host().login(KeyFile::new(self.path("id")))
     }

@@ -53,14 +53,15 @@ pub(crate) async fn put(
         return Err(config_error(format!("'{}' is not an owner", owner.escape_default())));
     }
 
-    let text = PUT.concat();
+    let script = PUT.concat();
     let mode = format!("{:o}", mode & 0o7777);
     let size = content.len().to_string();
     let sum = sha256_hex(content);
-    let args = [path, &mode, owner.unwrap_or_default(), &size, &sum, &mark()];
+    let temporary_name = mark();
+    let args = [path, &mode, owner.unwrap_or_default(), &size, &sum, &temporary_name];
     let what = format!("the transfer of '{path}'");
     let finished =
-        run_transfer(pool, host, what, &text, &args, Some(content.to_vec()), MAX_HEADER, DEADLINE).await?;
+        run_transfer(pool, host, what, &script, &args, Some(content.to_vec()), MAX_HEADER, DEADLINE).await?;
     put_result(&finished, host, path)
 }
 
@@ -112,7 +113,7 @@ pub(crate) async fn get(
     max: usize,
 ) -> Result<Vec<u8>, PortError> {
     check_path(path)?;
-    let text = GET.concat();
+    let script = GET.concat();
     let failed = |kind, why: &str| PortError::new(kind, format!("'{path}' on '{}' {why}", host.endpoint()));
     // Shell arithmetic uses signed 64-bit integers.
     let limit = max.min(i64::MAX as usize).to_string();
@@ -120,12 +121,13 @@ pub(crate) async fn get(
     for _ in 0..READ_ATTEMPTS {
         let what = format!("the transfer of '{path}'");
         let cap = max.saturating_add(MAX_HEADER);
-        let finished = run_transfer(pool, host, what, &text, &[path, &limit], None, cap, DEADLINE).await?;
+        let finished = run_transfer(pool, host, what, &script, &[path, &limit], None, cap, DEADLINE).await?;
 
         let (header, content) = split_first_line(&finished.outputs.out);
         let header = String::from_utf8_lossy(header);
         match header.split(' ').collect::<Vec<_>>().as_slice() {
             ["content", size, hash] => {
+                // The hash is `-` if the host has no tool to compute it.
                 let is_intact =
                     size.parse() == Ok(content.len()) && (*hash == "-" || *hash == sha256_hex(content));
                 if is_intact {

@@ -84,7 +84,10 @@ const WATCHER: &str = include_str!("watcher.sh");
 /// Makes the watcher of a command without input block on the session's input before it starts counting. That
 /// input closes when the command exits, when the connection is lost, or when the client closes it because the
 /// command runs long ([`crate::commands::exchange`]). A short command thus starts no `sleep` on the host.
-const AWAIT_EOF: [&str; 2] = ["exec 3<&0", "read -r c <&3\n"];
+const AWAIT_EOF: &str = "read -r c <&3\n";
+
+/// Keeps the session's input as descriptor 3, from which [`AWAIT_EOF`] reads.
+const SAVE_INPUT: &str = "exec 3<&0";
 
 /// Prints the marker line, which separates the output of login scripts from that of the command.
 const PRINT_START: &str = r#"printf '%s start %s %s\n' "$1" "$$" "$_kwdb_g"
@@ -135,10 +138,12 @@ pub(crate) fn run(
 
     let seconds = watcher_seconds(backstop);
     let watcher_awaits_eof = seconds > 0 && input == Input::Empty && privilege.password().is_none();
+    // The watcher is a subshell that enforces the deadline. `HELD` and `WATCH` are placeholders in the script
+    // files.
     let watcher = if seconds == 0 {
         String::new()
     } else if watcher_awaits_eof {
-        format!("{}{}", AWAIT_EOF[0], WATCHER.replace("HELD", AWAIT_EOF[1]))
+        format!("{SAVE_INPUT}{}", WATCHER.replace("HELD", AWAIT_EOF))
     } else {
         WATCHER.replace("HELD", "")
     };
@@ -155,6 +160,8 @@ pub(crate) fn run(
     text += &path_export;
 
     let redirect = if input == Input::Empty { " </dev/null" } else { "" };
+    // The wrapper gets the mark, the login shell's id and the seconds as `$1` to `$3`. The command or its
+    // script starts at `$4`.
     let (name, args) = match inlined {
         Some((script, rest)) => {
             text += &format!("exec{redirect}\nunset _kwdb_g; eval \"shift 4\n$4\"");
@@ -200,9 +207,11 @@ pub(crate) fn spawn(
     env: &BTreeMap<String, String>,
     output_file: &str,
 ) -> Result<String, PortError> {
+    // A detached command has no deadline, so the placeholder for its watcher stays empty.
     let mut text = format!("{FIND_GROUP}{}", ENVIRONMENT.replace("WATCH", ""));
     let path_export = append_exports(env, &mut text)?;
     text += &program_check(env);
+    // `$1` is the mark, `$3` the output file, and the command starts at `$4`.
     text += r#"[ -d "${3%/*}/" ] || { printf '%s no-directory\n' "$1"; exit 0; }
 (umask 077; : >>"$3") 2>/dev/null || { printf '%s no-output\n' "$1"; exit 0; }
 "#;
@@ -251,6 +260,7 @@ fn append_exports(env: &BTreeMap<String, String>, text: &mut String) -> Result<S
     Ok(path)
 }
 
+/// Fails unless the wrapper's shell can assign a variable of this name.
 fn check_variable_name(name: &str) -> Result<(), PortError> {
     let is_identifier = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
         && name.chars().next().is_some_and(|c| !c.is_ascii_digit());
@@ -357,6 +367,7 @@ pub(crate) fn ends_in_partial_start_line(bytes: &[u8], mark: &str) -> bool {
 
     let Some(at) = tail.rfind(MARK) else { return false };
     let candidate = tail.get(at..).unwrap_or_default();
+    // A start line is `<mark> start <pid> <group>`. It may be cut after the mark, or inside it.
     match candidate.strip_prefix(mark) {
         Some(rest) => {
             let numbers = rest.strip_prefix(" start ");

@@ -14,11 +14,11 @@ use crate::shellcheck;
 
 /// Returns the path of a shell. If it is missing, panics in CI, and elsewhere prints a notice once.
 fn installed(shell: &'static str) -> Option<PathBuf> {
-    static TOLD: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    static REPORTED_MISSING: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
     let path = std::env::var_os("PATH").unwrap();
     let found = std::env::split_paths(&path).map(|dir| dir.join(shell)).find(|file| file.exists());
     assert!(found.is_some() || std::env::var_os("CI").is_none(), "{shell} is not installed");
-    if found.is_none() && TOLD.lock().unwrap().insert(shell) {
+    if found.is_none() && REPORTED_MISSING.lock().unwrap().insert(shell) {
         eprintln!("not run, because {shell} is not installed: what is run on it");
     }
     found
@@ -30,7 +30,7 @@ fn shells() -> impl Iterator<Item = &'static str> {
 }
 
 /// Runs a line as sshd does: in a shell that leads its own process group.
-fn login(shell: &str, line: &str) -> Output {
+fn run_in_login_shell(shell: &str, line: &str) -> Output {
     Command::new(shell)
         .args(["-c", line])
         .env("KWBASE_LEFT_OVER", "x")
@@ -44,30 +44,31 @@ fn words(argv: &[&str]) -> Vec<String> {
     argv.iter().map(|&word| word.to_owned()).collect()
 }
 
-fn plain(argv: &[&str]) -> String {
+/// Returns the line that runs `argv` in the wrapper script, without sudo, input or a watcher.
+fn wrapped_line(argv: &[&str]) -> String {
     run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect)
         .unwrap()
         .0
 }
 
 /// Splits the output into the wrapper's status and the command's stdout and stderr.
-fn said(output: &Output) -> (WrapperStatus, String, String) {
-    let (said, at) = find_status(&output.stdout, "MARK").expect("the mark");
+fn split_output(output: &Output) -> (WrapperStatus, String, String) {
+    let (status, at) = find_status(&output.stdout, "MARK").expect("the mark");
     let err = find_stderr_mark(&output.stderr, "MARK").unwrap_or(0);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    (said, text(&output.stdout[at..]), text(&output.stderr[err..]))
+    (status, text(&output.stdout[at..]), text(&output.stderr[err..]))
 }
 
 #[test]
 fn the_command_becomes_the_process_of_the_login_shell() {
     for shell in shells() {
-        let kills_itself = plain(&["sh", "-c", "echo $$; kill -9 $$"]);
+        let kills_itself = wrapped_line(&["sh", "-c", "echo $$; kill -9 $$"]);
 
-        let output = login(shell, &format!("echo noise; echo noise >&2; {kills_itself}"));
+        let output = run_in_login_shell(shell, &format!("echo noise; echo noise >&2; {kills_itself}"));
 
         // The login shell dies of the signal only if it is the same process as the command.
         assert_eq!(output.status.signal(), Some(9), "{shell}: {output:?}");
-        let (status, out, err) = said(&output);
+        let (status, out, err) = split_output(&output);
         let pid = out.trim().parse().unwrap();
         assert_eq!(status, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
         assert_eq!(err, "", "{shell}");
@@ -87,18 +88,18 @@ fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
         let script = r#"wait; echo "$0 $# $1 $2:${n-}${l-}${g-}${w-}${p-}:$(cat)"; exit 7"#;
         let (line, watcher_waits_for_eof) = watched(&["sh", "-c", script, "name", "a b", "-n"]);
         assert!(watcher_waits_for_eof);
-        let output = login(shell, &line);
+        let output = run_in_login_shell(shell, &line);
         assert_eq!(output.status.code(), Some(7), "{shell}");
-        let (_, out, err) = said(&output);
+        let (_, out, err) = split_output(&output);
         assert_eq!((out.as_str(), err.as_str()), ("name 2 a b -n::\n", ""), "{shell}");
 
         // `set -e` ends the script.
-        let output = login(shell, &watched(&["sh", "-c", "set -e; false; echo no"]).0);
-        assert_eq!((output.status.code(), said(&output).1.as_str()), (Some(1), ""), "{shell}");
+        let output = run_in_login_shell(shell, &watched(&["sh", "-c", "set -e; false; echo no"]).0);
+        assert_eq!((output.status.code(), split_output(&output).1.as_str()), (Some(1), ""), "{shell}");
 
         // A syntax error gives the shell's usual exit code.
-        let output = login(shell, &watched(&["sh", "-c", "echo (", "name"]).0);
-        assert_eq!((output.status.code(), said(&output).1.as_str()), (Some(2), ""), "{shell}");
+        let output = run_in_login_shell(shell, &watched(&["sh", "-c", "echo (", "name"]).0);
+        assert_eq!((output.status.code(), split_output(&output).1.as_str()), (Some(2), ""), "{shell}");
     }
 }
 
@@ -115,15 +116,15 @@ fn on_each_sh(try_it: impl Fn(&str, &str)) {
 
 #[test]
 fn the_process_group_is_reported_and_terminated_on_every_shell() {
-    on_each_sh(|shell, path| {
+    on_each_sh(|shell, select_sh| {
         let backstop = Backstop::Watcher(Duration::from_secs(60));
         let argv = words(&["sh", "-c", "sleep 50 & echo $!; kill -0 $! && echo lives; wait"]);
-        let (text, held) =
+        let (text, watcher_awaits_eof) =
             run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, backstop).unwrap();
-        assert!(held);
+        assert!(watcher_awaits_eof);
 
         let mut child = Command::new("sh");
-        child.args(["-c", &format!("{path}{text}")]).process_group(0);
+        child.args(["-c", &format!("{select_sh}{text}")]).process_group(0);
         let mut child =
             child.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut out = std::io::BufReader::new(child.stdout.take().unwrap());
@@ -133,6 +134,7 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
             line
         };
 
+        // The output is the wrapper's start line, the id of the background `sleep`, and "lives".
         let Some((WrapperStatus::Start(process), _)) = find_status(line().as_bytes(), "MARK") else {
             let mut more = String::new();
             let _ = std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut more);
@@ -142,9 +144,13 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
         let sleeper: u32 = line().trim().parse().unwrap();
         assert_eq!(line(), "lives\n", "{shell}");
 
-        let ended = login("sh", &format!("{path}{}", end("MARK", &Privilege::AsIs, process).unwrap()));
+        let ended = run_in_login_shell(
+            "sh",
+            &format!("{select_sh}{}", end("MARK", &Privilege::AsIs, process).unwrap()),
+        );
         assert!(ended.status.success() || ended.status.signal().is_some(), "{shell}: {ended:?}");
         assert!(child.wait().unwrap().signal().is_some(), "{shell}");
+        // The command's child is gone too, or is a zombie (`Z`).
         let state = std::fs::read_to_string(format!("/proc/{sleeper}/stat")).unwrap_or_default();
         assert!(state.is_empty() || state.contains(") Z "), "{shell}: {state}");
     });
@@ -152,10 +158,11 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
 
 #[test]
 fn the_wrapper_reports_no_process_group_unless_it_leads_its_own() {
-    // Unlike `login`, this leaves the shell in the process group of the test.
-    let output = Command::new("sh").args(["-c", &format!("( {} )", plain(&["true"]))]).output().unwrap();
+    // Unlike `run_in_login_shell`, this leaves the shell in the process group of the test.
+    let output =
+        Command::new("sh").args(["-c", &format!("( {} )", wrapped_line(&["true"]))]).output().unwrap();
 
-    let (status, ..) = said(&output);
+    let (status, ..) = split_output(&output);
     assert!(matches!(status, WrapperStatus::Start(Process { group: 0, .. })), "{status:?}");
 }
 
@@ -174,10 +181,11 @@ fn a_process_group_created_by_sudo_is_reported() {
         .unwrap()
         .0;
 
-    on_each_sh(|shell, path| {
-        let output = login("sh", &format!("{path}PATH={}:$PATH; {line}", dir.path().display()));
+    on_each_sh(|shell, select_sh| {
+        let output =
+            run_in_login_shell("sh", &format!("{select_sh}PATH={}:$PATH; {line}", dir.path().display()));
 
-        let (status, out, err) = said(&output);
+        let (status, out, err) = split_output(&output);
         let pid = out.trim().parse().unwrap();
         assert_eq!(status, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
         assert_eq!(err, "", "{shell}");
@@ -188,8 +196,8 @@ fn a_process_group_created_by_sudo_is_reported() {
 fn missing_programs_and_invalid_program_names_are_reported() {
     for shell in shells() {
         for program in ["kwdb-scale-no-such-program", "/nonexistent/x", "/", "/etc/passwd", "a*"] {
-            let output = login(shell, &plain(&[program, "x"]));
-            assert_eq!(said(&output).0, WrapperStatus::NoProgram, "{shell} {program}");
+            let output = run_in_login_shell(shell, &wrapped_line(&[program, "x"]));
+            assert_eq!(split_output(&output).0, WrapperStatus::NoProgram, "{shell} {program}");
         }
     }
 
@@ -216,11 +224,12 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
             run("MARK", &Privilege::AsIs, &words(&["env"]), &env, Input::Empty, Backstop::ExitsOnDisconnect)
                 .unwrap()
                 .0;
-        let (_, out, _) = said(&login(shell, &line));
+        let (_, out, _) = split_output(&run_in_login_shell(shell, &line));
 
         let has = |line: &str| out.lines().any(|l| l == line);
+        // The value of `A` has two lines.
         assert!(has("A=it's") && has("$x") && has("KWBASE_B=b") && has("LC_ALL=C"), "{shell}: {out}");
-        // `login` sets this variable. The command must not inherit it.
+        // `run_in_login_shell` sets this variable. The command must not inherit it.
         assert!(!out.contains("KWBASE_LEFT_OVER"), "{shell}: {out}");
     }
 
@@ -241,7 +250,7 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
     // A shell script might use such short names for variables of its own.
     let names = ["a", "c", "d", "g", "h", "l", "n", "o", "p", "t", "v", "w", "x", "z"];
     let watched = Backstop::Watcher(Duration::from_secs(30));
-    on_each_sh(|shell, path| {
+    on_each_sh(|shell, select_sh| {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("out");
         let log = file.to_str().unwrap();
@@ -254,9 +263,9 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         };
         let output_of = |line: &str| {
             let mut login = Command::new("bash");
-            login.args(["-c", &format!("{path}{line}")]).envs(names.map(|name| (name, "the login's")));
+            login.args(["-c", &format!("{select_sh}{line}")]).envs(names.map(|name| (name, "the login's")));
             let output = login.stdin(Stdio::null()).process_group(0).output().unwrap();
-            let (begun, out, err) = said(&output);
+            let (begun, out, err) = split_output(&output);
             assert!(matches!(begun, WrapperStatus::Start(_)), "{shell}: {begun:?}");
             assert_eq!(err, "", "{shell}");
             let written = std::fs::read_to_string(&file).unwrap_or_default();
@@ -308,8 +317,8 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         std::os::unix::fs::symlink(env_program, empty.path().join("only-there")).unwrap();
         has(&output_of(&run_line(&["only-there"], &special)), "n", "5");
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
-            let output = login("sh", &format!("{path}{}", run_line(argv, &special)));
-            assert_eq!(said(&output).0, WrapperStatus::NoProgram, "{shell}");
+            let output = run_in_login_shell("sh", &format!("{select_sh}{}", run_line(argv, &special)));
+            assert_eq!(split_output(&output).0, WrapperStatus::NoProgram, "{shell}");
         }
     });
 }
@@ -440,7 +449,7 @@ proptest! {
         let line = run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect).unwrap().0;
 
         for shell in shells() {
-            let (_, out, err) = said(&login(shell, &line));
+            let (_, out, err) = split_output(&run_in_login_shell(shell, &line));
             let arrived: Vec<&str> = out.split_terminator('\0').skip(1).collect();
             prop_assert_eq!(&arrived, &args, "{}: {}", shell, err);
         }
@@ -459,9 +468,9 @@ fn scripts_pass_shellcheck() {
     let detached = spawn("MARK", &Privilege::AsIs, &argv, &env, "/dev/null").unwrap();
     let ending = end("MARK", &Privilege::AsIs, Process { pid: 2, group: 2 }).unwrap();
 
-    for line in [plain(&["true"]), watched, detached, ending] {
+    for line in [wrapped_line(&["true"]), watched, detached, ending] {
         // The shell prints the words of the line instead of running them.
-        let printed = login("sh", &line.replacen("exec", r"printf '%s\0'", 1)).stdout;
+        let printed = run_in_login_shell("sh", &line.replacen("exec", r"printf '%s\0'", 1)).stdout;
         shellcheck::lint_command(&Vec::from_iter(String::from_utf8(printed).unwrap().split('\0')));
     }
 }

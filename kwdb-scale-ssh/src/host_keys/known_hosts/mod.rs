@@ -226,6 +226,8 @@ struct LineFields<'a> {
 }
 
 impl<'a> LineFields<'a> {
+    /// Splits a line of the form `[@marker] hosts key`. Returns `None` for a blank line, a comment or an
+    /// unknown marker.
     fn parse(line: &'a str) -> Option<Self> {
         let line = line.trim_end_matches('\r').trim_start_matches(BLANKS);
         if line.is_empty() || line.starts_with('#') {
@@ -267,6 +269,7 @@ fn matches(hosts: &str, name: &str) -> bool {
     if hosts.starts_with('|') { matches_hash(hosts, name) } else { matches_patterns(hosts, name) }
 }
 
+/// Returns `true` if `hosts`, of the form `|1|salt|hash`, is the hash of `name`.
 fn matches_hash(hosts: &str, name: &str) -> bool {
     match hosts.parse() {
         Ok(HostPatterns::HashedName { salt, hash }) if salt.len() == HASH_BYTES => {

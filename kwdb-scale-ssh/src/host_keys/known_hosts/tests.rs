@@ -9,112 +9,121 @@ use super::*;
 use crate::property;
 
 /// Dummy keys that exist only for these tests.
-const ED: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
-const ED2: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
-/// A certificate for `ED`.
-const ED_CERT: &str = "ssh-ed25519-cert-v01@openssh.com AAAAIHNzaC1lZDI1NTE5LWNlcnQtdjAxQG9wZW5zc2guY29tAAAAILaHZZ6HnQQzNYY1KXeu6HAdXzO82qPEtZLqvyWd0hIzAAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fAAAAAAAAAAAAAAACAAAAAXQAAAAFAAAAAWgAAAAAAAAAAP//////////AAAAAAAAAAAAAAAAAAAAMwAAAAtzc2gtZWQyNTUxOQAAACB1mRLBbclZ77aNBslAj634+kj0S7xLUeC3pI6uOhrW7gAAAFMAAAALc3NoLWVkMjU1MTkAAABAlBYsngNCIdnKsCLY60NK60GiW1uHZkXw0Vov0D7+bbOGesJ5CmKJgAD+tU/zzpVWQIgJQ9stWndez2qPBUl0CA==";
+const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
+const OTHER_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
+/// A certificate for `KEY`.
+const CERT_OF_KEY: &str = "ssh-ed25519-cert-v01@openssh.com AAAAIHNzaC1lZDI1NTE5LWNlcnQtdjAxQG9wZW5zc2guY29tAAAAILaHZZ6HnQQzNYY1KXeu6HAdXzO82qPEtZLqvyWd0hIzAAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fAAAAAAAAAAAAAAACAAAAAXQAAAAFAAAAAWgAAAAAAAAAAP//////////AAAAAAAAAAAAAAAAAAAAMwAAAAtzc2gtZWQyNTUxOQAAACB1mRLBbclZ77aNBslAj634+kj0S7xLUeC3pI6uOhrW7gAAAFMAAAALc3NoLWVkMjU1MTkAAABAlBYsngNCIdnKsCLY60NK60GiW1uHZkXw0Vov0D7+bbOGesJ5CmKJgAD+tU/zzpVWQIgJQ9stWndez2qPBUl0CA==";
 
 fn key(text: &str) -> KeyData {
     PublicKey::from_openssh(text).unwrap().into()
 }
 
-fn known(text: &str, name: &str) -> KnownKeys {
+fn entries_for(text: &str, name: &str) -> KnownKeys {
     let mut known = KnownKeys::default();
     known.add(Path::new("kh"), text, name);
     known
 }
 
-fn judged(text: &str, name: &str, presented: &str) -> KeyStatus {
-    known(text, name).verdict_on(&key(presented))
+/// Returns the verdict of the known_hosts file `text` on the key that the host `name` has presented.
+fn verdict_on(text: &str, name: &str, presented: &str) -> KeyStatus {
+    entries_for(text, name).verdict_on(&key(presented))
 }
 
-fn at(line: usize) -> Place {
+fn at_line(line: usize) -> Place {
     Place { file: Path::new("kh").into(), line }
 }
 
 #[test]
 fn a_known_key_is_trusted_whatever_its_comment() {
-    assert_eq!(judged(&format!("h {ED} a comment\n"), "h", ED), KeyStatus::Trusted);
-    assert_eq!(judged(&format!("\th\t{ED}\r\n"), "h", ED), KeyStatus::Trusted);
+    assert_eq!(verdict_on(&format!("h {KEY} a comment\n"), "h", KEY), KeyStatus::Trusted);
+    assert_eq!(verdict_on(&format!("\th\t{KEY}\r\n"), "h", KEY), KeyStatus::Trusted);
 }
 
 #[test]
 fn a_different_key_is_reported_as_changed_with_its_line_number() {
-    let text = format!("# a comment\n\nother {ED}\nh {ED2}\n");
-    assert_eq!(judged(&text, "h", ED), KeyStatus::Changed(at(4)));
+    let text = format!("# a comment\n\nother {KEY}\nh {OTHER_KEY}\n");
+    assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Changed(at_line(4)));
 }
 
 #[test]
 fn any_of_several_listed_keys_is_trusted() {
-    assert_eq!(judged(&format!("h {ED2}\nh {ED}\n"), "h", ED), KeyStatus::Trusted);
+    assert_eq!(verdict_on(&format!("h {OTHER_KEY}\nh {KEY}\n"), "h", KEY), KeyStatus::Trusted);
 }
 
 #[test]
 fn a_revoked_key_is_rejected_even_if_also_listed_as_trusted() {
-    assert_eq!(judged(&format!("h {ED}\n@revoked * {ED}\n"), "h", ED), KeyStatus::Revoked(at(2)));
+    assert_eq!(verdict_on(&format!("h {KEY}\n@revoked * {KEY}\n"), "h", KEY), KeyStatus::Revoked(at_line(2)));
     // A revocation for another host does not apply.
-    assert_eq!(judged(&format!("h {ED}\n@revoked x {ED}\n"), "h", ED), KeyStatus::Trusted);
+    assert_eq!(verdict_on(&format!("h {KEY}\n@revoked x {KEY}\n"), "h", KEY), KeyStatus::Trusted);
 }
 
 #[test]
 fn revoking_a_certificate_also_revokes_its_key() {
-    // `ED_CERT` certifies `ED`, and has nothing to do with `ED2`.
-    assert_eq!(judged(&format!("h {ED}\n@revoked h {ED_CERT} x\n"), "h", ED), KeyStatus::Revoked(at(2)));
-    assert_eq!(judged(&format!("h {ED2}\n@revoked h {ED_CERT}\n"), "h", ED2), KeyStatus::Trusted);
+    // `CERT_OF_KEY` certifies `KEY`, and has nothing to do with `OTHER_KEY`.
+    assert_eq!(
+        verdict_on(&format!("h {KEY}\n@revoked h {CERT_OF_KEY} x\n"), "h", KEY),
+        KeyStatus::Revoked(at_line(2))
+    );
+    assert_eq!(
+        verdict_on(&format!("h {OTHER_KEY}\n@revoked h {CERT_OF_KEY}\n"), "h", OTHER_KEY),
+        KeyStatus::Trusted
+    );
 
     // The same holds for a separate file of revoked keys.
     let mut listed = KnownKeys::default();
-    listed.revoke(Path::new("kh"), &format!("{ED_CERT} x\n")).unwrap();
-    assert_eq!(listed.verdict_on(&key(ED)), KeyStatus::Revoked(at(1)));
+    listed.revoke(Path::new("kh"), &format!("{CERT_OF_KEY} x\n")).unwrap();
+    assert_eq!(listed.verdict_on(&key(KEY)), KeyStatus::Revoked(at_line(1)));
 }
 
 /// As in OpenSSH, a certificate on a `@cert-authority` line makes its key a CA. On a plain line it matches no
 /// key.
 #[test]
 fn a_listed_certificate_can_name_a_ca_but_never_matches_a_host_key() {
-    let text = format!("@cert-authority h {ED_CERT}\n");
-    assert!(known(&text, "h").is_authority(&key(ED)));
-    assert_eq!(judged(&text, "h", ED), KeyStatus::Unknown);
+    let text = format!("@cert-authority h {CERT_OF_KEY}\n");
+    assert!(entries_for(&text, "h").is_authority(&key(KEY)));
+    assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Unknown);
 
-    let text = format!("h {ED_CERT}\n");
-    assert_eq!(judged(&text, "h", ED), KeyStatus::Changed(at(1)));
-    assert_eq!(known(&text, "h").algorithms().count(), 0);
+    let text = format!("h {CERT_OF_KEY}\n");
+    assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Changed(at_line(1)));
+    assert_eq!(entries_for(&text, "h").algorithms().count(), 0);
 }
 
 #[test]
 fn a_revoked_line_with_an_invalid_key_is_flagged() {
-    let base64 = ED.split_once(' ').unwrap().1;
+    let base64 = KEY.split_once(' ').unwrap().1;
     let cases = ["", "ssh-ed25519", "ssh-ed25519 AAAA", "ssh-ed25519 !", "1024 65537 1"].map(str::to_owned);
 
-    for invalid_key in cases.into_iter().chain([format!("ssh-rsa {base64}"), ED_CERT.replace("AAAA", "AAAB")])
+    for invalid_key in
+        cases.into_iter().chain([format!("ssh-rsa {base64}"), CERT_OF_KEY.replace("AAAA", "AAAB")])
     {
-        let text = format!("h {ED}\n@revoked h {invalid_key}\n");
-        assert_eq!(known(&text, "h").unreadable, Some(at(2)), "{text}");
+        let text = format!("h {KEY}\n@revoked h {invalid_key}\n");
+        assert_eq!(entries_for(&text, "h").unreadable, Some(at_line(2)), "{text}");
 
         // The line matters only for its own host, and only because it is a revocation.
-        assert_eq!(known(&text, "other").unreadable, None, "{text}");
-        assert_eq!(known(&text.replace("revoked", "cert-authority"), "h").unreadable, None, "{text}");
+        assert_eq!(entries_for(&text, "other").unreadable, None, "{text}");
+        assert_eq!(entries_for(&text.replace("revoked", "cert-authority"), "h").unreadable, None, "{text}");
     }
 }
 
 #[test]
 fn a_ca_key_is_not_trusted_as_a_host_key() {
-    let text = format!("@cert-authority *.example.com {ED}\n");
-    assert_eq!(judged(&text, "a.example.com", ED), KeyStatus::Unknown);
-    assert!(known(&text, "a.example.com").is_authority(&key(ED)));
-    assert!(!known(&text, "a.example.org").is_authority(&key(ED)));
+    let text = format!("@cert-authority *.example.com {KEY}\n");
+    assert_eq!(verdict_on(&text, "a.example.com", KEY), KeyStatus::Unknown);
+    assert!(entries_for(&text, "a.example.com").is_authority(&key(KEY)));
+    assert!(!entries_for(&text, "a.example.org").is_authority(&key(KEY)));
 }
 
 #[test]
 fn a_tab_may_follow_the_revoked_marker() {
-    assert_eq!(judged(&format!("@revoked\th {ED}\n"), "h", ED), KeyStatus::Revoked(at(1)));
+    assert_eq!(verdict_on(&format!("@revoked\th {KEY}\n"), "h", KEY), KeyStatus::Revoked(at_line(1)));
 }
 
 #[test]
 fn unusable_lines_are_skipped() {
-    let text = format!("h\nh ssh-ed25519\nh ssh-new AAAA\nh ssh-ed25519 !!!\n@new h {ED}\n@revoked\nh {ED}");
+    let text =
+        format!("h\nh ssh-ed25519\nh ssh-new AAAA\nh ssh-ed25519 !!!\n@new h {KEY}\n@revoked\nh {KEY}");
 
-    let known = known(&text, "h");
+    let known = entries_for(&text, "h");
     let usable_lines: Vec<_> = known.entries.iter().map(|entry| entry.place.line).collect();
     assert_eq!(usable_lines, [7], "only the last line is valid");
 }
@@ -154,10 +163,10 @@ fn lookup_names_are_lower_case_and_include_a_non_default_port() {
 #[test]
 fn a_written_line_is_found_again() {
     let hashed = false;
-    let text = format_line("[h]:2222", hashed, &key(ED)).unwrap();
+    let text = format_line("[h]:2222", hashed, &key(KEY)).unwrap();
 
-    assert_eq!(text, format!("[h]:2222 {ED}\n"));
-    assert_eq!(judged(&text, "[h]:2222", ED), KeyStatus::Trusted);
+    assert_eq!(text, format!("[h]:2222 {KEY}\n"));
+    assert_eq!(verdict_on(&text, "[h]:2222", KEY), KeyStatus::Trusted);
 }
 
 #[test]
@@ -168,7 +177,7 @@ fn a_pattern_with_many_wildcards_is_matched_quickly() {
 }
 
 /// Returns the numbers and markers of the lines that `ssh-keygen -F` finds.
-fn oracle(file: &Path, name: &str) -> Vec<(usize, Marker)> {
+fn found_by_ssh_keygen(file: &Path, name: &str) -> Vec<(usize, Marker)> {
     let output = Command::new("ssh-keygen").arg("-F").arg(name).arg("-f").arg(file).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let found = text.lines().filter_map(|l| l.strip_prefix(&format!("# Host {name} found: line ")));
@@ -186,6 +195,7 @@ fn oracle(file: &Path, name: &str) -> Vec<(usize, Marker)> {
         .collect()
 }
 
+/// Generates the host patterns of a known_hosts line. Port 0 stands for a pattern without a port.
 fn hosts_field() -> impl Strategy<Value = String> {
     let label =
         prop::sample::select(vec!["h", "H", "n1", "n2", "*", "?1", "n?", "10.0.0.1", "::1", "a*b", "axxb"]);
@@ -206,7 +216,7 @@ fn file_line() -> impl Strategy<Value = String> {
     let start = prop::sample::select(start.to_vec());
     let gap = prop::sample::select(vec![" ", "\t", "  \t "]);
     let end = prop::sample::select(vec!["", " comment", "\tn1 # n2", "   "]);
-    let key = prop::sample::select(vec![ED, ED2, ED_CERT]);
+    let key = prop::sample::select(vec![KEY, OTHER_KEY, CERT_OF_KEY]);
     (start, hosts_field(), gap, key, end)
         .prop_map(|(start, hosts, gap, key, end)| format!("{start}{hosts}{gap}{key}{end}"))
 }
@@ -252,8 +262,9 @@ fn lookup_finds_the_same_lines_as_ssh_keygen() {
         .run(&case, |(lines, name)| {
             let text = lines.join("\n") + "\n";
             std::fs::write(&file, &text).unwrap();
-            let ours: Vec<_> = known(&text, name).entries.iter().map(|e| (e.place.line, e.marker)).collect();
-            prop_assert_eq!(ours, oracle(&file, name), "{} in\n{}", name, text);
+            let ours: Vec<_> =
+                entries_for(&text, name).entries.iter().map(|e| (e.place.line, e.marker)).collect();
+            prop_assert_eq!(ours, found_by_ssh_keygen(&file, name), "{} in\n{}", name, text);
             Ok(())
         })
         .unwrap();
@@ -267,7 +278,7 @@ fn names_hashed_by_ssh_keygen_are_found() {
 
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
-    let plain: String = NAMES.iter().map(|name| format!("{name} {ED}\n")).collect();
+    let plain: String = NAMES.iter().map(|name| format!("{name} {KEY}\n")).collect();
     std::fs::write(&file, plain).unwrap();
 
     let hashed = Command::new("ssh-keygen").arg("-H").arg("-f").arg(&file).output().unwrap();
@@ -277,7 +288,8 @@ fn names_hashed_by_ssh_keygen_are_found() {
 
     let unlisted = ["n3", "[n1]:22"];
     for name in NAMES.iter().chain(&unlisted) {
-        let ours: Vec<_> = known(&text, name).entries.iter().map(|e| (e.place.line, e.marker)).collect();
-        assert_eq!(ours, oracle(&file, name), "{name}");
+        let ours: Vec<_> =
+            entries_for(&text, name).entries.iter().map(|e| (e.place.line, e.marker)).collect();
+        assert_eq!(ours, found_by_ssh_keygen(&file, name), "{name}");
     }
 }
