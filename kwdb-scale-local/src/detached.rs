@@ -38,11 +38,12 @@ pub(crate) async fn spawn(detached: &Detached) -> Result<Spawned, PortError> {
         .map_err(|e| start_error(&program, e))?;
 
     let pid = on_start.await.map_err(|_| unknown_outcome_error(&program, None))??;
+    // The three layers are the timeout, the channel from the thread, and the thread's wait for the process.
     match timeout(detached.wait, on_end).await {
-        Err(_) => Ok(Spawned::Running(pid)),
+        Err(_elapsed) => Ok(Spawned::Running(pid)),
         Ok(Ok(Ok(status))) => Ok(Spawned::Ended(to_command_end(status))),
         Ok(Ok(Err(e))) => Err(unknown_outcome_error(&program, Some(pid)).with_source(e)),
-        Ok(Err(_)) => Err(unknown_outcome_error(&program, Some(pid))),
+        Ok(Err(_thread_is_gone)) => Err(unknown_outcome_error(&program, Some(pid))),
     }
 }
 
@@ -51,6 +52,8 @@ fn unknown_outcome_error(program: &str, pid: Option<u32>) -> PortError {
     PortError::new(PortErrorKind::Other, format!("the outcome of '{program}'{pid} is unknown"))
 }
 
+/// Starts the command and blocks until it exits. Sends its process id to `started`, and its exit status to
+/// `ended`.
 fn launch_and_reap(
     command: &Command,
     output_file: &str,
@@ -71,6 +74,8 @@ fn launch_and_reap(
     }
 }
 
+/// Starts the command with its output appended to a file. Retries while the executable is still open for
+/// writing.
 fn launch(command: &Command, output_file: &str) -> Result<Box<dyn ChildWrapper>, PortError> {
     let output = OpenOptions::new()
         .create(true)

@@ -45,6 +45,7 @@ pub(crate) fn get(path: &Path, max: usize) -> Result<Vec<u8>, PortError> {
         return Err(malformed("is not a regular file"));
     }
 
+    // Read one byte more than allowed, to notice a longer file.
     let limit = u64::try_from(max).unwrap_or(u64::MAX).saturating_add(1);
     let mut content = Vec::new();
     File::open(path).map_err(failed)?.take(limit).read_to_end(&mut content).map_err(failed)?;
@@ -80,6 +81,7 @@ pub(crate) fn make_directory(dir: &Path) -> Result<(), PortError> {
     }
 }
 
+/// Returns the directory that holds `path`: `.` for a bare name, and `/` for the root.
 fn parent_directory(path: &Path) -> PathBuf {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),

@@ -168,6 +168,8 @@ impl Journal for FileJournal {
 }
 
 impl State {
+    /// Writes and syncs the line of record `seq`. After a failed write, or a change by another process,
+    /// refuses all further records.
     fn append(&mut self, seq: u64, line: &[u8], path: &Path) -> Result<(), PortError> {
         let path = path.display();
         if let Some(reason) = self.broken {
@@ -221,7 +223,8 @@ fn open_file(path: &Path) -> io::Result<(File, Option<&'static str>)> {
     Ok((File::open(path)?, Some(reason)))
 }
 
-/// The kind is never `Denied`: from an append, that means a rival, and keeps the guard from acting.
+/// Builds the error for a failed write. Its kind is never `Denied`, which the executor would take to mean
+/// that another process has taken over the operation.
 fn append_error(path: impl fmt::Display, error: io::Error) -> PortError {
     PortError::new(PortErrorKind::Other, format!("the journal '{path}' cannot be written")).with_source(error)
 }
@@ -246,6 +249,7 @@ fn length_of_complete_lines(content: &[u8]) -> usize {
     content.iter().rposition(|b| *b == b'\n').map_or(0, |last| last + 1)
 }
 
+/// Parses the content of a journal file, ignoring a partial last line. `path` is only for errors.
 pub(crate) fn decode_bytes(path: &Path, content: &[u8]) -> Result<Vec<JournalRecord>, PortError> {
     let complete_length = length_of_complete_lines(content);
     let (lines, torn) = content.split_at_checked(complete_length).unwrap_or((content, &[]));

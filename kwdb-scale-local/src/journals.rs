@@ -39,7 +39,7 @@ impl FileJournals {
     }
 
     /// Like [`Self::path`], but rejects an untrusted id that could escape the directory.
-    fn checked(&self, id: &str) -> Result<PathBuf, PortError> {
+    fn checked_path(&self, id: &str) -> Result<PathBuf, PortError> {
         if id.is_empty() || id.contains(['/', '\0']) {
             let text = format!("'{}' is not a journal id; write one without a slash", id.escape_debug());
             return Err(PortError::new(PortErrorKind::Config, text));
@@ -62,7 +62,7 @@ impl Journals for FileJournals {
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
-        let path = self.checked(id)?;
+        let path = self.checked_path(id)?;
         match FileJournal::open(&path).await {
             Ok(journal) => Ok(Arc::new(journal)),
             Err(e) if e.kind() == PortErrorKind::NotFound => {
@@ -74,7 +74,7 @@ impl Journals for FileJournals {
 
     /// Reads only the first line, since the file may be large.
     async fn first(&self, id: &str) -> Result<Option<JournalRecord>, PortError> {
-        let path = self.checked(id)?;
+        let path = self.checked_path(id)?;
         blocking(move || {
             let mut line = Vec::new();
             let read = File::open(&path)

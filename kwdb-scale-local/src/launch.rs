@@ -25,6 +25,7 @@ pub(crate) fn build_command(command: &Command) -> Result<StdCommand, PortError> 
     let mut prepared = StdCommand::new(program(command)?);
     prepared.args(command.argv.iter().skip(1));
 
+    // `kwbase` takes defaults for its flags from these variables, so ours must not reach it.
     for (name, _) in std::env::vars_os() {
         if name.as_encoded_bytes().starts_with(b"KWBASE_") {
             prepared.env_remove(name);

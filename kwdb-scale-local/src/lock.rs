@@ -80,6 +80,7 @@ impl FileLock {
 impl OperationLock for FileLock {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
         let path = self.path.clone();
+        // The label must fit on one line of the lock file.
         let label: String = label.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         blocking(move || lock_and_label(path, &label))
             .await
@@ -101,6 +102,7 @@ struct FileGuard {
 }
 
 impl LockGuard for FileGuard {
+    /// A file lock does not expire.
     fn held_until(&self) -> Option<Timestamp> {
         None
     }
@@ -108,6 +110,7 @@ impl LockGuard for FileGuard {
 
 impl Drop for FileGuard {
     fn drop(&mut self) {
+        // Erase the holder's label.
         let _ = self.file.set_len(0);
         // Unlock explicitly. Closing is not enough if a child forked by another thread holds a copy of the
         // descriptor.
@@ -117,6 +120,8 @@ impl Drop for FileGuard {
     }
 }
 
+/// Locks the file, and writes the holder's label into it. Tries a few times, because `must_be_free` holds the
+/// lock for a moment.
 fn lock_and_label(path: PathBuf, label: &str) -> Result<FileGuard, PortError> {
     if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
         make_directory(dir).map_err(denied_to_authentication)?;

@@ -28,6 +28,7 @@ fn non_blank_variable(name: &str) -> Option<String> {
 fn user_name_of(uid: u32, passwd: &str) -> Option<String> {
     let uid = uid.to_string();
     passwd.lines().find_map(|line| {
+        // A line begins with `name:password:uid`.
         let mut fields = line.split(':');
         let name = fields.next()?;
         (fields.nth(1)? == uid).then(|| name.to_owned())
@@ -43,7 +44,10 @@ mod tests {
         let passwd = "root:x:0:0:root:/root:/bin/sh\n\nops:x:1005:1005::/home/ops:/bin/sh\n";
         assert_eq!(user_name_of(1005, passwd).as_deref(), Some("ops"));
         assert_eq!(user_name_of(5, passwd), None);
+    }
 
+    #[test]
+    fn the_operator_names_a_user_and_a_machine() {
         let operator = operator();
         let (user, machine) = operator.split_once('@').unwrap();
         assert!(!user.is_empty() && !machine.is_empty() && !machine.contains('\n'), "{operator}");

@@ -16,7 +16,9 @@ const TAIL: u64 = 16 << 10;
 
 /// A cache of the times at which operations ended for good, by journal id. Those journals no longer change.
 #[derive(Default)]
-pub(crate) struct EndTimes(Mutex<HashMap<String, Timestamp>>);
+pub(crate) struct EndTimes {
+    by_id: Mutex<HashMap<String, Timestamp>>,
+}
 
 impl EndTimes {
     /// Keeps the `count` last ids, those of unfinished journals, and that of the one that ended last. Blocks.
@@ -26,7 +28,7 @@ impl EndTimes {
         count: usize,
         path_of: impl Fn(&str) -> PathBuf,
     ) -> Vec<String> {
-        let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.by_id.lock().unwrap_or_else(PoisonError::into_inner);
         for id in &ids {
             if !ends.contains_key(id)
                 && let Some(time) = read_end_time(&path_of(id))

@@ -61,7 +61,7 @@ pub(crate) async fn run_prepared(
     keep: Keep,
     running: Option<watch::Receiver<()>>,
 ) -> Result<Finished, PortError> {
-    let group = ProcessGroup(launch(command, prepared).await?);
+    let group = ProcessGroup { leader: launch(command, prepared).await? };
 
     // A separate task terminates the group gracefully if this future is dropped. It notices that because
     // `caller` is dropped too.
@@ -75,6 +75,8 @@ pub(crate) async fn run_prepared(
     })
 }
 
+/// Starts the command as the leader of a new process group. Retries while the executable is still open for
+/// writing.
 async fn launch(command: &Command, prepared: StdCommand) -> Result<Child, PortError> {
     let mut tokio_command = tokio::process::Command::from(prepared);
     tokio_command
@@ -100,6 +102,7 @@ enum StopReason {
     CallerGone,
 }
 
+/// Waits for the command and collects its output. Holds `_running` meanwhile, so that `wait_idle` waits too.
 async fn supervise(
     mut group: ProcessGroup,
     command: Command,
@@ -143,9 +146,9 @@ async fn run_until_stopped(
     caller_gone: &mut oneshot::Receiver<()>,
 ) -> StopReason {
     let mut deadline = pin!(sleep(command.deadline));
-    let out_pipe = group.0.stdout.take();
-    let err_pipe = group.0.stderr.take();
-    let in_pipe = group.0.stdin.take();
+    let out_pipe = group.leader.stdout.take();
+    let err_pipe = group.leader.stderr.take();
+    let in_pipe = group.leader.stdin.take();
     let mut read = pin!(async { tokio::join!(out.read_from(out_pipe), err.read_from(err_pipe)) });
     let mut write = pin!(write_stdin(in_pipe, command.stdin.as_deref().unwrap_or_default()));
 
@@ -153,7 +156,7 @@ async fn run_until_stopped(
     let mut all_written = false;
     let why = loop {
         tokio::select! {
-            status = group.0.wait() => break StopReason::Exited(status),
+            status = group.leader.wait() => break StopReason::Exited(status),
             _ = &mut read, if !all_read => all_read = true,
             () = &mut write, if !all_written => all_written = true,
             () = &mut deadline => break StopReason::Deadline,
@@ -195,9 +198,12 @@ async fn write_stdin(pipe: Option<ChildStdin>, bytes: &[u8]) {
 
 /// A command and its process group. Dropping this while the command runs kills the group, which happens only
 /// when the runtime shuts down.
-struct ProcessGroup(Child);
+struct ProcessGroup {
+    leader: Child,
+}
 
 impl ProcessGroup {
+    /// Sends a signal to the process group `id`. Does nothing without an id.
     fn signal(&self, id: Option<u32>, signal: Signal) {
         let pid = id.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(pid) = pid {
@@ -209,17 +215,17 @@ impl ProcessGroup {
     async fn terminate(&mut self) {
         // Save the id, because `id()` returns `None` once the leader is reaped, while other group members may
         // still run. The group id is not reused while any of them lives.
-        let id = self.0.id();
+        let id = self.leader.id();
         self.signal(id, Signal::TERM);
-        let _ = timeout(TERM_GRACE, self.0.wait()).await;
+        let _ = timeout(TERM_GRACE, self.leader.wait()).await;
         self.signal(id, Signal::KILL);
-        let _ = timeout(KILL_GRACE, self.0.wait()).await;
+        let _ = timeout(KILL_GRACE, self.leader.wait()).await;
     }
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        self.signal(self.0.id(), Signal::KILL);
+        self.signal(self.leader.id(), Signal::KILL);
     }
 }
 

@@ -105,6 +105,7 @@ impl HostTransport for LocalTransport {
     }
 
     async fn wait_idle(&self) -> Result<(), PortError> {
+        // Each running command holds a receiver of this channel.
         self.running.closed().await;
         Ok(())
     }

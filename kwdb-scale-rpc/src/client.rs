@@ -167,6 +167,7 @@ impl AdminRpc {
     {
         let began = Instant::now();
         let limit = limit.min(MAX_DEADLINE);
+        // Remember the channel, so that it can be discarded after a timeout.
         let mut last_channel = None;
 
         let calling = async {
@@ -243,6 +244,8 @@ impl AdminRpc {
         }
     }
 
+    /// Returns the place that holds the node's channel. Evicts the least recently used one if there are too
+    /// many.
     fn slot(&self, node: &Address) -> Arc<Slot> {
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = slots.touch(node);
@@ -257,6 +260,7 @@ impl AdminRpc {
         self.connector().client_fingerprint()
     }
 
+    /// Asks the node at `via` for the decommissioning status of the nodes `ids`.
     async fn fetch_statuses(
         &self,
         via: &Address,
@@ -371,6 +375,7 @@ fn with_requested_ids(error: &PortError, ids: &[i32]) -> PortError {
     }
 }
 
+/// Converts a status from the server. Returns `None` if its id or its count is negative.
 fn parse_status(status: &NodeStatus) -> Option<DecommissionStatus> {
     Some(DecommissionStatus {
         node: NodeId(u32::try_from(status.node_id).ok()?),
@@ -408,6 +413,7 @@ pub(crate) fn method_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
+/// Sends one request and returns its response. `limit` is sent to the server as the call's timeout.
 async fn unary_call<Q, R>(
     channel: &Channel,
     path: &'static str,
@@ -438,6 +444,7 @@ impl fmt::Debug for AdminRpc {
 
 #[async_trait]
 impl DecommissionControl for AdminRpc {
+    /// Reports that this port uses the admin RPC for everything, including the decommissioning flag.
     fn means(&self) -> Option<Means> {
         Some(Means::AdminRpc { why: "nothing else is configured".to_owned(), marks_on_hosts: false })
     }

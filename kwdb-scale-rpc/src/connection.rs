@@ -74,6 +74,7 @@ impl Connector {
         })
     }
 
+    /// Returns the builder of error messages about the node at `address`.
     pub(crate) fn peer<'a>(&self, address: &'a Address) -> Peer<'a> {
         Peer { address, secure: self.tls.is_some() }
     }
@@ -142,6 +143,7 @@ impl Connector {
         }
     }
 
+    /// Performs the HTTP/2 handshake on `stream`, and spawns the task that drives the connection.
     async fn start_http2<S>(&self, peer: &Peer<'_>, stream: S, scheme: &str) -> Result<Channel, PortError>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -181,6 +183,7 @@ async fn connect_to_any_address(host: &str, port: u16) -> io::Result<TcpStream> 
     Err(last_error)
 }
 
+/// Tests a new channel with a call that succeeds even if the node accepts no clients.
 async fn check_health(peer: &Peer<'_>, channel: &Channel) -> Result<(), PortError> {
     let mut grpc = channel.grpc();
     grpc.ready().await.map_err(|e| peer.transport_error(Stage::Connecting, e))?;
@@ -197,6 +200,7 @@ pub(crate) fn is_refused(error: &PortError) -> bool {
         && find_cause::<io::Error>(error).is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
 }
 
+/// Explains a failed handshake: either TLS itself has objected, or the connection just ended.
 fn tls_handshake_error(peer: &Peer<'_>, error: io::Error) -> PortError {
     if find_cause::<rustls::Error>(&error).is_some() {
         return peer.transport_error(Stage::Connecting, error);

@@ -38,7 +38,8 @@ impl AdminRpc {
         node: &Address,
         deadline: Duration,
     ) -> Result<DrainProgress, PortError> {
-        self.drain_once(node, false, deadline).await
+        let do_drain = false;
+        self.drain_once(node, do_drain, deadline).await
     }
 
     /// Drains the node at the RPC address `node`: it refuses new clients and transfers its leases. Calls
@@ -59,7 +60,8 @@ impl AdminRpc {
         progress(&self.drain_progress(node, left()).await?);
 
         loop {
-            let current = self.drain_once(node, true, left()).await?;
+            let do_drain = true;
+            let current = self.drain_once(node, do_drain, left()).await?;
             tracing::debug!(%node, remaining = current.remaining, what = current.description, "draining");
             progress(&current);
             if current.remaining == 0 {
@@ -113,6 +115,7 @@ impl AdminRpc {
     }
 
     /// Sends the shutdown request. The outer error means that the channel was already dead.
+    /// The inner one is the node's error.
     async fn send_shutdown(&self, channel: &Channel) -> Result<Result<(), Status>, NotSent> {
         let mut grpc = channel.grpc();
         grpc.ready().await.map_err(|_| NotSent)?;
@@ -136,6 +139,7 @@ impl AdminRpc {
 
     /// Makes one drain call. Repeats it if a reused channel turns out to be dead, or while the server is
     /// overloaded.
+    /// Without `do_drain`, the call only asks for the progress.
     pub(crate) async fn drain_once(
         &self,
         node: &Address,
@@ -183,6 +187,7 @@ impl AdminRpc {
 /// The channel had died before the request was sent.
 struct NotSent;
 
+/// Sends one `Drain` request, and returns the last message of its response, if any.
 async fn drain_call(
     channel: &Channel,
     do_drain: bool,

@@ -36,6 +36,7 @@ impl EnqueueRange {
     /// Builds the message for the server, or says which field is invalid.
     fn to_request(&self) -> Result<EnqueueRangeRequest, String> {
         let node_id = match self.node {
+            // The server takes 0 to mean every node.
             None => 0,
             Some(node) => positive_id(node.0).ok_or_else(|| format!("{node} is not a node id"))?,
         };
@@ -214,6 +215,7 @@ fn positive_id(id: impl TryInto<i32>) -> Option<i32> {
     id.try_into().ok().filter(|id| *id > 0)
 }
 
+/// Converts one node's response. In it, an empty error means success, and the id 0 means no node.
 fn parse_details(details: EnqueueDetails) -> Enqueued {
     let error = (!details.error.is_empty()).then(|| EnqueueError::new(&details.error));
     Enqueued {

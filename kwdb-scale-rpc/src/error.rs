@@ -192,6 +192,7 @@ impl Peer<'_> {
         self.error(kind, text).with_source(error)
     }
 
+    /// Returns the kind and the message for an error of TCP, TLS or HTTP/2.
     fn classify_transport_error(
         &self,
         stage: Stage,
@@ -252,10 +253,12 @@ pub(crate) fn server_status(error: &PortError) -> Option<&ServerSaid> {
 
 /// Returns `true` if the server was only overloaded, so that the call can be retried.
 pub(crate) fn is_overload(status: &Status) -> bool {
+    // A status with a source comes from the transport, and not from the server.
     status.source().is_none() && classify_status(status.code(), status.message()).0 == PortErrorKind::Deadline
 }
 
 /// Returns `true` if the connection was lost during a call.
+/// A status has a source only if it was made locally, from a transport error.
 pub(crate) fn is_connection_loss(status: &Status) -> bool {
     status.source().is_some()
         || classify_status(status.code(), status.message()).0 == PortErrorKind::ConnectionLost
@@ -339,14 +342,14 @@ mod tests {
 
     use super::{Peer, ServerSaid, Stage, is_overload, one_line};
 
-    fn of(code: Code, message: &str) -> kwdb_scale_core::ports::PortError {
+    fn port_error_for(code: Code, message: &str) -> kwdb_scale_core::ports::PortError {
         let address = Address::new("10.0.0.1:26257");
         Peer { address: &address, secure: true }.status_error(Stage::Calling, Status::new(code, message))
     }
 
     /// Server errors, verbatim from KWDB V3.2.1, each with the expected kind and a part of the expected
     /// advice.
-    const SEEN: &[(Code, &str, Kind, &str)] = &[
+    const SERVER_ERRORS: &[(Code, &str, Kind, &str)] = &[
         (Code::Unknown, "user [alice] is not allowed to perform this RPC", Kind::Denied, "root or node"),
         (Code::Unknown, "no client certificates in request", Kind::Authentication, "root or node"),
         (
@@ -409,8 +412,8 @@ mod tests {
 
     #[test]
     fn each_known_server_error_gets_its_kind_and_advice() {
-        for (code, message, kind, advice) in SEEN {
-            let error = of(*code, message);
+        for (code, message, kind, advice) in SERVER_ERRORS {
+            let error = port_error_for(*code, message);
 
             assert_eq!(error.kind(), *kind, "{message}");
             assert!(error.to_string().starts_with("10.0.0.1:26257: "), "{error}");
@@ -424,7 +427,7 @@ mod tests {
 
     #[test]
     fn only_server_timeouts_count_as_retryable_overload() {
-        for (code, message, kind, _) in SEEN {
+        for (code, message, kind, _) in SERVER_ERRORS {
             assert_eq!(is_overload(&Status::new(*code, *message)), *kind == Kind::Deadline, "{message}");
         }
     }

@@ -84,6 +84,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
             Ok((rpc, via)) => self.over_rpc(rpc, describe_acceptance(&via)),
             Err(e) => {
                 let is_rejected = matches!(e.kind(), PortErrorKind::Authentication | PortErrorKind::Denied);
+                // Record which certificate the node has rejected.
                 let refused = match &self.rpc {
                     Ok(rpc) if is_rejected => rpc.client_fingerprint(),
                     _ => None,
@@ -109,6 +110,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
         Self::over_commands(self.commands, None, Means::CommandLine { why: why.to_owned(), refused: None })
     }
 
+    /// Builds the ports that use commands on hosts. They use `rpc` only to read Raft progress.
     fn over_commands(commands: Arc<C>, rpc: Option<AdminRpc>, means: Means) -> Chosen {
         Chosen {
             control: Arc::new(RoutedControl { rpc, commands: commands.clone(), means: means.clone() }),
@@ -118,6 +120,7 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
         }
     }
 
+    /// Builds the ports that use the RPC. `why` is the reason for that choice.
     fn over_rpc(self, rpc: AdminRpc, why: String) -> Chosen {
         let means = Means::AdminRpc { why, marks_on_hosts: self.marks_on_hosts };
         let control =
@@ -152,6 +155,7 @@ async fn first_accepting_gateway(
     };
 
     let mut last_error = PortError::new(PortErrorKind::Deadline, "no member has answered");
+    // Ask the first gateway alone. Ask the others only if it fails or is slow.
     let mut probes = FuturesUnordered::from_iter([probe(&rpc, first)]);
     match tokio::time::timeout(HEAD_START, probes.next()).await {
         Ok(Some(Ok(gateway))) => return Ok((rpc.clone(), gateway)),
@@ -159,7 +163,7 @@ async fn first_accepting_gateway(
         Ok(None) | Err(_) => {}
     }
 
-    // A member that rejects us says more than one that is silent.
+    // Keep the first lasting error: a rejection explains more than silence.
     probes.extend(others.iter().map(|gateway| probe(&rpc, gateway)));
     while let Some(answer) = probes.next().await {
         match answer {
@@ -171,6 +175,7 @@ async fn first_accepting_gateway(
     Err(last_error)
 }
 
+/// Returns the gateway if it answers a request for its own status.
 async fn probe(rpc: &AdminRpc, gateway: &Gateway) -> Result<Gateway, PortError> {
     rpc.status(gateway, &[gateway.node], PROBE_TIMEOUT).await?;
     Ok(gateway.clone())
@@ -193,6 +198,7 @@ impl<C: DecommissionControl> RoutedControl<C> {
         }
     }
 
+    /// Returns the implementation that sets and clears the decommissioning flag.
     fn control_for_marks(&self) -> &dyn DecommissionControl {
         match self.chosen_rpc() {
             Some(rpc) if !self.means.marks_on_hosts() => rpc,
@@ -264,7 +270,8 @@ impl<C: DecommissionControl + 'static> DecommissionControl for RoutedControl<C> 
         }
     }
 
-    /// An earlier run's RPC call ended with its connection, but its commands on hosts may still be running.
+    /// Describes a command of an earlier run that still changes the decommissioning flag, if there is one.
+    /// Only hosts are searched, because an RPC call ends with its connection.
     async fn mark_under_way(&self, begun: &BegunMark) -> Result<Option<String>, PortError> {
         let found = self.commands.mark_under_way(begun).await;
         let no_host_known = begun.hosts.is_empty() && begun.via.iter().all(|via| via.host.is_none());

@@ -40,6 +40,7 @@ fn leader_progress(replica: &RangeInfo) -> Option<RaftProgress> {
     Some(RaftProgress::new(range, raft.hard_state.term, raft.hard_state.commit, matched))
 }
 
+/// Returns the store of `peer`, and the index of the last log entry that it has acknowledged to the leader.
 fn matched_index(raft: &RaftState, peer: &ReplicaDescriptor) -> Option<(StoreId, u64)> {
     let store = StoreId(peer.store_id.try_into().ok()?);
     let progress = raft.progress.get(&peer.replica_id.try_into().ok()?)?;
@@ -58,6 +59,7 @@ mod tests {
 
     #[test]
     fn a_real_reply_gives_the_progress_of_each_store_in_the_led_ranges() {
+        // The node leads one of the two ranges. Store 3 was down, so it has acknowledged nothing.
         let response = RangesResponse::decode(RECORDED).unwrap();
         assert_eq!(response.ranges.len(), 2);
 

@@ -62,6 +62,7 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
         self
     }
 
+    /// Returns `true` if a systemd unit or a container controls the node's process.
     fn is_owned(&self, node: &StopNode) -> bool {
         node.host.as_ref().is_some_and(|host| self.inner.owned().contains(host))
     }
@@ -106,7 +107,8 @@ impl<L: NodeLifecycle + ?Sized> RpcStop<L> {
     /// Each call sleeps for `server.shutdown.drain_wait`. Meanwhile the node's own jobs start new work, so
     /// further calls may never report that nothing remains.
     async fn drain_empty(&self, node: &StopNode, limit: Duration) -> Result<(), PortError> {
-        let progress = self.rpc.drain_once(&node.address, true, limit).await?;
+        let do_drain = true;
+        let progress = self.rpc.drain_once(&node.address, do_drain, limit).await?;
         self.report_progress(node, &progress);
         Ok(())
     }
@@ -132,7 +134,7 @@ fn drain_budget(deadline: Duration) -> Duration {
 #[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
-    /// Every method is forwarded here, and the lint reports one that is not.
+    /// Returns `None`, because no default method has to forward to `inner`: this type implements them all.
     fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
         None
     }
@@ -199,6 +201,7 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.rpc.ready(node, deadline).await.map(Some)
     }
 
+    /// Drains an empty, decommissioning node with one call, and any other until no work remains.
     async fn drain(&self, node: &StopNode) -> Result<(), PortError> {
         if self.must_be_empty(node).await.is_ok() {
             return self.drain_empty(node, node.deadline).await;
@@ -206,6 +209,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.rpc.drain(&node.address, node.deadline, |progress| self.report_progress(node, progress)).await
     }
 
+    /// Checks that the node is empty, drains it and shuts it down. Leaves the node of a systemd unit or a
+    /// container to `inner`.
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
         if self.is_owned(node) {
             return self.inner.stop(node).await;
@@ -238,6 +243,7 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         }
     }
 
+    /// Tests, without changing anything, that the gateway and the node answer the calls that a stop needs.
     async fn check_stop(&self, node: &StopNode) -> Result<(), PortError> {
         if self.is_owned(node) {
             return self.inner.check_stop(node).await;
@@ -247,7 +253,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.rpc.drain_progress(&node.address, limit).await.map(drop)
     }
 
-    /// An earlier run's RPC call ended with its connection, but its commands on hosts may still be running.
+    /// Describes a command of an earlier run that still runs on a host, if there is one. Only hosts are
+    /// searched, because an RPC call ends with its connection.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         let found = self.inner.work_under_way(begun).await;
         let no_host_known = matches!(begun, BegunWork::Stop { node, via }

@@ -72,6 +72,7 @@ impl Connector {
         })
     }
 
+    /// Returns the builder of error messages about the node at `address`.
     pub(crate) fn peer<'a>(&'a self, address: &'a Address) -> Peer<'a> {
         Peer { address, user: &self.user, secure: self.tls.is_some() }
     }
@@ -85,6 +86,7 @@ impl Connector {
         let name = self.tls.as_ref().map_or(host, |(_, secure)| secure.name_of(address));
         let mut config = self.base.clone();
         config.port(port);
+        // The driver connects to `hostaddr`, and verifies the certificate against `host`.
         for ip in &ips {
             config.host(name).hostaddr(*ip);
         }
@@ -164,6 +166,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    /// Spawns `io`, the future that drives the socket of `client`.
     pub(crate) fn start<F>(client: Client, io: F, address: &Address) -> Self
     where
         F: Future<Output = Result<(), tokio_postgres::Error>> + Send + 'static,
@@ -191,6 +194,7 @@ impl Connection {
 
     /// Runs a statement with the simple query protocol and collects all rows.
     pub(crate) async fn query_text(&mut self, sql: &str) -> Result<TextRows, tokio_postgres::Error> {
+        // The flag stays set if this future is dropped, so that the connection is not used again.
         self.awaits_response = true;
         let answer = self.client.simple_query(sql).await;
         self.awaits_response = false;
@@ -217,6 +221,7 @@ impl Connection {
         sql: &str,
         parameters: &[(&(dyn ToSql + Sync), Type)],
     ) -> Result<Vec<Row>, tokio_postgres::Error> {
+        // The flag stays set if this future is dropped, so that the connection is not used again.
         self.awaits_response = true;
         let rows = self.client.query_typed(sql, parameters).await;
         self.awaits_response = false;

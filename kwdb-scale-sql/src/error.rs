@@ -16,7 +16,7 @@ pub(crate) struct Peer<'a> {
     pub(crate) secure: bool,
 }
 
-const CLOSED: &str =
+const CLOSED_DURING_LOGIN: &str =
     "the node closed the connection during log-in (with --sql-addr, this may be its RPC port)";
 
 /// KWDB's words for root and for other users (sql/pgwire/conn.go).
@@ -47,6 +47,7 @@ impl Peer<'_> {
         self.error(kind, text).with_source(error)
     }
 
+    /// Returns the kind and the message for a server's error during the login.
     fn explain_refused_login(&self, db: &DbError) -> (PortErrorKind, String) {
         if db.message().contains("SSL connection required") {
             let text =
@@ -57,6 +58,7 @@ impl Peer<'_> {
         // KWDB has no specific SQLSTATE for a rejected login. It sends XXUUU ("uncategorised") for every
         // cause.
         let message = db.message();
+        // 53300 is PostgreSQL's code for too many connections.
         if db.code().code() == "53300" || NODE_IS_FULL.iter().any(|words| message.contains(words)) {
             let text = format!(
                 "the node has no free connection: {message} (close connections, or raise the cluster setting \
@@ -69,6 +71,7 @@ impl Peer<'_> {
             return (PortErrorKind::Unreachable, text);
         }
 
+        // The last two are PostgreSQL's codes for an invalid authorization and a wrong password.
         if matches!(db.code().code(), "XXUUU" | "28000" | "28P01") {
             let text = format!(
                 "the log-in as '{}' was refused: {message} (check the user, its password or its client certificate)",
@@ -129,6 +132,7 @@ impl Peer<'_> {
         self.error(kind, text).with_source(error)
     }
 
+    /// Returns the kind and the message for a server's error, mostly by its SQLSTATE.
     fn explain_server_error(&self, db: &DbError) -> (PortErrorKind, String) {
         let code = db.code().code();
         let message = db.message();
@@ -137,6 +141,7 @@ impl Peer<'_> {
             "57P01" | "57P02" | "57P03" => {
                 (PortErrorKind::ShuttingDown, format!("the node is draining or shutting down: {message}"))
             }
+            // The query was cancelled, as by its statement timeout.
             "57014" => (
                 PortErrorKind::Deadline,
                 format!("the node aborted the statement: {message} (are all ranges available?)"),
@@ -149,6 +154,7 @@ impl Peer<'_> {
                     quote_identifier(self.user)
                 ),
             ),
+            // An unknown table, column or function.
             "42P01" | "42703" | "42883" => (
                 PortErrorKind::Unsupported,
                 format!("this release (or this database) does not support the query: {message} [{code}]"),
@@ -165,7 +171,7 @@ impl Peer<'_> {
 fn explain_network_failure(error: &tokio_postgres::Error) -> (PortErrorKind, String) {
     let causes = error_chain(error);
     match find_cause::<io::Error>(error) {
-        Some(io) if is_connection_lost(io) => (PortErrorKind::ConnectionLost, CLOSED.to_owned()),
+        Some(io) if is_connection_lost(io) => (PortErrorKind::ConnectionLost, CLOSED_DURING_LOGIN.to_owned()),
         Some(io) if causes.contains("error connecting") => {
             let why = match io.kind() {
                 io::ErrorKind::TimedOut => "no answer in time".to_owned(),
@@ -174,7 +180,7 @@ fn explain_network_failure(error: &tokio_postgres::Error) -> (PortErrorKind, Str
             let text = format!("cannot connect: {why} (is the node up, and is this its SQL address?)");
             (PortErrorKind::Unreachable, text)
         }
-        _ if error.is_closed() => (PortErrorKind::ConnectionLost, CLOSED.to_owned()),
+        _ if error.is_closed() => (PortErrorKind::ConnectionLost, CLOSED_DURING_LOGIN.to_owned()),
         Some(io) if io.kind() == io::ErrorKind::InvalidInput => {
             (PortErrorKind::Malformed, format!("the answer is not that of an SQL port: {io}"))
         }

@@ -53,7 +53,7 @@ const FIRST_QUERY_WAIT: Duration = Duration::from_secs(2);
 const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 /// A connection is closed if it was not used for this long.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The connection state of one node.
 #[derive(Default)]
@@ -67,9 +67,11 @@ struct NodeState {
 
 type Slot = tokio::sync::Mutex<NodeState>;
 
+/// Closes the slot's connection if no query has used it between two checks. Each query clears `is_idle`. Ends
+/// when the source is dropped.
 async fn close_when_idle(slot: Weak<Slot>) {
     loop {
-        tokio::time::sleep(IDLE).await;
+        tokio::time::sleep(IDLE_TIMEOUT).await;
         let Some(slot) = slot.upgrade() else { return };
         if let Ok(mut state) = slot.try_lock()
             && std::mem::replace(&mut state.is_idle, true)
@@ -142,11 +144,12 @@ impl SqlSource {
     /// Runs a statement within the deadline. `what` names it in logs and errors.
     async fn query_text(&self, gateway: &Address, what: &str, sql: &str) -> Result<TextRows, PortError> {
         let began = Instant::now();
-        let is_first = what == statement::name(&Query::Cluster);
+        // This query need not wait for a silent seed if another one responds.
+        let is_first_query = what == statement::name(&Query::Cluster);
 
         // On timeout, dropping the future also drops and closes the connection that awaits the response.
         let answer =
-            self.within_deadline(gateway, what, self.query_with_retries(gateway, sql, is_first)).await;
+            self.within_deadline(gateway, what, self.query_with_retries(gateway, sql, is_first_query)).await;
 
         let ms = began.elapsed().as_millis();
         match &answer {
@@ -171,7 +174,7 @@ impl SqlSource {
         })
     }
 
-    /// Answers a [`Query::Touch`], whose ranges `keys_sql` selects.
+    /// Answers a [`Query::Touch`]: asks for the leaseholder of each range that `keys_sql` selects.
     async fn touch(&self, gateway: &Address, what: &str, keys_sql: &str) -> Result<Answer, PortError> {
         let keys = self.query_text(gateway, what, keys_sql).await?;
         let leases = touch_ranges(&self.inner.connector, gateway, &keys).await?;
@@ -180,8 +183,9 @@ impl SqlSource {
         Ok(Answer { gateway: gateway.clone(), server_time, rows: Rows::Leases(leases) })
     }
 
-    /// Connects to a node. With `is_first`, gives up early on an unresponsive seed if another seed responds.
-    async fn connect(&self, gateway: &Address, is_first: bool) -> Result<Connection, PortError> {
+    /// Connects to a node. If it is a slow seed, also connects to the other seeds. With `is_first_query`,
+    /// gives up early if one of those responds.
+    async fn connect(&self, gateway: &Address, is_first_query: bool) -> Result<Connection, PortError> {
         let connector = &self.inner.connector;
         let mut connecting = std::pin::pin!(connector.connect(gateway));
         if let Ok(connected) = timeout(CONNECT_OTHERS_AFTER, &mut connecting).await {
@@ -196,7 +200,7 @@ impl SqlSource {
         let other_answers = async {
             let (answer, ()) =
                 tokio::join!(answers.recv(), tokio::time::sleep(FIRST_QUERY_WAIT - CONNECT_OTHERS_AFTER));
-            if answer.is_none() || !is_first {
+            if answer.is_none() || !is_first_query {
                 std::future::pending::<()>().await;
             }
         };
@@ -238,16 +242,19 @@ impl SqlSource {
         answers
     }
 
+    /// Runs a statement on the node's connection, which is opened if needed. Retries up to twice after a
+    /// transaction conflict, or if a reused connection was dead.
     async fn query_with_retries(
         &self,
         gateway: &Address,
         sql: &str,
-        is_first: bool,
+        is_first_query: bool,
     ) -> Result<TextRows, PortError> {
         let connector = &self.inner.connector;
         let slot = self.slot(gateway);
         let mut state = slot.lock().await;
         state.is_idle = false;
+        // A background attempt to connect has just failed. Report that instead of waiting for another.
         if let Some((at, error)) = state.failure.take()
             && at.elapsed() < FAILURE_TTL
         {
@@ -259,10 +266,10 @@ impl SqlSource {
             // Take the connection out of the slot, so that a cancelled query cannot leave it there with a
             // response outstanding.
             let kept = state.connection.take().filter(Connection::is_usable);
-            let was_kept = kept.is_some();
+            let was_reused = kept.is_some();
             let mut connection = match kept {
                 Some(connection) => connection,
-                None => self.connect(gateway, is_first).await?,
+                None => self.connect(gateway, is_first_query).await?,
             };
 
             let answer = connection.query_text(sql).await;
@@ -283,7 +290,7 @@ impl SqlSource {
 
             // A reused connection may have died long ago, so retry on a new one. Every statement sent here is
             // safe to repeat.
-            let may_retry = is_conflict || (is_lost && was_kept);
+            let may_retry = is_conflict || (is_lost && was_reused);
             if retries_left == 0 || !may_retry {
                 return Err(error);
             }
@@ -309,6 +316,7 @@ impl FactSource for SqlSource {
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         let what = statement::name(query);
+        // Only `Query::Touch` takes several statements.
         if let Some(keys_sql) = statement::touch::keys_sql(query) {
             return self.within_deadline(gateway, what, self.touch(gateway, what, &keys_sql)).await;
         }

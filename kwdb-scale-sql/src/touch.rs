@@ -42,7 +42,7 @@ pub(crate) async fn touch_ranges(
     Ok(try_join_all(touches).await?.concat())
 }
 
-/// Fails only if no connection can be opened, because the node may have few to spare.
+/// Opens up to `wanted` connections. Fails only if none opens, because the node may have few to spare.
 async fn connect_up_to(
     wanted: usize,
     connector: &Connector,
@@ -63,6 +63,7 @@ async fn connect_up_to(
     }
 }
 
+/// Asks for the leaseholder of one range after another. `keys` has each range with its start key.
 async fn touch_in_turn(
     mut connection: Connection,
     peer: Peer<'_>,

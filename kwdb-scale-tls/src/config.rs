@@ -76,6 +76,8 @@ struct RenewableIdentity {
 }
 
 impl ResolvesClientCert for RenewableIdentity {
+    /// Returns the client certificate, which is read again if it has changed. Keeps the last one while the
+    /// new pair is unusable.
     fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if read_certificates(&self.cert, "client certificate").is_ok_and(|chain| chain != last.cert)

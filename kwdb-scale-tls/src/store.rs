@@ -23,6 +23,8 @@ pub(crate) struct StoreVerifier {
 }
 
 impl ServerCertVerifier for StoreVerifier {
+    /// Accepts what rustls accepts. Also accepts a certificate that is itself trusted, if its dates, purpose
+    /// and name are right.
     fn verify_server_cert(
         &self,
         presented: &CertificateDer<'_>,
@@ -48,7 +50,7 @@ impl ServerCertVerifier for StoreVerifier {
             return Ok(ServerCertVerified::assertion());
         }
 
-        if matches!(fields.get(), Ok(Some((_, BasicConstraints { ca: true, .. })))) {
+        if matches!(fields.get(), Ok(Some((_is_critical, BasicConstraints { ca: true, .. })))) {
             let text = "its certificate is marked as a CA, and is not among the trusted ones; configure that \
                         very certificate as the server's CA, or reissue it with CA:FALSE";
             return Err(Error::General(text.to_owned()));
@@ -109,10 +111,13 @@ fn check_dates(fields: &TbsCertificate, time: UnixTime) -> Result<(), Certificat
     Ok(())
 }
 
+/// Fails if the certificate restricts its purposes, and a server's authentication is not among them.
 fn check_purpose(fields: &TbsCertificate) -> Result<(), CertificateError> {
     match fields.get() {
         Ok(None) => Ok(()),
-        Ok(Some((_, ExtendedKeyUsage(purposes)))) if purposes.contains(&ID_KP_SERVER_AUTH) => Ok(()),
+        Ok(Some((_is_critical, ExtendedKeyUsage(purposes)))) if purposes.contains(&ID_KP_SERVER_AUTH) => {
+            Ok(())
+        }
         _ => Err(CertificateError::InvalidPurpose),
     }
 }

@@ -73,8 +73,12 @@ async fn an_existing_journal_is_never_overwritten() {
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().contains("resume"), "{error}");
     assert_eq!(FileJournal::open(&path).await.unwrap().records().await.unwrap(), before);
+}
 
-    // Nor does `open` create a journal.
+#[tokio::test]
+async fn opening_does_not_create_a_journal() {
+    let dir = tempfile::tempdir().unwrap();
+
     let absent = FileJournal::open(dir.path().join("absent.jsonl")).await.unwrap_err();
     assert_eq!(absent.kind(), PortErrorKind::NotFound);
 }
@@ -135,9 +139,15 @@ async fn corruption_before_the_last_line_is_an_error() {
             "{what}: {error}"
         );
     }
+}
 
-    // A journal of a newer schema is not called corrupt.
-    let newer = String::from_utf8(good.clone()).unwrap().replace(SCHEMA, "kwdb-scale.journal/v2");
+#[tokio::test]
+async fn a_journal_of_a_newer_schema_is_unsupported() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("j.jsonl");
+    write_journal(&path, 3).await;
+
+    let newer = fs::read_to_string(&path).unwrap().replace(SCHEMA, "kwdb-scale.journal/v2");
     fs::write(&path, newer).unwrap();
     assert_eq!(FileJournal::open(&path).await.unwrap_err().kind(), PortErrorKind::Unsupported);
 }
@@ -182,7 +192,7 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
     let dir = tempfile::tempdir().unwrap();
     let lock = FileLock::in_dir(dir.path().join("made"));
     lock.must_be_free().await.unwrap();
-    assert!(!lock.path().exists(), "a look makes nothing");
+    assert!(!lock.path().exists(), "checking the lock creates no file");
 
     let held = lock.acquire("scale-in of n4\nand n5").await.unwrap();
     assert_eq!(held.held_until(), None);
@@ -197,6 +207,7 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
 
     drop(held);
     lock.must_be_free().await.unwrap();
+    // A shorter label replaces the longer one completely.
     let held = lock.acquire("short").await.unwrap();
     let error = FileLock::at(lock.path()).acquire("third").await.unwrap_err();
     assert!(error.to_string().contains("held by short (process"), "{error}");

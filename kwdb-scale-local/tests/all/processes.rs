@@ -15,7 +15,8 @@ use kwdb_scale_local::{FileLock, LocalTransport};
 use rustix::process::{Pid, Signal, getpgid, getsid, kill_process, kill_process_group, test_kill_process};
 use wait::until;
 
-const PART: &str = "KWDB_SCALE_TEST_DIR";
+/// Set only in a child process, to the directory that it shares with its test.
+const CHILD_DIR_VARIABLE: &str = "KWDB_SCALE_TEST_DIR";
 
 fn n1() -> HostName {
     "n1".into()
@@ -28,10 +29,11 @@ fn sh(script: &str) -> Command {
 /// Returns a command that runs the test `name` of this executable as the child, with its files in `dir`.
 fn rerun_test_as_child(name: &str, dir: &Path) -> std::process::Command {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-    command.args([&format!("processes::{name}"), "--exact", "--test-threads=1"]).env(PART, dir);
+    command.args([&format!("processes::{name}"), "--exact", "--test-threads=1"]).env(CHILD_DIR_VARIABLE, dir);
     command
 }
 
+/// Returns the content of a file once it ends with a line break.
 async fn read_if_complete(path: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
 }
@@ -72,7 +74,7 @@ async fn programs_that_cannot_be_started_give_the_right_error_kind() {
 
     let error = local.run(&n1(), &Command::new(["echo", "a\0hunter2"])).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
-    assert!(!error.chain().contains("hunter2"));
+    assert!(!error.chain().contains("hunter2"), "an argument may be a secret");
 }
 
 #[tokio::test]
@@ -172,7 +174,7 @@ fn command_that_waits_in(dir: &Path) -> Detached {
 
 #[tokio::test]
 async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
-    if let Some(dir) = std::env::var_os(PART) {
+    if let Some(dir) = std::env::var_os(CHILD_DIR_VARIABLE) {
         // The child: starts the command and waits until it is killed. It installs its own SIGINT handler,
         // because a background job starts with that signal ignored.
         let mut interrupt =
@@ -214,7 +216,7 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
 
 #[tokio::test]
 async fn kwbase_variables_of_the_caller_are_cleared() {
-    if std::env::var_os(PART).is_some() {
+    if std::env::var_os(CHILD_DIR_VARIABLE).is_some() {
         // The child, which has `KWBASE_*` variables in its environment.
         assert!(std::env::var_os("KWBASE_URL").is_some());
         let output =
@@ -243,7 +245,7 @@ async fn kwbase_variables_of_the_caller_are_cleared() {
 
 #[tokio::test]
 async fn the_lock_of_a_dead_holder_is_free() {
-    if let Some(dir) = std::env::var_os(PART) {
+    if let Some(dir) = std::env::var_os(CHILD_DIR_VARIABLE) {
         // The child: holds the lock until it is killed.
         let held = FileLock::in_dir(&dir).acquire("scale-out by n5").await.unwrap();
         std::fs::write(Path::new(&dir).join("held"), "\n").unwrap();

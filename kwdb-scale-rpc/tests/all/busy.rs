@@ -25,15 +25,22 @@ use tonic::{Code, Status};
 
 /// The fake server's response to any call except `Health`.
 #[derive(Clone, Copy)]
-enum Say {
+enum Reply {
     Code(Code, &'static str),
     /// An encoded status that shows node 4 without replicas.
-    FourIsEmpty,
+    Node4IsEmpty,
     /// An `EnqueueRange` response in which node 4 reports this error.
     Enqueued(&'static str),
     /// Closes the connection.
-    Cut,
+    Disconnect,
     Hang,
+}
+
+/// What a fake server has received, without the `Health` calls.
+#[derive(Debug, PartialEq)]
+struct Counts {
+    connections: usize,
+    calls: usize,
 }
 
 struct Fake {
@@ -44,47 +51,50 @@ struct Fake {
 
 impl Fake {
     /// Starts a server that gives the responses in order, and then repeats the last.
-    async fn start(says: Vec<Say>) -> Self {
+    async fn start(replies: Vec<Reply>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::new(listener.local_addr().unwrap().to_string());
         let connections = Arc::new(AtomicUsize::new(0));
         let calls = Arc::new(AtomicUsize::new(0));
         let fake = Self { address, connections: Arc::clone(&connections), calls: Arc::clone(&calls) };
-        let says = Arc::new(Mutex::new(VecDeque::from(says)));
+        let replies = Arc::new(Mutex::new(VecDeque::from(replies)));
         tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 connections.fetch_add(1, Ordering::SeqCst);
-                let says = Arc::clone(&says);
+                let replies = Arc::clone(&replies);
                 let calls = Arc::clone(&calls);
                 let cut = Arc::new(Notify::new());
-                let also = Arc::clone(&cut);
+                let cut_for_service = Arc::clone(&cut);
                 let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                    let says = Arc::clone(&says);
+                    let replies = Arc::clone(&replies);
                     let calls = Arc::clone(&calls);
-                    let cut = Arc::clone(&also);
+                    let cut = Arc::clone(&cut_for_service);
                     async move {
                         if request.uri().path().ends_with("/Health") {
-                            return Ok::<_, Infallible>(message(&[]));
+                            return Ok::<_, Infallible>(grpc_response(&[]));
                         }
                         calls.fetch_add(1, Ordering::SeqCst);
-                        let say = {
-                            let mut says = says.lock().unwrap();
-                            if says.len() > 1 { says.pop_front().unwrap() } else { says[0] }
+                        let reply = {
+                            let mut replies = replies.lock().unwrap();
+                            if replies.len() > 1 { replies.pop_front().unwrap() } else { replies[0] }
                         };
-                        match say {
-                            Say::Code(code, text) => Ok(Status::new(code, text).into_http()),
-                            Say::FourIsEmpty => Ok(message(&[0x12, 4, 0x08, 4, 0x10, 1])),
-                            Say::Enqueued(error) => {
+                        match reply {
+                            Reply::Code(code, text) => Ok(Status::new(code, text).into_http()),
+                            // Protobuf for one status with `node_id: 4` and `is_live: true`.
+                            Reply::Node4IsEmpty => Ok(grpc_response(&[0x12, 4, 0x08, 4, 0x10, 1])),
+                            Reply::Enqueued(error) => {
                                 let error = error.to_owned();
                                 let details = EnqueueDetails { node_id: 4, error, ..Default::default() };
-                                Ok(message(&EnqueueRangeResponse { details: vec![details] }.encode_to_vec()))
+                                Ok(grpc_response(
+                                    &EnqueueRangeResponse { details: vec![details] }.encode_to_vec(),
+                                ))
                             }
-                            Say::Cut => {
+                            Reply::Disconnect => {
                                 cut.notify_one();
                                 std::future::pending().await
                             }
-                            Say::Hang => std::future::pending().await,
+                            Reply::Hang => std::future::pending().await,
                         }
                     }
                 });
@@ -101,22 +111,29 @@ impl Fake {
         fake
     }
 
-    fn counts(&self) -> (usize, usize) {
-        (self.connections.load(Ordering::SeqCst), self.calls.load(Ordering::SeqCst))
+    fn counts(&self) -> Counts {
+        Counts {
+            connections: self.connections.load(Ordering::SeqCst),
+            calls: self.calls.load(Ordering::SeqCst),
+        }
     }
 }
 
 /// Builds a gRPC response with one message. With a body, `grpc-status: 0` must go in the trailers, not the
 /// headers.
-fn message(bytes: &[u8]) -> http::Response<Body> {
+fn grpc_response(bytes: &[u8]) -> http::Response<Body> {
+    // The prefix is a flag for compression, and the length in four bytes.
     let mut framed = vec![0, 0, 0, 0, u8::try_from(bytes.len()).unwrap()];
     framed.extend_from_slice(bytes);
-    let body = Body::new(Framed(Some(framed), false));
+    let body = Body::new(Framed { data: Some(framed), has_sent_trailers: false });
     http::Response::builder().header("content-type", "application/grpc").body(body).unwrap()
 }
 
 /// A body with one data frame, followed by trailers with status OK.
-struct Framed(Option<Vec<u8>>, bool);
+struct Framed {
+    data: Option<Vec<u8>>,
+    has_sent_trailers: bool,
+}
 
 impl hyper::body::Body for Framed {
     type Data = hyper::body::Bytes;
@@ -126,10 +143,10 @@ impl hyper::body::Body for Framed {
         mut self: std::pin::Pin<&mut Self>,
         _: &mut std::task::Context<'_>,
     ) -> std::task::Poll<Option<Result<hyper::body::Frame<Self::Data>, Infallible>>> {
-        if let Some(bytes) = self.0.take() {
+        if let Some(bytes) = self.data.take() {
             return std::task::Poll::Ready(Some(Ok(hyper::body::Frame::data(bytes.into()))));
         }
-        if std::mem::replace(&mut self.1, true) {
+        if std::mem::replace(&mut self.has_sent_trailers, true) {
             return std::task::Poll::Ready(None);
         }
         let mut trailers = http::HeaderMap::new();
@@ -138,12 +155,12 @@ impl hyper::body::Body for Framed {
     }
 }
 
-const BUSY: Say = Say::Code(Code::Unknown, "aborted during DistSender.Send: context deadline exceeded");
-const LATE: Say = Say::Code(Code::DeadlineExceeded, "context deadline exceeded");
+const BUSY: Reply = Reply::Code(Code::Unknown, "aborted during DistSender.Send: context deadline exceeded");
+const LATE: Reply = Reply::Code(Code::DeadlineExceeded, "context deadline exceeded");
 
 #[tokio::test]
 async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
-    let fake = Fake::start(vec![BUSY, LATE, Say::FourIsEmpty]).await;
+    let fake = Fake::start(vec![BUSY, LATE, Reply::Node4IsEmpty]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
 
@@ -151,40 +168,44 @@ async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
     assert_eq!(status[0].node, NodeId(4));
     assert!(status[0].is_live);
     assert_eq!(status[0].replicas, 0);
-    assert_eq!(fake.counts(), (1, 3), "one channel, three attempts");
+    assert_eq!(fake.counts(), Counts { connections: 1, calls: 3 });
 
     // This server stays overloaded.
     let fake = Fake::start(vec![BUSY]).await;
     let error = fails(rpc.mark(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(900)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     assert!(error.to_string().contains("tried") && error.chain().contains("DistSender"), "{}", error.chain());
-    let (_, calls) = fake.counts();
+    let calls = fake.counts().calls;
     assert!(calls > 2, "{calls} calls");
 }
 
 #[tokio::test]
 async fn a_hanging_call_is_retried_on_a_new_channel() {
-    let fake = Fake::start(vec![Say::Hang, Say::FourIsEmpty]).await;
+    let fake = Fake::start(vec![Reply::Hang, Reply::Node4IsEmpty]).await;
     let rpc = AdminRpc::builder().attempt_timeout(Duration::from_millis(200)).build().unwrap();
     rpc.status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await.unwrap();
-    assert_eq!(fake.counts(), (2, 2), "two channels, two attempts");
+    assert_eq!(fake.counts(), Counts { connections: 2, calls: 2 });
 
     // Every attempt hangs.
-    let fake = Fake::start(vec![Say::Hang]).await;
+    let fake = Fake::start(vec![Reply::Hang]).await;
     let error = fails(rpc.status(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(500)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline);
+}
 
-    // A slow `EnqueueRange` is not retried.
-    let fake = Fake::start(vec![Say::Hang]).await;
+#[tokio::test]
+async fn a_hanging_enqueue_is_not_retried() {
+    let rpc = AdminRpc::builder().attempt_timeout(Duration::from_millis(200)).build().unwrap();
+
+    let fake = Fake::start(vec![Reply::Hang]).await;
     let job = EnqueueRange::replicate(NodeId(1), RangeId(7));
     let error = fails(rpc.enqueue_range(&gateway(1, &fake.address), &job, Duration::from_millis(500)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline);
-    assert_eq!(fake.counts(), (1, 1), "one channel, one attempt");
+    assert_eq!(fake.counts(), Counts { connections: 1, calls: 1 });
 }
 
 #[tokio::test]
 async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
-    let fake = Fake::start(vec![Say::FourIsEmpty, Say::Cut]).await;
+    let fake = Fake::start(vec![Reply::Node4IsEmpty, Reply::Disconnect]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
 
@@ -194,7 +215,7 @@ async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
 
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.kind().may_have_been_done());
-    let (connections, calls) = fake.counts();
+    let Counts { connections, calls } = fake.counts();
     assert_eq!(connections, 2);
     assert_eq!(calls, 3);
 }
@@ -203,20 +224,20 @@ async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
 async fn shutdown_treats_a_closed_connection_as_success() {
     let rpc = insecure();
 
-    let fake = Fake::start(vec![Say::Cut]).await;
+    let fake = Fake::start(vec![Reply::Disconnect]).await;
     rpc.shutdown(&fake.address, DEADLINE).await.unwrap();
-    assert_eq!(fake.counts(), (1, 1), "sent once");
+    assert_eq!(fake.counts(), Counts { connections: 1, calls: 1 });
 
-    let fake = Fake::start(vec![Say::Code(Code::Unavailable, "transport is closing")]).await;
+    let fake = Fake::start(vec![Reply::Code(Code::Unavailable, "transport is closing")]).await;
     rpc.shutdown(&fake.address, DEADLINE).await.unwrap();
 
     // Other failures remain errors.
     let waits = "node waiting for init; /kwbase.server.serverpb.Admin/Drain not available";
-    let fake = Fake::start(vec![Say::Code(Code::Unavailable, waits)]).await;
+    let fake = Fake::start(vec![Reply::Code(Code::Unavailable, waits)]).await;
     let error = fails(rpc.shutdown(&fake.address, DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::NotInitialised, "{error}");
 
-    let fake = Fake::start(vec![Say::Hang]).await;
+    let fake = Fake::start(vec![Reply::Hang]).await;
     let error = fails(rpc.shutdown(&fake.address, Duration::from_millis(300)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
 }
@@ -244,7 +265,7 @@ async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
     ];
 
     for (words, expected) in rows {
-        let fake = Fake::start(vec![Say::Enqueued(words)]).await;
+        let fake = Fake::start(vec![Reply::Enqueued(words)]).await;
         let via = gateway(1, &fake.address);
 
         let (actual, text) = match insecure().enqueue(&via, NodeId(4), RangeId(7), DEADLINE).await {
@@ -262,13 +283,13 @@ async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
 
 #[tokio::test]
 async fn an_unknown_server_error_is_passed_on_verbatim() {
-    let fake = Fake::start(vec![Say::Code(Code::Unknown, "raft: stopped")]).await;
+    let fake = Fake::start(vec![Reply::Code(Code::Unknown, "raft: stopped")]).await;
     let error = fails(insecure().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Other, "{error}");
     assert!(error.to_string().contains("raft: stopped [UNKNOWN]"), "{error}");
 
     // In contrast, a known message gets a kind of its own.
-    let fake = Fake::start(vec![Say::Code(Code::Unavailable, "node is shutting down")]).await;
+    let fake = Fake::start(vec![Reply::Code(Code::Unavailable, "node is shutting down")]).await;
     let error = fails(insecure().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::ShuttingDown, "{error}");
 }
@@ -276,16 +297,16 @@ async fn an_unknown_server_error_is_passed_on_verbatim() {
 #[tokio::test]
 async fn the_number_of_cached_channels_is_limited() {
     let rpc = AdminRpc::builder().max_channels(1).build().unwrap();
-    let one = Fake::start(vec![Say::FourIsEmpty]).await;
-    let other = Fake::start(vec![Say::FourIsEmpty]).await;
+    let one = Fake::start(vec![Reply::Node4IsEmpty]).await;
+    let other = Fake::start(vec![Reply::Node4IsEmpty]).await;
 
     for fake in [&one, &one, &other, &one] {
         rpc.status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await.unwrap();
     }
 
     // The call to `other` evicts the channel to `one`, which must then connect again.
-    assert_eq!(one.counts(), (2, 3), "connections and calls");
-    assert_eq!(other.counts(), (1, 1), "connections and calls");
+    assert_eq!(one.counts(), Counts { connections: 2, calls: 3 });
+    assert_eq!(other.counts(), Counts { connections: 1, calls: 1 });
 }
 
 #[tokio::test]
@@ -313,10 +334,13 @@ async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     assert!(error.to_string().contains("sent nothing"), "{error}");
 
-    let fake = Fake::start(vec![Say::Code(Code::Unimplemented, "unknown method Decommission")]).await;
+    let fake = Fake::start(vec![Reply::Code(Code::Unimplemented, "unknown method Decommission")]).await;
     let error = fails(hasty().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unsupported, "{error}");
+}
 
+#[tokio::test]
+async fn a_malformed_address_is_a_config_error() {
     for bad in ["10.0.0.1", "", ":26257", "10.0.0.1:0", "http://10.0.0.1:26257"] {
         let error = fails(hasty().status(&gateway(1, &Address::new(bad)), &[NodeId(4)], DEADLINE).await);
         assert_eq!(error.kind(), PortErrorKind::Config, "{bad}: {error}");

@@ -40,7 +40,9 @@ async fn the_rpc_client_meets_the_decommission_contract() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn decommissioning_is_refused_on_a_single_replica_cluster() {
-    let sim = SimCluster::new(3, StartMode::SingleReplica, Pace::Times(20.0), None, 0).await;
+    let certs = None;
+    let table_ranges = 0;
+    let sim = SimCluster::new(3, StartMode::SingleReplica, Pace::Times(20.0), certs, table_ranges).await;
     let rpc = insecure();
     let (_taken, nobody) = refusing_address().unwrap();
 
@@ -86,6 +88,13 @@ async fn no_node_is_decommissioned_if_one_id_is_unknown() {
     let node_4 = rpc.status(&via, &[NodeId(4), NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(node_4.len(), 1, "a repeated id gives one row");
     assert!(node_4[0].decommissioning);
+}
+
+#[tokio::test]
+async fn an_empty_list_and_impossible_ids_are_config_errors() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let rpc = insecure();
+    let via = sim.via(1);
 
     // The client itself rejects an empty list, and ids that no node can have.
     for ids in [vec![], vec![NodeId(0)], vec![NodeId(u32::MAX)]] {
@@ -140,6 +149,7 @@ async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
     assert_eq!(readiness_of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
 }
 
+/// Returns a request to stop node `n`, with node 1 as the gateway.
 fn stop_request(sim: &SimCluster, n: usize) -> StopNode {
     let node = sim.via(n);
     StopNode { node: node.node, address: node.address, host: None, via: sim.via(1), deadline: DEADLINE }
@@ -161,9 +171,10 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
     assert!(!before.is_draining && before.description.is_empty(), "{before:?}");
 
     lifecycle.drain(&four).await.unwrap();
+    // Each step says whether the node is draining, and how much work remains.
     let steps: Vec<(bool, u64)> =
         reports.lock().unwrap().iter().map(|(_, p)| (p.is_draining, p.remaining)).collect();
-    assert_eq!(steps[0], (false, 0), "the question before");
+    assert_eq!(steps[0], (false, 0), "the first report precedes the drain");
     assert!(steps[1].0 && steps[1].1 > 1, "{steps:?}");
     assert_eq!(*steps.last().unwrap(), (true, 0));
     let description = reports.lock().unwrap()[1].1.description.clone();
@@ -188,6 +199,7 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
 
     // The port closes shortly after the process ends.
     tokio::time::sleep(Duration::from_millis(200)).await;
+    // Stopping a stopped node succeeds, but draining it fails.
     lifecycle.stop(&four).await.unwrap();
     let error = fails(lifecycle.drain(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
@@ -268,6 +280,7 @@ async fn the_client_reconnects_after_a_node_restarts() {
     }
 }
 
+/// Runs the futures concurrently, and returns their results in order.
 async fn join_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut all: Vec<_> = all.map(Box::pin).collect();
     let mut done: Vec<Option<F::Output>> = all.iter().map(|_| None).collect();
@@ -358,13 +371,14 @@ async fn enqueue_reports_why_a_range_was_not_moved() {
     let rpc = insecure();
     let via = sim.via(1);
     rpc.mark(&via, &[NodeId(3)], DEADLINE).await.unwrap();
-    let range = ranges_on(&sim, NodeId(3)).await[5];
+    let some_range = 5;
+    let range = ranges_on(&sim, NodeId(3)).await[some_range];
 
     // A leaving leaseholder first transfers its lease, without an error.
     let first = enqueue_on_every_node(&sim, range).await.0.unwrap();
-    let told =
+    let leaseholder_response =
         if first.error.is_none() { enqueue_on_every_node(&sim, range).await.0.unwrap() } else { first };
-    let error = told.error.unwrap();
+    let error = leaseholder_response.error.unwrap();
     assert_eq!(error.kind, EnqueueErrorKind::NoPlace);
     let seen = "0 of 2 live stores are able to take a new replica for the range (2 already have a replica); likely not \
                 enough nodes in cluster";
@@ -407,6 +421,7 @@ async fn assert_invalid_requests_are_reported(sim: &SimCluster, rpc: &AdminRpc, 
     assert_eq!(fails(enqueue(EnqueueRange::replicate(NodeId(0), range)).await).kind(), PortErrorKind::Config);
 }
 
+/// Enqueues a range that needs no work, first on live nodes and then after killing node 2.
 async fn assert_idle_and_dead_nodes_are_reported(sim: &SimCluster, rpc: &AdminRpc, range: RangeId) {
     let via = sim.via(1);
     let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;

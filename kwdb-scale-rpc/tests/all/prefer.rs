@@ -16,19 +16,27 @@ use sim::{DEADLINE, SimCluster, fails, gateway, hasty, insecure};
 
 /// Fake host commands that only record their calls. Every lookup on a host fails.
 #[derive(Debug, Default)]
-struct Commands(Mutex<Vec<&'static str>>);
+struct Commands {
+    calls: Mutex<Vec<&'static str>>,
+}
 
 impl Commands {
-    fn ran(&self, what: &'static str) {
-        self.0.lock().unwrap().push(what);
+    fn record_call(&self, what: &'static str) {
+        self.calls.lock().unwrap().push(what);
     }
 
-    fn take(&self) -> Vec<&'static str> {
-        std::mem::take(&mut self.0.lock().unwrap())
+    fn take_calls(&self) -> Vec<&'static str> {
+        std::mem::take(&mut self.calls.lock().unwrap())
     }
 }
 
 type Statuses = Result<Vec<DecommissionStatus>, PortError>;
+
+/// Returns a request to stop `node`, with node 1 as the gateway.
+fn stop_request(sim: &SimCluster, node: usize, host: Option<&str>) -> StopNode {
+    let Gateway { node, address, .. } = sim.via(node);
+    StopNode { node, address, host: host.map(HostName::new), via: sim.via(1), deadline: DEADLINE }
+}
 
 fn no_host() -> PortError {
     PortError::new(PortErrorKind::Config, "no host is known")
@@ -37,12 +45,12 @@ fn no_host() -> PortError {
 #[async_trait]
 impl DecommissionControl for Commands {
     async fn mark(&self, _: &Gateway, _: &[NodeId], _: Duration) -> Statuses {
-        self.ran("mark");
+        self.record_call("mark");
         Ok(Vec::new())
     }
 
     async fn recommission(&self, _: &Gateway, _: &[NodeId], _: Duration) -> Statuses {
-        self.ran("recommission");
+        self.record_call("recommission");
         Ok(Vec::new())
     }
 
@@ -58,22 +66,22 @@ impl NodeLifecycle for Commands {
     }
 
     async fn start(&self, _: &StartNode) -> Result<StartOutcome, PortError> {
-        self.ran("start");
+        self.record_call("start");
         Ok(StartOutcome::Started)
     }
 
     async fn drain(&self, _: &StopNode) -> Result<(), PortError> {
-        self.ran("drain");
+        self.record_call("drain");
         Ok(())
     }
 
     async fn stop(&self, _: &StopNode) -> Result<(), PortError> {
-        self.ran("stop");
+        self.record_call("stop");
         Ok(())
     }
 
     fn owned(&self) -> BTreeSet<HostName> {
-        [HostName::new("unit")].into()
+        [HostName::new("systemd-host")].into()
     }
 
     fn looks_on(&self, host: &HostName) -> bool {
@@ -85,7 +93,7 @@ impl NodeLifecycle for Commands {
     }
 
     async fn process(&self, _: &StopNode) -> Result<ProcessState, PortError> {
-        self.ran("process");
+        self.record_call("process");
         Ok(ProcessState::Unknown)
     }
 }
@@ -98,7 +106,7 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     let nobody = gateway(9, &nobody);
     let via = sim.via(1);
 
-    // The first gateway is down, and the second accepts the RPC.
+    // The first two gateways are down, and the third accepts the RPC.
     let chosen = Prefer::new(Ok(insecure()), commands.clone())
         .choose(&[nobody.clone(), nobody.clone(), sim.via(2)])
         .await;
@@ -112,33 +120,34 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
     assert!(chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
     chosen.control.recommission(&via, &[four], DEADLINE).await.unwrap();
-    let stop_request = |node: usize, host: Option<&str>| StopNode {
-        node: NodeId(u32::try_from(node).unwrap()),
-        address: sim.addresses[node - 1].clone(),
-        host: host.map(HostName::new),
-        via: via.clone(),
-        deadline: DEADLINE,
-    };
-    assert_eq!(chosen.lifecycle.process(&stop_request(4, None)).await.unwrap(), ProcessState::Running);
-    let gone = StopNode { address: nobody.address.clone(), ..stop_request(4, None) };
+    assert_eq!(chosen.lifecycle.process(&stop_request(&sim, 4, None)).await.unwrap(), ProcessState::Running);
+    let gone = StopNode { address: nobody.address.clone(), ..stop_request(&sim, 4, None) };
     assert_eq!(chosen.lifecycle.process(&gone).await.unwrap(), ProcessState::Stopped);
     let on_unknown_host = StopNode { host: Some(HostName::new("n5")), ..gone.clone() };
     assert_eq!(chosen.lifecycle.process(&on_unknown_host).await.unwrap(), ProcessState::Stopped);
-    assert_eq!(commands.take(), Vec::<&str>::new());
+    assert_eq!(commands.take_calls(), Vec::<&str>::new());
 
-    // For a configured host, a closed port is not enough: the host itself is checked.
+    // `Commands` can inspect only `n4`. There, a closed port is not enough: the host itself is checked.
     let on_configured_host = StopNode { host: Some(HostName::new("n4")), ..gone };
     assert_eq!(chosen.lifecycle.process(&on_configured_host).await.unwrap(), ProcessState::Unknown);
-    assert_eq!(commands.take(), ["process"]);
+    assert_eq!(commands.take_calls(), ["process"]);
 
     // If no host is known, an earlier run cannot have left a command running on one.
     let mark = BegunMark { nodes: vec![four], hosts: Vec::new(), via: vec![via.clone()] };
     assert_eq!(chosen.control.mark_under_way(&mark).await.unwrap(), None);
-    let work = BegunWork::Stop { node: stop_request(4, None), via: vec![via.clone()] };
+    let work = BegunWork::Stop { node: stop_request(&sim, 4, None), via: vec![via.clone()] };
     assert_eq!(chosen.lifecycle.work_under_way(&work).await.unwrap(), None);
     let known = BegunMark { hosts: vec![HostName::new("n4")], ..mark };
     assert!(chosen.control.mark_under_way(&known).await.is_err());
-    assert_eq!(commands.take(), Vec::<&str>::new());
+    assert_eq!(commands.take_calls(), Vec::<&str>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scripts_and_systemd_units_use_commands_although_the_rpc_is_chosen() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let commands = Arc::new(Commands::default());
+    let via = sim.via(1);
+    let four = NodeId(4);
 
     // Decommissioning through a script, and stopping a node that systemd owns, still use the commands.
     let chosen = Prefer::new(Ok(insecure()), commands.clone())
@@ -152,12 +161,14 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     assert_eq!(chosen.means.to_string(), text);
 
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
+    // The fake command only records the call, so the cluster shows no mark.
     assert!(!chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
-    chosen.lifecycle.stop(&stop_request(4, Some("unit"))).await.unwrap();
-    chosen.lifecycle.process(&stop_request(4, Some("unit"))).await.unwrap();
-    let error = fails(chosen.lifecycle.stop(&stop_request(3, Some("n3"))).await);
+    chosen.lifecycle.stop(&stop_request(&sim, 4, Some("systemd-host"))).await.unwrap();
+    chosen.lifecycle.process(&stop_request(&sim, 4, Some("systemd-host"))).await.unwrap();
+    // Any other node is stopped over the RPC, which refuses because node 3 is not decommissioning.
+    let error = fails(chosen.lifecycle.stop(&stop_request(&sim, 3, Some("n3"))).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
-    assert_eq!(commands.take(), ["mark", "stop", "process"]);
+    assert_eq!(commands.take_calls(), ["mark", "stop", "process"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,7 +204,7 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
         assert_eq!(error.kind(), kind, "{}", error.chain());
 
         chosen.control.mark(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
-        assert_eq!(commands.take(), ["mark"]);
+        assert_eq!(commands.take_calls(), ["mark"]);
     }
 }
 

@@ -18,27 +18,28 @@ use sim::{DEADLINE, SimCluster, fails, insecure};
 use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
 
-fn certs(names: &[&str]) -> TempDir {
+/// Creates a CA, a node certificate for `names`, and client certificates for `root` and `alice`.
+fn certs_of_new_ca(names: &[&str]) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     certs::create(dir.path(), names, &["root", "alice"]).unwrap();
     dir
 }
 
 /// The cluster's certificates, shared between tests because generating keys is slow.
-static OURS: LazyLock<TempDir> = LazyLock::new(|| certs(&["127.0.0.1", "localhost"]));
+static CLUSTER_CERTS: LazyLock<TempDir> = LazyLock::new(|| certs_of_new_ca(&["127.0.0.1", "localhost"]));
 
 fn rpc(secure: Secure) -> AdminRpc {
     AdminRpc::builder().security(secure).build().unwrap()
 }
 
-fn text(dir: &Path, file: &str) -> String {
+fn read_file(dir: &Path, file: &str) -> String {
     std::fs::read_to_string(dir.join(file)).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_client_certificate_is_used_after_a_refusal() {
-    let ours = OURS.path();
-    let dir = certs(&["127.0.0.1"]);
+    let ours = CLUSTER_CERTS.path();
+    let dir = certs_of_new_ca(&["127.0.0.1"]);
     let sim = SimCluster::secure(3, ours).await;
     let install = |file| std::fs::copy(ours.join(file), dir.path().join(file)).unwrap();
     install("ca.crt");
@@ -58,7 +59,7 @@ async fn a_renewed_client_certificate_is_used_after_a_refusal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_certificates_of_root_and_node_are_accepted() {
-    let ours = &*OURS;
+    let ours = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, ours.path()).await;
     let via = sim.via(1);
 
@@ -72,13 +73,13 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
     }
 
     // The certificates may also be given as text.
-    let pem = |file: &str| text(ours.path(), file);
+    let pem = |file: &str| read_file(ours.path(), file);
     let by_text = Secure::ca_pem(pem("ca.crt"))
         .client_cert_pem(pem("client.root.crt"), Secret::new(pem("client.root.key")))
         .server_name("localhost");
     assert!(rpc(by_text).status(&via, &[NodeId(4)], DEADLINE).await.unwrap().is_some());
 
-    let theirs = certs(&["127.0.0.1"]);
+    let theirs = certs_of_new_ca(&["127.0.0.1"]);
     let error_of_every_call = async |secure: Secure| {
         let rpc = rpc(secure);
         let errors = [
@@ -123,8 +124,9 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
             "{name}"
         );
     }
-    let none = error_of_every_call(Secure::certs_dir(ours.path(), "root").server_name("no name")).await;
-    assert_eq!(none.kind(), PortErrorKind::Config, "{none}");
+    let invalid_name =
+        error_of_every_call(Secure::certs_dir(ours.path(), "root").server_name("no name")).await;
+    assert_eq!(invalid_name.kind(), PortErrorKind::Config, "{invalid_name}");
 
     let plaintext = fails(insecure().mark(&via, &[NodeId(4)], DEADLINE).await);
     assert_eq!(plaintext.kind(), PortErrorKind::Tls, "{}", plaintext.chain());
@@ -137,7 +139,7 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
 
 #[tokio::test]
 async fn tls_to_an_insecure_node_reports_that_it_lacks_tls() {
-    let ours = &*OURS;
+    let ours = &*CLUSTER_CERTS;
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let secure = rpc(Secure::certs_dir(ours.path(), "root"));
 
@@ -195,7 +197,7 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
     const GRPC_UNKNOWN: &str = "2";
     const GRPC_UNIMPLEMENTED: &str = "12";
 
-    let ours = &*OURS;
+    let ours = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(3, ours.path()).await;
     let ca = ours.path().join("ca.crt");
 
@@ -218,7 +220,7 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
 
 #[test]
 fn missing_or_invalid_credentials_are_rejected_before_connecting() {
-    let ours = &*OURS;
+    let ours = &*CLUSTER_CERTS;
     let build_error = |secure: Secure| AdminRpc::builder().security(secure).build().unwrap_err();
 
     let no_certificate = build_error(Secure::ca_file(ours.path().join("ca.crt")));

@@ -28,7 +28,7 @@ const SCHEMA: &str = "1";
 /// Time limit for connecting, and for one statement.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Time for which a write is repeated while the server is down.
-const OUTAGE: Duration = Duration::from_secs(30);
+const LONGEST_OUTAGE: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
 /// Keeps a proxy from dropping an idle connection, and closes one whose server has vanished.
@@ -53,7 +53,7 @@ pub(super) struct Database {
     tls: Option<(MakeRustlsConnect, String)>,
     idle: Mutex<Vec<Connection>>,
     /// The time at which the server last failed to answer, unless it has answered since.
-    silent_at: Mutex<Option<Instant>>,
+    timed_out_at: Mutex<Option<Instant>>,
     holds_lock: AtomicBool,
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn retry_during_outage<T, F>(mut attempt: impl FnMut() -> F) ->
 where
     F: Future<Output = Result<T, PortError>>,
 {
-    let until = Instant::now() + OUTAGE;
+    let until = Instant::now() + LONGEST_OUTAGE;
     loop {
         match attempt().await {
             Err(error) if error.kind().is_transient() && Instant::now() < until => sleep(RETRY).await,
@@ -97,7 +97,7 @@ impl Database {
             last_rejection: LastRejection::default(),
             tls,
             idle: Mutex::default(),
-            silent_at: Mutex::default(),
+            timed_out_at: Mutex::default(),
             holds_lock: AtomicBool::new(false),
         }
     }
@@ -134,7 +134,7 @@ impl Database {
         sql: &str,
         parameters: &Parameters<'_>,
     ) -> Result<Vec<Row>, PortError> {
-        if locked(&self.silent_at).is_some_and(|at| at.elapsed() < 2 * DEADLINE) {
+        if locked(&self.timed_out_at).is_some_and(|at| at.elapsed() < 2 * DEADLINE) {
             return Err(self.timeout_error());
         }
         self.query(sql, parameters).await
@@ -172,7 +172,7 @@ impl Database {
     /// Limits a call to [`DEADLINE`]. A time-out is remembered, and closes the idle connections.
     async fn with_deadline<T>(&self, call: impl Future<Output = T>) -> Result<T, PortError> {
         let result = timeout(DEADLINE, call).await;
-        *locked(&self.silent_at) = result.is_err().then(Instant::now);
+        *locked(&self.timed_out_at) = result.is_err().then(Instant::now);
         result.map_err(|_| {
             locked(&self.idle).clear();
             self.timeout_error()
@@ -183,6 +183,8 @@ impl Database {
         self.error(PortErrorKind::Deadline, format!("it has not answered within {DEADLINE:?}"))
     }
 
+    /// Opens a connection that is ready for use. Does not repeat a password that the server has just
+    /// rejected.
     async fn connect(&self) -> Result<Connection, PortError> {
         let password = self.password.read().await;
         if let Some(error) = self.last_rejection.recent(password.as_ref()) {
@@ -276,11 +278,13 @@ impl Database {
         }
     }
 
+    /// Classifies an error that the server did not send: one of TLS, of the network, or a missing password.
     fn explain_client_error(&self, error: &tokio_postgres::Error) -> PortError {
         let text = error_chain(error);
         let is_lost = error.is_closed() || find_cause::<io::Error>(error).is_some();
 
         match find_cause::<rustls::Error>(error) {
+            // The store's certificate verifier puts its own advice into this variant.
             Some(rustls::Error::General(advice)) => self.error(PortErrorKind::Tls, advice),
             None if is_lost => self.error(PortErrorKind::ConnectionLost, text),
             None if text.contains("password missing") => {
@@ -294,6 +298,8 @@ impl Database {
         }
     }
 
+    /// Classifies a server's error by its SQLSTATE, whose first two characters are its class, and adds
+    /// advice.
     fn explain_server_error(&self, db: &DbError) -> PortError {
         // KWDB's code for errors without a category, such as a refused login.
         if db.code().code() == "XXUUU" {

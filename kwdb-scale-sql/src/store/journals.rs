@@ -86,6 +86,7 @@ impl StoredJournal {
         self.store.db().error(kind, format!("the journal {}: {text}", self.id))
     }
 
+    /// Returns the lines of the records from `first` to `last`, inclusive, as one text.
     async fn read_lines(&self, first: i64, last: i64) -> Result<String, PortError> {
         let parameters =
             [self.store.name_parameter(), (&self.id, Type::TEXT), (&first, Type::INT8), (&last, Type::INT8)];
@@ -99,6 +100,8 @@ impl StoredJournal {
         })
     }
 
+    /// Makes one attempt to append record `seq`. Fails unless `token` holds the lock and the record follows
+    /// the last one.
     async fn try_append(&self, token: &str, seq: i64, line: &str, is_final: bool) -> Result<(), PortError> {
         let parameters = [
             self.store.name_parameter(),

@@ -84,7 +84,7 @@ struct Guard {
 impl PostgresStore {
     /// Returns the token with which this handle holds the lock.
     pub(super) fn held_token(&self) -> Result<String, PortError> {
-        let claim = locked(&self.0.claim);
+        let claim = locked(&self.inner.claim);
         if claim.label.is_none() {
             return Err(self.db().error(PortErrorKind::Denied, "only the holder of its lock may write"));
         }
@@ -95,6 +95,8 @@ impl PostgresStore {
         self.db().error(PortErrorKind::Denied, "another process has taken over the lock")
     }
 
+    /// Takes the lock if it is free or has expired, and starts to renew it. A repair need not wait for the
+    /// extension of a holder that has died.
     async fn take_lock(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
         if let Some(warning) = self.encoding_warning().await? {
             tracing::warn!("{warning}");
@@ -102,15 +104,15 @@ impl PostgresStore {
 
         let label = self.storable(&label.replace(char::is_control, " ")).await?;
         let token = self.random_token()?;
-        let _taking = self.0.taking.lock().await;
-        let earlier = self.replace_token(&token)?;
+        let _taking = self.inner.taking.lock().await;
+        let earlier_token = self.replace_token(&token)?;
 
-        let asked = Instant::now();
+        let asked_at = Instant::now();
         let seconds = LEASE.as_secs_f64();
         let parameters = [
             self.name_parameter(),
             (&token, Type::TEXT),
-            (&earlier, Type::TEXT),
+            (&earlier_token, Type::TEXT),
             (&label, Type::TEXT),
             (&seconds, Type::FLOAT8),
             (&is_repair, Type::BOOL),
@@ -122,12 +124,12 @@ impl PostgresStore {
             });
         }
 
-        locked(&self.0.claim).label = Some(label);
+        locked(&self.inner.claim).label = Some(label);
         self.db().set_holds_lock(true);
 
         let state = State {
-            until: asked + LEASE,
-            extended_until: asked,
+            until: asked_at + LEASE,
+            extended_until: asked_at,
             renewals: 0,
             lapses: 0,
             is_lost: false,
@@ -148,7 +150,7 @@ impl PostgresStore {
 
     /// Records the token of a new attempt, and returns that of the previous one.
     fn replace_token(&self, token: &str) -> Result<String, PortError> {
-        let mut claim = locked(&self.0.claim);
+        let mut claim = locked(&self.inner.claim);
         // Refuse while a guard of this handle exists, even if it has lost the lock. Its operation would
         // otherwise append to its journal with the new token.
         if let Some(holder) = &claim.label {
@@ -201,13 +203,16 @@ fn busy_error(holder: &str) -> PortError {
 #[async_trait]
 impl OperationLock for PostgresStore {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        self.take_lock(label, false).await
+        let is_repair = false;
+        self.take_lock(label, is_repair).await
     }
 
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        self.take_lock(label, true).await
+        let is_repair = true;
+        self.take_lock(label, is_repair).await
     }
 
+    /// Describes the holder of the lock, unless it has stopped renewing its lease.
     async fn holder(&self) -> Result<Option<String>, PortError> {
         match self.read_holder().await? {
             Some(holder) if holder.is_renewing => Ok(Some(busy_error(&holder.label).to_string())),
@@ -217,6 +222,7 @@ impl OperationLock for PostgresStore {
 }
 
 impl Lease {
+    /// Renews the lease at intervals, or at once on request, until another process has taken the lock.
     async fn keep_renewing(self: Arc<Self>) {
         let mut pause = RENEW_EVERY;
         loop {
@@ -229,13 +235,16 @@ impl Lease {
         }
     }
 
+    /// Renews the lease and its extension on the server. Fails with `Denied` if another process has taken the
+    /// lock.
     async fn renew(&self) -> Result<(), PortError> {
-        let asked = Instant::now();
+        let asked_at = Instant::now();
         let seconds = LEASE.as_secs_f64();
+        // Renewals are numbered, so that one that arrives late does not overwrite a newer extension.
         let (extension, number) = {
             let mut state = locked(&self.state);
             state.renewals += 1;
-            (state.extended_until.saturating_duration_since(asked).as_secs_f64(), state.renewals)
+            (state.extended_until.saturating_duration_since(asked_at).as_secs_f64(), state.renewals)
         };
 
         let parameters = [
@@ -253,16 +262,17 @@ impl Lease {
             state.is_lost = true;
             return Err(self.store.takeover_error());
         }
+        // The lease had expired, although nobody took the lock meanwhile.
         if Instant::now() >= state.until {
             state.lapses += 1;
         }
-        state.until = state.until.max(asked + LEASE);
+        state.until = state.until.max(asked_at + LEASE);
         Ok(())
     }
 
-    /// Ends the handle's claim. Returns `false` if it had ended already.
+    /// Notes in this process that the lease is no longer held. Returns `false` if that was done already.
     fn end_claim(&self) -> bool {
-        let mut claim = locked(&self.store.0.claim);
+        let mut claim = locked(&self.store.inner.claim);
         if claim.token != self.token {
             return false;
         }
@@ -283,6 +293,8 @@ impl Lease {
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl LockGuard for Guard {
+    /// Returns the end of the lease or of its extension, whichever is later. For a lost lock, that is in the
+    /// past.
     fn held_until(&self) -> Option<Timestamp> {
         let state = locked(&self.lease.state);
         if state.is_lost {
@@ -293,6 +305,7 @@ impl LockGuard for Guard {
         Some(Timestamp::now().checked_add(left).unwrap_or(Timestamp::MAX))
     }
 
+    /// Keeps the lock for `length` from now, even if this process dies. Only a repair can take it sooner.
     async fn extend(&self, length: Duration) -> Result<(), PortError> {
         retry_during_outage(|| {
             let now = Instant::now();
@@ -302,11 +315,14 @@ impl LockGuard for Guard {
         .await
     }
 
+    /// Gives up the extension, and has the renewing task tell the server at once.
     fn shorten(&self) {
         locked(&self.lease.state).extended_until = Instant::now();
         self.lease.renew_now.notify_one();
     }
 
+    /// Returns how often the lease expired before it was renewed. Fails if it is expired now, or the lock is
+    /// lost.
     fn lapses(&self) -> Result<u32, PortError> {
         let state = locked(&self.lease.state);
         let store = &self.lease.store;
@@ -331,6 +347,7 @@ impl LockGuard for Guard {
 }
 
 impl Drop for Guard {
+    /// Releases the lock in the background, unless that was done. Without a runtime, the lease just expires.
     fn drop(&mut self) {
         self.renewer.abort();
         if self.lease.end_claim()

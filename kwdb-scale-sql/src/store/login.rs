@@ -49,7 +49,9 @@ fn read_first_line(file: &Path) -> Option<Secret> {
 
 /// The last login that the server has rejected.
 #[derive(Default)]
-pub(super) struct LastRejection(Mutex<Option<Rejection>>);
+pub(super) struct LastRejection {
+    rejection: Mutex<Option<Rejection>>,
+}
 
 struct Rejection {
     password: Option<Secret>,
@@ -59,14 +61,14 @@ struct Rejection {
 
 impl LastRejection {
     pub(super) fn note(&self, password: Option<Secret>, error: PortError) {
-        if let Ok(mut last) = self.0.lock() {
+        if let Ok(mut last) = self.rejection.lock() {
             *last = Some(Rejection { password, error, at: Instant::now() });
         }
     }
 
     /// Returns the error if the server has just rejected this password.
     pub(super) fn recent(&self, password: Option<&Secret>) -> Option<PortError> {
-        let last = self.0.lock().ok()?;
+        let last = self.rejection.lock().ok()?;
         let last = last.as_ref().filter(|last| last.at.elapsed() < BACKOFF)?;
         (last.password.as_ref() == password).then(|| last.error.clone())
     }

@@ -45,7 +45,9 @@ const NOT_POSTGRESQL: &str = "it is not a PostgreSQL server; a KWDB cluster cann
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-pub struct PostgresStore(Arc<Inner>);
+pub struct PostgresStore {
+    inner: Arc<Inner>,
+}
 
 struct Inner {
     name: String,
@@ -65,29 +67,30 @@ impl PostgresStore {
     }
 
     fn new(name: String, database: Database) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Inner {
             name,
             database,
             encoding: OnceCell::new(),
             claim: Mutex::default(),
             taking: tokio::sync::Mutex::default(),
-        }))
+        };
+        Self { inner: Arc::new(inner) }
     }
 
     fn db(&self) -> &Database {
-        &self.0.database
+        &self.inner.database
     }
 
-    /// Returns the first parameter of every statement.
+    /// Returns the cluster's name in the store, which statements take as `$1`.
     fn name_parameter(&self) -> (&(dyn ToSql + Sync), Type) {
-        (&self.0.name, Type::TEXT)
+        (&self.inner.name, Type::TEXT)
     }
 }
 
 impl fmt::Debug for PostgresStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PostgresStore")
-            .field("name", &self.0.name)
+            .field("name", &self.inner.name)
             .field("address", &self.db().address)
             .finish_non_exhaustive()
     }

@@ -38,6 +38,7 @@ impl SharedStore for PostgresStore {
         }
 
         let parameters = [self.name_parameter(), (&token, Type::TEXT), (&stored, Type::TEXT_ARRAY)];
+        // The statement returns a row only if our token still holds the lock.
         if self.db().query(APPEND, &parameters).await?.is_empty() {
             Err(self.takeover_error())
         } else {
@@ -45,6 +46,7 @@ impl SharedStore for PostgresStore {
         }
     }
 
+    /// Returns the number and the line of each event whose number is above `after`.
     async fn events(&self, after: u64) -> Result<Vec<(u64, String)>, PortError> {
         let db = self.db();
         let after = i64::try_from(after).unwrap_or(i64::MAX);
@@ -66,7 +68,7 @@ impl SharedStore for PostgresStore {
 
     async fn describe(&self) -> Result<StoreDescription, PortError> {
         let place = self.query_strings(LOCATION, &[]).await?.concat().replace(char::is_control, " ");
-        let location = format!("{}, {place}, name \"{}\"", self.db().address, self.0.name);
+        let location = format!("{}, {place}, name \"{}\"", self.db().address, self.inner.name);
         Ok(StoreDescription { location: Some(location), warning: self.encoding_warning().await? })
     }
 }

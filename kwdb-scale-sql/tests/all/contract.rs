@@ -12,7 +12,7 @@ use kwdb_scale_sim::{certs, contract::KillNode};
 use kwdb_scale_sql::{Secure, SqlSource};
 
 /// Runs both suites on four nodes, so that every range keeps its quorum when one node is killed.
-async fn suites(security: Security, certs: Option<&Path>) {
+async fn run_contract_suites(security: Security, certs: Option<&Path>) {
     // Hold the ports while the cluster settles, so that no other test takes one.
     let (held, addresses): (Vec<_>, Vec<_>) = (0..4).map(|_| refusing_address().unwrap()).unzip();
     let (_refusing, nobody) = refusing_address().unwrap();
@@ -52,7 +52,7 @@ async fn suites(security: Security, certs: Option<&Path>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_contracts_hold_on_an_insecure_cluster() {
-    suites(Security::Insecure, None).await;
+    run_contract_suites(Security::Insecure, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,5 +62,5 @@ async fn port_contracts_hold_on_a_secure_cluster() {
     certs::create(&certs_dir, &["127.0.0.1"], &["root"]).unwrap();
     let security = Security::Ca(std::fs::read_to_string(certs_dir.join("ca.crt")).unwrap());
 
-    suites(security, Some(&certs_dir)).await;
+    run_contract_suites(security, Some(&certs_dir)).await;
 }

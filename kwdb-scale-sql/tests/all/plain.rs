@@ -25,7 +25,8 @@ fn source_with_short_timeouts(seed: &Address) -> SqlSource {
         .unwrap()
 }
 
-fn rows(query: &Query) -> Rows {
+/// Returns the rows with which the fake nodes answer a query.
+fn canned_rows(query: &Query) -> Rows {
     match query {
         Query::Cluster => Rows::Cluster(ClusterRow {
             cluster_id: "0105c1ba-2c3b-4f61-a04b-ed6d6110c0c4".into(),
@@ -49,7 +50,7 @@ async fn healthy_node() -> Fake {
     Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
-        talk.serve(rows).await
+        talk.serve(canned_rows).await
     })
     .await
 }
@@ -63,7 +64,7 @@ async fn consecutive_queries_reuse_one_connection() {
             "{} {} {}",
             parameters["user"], parameters["database"], parameters["application_name"]
         ));
-        talk.serve(rows).await
+        talk.serve(canned_rows).await
     })
     .await;
     let source = source(&node.address);
@@ -71,10 +72,10 @@ async fn consecutive_queries_reuse_one_connection() {
     let answer = source.fetch(&node.address, &Query::Cluster).await.unwrap();
     assert_eq!(answer.gateway, node.address);
     assert_eq!(answer.server_time.to_string(), "2026-11-23T13:44:29.277952469Z");
-    assert_eq!(answer.rows, rows(&Query::Cluster));
+    assert_eq!(answer.rows, canned_rows(&Query::Cluster));
 
     let counts = Query::ReplicaCounts(vec![StoreId(4), StoreId(5)]);
-    assert_eq!(source.fetch(&node.address, &counts).await.unwrap().rows, rows(&counts));
+    assert_eq!(source.fetch(&node.address, &counts).await.unwrap().rows, canned_rows(&counts));
     assert_eq!(source.fetch(&node.address, &Query::Zones).await.unwrap().rows, Rows::Zones(vec![]));
     assert_eq!(source.seeds(), std::slice::from_ref(&node.address));
     assert_eq!(node.connections(), 1);
@@ -115,7 +116,7 @@ async fn concurrent_queries_to_one_node_share_a_connection() {
             let gateway = node.address.clone();
             tokio::spawn(async move {
                 let query = Query::ReplicaCounts(vec![StoreId(n)]);
-                (source.fetch(&gateway, &query).await.unwrap().rows, rows(&query))
+                (source.fetch(&gateway, &query).await.unwrap().rows, canned_rows(&query))
             })
         })
         .collect();
@@ -197,6 +198,7 @@ async fn login_errors_map_to_the_right_error_kind() {
     }
 }
 
+/// A touch asks for the leaseholder of many ranges. For these it would like eight connections.
 #[tokio::test]
 async fn touches_make_do_with_the_connections_that_a_node_accepts() {
     const RANGES: u32 = 32;
@@ -219,7 +221,7 @@ async fn touches_make_do_with_the_connections_that_a_node_accepts() {
             } else if text.contains("lease_holder(") {
                 talk.send(&cells(&["lease_holder"], &[vec![Some("1".to_owned())]])).await?;
             } else {
-                talk.answer(&text, &rows).await?;
+                talk.answer(&text, &canned_rows).await?;
             }
         }
         Ok(())
@@ -248,7 +250,7 @@ async fn login_to_a_node_that_waits_for_init_times_out_with_a_hint() {
 
     assert_eq!(error.kind(), PortErrorKind::Deadline);
     assert!(error.to_string().contains("it waits for init"), "{error}");
-    node.wait_for("end").await;
+    node.wait_for_disconnect().await;
 }
 
 /// Starts a node that accepts connections and never responds.
@@ -278,6 +280,7 @@ async fn timeouts_of_unresponsive_seeds_do_not_add_up() {
     let error =
         source_with_startup_timeout(seeds.to_vec(), 2).fetch_any(&seeds, &Query::Cluster).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline);
+    // Each seed times out after 3 s, so one after another they would take 9 s.
     assert!(begun.elapsed() < Duration::from_secs(6), "three of them took {:?}", begun.elapsed());
 
     // If another seed responds, the source does not wait out the timeout of the unresponsive one.
@@ -298,7 +301,7 @@ async fn node_that_hangs_once() -> Fake {
             talk.message().await?;
             return talk.message().await.map(drop);
         }
-        talk.serve(rows).await
+        talk.serve(canned_rows).await
     })
     .await
 }
@@ -311,9 +314,12 @@ async fn a_timeout_closes_the_connection_and_the_next_query_reconnects() {
     let e = source.fetch(&node.address, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Deadline);
     assert!(e.to_string().contains("no answer within 2 s (cluster)"), "{e}");
-    node.wait_for("end").await;
+    node.wait_for_disconnect().await;
 
-    assert_eq!(source.fetch(&node.address, &Query::Cluster).await.unwrap().rows, rows(&Query::Cluster));
+    assert_eq!(
+        source.fetch(&node.address, &Query::Cluster).await.unwrap().rows,
+        canned_rows(&Query::Cluster)
+    );
     assert_eq!(node.connections(), 2);
 }
 
@@ -325,10 +331,10 @@ async fn cancelling_a_query_closes_its_connection() {
     let one = Query::ReplicaCounts(vec![StoreId(1)]);
     let asking = tokio::time::timeout(Duration::from_millis(200), source.fetch(&node.address, &one));
     assert!(asking.await.is_err());
-    node.wait_for("end").await;
+    node.wait_for_disconnect().await;
 
     let two = Query::ReplicaCounts(vec![StoreId(2)]);
-    assert_eq!(source.fetch(&node.address, &two).await.unwrap().rows, rows(&two));
+    assert_eq!(source.fetch(&node.address, &two).await.unwrap().rows, canned_rows(&two));
 }
 
 #[tokio::test]
@@ -337,7 +343,7 @@ async fn a_truncated_response_is_reported_as_a_lost_connection() {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
         talk.message().await?;
-        let bytes = table(&Query::Cluster, &rows(&Query::Cluster));
+        let bytes = table(&Query::Cluster, &canned_rows(&Query::Cluster));
         let missing_bytes = 20;
         talk.send(&bytes[..bytes.len() - missing_bytes]).await
     })
@@ -352,6 +358,7 @@ async fn a_truncated_response_is_reported_as_a_lost_connection() {
 
 #[tokio::test]
 async fn reconnects_and_retries_when_a_reused_connection_has_died() {
+    // The node closes its first connection either silently or with an error.
     for farewell in [vec![], error("57P01", "server is shutting down")] {
         let node = Fake::start(move |number, stream, heard| {
             let farewell = farewell.clone();
@@ -360,19 +367,22 @@ async fn reconnects_and_retries_when_a_reused_connection_has_died() {
                 talk.log_in().await?;
                 if number == 1 {
                     let (_, text) = talk.message().await?.unwrap();
-                    talk.answer(&text, &rows).await?;
+                    talk.answer(&text, &canned_rows).await?;
                     // Close only when the next query arrives, so that the client cannot notice earlier.
                     talk.message().await?;
                     return talk.send(&farewell).await;
                 }
-                talk.serve(rows).await
+                talk.serve(canned_rows).await
             }
         })
         .await;
         let source = source(&node.address);
 
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
-        assert_eq!(source.fetch(&node.address, &Query::Cluster).await.unwrap().rows, rows(&Query::Cluster));
+        assert_eq!(
+            source.fetch(&node.address, &Query::Cluster).await.unwrap().rows,
+            canned_rows(&Query::Cluster)
+        );
         assert_eq!(node.connections(), 2);
     }
 }
@@ -384,14 +394,14 @@ async fn a_query_is_retried_after_a_serialization_failure() {
         talk.log_in().await?;
         talk.message().await?;
         talk.send(&failure("40001", "restart transaction: TransactionRetryWithProtoRefreshError")).await?;
-        talk.serve(rows).await
+        talk.serve(canned_rows).await
     })
     .await;
     let source = source(&node.address);
 
     let answer = source.fetch(&node.address, &Query::Cluster).await.unwrap();
 
-    assert_eq!(answer.rows, rows(&Query::Cluster));
+    assert_eq!(answer.rows, canned_rows(&Query::Cluster));
     assert_eq!(node.connections(), 1, "the retry uses the same connection");
 }
 
@@ -428,7 +438,7 @@ async fn no_password_is_sent_over_plaintext() {
 
     assert_eq!(error.kind(), PortErrorKind::Tls);
     assert!(error.to_string().contains("the node runs in secure mode"), "{error}");
-    node.wait_for("end").await;
+    node.wait_for_disconnect().await;
     assert_eq!(node.heard(), ["startup", "end"]);
 }
 
@@ -437,6 +447,7 @@ async fn secure_mode_sends_nothing_to_a_node_that_refuses_tls() {
     let node = Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
+        // `N` declines the request for TLS.
         talk.send(b"N").await?;
         let mut rest = Vec::new();
         talk.stream.read_to_end(&mut rest).await?;
@@ -528,7 +539,7 @@ async fn node_with_settings() -> Fake {
             } else if text == "SHOW CLUSTER SETTING version" {
                 talk.send(&cells(&["version"], &[vec![Some("20.1-3".to_owned())]])).await?;
             } else {
-                talk.answer(&text, &rows).await?;
+                talk.answer(&text, &canned_rows).await?;
             }
         }
         Ok(())

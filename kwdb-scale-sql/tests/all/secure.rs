@@ -32,7 +32,7 @@ struct Ca {
 impl Ca {
     fn new() -> Self {
         let mut params = CertificateParams::default();
-        params.distinguished_name = name("KWDB CA");
+        params.distinguished_name = distinguished_name("KWDB CA");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Self { issuer: CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap() }
     }
@@ -44,14 +44,14 @@ impl Ca {
     fn sign(&self, common_name: &str, names: &[&str], key: &KeyPair) -> String {
         let names: Vec<String> = names.iter().map(|n| (*n).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
-        params.distinguished_name = name(common_name);
+        params.distinguished_name = distinguished_name(common_name);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.signed_by(key, &self.issuer).unwrap().pem()
     }
 }
 
-fn name(common_name: &str) -> DistinguishedName {
+fn distinguished_name(common_name: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, "KWDB");
     name.push(DnType::CommonName, common_name);
@@ -68,7 +68,7 @@ static RSA: LazyLock<(String, KeyPair)> = LazyLock::new(|| {
 
 /// Starts a TLS 1.2 node whose certificate for `names` is signed by `ca`. It accepts a client certificate
 /// signed by `ca`. Without one, it requires the password `Alice_12345`.
-async fn node(ca: &Ca, names: &[&str]) -> Fake {
+async fn tls_node(ca: &Ca, names: &[&str]) -> Fake {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = CertificateDer::from_pem_slice(ca.sign("node", names, &key).as_bytes()).unwrap();
     let der = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap();
@@ -108,7 +108,8 @@ async fn node(ca: &Ca, names: &[&str]) -> Fake {
             let mut talk = Talk::new(stream, heard);
             let user = talk.startup().await?.unwrap()["user"].clone();
             if !has_certificate {
-                talk.send(&fake::message('R', &[0, 0, 0, 3])).await?;
+                let cleartext_password_request = fake::message('R', &[0, 0, 0, 3]);
+                talk.send(&cleartext_password_request).await?;
                 let Some((_, password)) = talk.message().await? else { return Ok(()) };
                 if password != "Alice_12345" {
                     let text = format!("password authentication failed for user {user}");
@@ -124,7 +125,7 @@ async fn node(ca: &Ca, names: &[&str]) -> Fake {
     .await
 }
 
-async fn ask(address: &Address, secure: Secure) -> Result<Rows, PortError> {
+async fn query_as_alice(address: &Address, secure: Secure) -> Result<Rows, PortError> {
     let source = SqlSource::builder([address.clone()]).user("alice").security(secure).build()?;
     source.fetch(address, &Query::Zones).await.map(|answer| answer.rows)
 }
@@ -138,6 +139,7 @@ fn write(dir: &Path, file: &str, content: &str) -> PathBuf {
 /// Extracts the SEC1 key from its PKCS#8 wrapper and encodes it as PEM.
 fn sec1(key: &KeyPair) -> String {
     let pkcs8 = key.serialize_der();
+    // The SEC1 key starts with these DER bytes: a sequence of 107 bytes, and version 1.
     let at = pkcs8.windows(5).position(|w| w == [0x30, 0x6b, 0x02, 0x01, 0x01]).unwrap();
     let alphabet: Vec<char> = ('A'..='Z').chain('a'..='z').chain('0'..='9').chain(['+', '/']).collect();
     let base64: String = pkcs8[at..]
@@ -156,20 +158,21 @@ fn sec1(key: &KeyPair) -> String {
 async fn login_works_with_pkcs1_pkcs8_and_sec1_keys() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
-    let node = node(&ca, &["127.0.0.1", "localhost"]).await;
+    let node = tls_node(&ca, &["127.0.0.1", "localhost"]).await;
     write(dir.path(), "ca.crt", &ca.pem());
 
     // The files that `kwbase cert` writes.
-    assert!(RSA.0.starts_with("-----BEGIN RSA PRIVATE KEY-----"));
-    write(dir.path(), "client.alice.crt", &ca.sign("alice", &[], &RSA.1));
-    write(dir.path(), "client.alice.key", &RSA.0);
-    ask(&node.address, Secure::certs_dir(dir.path(), "alice")).await.unwrap();
+    let (pkcs1_pem, rsa_key) = &*RSA;
+    assert!(pkcs1_pem.starts_with("-----BEGIN RSA PRIVATE KEY-----"));
+    write(dir.path(), "client.alice.crt", &ca.sign("alice", &[], rsa_key));
+    write(dir.path(), "client.alice.key", pkcs1_pem);
+    query_as_alice(&node.address, Secure::certs_dir(dir.path(), "alice")).await.unwrap();
 
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = ca.sign("alice", &[], &key);
     for key in [key.serialize_pem(), sec1(&key)] {
         let secure = Secure::ca_pem(ca.pem()).client_cert_pem(&certificate, Secret::new(key));
-        ask(&node.address, secure).await.unwrap();
+        query_as_alice(&node.address, secure).await.unwrap();
     }
     let by_certificate = node.heard().iter().filter(|l| *l == "by certificate").count();
     assert_eq!(by_certificate, 3);
@@ -178,13 +181,13 @@ async fn login_works_with_pkcs1_pkcs8_and_sec1_keys() {
 #[tokio::test]
 async fn password_login_over_tls_accepts_only_the_right_password() {
     let ca = Ca::new();
-    let node = node(&ca, &["127.0.0.1"]).await;
+    let node = tls_node(&ca, &["127.0.0.1"]).await;
     let right = Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
-    assert_eq!(ask(&node.address, right).await.unwrap(), Rows::Zones(vec![]));
+    assert_eq!(query_as_alice(&node.address, right).await.unwrap(), Rows::Zones(vec![]));
     assert!(node.heard().contains(&"by password".to_owned()));
 
     let wrong = Secure::ca_pem(ca.pem()).password(Secret::new("hunter2"));
-    let e = ask(&node.address, wrong).await.unwrap_err();
+    let e = query_as_alice(&node.address, wrong).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Authentication);
     assert!(e.to_string().contains("the log-in as 'alice' was refused"), "{e}");
     assert!(!format!("{e:?} {}", e.chain()).contains("hunter2"));
@@ -194,10 +197,10 @@ async fn password_login_over_tls_accepts_only_the_right_password() {
 async fn a_wrong_ca_is_reported_and_no_password_is_sent() {
     let ca = Ca::new();
     let other_ca = Ca::new();
-    let node = node(&ca, &["127.0.0.1"]).await;
+    let node = tls_node(&ca, &["127.0.0.1"]).await;
     let secure = Secure::ca_pem(other_ca.pem()).password(Secret::new("Alice_12345"));
 
-    let error = ask(&node.address, secure).await.unwrap_err();
+    let error = query_as_alice(&node.address, secure).await.unwrap_err();
 
     assert_eq!(error.kind(), PortErrorKind::Tls);
     assert!(error.to_string().contains("not signed by the given CA"), "{error}");
@@ -207,35 +210,35 @@ async fn a_wrong_ca_is_reported_and_no_password_is_sent() {
 #[tokio::test]
 async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
     let ca = Ca::new();
-    let node = node(&ca, &["n1.example"]).await;
+    let node = tls_node(&ca, &["n1.example"]).await;
     let secure = || Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
 
-    let e = ask(&node.address, secure()).await.unwrap_err();
+    let e = query_as_alice(&node.address, secure()).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Tls);
     let line = e.to_string();
     assert!(line.contains("for another name") && line.contains("n1.example"), "{line}");
 
-    ask(&node.address, secure().server_name("n1.example")).await.unwrap();
+    query_as_alice(&node.address, secure().server_name("n1.example")).await.unwrap();
 
     // A name for one address wins over the general one, and applies to no other address.
     let by_address = secure().server_name("wrong.example").server_name_of(node.address.clone(), "n1.example");
-    ask(&node.address, by_address).await.unwrap();
+    query_as_alice(&node.address, by_address).await.unwrap();
 
     let of_another = secure().server_name_of(Address::new("127.0.0.1:1"), "n1.example");
-    assert_eq!(ask(&node.address, of_another).await.unwrap_err().kind(), PortErrorKind::Tls);
+    assert_eq!(query_as_alice(&node.address, of_another).await.unwrap_err().kind(), PortErrorKind::Tls);
 }
 
 #[tokio::test]
 async fn a_client_certificate_of_another_ca_is_refused() {
     let ca = Ca::new();
     let other_ca = Ca::new();
-    let node = node(&ca, &["127.0.0.1"]).await;
+    let node = tls_node(&ca, &["127.0.0.1"]).await;
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let secure = Secure::ca_pem(ca.pem())
         .client_cert_pem(other_ca.sign("alice", &[], &key), Secret::new(key.serialize_pem()))
         .password(Secret::new("Alice_12345"));
 
-    let error = ask(&node.address, secure).await.unwrap_err();
+    let error = query_as_alice(&node.address, secure).await.unwrap_err();
 
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert!(error.to_string().contains("refused the client certificate"), "{error}");
@@ -254,7 +257,7 @@ async fn a_non_tls_response_to_the_handshake_is_a_tls_error() {
     .await;
     let secure = Secure::ca_pem(Ca::new().pem()).password(Secret::new("Alice_12345"));
 
-    let error = ask(&node.address, secure).await.unwrap_err();
+    let error = query_as_alice(&node.address, secure).await.unwrap_err();
 
     assert_eq!(error.kind(), PortErrorKind::Tls, "{}", error.chain());
 }

@@ -17,7 +17,8 @@ fn record(seq: u64) -> JournalRecord {
     JournalRecord { seq, at: Timestamp::UNIX_EPOCH, record: Record::Admitted }
 }
 
-async fn until(guard: &dyn LockGuard, holds: impl Fn(Result<u32, PortErrorKind>) -> bool) {
+/// Waits until `holds` accepts the guard's count of expired leases, or the kind of its error.
+async fn wait_for_lapses(guard: &dyn LockGuard, holds: impl Fn(Result<u32, PortErrorKind>) -> bool) {
     let wait = async {
         while !holds(guard.lapses().map_err(|error| error.kind())) {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -53,7 +54,7 @@ async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
     let held = first.acquire("scale-in").await.unwrap();
     held.extend(Duration::from_secs(600)).await.unwrap();
 
-    // This test has one thread, and the next renewal is seconds away.
+    // Let the lease expire as if its holder had died. The next renewal is seconds away.
     server.sql("UPDATE kwscale_lock SET renewed_until = now()");
     assert_eq!(second.holder().await.unwrap(), None);
 
@@ -64,7 +65,7 @@ async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
     // The former holder can neither write nor extend its lease.
     let journal = first.open("1").await.unwrap();
     assert_eq!(journal.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
-    until(&*held, |lapses| lapses == Err(PortErrorKind::Denied)).await;
+    wait_for_lapses(&*held, |lapses| lapses == Err(PortErrorKind::Denied)).await;
     assert_eq!(held.extend(Duration::from_secs(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
 }
 
@@ -78,12 +79,13 @@ async fn append_and_lease_outlast_an_outage() {
 
     server.down();
     assert!(store.list().await.unwrap_err().kind().is_transient());
-    until(&*held, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;
+    wait_for_lapses(&*held, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;
 
     let appending = tokio::spawn(async move { journal.append(&record(1)).await });
     server.up();
     appending.await.unwrap().unwrap();
-    until(&*held, |lapses| lapses == Ok(1)).await;
+    // The lease has expired once, and is renewed again.
+    wait_for_lapses(&*held, |lapses| lapses == Ok(1)).await;
 
     // A failover to an asynchronous standby has lost the last record.
     server.sql("DELETE FROM kwscale_records");
@@ -108,6 +110,7 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
     let Some(server) = Postgres::start() else { return };
     let without_tls = || server.builder("north").without_tls();
 
+    // TLS is the default, and the server has none yet.
     assert_refused(server.builder("north"), "switch TLS off").await;
     assert_refused(without_tls().password(Secret::new("wrong")), "check the role, its password").await;
     assert_refused(PostgresStore::builder("north", server.address()).without_tls(), "none is configured")
@@ -194,6 +197,7 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     restart_and_expect("default_transaction_read_only off").await;
 
     server.sql("ALTER ROLE kwscale RESET ALL; ALTER ROLE kwscale SET lock_timeout = 50");
+    // A prepared transaction keeps its table lock across the restart.
     server.sql("BEGIN; LOCK kwscale_lock; PREPARE TRANSACTION 'maintenance'");
     restart_and_expect("lock_timeout = 0").await;
 

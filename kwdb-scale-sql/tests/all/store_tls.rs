@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::postgres::Postgres;
 
-const VERSION_1: &str = "\
+const X509_VERSION_1_CERTIFICATE: &str = "\
 -----BEGIN CERTIFICATE-----
 MIIBJTCBywIUJL5XzC1dVMqfGMaZUIbHOR8jfT8wCgYIKoZIzj0EAwIwFDESMBAG
 A1UEAwwJMTI3LjAuMC4xMCAXDTI2MTIyODEyMTUyN1oYDzIxMjYxMjA0MTIxNTI3
@@ -113,7 +113,10 @@ async fn trusted_certificate_with_a_fault_is_refused() {
         (self_signed(&key, |it| it.not_before = date_time_ymd(3001, 1, 1)), "not valid yet"),
         (for_clients, "InvalidPurpose"),
         (self_signed(&key, |it| it.subject_alt_names.clear()), "only in its CN; reissue"),
-        (VERSION_1.to_owned(), "version 1; reissue it with the extension subjectAltName=IP:127.0.0.1"),
+        (
+            X509_VERSION_1_CERTIFICATE.to_owned(),
+            "version 1; reissue it with the extension subjectAltName=IP:127.0.0.1",
+        ),
     ] {
         let error = handshake(&own, &key, &TLS13, Secure::ca_pem(&own)).await.expect_err(words);
         assert!(error.contains(words), "{error}");

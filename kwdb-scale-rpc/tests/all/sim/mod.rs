@@ -30,6 +30,8 @@ impl SimCluster {
         Self::new(nodes, StartMode::MultiReplica, Pace::Times(20.0), Some(certs), 0).await
     }
 
+    /// Starts a cluster that has settled, and opens its ports. It is secure if `certs` is given, and has a
+    /// table of `ranges` ranges unless that is 0.
     pub(crate) async fn new(
         nodes: usize,
         mode: StartMode,
@@ -73,6 +75,7 @@ impl SimCluster {
         Self { cluster, addresses, listeners }
     }
 
+    /// Returns node `n`, counted from 1, as a gateway.
     pub(crate) fn via(&self, n: usize) -> Gateway {
         gateway(n, &self.addresses[n - 1])
     }

@@ -33,12 +33,12 @@ impl Fake {
         let address = Address::new(listener.local_addr().unwrap().to_string());
         let heard = Heard::default();
         let connections = Arc::new(AtomicUsize::new(0));
-        let h = Arc::clone(&heard);
-        let c = Arc::clone(&connections);
+        let shared_log = Arc::clone(&heard);
+        let accepted = Arc::clone(&connections);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let number = c.fetch_add(1, Ordering::SeqCst) + 1;
-                let work = behave(number, stream, Arc::clone(&h));
+                let number = accepted.fetch_add(1, Ordering::SeqCst) + 1;
+                let work = behave(number, stream, Arc::clone(&shared_log));
                 tokio::spawn(work);
             }
         });
@@ -62,6 +62,11 @@ impl Fake {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
         panic!("never heard '{line}' but {:?}", self.heard());
+    }
+
+    /// Waits until the client has closed a connection.
+    pub async fn wait_for_disconnect(&self) {
+        self.wait_for("end").await;
     }
 }
 
@@ -91,10 +96,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
         let length = self.stream.read_u32().await? as usize;
         let mut body = vec![0; length - 4];
         self.stream.read_exact(&mut body).await?;
-        if body == [4, 210, 22, 47] {
+        let ssl_request_code = [4, 210, 22, 47];
+        if body == ssl_request_code {
             self.note("SSLRequest");
             return Ok(None);
         }
+        // After the protocol version come names and values, each ended by a NUL.
         let words: Vec<String> =
             body[4..].split(|b| *b == 0).map(|w| String::from_utf8_lossy(w).into_owned()).collect();
         let pairs = words.chunks_exact(2).filter(|p| !p[0].is_empty());
@@ -127,6 +134,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
 
     /// Sends the messages that follow a successful login.
     pub async fn welcome(&mut self) -> std::io::Result<()> {
+        // AuthenticationOk (`R`), a ParameterStatus (`S`) for each setting, and ReadyForQuery (`Z`).
         let mut bytes = message('R', &[0, 0, 0, 0]);
         for (name, value) in [
             ("server_version", "9.5.0"),
@@ -158,6 +166,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {
     /// Answers every query from `rows` until the client disconnects.
     pub async fn serve(&mut self, rows: impl Fn(&Query) -> Rows) -> std::io::Result<()> {
         while let Some((tag, text)) = self.message().await? {
+            // The client ends its session.
             if tag == 'X' {
                 break;
             }
@@ -215,6 +224,7 @@ pub fn cells(columns: &[&str], rows: &[Vec<Option<String>>]) -> Vec<u8> {
     let mut body = u16::try_from(columns.len()).unwrap().to_be_bytes().to_vec();
     for column in columns {
         body.extend(column.as_bytes());
+        // The name's NUL, no table or column, the type `text` (25), no size or modifier, and text format.
         body.extend([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 25, 255, 255, 255, 255, 255, 255, 0, 0]);
     }
     let mut bytes = message('T', &body);
