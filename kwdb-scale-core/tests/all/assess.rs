@@ -13,8 +13,13 @@ use support::*;
 
 /// Asserts which checks refuse and warn, and compares the text of their findings with the snapshot `name`.
 fn assert_findings(name: &str, assessment: &Assessment, refuse: &[&str], warn: &[&str]) {
-    assert_eq!(checks(assessment, Severity::Refuse), refuse, "{name}: refusals\n{:#?}", assessment.findings);
-    assert_eq!(checks(assessment, Severity::Warn), warn, "{name}: warnings\n{:#?}", assessment.findings);
+    assert_eq!(
+        checks_with(assessment, Severity::Refuse),
+        refuse,
+        "{name}: refusals\n{:#?}",
+        assessment.findings
+    );
+    assert_eq!(checks_with(assessment, Severity::Warn), warn, "{name}: warnings\n{:#?}", assessment.findings);
 
     let lines: Vec<String> = assessment
         .findings
@@ -77,6 +82,7 @@ case! {
     nodes: 5,
     given: |cluster| {
         lose_machine(&mut cluster, 5);
+        // With this setting, the dead node may hold the only copy of some time-series rows.
         cluster.set("ts.raft_log.sync_period", "10s");
     },
     request: scale_in_gone(&[5]),
@@ -90,6 +96,7 @@ case! {
     given: |cluster| {
         lose_machine(&mut cluster, 5);
         cluster.set("default_transaction_read_only.enabled", "true");
+        // The repair would have to switch this setting on.
         cluster.set("kv.allocator.ts_store_dead_rebalance.enabled", "false");
     },
     request: scale_in_gone(&[5]),
@@ -112,7 +119,7 @@ case! {
     warns_about_a_build_after_the_newest_release,
     nodes: 5,
     given: |cluster| {
-        cluster.all_nodes(|node| node.build = Some("V3.2.1-28-ga5c90efc1".into()));
+        cluster.edit_all_nodes(|node| node.build = Some("V3.2.1-28-ga5c90efc1".into()));
     },
     request: scale_in(&[5]),
     refused_by: [],
@@ -162,13 +169,13 @@ fn accepts_every_kind_of_change_on_a_healthy_cluster() {
         (reach(&[1, 2, 3, 4, 6]), OperationKind::Replace),
     ] {
         for stores_per_node in [1, 2] {
-            let cluster = Cluster::with_stores(5, stores_per_node);
+            let cluster = Cluster::with_stores_per_node(5, stores_per_node);
 
             let assessment = cluster.assess(operation.clone());
 
             assert_eq!(assessment.change.kind, kind);
             assert!(!assessment.refused(), "{operation:?}: {:#?}", assessment.findings);
-            assert_eq!(checks(&assessment, Severity::Warn), Vec::<String>::new());
+            assert_eq!(checks_with(&assessment, Severity::Warn), Vec::<String>::new());
         }
     }
 }
@@ -186,7 +193,11 @@ fn a_fulfilled_request_resolves_to_no_change() {
         let assessment = cluster.assess(operation.clone());
         assert_eq!(assessment.change.kind, OperationKind::Nothing, "{operation:?}");
         assert!(!assessment.refused(), "{operation:?}: {:#?}", assessment.findings);
-        assert!(checks(&assessment, Severity::Warn).is_empty(), "{operation:?}: {:#?}", assessment.findings);
+        assert!(
+            checks_with(&assessment, Severity::Warn).is_empty(),
+            "{operation:?}: {:#?}",
+            assessment.findings
+        );
     }
 
     // A request with nothing to do is not refused for a problem that would block a change.
@@ -194,10 +205,10 @@ fn a_fulfilled_request_resolves_to_no_change() {
     let assessment = cluster.assess(scale_out(&[4]));
     assert_eq!(assessment.change.kind, OperationKind::Nothing);
     assert!(!assessment.refused());
-    assert_eq!(checks(&assessment, Severity::Warn), ["members-alive"]);
+    assert_eq!(checks_with(&assessment, Severity::Warn), ["members-alive"]);
 
     // A member list is not fulfilled while a listed member is down.
-    assert_eq!(checks(&cluster.assess(reach(&[1, 2, 3, 4])), Severity::Refuse), ["members-alive"]);
+    assert_eq!(checks_with(&cluster.assess(reach(&[1, 2, 3, 4])), Severity::Refuse), ["members-alive"]);
 }
 
 #[test]
@@ -208,23 +219,23 @@ fn informational_findings_match_the_snapshot() {
     let out = cluster.assess(scale_out(&[4, 5]));
 
     let mut single = Cluster::new(3);
-    single.all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
-    single.spread();
+    single.edit_all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
+    single.spread_replicas();
 
     let mut old = Cluster::new(5);
-    old.all_nodes(|node| node.build = Some("V3.1.0".into()));
+    old.edit_all_nodes(|node| node.build = Some("V3.1.0".into()));
 
-    let informed = |a: &Assessment| {
+    let info_text = |a: &Assessment| {
         let lines: Vec<String> =
             a.findings.iter().filter(|f| f.severity == Severity::Info).map(ToString::to_string).collect();
         lines.join("\n")
     };
     let text = format!(
         "-- scale-out of a member and of a removed node's host\n{}\n-- scale-in from 5 to 4\n{}\n-- single-replica scale-out\n{}\n-- replace on V3.1.0\n{}",
-        informed(&out),
-        informed(&Cluster::new(5).assess(scale_in(&[5]))),
-        informed(&single.assess(scale_out(&[4]))),
-        informed(&old.assess(replace(&[5], &[6])))
+        info_text(&out),
+        info_text(&Cluster::new(5).assess(scale_in(&[5]))),
+        info_text(&single.assess(scale_out(&[4]))),
+        info_text(&old.assess(replace(&[5], &[6])))
     );
 
     assert!(!single.assess(scale_out(&[4])).refused());
@@ -407,7 +418,7 @@ case! {
     refuses_if_liveness_is_unreadable,
     nodes: 4,
     given: |cluster| {
-        cluster.failing.push(("Liveness", "10.0.0.1:26257: timed out"));
+        cluster.fail_query("Liveness", "10.0.0.1:26257: timed out");
     },
     request: scale_in(&[4]),
     refused_by: ["targets-known"],
@@ -418,7 +429,7 @@ case! {
     refuses_an_uninitialised_cluster,
     nodes: 4,
     given: |cluster| {
-        cluster.failing.push(("1:Cluster", "10.0.0.1:26257: not initialised"));
+        cluster.fail_query_at_gateway(1, "Cluster", "10.0.0.1:26257: not initialised");
     },
     request: scale_in(&[4]),
     refused_by: ["cluster-readable", "admin-role"],
@@ -440,7 +451,7 @@ case! {
     refuses_gateways_of_different_clusters,
     nodes: 4,
     given: |cluster| {
-        cluster.view_cluster.insert(2, "another".into());
+        cluster.cluster_id_by_gateway.insert(2, "another".into());
     },
     request: scale_out(&[5]),
     refused_by: ["gateways-agree"],
@@ -451,10 +462,11 @@ case! {
     refuses_if_gateways_see_different_members,
     nodes: 4,
     given: |cluster| {
+        // Gateway 3 does not know node 4, and sees node 2 as decommissioning.
         let mut other = cluster.liveness.clone();
         other.pop();
         other[1].decommissioning = Some(true);
-        cluster.view_liveness.insert(3, other);
+        cluster.liveness_by_gateway.insert(3, other);
     },
     request: scale_out(&[5]),
     refused_by: ["gateways-agree"],
@@ -465,7 +477,8 @@ case! {
     refuses_a_scale_in_with_one_remaining_gateway,
     nodes: 4,
     given: |cluster| {
-        cluster.views = vec![4];
+        // The only gateway besides node 1 is the leaving node.
+        cluster.other_gateways = vec![4];
     },
     request: scale_in(&[4]),
     refused_by: ["two-gateways"],
@@ -476,7 +489,7 @@ case! {
     warns_about_a_scale_out_with_one_gateway,
     nodes: 4,
     given: |cluster| {
-        cluster.views.clear();
+        cluster.other_gateways.clear();
     },
     request: scale_out(&[5]),
     refused_by: [],
@@ -487,8 +500,8 @@ case! {
     refuses_a_scale_in_if_the_second_gateway_does_not_answer,
     nodes: 4,
     given: |cluster| {
-        cluster.views = vec![2];
-        cluster.failing.push(("2:Liveness", "10.0.0.2:26257: refused"));
+        cluster.other_gateways = vec![2];
+        cluster.fail_query_at_gateway(2, "Liveness", "10.0.0.2:26257: refused");
     },
     request: scale_in(&[4]),
     refused_by: ["two-gateways"],
@@ -499,8 +512,8 @@ case! {
     warns_about_clock_skew_between_gateways,
     nodes: 4,
     given: |cluster| {
-        cluster.view_offset.insert(2, SignedDuration::from_millis(900));
-        cluster.view_offset.insert(3, SignedDuration::from_millis(-700));
+        cluster.clock_offset_by_gateway.insert(2, SignedDuration::from_millis(900));
+        cluster.clock_offset_by_gateway.insert(3, SignedDuration::from_millis(-700));
     },
     request: scale_in(&[4]),
     refused_by: [],
@@ -513,7 +526,7 @@ case! {
     refuses_if_the_membership_of_a_node_is_unknown,
     nodes: 5,
     given: |cluster| {
-        cluster.live_row(3).decommissioning = None;
+        cluster.liveness_row(3).decommissioning = None;
     },
     request: scale_in(&[5]),
     refused_by: ["members-known"],
@@ -602,7 +615,7 @@ case! {
     refuses_a_scale_in_while_a_member_is_draining,
     nodes: 5,
     given: |cluster| {
-        cluster.live_row(3).draining = Some(true);
+        cluster.liveness_row(3).draining = Some(true);
     },
     request: scale_in(&[5]),
     refused_by: ["none-draining"],
@@ -613,7 +626,7 @@ case! {
     warns_about_a_scale_out_while_a_member_is_draining,
     nodes: 5,
     given: |cluster| {
-        cluster.live_row(3).draining = Some(true);
+        cluster.liveness_row(3).draining = Some(true);
     },
     request: scale_out(&[6]),
     refused_by: [],
@@ -624,7 +637,7 @@ case! {
     refuses_while_a_member_is_upgrading,
     nodes: 5,
     given: |cluster| {
-        cluster.live_row(3).upgrading = Some(true);
+        cluster.liveness_row(3).upgrading = Some(true);
     },
     request: scale_out(&[6]),
     refused_by: ["none-upgrading"],
@@ -683,7 +696,7 @@ case! {
     refuses_if_the_start_mode_is_missing,
     nodes: 4,
     given: |cluster| {
-        cluster.all_nodes(|node| node.start_mode = None);
+        cluster.edit_all_nodes(|node| node.start_mode = None);
     },
     request: scale_out(&[5]),
     refused_by: ["members-described", "start-mode"],
@@ -694,7 +707,7 @@ case! {
     refuses_an_unrecognised_start_mode,
     nodes: 4,
     given: |cluster| {
-        cluster.all_nodes(|node| node.start_mode = Some("start-other".into()));
+        cluster.edit_all_nodes(|node| node.start_mode = Some("start-other".into()));
     },
     request: scale_out(&[5]),
     refused_by: ["start-mode"],
@@ -716,7 +729,7 @@ case! {
     refuses_to_scale_a_single_node_cluster,
     nodes: 1,
     given: |cluster| {
-        cluster.all_nodes(|node| node.start_mode = Some(StartMode::SingleNode));
+        cluster.edit_all_nodes(|node| node.start_mode = Some(StartMode::SingleNode));
     },
     request: scale_out(&[2]),
     refused_by: ["start-mode"],
@@ -727,8 +740,8 @@ case! {
     refuses_a_scale_in_of_a_single_replica_cluster,
     nodes: 4,
     given: |cluster| {
-        cluster.all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
-        cluster.spread();
+        cluster.edit_all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
+        cluster.spread_replicas();
     },
     request: scale_in(&[4]),
     refused_by: ["single-replica-scale-in"],
@@ -739,7 +752,7 @@ case! {
     refuses_a_release_that_is_too_old,
     nodes: 4,
     given: |cluster| {
-        cluster.all_nodes(|node| node.build = Some("V2.2.0".into()));
+        cluster.edit_all_nodes(|node| node.build = Some("V2.2.0".into()));
         cluster.host_mut(5).build = Fact::Known("V2.2.0".into());
     },
     request: scale_out(&[5]),
@@ -762,7 +775,7 @@ case! {
     warns_about_a_newer_release,
     nodes: 4,
     given: |cluster| {
-        cluster.all_nodes(|node| node.build = Some("V4.0.0".into()));
+        cluster.edit_all_nodes(|node| node.build = Some("V4.0.0".into()));
     },
     request: scale_in(&[4]),
     refused_by: [],
@@ -773,7 +786,7 @@ case! {
     only_notes_a_newer_patch_release,
     nodes: 4,
     given: |cluster| {
-        cluster.all_nodes(|node| node.build = Some("V3.2.2".into()));
+        cluster.edit_all_nodes(|node| node.build = Some("V3.2.2".into()));
     },
     request: scale_in(&[4]),
     refused_by: [],
@@ -784,7 +797,7 @@ case! {
     warns_about_an_unparsable_release,
     nodes: 4,
     given: |cluster| {
-        cluster.all_nodes(|node| node.build = Some("unknown".into()));
+        cluster.edit_all_nodes(|node| node.build = Some("unknown".into()));
     },
     request: scale_in(&[4]),
     refused_by: [],
@@ -824,7 +837,7 @@ case! {
     refuses_if_zones_are_unreadable,
     nodes: 5,
     given: |cluster| {
-        cluster.failing.push(("Zones", "permission denied"));
+        cluster.fail_query("Zones", "permission denied");
     },
     request: scale_in(&[5]),
     refused_by: ["zone-need", "ranges-available", "constraints-block"],
@@ -837,7 +850,7 @@ case! {
     refuses_if_ranges_are_unreadable,
     nodes: 5,
     given: |cluster| {
-        cluster.failing.push(("Ranges", "timed out"));
+        cluster.fail_query("Ranges", "timed out");
     },
     request: scale_out(&[6]),
     refused_by: ["ranges-available"],
@@ -850,7 +863,7 @@ case! {
     given: |cluster| {
         cluster.kill(4);
         cluster.kill(5);
-        cluster.ranges[6].replicas = vec![StoreId(110), StoreId(140), StoreId(150)];
+        cluster.ranges[USER_RANGE].replicas = vec![first_store(1), first_store(4), first_store(5)];
     },
     request: scale_out(&[6]),
     refused_by: ["ranges-available"],
@@ -861,7 +874,7 @@ case! {
     refuses_a_scale_in_if_a_range_is_under_replicated,
     nodes: 5,
     given: |cluster| {
-        cluster.ranges[6].replicas.pop();
+        cluster.ranges[USER_RANGE].replicas.pop();
     },
     request: scale_in(&[5]),
     refused_by: ["ranges-replicated"],
@@ -872,7 +885,7 @@ case! {
     refuses_a_scale_in_if_a_replica_is_on_an_unknown_store,
     nodes: 5,
     given: |cluster| {
-        cluster.ranges[6].replicas[0] = StoreId(999);
+        cluster.ranges[USER_RANGE].replicas[0] = StoreId(999);
     },
     request: scale_in(&[5]),
     refused_by: ["ranges-mapped"],
@@ -883,7 +896,7 @@ case! {
     warns_if_a_partition_may_need_more_replicas,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition(1, "a", 5, "num_replicas = 5"));
+        cluster.zones.push(partition_zone_with_factor(5, "num_replicas = 5"));
     },
     request: scale_in(&[5]),
     refused_by: [],
@@ -894,9 +907,10 @@ case! {
     warns_about_a_truncated_table_with_one_replica,
     nodes: 5,
     given: |cluster| {
-        let id = cluster.ranges[6].start_key.split('/').nth(2).unwrap().parse().unwrap();
+        // A zone without a target stands for the dropped table. Its id is in the key `/Table/ID`.
+        let id = cluster.ranges[USER_RANGE].start_key.split('/').nth(2).unwrap().parse().unwrap();
         cluster.zones.push(kwdb_scale_core::rows::ZoneRow { zone_id: id, ..Default::default() });
-        cluster.ranges[6].replicas.truncate(1);
+        cluster.ranges[USER_RANGE].replicas.truncate(1);
     },
     request: scale_in(&[5]),
     refused_by: [],
@@ -907,7 +921,7 @@ case! {
     warns_while_a_replica_is_being_moved,
     nodes: 5,
     given: |cluster| {
-        cluster.ranges[3].learners.push(StoreId(110));
+        cluster.ranges[3].learners.push(first_store(1));
     },
     request: scale_in(&[5]),
     refused_by: [],
@@ -955,7 +969,7 @@ case! {
         cluster.stores.retain(|store| store.node_id.0 != 6);
         let known: Vec<StoreId> = cluster.stores.iter().map(|store| store.store_id).collect();
         cluster.ranges.iter_mut().for_each(|r| r.replicas.retain(|store| known.contains(store)));
-        cluster.spread_known();
+        cluster.spread_over_nodes_with_status();
     },
     request: scale_in(&[5]),
     refused_by: ["status-fresh"],
@@ -979,8 +993,9 @@ case! {
     refuses_if_a_constraint_allows_too_few_remaining_nodes,
     nodes: 4,
     given: |cluster| {
-        cluster.zones.push(partition(1, "a", 3, "constraints = '[-region=NODE3]'"));
-        cluster.ranges[8].replicas = vec![StoreId(110), StoreId(120), StoreId(140)];
+        cluster.zones.push(partition_zone("constraints = '[-region=NODE3]'"));
+        // Only node 3 could take over the replica of node 4, but the constraint excludes it.
+        cluster.ranges[PARTITIONED_RANGE].replicas = vec![first_store(1), first_store(2), first_store(4)];
     },
     request: scale_in(&[4]),
     refused_by: ["constraints-block"],
@@ -991,10 +1006,7 @@ case! {
     refuses_if_a_constraint_pins_one_replica_to_the_leaving_node,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition(
-            1,
-            "a",
-            3,
+        cluster.zones.push(partition_zone(
             "num_replicas = 3,\n\tconstraints = '{+region=NODE1: 1, +region=NODE5: 1}'",
         ));
     },
@@ -1007,7 +1019,7 @@ case! {
     refuses_if_a_constraint_allows_only_the_leaving_node,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
+        cluster.zones.push(partition_zone("constraints = '[+region=NODE5]'"));
     },
     request: scale_in(&[5]),
     refused_by: ["constraints-block"],
@@ -1018,7 +1030,7 @@ case! {
     refuses_if_a_new_host_is_not_known_to_meet_a_constraint,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
+        cluster.zones.push(partition_zone("constraints = '[+region=NODE5]'"));
     },
     request: replace(&[5], &[6]),
     refused_by: ["constraints-block"],
@@ -1029,9 +1041,9 @@ case! {
     only_warns_about_a_time_series_constraint_that_kwdb_ignores,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition(1, "a", 3, "constraints = '[+region=NODE5]'"));
-        cluster.ranges[8].kind = RangeKind::TimeSeries;
-        cluster.ranges[8].table_id = Some(79);
+        cluster.zones.push(partition_zone("constraints = '[+region=NODE5]'"));
+        cluster.ranges[PARTITIONED_RANGE].kind = RangeKind::TimeSeries;
+        cluster.ranges[PARTITIONED_RANGE].table_id = Some(79);
     },
     request: scale_in(&[5]),
     refused_by: [],
@@ -1042,10 +1054,7 @@ case! {
     warns_if_a_constraint_or_lease_preference_names_the_leaving_node,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition(
-            1,
-            "a",
-            3,
+        cluster.zones.push(partition_zone(
             "constraints = '[-region=NODE5]',\n\tlease_preferences = '[[+region=NODE5], [+region=NODE1]]'",
         ));
     },
@@ -1058,7 +1067,7 @@ case! {
     refuses_an_unparsable_constraint,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition(1, "a", 3, "constraints = 'what'"));
+        cluster.zones.push(partition_zone("constraints = 'what'"));
     },
     request: scale_in(&[5]),
     refused_by: ["constraints-block"],
@@ -1091,7 +1100,7 @@ case! {
     refuses_a_scale_in_if_jobs_are_unreadable,
     nodes: 5,
     given: |cluster| {
-        cluster.failing.push(("Jobs", "timed out"));
+        cluster.fail_query("Jobs", "timed out");
     },
     request: scale_in(&[5]),
     refused_by: ["jobs"],
@@ -1287,6 +1296,7 @@ case! {
     refuses_if_no_host_can_run_decommission,
     nodes: 4,
     given: |cluster| {
+        // Host 1 cannot log in, host 2 was not inspected, and host 3 is not configured.
         for n in 1..=3 {
             cluster.host_mut(n).can_authenticate = Fact::Known(false);
         }
@@ -1346,7 +1356,7 @@ case! {
     nodes: 4,
     given: |cluster| {
         cluster.hosts.insert(host(4), Fact::unknown("no route to host"));
-        cluster.owned = [host(4)].into();
+        cluster.hosts_run_by_service = [host(4)].into();
         cluster.means = Some(admin_rpc());
     },
     request: scale_in(&[4]),
@@ -1359,7 +1369,8 @@ case! {
     nodes: 4,
     given: |cluster| {
         cluster.hosts.insert(host(4), Fact::unknown("no route to host"));
-        cluster.owned = [host(3)].into();
+        // Only host 3 is known to be run by a service.
+        cluster.hosts_run_by_service = [host(3)].into();
     },
     request: scale_in(&[4]),
     refused_by: ["process-owner"],
@@ -1370,7 +1381,7 @@ case! {
     refuses_if_deploy_sh_cannot_run_on_the_leaving_host,
     nodes: 4,
     given: |cluster| {
-        cluster.host_mut(4).script = script(&["no deploy.sh"], &address(4));
+        cluster.host_mut(4).script = missing_deploy_sh(&address(4));
     },
     request: scale_in(&[4]),
     refused_by: ["script-mark"],
@@ -1381,7 +1392,7 @@ case! {
     refuses_if_deploy_sh_would_decommission_other_nodes,
     nodes: 4,
     given: |cluster| {
-        cluster.host_mut(4).script = script(&[], &address(3));
+        cluster.host_mut(4).script = usable_deploy_sh(&address(3));
     },
     request: scale_in(&[4]),
     refused_by: ["script-mark"],
@@ -1392,7 +1403,7 @@ case! {
     ignores_an_unusable_deploy_sh_if_the_admin_rpc_decommissions,
     nodes: 4,
     given: |cluster| {
-        cluster.host_mut(4).script = script(&["no deploy.sh"], &address(4));
+        cluster.host_mut(4).script = missing_deploy_sh(&address(4));
         cluster.means = Some(admin_rpc());
     },
     request: scale_in(&[4]),
@@ -1404,14 +1415,23 @@ case! {
     accepts_if_deploy_sh_decommissions_only_its_own_node,
     nodes: 4,
     given: |cluster| {
-        cluster.host_mut(4).script = script(&[], &address(4));
+        cluster.host_mut(4).script = usable_deploy_sh(&address(4));
     },
     request: scale_in(&[4]),
     refused_by: [],
     warned_by: [],
 }
 
-fn script(unusable: &[&str], address: &Address) -> Option<Fact<ScriptFacts>> {
+fn usable_deploy_sh(address: &Address) -> Option<Fact<ScriptFacts>> {
+    deploy_sh(&[], address)
+}
+
+fn missing_deploy_sh(address: &Address) -> Option<Fact<ScriptFacts>> {
+    deploy_sh(&["no deploy.sh"], address)
+}
+
+/// Returns a `deploy.sh` that acts on the node at `address`. `unusable` has the reasons why it cannot run.
+fn deploy_sh(unusable: &[&str], address: &Address) -> Option<Fact<ScriptFacts>> {
     let unusable = unusable.iter().map(ToString::to_string).collect();
     let address = Some(address.host().to_owned());
     Some(Fact::Known(ScriptFacts {
@@ -1449,8 +1469,8 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
     assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
 
     // The evidence names a node that is marked or stopped in its own way.
-    cluster.host_mut(4).script = script(&[], &address(4));
-    cluster.owned = [host(4)].into();
+    cluster.host_mut(4).script = usable_deploy_sh(&address(4));
+    cluster.hosts_run_by_service = [host(4)].into();
     let evidence: Vec<String> = cluster
         .assess(scale_in(&[4]))
         .findings
@@ -1477,6 +1497,7 @@ case! {
     nodes: 5,
     given: |cluster| {
         let store = cluster.store_row(2);
+        // 1 GiB of 100 GiB is free.
         store.available = Some(1 << 30);
         store.used = Some(60 << 30);
     },
@@ -1490,6 +1511,7 @@ case! {
     nodes: 4,
     given: |cluster| {
         let store = cluster.store_row(2);
+        // 10 GiB of 100 GiB are free.
         store.available = Some(10 << 30);
         store.used = Some(80 << 30);
     },
@@ -1524,7 +1546,7 @@ case! {
     warns_if_settings_are_unreadable,
     nodes: 4,
     given: |cluster| {
-        cluster.failing.push(("Settings", "timed out"));
+        cluster.fail_query("Settings", "timed out");
     },
     request: scale_out(&[5]),
     refused_by: [],
@@ -1544,6 +1566,7 @@ case! {
 
 #[test]
 fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
+    // Nodes 2 and 3 share `host`. Without `locality`, each keeps a region of its own.
     let is_warned = |host: &str, locality: Option<&str>| {
         let mut cluster = Cluster::new(5);
         for node in [2, 3] {
@@ -1556,5 +1579,6 @@ fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
 
     assert!(is_warned("10.9.9.9", None));
     assert!(!is_warned("10.9.9.9", Some("machine=a")));
+    // Nodes at a loopback address are exempt.
     assert!(!is_warned("127.0.0.1", None));
 }

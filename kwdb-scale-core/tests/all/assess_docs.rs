@@ -72,21 +72,21 @@ const HEADINGS: &[(&str, &str)] = &[
 ];
 
 /// Formats the severity of a check. A star marks checks that refuse, but only warn for a scale-out.
-fn weight(check: &Check) -> String {
+fn severity_cell(check: &Check) -> String {
     let kinds = [OperationKind::Out, OperationKind::In, OperationKind::Replace];
-    let of = kinds.map(|kind| check.severity(kind));
-    let mut given: Vec<Severity> = of.into_iter().flatten().collect();
-    given.dedup();
-    match (given.as_slice(), of) {
+    let by_kind = kinds.map(|kind| check.severity(kind));
+    let mut distinct: Vec<Severity> = by_kind.into_iter().flatten().collect();
+    distinct.dedup();
+    match (distinct.as_slice(), by_kind) {
         ([one], _) => one.to_string(),
         (_, [Some(Severity::Warn), Some(Severity::Refuse), Some(Severity::Refuse)]) => {
             "refused\\*".to_owned()
         }
-        _ => panic!("{}: say in docs/checks.md how {of:?} is written", check.name),
+        _ => panic!("{}: say in docs/checks.md how {by_kind:?} is written", check.name),
     }
 }
 
-fn table() -> String {
+fn catalogue_as_markdown() -> String {
     let mut lines = Vec::new();
     for check in catalogue() {
         if let Some((_, heading)) = HEADINGS.iter().find(|(first, _)| *first == check.name) {
@@ -98,7 +98,7 @@ fn table() -> String {
             "| `{}` | {} | {} | {} |\n",
             check.name,
             check.what,
-            weight(check),
+            severity_cell(check),
             check.describe_repair()
         ));
     }
@@ -112,10 +112,14 @@ fn documented_table_of_checks_matches_the_catalogue() {
     let (head, rest) = text.split_once("<!-- table -->\n").unwrap();
     let (found, tail) = rest.split_once("<!-- /table -->").unwrap();
     if std::env::var_os("KWDB_SCALE_BLESS").is_some() {
-        std::fs::write(&path, format!("{head}<!-- table -->\n{}<!-- /table -->{tail}", table())).unwrap();
+        std::fs::write(
+            &path,
+            format!("{head}<!-- table -->\n{}<!-- /table -->{tail}", catalogue_as_markdown()),
+        )
+        .unwrap();
         return;
     }
-    assert_eq!(found, table(), "run this test with KWDB_SCALE_BLESS=1");
+    assert_eq!(found, catalogue_as_markdown(), "run this test with KWDB_SCALE_BLESS=1");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
-use random::{Host, Spec, Want, spec};
+use random::{Constraint, Host, Spec, spec};
 use support::*;
 
 use crate::property;
@@ -21,12 +21,15 @@ struct Oracle<'a> {
     spec: &'a Spec,
     cluster: &'a Cluster,
     all: Vec<u32>,
+    /// The hosts that really join. Host n has the address of node n.
     add: Vec<u32>,
     remove: Vec<u32>,
+    /// `true` if the request itself is invalid, for example because it names a node twice.
     unresolved: bool,
 }
 
 impl<'a> Oracle<'a> {
+    /// Works out which hosts the request adds, which nodes it removes, and whether it is invalid.
     fn of(spec: &'a Spec, cluster: &'a Cluster) -> Self {
         let mut oracle = Self {
             spec,
@@ -84,6 +87,7 @@ impl<'a> Oracle<'a> {
         self.row(n).is_some_and(|l| l.decommissioning.unwrap())
     }
 
+    /// Returns the node of a store. This is the inverse of [`stores_of`].
     fn owner(&self, store: StoreId) -> u32 {
         (store.0 - 100) / 10
     }
@@ -92,6 +96,7 @@ impl<'a> Oracle<'a> {
         self.cluster.ranges.iter().any(|r| r.replicas.iter().any(|s| self.owner(*s) == n))
     }
 
+    /// Returns `true` if the node exists and is not removed, that is, marked, dead and empty.
     fn is_present(&self, n: u32) -> bool {
         self.row(n).is_some() && !(self.is_marked(n) && !self.is_live(n) && !self.has_replicas(n))
     }
@@ -100,6 +105,7 @@ impl<'a> Oracle<'a> {
         self.row(n).is_some() && !self.is_marked(n) && self.is_live(n)
     }
 
+    /// Returns `true` if KWDB's allocator counts the node as a member, which it does for dead ones too.
     fn is_counted(&self, n: u32) -> bool {
         self.row(n).is_some() && !self.is_marked(n)
     }
@@ -120,16 +126,19 @@ impl<'a> Oracle<'a> {
         self.is_member(n) && !self.leaves(n)
     }
 
+    /// Returns the number of live members after the change.
     fn live_after(&self) -> u32 {
         self.count_nodes(|n| self.stays(n)) + u32::try_from(self.add.len()).unwrap()
     }
 
+    /// Returns the number of members after the change, dead ones included.
     fn counted_after(&self) -> u32 {
         self.count_nodes(|n| self.is_counted(n) && !self.leaves(n)) + u32::try_from(self.add.len()).unwrap()
     }
 
     fn factor_of(&self, range: usize) -> u32 {
-        if [0, 1, 2, 4, 5].contains(&range) { 5 } else { self.spec.default_factor }
+        let system_ranges_with_five = [0, 1, 2, 4, 5];
+        if system_ranges_with_five.contains(&range) { 5 } else { self.spec.default_factor }
     }
 
     fn live_voters(&self, range: usize) -> u32 {
@@ -137,19 +146,21 @@ impl<'a> Oracle<'a> {
         u32::try_from(stores.iter().filter(|s| self.is_live(self.owner(**s))).count()).unwrap()
     }
 
+    /// Returns `true` if the partition's constraint concerns a leaving node, and the remaining nodes cannot
+    /// meet it.
     fn constraint_blocks(&self) -> bool {
         let need = needed_replicas(self.spec.default_factor, self.counted_after());
         let stayers = self.count_nodes(|n| self.stays(n));
-        // Range 8 is the only range of the partitioned table.
-        let touched = self.cluster.ranges[8].replicas.iter().any(|s| self.leaves(self.owner(*s)));
-        match self.spec.want {
+        let touched =
+            self.cluster.ranges[PARTITIONED_RANGE].replicas.iter().any(|s| self.leaves(self.owner(*s)));
+        match self.spec.constraint {
             None => false,
-            Some(Want::Without(i)) => {
+            Some(Constraint::Without(i)) => {
                 stayers - u32::from(self.stays(i)) < need && (touched || self.leaves(i))
             }
-            Some(Want::Only(i)) => u32::from(self.stays(i)) < need && (touched || self.leaves(i)),
+            Some(Constraint::Only(i)) => u32::from(self.stays(i)) < need && (touched || self.leaves(i)),
             // One replica must be on node i, and the others may be anywhere.
-            Some(Want::OneAt(i)) => (stayers < need && (touched || self.leaves(i))) || self.leaves(i),
+            Some(Constraint::OneAt(i)) => (stayers < need && (touched || self.leaves(i))) || self.leaves(i),
         }
     }
 
@@ -159,12 +170,12 @@ impl<'a> Oracle<'a> {
         let ranges = 0..self.cluster.ranges.len();
         let upgrading = |n: u32| self.is_present(n) && self.row(n).unwrap().upgrading.unwrap();
         let heard = |n: u32| self.cluster.nodes[(n - 1) as usize].is_live.unwrap();
-        let stale = self.spec.stale.is_some_and(|n| self.is_member(n));
+        let stale = self.spec.stale_node.is_some_and(|n| self.is_member(n));
 
         match check {
             "admin-role" => !self.spec.admin,
             "two-gateways" => {
-                let asked: BTreeSet<u32> = self.cluster.views.iter().copied().chain([1]).collect();
+                let asked: BTreeSet<u32> = self.cluster.other_gateways.iter().copied().chain([1]).collect();
                 asked.into_iter().filter(|n| self.stays(*n)).count() < 2
             }
             "members-alive" => self.any(|n| {
@@ -194,6 +205,7 @@ impl<'a> Oracle<'a> {
             "batch-too-large" => {
                 let batch = self.count_nodes(|n| self.leaves(n) && self.is_member(n));
                 let after = self.counted_after();
+                // The range shrinks, and the batch is large enough to hold all of its present replicas.
                 let strands = |f: &u32| {
                     (needed_replicas(*f, after) + 1..=batch).contains(&needed_replicas(*f, after + batch))
                 };
@@ -209,7 +221,7 @@ impl<'a> Oracle<'a> {
                         .into_iter()
                         .any(|r| self.live_voters(r) < needed_replicas(self.factor_of(r), counted))
             }
-            "page-query" => !stale && self.spec.gauge.is_some_and(|n| self.is_member(n)),
+            "page-query" => !stale && self.spec.node_reporting_unavailable.is_some_and(|n| self.is_member(n)),
             "status-fresh" => stale,
             "constraints-block" => self.constraint_blocks(),
             "jobs" => matches!(self.spec.job, Some("SCHEMA CHANGE" | "IMPORT")),
@@ -222,8 +234,8 @@ impl<'a> Oracle<'a> {
                     && self.spec.host == Host::Secure
                     && self.any(|n| self.is_member(n) || self.leaves(n))
             }
-            "marking-host" => !self.spec.marking || !self.any(|n| self.stays(n)),
-            "disk-full" => self.spec.full.is_some_and(|n| self.stays(n)),
+            "marking-host" => !self.spec.hosts_can_authenticate || !self.any(|n| self.stays(n)),
+            "disk-full" => self.spec.full_node.is_some_and(|n| self.stays(n)),
             other => panic!("the test has no rule for {other}"),
         }
     }
@@ -307,6 +319,7 @@ enum Outcome {
     Refused,
 }
 
+/// Assesses one random case. Fails if a check disagrees with the oracle, or if an unsafe change is accepted.
 fn compare_with_oracle(spec: &Spec) -> Result<Outcome, TestCaseError> {
     let cluster = spec.cluster();
     let oracle = Oracle::of(spec, &cluster);

@@ -6,7 +6,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::InventoryHost;
 use kwdb_scale_core::topology::Address;
 
-use crate::support::{Cluster, assess_declared, checks, scale_in};
+use crate::support::{Cluster, assess_declared, checks_with, scale_in};
 
 const TWO_NODES: [&str; 2] = ["10.0.0.1:1", "10.0.0.2:1"];
 
@@ -45,6 +45,7 @@ fn alias_findings(address: &str, access: Access, nodes: &[&str], others: &[&str]
         names.map(|(name, ips)| (name.to_owned(), ips.split(' ').map(|ip| ip.parse().unwrap()).collect()));
     details.configuration.resolved = resolved.into();
 
+    // This call only asserts that no check reads an input that it does not declare.
     assess_declared(&cluster.observe(), &details, &request, &Policy::default());
     let found = check_configuration(&cluster.observe(), &details, &request);
     found
@@ -54,6 +55,7 @@ fn alias_findings(address: &str, access: Access, nodes: &[&str], others: &[&str]
         .collect()
 }
 
+/// The name db1 resolves to 10.0.0.1, the address of the leaving node 1.
 #[test]
 fn refuses_a_host_whose_name_resolves_to_the_leaving_node() {
     let expected = "refused: host h has the address db1:1, which is another name of node 1 (10.0.0.1:1)";
@@ -69,6 +71,7 @@ fn refuses_a_host_whose_name_resolves_to_the_leaving_node() {
     }
 }
 
+/// The name pool resolves to the addresses of both the leaving node 1 and the remaining node 2.
 #[test]
 fn a_name_with_several_ips_is_refused_for_a_leaving_node_and_warns_for_others() {
     let expected = [("refused", 1), ("warning", 2)].map(|(severity, id)| {
@@ -125,7 +128,7 @@ fn a_client_certificate_that_expires_within_a_week_is_a_warning() {
             &Policy::default(),
         );
         assert_eq!(
-            checks(&found, Severity::Warn).contains(&"client-certificate-end".to_owned()),
+            checks_with(&found, Severity::Warn).contains(&"client-certificate-end".to_owned()),
             warns,
             "{days} days"
         );

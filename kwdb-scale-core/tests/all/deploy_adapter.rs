@@ -66,6 +66,8 @@ fn certs() -> Security {
     Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() }
 }
 
+/// The replies describe a secure installation at 10.0.0.4 with an unusable `deploy.sh` and a damaged archive
+/// of certificates. The host has V3.2.1 and no store.
 #[tokio::test]
 async fn inspects_a_deploy_sh_host_with_one_command() {
     let facts = inspect(certs(), Ok(format!("Kclock 5.1|{INSTALLATION_REPLY}{HOST_REPLY}"))).await.unwrap();
@@ -84,8 +86,9 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is not an archive"));
 
     // On an insecure cluster, deploy.sh needs no certificate archive, so none is searched for.
-    let look = INSTALLATION_REPLY.replace("XA- ca.crt\n2|XC|", "");
-    let facts = inspect(Security::Insecure, Ok(format!("Kclock 5.1|{look}{HOST_REPLY}"))).await.unwrap();
+    let without_archive = INSTALLATION_REPLY.replace("XA- ca.crt\n2|XC|", "");
+    let facts =
+        inspect(Security::Insecure, Ok(format!("Kclock 5.1|{without_archive}{HOST_REPLY}"))).await.unwrap();
     let script = facts.script.unwrap().known().unwrap().clone();
     assert!(script.unfit[0].contains("installed secure"), "{script:?}");
     assert_eq!((script.archive, script.archive_fault, script.archive_authority), (None, None, None));
@@ -94,7 +97,9 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
 #[tokio::test]
 async fn installation_is_unknown_if_the_inspection_is_cut_off_or_fails() {
     for (answer, words) in [
+        // The part about the installation lacks its end, `XE`.
         (Ok(format!("Kclock 5.1|XS+|XD+|{HOST_REPLY}")), "inspection of the installation was cut off"),
+        // The part about the host ends after its first field.
         (Ok(format!("Kclock 5.1|{INSTALLATION_REPLY}Kuser ops|")), "the answer of the host was cut off"),
         (Err(PortError::new(PortErrorKind::CommandFailed, "no sh")), "no sh"),
     ] {

@@ -10,7 +10,7 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::safety::safe_to_wipe;
 use kwdb_scale_core::topology::NodeId;
 
-use crate::support::{self, Cluster, checks, healthy_details, scale_in, scale_out};
+use crate::support::{self, Cluster, checks_with, healthy_details, scale_in, scale_out};
 
 #[test]
 fn assess_skips_only_the_checks_that_need_details() {
@@ -21,8 +21,9 @@ fn assess_skips_only_the_checks_that_need_details() {
     let policy = Policy::default();
 
     let complete = assess_with(&observation, &healthy_details(&observation), &request, &policy);
-    assert_eq!(checks(&complete, Severity::Refuse), ["host-flags"]);
+    assert_eq!(checks_with(&complete, Severity::Refuse), ["host-flags"]);
     assert!(!assess(&observation, &request, &policy).refused());
+    // The other checks still run: two members would be too few.
     assert!(assess(&observation, &cluster.request(scale_in(&[3])), &policy).refused());
 }
 

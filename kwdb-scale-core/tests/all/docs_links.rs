@@ -55,6 +55,7 @@ fn every_file_and_test_that_the_design_names_exists() {
 
     let (_, rules) = design.split_once("| rule | enforced in | test |\n|---|---|---|\n").unwrap();
     for rule in rules.lines().take_while(|line| line.starts_with('|')) {
+        // Each row ends with a link whose text is the name of a test, and whose target is its file.
         let (_, link) = rule.trim_end_matches(") |").rsplit_once("[`").unwrap();
         let (test, file) = link.split_once("`](").unwrap();
         let source = fs::read_to_string(docs.join(file)).unwrap();

@@ -29,10 +29,11 @@ fn modules(dir: &Path, path: &[String], found: &mut Vec<(Vec<String>, String)>) 
 }
 
 /// Returns the `crate::` and `super::` paths in the source of the module `own`, as absolute paths.
-fn named(own: &[String], text: &str) -> Vec<Vec<String>> {
+fn imported_paths(own: &[String], text: &str) -> Vec<Vec<String>> {
     let word = |c: char| c.is_alphanumeric() || c == '_';
     let mut found = Vec::new();
     for (start, root) in ["crate::", "super::"].iter().flat_map(|root| text.match_indices(root)) {
+        // Skip a match inside a longer name or path.
         if text[..start].ends_with(|c| word(c) || c == ':') {
             continue;
         }
@@ -43,6 +44,7 @@ fn named(own: &[String], text: &str) -> Vec<Vec<String>> {
             path.pop();
             rest = after;
         }
+        // `{a, b::c}` names several paths.
         let group = rest.strip_prefix('{').map(|list| &list[..list.find("};").unwrap_or(list.len())]);
         let items: Vec<&str> = match group {
             Some(list) => list.split(',').map(str::trim).collect(),
@@ -65,7 +67,7 @@ fn imports(all: &[(Vec<String>, String)], parent: &[String]) -> BTreeMap<String,
     let mut edges: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (path, text) in all {
         let Some(from) = child(path) else { continue };
-        let to = named(path, text).into_iter().filter_map(|whole| child(&whole));
+        let to = imported_paths(path, text).into_iter().filter_map(|whole| child(&whole));
         edges.entry(from.clone()).or_default().extend(to.filter(|to| *to != from && children.contains(to)));
     }
     edges
@@ -83,6 +85,7 @@ fn cycle(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     left.into_keys().collect()
 }
 
+/// Returns the path and the source of each module of the crate `name`.
 fn modules_of(name: &str) -> Vec<(Vec<String>, String)> {
     let mut all = Vec::new();
     modules(&PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"), &[], &mut all);
@@ -100,10 +103,11 @@ fn modules_have_no_import_cycles() {
 #[test]
 fn model_of_the_simulator_has_no_import_cycles() {
     let edges = imports(&modules_of("kwdb-scale-sim"), &["model".to_owned()]);
-    assert!(edges["links"].contains("cluster"));
+    assert!(edges["links"].contains("cluster"), "a known import was not found");
     assert_eq!(cycle(&edges), [""; 0]);
 }
 
+/// Asserts that no sibling modules of the crate `name` import each other, at any depth.
 fn assert_no_cycle(name: &str) {
     let all = modules_of(name);
     let parents: BTreeSet<&[String]> =

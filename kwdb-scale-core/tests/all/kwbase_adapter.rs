@@ -15,7 +15,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 
 const DEADLINE: Duration = Duration::from_secs(60);
-const HEAD: &str = "id,is_live,replicas,is_decommissioning,is_draining\n";
+const CSV_HEADER: &str = "id,is_live,replicas,is_decommissioning,is_draining\n";
 const VERSION: &str = "KaiwuDB Version:  V3.2.1\nBuild Time:       2026/11/23 12:00:00\n";
 
 fn host(name: &str) -> KwbaseHost {
@@ -25,11 +25,13 @@ fn host(name: &str) -> KwbaseHost {
     host
 }
 
+/// Returns an adapter for the hosts n1 and n4.
 fn kwbase(transport: MockHostTransport) -> Kwbase<MockHostTransport> {
     Kwbase::new(Arc::new(transport), ["n1", "n4"].map(host)).unwrap()
 }
 
-fn gateway(host: Option<&str>) -> Gateway {
+/// Returns node 1 as a gateway, with the name of its host if that is known.
+fn gateway_on(host: Option<&str>) -> Gateway {
     Gateway {
         node: NodeId(1),
         address: "n1:26257".into(),
@@ -38,12 +40,13 @@ fn gateway(host: Option<&str>) -> Gateway {
     }
 }
 
+/// Returns a request to stop node 4 on host n4, through node 1 on host n1.
 fn stop_request() -> StopNode {
     StopNode {
         node: NodeId(4),
         address: "n4:26257".into(),
         host: Some("n4".into()),
-        via: gateway(Some("n1")),
+        via: gateway_on(Some("n1")),
         deadline: DEADLINE,
     }
 }
@@ -85,8 +88,8 @@ fn expect_run(mock: &mut MockHostTransport, on: &'static str, line: &'static str
         .return_once(move |_, _| Ok(answer));
 }
 
-fn status(node: u32, replicas: u64, decommissioning: bool) -> DecommissionStatus {
-    DecommissionStatus { node: NodeId(node), is_live: true, replicas, decommissioning, draining: false }
+fn marked_with_replicas(node: NodeId, replicas: u64) -> DecommissionStatus {
+    DecommissionStatus { node, is_live: true, replicas, decommissioning: true, draining: false }
 }
 
 #[tokio::test]
@@ -99,11 +102,11 @@ async fn runs_decommission_on_the_gateways_host() {
         })
         .times(1)
         .return_once(|_, _| {
-            Ok(exited(0, &format!("{HEAD}4,true,54,true,false\n5,true,3,true,false\n"), "\n"))
+            Ok(exited(0, &format!("{CSV_HEADER}4,true,54,true,false\n5,true,3,true,false\n"), "\n"))
         });
 
-    let marked = kwbase(mock).mark(&gateway(Some("n1")), &[5, 4, 5].map(NodeId), DEADLINE).await.unwrap();
-    assert_eq!(marked, [status(4, 54, true), status(5, 3, true)]);
+    let marked = kwbase(mock).mark(&gateway_on(Some("n1")), &[5, 4, 5].map(NodeId), DEADLINE).await.unwrap();
+    assert_eq!(marked, [marked_with_replicas(NodeId(4), 54), marked_with_replicas(NodeId(5), 3)]);
 }
 
 #[tokio::test]
@@ -119,27 +122,36 @@ async fn parses_recorded_decommission_and_recommission_output() {
     let back = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
     expect_run(&mut mock, "n1", back, recorded_output("40-decommission-none/05-recommission-4-again.txt"));
     let kwbase = kwbase(mock);
-    let via = gateway(Some("n1"));
+    let via = gateway_on(Some("n1"));
 
-    assert_eq!(kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap(), [status(4, 0, true)]);
-    assert_eq!(kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap(), [status(4, 48, false)]);
+    assert_eq!(
+        kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap(),
+        [marked_with_replicas(NodeId(4), 0)]
+    );
+    assert_eq!(
+        kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap(),
+        [DecommissionStatus { decommissioning: false, ..marked_with_replicas(NodeId(4), 48) }]
+    );
+    // This adapter has no separate status call.
     assert_eq!(kwbase.status(&via, &[NodeId(4)], DEADLINE).await.unwrap(), None);
 }
 
+/// The mock expects no call, so any command would fail the test.
 #[tokio::test]
 async fn an_empty_node_list_fails_without_running_a_command() {
     let kwbase = kwbase(MockHostTransport::new());
-    let via = gateway(Some("n1"));
+    let via = gateway_on(Some("n1"));
     assert_eq!(kwbase.mark(&via, &[], DEADLINE).await.unwrap_err().kind(), PortErrorKind::Config);
     assert_eq!(kwbase.recommission(&via, &[], DEADLINE).await.unwrap_err().kind(), PortErrorKind::Config);
 }
 
 #[tokio::test]
 async fn output_that_omits_a_requested_node_is_malformed() {
-    for stdout in [format!("{HEAD}4,true,54,true,false\n"), HEAD.to_owned(), String::new()] {
+    for stdout in [format!("{CSV_HEADER}4,true,54,true,false\n"), CSV_HEADER.to_owned(), String::new()] {
         let mut mock = MockHostTransport::new();
         mock.expect_run().times(1).return_once(move |_, _| Ok(exited(0, &stdout, "")));
-        let error = kwbase(mock).mark(&gateway(Some("n1")), &[4, 5].map(NodeId), DEADLINE).await.unwrap_err();
+        let error =
+            kwbase(mock).mark(&gateway_on(Some("n1")), &[4, 5].map(NodeId), DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Malformed, "{}", error.chain());
     }
 }
@@ -154,7 +166,7 @@ async fn classifies_recorded_failures() {
         let mut mock = MockHostTransport::new();
         mock.expect_run().times(1).return_once(move |_, _| Ok(recorded_output(file)));
 
-        let error = kwbase(mock).mark(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+        let error = kwbase(mock).mark(&gateway_on(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
 
         assert_eq!(error.kind(), kind, "{}", error.chain());
     }
@@ -198,7 +210,7 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
         let mut mock = MockHostTransport::new();
         mock.expect_run().times(1).return_once(move |_, _| Ok(exited(1, "", stderr)));
         let error =
-            kwbase(mock).recommission(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+            kwbase(mock).recommission(&gateway_on(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{stderr}: {}", error.chain());
     }
 
@@ -210,7 +222,7 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
         let mut mock = MockHostTransport::new();
         mock.expect_run().return_once(move |_, _| Ok(CommandOutput { end, ..exited(1, "", "") }));
         let error =
-            kwbase(mock).recommission(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+            kwbase(mock).recommission(&gateway_on(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), kind);
     }
 }
@@ -219,15 +231,20 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
 async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
     let line = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
     for named in [None, Some("not-described")] {
-        let nowhere = kwbase(MockHostTransport::new());
-        let error = nowhere.recommission(&gateway(named), &[NodeId(4)], DEADLINE).await.unwrap_err();
+        let without_control = kwbase(MockHostTransport::new());
+        let error =
+            without_control.recommission(&gateway_on(named), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Config);
 
         let mut mock = MockHostTransport::new();
-        expect_run(&mut mock, "n4", line, exited(0, &format!("{HEAD}4,true,1,false,false\n"), ""));
+        expect_run(&mut mock, "n4", line, exited(0, &format!("{CSV_HEADER}4,true,1,false,false\n"), ""));
         let with_control = kwbase(mock).with_control_host("n4".into()).unwrap();
-        with_control.recommission(&gateway(named), &[NodeId(4)], DEADLINE).await.unwrap();
+        with_control.recommission(&gateway_on(named), &[NodeId(4)], DEADLINE).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn an_unconfigured_host_cannot_be_the_control_host() {
     assert!(kwbase(MockHostTransport::new()).with_control_host("n9".into()).is_err());
 }
 
@@ -235,7 +252,7 @@ async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
 async fn propagates_a_transport_error() {
     let mut mock = MockHostTransport::new();
     mock.expect_run().return_once(|_, _| Err(PortError::new(PortErrorKind::ConnectionLost, "gone")));
-    let error = kwbase(mock).mark(&gateway(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+    let error = kwbase(mock).mark(&gateway_on(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost);
 }
 
@@ -276,6 +293,7 @@ async fn start_reports_started_or_still_starting() {
     }
 }
 
+/// Expects a start up to the creation of its output file, which fails because the directory is missing.
 fn expect_missing_parent(mock: &mut MockHostTransport) {
     expect_run(mock, "n4", "kwbase version", exited(0, VERSION, ""));
     let error = PortError::new(PortErrorKind::NotFound, "its directory does not exist");
@@ -291,7 +309,10 @@ async fn start_creates_the_missing_parent_directory_of_a_store() {
     mock.expect_put().times(1).return_once(|_, _, _, _| Ok(()));
     mock.expect_spawn().times(1).return_once(|_, _| Ok(Spawned::Ended(CommandEnd::Exit(0))));
     assert_eq!(kwbase(mock).start(&start_request()).await.unwrap(), StartOutcome::Started);
+}
 
+#[tokio::test]
+async fn start_fails_if_the_parent_directory_of_a_store_cannot_be_created() {
     let mut mock = MockHostTransport::new();
     expect_missing_parent(&mut mock);
     expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", exited(1, "", "mkdir: Permission denied\n"));
@@ -318,7 +339,10 @@ async fn a_failed_start_reports_the_cause_from_its_output() {
     );
     assert!(text.ends_with("should be start-single-replica"), "{text:?}");
     assert!(!text.contains("INSECURE") && !text.contains('\u{1b}'), "{text:?}");
+}
 
+#[tokio::test]
+async fn a_failed_start_reports_its_signal_if_its_output_is_unreadable() {
     let mut unread = MockHostTransport::new();
     expect_start(&mut unread, Spawned::Ended(CommandEnd::Signal(9)));
     unread.expect_get().return_once(|_, _, _| Err(PortError::new(PortErrorKind::NotFound, "no such file")));
@@ -330,11 +354,15 @@ async fn a_failed_start_reports_the_cause_from_its_output() {
 
 #[tokio::test]
 async fn start_without_a_join_address_fails_without_running_a_command() {
+    // The node's own address does not count.
     let alone = StartNode { join: vec!["n4:26257".into()], ..start_request() };
     let error = kwbase(MockHostTransport::new()).start(&alone).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().contains("start a new cluster"), "{error}");
+}
 
+#[tokio::test]
+async fn start_on_an_unconfigured_host_fails_without_running_a_command() {
     let elsewhere = StartNode { host: "n9".into(), ..start_request() };
     let error = kwbase(MockHostTransport::new()).start(&elsewhere).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
@@ -409,19 +437,25 @@ async fn stop_with_replies(program: &str, status: Option<&str>, count: &str) -> 
 async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
     const MARKED: &str =
         "id,address,locality,is_decommissioning,is_draining\n4,n4:26257,\"a=1,b=2\",true,false\n";
-    let empty = format!("{HEAD}4,true,0,true,false\n");
+    let empty = format!("{CSV_HEADER}4,true,0,true,false\n");
     let dir = tempfile::tempdir().unwrap();
     let program = write_fake_kwbase(dir.path());
 
-    let back = MARKED.replace("true,false", "false,false");
+    let recommissioned = MARKED.replace("true,false", "false,false");
     let moved = MARKED.replace("n4:26257", "n5:26257");
     let refilled = empty.replace(",0,", ",3,");
-    let cleared = empty.replace("0,true", "0,false");
+    let empty_but_unmarked = empty.replace("0,true", "0,false");
+    // `status` is the output of `node status`, and `count` that of `node decommission`.
     for (status, count, kind, words) in [
-        (Some(&*back), &empty, PortErrorKind::Denied, "node 4 is not marked as decommissioning ('false')"),
+        (
+            Some(&*recommissioned),
+            &empty,
+            PortErrorKind::Denied,
+            "node 4 is not marked as decommissioning ('false')",
+        ),
         (Some(&*moved), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at 'n5:26257'"),
         (Some(MARKED), &refilled, PortErrorKind::Denied, "a remaining member counts '3' replicas on node 4"),
-        (Some(MARKED), &cleared, PortErrorKind::Denied, "by the count node 4 is not marked"),
+        (Some(MARKED), &empty_but_unmarked, PortErrorKind::Denied, "by the count node 4 is not marked"),
         (Some(""), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at ''"),
         (None, &empty, PortErrorKind::Unreachable, "a remaining member did not report the status of node 4"),
     ] {
@@ -444,7 +478,7 @@ async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
 /// The output of inspecting a host that listens on the node's port.
 const LISTENS: &str = "T\0L00000000:6691\0Kproc-looked yes\0E\0";
 /// The same for a host that does not listen on that port.
-const NOTHING: &str = "T\0L00000000:1F90\0Kproc-looked yes\0E\0";
+const DOES_NOT_LISTEN: &str = "T\0L00000000:1F90\0Kproc-looked yes\0E\0";
 
 fn unreachable_host() -> Result<CommandOutput, PortError> {
     Err(PortError::new(PortErrorKind::Unreachable, "no"))
@@ -465,7 +499,7 @@ async fn stop_given(
 async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
     let refused = || recorded_output("27-http-drain/06-quit-again-5-down.txt");
 
-    stop_given(refused(), Ok(exited(0, NOTHING, ""))).await.unwrap();
+    stop_given(refused(), Ok(exited(0, DOES_NOT_LISTEN, ""))).await.unwrap();
 
     // A timeout proves nothing.
     let far = exited(
@@ -498,7 +532,7 @@ async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_lis
 async fn reads_the_process_state_from_the_nodes_own_host() {
     for (answer, state) in [
         (Ok(exited(0, LISTENS, "")), ProcessState::Running),
-        (Ok(exited(0, NOTHING, "")), ProcessState::Stopped),
+        (Ok(exited(0, DOES_NOT_LISTEN, "")), ProcessState::Stopped),
         // If the host is unreachable, no connection test from another host is used instead.
         (unreachable_host(), ProcessState::Unknown),
     ] {
@@ -518,6 +552,7 @@ async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report()
         (Ok(PortState::NoAnswer), ProcessState::Unknown),
         (Err(PortError::new(PortErrorKind::Unreachable, "no")), ProcessState::Unknown),
     ] {
+        // The node's host is unknown, not configured (n9), or configured (n4).
         for host in [None, Some(HostName::from("n9")), Some("n4".into())] {
             let mut mock = MockHostTransport::new();
             // The host reports no socket table, as on a system other than Linux.
@@ -530,8 +565,11 @@ async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report()
             assert_eq!(kwbase(mock).process(&StopNode { host, ..stop_request() }).await.unwrap(), state);
         }
     }
+}
 
-    let nowhere = StopNode { host: None, via: gateway(None), ..stop_request() };
+#[tokio::test]
+async fn process_state_is_unknown_if_neither_node_nor_gateway_has_a_host() {
+    let nowhere = StopNode { host: None, via: gateway_on(None), ..stop_request() };
     assert_eq!(kwbase(MockHostTransport::new()).process(&nowhere).await.unwrap(), ProcessState::Unknown);
 }
 
@@ -590,6 +628,7 @@ async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
 
 #[tokio::test]
 async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
+    // The script fails, its reply lacks the final `Z` field, or it prints something else.
     for answer in [exited(1, "", "boom"), exited(0, "Sabsent\0E\0", ""), exited(0, "something else\n", "")] {
         let mut mock = MockHostTransport::new();
         expect_inspection(&mut mock, answer);
@@ -662,6 +701,8 @@ fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
 
 #[tokio::test]
 async fn inspects_a_container_through_its_exec_prefix() {
+    // The machine prints `outer`, and the container `inner`. `C-` is a missing certificate file, `L` a
+    // listening port, and `Z` the exit code of the command in the container.
     let outer = "Kclock 1.0\0Kuser ops\0Kunit-state absent\0";
     let inner = format!(
         "Sdir\0Kversion-state 0\0Kversion {VERSION}\0C+ca.crt\0C+client.root.crt\0C-client.root.key\0Kcerts absent\0T\0L00000000:6A7B\0L00000000:1F90\0"
@@ -781,8 +822,9 @@ async fn searches_only_configured_gateway_hosts_for_a_running_decommission() {
     let mark = |via: &[Option<&str>]| BegunMark {
         nodes: vec![NodeId(4)],
         hosts: vec!["n4".into()],
-        via: via.iter().map(|host| gateway(*host)).collect(),
+        via: via.iter().map(|host| gateway_on(*host)).collect(),
     };
+    // Of the gateways' hosts, only n1 is configured. Its reply `P17` names a running process.
     let mut mock = MockHostTransport::new();
     mock.expect_run()
         .withf(|host, _| host.as_str() == "n1")
@@ -855,6 +897,7 @@ fn constructor_validates_hosts_and_accepts_a_dyn_transport() {
     let dynamic: Arc<dyn HostTransport> = Arc::new(MockHostTransport::new());
     let kwbase = Kwbase::new(dynamic, [host("n1")]).unwrap();
     assert!(kwbase.host(&"n1".into()).is_some());
+    // This compiles only if the adapter can serve as both ports.
     let ports: (Arc<dyn DecommissionControl>, Arc<dyn NodeLifecycle>) =
         (Arc::new(kwbase.clone()), Arc::new(kwbase));
     drop(ports);

@@ -7,21 +7,23 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use kwdb_scale_core::version::Version;
 use std::time::Duration;
 
-fn secure() -> KwbaseHost {
+fn secure_host() -> KwbaseHost {
     let mut host = KwbaseHost::new("n4", Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
     host.listen_addr = Some("10.0.0.4:26257".into());
     host.http_addr = Some("10.0.0.4:8080".into());
     host
 }
 
-fn insecure() -> KwbaseHost {
-    KwbaseHost { security: Security::Insecure, ..secure() }
+fn insecure_host() -> KwbaseHost {
+    KwbaseHost { security: Security::Insecure, ..secure_host() }
 }
 
-fn seeds() -> Vec<Address> {
+/// Returns addresses that include a duplicate and the host's own.
+fn join_list() -> Vec<Address> {
     ["10.0.0.1:26257", "10.0.0.2:26257", "10.0.0.4:26257", "10.0.0.2:26257"].map(Address::from).to_vec()
 }
 
+/// Formats each command as its name, its shell text and its arguments.
 fn snapshot(lines: &[CommandLine]) -> String {
     let one = |l: &CommandLine| format!("{}\n  {}\n  {:?}\n", l.name(), l.text(), l.argv());
     lines.iter().map(one).collect()
@@ -33,9 +35,9 @@ fn builds_the_commands_of_the_scaling_page() {
     let leaving = Address::new("10.0.0.4:26257");
 
     let mut lines = Vec::new();
-    for host in [secure(), insecure()] {
+    for host in [secure_host(), insecure_host()] {
         for mode in [StartMode::MultiReplica, StartMode::SingleReplica] {
-            lines.push(host.start(&mode, &seeds(), None).unwrap());
+            lines.push(host.start(&mode, &join_list(), None).unwrap());
         }
         lines.push(host.node_status(&gateway, StatusOptions::default()).unwrap());
         lines.push(host.node_decommission(&gateway, &[NodeId(4)], Wait::None).unwrap());
@@ -49,7 +51,7 @@ fn builds_the_commands_of_the_scaling_page() {
 
 #[test]
 fn builds_the_commands_that_the_scaling_page_omits() {
-    let host = insecure();
+    let host = insecure_host();
     let gateway = Address::new("10.0.0.1:26257");
     let all =
         StatusOptions { ranges: true, stats: true, decommission: true, all: true, node: Some(NodeId(2)) };
@@ -95,13 +97,13 @@ fn builds_a_start_command_with_every_option() {
     assert_eq!(host.data_directories(), ["/data/a", "/data/b c", "/data/d=e", "/ts", "/ts2", "/ts3"]);
 
     let fewer = KwbaseHost { ts_store: vec!["/ts".into()], ..host.clone() };
-    let refused = fewer.start(&StartMode::MultiReplica, &seeds(), None).unwrap_err().to_string();
+    let refused = fewer.start(&StartMode::MultiReplica, &join_list(), None).unwrap_err().to_string();
     assert!(
         refused.contains("1 directories for time-series data") && refused.contains("3 stores"),
         "{refused}"
     );
 
-    let line = host.start(&StartMode::MultiReplica, &seeds(), None).unwrap();
+    let line = host.start(&StartMode::MultiReplica, &join_list(), None).unwrap();
     insta::assert_snapshot!(snapshot(&[line]));
 
     let again: KwbaseHost = serde_json::from_str(&serde_json::to_string(&host).unwrap()).unwrap();
@@ -127,7 +129,7 @@ fn host_defaults_match_kwdbs_manual() {
 #[test]
 fn passes_brpc_addr_only_since_v3() {
     let flag = |version: Option<Version>| {
-        let line = insecure().start(&StartMode::MultiReplica, &seeds(), version).unwrap();
+        let line = insecure_host().start(&StartMode::MultiReplica, &join_list(), version).unwrap();
         line.argv().iter().find(|a| a.starts_with("--brpc-addr")).cloned()
     };
 
@@ -136,6 +138,7 @@ fn passes_brpc_addr_only_since_v3() {
     assert_eq!(flag(None).as_deref(), Some("--brpc-addr=:27257"));
 }
 
+/// If `--brpc-addr` names no particular host, `--listen-addr` must have one, if only `0.0.0.0`.
 #[test]
 fn listen_addr_has_a_host_whenever_brpc_needs_it() {
     for (listen, brpc, expected) in [
@@ -144,19 +147,19 @@ fn listen_addr_has_a_host_whenever_brpc_needs_it() {
         (Some("10.0.0.4"), None, Some("10.0.0.4")),
         (None, Some("10.0.0.4:27257"), None),
     ] {
-        let mut host = insecure();
+        let mut host = insecure_host();
         host.advertise_addr = Some("kw4".into());
         host.listen_addr = listen.map(Address::from);
         host.brpc_addr = brpc.map(Address::from);
 
-        let line = host.start(&StartMode::MultiReplica, &seeds(), None).unwrap();
+        let line = host.start(&StartMode::MultiReplica, &join_list(), None).unwrap();
         assert_eq!(line.argv().iter().find_map(|word| word.strip_prefix("--listen-addr=")), expected);
     }
 }
 
 #[test]
 fn rejects_commands_with_missing_or_malformed_arguments() {
-    let host = insecure();
+    let host = insecure_host();
     let gateway = Address::new("10.0.0.1:26257");
     let start = |mode: StartMode, join: &[&str]| {
         let join: Vec<Address> = join.iter().copied().map(Address::from).collect();
@@ -225,7 +228,7 @@ fn invalid_host_configuration_reports_field_reason_and_cure() {
     ];
 
     for (expected, spoil) in cases {
-        let mut host = insecure();
+        let mut host = insecure_host();
         spoil(&mut host);
         let error = host.validate().unwrap_err().to_string();
         assert!(error.contains(expected), "{error} lacks {expected}");
@@ -237,7 +240,7 @@ fn invalid_host_configuration_reports_field_reason_and_cure() {
 fn rejects_extra_flags_that_the_library_sets_itself() {
     for flag in ["host", "insecure", "certs-dir", "store", "join", "background", "brpc-addr", "url", "format"]
     {
-        let mut host = insecure();
+        let mut host = insecure_host();
         host.extra_flags = vec![format!("--{flag}")];
         assert!(host.validate().is_err(), "{flag}");
     }
@@ -245,7 +248,7 @@ fn rejects_extra_flags_that_the_library_sets_itself() {
 
 #[test]
 fn passes_environment_variables_to_the_command() {
-    let mut host = insecure();
+    let mut host = insecure_host();
     host.env.insert("KWBASE_SCAN_INTERVAL".into(), "5m".into());
     let plain = host.version().command(Duration::from_secs(1));
     assert_eq!(plain.env.get("KWBASE_SCAN_INTERVAL").map(String::as_str), Some("5m"));

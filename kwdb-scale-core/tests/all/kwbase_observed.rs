@@ -42,6 +42,7 @@ fn recorded_stdout(name: &str) -> String {
     recording(name).output.stdout
 }
 
+/// Returns the relative paths of all recordings.
 fn all_files() -> BTreeSet<String> {
     let mut files = BTreeSet::new();
     let mut dirs = vec![recordings_dir()];
@@ -75,6 +76,7 @@ const NOT_FOR_MACHINES: &[&str] = &[
 const STARTS: &[&str] =
     &["30-scale-out/02-start-node4.txt", "70-secure/05-start4.txt", "80-single-replica/00-cmd.txt"];
 
+/// Returns the recordings of failed commands, each with the kind of error that it must be classified as.
 fn failures() -> BTreeMap<&'static str, PortErrorKind> {
     BTreeMap::from([
         ("02-init-again.txt", PortErrorKind::Other),
@@ -201,7 +203,7 @@ fn every_recording_parses_or_is_a_listed_exception() {
 
     assert!(failing.is_empty(), "not there: {failing:?}");
     assert!(for_people.is_empty(), "not there: {for_people:?}");
-    assert_eq!((statuses, marks), (97, 15));
+    assert_eq!((statuses, marks), (97, 15), "recordings were skipped or added");
 }
 
 #[test]
@@ -332,7 +334,10 @@ fn error_messages_are_one_line_and_their_source_has_the_details() {
         let first = parsed_stderr.lines().next().unwrap().to_owned();
         assert!(error.chain().contains(&first), "{file}: {}", error.chain());
     }
+}
 
+#[test]
+fn decommission_with_an_unknown_id_reports_that_other_nodes_may_be_marked() {
     let partial = recording("62-five-nodes/01-decommission-4-and-99-wait-none.txt");
     let error = classify(&HostName::new("n1"), "node decommission", &partial.output);
     assert!(error.to_string().contains("may still have been marked"), "{error}");

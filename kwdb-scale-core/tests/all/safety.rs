@@ -12,9 +12,9 @@ use kwdb_scale_core::safety::{Answer, ok_to_stop, safe_to_wipe_with};
 use kwdb_scale_core::topology::NodeId;
 use support::*;
 
-const GONE: NodeId = NodeId(5);
-const EMPTY: &str = "no range has a replica on a store of node 5";
-const MARKED: &str = "node 5 is marked, and its liveness has expired";
+const REMOVED_NODE: NodeId = NodeId(5);
+const EMPTY_EVIDENCE: &str = "no range has a replica on a store of node 5";
+const MARKED_EVIDENCE: &str = "node 5 is marked, and its liveness has expired";
 
 /// Asks whether the removed node 5 is safe to wipe, after applying `change` to the observation.
 fn safe_to_wipe_after(change: impl FnOnce(&mut Observation)) -> Answer {
@@ -24,7 +24,7 @@ fn safe_to_wipe_after(change: impl FnOnce(&mut Observation)) -> Answer {
     change(&mut observation);
     // Round-trip through JSON, as a program that stores observations would.
     let text = serde_json::to_string(&observation).unwrap();
-    safe_to_wipe_with(&Observation::from_json(&text).unwrap(), &Details::default(), &[GONE])
+    safe_to_wipe_with(&Observation::from_json(&text).unwrap(), &Details::default(), &[REMOVED_NODE])
 }
 
 fn has_evidence(answer: &Answer, words: &str) -> bool {
@@ -42,21 +42,22 @@ fn a_removed_node_is_safe_to_wipe_with_evidence() {
     let answer = safe_to_wipe_after(|_| {});
 
     assert!(answer.is_yes(), "{answer}");
-    assert!(has_evidence(&answer, EMPTY) && has_evidence(&answer, MARKED), "{answer}");
+    assert!(has_evidence(&answer, EMPTY_EVIDENCE) && has_evidence(&answer, MARKED_EVIDENCE), "{answer}");
     let confirmations = answer.evidence.iter().filter(|line| line.contains("confirms that for node 5"));
     assert_eq!(confirmations.count(), 2, "two members must confirm it: {answer}");
 }
 
 #[test]
 fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
-    let count = safe_to_wipe_after(|o| o.nodes.get_mut(&GONE).unwrap().replicas = Fact::Known(3));
+    let count = safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().replicas = Fact::Known(3));
     assert_refused(&count, "3 ranges have a replica on node 5");
 
-    let unknown =
-        safe_to_wipe_after(|o| o.nodes.get_mut(&GONE).unwrap().replicas = Fact::unknown("nobody counted"));
+    let unknown = safe_to_wipe_after(|o| {
+        o.nodes.get_mut(&REMOVED_NODE).unwrap().replicas = Fact::unknown("nobody counted")
+    });
     assert_refused(&unknown, "nobody counted");
 
-    let stores = safe_to_wipe_after(|o| o.nodes.get_mut(&GONE).unwrap().stores.clear());
+    let stores = safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().stores.clear());
     assert_refused(&stores, "which stores node 5 had");
 
     let ranges = safe_to_wipe_after(|o| o.ranges = Fact::unknown("the scan failed"));
@@ -64,31 +65,33 @@ fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
 
     // The node's replica count is zero, but a range still has a learner on its store.
     let named = safe_to_wipe_after(|o| {
-        let store = *o.nodes[&GONE].stores.keys().next().unwrap();
+        let store = *o.nodes[&REMOVED_NODE].stores.keys().next().unwrap();
         let Fact::Known(ranges) = &mut o.ranges else { return };
         ranges[0].learners.push(store);
     });
     assert_refused(&named, "1 ranges have a replica on node 5");
 
     for answer in [count, unknown, stores, ranges, named] {
-        assert!(!has_evidence(&answer, EMPTY), "{answer}");
+        assert!(!has_evidence(&answer, EMPTY_EVIDENCE), "{answer}");
     }
 }
 
 #[test]
 fn wipe_is_refused_if_liveness_contradicts_the_removal() {
-    let bit = safe_to_wipe_after(|o| o.nodes.get_mut(&GONE).unwrap().decommissioning = Fact::Known(false));
-    let unread =
-        safe_to_wipe_after(|o| o.nodes.get_mut(&GONE).unwrap().decommissioning = Fact::unknown("NULL"));
+    let unmarked =
+        safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().decommissioning = Fact::Known(false));
+    let unread = safe_to_wipe_after(|o| {
+        o.nodes.get_mut(&REMOVED_NODE).unwrap().decommissioning = Fact::unknown("NULL")
+    });
     let alive = safe_to_wipe_after(|o| {
         let later = *o.server_time.known().unwrap() + SignedDuration::from_secs(5);
-        o.nodes.get_mut(&GONE).unwrap().expiration = Fact::Known(later);
+        o.nodes.get_mut(&REMOVED_NODE).unwrap().expiration = Fact::Known(later);
     });
-    let timeless = safe_to_wipe_after(|o| o.server_time = Fact::unknown("no answer"));
+    let time_unknown = safe_to_wipe_after(|o| o.server_time = Fact::unknown("no answer"));
 
-    for answer in [bit, unread, alive, timeless] {
+    for answer in [unmarked, unread, alive, time_unknown] {
         assert_refused(&answer, "whether node 5 is removed");
-        assert!(!has_evidence(&answer, MARKED), "{answer}");
+        assert!(!has_evidence(&answer, MARKED_EVIDENCE), "{answer}");
     }
 }
 
@@ -96,14 +99,14 @@ fn wipe_is_refused_if_liveness_contradicts_the_removal() {
 fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
     let disagrees = safe_to_wipe_after(|o| {
         let Fact::Known(rows) = &mut o.other_views[0].liveness else { return };
-        rows.iter_mut().find(|r| r.node_id == GONE).unwrap().decommissioning = Some(false);
+        rows.iter_mut().find(|r| r.node_id == REMOVED_NODE).unwrap().decommissioning = Some(false);
     });
     assert_refused(&disagrees, "does not consider node 5 removed");
     assert_eq!(disagrees.evidence.iter().filter(|l| l.contains("confirms that")).count(), 1, "{disagrees}");
 
     let absent = safe_to_wipe_after(|o| {
         let Fact::Known(rows) = &mut o.other_views[0].liveness else { return };
-        rows.retain(|r| r.node_id != GONE);
+        rows.retain(|r| r.node_id != REMOVED_NODE);
     });
     assert_refused(&absent, "does not consider node 5 removed");
 
@@ -114,15 +117,16 @@ fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
 
 #[test]
 fn wipe_is_refused_if_a_dead_node_may_hold_the_only_time_series_copy() {
+    // `stopped` has the nodes that an operation is known to have stopped. Any other node may have died.
     let answer_for = |period: &str, kind: RangeKind, stopped: &[NodeId]| {
         let mut cluster = Cluster::new(5);
         cluster.remove(5);
         cluster.set("ts.raft_log.sync_period", period);
         cluster.ranges[0].kind = kind;
-        cluster.live_row(5).draining = Some(true);
+        cluster.liveness_row(5).draining = Some(true);
         let mut details = Details::default();
         details.stopped.extend(stopped.iter().copied());
-        safe_to_wipe_with(&cluster.observe(), &details, &[GONE])
+        safe_to_wipe_with(&cluster.observe(), &details, &[REMOVED_NODE])
     };
 
     let answer = answer_for("10s", RangeKind::TimeSeries, &[]);
@@ -130,7 +134,10 @@ fn wipe_is_refused_if_a_dead_node_may_hold_the_only_time_series_copy() {
 
     assert!(answer_for("0s", RangeKind::TimeSeries, &[]).is_yes());
     assert!(answer_for("10s", RangeKind::Relational, &[]).is_yes());
-    assert!(answer_for("10s", RangeKind::TimeSeries, &[GONE]).is_yes(), "it was stopped, and did not die");
+    assert!(
+        answer_for("10s", RangeKind::TimeSeries, &[REMOVED_NODE]).is_yes(),
+        "it was stopped, and did not die"
+    );
 }
 
 /// Starts from a removed node that the members consider safe to wipe, and adds its host's facts after
@@ -142,7 +149,7 @@ fn safe_to_wipe_with_host(change: impl FnOnce(&mut HostFacts)) -> Answer {
     host.stores[0].advertised = Fact::Known(Some(address(5)));
     change(&mut host);
     let observation = cluster.observe();
-    let answer = safe_to_wipe_with(&observation, &Details::default(), &[GONE]);
+    let answer = safe_to_wipe_with(&observation, &Details::default(), &[REMOVED_NODE]);
     assert!(answer.is_yes(), "{answer}");
     answer.with_directories(&observation, &host)
 }
@@ -217,9 +224,12 @@ fn stop_is_allowed_for_one_of_five_nodes_but_not_for_two_that_share_ranges() {
 fn dead_or_draining_nodes_do_not_count_towards_a_quorum() {
     assert!(has_evidence(&ok_to_stop_after(&[5], |c| c.kill(4)), "node 4 is down"));
     assert_refused(&ok_to_stop_after(&[5], |c| c.kill(4)), "would have no quorum");
-    assert_refused(&ok_to_stop_after(&[5], |c| c.live_row(4).draining = Some(true)), "would have no quorum");
-    assert_refused(&ok_to_stop_after(&[5], |c| c.live_row(4).draining = None), "would have no quorum");
-    assert_refused(&ok_to_stop_after(&[5], |c| c.live_row(4).expiration = None), "would have no quorum");
+    assert_refused(
+        &ok_to_stop_after(&[5], |c| c.liveness_row(4).draining = Some(true)),
+        "would have no quorum",
+    );
+    assert_refused(&ok_to_stop_after(&[5], |c| c.liveness_row(4).draining = None), "would have no quorum");
+    assert_refused(&ok_to_stop_after(&[5], |c| c.liveness_row(4).expiration = None), "would have no quorum");
 
     // Stopping a node that is already down loses nothing.
     let dead = ok_to_stop_after(&[5], |c| c.kill(5));
@@ -233,8 +243,8 @@ fn stop_is_refused_if_nodes_or_ranges_are_unknown() {
     assert_refused(&ok_to_stop_after(&[], |_| {}), "no node was named");
     assert_refused(&ok_to_stop_after(&[9], |_| {}), "was never in this cluster");
     assert_refused(&ok_to_stop_after(&[5], |c| c.ranges.clear()), "returned no ranges");
-    assert_refused(&ok_to_stop_after(&[5], |c| c.failing.push(("Ranges", "timed out"))), "timed out");
-    assert_refused(&ok_to_stop_after(&[5], |c| c.failing.push(("Liveness", "timed out"))), "timed out");
+    assert_refused(&ok_to_stop_after(&[5], |c| c.fail_query("Ranges", "timed out")), "timed out");
+    assert_refused(&ok_to_stop_after(&[5], |c| c.fail_query("Liveness", "timed out")), "timed out");
 }
 
 #[test]

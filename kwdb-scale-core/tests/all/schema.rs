@@ -40,7 +40,11 @@ use serde_json::{Value, json};
 
 use crate::plan_check::fixture::{address, host, nodes, now};
 
-const NAMES: [&str; 4] = ["plan", "observation", "journal", "event"];
+const SCHEMA_NAMES: [&str; 4] = ["plan", "observation", "journal", "event"];
+
+/// Whether a validator rejects properties that the schema does not list.
+const STRICT: bool = true;
+const LENIENT: bool = false;
 
 fn schema(name: &str) -> Value {
     let path = format!("{}/../docs/schema/{name}-v1.schema.json", env!("CARGO_MANIFEST_DIR"));
@@ -83,7 +87,7 @@ static VALIDATORS: LazyLock<BTreeMap<(&str, bool), Validator>> = LazyLock::new(|
     let mut validators = BTreeMap::new();
     for strict in [false, true] {
         let mut builder = Registry::new();
-        for name in NAMES {
+        for name in SCHEMA_NAMES {
             let mut schema = schema(name);
             if strict {
                 make_strict(&mut schema, true);
@@ -91,7 +95,7 @@ static VALIDATORS: LazyLock<BTreeMap<(&str, bool), Validator>> = LazyLock::new(|
             builder = builder.add(uri(name), schema).unwrap();
         }
         let registry = builder.prepare().unwrap();
-        for name in NAMES {
+        for name in SCHEMA_NAMES {
             let entry = json!({ "$ref": uri(name) });
             let validator = jsonschema::options().with_registry(&registry).build(&entry).unwrap();
             validators.insert((name, strict), validator);
@@ -116,14 +120,14 @@ fn assert_valid(name: &str, value: &Value) {
 
 #[track_caller]
 fn assert_invalid(name: &str, value: &Value) {
-    assert!(!faults(name, value, false).is_empty(), "fits {name}: {value:#}");
+    assert!(!faults(name, value, LENIENT).is_empty(), "fits {name}: {value:#}");
 }
 
 /// Asserts that `value` is valid, and that it really has a field that the schema does not list.
 #[track_caller]
 fn assert_valid_despite_unknown_field(name: &str, value: &Value) {
-    assert_eq!(faults(name, value, false), Vec::<String>::new());
-    assert!(!faults(name, value, true).is_empty(), "the strict form would let anything pass");
+    assert_eq!(faults(name, value, LENIENT), Vec::<String>::new());
+    assert!(!faults(name, value, STRICT).is_empty(), "the strict form would let anything pass");
 }
 
 /// Returns plans that together contain every kind of step, goal and finding.
@@ -150,6 +154,7 @@ fn sample_plans() -> Vec<Plan> {
         plans.push(plan);
     }
 
+    // This plan, a scale-in, gets the optional fields and the rare variants. It need not make sense.
     let odd = &mut plans[2];
     let mut options = ExtraOptions::default().streams(Streams::Ignore);
     options.hooks = [Hook::Joined, Hook::Leaving, Hook::Removed].into();
@@ -240,6 +245,7 @@ fn sample_hosts() -> BTreeMap<kwdb_scale_core::topology::HostName, Fact<HostFact
     hosts
 }
 
+/// Returns a machine whose optional facts are filled in.
 fn complete_machine() -> facts::Machine {
     let mut complete = machine::machine("/data/n6");
     complete.certificates = Fact::Known(Some(machine::certificates(now(), &["n6"])));
@@ -294,6 +300,7 @@ fn complete_machine() -> facts::Machine {
     complete
 }
 
+/// Returns a machine with facts that are absent or unknown.
 fn bare_machine() -> facts::Machine {
     let mut bare = machine::machine("/data/n7");
     bare.addresses = Fact::unknown("the host has no /proc/net/fib_trie");
@@ -305,6 +312,8 @@ fn bare_machine() -> facts::Machine {
     bare
 }
 
+/// Returns observations that together have every kind of connection, CA, means of marking and `deploy.sh`
+/// fact.
 fn sample_observations() -> Vec<Observation> {
     let mut all: Vec<Observation> = fixture::all().into_iter().map(|(_, world)| world.observation).collect();
 
@@ -573,7 +582,7 @@ fn schema_variants(name: &str, pointer: &str) -> BTreeSet<String> {
 
 #[test]
 fn schemas_are_valid_and_describe_every_property() {
-    for name in NAMES {
+    for name in SCHEMA_NAMES {
         let schema = schema(name);
         assert_eq!(jsonschema::meta::validate(&schema).map_err(|e| e.to_string()), Ok(()), "{name}");
         assert!(schema["description"].is_string());
@@ -696,6 +705,7 @@ fn variants_of_types_and_schemas_agree() {
     assert_eq!(variants::<Cancel>(), how);
 }
 
+/// Returns the variant of a serialized enum, which is a string, the field `event`, or an object's only key.
 fn variant_name(value: &Value) -> String {
     match value {
         Value::String(word) => word.clone(),
@@ -818,15 +828,18 @@ fn schemas_reject_invalid_documents() {
     for (what, how) in wrong {
         let mut value = good.clone();
         how(&mut value);
-        assert!(!faults("plan", &value, false).is_empty(), "{what} fits");
+        assert!(!faults("plan", &value, LENIENT).is_empty(), "{what} fits");
     }
 
     let mut observation = serde_json::to_value(&sample_observations()[0]).unwrap();
+    // A fact must be wrapped in `known` or `unknown`.
     observation["nodes"]["1"]["draining"] = json!(false);
     assert_invalid("observation", &observation);
 
     let mut line = journal_lines().remove(0);
+    // The checksum must not be empty.
     line["sum"] = json!("");
     assert_invalid("journal", &line);
+    // The fields `of` and `what` are missing.
     assert_invalid("event", &json!({"event": "step_started", "step": 1}));
 }

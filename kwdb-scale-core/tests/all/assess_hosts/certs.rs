@@ -27,7 +27,10 @@ fn refuses_a_new_host_with_unusable_certificates() {
             "to another CA (ffffffffffffffff)",
         ),
         (|dir| certificate_of(dir, "node.crt").issuer = "CN=Else".into(), "but by CN=Else"),
-        (|dir| dir.files[4].mode = 0o740, "node.key has mode 740"),
+        (
+            |dir| dir.files.iter_mut().find(|f| f.name == "node.key").unwrap().mode = 0o740,
+            "node.key has mode 740",
+        ),
         (
             |dir| certificate_of(dir, "node.crt").purposes = Some(vec![SERVER_AUTH.into()]),
             "node.crt may not be used as that of a client",
@@ -36,8 +39,8 @@ fn refuses_a_new_host_with_unusable_certificates() {
 
     for (change, words) in cases {
         let mut scene = Scene::secure();
-        change(scene.certs_dir(NEW));
-        let found = scene.assess(scale_out(&[NEW]));
+        change(scene.certs_dir(NEW_HOST));
+        let found = scene.assess(scale_out(&[NEW_HOST]));
         let refusal = found.refusals().next().unwrap_or_else(|| panic!("{words}")).to_string();
         assert!(refusal.contains("host-certificates") && refusal.contains(words), "{words}: {refusal}");
     }
@@ -46,33 +49,33 @@ fn refuses_a_new_host_with_unusable_certificates() {
 #[test]
 fn refuses_a_new_host_without_certificates_and_says_how_to_get_them() {
     let mut scene = Scene::secure();
-    scene.machine(NEW).certificates = Fact::Known(None);
+    scene.machine(NEW_HOST).certificates = Fact::Known(None);
     scene.assert_join_refused("host-certificates", &["h6", "does not exist", "newly issued certificates"]);
 
-    scene.cluster.host_mut(NEW).archive_only = true;
+    scene.cluster.host_mut(NEW_HOST).archive_only = true;
     scene.assert_join_refused("host-certificates", &["certificates from the CA archive", "deploy.sh"]);
 }
 
 #[test]
 fn refuses_a_new_host_on_which_deploy_sh_cannot_join() {
     let mut scene = Scene::secure();
-    scene.cluster.host_mut(NEW).script = deploy_script_with(|_| {});
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.cluster.host_mut(NEW_HOST).script = deploy_script_with(|_| {});
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    scene.cluster.host_mut(NEW).script = deploy_script_with(|s| s.archive = Some(false));
+    scene.cluster.host_mut(NEW_HOST).script = deploy_script_with(|s| s.archive = Some(false));
     scene.assert_join_refused(
         "script-join",
         &["h6", "kaiwudb_certs.tar.gz", "certificates from the CA archive"],
     );
 
-    scene.cluster.host_mut(NEW).script = deploy_script_with(|s| s.unusable.push("no deploy.sh".into()));
+    scene.cluster.host_mut(NEW_HOST).script = deploy_script_with(|s| s.unusable.push("no deploy.sh".into()));
     scene.assert_join_refused("script-join", &["h6", "no deploy.sh"]);
 
-    scene.cluster.host_mut(NEW).script =
+    scene.cluster.host_mut(NEW_HOST).script =
         deploy_script_with(|s| s.unfit.push("its store is encrypted".into()));
     scene.assert_join_refused("script-join", &["its store is encrypted"]);
 
-    scene.cluster.host_mut(NEW).script = Some(Fact::unknown("it was cut off"));
+    scene.cluster.host_mut(NEW_HOST).script = Some(Fact::unknown("it was cut off"));
     scene.assert_join_refused("script-join", &["h6", "unknown", "it was cut off"]);
 }
 
@@ -80,7 +83,7 @@ fn refuses_a_new_host_on_which_deploy_sh_cannot_join() {
 fn warns_about_a_certificate_that_expires_soon() {
     let mut scene = Scene::secure();
     let soon = scene.cluster.now + SignedDuration::from_hours(24 * 29);
-    certificate_of(scene.certs_dir(NEW), "client.root.crt").not_after = soon;
+    certificate_of(scene.certs_dir(NEW_HOST), "client.root.crt").not_after = soon;
 
     scene.assert_join_warns("host-certificates-end", &["client.root.crt: expires at"]);
 }
@@ -88,17 +91,17 @@ fn warns_about_a_certificate_that_expires_soon() {
 #[test]
 fn only_reports_that_no_members_ca_can_be_read_for_comparison() {
     let mut scene = Scene::secure();
-    for node in 1..NEW {
+    for node in 1..NEW_HOST {
         scene.machine(node).certificates = Fact::unknown("it may not be read");
     }
 
-    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["the cluster's CA"]);
+    scene.assert_only_finding(scale_out(&[NEW_HOST]), Severity::Info, "host-untold", &["the cluster's CA"]);
 }
 
 #[test]
 fn a_node_may_have_a_separate_client_certificate() {
     let mut scene = Scene::secure();
-    let dir = scene.certs_dir(NEW);
+    let dir = scene.certs_dir(NEW_HOST);
 
     // With client.node.crt beside it, node.crt needs to be valid only for a server.
     for ending in ["crt", "key"] {
@@ -109,22 +112,23 @@ fn a_node_may_have_a_separate_client_certificate() {
     let server = certificate_of(dir, "node.crt");
     server.common_name = Some("db6.example".into());
     server.purposes = Some(vec![SERVER_AUTH.into()]);
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    certificate_of(scene.certs_dir(NEW), "client.node.crt").common_name = Some("other".into());
+    certificate_of(scene.certs_dir(NEW_HOST), "client.node.crt").common_name = Some("other".into());
     scene.assert_join_refused("host-certificates", &["client.node.crt has the common name 'other'"]);
 
     // Remove client.node.key, which was added last.
-    scene.certs_dir(NEW).files.pop();
+    scene.certs_dir(NEW_HOST).files.pop();
     scene.assert_join_refused("host-certificates", &["there is no", "client.node.key"]);
 }
 
-fn empty_certificate(dir: &mut CertificateDirectory, name: &str) {
+fn make_certificate_empty(dir: &mut CertificateDirectory, name: &str) {
     let file = dir.files.iter_mut().find(|f| f.name == name).unwrap();
     file.certificate = Some(Fact::unknown("it is empty"));
     file.fault = Some("it is empty".into());
 }
 
+/// Sets whether the key beside the certificate `name` belongs to it.
 fn set_key_match(dir: &mut CertificateDirectory, name: &str, key: KeyMatch) {
     dir.files.iter_mut().find(|f| f.name == name).unwrap().key = Some(Fact::Known(key));
 }
@@ -133,8 +137,8 @@ fn set_key_match(dir: &mut CertificateDirectory, name: &str, key: KeyMatch) {
 fn damaged_certificates_refuse_a_new_host_and_warn_on_a_member() {
     type Change = fn(&mut CertificateDirectory);
     let cases: [(Change, &str); 5] = [
-        (|dir| empty_certificate(dir, "ca.crt"), "/etc/kaiwudb/certs/ca.crt: it is empty"),
-        (|dir| empty_certificate(dir, "node.crt"), "/etc/kaiwudb/certs/node.crt: it is empty"),
+        (|dir| make_certificate_empty(dir, "ca.crt"), "/etc/kaiwudb/certs/ca.crt: it is empty"),
+        (|dir| make_certificate_empty(dir, "node.crt"), "/etc/kaiwudb/certs/node.crt: it is empty"),
         (|dir| set_key_match(dir, "node.crt", KeyMatch::Differs), "node.key is not the key of node.crt"),
         (|dir| set_key_match(dir, "node.crt", KeyMatch::NoKey), "node.key: this is not a PEM private key"),
         (
@@ -148,19 +152,24 @@ fn damaged_certificates_refuse_a_new_host_and_warn_on_a_member() {
 
     for (change, words) in cases {
         let mut scene = Scene::secure();
-        change(scene.certs_dir(NEW));
+        change(scene.certs_dir(NEW_HOST));
         scene.assert_join_refused("host-certificates", &["h6", words]);
 
         // On a member, the damage is a warning: the node keeps running, but could not restart.
         let mut scene = Scene::secure();
         change(scene.certs_dir(2));
         scene.assert_join_warns("certificates-of-members", &["host h2", words]);
-        scene.assert_finds(scale_in(&[5]), Severity::Warn, "certificates-of-members", &["host h2", words]);
+        scene.assert_only_finding(
+            scale_in(&[5]),
+            Severity::Warn,
+            "certificates-of-members",
+            &["host h2", words],
+        );
 
         // If new certificates are issued, the damage is only reported as information.
         let mut scene = Scene::secure();
-        change(scene.certs_dir(NEW));
-        let mut request = scene.cluster.request(scale_out(&[NEW]));
+        change(scene.certs_dir(NEW_HOST));
+        let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
         request.options.certificates = Certificates::Issue;
         let found = assess(&scene.cluster.observe(), &request, &Policy::default()).findings;
         if words.ends_with("no directory") {
@@ -181,8 +190,8 @@ fn damaged_certificates_refuse_a_new_host_and_warn_on_a_member() {
 #[test]
 fn warns_about_a_damaged_root_certificate() {
     let mut scene = Scene::secure();
-    empty_certificate(scene.certs_dir(NEW), "client.root.crt");
-    scene.cluster.host_mut(NEW).can_authenticate = Fact::Known(false);
+    make_certificate_empty(scene.certs_dir(NEW_HOST), "client.root.crt");
+    scene.cluster.host_mut(NEW_HOST).can_authenticate = Fact::Known(false);
 
     scene.assert_join_warns("host-credentials", &["h6", "client.root.crt: it is empty"]);
 }
@@ -190,14 +199,19 @@ fn warns_about_a_damaged_root_certificate() {
 #[test]
 fn reports_a_key_that_could_not_be_compared_with_its_certificate() {
     let mut scene = Scene::secure();
-    let node = scene.certs_dir(NEW).files.iter_mut().find(|f| f.name == "node.crt").unwrap();
+    let node = scene.certs_dir(NEW_HOST).files.iter_mut().find(|f| f.name == "node.crt").unwrap();
     node.key = Some(Fact::unknown("the host has no openssl"));
 
-    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["node.key", "no openssl"]);
+    scene.assert_only_finding(
+        scale_out(&[NEW_HOST]),
+        Severity::Info,
+        "host-untold",
+        &["node.key", "no openssl"],
+    );
 }
 
 /// Returns a private `ca.key` whose checksum repeats `digit`. Files with the same digit are copies.
-fn ca_key(digit: &str) -> CertificateFile {
+fn ca_key_with_checksum(digit: &str) -> CertificateFile {
     let mut key = file("ca.key", 0o600, None);
     key.sha256 = Some(Fact::Known(digit.repeat(64)));
     key
@@ -205,16 +219,18 @@ fn ca_key(digit: &str) -> CertificateFile {
 
 const CONFIGURED_KEY: &str = "/root/ca/ca.key";
 
+/// Returns the CA's key at its configured location. The checksum `Known(None)` means that the file is
+/// missing.
 fn configured_key(sha256: Fact<Option<String>>) -> Option<AuthorityKey> {
     Some(AuthorityKey { path: CONFIGURED_KEY.into(), sha256, mode: None })
 }
 
 #[test]
-fn reports_a_world_readable_ca_key_and_refuses_to_remove_its_last_copy() {
+fn reports_a_world_readable_ca_key() {
     let mut scene = Scene::secure();
     scene.certs_dir(2).files.push(file("ca.key", 0o644, None));
     scene.assert_join_warns("ca-key-open", &["host h2: /etc/kaiwudb/certs/ca.key (mode 644)"]);
-    scene.assert_finds(scale_in(&[5]), Severity::Warn, "ca-key-open", &["h2"]);
+    scene.assert_only_finding(scale_in(&[5]), Severity::Warn, "ca-key-open", &["h2"]);
 
     // The permissions of the key at the configured location are checked too.
     let mut scene = Scene::secure();
@@ -227,50 +243,54 @@ fn reports_a_world_readable_ca_key_and_refuses_to_remove_its_last_copy() {
     for mode in [Some(0o640), None] {
         scene.machine(1).authority_key = key_with_mode(mode);
         assert!(
-            !checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).contains(&"ca-key-open".to_owned())
+            !checks_with(&scene.assess(scale_out(&[NEW_HOST])), Severity::Warn)
+                .contains(&"ca-key-open".to_owned())
         );
     }
+}
 
-    // The host with the only copy of the key may not leave, until another host has a copy.
+#[test]
+fn host_with_the_only_ca_key_may_not_leave_until_another_has_a_copy() {
     let mut scene = Scene::secure();
-    scene.certs_dir(5).files.push(ca_key("a"));
-    scene.assert_finds(
+    scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
+    scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
         "ca-key-last",
         &["h5", "ca.key", "remaining member", "elsewhere do not count"],
     );
-    assert!(scene.assess(replace(&[5], &[NEW])).refused());
+    assert!(scene.assess(replace(&[5], &[NEW_HOST])).refused());
     scene.assert_allows(scale_in(&[4]));
 
-    scene.certs_dir(1).files.push(ca_key("a"));
+    scene.certs_dir(1).files.push(ca_key_with_checksum("a"));
     scene.assert_allows(scale_in(&[5]));
     assert!(scene.assess(scale_in(&[1, 5])).refused(), "not both");
 }
 
-/// The control host need not have a node. The operator's machine is an example of one that is not inspected.
+/// The leaving host 5 has the key. A copy on the control host counts although that has no node. The mere
+/// claim that the key is elsewhere, such as on the operator's machine, does not.
 #[test]
 fn a_copy_of_the_ca_key_counts_on_the_control_host_but_not_on_an_uninspected_machine() {
     let mut scene = Scene::secure();
-    scene.certs_dir(5).files.push(ca_key("a"));
+    scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
 
-    scene.cluster.inventory.control = Some(host(NEW));
-    scene.certs_dir(NEW).files.push(ca_key("a"));
+    scene.cluster.inventory.control = Some(host(NEW_HOST));
+    scene.certs_dir(NEW_HOST).files.push(ca_key_with_checksum("a"));
     scene.assert_allows(scale_in(&[5]));
 
-    scene.certs_dir(NEW).files.pop();
+    scene.certs_dir(NEW_HOST).files.pop();
     scene.cluster.inventory.control = None;
     scene.cluster.inventory.authority_elsewhere = true;
-    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
+    scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
 }
 
 #[test]
 fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
     let mut scene = Scene::secure();
-    scene.certs_dir(5).files.push(ca_key("a"));
+    scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
 
-    scene.certs_dir(1).files.push(ca_key("b"));
-    scene.assert_finds(
+    scene.certs_dir(1).files.push(ca_key_with_checksum("b"));
+    scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
         "ca-key-last",
@@ -278,16 +298,21 @@ fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
     );
 
     scene.certs_dir(1).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
-    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["host h1", "it may not be read"]);
+    scene.assert_only_finding(
+        scale_in(&[5]),
+        Severity::Refuse,
+        "ca-key-last",
+        &["host h1", "it may not be read"],
+    );
 
     scene.certs_dir(1).files.last_mut().unwrap().size = 0;
-    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
+    scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
     assert!(!scene.assess(scale_in(&[1])).refused(), "an empty file is no key");
 
     // If the leaving host's key is unreadable, no copy can be verified.
-    *scene.certs_dir(1).files.last_mut().unwrap() = ca_key("a");
+    *scene.certs_dir(1).files.last_mut().unwrap() = ca_key_with_checksum("a");
     scene.certs_dir(5).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
-    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", "it may not be read"]);
+    scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", "it may not be read"]);
 }
 
 #[test]
@@ -297,32 +322,34 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
     assert!(!scene.assess(scale_in(&[5])).refused(), "it was looked at, and has none");
 
     scene.machine(5).authority_key = configured_key(Fact::Known(Some("a".repeat(64))));
-    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", CONFIGURED_KEY]);
+    scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", CONFIGURED_KEY]);
 
-    scene.certs_dir(2).files.push(ca_key("a"));
+    scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
     scene.assert_allows(scale_in(&[5]));
 
+    // An unreadable key cannot be compared with the copy on host 2.
     scene.machine(5).authority_key = configured_key(Fact::unknown("it may not be read"));
-    scene.assert_finds(
+    scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
         "ca-key-last",
         &["h5", CONFIGURED_KEY, "it may not be read"],
     );
 
+    // The leaving host has no such file, and host 2 has a key.
     scene.machine(5).authority_key = configured_key(Fact::Known(None));
     scene.assert_allows(scale_in(&[5]));
 
     scene.cluster.hosts.insert(host(5), Fact::unknown("nobody answers"));
-    assert!(checks(&scene.assess(scale_in(&[5])), Severity::Refuse).iter().any(|c| c == "ca-key-last"));
+    assert!(checks_with(&scene.assess(scale_in(&[5])), Severity::Refuse).iter().any(|c| c == "ca-key-last"));
 }
 
-/// The key may have been moved on the same host.
+/// The key is not where the configuration says, but it may be in another directory of the leaving host.
 #[test]
 fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found() {
     let mut scene = Scene::secure();
     scene.machine(5).authority_key = configured_key(Fact::Known(None));
-    scene.assert_finds(
+    scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
         "ca-key-last",
@@ -330,7 +357,7 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
     );
     scene.assert_allows(scale_in(&[4]));
 
-    scene.certs_dir(2).files.push(ca_key("a"));
+    scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
     assert!(!scene.assess(scale_in(&[5])).refused(), "another host has one");
 
     let refusals_if_ca_is = |authority| {
@@ -345,12 +372,18 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
     assert_eq!(refusals_if_ca_is(Fact::Known(elsewhere)), [""; 0], "it was found on h1");
 }
 
+/// The check for the last copy of the CA's key also covers the list of nodes that KWDB's installer keeps.
 #[test]
 fn refuses_to_remove_the_last_host_with_the_installers_list_of_peers() {
     let peers = Peers { addresses: vec!["10.0.0.2".into()], ssh_port: Some(22), ssh_user: None };
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     scene.machine(5).peers = Fact::Known(Some(peers.clone()));
-    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", "/etc/kaiwudb/info/NODE"]);
+    scene.assert_only_finding(
+        scale_in(&[5]),
+        Severity::Refuse,
+        "ca-key-last",
+        &["h5", "/etc/kaiwudb/info/NODE"],
+    );
 
     scene.machine(1).peers = Fact::Known(Some(peers));
     scene.assert_allows(scale_in(&[5]));
@@ -380,20 +413,20 @@ fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
         &text,
         &["host h5 leaves", "the host's key is another one", "configure the location"],
     );
-    assert!(severity_and_text(&scene, replace(&[5], &[NEW]), "ca-key-last").is_some());
+    assert!(severity_and_text(&scene, replace(&[5], &[NEW_HOST]), "ca-key-last").is_some());
     assert_eq!(severity_and_text(&scene, scale_in(&[4]), "ca-key-last"), None, "that one was looked at");
 }
 
 #[test]
 fn an_uninspected_host_may_leave_if_a_remaining_host_has_the_ca_key() {
     let mut scene = with_host_5_uninspected(Scene::secure());
-    scene.certs_dir(2).files.push(ca_key("a"));
+    scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
     assert_eq!(last_key_finding(&scene), None);
 
     scene.certs_dir(2).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
     assert!(last_key_finding(&scene).is_some());
 
-    *scene.certs_dir(2).files.last_mut().unwrap() = ca_key("a");
+    *scene.certs_dir(2).files.last_mut().unwrap() = ca_key_with_checksum("a");
     set_key_match(scene.certs_dir(2), "ca.crt", KeyMatch::Differs);
     assert!(last_key_finding(&scene).is_some(), "it is another authority's");
 }
@@ -408,6 +441,7 @@ fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
     scene.machine(2).authority_key = None;
     assert!(last_key_finding(&scene).is_some(), "it was looked at, and has none");
 
+    // If host 2 cannot be inspected either, the configuration is believed.
     scene.cluster.hosts.insert(host(2), Fact::unknown("nobody answers"));
     assert_eq!(last_key_finding(&scene), None);
 
@@ -418,14 +452,14 @@ fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
 
 #[test]
 fn no_ca_key_is_suspected_if_the_cluster_is_insecure_or_no_inspection_was_attempted() {
-    assert_eq!(last_key_finding(&with_host_5_uninspected(Scene::new())), None);
+    assert_eq!(last_key_finding(&with_host_5_uninspected(Scene::five_members())), None);
 
     let mut scene = Scene::secure();
     scene.cluster.hosts.remove(&host(5));
     assert_eq!(last_key_finding(&scene), None);
 
     // If no host can be inspected, it is unknown whether the cluster is insecure.
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     for facts in scene.cluster.hosts.values_mut() {
         *facts = Fact::unknown("nobody answers");
     }
@@ -441,7 +475,7 @@ fn only_warns_that_the_uninspected_host_of_a_dead_node_may_hold_the_ca_key() {
     let (severity, text) = severity_and_text(&scene, scale_in(&[5]), "ca-key-unseen").unwrap();
     assert!(severity == Severity::Warn && text.contains("host h5 leaves"), "{text}");
 
-    scene.certs_dir(2).files.push(ca_key("a"));
+    scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
     assert_eq!(severity_and_text(&scene, scale_in(&[5]), "ca-key-unseen"), None);
 }
 
@@ -490,7 +524,7 @@ fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
         let mut facts = inspected_ca(&mut scene);
         facts.key_file =
             Some(AuthorityKeyFile { host: "operator".into(), path: "/safe/ca.key".into(), mode });
-        let request = scene.cluster.request(scale_out(&[NEW]));
+        let request = scene.cluster.request(scale_out(&[NEW_HOST]));
 
         let assessment = assess_with_ca(&scene, Fact::Known(facts), &request);
 
@@ -526,16 +560,19 @@ fn refuses_if_the_ca_cannot_issue_certificates() {
             let mut scene = Scene::secure();
             let mut facts = inspected_ca(&mut scene);
             change(&mut facts);
-            let mut request = scene.cluster.request(scale_out(&[NEW]));
+            let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
             request.options.certificates = method;
 
             let found = refusals_with_ca(&scene, Fact::Known(facts), request, "certificates-authority");
             assert_refusal(&found, words);
         }
     }
+}
 
+#[test]
+fn refuses_to_issue_certificates_if_no_ca_is_configured() {
     let scene = Scene::secure();
-    let mut request = scene.cluster.request(scale_out(&[NEW]));
+    let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
     request.options.certificates = Certificates::Issue;
     let found = assess(&scene.cluster.observe(), &request, &Policy::default());
     assert!(found.refusals().any(|f| f.to_string().contains("no CA is configured")));
@@ -550,11 +587,12 @@ fn only_a_repair_may_use_a_ca_that_expires_soon() {
         let mut facts = inspected_ca(&mut scene);
         facts.not_after = scene.cluster.now + SignedDuration::from_hours(hours_left);
 
-        let mut request = scene.cluster.request(replace(&[5], &[NEW]));
+        let mut request = scene.cluster.request(replace(&[5], &[NEW_HOST]));
         request.options.certificates = Certificates::Issue;
         if is_repair {
             scene.cluster.kill(5);
-            request.operation = Goal::ReplaceGone { nodes: vec![NodeId(5).into()], hosts: vec![host(NEW)] };
+            request.operation =
+                Goal::ReplaceGone { nodes: vec![NodeId(5).into()], hosts: vec![host(NEW_HOST)] };
         }
 
         let assessment = assess_with_ca(&scene, Fact::Known(facts), &request);
@@ -563,6 +601,8 @@ fn only_a_repair_may_use_a_ca_that_expires_soon() {
     }
 }
 
+/// Host 5 leaves, and has or may have the CA's key. The operator's machine has a CA too. Each case changes
+/// the facts about that CA, and names the refusal that follows, if any.
 #[test]
 fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
     type Change = fn(&mut AuthorityFacts);
@@ -590,7 +630,7 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
             if unseen {
                 scene.cluster.hosts.insert(host(5), Fact::unknown("nobody answers"));
             } else {
-                scene.certs_dir(5).files.push(ca_key("a"));
+                scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
             }
             // Once the CA was inspected, the caller's claim that the key is elsewhere is ignored.
             scene.cluster.inventory.authority_elsewhere = true;
@@ -605,7 +645,7 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
 #[test]
 fn a_ca_that_is_unknown_or_may_be_on_the_leaving_host_is_no_copy_of_the_key() {
     let mut scene = Scene::secure();
-    scene.certs_dir(5).files.push(ca_key("a"));
+    scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
     let request = || scene.cluster.request(scale_in(&[5]));
     let found = refusals_with_ca(&scene, Fact::unknown("no such file"), request(), "ca-key-last");
     assert!(found.len() == 1 && found[0].contains("no such file"), "{found:?}");
@@ -648,20 +688,22 @@ fn warns_about_an_unusable_root_client_certificate() {
 
     for (change, words) in cases {
         let mut scene = Scene::secure();
-        change(scene.certs_dir(NEW));
+        change(scene.certs_dir(NEW_HOST));
         scene.assert_join_warns("host-credentials", &["h6", words, "client.root.key of the cluster's CA"]);
-        let found = scene.assess(scale_out(&[NEW]));
+        let found = scene.assess(scale_out(&[NEW_HOST]));
         assert!(!found.findings.iter().any(|f| f.check == "host-certificates-end"), "{words}");
     }
 }
 
+/// The CA's key is on host 1. The warning is due only if that host is the lost one, and certificates are
+/// issued.
 #[test]
 fn repair_warns_to_keep_the_machine_of_the_ca_on() {
     let mut scene = Scene::secure();
     for (lost, method, warns) in
         [(1, Certificates::Issue, true), (2, Certificates::Issue, false), (1, Certificates::Present, false)]
     {
-        let goal = Goal::ReplaceGone { nodes: vec![host(lost).into()], hosts: vec![host(NEW)] };
+        let goal = Goal::ReplaceGone { nodes: vec![host(lost).into()], hosts: vec![host(NEW_HOST)] };
         let mut request = scene.cluster.request(goal);
         request.options.certificates = method;
 

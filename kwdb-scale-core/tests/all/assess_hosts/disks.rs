@@ -7,7 +7,7 @@ use kwdb_scale_core::rows::RangeRow;
 use super::*;
 
 /// Gives a node a time-series directory on a file system of 1000 GiB, of which `used` GiB are in use.
-fn add_ts_disk(scene: &mut Scene, node: u32, mount: &str, used: u64) {
+fn add_ts_disk_using_gib(scene: &mut Scene, node: u32, mount: &str, used: u64) {
     let gib = 1 << 30;
     let space =
         Space { source: "/dev/sdb".into(), mount: mount.into(), size: 1000 * gib, free: (1000 - used) * gib };
@@ -30,7 +30,8 @@ fn spread_evenly(scene: &mut Scene, kind: RangeKind) {
         .map(|l| l.node_id.0)
         .collect();
     let ranges = &mut scene.cluster.ranges;
-    let model = ranges.split_off(6).remove(0);
+    let model = ranges.split_off(USER_RANGE).remove(0);
+    // Each bit of `set` stands for one member.
     for set in (0..1_u32 << members.len()).filter(|set| set.count_ones() == 3) {
         let nodes = members.iter().enumerate().filter(|(bit, _)| set >> bit & 1 == 1);
         let replicas = nodes.flat_map(|(_, node)| stores_of(*node, 1)).collect();
@@ -39,24 +40,29 @@ fn spread_evenly(scene: &mut Scene, kind: RangeKind) {
 }
 
 /// Returns five members with evenly spread time-series data, whose disks of 1000 GiB have `used` GiB in use.
-fn ts_disks_using(used: [u64; 5]) -> Scene {
-    let mut scene = Scene::new();
+fn ts_disks_of_1000_gib_using(used: [u64; 5]) -> Scene {
+    let mut scene = Scene::five_members();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     for (node, used) in (1..).zip(used) {
-        add_ts_disk(&mut scene, node, "/ts", used);
+        add_ts_disk_using_gib(&mut scene, node, "/ts", used);
     }
     scene
 }
 
-fn root_disk_gib(size: u64, free: u64) -> Fact<Space> {
+struct DiskGib {
+    size: u64,
+    free: u64,
+}
+
+fn root_disk(DiskGib { size, free }: DiskGib) -> Fact<Space> {
     Fact::Known(Space { source: "/dev/sda".into(), mount: "/".into(), size: size << 30, free: free << 30 })
 }
 
 #[test]
 fn refuses_if_a_time_series_disk_would_be_too_full() {
     // Each remaining member receives a quarter of the leaving node's 100 GiB.
-    let scene = ts_disks_using([100, 100, 100, 940, 100]);
-    scene.assert_finds(
+    let scene = ts_disks_of_1000_gib_using([100, 100, 100, 940, 100]);
+    scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
         "ts-disk-full",
@@ -64,21 +70,21 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
     );
 
     // A disk may be filled to 925 GiB.
-    ts_disks_using([100, 100, 100, 900, 100]).assert_allows(scale_in(&[5]));
-    assert!(ts_disks_using([100, 100, 100, 901, 100]).assess(scale_in(&[5])).refused());
+    ts_disks_of_1000_gib_using([100, 100, 100, 900, 100]).assert_allows(scale_in(&[5]));
+    assert!(ts_disks_of_1000_gib_using([100, 100, 100, 901, 100]).assess(scale_in(&[5])).refused());
 
     // The node with the full disk may itself leave.
     scene.assert_allows(scale_in(&[4]));
 
     // A disk that is shared with the store is checked only if the cluster has time-series data.
-    let mut shared = Scene::new();
-    add_ts_disk(&mut shared, 4, "/", 990);
+    let mut shared = Scene::five_members();
+    add_ts_disk_using_gib(&mut shared, 4, "/", 990);
     shared.assert_allows(scale_in(&[5]));
 }
 
 #[test]
 fn reports_an_unmeasured_disk_only_if_the_cluster_has_time_series_data() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
     let unknown_finding =
         |scene: &Scene| scene.finding(scale_in(&[5]), "ts-disk-unknown").map(|f| f.to_string());
@@ -90,6 +96,7 @@ fn reports_an_unmeasured_disk_only_if_the_cluster_has_time_series_data() {
     // Time-series data inside the store is unmeasured if a separate disk is mounted there.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
     assert!(unknown_finding(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
+    // A deeper mount is no separate disk: V2.2 mounts its compressed segments there.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
     assert!(!unknown_finding(&scene).unwrap().contains("host h3"), "a compressed segment of V2.2");
 
@@ -102,39 +109,51 @@ fn reports_an_unmeasured_disk_only_if_the_cluster_has_time_series_data() {
     );
 }
 
+/// Node 5 has no separate time-series disk. That of node 4 is exactly at its limit of 925 GiB.
 #[test]
 fn time_series_data_from_a_leaving_nodes_store_also_needs_room() {
-    let mut scene = Scene::new();
-    add_ts_disk(&mut scene, 4, "/ts", 925);
+    let mut scene = Scene::five_members();
+    add_ts_disk_using_gib(&mut scene, 4, "/ts", 925);
     assert!(!scene.assess(scale_in(&[5])).refused(), "there is no such data");
 
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+    scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+}
+
+struct StoreGib {
+    capacity: u64,
+    available: u64,
+    used: u64,
 }
 
 /// Sets the disk figures that KWDB reports for a node's store, in GiB.
-fn report_store_gib(scene: &mut Scene, node: u32, capacity: u64, available: u64, used: u64) {
+fn report_store(scene: &mut Scene, node: u32, gib: StoreGib) {
     let row = scene.cluster.stores.iter_mut().find(|row| row.node_id.0 == node).unwrap();
-    row.capacity = Some(capacity << 30);
-    row.available = Some(available << 30);
-    row.used = Some(used << 30);
+    row.capacity = Some(gib.capacity << 30);
+    row.available = Some(gib.available << 30);
+    row.used = Some(gib.used << 30);
 }
 
 fn refusals(scene: &Scene, goal: Goal) -> Vec<String> {
     scene.assess(goal).refusals().map(|f| f.message.clone()).collect()
 }
 
-/// Returns three members with `used` GiB on each time-series disk, and a new host whose disk has `used_there`
-/// GiB in use.
-fn three_and_a_new_host(used: u64, used_there: u64) -> Scene {
-    let mut scene = Scene::new();
+/// The usage of time-series disks of 1000 GiB.
+struct UsedGib {
+    per_member: u64,
+    on_new_host: u64,
+}
+
+/// Returns three members that each hold every time-series range, and a new host.
+fn three_and_a_new_host(used: UsedGib) -> Scene {
+    let mut scene = Scene::five_members();
     scene.cluster.remove(4);
     scene.cluster.remove(5);
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     for node in 1..=3 {
-        add_ts_disk(&mut scene, node, "/ts", used);
+        add_ts_disk_using_gib(&mut scene, node, "/ts", used.per_member);
     }
-    add_ts_disk(&mut scene, NEW, "/ts", used_there);
+    add_ts_disk_using_gib(&mut scene, NEW_HOST, "/ts", used.on_new_host);
     scene
 }
 
@@ -147,21 +166,28 @@ fn scale_in_gone(node: u32) -> Goal {
     Goal::ScaleInGone { nodes: vec![NodeRef::Id(node.into())] }
 }
 
-fn severity(scene: &Scene, goal: Goal, check: &str) -> Option<Severity> {
+fn severity_of_check(scene: &Scene, goal: Goal, check: &str) -> Option<Severity> {
     scene.assess(goal).verdicts().get(check).copied()
 }
 
 #[test]
 fn a_time_series_disk_that_receives_nothing_may_be_full() {
     // The remaining members have every range already.
-    assert_eq!(ts_disk_full_messages(&three_and_a_new_host(700, 0), replace(&[3], &[NEW])), [""; 0]);
+    assert_eq!(
+        ts_disk_full_messages(
+            &three_and_a_new_host(UsedGib { per_member: 700, on_new_host: 0 }),
+            replace(&[3], &[NEW_HOST])
+        ),
+        [""; 0]
+    );
 
+    // 940 of 1000 GiB are in use, which is above the limit of 925 GiB.
     let full_disks_with_replicas = |factor| {
-        let mut scene = Scene::new();
-        scene.cluster.spread_with(factor);
-        scene.cluster.ranges[6..].iter_mut().for_each(|range| range.kind = RangeKind::TimeSeries);
+        let mut scene = Scene::five_members();
+        scene.cluster.spread_with_factor(factor);
+        scene.cluster.ranges[USER_RANGE..].iter_mut().for_each(|range| range.kind = RangeKind::TimeSeries);
         for node in 1..=5 {
-            add_ts_disk(&mut scene, node, "/ts", 940);
+            add_ts_disk_using_gib(&mut scene, node, "/ts", 940);
         }
         scene
     };
@@ -174,7 +200,7 @@ fn a_time_series_disk_that_receives_nothing_may_be_full() {
 
     let mut scene = full_disks_with_replicas(3);
     scene.cluster.kill(5);
-    assert_eq!(severity(&scene, scale_in_gone(5), "ts-disk-full"), Some(Severity::Refuse));
+    assert_eq!(severity_of_check(&scene, scale_in_gone(5), "ts-disk-full"), Some(Severity::Refuse));
     scene.cluster.empty(5);
     assert_eq!(ts_disk_full_messages(&scene, scale_in_gone(5)), [""; 0], "its replicas were replaced");
 }
@@ -182,14 +208,14 @@ fn a_time_series_disk_that_receives_nothing_may_be_full() {
 #[test]
 fn estimates_time_series_data_of_a_lost_machine_from_its_peers() {
     let severity_if_peers_use = |used| {
-        let mut scene = Scene::new();
+        let mut scene = Scene::five_members();
         spread_evenly(&mut scene, RangeKind::TimeSeries);
         for node in 1..=4 {
-            add_ts_disk(&mut scene, node, "/ts", used);
+            add_ts_disk_using_gib(&mut scene, node, "/ts", used);
         }
         scene.cluster.kill(5);
         scene.cluster.hosts.insert(host(5), Fact::unknown("no route to host"));
-        severity(&scene, scale_in_gone(5), "ts-disk-full")
+        severity_of_check(&scene, scale_in_gone(5), "ts-disk-full")
     };
 
     // Each peer receives a quarter of what it holds itself, and may be filled to 925 GiB.
@@ -198,98 +224,120 @@ fn estimates_time_series_data_of_a_lost_machine_from_its_peers() {
 }
 
 /// Returns one member for each entry of `used`, with that many GiB of relational data in a store of 100 GiB.
-fn stores_using(used: &[u64]) -> Scene {
-    let mut scene = Scene::new();
+fn stores_of_100_gib_using(used: &[u64]) -> Scene {
+    let mut scene = Scene::five_members();
     for node in used.len() as u32 + 1..=5 {
         scene.cluster.remove(node);
     }
     spread_evenly(&mut scene, RangeKind::Relational);
     for (node, used) in (1..).zip(used) {
-        report_store_gib(&mut scene, node, 100, 100 - used, *used);
+        report_store(&mut scene, node, StoreGib { capacity: 100, available: 100 - used, used: *used });
     }
     scene
 }
 
 #[test]
 fn relational_data_must_fit_into_the_stores_that_can_take_it() {
-    let verdict = |used: &[u64]| severity(&stores_using(used), scale_in(&[1]), "disk-projected");
+    // Node 1 leaves. The check warns if an even share of its data would fill a store, and refuses if the data
+    // does not fit at all.
+    let verdict =
+        |used: &[u64]| severity_of_check(&stores_of_100_gib_using(used), scale_in(&[1]), "disk-projected");
     assert_eq!(verdict(&[60, 60, 60, 60]), None);
     assert_eq!(verdict(&[60, 74, 60, 60]), Some(Severity::Warn));
     // With four members, each range can move to only one node. With five, another node can take it instead.
     assert_eq!(verdict(&[60, 76, 10, 10]), Some(Severity::Refuse));
     assert_eq!(verdict(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
     assert_eq!(verdict(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
+}
 
-    let mut scene = stores_using(&[60, 90, 90]);
+#[test]
+fn relational_data_must_fit_into_the_store_of_a_replacement_host() {
+    // With three members, only the new host can take the 60 GiB of node 1.
+    let mut scene = stores_of_100_gib_using(&[60, 90, 90]);
     for (free, expected) in [(70, None), (60, Some(Severity::Refuse))] {
-        scene.machine(NEW).file_systems[0].space = root_disk_gib(100, free);
-        assert_eq!(severity(&scene, replace(&[1], &[NEW]), "disk-projected"), expected, "{free} GiB");
+        scene.machine(NEW_HOST).file_systems[0].space = root_disk(DiskGib { size: 100, free });
+        assert_eq!(
+            severity_of_check(&scene, replace(&[1], &[NEW_HOST]), "disk-projected"),
+            expected,
+            "{free} GiB"
+        );
     }
 }
 
 #[test]
 fn lack_of_room_in_a_store_does_not_block_a_repair() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     for node in 1..=5 {
-        report_store_gib(&mut scene, node, 100, 10, 90);
+        report_store(&mut scene, node, StoreGib { capacity: 100, available: 10, used: 90 });
     }
-    report_store_gib(&mut scene, 1, 100, 4, 96);
+    report_store(&mut scene, 1, StoreGib { capacity: 100, available: 4, used: 96 });
     scene.cluster.kill(5);
 
     for check in ["disk-full", "disk-projected", "ts-disk-full"] {
-        assert_eq!(severity(&scene, scale_in_gone(5), check), Some(Severity::Warn), "{check}");
+        assert_eq!(severity_of_check(&scene, scale_in_gone(5), check), Some(Severity::Warn), "{check}");
     }
 }
 
+/// A disk may be filled to 925 GiB. The 600 GiB of node 3 fit beside 325 GiB, but not beside 400 GiB.
 #[test]
 fn a_replacement_host_needs_room_for_all_data_of_the_leaving_node() {
-    let scene = three_and_a_new_host(600, 400);
-    scene.assert_finds(
-        replace(&[3], &[NEW]),
+    let scene = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 400 });
+    scene.assert_only_finding(
+        replace(&[3], &[NEW_HOST]),
         Severity::Refuse,
         "ts-disk-full",
         &["the new node (host h", "80530636800 bytes (75.0 GiB)"],
     );
-    assert_eq!(ts_disk_full_messages(&three_and_a_new_host(600, 325), replace(&[3], &[NEW])), [""; 0]);
+    assert_eq!(
+        ts_disk_full_messages(
+            &three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 325 }),
+            replace(&[3], &[NEW_HOST])
+        ),
+        [""; 0]
+    );
 
-    let mut scene = three_and_a_new_host(600, 0);
-    scene.machine(NEW).file_systems.last_mut().unwrap().space = Fact::unknown("df hangs");
-    assert_eq!(checks(&scene.assess(replace(&[3], &[NEW])), Severity::Warn), ["ts-disk-unknown"]);
+    let mut scene = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 0 });
+    scene.machine(NEW_HOST).file_systems.last_mut().unwrap().space = Fact::unknown("df hangs");
+    assert_eq!(checks_with(&scene.assess(replace(&[3], &[NEW_HOST])), Severity::Warn), ["ts-disk-unknown"]);
 }
 
 #[test]
 fn the_store_of_the_new_host_needs_room_if_no_other_member_can_take_the_data() {
-    let mut scene = three_and_a_new_host(600, 0);
-    let file_systems = &mut scene.machine(NEW).file_systems;
+    let mut scene = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 0 });
+    let file_systems = &mut scene.machine(NEW_HOST).file_systems;
     // Without its time-series disk, the host keeps the data in its store.
     file_systems.pop();
-    file_systems[0].space = root_disk_gib(500, 500);
+    file_systems[0].space = root_disk(DiskGib { size: 500, free: 500 });
 
-    assert_eq!(ts_disk_full_messages(&scene, replace(&[3], &[NEW])).len(), 1);
-    assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW])), [""; 0]);
+    assert_eq!(ts_disk_full_messages(&scene, replace(&[3], &[NEW_HOST])).len(), 1);
+    assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW_HOST])), [""; 0]);
 }
 
+/// The fourth node gets a quarter of 3 × 960 GiB. With its own 300 GiB, that is 95 GiB above the limit of 925
+/// GiB.
 #[test]
 fn a_new_host_needs_room_for_its_rebalanced_share() {
-    let mut scene = three_and_a_new_host(960, 300);
-    let [refusal] = &ts_disk_full_messages(&scene, scale_out(&[NEW]))[..] else {
+    let mut scene = three_and_a_new_host(UsedGib { per_member: 960, on_new_host: 300 });
+    let [refusal] = &ts_disk_full_messages(&scene, scale_out(&[NEW_HOST]))[..] else {
         panic!("full members are no reason to refuse")
     };
     assert!(refusal.contains("(95.0 GiB) are missing"), "{refusal}");
 
     scene.cluster.set("kv.allocator.ts_consider_rebalance.enabled", "false");
-    assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW])), [""; 0]);
+    assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW_HOST])), [""; 0]);
 }
 
 #[test]
 fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
-    let mut scene = Scene::new();
-    report_store_gib(&mut scene, 4, 1000, 60, 940);
-    report_store_gib(&mut scene, 5, 1000, 980, 20);
+    let mut scene = Scene::five_members();
+    report_store(&mut scene, 4, StoreGib { capacity: 1000, available: 60, used: 940 });
+    report_store(&mut scene, 5, StoreGib { capacity: 1000, available: 980, used: 20 });
     assert_eq!(refusals(&scene, scale_in(&[5])), [""; 0], "there is no such data");
 
     spread_evenly(&mut scene, RangeKind::TimeSeries);
+    // Node 4 would have its 940 GiB and a quarter of node 5's 20 GiB, which is 20 GiB above the limit of 925
+    // GiB.
     let store = scene.cluster.stores[3].store_id;
     let refusal = |place: &str| {
         format!(
@@ -298,18 +346,19 @@ fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
         )
     };
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("host h4, /data/n4")]);
-    assert_eq!(refusals(&scene, replace(&[5], &[NEW])), [""; 0], "the new node takes it");
+    assert_eq!(refusals(&scene, replace(&[5], &[NEW_HOST])), [""; 0], "the new node takes it");
 
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("node 4")]);
 }
 
+/// The directory /ts of node 4 is on the same file system as its store /data/n4, but not inside the store.
 #[test]
 fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    add_ts_disk(&mut scene, 4, "/", 940);
-    scene.assert_finds(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+    add_ts_disk_using_gib(&mut scene, 4, "/", 940);
+    scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
 
     let leaves = scene.assess(scale_in(&[4]));
     let unknown = leaves.findings.iter().find(|f| f.check == "ts-disk-unknown").unwrap();
@@ -325,20 +374,24 @@ fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
 #[test]
 fn a_large_time_series_disk_does_not_hide_a_full_store() {
     let with_free_gib_on_node_4 = |free: u64| {
-        let mut scene = Scene::new();
-        for node in 1..=NEW {
+        let mut scene = Scene::five_members();
+        for node in 1..=NEW_HOST {
             let free = if node == 4 { free } else { 90 };
-            scene.machine(node).file_systems[0].space = root_disk_gib(100, free);
-            add_ts_disk(&mut scene, node, "/ts", 10);
-            if node != NEW {
-                report_store_gib(&mut scene, node, 1100, 990 + free, 100 - free);
+            scene.machine(node).file_systems[0].space = root_disk(DiskGib { size: 100, free });
+            add_ts_disk_using_gib(&mut scene, node, "/ts", 10);
+            if node != NEW_HOST {
+                report_store(
+                    &mut scene,
+                    node,
+                    StoreGib { capacity: 1100, available: 990 + free, used: 100 - free },
+                );
             }
         }
         scene
     };
 
     let full = with_free_gib_on_node_4(3);
-    full.assert_finds(scale_in(&[5]), Severity::Refuse, "disk-full", &["of node 4 is 97.0 % full"]);
+    full.assert_only_finding(scale_in(&[5]), Severity::Refuse, "disk-full", &["of node 4 is 97.0 % full"]);
 
     // The new host's disks are like the members', so they do not count as small.
     with_free_gib_on_node_4(90).assert_join_has_no_warning();
@@ -346,8 +399,9 @@ fn a_large_time_series_disk_does_not_hide_a_full_store() {
 
 #[test]
 fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
+    // Node 5 leaves. `used` has the GiB in use on the disks of nodes 1 to 5, which may be filled to 925 GiB.
     let refusal_if_sharing = |on_one_machine: &[u32], used: [u64; 5]| {
-        let mut scene = ts_disks_using(used);
+        let mut scene = ts_disks_of_1000_gib_using(used);
         for node in on_one_machine {
             let at = Address::new(format!("10.0.0.9:{node}"));
             scene.cluster.node_row(*node).address = Some(at.clone());
@@ -367,8 +421,8 @@ fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
 
 #[test]
 fn disk_usage_is_unknown_if_the_configured_store_is_missing() {
-    let mut scene = Scene::new();
-    add_ts_disk(&mut scene, 4, "/ts", 100);
+    let mut scene = Scene::five_members();
+    add_ts_disk_using_gib(&mut scene, 4, "/ts", 100);
     scene.cluster.host_mut(3).stores[0].content = Fact::Known(StoreContent::Absent);
 
     let found = scene.finding(scale_in(&[5]), "ts-disk-unknown");
@@ -376,30 +430,35 @@ fn disk_usage_is_unknown_if_the_configured_store_is_missing() {
 }
 
 fn new_host_with_disk(size: u64, free: u64) -> Scene {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let space = Space { source: "/dev/sdb".into(), mount: "/data".into(), size, free };
-    scene.machine(NEW).file_systems[0].space = Fact::Known(space);
+    scene.machine(NEW_HOST).file_systems[0].space = Fact::Known(space);
     scene
 }
 
 #[test]
 fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
-    let full = new_host_with_disk(1 << 40, 100 << 20);
+    let size = 1 << 40;
+    let little_free = 100 << 20;
+    let much_free = 1 << 36;
+
+    let full = new_host_with_disk(size, little_free);
     full.assert_join_refused("host-disk-full", &[STORE, "100.0 MiB free", "/dev/sdb"]);
 
-    let median = Scene::new().cluster.stores[0].capacity.unwrap();
-    new_host_with_disk(median / 2 - 1, 1 << 36).assert_join_warns("host-disk-small", &[STORE, "50 %"]);
-    new_host_with_disk(median / 2 + 1, 1 << 36).assert_join_has_no_warning();
+    // A disk is small if it has less than half the size of the members' disks.
+    let median = Scene::five_members().cluster.stores[0].capacity.unwrap();
+    new_host_with_disk(median / 2 - 1, much_free).assert_join_warns("host-disk-small", &[STORE, "50 %"]);
+    new_host_with_disk(median / 2 + 1, much_free).assert_join_has_no_warning();
 
-    let mut scene = Scene::new();
-    scene.machine(NEW).writable[0].writable = Fact::Known(false);
+    let mut scene = Scene::five_members();
+    scene.machine(NEW_HOST).writable[0].writable = Fact::Known(false);
     scene.assert_join_refused("host-writable", &[STORE, "kaiwudb"]);
 }
 
 /// Returns six members in the zones 1, 2, 0, 1, 2, 0, with a range on each set of three members from
 /// different zones.
 fn six_members(locality: impl Fn(u32) -> String) -> Scene {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     scene.cluster = Cluster::new(6);
     scene.reach.clear();
     for node in 1..=7 {
@@ -410,17 +469,19 @@ fn six_members(locality: impl Fn(u32) -> String) -> Scene {
     }
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     let is_in = |range: &RangeRow, zone: u32| {
-        [zone, zone + 3].into_iter().any(|node| range.replicas.contains(&stores_of(node, 1)[0]))
+        [zone, zone + 3].into_iter().any(|node| range.replicas.contains(&first_store(node)))
     };
     scene.cluster.ranges.retain(|r| r.kind != RangeKind::TimeSeries || (1..=3).all(|zone| is_in(r, zone)));
     for node in 1..=6 {
-        add_ts_disk(&mut scene, node, "/ts", 600);
+        add_ts_disk_using_gib(&mut scene, node, "/ts", 600);
     }
     scene
 }
 
 #[test]
 fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
+    // Only node 3 shares the zone of node 6. Each has 600 GiB, so the sum is 275 GiB above the limit of 925
+    // GiB.
     let zoned: [fn(u32) -> String; 3] = [
         |node| format!("zone={}", node % 3),
         |node| format!("region=north,zone={}", node % 3),
@@ -434,70 +495,94 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
         );
     }
 
+    // If all localities differ, or all are the same, several members share the data.
     let plain: [fn(u32) -> String; 2] = [|node| format!("region=NODE{node}"), |_| "zone=a".to_owned()];
     for locality in plain {
         assert_eq!(refusals(&six_members(locality), scale_in(&[6])), [""; 0]);
     }
 }
 
+/// Host 7 replaces node 6 in zone 0. Node 3, the zone's other member, has no room for half of node 6's data.
+/// That is no reason to refuse, because the data goes to the empty node.
 #[test]
 fn an_empty_new_node_wins_against_the_one_other_member_of_its_zone() {
     let mut scene = six_members(|node| format!("zone={}", node % 3));
+    // Replace each time-series disk with a fuller one.
     for node in 1..=6 {
         scene.machine(node).file_systems.pop();
-        add_ts_disk(&mut scene, node, "/ts", 620);
+        add_ts_disk_using_gib(&mut scene, node, "/ts", 620);
     }
-    add_ts_disk(&mut scene, 7, "/ts", 0);
+    add_ts_disk_using_gib(&mut scene, 7, "/ts", 0);
     scene.cluster.host_mut(7).placement.get_or_insert_default().locality = "zone=0".to_owned().into();
 
     assert_eq!(ts_disk_full_messages(&scene, replace(&[6], &[7])), [""; 0]);
 }
 
 /// Returns five members with `used` GiB on each time-series disk, and an empty new host.
-fn five_and_a_new_host(used: u64) -> Scene {
-    let mut scene = ts_disks_using([used; 5]);
-    add_ts_disk(&mut scene, NEW, "/ts", 0);
+fn new_host_and_five_using_gib(used: u64) -> Scene {
+    let mut scene = ts_disks_of_1000_gib_using([used; 5]);
+    add_ts_disk_using_gib(&mut scene, NEW_HOST, "/ts", 0);
     scene
 }
 
+/// The finding `ts-disk-slows` says that the operation will not request moves of time-series ranges, because
+/// a possible receiver is above the limit of 925 GiB.
 #[test]
 fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
-    assert_eq!(severity(&five_and_a_new_host(920), scale_out(&[NEW]), "ts-disk-slows"), None);
-    assert_eq!(severity(&five_and_a_new_host(930), scale_out(&[NEW]), "ts-disk-slows"), Some(Severity::Info));
+    assert_eq!(
+        severity_of_check(&new_host_and_five_using_gib(920), scale_out(&[NEW_HOST]), "ts-disk-slows"),
+        None
+    );
+    assert_eq!(
+        severity_of_check(&new_host_and_five_using_gib(930), scale_out(&[NEW_HOST]), "ts-disk-slows"),
+        Some(Severity::Info)
+    );
     // These members have every range already.
-    assert_eq!(severity(&three_and_a_new_host(930, 0), scale_out(&[NEW]), "ts-disk-slows"), None);
+    assert_eq!(
+        severity_of_check(
+            &three_and_a_new_host(UsedGib { per_member: 930, on_new_host: 0 }),
+            scale_out(&[NEW_HOST]),
+            "ts-disk-slows"
+        ),
+        None
+    );
 }
 
-/// Each of the four remaining members therefore gets a twelfth. With it, 853 GiB stay below the limit of
-/// 925 GiB, and 855 GiB exceed it.
+/// Each range of node 5 can go to the new node or to one of two members. The four remaining members share a
+/// third of the data, so each gets a twelfth. With it, 853 GiB stay below the limit of 925 GiB, and 855 GiB
+/// exceed it.
 #[test]
 fn a_new_node_gets_two_thirds_if_there_are_three_candidates() {
-    assert_eq!(ts_disk_full_messages(&five_and_a_new_host(853), replace(&[5], &[NEW])).len(), 0);
-    assert_eq!(ts_disk_full_messages(&five_and_a_new_host(855), replace(&[5], &[NEW])).len(), 4);
+    assert_eq!(ts_disk_full_messages(&new_host_and_five_using_gib(853), replace(&[5], &[NEW_HOST])).len(), 0);
+    assert_eq!(ts_disk_full_messages(&new_host_and_five_using_gib(855), replace(&[5], &[NEW_HOST])).len(), 4);
 }
 
+/// The members' disks are close to their limit of 925 GiB. That is only a warning while KWDB repairs the
+/// time-series ranges of dead nodes by itself.
 #[test]
 fn full_members_do_not_block_the_replacement_of_a_lost_machine_unless_kwdb_would_wait() {
-    let mut scene = five_and_a_new_host(900);
+    let mut scene = new_host_and_five_using_gib(900);
     scene.cluster.kill(5);
-    let goal = Goal::ReplaceGone { nodes: vec![NodeRef::Id(5.into())], hosts: vec![host(NEW)] };
-    assert_eq!(severity(&scene, goal.clone(), "ts-disk-full"), Some(Severity::Warn));
+    let goal = Goal::ReplaceGone { nodes: vec![NodeRef::Id(5.into())], hosts: vec![host(NEW_HOST)] };
+    assert_eq!(severity_of_check(&scene, goal.clone(), "ts-disk-full"), Some(Severity::Warn));
 
     scene.cluster.set(kwdb_scale_core::policy::TS_DEAD_REBALANCE, "false");
-    assert_eq!(severity(&scene, goal, "ts-disk-full"), Some(Severity::Refuse));
+    assert_eq!(severity_of_check(&scene, goal, "ts-disk-full"), Some(Severity::Refuse));
 }
 
+/// The members are in zones 0 and 1. KWDB spreads the three replicas of a range over the zones, so the only
+/// host of zone 2 would get a third of all data. Its disks are too small for that.
 #[test]
 fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
     let severities_if_joining = |zone: &str| {
         let mut scene = six_members(|node| format!("zone={}", node % 2));
-        add_ts_disk(&mut scene, 7, "/ts", 0);
+        add_ts_disk_using_gib(&mut scene, 7, "/ts", 0);
         scene.cluster.host_mut(7).placement.get_or_insert_default().locality = zone.into();
         for node in 1..=6 {
-            report_store_gib(&mut scene, node, 4000, 3000, 1000);
+            report_store(&mut scene, node, StoreGib { capacity: 4000, available: 3000, used: 1000 });
         }
-        scene.machine(7).file_systems[0].space = root_disk_gib(1500, 1500);
-        ["ts-disk-full", "disk-of-new-host"].map(|check| severity(&scene, scale_out(&[7]), check))
+        scene.machine(7).file_systems[0].space = root_disk(DiskGib { size: 1500, free: 1500 });
+        ["ts-disk-full", "disk-of-new-host"].map(|check| severity_of_check(&scene, scale_out(&[7]), check))
     };
 
     assert_eq!(severities_if_joining("zone=2"), [Some(Severity::Refuse), Some(Severity::Warn)]);
@@ -506,8 +591,8 @@ fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
 
 #[test]
 fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
-    let mut scene = Scene::new();
-    for node in 1..NEW {
+    let mut scene = Scene::five_members();
+    for node in 1..NEW_HOST {
         let Fact::Known(space) = &mut scene.machine(node).file_systems[0].space else { panic!() };
         space.mount = "/data".into();
     }
@@ -522,19 +607,20 @@ fn scale_out_promises_free_space_only_for_relational_data() {
         (RangeKind::TimeSeries, false, false),
         (RangeKind::TimeSeries, true, false),
     ] {
-        let mut scene = Scene::new();
+        let mut scene = Scene::five_members();
         spread_evenly(&mut scene, kind);
-        for node in 1..NEW {
-            scene.machine(node).file_systems[0].space = root_disk_gib(100, 40);
-            report_store_gib(&mut scene, node, 100, 40, 60);
+        for node in 1..NEW_HOST {
+            scene.machine(node).file_systems[0].space = root_disk(DiskGib { size: 100, free: 40 });
+            report_store(&mut scene, node, StoreGib { capacity: 100, available: 40, used: 60 });
             if has_own_disk {
-                add_ts_disk(&mut scene, node, "/ts", 800);
+                add_ts_disk_using_gib(&mut scene, node, "/ts", 800);
             }
         }
-        add_ts_disk(&mut scene, NEW, "/ts", 0);
+        add_ts_disk_using_gib(&mut scene, NEW_HOST, "/ts", 0);
 
         let observation = scene.cluster.observe();
-        let plan = plan(&observation, &scene.cluster.request(scale_out(&[NEW])), &Policy::default()).unwrap();
+        let plan =
+            plan(&observation, &scene.cluster.request(scale_out(&[NEW_HOST])), &Policy::default()).unwrap();
         let disks = forecast(&observation, &plan, None).disks;
 
         let old = disks.iter().find(|disk| disk.role == Role::Stays).unwrap();

@@ -5,6 +5,7 @@ use kwdb_scale_core::topology::NodeId;
 
 use super::*;
 
+/// Whether a machine is the wanted host, that of no known node, or that of another node.
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Believed,
@@ -12,7 +13,7 @@ enum Verdict {
     Of(NodeId),
 }
 
-fn store_of(address: &str) -> StoreFacts {
+fn store_last_used_by(address: &str) -> StoreFacts {
     let mut store = StoreFacts::new(STORE, Fact::Known(StoreContent::InUse(vec!["CURRENT".into()])));
     store.advertised = Fact::Known(Some(address.into()));
     store
@@ -42,27 +43,29 @@ fn machine_is_judged_by_its_store_and_its_addresses() {
     const MEMBER: &str = "10.0.0.2:26257";
     const PRIVATE: &str = "192.168.0.9";
 
-    let none = || StoreFacts::new(STORE, Fact::Known(StoreContent::Absent));
-    let aside = |suffix: &str| {
-        let mut store = none();
+    let no_store = || StoreFacts::new(STORE, Fact::Known(StoreContent::Absent));
+    let store_moved_aside = |suffix: &str| {
+        let mut store = no_store();
         store.asides = vec![format!("{STORE}.node-{suffix}")];
         store
     };
 
+    // We want the host at `wanted`, and a machine with `ip` and `store` answers. `OWN` is the address of node
+    // 4, and `MEMBER` that of node 2. The suffix of a store that was moved aside begins with its node's id.
     for (setup, wanted, ip, store, verdict) in [
-        ("a successor at the address", OWN, "10.0.0.4", none(), Believed),
-        ("NAT", OWN, PRIVATE, store_of(OWN), Believed),
-        ("NAT, with the store moved aside", OWN, PRIVATE, aside("4-2"), Believed),
-        ("a second node on a machine", "10.0.0.2:26258", "10.0.0.2", none(), Believed),
-        ("the same behind NAT", "10.0.0.2:26258", PRIVATE, store_of(MEMBER), Believed),
-        ("a lab", "127.0.0.4:26257", PRIVATE, none(), Believed),
-        ("a name that does not resolve", "db4:26257", "10.0.0.2", store_of(MEMBER), Believed),
+        ("a successor at the address", OWN, "10.0.0.4", no_store(), Believed),
+        ("NAT", OWN, PRIVATE, store_last_used_by(OWN), Believed),
+        ("NAT, with the store moved aside", OWN, PRIVATE, store_moved_aside("4-2"), Believed),
+        ("a second node on a machine", "10.0.0.2:26258", "10.0.0.2", no_store(), Believed),
+        ("the same behind NAT", "10.0.0.2:26258", PRIVATE, store_last_used_by(MEMBER), Believed),
+        ("a lab", "127.0.0.4:26257", PRIVATE, no_store(), Believed),
+        ("a name that does not resolve", "db4:26257", "10.0.0.2", store_last_used_by(MEMBER), Believed),
         ("an unreadable store", OWN, "10.0.0.2", StoreFacts::new(STORE, Fact::unknown("denied")), Believed),
-        ("a member's address", OWN, "10.0.0.2", none(), Of(NodeId(2))),
-        ("a member's store", OWN, PRIVATE, store_of(MEMBER), Of(NodeId(2))),
-        ("a bare machine", OWN, PRIVATE, none(), Unrelated),
-        ("another node's old store", OWN, PRIVATE, aside("3-4"), Unrelated),
-        ("another cluster", OWN, PRIVATE, store_of("10.9.0.1:26257"), Unrelated),
+        ("a member's address", OWN, "10.0.0.2", no_store(), Of(NodeId(2))),
+        ("a member's store", OWN, PRIVATE, store_last_used_by(MEMBER), Of(NodeId(2))),
+        ("a bare machine", OWN, PRIVATE, no_store(), Unrelated),
+        ("another node's old store", OWN, PRIVATE, store_moved_aside("3-4"), Unrelated),
+        ("another cluster", OWN, PRIVATE, store_last_used_by("10.9.0.1:26257"), Unrelated),
     ] {
         assert_eq!(judge(wanted, ip, store), verdict, "{setup}");
     }

@@ -22,7 +22,8 @@ use kwdb_scale_core::topology::{Address, StartMode};
 use machine::*;
 use support::*;
 
-const NEW: u32 = 6;
+const NEW_HOST: u32 = 6;
+/// The store of the new host.
 const STORE: &str = "/data/n6";
 
 /// Five members and a joining host, each on its own machine. All connections between them work.
@@ -32,14 +33,15 @@ struct Scene {
 }
 
 impl Scene {
-    fn new() -> Self {
+    /// Creates the insecure members h1 to h5 and the new host h6, none of which causes a warning.
+    fn five_members() -> Self {
         let mut cluster = Cluster::new(5);
-        for node in 1..=NEW {
+        for node in 1..=NEW_HOST {
             let mut machine = machine(&format!("/data/n{node}"));
             if let Fact::Known(networks) = &mut machine.addresses {
                 networks.push(LocalNetwork { ip: address(node).host().parse().unwrap(), prefix: 32 });
             }
-            if node != NEW {
+            if node != NEW_HOST {
                 machine.processes = Fact::Known(vec![process(&format!("/data/n{node}"))]);
             }
             cluster.host_mut(node).machine = Some(Box::new(machine));
@@ -48,26 +50,27 @@ impl Scene {
         }
 
         let mut reach = Vec::new();
-        for node in 1..NEW {
+        for node in 1..NEW_HOST {
             for service in [Service::Rpc, Service::Brpc] {
                 let to = |node: u32| match service {
                     Service::Brpc => cluster.inventory.hosts[&host(node)].brpc_address.clone().unwrap(),
                     _ => address(node),
                 };
                 let open = Fact::Known(PortState::Open);
-                reach.push(Reach { from: host(NEW), to: to(node), service, state: open });
+                reach.push(Reach { from: host(NEW_HOST), to: to(node), service, state: open });
                 // Nothing listens on the new host yet, so it refuses the connection, which proves that it is
                 // reachable.
                 let refused = Fact::Known(PortState::Closed);
-                reach.push(Reach { from: host(node), to: to(NEW), service, state: refused });
+                reach.push(Reach { from: host(node), to: to(NEW_HOST), service, state: refused });
             }
         }
         Self { cluster, reach }
     }
 
+    /// Like [`Self::five_members`], with valid certificates on every host. No host has the CA's key.
     fn secure() -> Self {
-        let mut scene = Self::new();
-        for node in 1..=NEW {
+        let mut scene = Self::five_members();
+        for node in 1..=NEW_HOST {
             let now = scene.cluster.now;
             let names = [address(node).host().to_owned()];
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -114,14 +117,14 @@ impl Scene {
 
     #[track_caller]
     fn assert_join_has_no_warning(&self) {
-        let warnings = checks(&self.assess(scale_out(&[NEW])), Severity::Warn);
+        let warnings = checks_with(&self.assess(scale_out(&[NEW_HOST])), Severity::Warn);
         assert!(warnings.is_empty(), "{warnings:?}");
     }
 
     /// Asserts that there is exactly one warning, refusal or `host-untold` finding, with this check and
     /// severity, and that it contains all of `words`.
     #[track_caller]
-    fn assert_finds(&self, operation: Goal, severity: Severity, check: &str, words: &[&str]) {
+    fn assert_only_finding(&self, operation: Goal, severity: Severity, check: &str, words: &[&str]) {
         let assessment = self.assess(operation);
         let all: Vec<String> = assessment
             .findings
@@ -130,28 +133,28 @@ impl Scene {
             .map(ToString::to_string)
             .collect();
 
-        let graver =
+        let notable =
             assessment.findings.iter().filter(|f| f.severity > Severity::Info || f.check == "host-untold");
-        let graver: Vec<_> = graver.collect();
-        assert_eq!(graver.len(), 1, "{all:#?}");
-        assert_eq!((graver[0].check.as_str(), graver[0].severity), (check, severity), "{all:#?}");
+        let notable: Vec<_> = notable.collect();
+        assert_eq!(notable.len(), 1, "{all:#?}");
+        assert_eq!((notable[0].check.as_str(), notable[0].severity), (check, severity), "{all:#?}");
 
-        let text = graver[0].to_string();
-        assert!(graver[0].severity == Severity::Info || graver[0].cure.is_some(), "{text}");
+        let text = notable[0].to_string();
+        assert!(notable[0].severity == Severity::Info || notable[0].cure.is_some(), "{text}");
         assert_contains_all(&text, words);
     }
 
     #[track_caller]
     fn assert_join_refused(&self, check: &str, words: &[&str]) {
-        self.assert_finds(scale_out(&[NEW]), Severity::Refuse, check, words);
+        self.assert_only_finding(scale_out(&[NEW_HOST]), Severity::Refuse, check, words);
         // A replacement by this host must be refused too.
-        let replaced = self.assess(replace(&[5], &[NEW]));
+        let replaced = self.assess(replace(&[5], &[NEW_HOST]));
         assert!(replaced.refusals().any(|f| f.check == check), "{:#?}", replaced.findings);
     }
 
     #[track_caller]
     fn assert_join_warns(&self, check: &str, words: &[&str]) {
-        self.assert_finds(scale_out(&[NEW]), Severity::Warn, check, words);
+        self.assert_only_finding(scale_out(&[NEW_HOST]), Severity::Warn, check, words);
     }
 }
 
@@ -173,30 +176,31 @@ fn assert_refusal(refusals: &[String], expected: Option<&str>) {
 
 #[test]
 fn suitable_machines_cause_no_warning() {
-    for scene in [Scene::new(), Scene::secure()] {
-        for operation in [scale_out(&[NEW]), scale_in(&[5]), replace(&[5], &[NEW])] {
+    for scene in [Scene::five_members(), Scene::secure()] {
+        for operation in [scale_out(&[NEW_HOST]), scale_in(&[5]), replace(&[5], &[NEW_HOST])] {
             let assessment = scene.assess(operation);
-            let odd: Vec<String> = assessment
+            let warnings_and_unknowns: Vec<String> = assessment
                 .findings
                 .iter()
                 .filter(|f| f.severity > Severity::Info || f.check == "host-untold")
                 .map(ToString::to_string)
                 .collect();
-            assert!(odd.is_empty(), "{odd:#?}");
+            assert!(warnings_and_unknowns.is_empty(), "{warnings_and_unknowns:#?}");
         }
     }
 }
 
 fn new_host_installed_with(change: impl FnOnce(&mut Installed)) -> Scene {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let mut installed = installed(STORE);
     change(&mut installed);
-    scene.machine(NEW).installed = Fact::Known(Some(installed));
+    scene.machine(NEW_HOST).installed = Fact::Known(Some(installed));
     scene
 }
 
 #[test]
 fn reports_an_installation_with_another_mode_security_or_method() {
+    // The line numbers in the messages are those of the installer's record on the host.
     let single = new_host_installed_with(|i| i.start_mode = StartMode::SingleReplica);
     single.assert_join_refused("host-mode", &["h6", "start-single-replica", "line 2"]);
 
@@ -212,48 +216,49 @@ fn reports_an_installation_with_another_mode_security_or_method() {
         i.place = "/opt/other".into();
         i.data_root = "/data/other".into();
     });
-    other.assert_allows(scale_out(&[NEW]));
+    other.assert_allows(scale_out(&[NEW_HOST]));
 
-    let mut unread = Scene::new();
-    unread.machine(NEW).installed = Fact::unknown("it may not be read");
-    let found = unread.assess(scale_out(&[NEW]));
-    assert_eq!(checks(&found, Severity::Refuse), ["host-mode"]);
+    let mut unread = Scene::five_members();
+    unread.machine(NEW_HOST).installed = Fact::unknown("it may not be read");
+    let found = unread.assess(scale_out(&[NEW_HOST]));
+    assert_eq!(checks_with(&found, Severity::Refuse), ["host-mode"]);
 }
 
 #[test]
 fn warns_about_a_disabled_unit() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let unit = Unit { enabled: "disabled".into(), ..unit("inactive", None) };
-    scene.machine(NEW).unit = Fact::Known(Some(unit));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(unit));
     // A disabled unit does not matter unless it starts the node.
     scene.assert_join_has_no_warning();
 
-    scene.cluster.host_mut(NEW).by_service = true;
+    scene.cluster.host_mut(NEW_HOST).by_service = true;
     scene.assert_join_warns("host-unit-disabled", &["h6", "reboot"]);
 }
 
 #[test]
 fn refuses_a_new_host_that_already_runs_kwdb() {
-    let mut scene = Scene::new();
-    scene.machine(NEW).processes = Fact::Known(vec![process(STORE)]);
+    let mut scene = Scene::five_members();
+    scene.machine(NEW_HOST).processes = Fact::Known(vec![process(STORE)]);
     scene.assert_join_refused("host-not-running", &["h6", "process 4711", STORE]);
 
     // A process with a different store belongs to another host that shares the machine.
     let other = vec![process("/data/other")];
-    scene.machine(NEW).processes = Fact::Known(other.clone());
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.machine(NEW_HOST).processes = Fact::Known(other.clone());
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
+    // An active unit is refused, unless its main process is the other host's node.
     let active = unit("active", Some(9));
-    scene.machine(NEW).unit = Fact::Known(Some(active.clone()));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(active.clone()));
     scene.assert_join_refused("host-not-running", &["kaiwudb.service is active"]);
 
-    scene.machine(NEW).unit = Fact::Known(Some(Unit { main_pid: Some(other[0].pid), ..active }));
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(Unit { main_pid: Some(other[0].pid), ..active }));
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
 #[test]
 fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let container = Container {
         engine: "docker".into(),
         state: "running".into(),
@@ -261,36 +266,36 @@ fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
         returns: None,
         starts: start_line_joining(&["10.0.0.1:26257"]),
     };
-    scene.machine(NEW).container = Fact::Known(Some(container.clone()));
+    scene.machine(NEW_HOST).container = Fact::Known(Some(container.clone()));
     scene.assert_join_refused("host-not-running", &["container of kwdb is running"]);
 
-    scene.machine(NEW).container =
+    scene.machine(NEW_HOST).container =
         Fact::Known(Some(Container { state: "exited".into(), ..container.clone() }));
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
     // A container that is the configured owner belongs to this host even with an `exec_prefix`, and it must
     // exist.
-    scene.cluster.host_mut(NEW).by_service = true;
-    scene.machine(NEW).inside = true;
-    scene.machine(NEW).described = Some(described());
-    scene.machine(NEW).installed = Fact::Known(None);
+    scene.cluster.host_mut(NEW_HOST).by_service = true;
+    scene.machine(NEW_HOST).inside = true;
+    scene.machine(NEW_HOST).described = Some(new_host_configuration());
+    scene.machine(NEW_HOST).installed = Fact::Known(None);
     let kw7 = Owner::Container { engine: "docker".into(), name: "kw7".into() };
-    scene.machine(NEW).owner = kw7.clone();
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.machine(NEW_HOST).owner = kw7.clone();
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    scene.machine(NEW).container = Fact::Known(Some(container));
+    scene.machine(NEW_HOST).container = Fact::Known(Some(container));
     scene.assert_join_refused("host-not-running", &["container kw7 of kwdb is running"]);
 
-    scene.machine(NEW).container = Fact::Known(None);
+    scene.machine(NEW_HOST).container = Fact::Known(None);
     scene.assert_join_refused("process-owner", &["has no container kw7"]);
 
-    scene.machine(NEW).owner = Owner::Systemd { unit: "kwbase-2".into() };
-    scene.machine(NEW).unit = Fact::Known(None);
+    scene.machine(NEW_HOST).owner = Owner::Systemd { unit: "kwbase-2".into() };
+    scene.machine(NEW_HOST).unit = Fact::Known(None);
     scene.assert_join_refused("process-owner", &["has no unit kwbase-2"]);
 
-    scene.machine(NEW).owner = kw7;
-    scene.machine(NEW).container = Fact::unknown("there is no program docker on the host");
-    let refused = scene.assess(scale_out(&[NEW]));
+    scene.machine(NEW_HOST).owner = kw7;
+    scene.machine(NEW_HOST).container = Fact::unknown("there is no program docker on the host");
+    let refused = scene.assess(scale_out(&[NEW_HOST]));
     assert!(
         refused.refusals().any(|f| f.check == "process-owner" && f.message.contains("there is no program"))
     );
@@ -308,10 +313,11 @@ fn unit(active: &str, main_pid: Option<u32>) -> Unit {
     }
 }
 
-fn described() -> Described {
-    Described { stores: vec![STORE.into()], address: Some(address(NEW)), ..Described::default() }
+fn new_host_configuration() -> Described {
+    Described { stores: vec![STORE.into()], address: Some(address(NEW_HOST)), ..Described::default() }
 }
 
+/// Returns a start command that fits the new host's configuration, with this `--join` list.
 fn start_line_joining(addresses: &[&str]) -> Option<StartLine> {
     let join = addresses.iter().copied().map(Address::new).collect();
     Some(StartLine {
@@ -319,61 +325,71 @@ fn start_line_joining(addresses: &[&str]) -> Option<StartLine> {
         join,
         stores: vec![STORE.into()],
         insecure: true,
-        address: Some(address(NEW)),
+        address: Some(address(NEW_HOST)),
         ..StartLine::default()
     })
 }
 
 #[test]
 fn refuses_a_listen_address_that_the_machine_does_not_have() {
-    let mut scene = Scene::new();
-    scene.machine(NEW).binds = vec!["127.0.0.6:26257".into()];
-    scene.assert_allows(scale_out(&[NEW]));
+    let mut scene = Scene::five_members();
+    // The machine has the addresses 127.0.0.0/8, 192.0.2.6 and 10.0.0.6.
+    scene.machine(NEW_HOST).binds = vec!["127.0.0.6:26257".into()];
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    scene.machine(NEW).binds = vec!["127.0.0.6:26257".into(), "10.0.1.6:8080".into()];
+    scene.machine(NEW_HOST).binds = vec!["127.0.0.6:26257".into(), "10.0.1.6:8080".into()];
     scene.assert_join_refused(
         "host-listen-address",
         &["h6", "10.0.1.6:8080", "it has 192.0.2.6", "reach the right machine"],
     );
 
     // A member's listen addresses are not checked, because its node already runs.
-    scene.machine(NEW).binds.clear();
+    scene.machine(NEW_HOST).binds.clear();
     scene.machine(5).binds = vec!["10.0.1.6:8080".into()];
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    scene.machine(NEW).binds = vec!["10.0.1.6:8080".into()];
-    scene.machine(NEW).addresses = Fact::unknown("the host has no /proc/net/fib_trie");
-    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["addresses: the host has no"]);
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.machine(NEW_HOST).binds = vec!["10.0.1.6:8080".into()];
+    scene.machine(NEW_HOST).addresses = Fact::unknown("the host has no /proc/net/fib_trie");
+    scene.assert_only_finding(
+        scale_out(&[NEW_HOST]),
+        Severity::Info,
+        "host-untold",
+        &["addresses: the host has no"],
+    );
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
 #[test]
 fn reports_resource_limits_below_those_of_kwdbs_service() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let hard_limit = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
-    scene.machine(NEW).limits.open_files = hard_limit(1955);
+    scene.machine(NEW_HOST).limits.open_files = hard_limit(1955);
     scene.assert_join_refused("host-open-files", &["h6 may open 1955 files", "does not start below 1956"]);
 
     // A service has its own limits, so those of the login do not matter.
-    scene.cluster.host_mut(NEW).by_service = true;
+    scene.cluster.host_mut(NEW_HOST).by_service = true;
     scene.assert_join_has_no_warning();
 
     // The soft limit does not matter, because kwbase raises it.
-    scene.cluster.host_mut(NEW).by_service = false;
-    scene.machine(NEW).limits.open_files = Fact::Known(Limit { soft: Some(256), hard: Some(1956) });
+    scene.cluster.host_mut(NEW_HOST).by_service = false;
+    scene.machine(NEW_HOST).limits.open_files = Fact::Known(Limit { soft: Some(256), hard: Some(1956) });
     scene.assert_join_warns("host-limits", &["1956; kwbase recommends 15000"]);
 
-    scene.machine(NEW).limits.open_files = hard_limit(14_999);
-    scene.machine(NEW).limits.max_map_count = Fact::Known(65_530);
+    scene.machine(NEW_HOST).limits.open_files = hard_limit(14_999);
+    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(65_530);
     scene.assert_join_warns("host-limits", &["14999; kwbase recommends 15000", "65530"]);
 
     // deploy.sh join starts the node with KWDB's service, which sets the limits.
-    scene.cluster.host_mut(NEW).script = Some(Fact::Unknown("not told".into()));
-    assert!(!checks(&scene.assess(scale_out(&[NEW])), Severity::Warn).iter().any(|c| *c == "host-limits"));
+    scene.cluster.host_mut(NEW_HOST).script = Some(Fact::Unknown("not told".into()));
+    assert!(
+        !checks_with(&scene.assess(scale_out(&[NEW_HOST])), Severity::Warn)
+            .iter()
+            .any(|c| *c == "host-limits")
+    );
 
-    scene.cluster.host_mut(NEW).script = None;
-    scene.machine(NEW).limits.open_files = hard_limit(15_000);
-    scene.machine(NEW).limits.max_map_count = Fact::Known(10_000_000);
+    scene.cluster.host_mut(NEW_HOST).script = None;
+    scene.machine(NEW_HOST).limits.open_files = hard_limit(15_000);
+    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(10_000_000);
     scene.assert_join_has_no_warning();
 }
 
@@ -386,36 +402,37 @@ fn clock_ahead(millis: i64, uncertainty_millis: i64) -> Fact<ClockOffset> {
 
 #[test]
 fn compares_clocks_with_the_members_allowing_for_uncertainty() {
-    let mut scene = Scene::new();
-    scene.machine(NEW).clock = clock_ahead(450, 10);
+    let mut scene = Scene::five_members();
+    // The new host is 450 ± 10 ms ahead and the members 5 ± 10 ms, so they differ by at least 425 ms.
+    scene.machine(NEW_HOST).clock = clock_ahead(450, 10);
     scene.assert_join_refused("host-clock-far", &["h6", "from 5 of 5 others", "425 ms from host h1"]);
 
     // Only a warning if fewer than half of the members' clocks are known to differ, because the node would
     // keep running.
-    let mut some = Scene::new();
-    some.machine(NEW).clock = clock_ahead(450, 10);
+    let mut mostly_agreeing = Scene::five_members();
+    mostly_agreeing.machine(NEW_HOST).clock = clock_ahead(450, 10);
     for node in 1..=3 {
-        some.machine(node).clock = clock_ahead(450, 10);
+        mostly_agreeing.machine(node).clock = clock_ahead(450, 10);
     }
-    some.assert_join_warns("host-clock", &["h6", "from 2 of 5 others"]);
+    mostly_agreeing.assert_join_warns("host-clock", &["h6", "from 2 of 5 others"]);
 
     for node in 1..=3 {
-        some.machine(node).clock = Fact::unknown("no clock");
+        mostly_agreeing.machine(node).clock = Fact::unknown("no clock");
     }
-    some.assert_join_warns("host-clock", &["h6", "from 2 of 2 others"]);
+    mostly_agreeing.assert_join_warns("host-clock", &["h6", "from 2 of 2 others"]);
 
     // With an uncertainty of 100 ms, the same offset proves nothing.
-    scene.machine(NEW).clock = clock_ahead(450, 100);
+    scene.machine(NEW_HOST).clock = clock_ahead(450, 100);
     scene.assert_join_has_no_warning();
 
     // All hosts differ equally from the operator's clock, which is ignored.
-    for node in 1..=NEW {
+    for node in 1..=NEW_HOST {
         scene.machine(node).clock = clock_ahead(60_000, 10);
     }
     scene.assert_join_has_no_warning();
 
     // If no member's clock is known, the operator's is used instead.
-    for node in 1..NEW {
+    for node in 1..NEW_HOST {
         scene.machine(node).clock = Fact::unknown("no clock");
     }
     scene.assert_join_warns("host-clock", &["operator"]);
@@ -438,12 +455,12 @@ fn deploy_script_with(change: impl Fn(&mut ScriptFacts)) -> Option<Fact<ScriptFa
 /// Returns a secure scene whose new host has a certificate archive where `deploy.sh join` reads it.
 fn scene_with_archive(change: impl Fn(&mut ScriptFacts)) -> Scene {
     let mut scene = Scene::secure();
-    scene.cluster.host_mut(NEW).script = deploy_script_with(change);
+    scene.cluster.host_mut(NEW_HOST).script = deploy_script_with(change);
     scene
 }
 
 fn cluster_ca_fingerprint() -> String {
-    certificate_of(Scene::secure().certs_dir(NEW), "ca.crt").fingerprint.clone()
+    certificate_of(Scene::secure().certs_dir(NEW_HOST), "ca.crt").fingerprint.clone()
 }
 
 /// Returns the refusals of a scale-out that requests certificates from the CA archive.
@@ -458,18 +475,18 @@ fn refusals_if_archive_is_requested(scene: &Scene) -> Vec<String> {
         build: None,
         key_file: None,
         trusted: [("host h1".to_owned(), Fact::Known(cluster_ca_fingerprint()))].into(),
-        archive_only: [host(NEW)].into(),
+        archive_only: [host(NEW_HOST)].into(),
     }));
 
-    let mut request = scene.cluster.request(scale_out(&[NEW]));
+    let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
     request.options.certificates = Certificates::Archive;
     let assessment = assess(&observation, &request, &Policy::default());
     assessment.refusals().map(ToString::to_string).collect()
 }
 
 fn remove_certificates_of_new_host(scene: &mut Scene) {
-    scene.cluster.host_mut(NEW).can_authenticate = Fact::Known(false);
-    scene.machine(NEW).certificates = Fact::Known(None);
+    scene.cluster.host_mut(NEW_HOST).can_authenticate = Fact::Known(false);
+    scene.machine(NEW_HOST).certificates = Fact::Known(None);
 }
 
 /// Asserts that the archive is refused if it is requested, and does not make up for missing certificates.
@@ -480,19 +497,19 @@ fn assert_archive_is_unusable(mut scene: Scene, reason: &str) {
     assert_contains_all(&refusals[0], &["script-join", "move it away"]);
 
     remove_certificates_of_new_host(&mut scene);
-    let assessment = scene.assess(scale_out(&[NEW]));
+    let assessment = scene.assess(scale_out(&[NEW_HOST]));
     assert!(assessment.refusals().any(|f| f.check == "host-certificates"), "{reason}");
 }
 
 #[test]
 fn accepts_a_certificate_archive_of_the_clusters_ca() {
     let mut scene = scene_with_archive(|s| s.archive_authority = Some(Fact::Known(cluster_ca_fingerprint())));
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.assert_allows(scale_out(&[NEW_HOST]));
     assert_refusal(&refusals_if_archive_is_requested(&scene), None);
 
     // The script creates the certificates, so the existing ones do not matter.
     remove_certificates_of_new_host(&mut scene);
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
 #[test]
@@ -515,14 +532,14 @@ fn refuses_a_certificate_archive_of_another_ca() {
     assert_archive_is_unusable(scene, "to another CA (eeeeeeeeeeeeeeee) than the cluster's");
 }
 
-/// If certificates are requested, the archive would be used and not replaced.
+/// An existing archive is never replaced. So once a request relies on it, its CA must be known.
 #[test]
 fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
     let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::unknown("no tar")));
 
-    scene.assert_allows(scale_out(&[NEW]));
-    scene.assert_finds(
-        scale_out(&[NEW]),
+    scene.assert_allows(scale_out(&[NEW_HOST]));
+    scene.assert_only_finding(
+        scale_out(&[NEW_HOST]),
         Severity::Info,
         "host-untold",
         &["archive of certificates holds: no tar"],
@@ -532,14 +549,14 @@ fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
 
 #[test]
 fn warns_about_a_members_host_that_cannot_be_inspected() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let why = "'h4' presented the ssh-ed25519 key SHA256:x, but /root/.ssh/known_hosts line 7 has another: \
                if the key was changed on purpose, correct that line";
     scene.cluster.hosts.insert(host(4), Fact::unknown(why));
 
     let words = ["host h4", "known_hosts line 7", "correct that line", "check host h4 again"];
     scene.assert_join_warns("hosts-of-members", &words);
-    scene.assert_finds(scale_in(&[5]), Severity::Warn, "hosts-of-members", &words);
+    scene.assert_only_finding(scale_in(&[5]), Severity::Warn, "hosts-of-members", &words);
 }
 
 fn certificate_of<'a>(
@@ -556,15 +573,15 @@ fn certificate_of<'a>(
 /// A host configuration that cannot work is refused before anything is changed on the host.
 #[test]
 fn refuses_conflicting_ports_and_an_unwritable_output_file() {
-    let mut scene = Scene::new();
-    scene.machine(NEW).clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
+    let mut scene = Scene::five_members();
+    scene.machine(NEW_HOST).clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
     scene.assert_join_refused(
         "host-ports-free",
         &["host h6", "--brpc-addr have port 26257", "give each a port of its own"],
     );
 
-    scene.machine(NEW).clashes.clear();
-    scene.machine(NEW).output_fault = Some("the directory /var/log/kw is not there".into());
+    scene.machine(NEW_HOST).clashes.clear();
+    scene.machine(NEW_HOST).output_fault = Some("the directory /var/log/kw is not there".into());
     scene.assert_join_refused(
         "host-writable",
         &["output of the start on host h6", "/var/log/kw is not there", "output_file"],
@@ -579,7 +596,7 @@ fn fill_store_of_node_2(scene: &mut Scene, files: &[&str]) {
 
 #[test]
 fn warns_about_a_member_whose_store_lacks_the_start_mode_file() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     fill_store_of_node_2(&mut scene, &["CURRENT", "logs"]);
     scene.assert_join_warns(
         "members-startable",
@@ -587,13 +604,13 @@ fn warns_about_a_member_whose_store_lacks_the_start_mode_file() {
     );
 
     fill_store_of_node_2(&mut scene, &["kwbase.start_mode", "CURRENT", "logs"]);
-    let found = scene.assess(scale_out(&[NEW])).findings;
+    let found = scene.assess(scale_out(&[NEW_HOST])).findings;
     assert!(found.iter().all(|f| f.check != "members-startable"), "{found:?}");
 }
 
 #[test]
 fn warns_about_leftover_certificate_files() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let left = Leftover { path: "/tmp/kaiwudb_certs".into(), mode: 0o755, owner: "root".into() };
     scene.machine(3).leftovers = Fact::Known(vec![left]);
     scene.assert_join_warns("host-leftovers", &["host h3: /tmp/kaiwudb_certs (mode 755, of root)"]);
@@ -608,19 +625,19 @@ fn warns_about_leftover_certificate_files() {
         "host-leftovers",
         &[dir, "(mode 700, of root", "running or interrupted", "ca.key (mode 600"],
     );
-    let found = scene.assess(scale_out(&[NEW])).findings;
+    let found = scene.assess(scale_out(&[NEW_HOST])).findings;
     assert!(found.iter().all(|f| f.check != "ca-key-open"), "{found:?}");
 
     for (mode, words) in [(0o700, "(mode 644, protected only by the mode 700 of "), (0o755, "(mode 644)")] {
         scene.machine(3).leftovers = Fact::Known(vec![leftover(dir, mode), leftover(&key, 0o644)]);
-        let open = scene.finding(scale_out(&[NEW]), "ca-key-open").unwrap().to_string();
+        let open = scene.finding(scale_out(&[NEW_HOST]), "ca-key-open").unwrap().to_string();
         assert!(open.contains(&format!("host h3: {key} {words}")), "{open}");
     }
 }
 
 /// Returns a scene in which the first connection from a host to `service` has this result.
 fn scene_with_connection(from: u32, service: Service, state: Fact<PortState>) -> Scene {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let connection =
         scene.reach.iter_mut().find(|reach| reach.from == host(from) && reach.service == service);
     connection.unwrap().state = state;
@@ -632,25 +649,26 @@ fn reports_blocked_connections_between_new_hosts_and_members() {
     let silent = Fact::Known(PortState::NoAnswer);
     let closed = Fact::Known(PortState::Closed);
 
-    scene_with_connection(NEW, Service::Rpc, silent.clone())
+    scene_with_connection(NEW_HOST, Service::Rpc, silent.clone())
         .assert_join_refused("host-reach", &["from host h6 to", "no answer"]);
-    scene_with_connection(NEW, Service::Rpc, closed.clone())
+    scene_with_connection(NEW_HOST, Service::Rpc, closed.clone())
         .assert_join_refused("host-reach", &["from host h6 to", "refused"]);
 
-    let mut died = scene_with_connection(NEW, Service::Rpc, closed.clone());
+    // The refused connection goes to node 1. If that is down, the advice is about the node.
+    let mut died = scene_with_connection(NEW_HOST, Service::Rpc, closed.clone());
     died.cluster.node_row(1).is_live = Some(false);
-    let found = died.finding(scale_out(&[NEW]), "host-reach");
+    let found = died.finding(scale_out(&[NEW_HOST]), "host-reach");
     assert!(found.unwrap().cure.unwrap().starts_with("node 1 is missing from gossip"));
 
     scene_with_connection(2, Service::Rpc, silent.clone())
         .assert_join_refused("host-reach", &["from host h2 to", "(RPC): no answer"]);
-    scene_with_connection(NEW, Service::Brpc, closed)
+    scene_with_connection(NEW_HOST, Service::Brpc, closed)
         .assert_join_warns("host-reach-brpc", &["(brpc): refused"]);
     scene_with_connection(2, Service::Brpc, silent).assert_join_refused("host-reach-brpc", &["from host h2"]);
 
     let unknown = scene_with_connection(2, Service::Rpc, Fact::unknown("no way to run anything there"));
-    unknown.assert_finds(
-        scale_out(&[NEW]),
+    unknown.assert_only_finding(
+        scale_out(&[NEW_HOST]),
         Severity::Info,
         "host-untold",
         &["from host h2", "no way to run"],
@@ -659,7 +677,7 @@ fn reports_blocked_connections_between_new_hosts_and_members() {
 
 #[test]
 fn reports_connections_that_were_not_tested() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     scene.reach.clear();
     scene.cluster.inventory.hosts.get_mut(&host(3)).unwrap().brpc_address = None;
 
@@ -668,31 +686,36 @@ fn reports_connections_that_were_not_tested() {
         "connections from the members to it",
         "brpc address of node 3",
     ];
-    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &words);
+    scene.assert_only_finding(scale_out(&[NEW_HOST]), Severity::Info, "host-untold", &words);
 }
 
 #[test]
 fn reports_all_unknown_facts_of_a_host_in_one_finding() {
-    let mut scene = Scene::new();
-    let machine = scene.machine(NEW);
+    let mut scene = Scene::five_members();
+    let machine = scene.machine(NEW_HOST);
     machine.limits.max_map_count = Fact::unknown("the host did not say");
     machine.clock = Fact::unknown("no clock to compare with was given");
     let words = ["h6", "vm.max_map_count: the host did not say", "clock: no clock"];
-    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &words);
+    scene.assert_only_finding(scale_out(&[NEW_HOST]), Severity::Info, "host-untold", &words);
 
-    scene.cluster.host_mut(NEW).machine = None;
-    scene.assert_finds(scale_out(&[NEW]), Severity::Info, "host-untold", &["its machine was not inspected"]);
+    scene.cluster.host_mut(NEW_HOST).machine = None;
+    scene.assert_only_finding(
+        scale_out(&[NEW_HOST]),
+        Severity::Info,
+        "host-untold",
+        &["its machine was not inspected"],
+    );
 }
 
 #[test]
 fn a_new_host_counts_for_the_constraints_that_it_meets() {
     let refusals_with_locality = |locality: &str| {
-        let mut scene = Scene::new();
-        scene.cluster.zones.push(partition(1, "north", 3, "constraints = '{+region=NODE5: 1}'"));
+        let mut scene = Scene::five_members();
+        scene.cluster.zones.push(partition_zone("constraints = '{+region=NODE5: 1}'"));
         let mut placement = Placement::default();
         placement.locality = locality.into();
-        scene.cluster.host_mut(NEW).placement = Some(placement);
-        checks(&scene.assess(replace(&[5], &[NEW])), Severity::Refuse)
+        scene.cluster.host_mut(NEW_HOST).placement = Some(placement);
+        checks_with(&scene.assess(replace(&[5], &[NEW_HOST])), Severity::Refuse)
     };
 
     assert_eq!(refusals_with_locality("region=other"), ["constraints-block"]);
@@ -701,9 +724,9 @@ fn a_new_host_counts_for_the_constraints_that_it_meets() {
 
 /// Returns a scene in which every node and host has this release.
 fn scene_of_release(build: &str) -> Scene {
-    let mut scene = Scene::new();
-    scene.cluster.all_nodes(|node| node.build = Some(build.into()));
-    for node in 1..=NEW {
+    let mut scene = Scene::five_members();
+    scene.cluster.edit_all_nodes(|node| node.build = Some(build.into()));
+    for node in 1..=NEW_HOST {
         scene.cluster.host_mut(node).build = Fact::Known(build.into());
     }
     scene
@@ -719,7 +742,7 @@ fn run_by_systemd(machine: &mut Machine) -> &mut Unit {
 }
 
 fn scale_out_with_install() -> Goal {
-    scale_out(&[NEW]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember)))
+    scale_out(&[NEW_HOST]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember)))
 }
 
 #[test]
@@ -728,10 +751,10 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
         [("V2.2.2", "kaiwudb", true), ("V2.2.2", "root", false), ("V3.0.0", "kaiwudb", false)]
     {
         let mut scene = scene_of_release(build);
-        for node in 1..=NEW {
+        for node in 1..=NEW_HOST {
             run_by_systemd(scene.machine(node)).user = Some(user.into());
         }
-        scene.machine(NEW).unit = Fact::Known(None);
+        scene.machine(NEW_HOST).unit = Fact::Known(None);
 
         let assessment = scene.assess(scale_out_with_install());
 
@@ -748,12 +771,12 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
 fn install_is_refused_for_another_architecture_but_not_another_os_version() {
     for (architecture, is_refused) in [(None, false), (Some("riscv64"), true)] {
         let mut scene = scene_of_release("V3.0.0");
-        for node in 1..=NEW {
+        for node in 1..=NEW_HOST {
             run_by_systemd(scene.machine(node));
         }
 
-        scene.machine(NEW).unit = Fact::Known(None);
-        let Fact::Known(system) = &mut scene.machine(NEW).system else { panic!() };
+        scene.machine(NEW_HOST).unit = Fact::Known(None);
+        let Fact::Known(system) = &mut scene.machine(NEW_HOST).system else { panic!() };
         system.version = Some("99".into());
         system.architecture = architecture.map_or(system.architecture.clone(), str::to_owned);
 
@@ -773,8 +796,12 @@ fn reports_missing_sudo_only_before_v3() {
     ] {
         let mut scene = scene_of_release(build);
         scene.cluster.ranges.iter_mut().for_each(|range| range.kind = kind);
-        scene.machine(NEW).sudo = Fact::Known(false);
+        scene.machine(NEW_HOST).sudo = Fact::Known(false);
 
-        assert_eq!(scene.assess(scale_out(&[NEW])).verdicts().get("host-sudo").copied(), expected, "{build}");
+        assert_eq!(
+            scene.assess(scale_out(&[NEW_HOST])).verdicts().get("host-sudo").copied(),
+            expected,
+            "{build}"
+        );
     }
 }

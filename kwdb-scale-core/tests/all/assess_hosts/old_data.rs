@@ -4,12 +4,13 @@ use super::*;
 
 /// Returns a scene in which node 5 was removed, and its data is still on its host.
 fn scene_with_node_5_removed() -> Scene {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     scene.cluster.remove(5);
     scene.machine(5).processes = Fact::Known(Vec::new());
     scene
 }
 
+/// Returns the store of the removed node 5.
 fn old_store(scene: &mut Scene) -> &mut StoreFacts {
     &mut scene.cluster.host_mut(5).stores[0]
 }
@@ -31,7 +32,7 @@ fn scale_out_findings(scene: &Scene, node: u32, old_data: OldData) -> Vec<Findin
 }
 
 /// Returns the text of the `host-store-empty` findings for a scale-out by one host.
-fn store_findings(scene: &Scene, node: u32, old_data: OldData) -> String {
+fn store_objections(scene: &Scene, node: u32, old_data: OldData) -> String {
     let findings = scale_out_findings(scene, node, old_data);
     let of_store = findings.iter().filter(|f| f.check == "host-store-empty");
     of_store.map(ToString::to_string).collect::<Vec<_>>().join("\n")
@@ -40,17 +41,17 @@ fn store_findings(scene: &Scene, node: u32, old_data: OldData) -> String {
 #[test]
 fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     let mut scene = scene_with_node_5_removed();
-    assert_eq!(store_findings(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
 
     mount_old_store_at(&mut scene, "/data/n5");
-    let text = store_findings(&scene, 5, OldData::MoveAside);
+    let text = store_objections(&scene, 5, OldData::MoveAside);
     assert_contains_all(&text, &["/data/n5 of host h5 is a mount point", "delete", "clear it yourself"]);
-    assert_eq!(store_findings(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_objections(&scene, 5, OldData::Delete), "");
 
     // A store that the user may not rename cannot be moved aside either.
     mount_old_store_at(&mut scene, "/");
     old_store(&mut scene).unmovable = true;
-    let text = store_findings(&scene, 5, OldData::MoveAside);
+    let text = store_objections(&scene, 5, OldData::MoveAside);
     assert_contains_all(
         &text,
         &[
@@ -60,9 +61,9 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
             "delete its files",
         ],
     );
-    assert_eq!(store_findings(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_objections(&scene, 5, OldData::Delete), "");
     assert!(
-        store_findings(&scene, 5, OldData::Refuse).contains("delete its files"),
+        store_objections(&scene, 5, OldData::Refuse).contains("delete its files"),
         "what would be refused is not offered"
     );
     old_store(&mut scene).unmovable = false;
@@ -71,11 +72,11 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     scene.cluster.host_mut(5).listening = Fact::Known(Vec::new());
     old_store(&mut scene).leads_to = Some("/big/n5".into());
     for old_data in [OldData::MoveAside, OldData::Delete] {
-        let text = store_findings(&scene, 5, old_data);
+        let text = store_objections(&scene, 5, old_data);
         assert_contains_all(&text, &["/data/n5 of host h5 leads to /big/n5", "empty /big/n5 yourself"]);
         assert!(!suggests_clearing(&text), "{text}");
     }
-    let text = store_findings(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, 5, OldData::Refuse);
     assert!(text.contains("holds a node's files") && !suggests_clearing(&text), "{text}");
 }
 
@@ -87,7 +88,7 @@ fn planned_aside_path(scene: &mut Scene) -> String {
     let connections = scene.reach.iter().filter(|w| w.from != host(5) && w.to.host() != "10.0.0.5").cloned();
     observation.reach = connections.collect();
     for connection in &mut observation.reach {
-        if connection.from == host(NEW) {
+        if connection.from == host(NEW_HOST) {
             connection.from = host(5);
         }
         connection.to = Address::new(connection.to.as_str().replace("10.0.0.6:", "10.0.0.5:"));
@@ -109,11 +110,11 @@ fn old_data_is_moved_aside_to_the_first_free_name() {
 
     // Another node's directory that was moved aside earlier does not conflict.
     old_store(&mut scene).asides = vec!["/data/n5.node-3".into()];
-    assert_eq!(store_findings(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
 
     // If the same node's directory was already moved aside, as after a failed start, a number is appended.
     old_store(&mut scene).asides = vec!["/data/n5.node-5".into()];
-    assert_eq!(store_findings(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
     assert_eq!(planned_aside_path(&mut scene), "/data/n5.node-5-2");
 
     old_store(&mut scene).asides = ["", "-2", "-4"].map(|more| format!("/data/n5.node-5{more}")).to_vec();
@@ -131,13 +132,13 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     // A directory that is bind-mounted onto itself is a mount point, although it is on its parent's file
     // system.
     old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5".into()]);
-    assert!(store_findings(&scene, 5, OldData::MoveAside).contains("is a mount point"));
-    assert_eq!(store_findings(&scene, 5, OldData::Delete), "");
+    assert!(store_objections(&scene, 5, OldData::MoveAside).contains("is a mount point"));
+    assert_eq!(store_objections(&scene, 5, OldData::Delete), "");
 
     // With a mount below the store, neither moving nor deleting is allowed or suggested.
     for old_data in [OldData::MoveAside, OldData::Delete] {
         old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into(), "/data/n5/a/b".into()]);
-        let text = store_findings(&scene, 5, old_data);
+        let text = store_objections(&scene, 5, old_data);
         assert_contains_all(
             &text,
             &[
@@ -150,7 +151,7 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
         assert!(!suggests_clearing(&text), "{text}");
 
         old_store(&mut scene).mounts = Fact::unknown("the host has no /proc/self/mountinfo");
-        let text = store_findings(&scene, 5, old_data);
+        let text = store_objections(&scene, 5, old_data);
         assert!(
             text.contains("what is mounted below /data/n5 of host h5 is unknown: the host has no"),
             "{text}"
@@ -158,18 +159,19 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     }
 
     old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]);
-    let text = store_findings(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, 5, OldData::Refuse);
     assert!(text.contains("holds a node's files") && !suggests_clearing(&text), "{text}");
     assert!(text.contains("mounted below it: /data/n5/tsdb"), "{text}");
 }
 
+/// `CURRENT` is a file of a KWDB store, and `precious` is someone else's.
 #[test]
 fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     // The files are not a node's, so no option clears them.
-    fill_store(&mut scene, NEW, &["precious"]);
+    fill_store(&mut scene, NEW_HOST, &["precious"]);
     for old_data in [OldData::Refuse, OldData::MoveAside, OldData::Delete] {
-        let text = store_findings(&scene, NEW, old_data);
+        let text = store_objections(&scene, NEW_HOST, old_data);
         assert_contains_all(
             &text,
             &["store /data/n6 of host h6", "not KWDB's", "found: precious", "empty directory"],
@@ -179,33 +181,33 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     }
 
     // The data's owner is unknown, so clearing it would be refused and is not suggested.
-    fill_store(&mut scene, NEW, &["CURRENT", "precious"]);
-    let text = store_findings(&scene, NEW, OldData::Refuse);
+    fill_store(&mut scene, NEW_HOST, &["CURRENT", "precious"]);
+    let text = store_objections(&scene, NEW_HOST, OldData::Refuse);
     assert_contains_all(
         &text,
         &["holds a node's files", "found: CURRENT, precious", "not KWDB's files: precious", "yourself"],
     );
     assert!(!suggests_clearing(&text), "{text}");
-    assert!(store_findings(&scene, NEW, OldData::MoveAside).contains("their owner is unknown"));
+    assert!(store_objections(&scene, NEW_HOST, OldData::MoveAside).contains("their owner is unknown"));
 
     // For a removed node's data, the method that would succeed is suggested.
     let mut scene = scene_with_node_5_removed();
     fill_store(&mut scene, 5, &["CURRENT", "precious"]);
-    let text = store_findings(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, 5, OldData::Refuse);
     assert!(text.contains("move the directory aside"), "{text}");
-    assert_eq!(store_findings(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
 
     mount_old_store_at(&mut scene, "/data/n5");
-    let text = store_findings(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, 5, OldData::Refuse);
     assert!(!suggests_clearing(&text), "neither may be: {text}");
 
     fill_store(&mut scene, 5, &["CURRENT"]);
-    let text = store_findings(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, 5, OldData::Refuse);
     assert!(text.contains("delete its files"), "{text}");
-    assert_eq!(store_findings(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_objections(&scene, 5, OldData::Delete), "");
 
     fill_store(&mut scene, 5, &["precious"]);
-    let text = store_findings(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, 5, OldData::Refuse);
     assert!(text.contains("not KWDB's") && !suggests_clearing(&text), "{text}");
 }
 
@@ -245,11 +247,12 @@ fn findings_about_old_data_do_not_contradict_each_other() {
     assert_eq!(check_names(&old_data_findings(&scene, OldData::MoveAside)), ["old-data"]);
 
     // The other method is not suggested if it would be refused too, for whatever reason.
+    // The reasons: a mount point, a mount below the store, an odd file name, and no second gateway.
     let obstacles: [fn(&mut Scene); 4] = [
         |scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5".into()]),
         |scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]),
         |scene| fill_store(scene, 5, &["CURRENT", "pre\\ncious"]),
-        |scene| scene.cluster.views.clear(),
+        |scene| scene.cluster.other_gateways.clear(),
     ];
     for add_obstacle in obstacles {
         let mut scene = Scene { cluster: scene.cluster.clone(), reach: scene.reach.clone() };
@@ -263,8 +266,8 @@ fn findings_about_old_data_do_not_contradict_each_other() {
     }
 }
 
-/// Returns the `host-store-empty` findings for a scale-out by one host.
-fn store_findings_without_connections(scene: &Scene, node: u32, old_data: OldData) -> String {
+/// Like [`store_objections`], but as if no connection between hosts had been tested.
+fn store_objections_without_connections(scene: &Scene, node: u32, old_data: OldData) -> String {
     let mut request = scene.cluster.request(scale_out(&[node]));
     request.options.old_data = old_data;
     let all = assess(&scene.cluster.observe(), &request, &Policy::default()).findings;
@@ -273,46 +276,44 @@ fn store_findings_without_connections(scene: &Scene, node: u32, old_data: OldDat
 
 #[test]
 fn never_suggests_clearing_a_store_that_a_node_uses() {
+    // The new host's store holds a node's files.
     let findings_for_each_method = |change: fn(&mut Cluster)| {
-        let mut scene = Scene::new();
-        scene.cluster.host_mut(NEW).stores[0].content = scene.cluster.host_mut(4).stores[0].content.clone();
+        let mut scene = Scene::five_members();
+        scene.cluster.host_mut(NEW_HOST).stores[0].content =
+            scene.cluster.host_mut(4).stores[0].content.clone();
         change(&mut scene.cluster);
         [OldData::Refuse, OldData::MoveAside, OldData::Delete]
-            .map(|old_data| store_findings_without_connections(&scene, NEW, old_data))
+            .map(|old_data| store_objections_without_connections(&scene, NEW_HOST, old_data))
     };
 
     assert!(
-        findings_for_each_method(|_| {})
-            .iter()
-            .all(|store_findings| store_findings.contains("clear the directory yourself")),
+        findings_for_each_method(|_| {}).iter().all(|text| text.contains("clear the directory yourself")),
         "it is nobody's"
     );
 
     let runs = findings_for_each_method(|c| {
-        c.host_mut(NEW).users =
+        c.host_mut(NEW_HOST).users =
             Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "ops", "kwbase")]);
     });
     let is_down = findings_for_each_method(|c| {
-        c.host_mut(NEW).stores[0].advertised = Fact::Known(Some(address(4)));
+        c.host_mut(NEW_HOST).stores[0].advertised = Fact::Known(Some(address(4)));
         c.kill(4);
     });
-    for store_findings in runs.iter().chain(&is_down) {
-        assert!(
-            store_findings.contains("leave it alone") && !store_findings.contains("clear"),
-            "{store_findings}"
-        );
+    for text in runs.iter().chain(&is_down) {
+        assert!(text.contains("leave it alone") && !text.contains("clear"), "{text}");
     }
 }
 
+/// If `ts.raft_log.sync_period` is set, a node that died may hold time-series rows that no other node has.
 #[test]
 fn a_possible_last_copy_of_time_series_rows_may_be_moved_but_not_deleted() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     scene.cluster.remove(5);
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
-    assert_eq!(store_findings_without_connections(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_objections_without_connections(&scene, 5, OldData::Delete), "");
 
     scene.cluster.set("ts.raft_log.sync_period", "10s");
-    let refused = store_findings_without_connections(&scene, 5, OldData::Delete);
+    let refused = store_objections_without_connections(&scene, 5, OldData::Delete);
     assert!(refused.contains("only copy") && refused.contains(Choice::MoveOldData.words()), "{refused}");
-    assert_eq!(store_findings_without_connections(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections_without_connections(&scene, 5, OldData::MoveAside), "");
 }

@@ -2,8 +2,9 @@
 
 use super::*;
 
+/// Gives the new host an inactive unit with this command line. `None` means that the unit does not report it.
 fn set_unit_command(scene: &mut Scene, starts: Option<StartLine>) {
-    scene.machine(NEW).unit = Fact::Known(Some(Unit { starts, ..unit("inactive", None) }));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(Unit { starts, ..unit("inactive", None) }));
 }
 
 #[track_caller]
@@ -13,24 +14,25 @@ fn assert_command_refused(scene: &mut Scene, starts: Option<StartLine>, words: &
 }
 
 fn scene_with_unit_on_new_host() -> Scene {
-    let mut scene = Scene::new();
-    scene.cluster.host_mut(NEW).by_service = true;
-    scene.machine(NEW).owner = Owner::Systemd { unit: "kwbase-6".into() };
-    scene.machine(NEW).described = Some(described());
+    let mut scene = Scene::five_members();
+    scene.cluster.host_mut(NEW_HOST).by_service = true;
+    scene.machine(NEW_HOST).owner = Owner::Systemd { unit: "kwbase-6".into() };
+    scene.machine(NEW_HOST).described = Some(new_host_configuration());
     scene
 }
 
 #[test]
 fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
     let mut scene = scene_with_unit_on_new_host();
-    let own = address(NEW);
+    let own = address(NEW_HOST);
     let own = own.as_str();
     let member = address(2);
 
+    // An address that the cluster does not know may be another name of a member.
     for good in [&[member.as_str()][..], &[own, member.as_str()], &["db.example:26257"], &[own, "10.0.0.77"]]
     {
         set_unit_command(&mut scene, start_line_joining(good));
-        assert!(!scene.assess(scale_out(&[NEW])).refused(), "{good:?}");
+        assert!(!scene.assess(scale_out(&[NEW_HOST])).refused(), "{good:?}");
     }
 
     assert_command_refused(&mut scene, start_line_joining(&[]), &["has no --join", "list live members"]);
@@ -62,10 +64,11 @@ fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
 
     for wrong in ["10.0.0.99:26257", "0.0.0.0:26999"] {
         let line = StartLine { address: Some(wrong.into()), ..good() };
-        assert_command_refused(&mut scene, Some(line), &["advertises", wrong, address(NEW).as_str()]);
+        assert_command_refused(&mut scene, Some(line), &["advertises", wrong, address(NEW_HOST).as_str()]);
     }
 
-    scene.machine(NEW).described = Some(Described { locality: Some("region=a".into()), ..described() });
+    scene.machine(NEW_HOST).described =
+        Some(Described { locality: Some("region=a".into()), ..new_host_configuration() });
     assert_command_refused(&mut scene, Some(good()), &["has no --locality", "region=a"]);
     let line = StartLine { locality: Some("region=zzz".into()), ..good() };
     assert_command_refused(
@@ -77,7 +80,7 @@ fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
     let no_start = StartLine { start_mode: None, ..start_line_joining(&["a:1"]).unwrap() };
     assert_command_refused(&mut scene, Some(no_start), &["does not run kwbase start"]);
 
-    scene.machine(NEW).described = None;
+    scene.machine(NEW_HOST).described = None;
     scene.assert_join_refused(
         "process-owner",
         &["was not compared with the host's configuration", "inspect the host again"],
@@ -89,20 +92,20 @@ fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
 #[test]
 fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     let mut scene = Scene::secure();
-    scene.cluster.host_mut(NEW).by_service = true;
-    scene.machine(NEW).owner = Owner::Systemd { unit: "kwbase-6".into() };
-    scene.machine(NEW).described = Some(Described {
+    scene.cluster.host_mut(NEW_HOST).by_service = true;
+    scene.machine(NEW_HOST).owner = Owner::Systemd { unit: "kwbase-6".into() };
+    scene.machine(NEW_HOST).described = Some(Described {
         certs_dir: Some("/etc/kaiwudb/certs".into()),
         listen_addr: Some("192.168.0.6:26257".into()),
-        ..described()
+        ..new_host_configuration()
     });
     // The time-series directory is inspected like a store, but must not appear as a `--store`.
     let series = StoreFacts::new("/data/ts", Fact::Known(StoreContent::Empty));
-    scene.cluster.host_mut(NEW).stores.push(series);
+    scene.cluster.host_mut(NEW_HOST).stores.push(series);
     let good = || StartLine { insecure: false, ..start_line_joining(&["10.0.0.1:26257"]).unwrap() };
 
     set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/etc/kaiwudb/certs/".into()), ..good() }));
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
     set_unit_command(&mut scene, Some(StartLine { stores: vec![STORE.into(), "/data/ts".into()], ..good() }));
     scene.assert_join_refused(
@@ -114,9 +117,9 @@ fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     scene.assert_join_refused("process-owner", &["has --join=192.168.0.6, where no member is alive"]);
 
     // The certificate directory must match the configuration even if the certificates do not exist yet.
-    scene.machine(NEW).certificates = Fact::Known(None);
+    scene.machine(NEW_HOST).certificates = Fact::Known(None);
     set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/certs".into()), ..good() }));
-    let found = scene.assess(scale_out(&[NEW])).findings;
+    let found = scene.assess(scale_out(&[NEW_HOST])).findings;
     let owner_findings: Vec<_> =
         found.iter().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
     assert_refusal(&owner_findings, Some("--certs-dir=/certs"));
@@ -128,19 +131,20 @@ fn refuses_a_store_that_the_units_user_cannot_write() {
         let rights = Some(Rights { mode, owner: owner.into(), group: group.into() });
         Writable { directory: STORE.into(), writable: Fact::Known(true), rights }
     };
-    let mut scene = Scene::new();
-    scene.cluster.host_mut(NEW).by_service = true;
+    let mut scene = Scene::five_members();
+    scene.cluster.host_mut(NEW_HOST).by_service = true;
 
+    // The unit runs as kaiwudb, who may be in the group `data`.
     for good in [rights(0o700, "kaiwudb", "x"), rights(0o770, "root", "data"), rights(0o777, "root", "root")]
     {
-        scene.machine(NEW).writable = vec![good];
-        scene.assert_allows(scale_out(&[NEW]));
+        scene.machine(NEW_HOST).writable = vec![good];
+        scene.assert_allows(scale_out(&[NEW_HOST]));
     }
 
     for bad in
         [rights(0o700, "nobody", "nogroup"), rights(0o755, "root", "root"), rights(0o500, "kaiwudb", "x")]
     {
-        scene.machine(NEW).writable = vec![bad.clone()];
+        scene.machine(NEW_HOST).writable = vec![bad.clone()];
         let owner = bad.rights.unwrap().owner;
         scene.assert_join_refused(
             "host-writable",
@@ -149,13 +153,14 @@ fn refuses_a_store_that_the_units_user_cannot_write() {
     }
 
     // A numeric user id may be any user, so nothing is refused.
-    scene.machine(NEW).unit = Fact::Known(Some(Unit { user: Some("1001".into()), ..unit("inactive", None) }));
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.machine(NEW_HOST).unit =
+        Fact::Known(Some(Unit { user: Some("1001".into()), ..unit("inactive", None) }));
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 
     // The unit's user does not matter unless the unit starts the node.
-    scene.machine(NEW).unit = Fact::Known(Some(unit("inactive", None)));
-    scene.cluster.host_mut(NEW).by_service = false;
-    scene.assert_allows(scale_out(&[NEW]));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(unit("inactive", None)));
+    scene.cluster.host_mut(NEW_HOST).by_service = false;
+    scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
 const LEAVING: u32 = 5;
@@ -170,7 +175,7 @@ fn owner_refusal(scene: &Scene) -> Option<String> {
 
 #[test]
 fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     scene.cluster.host_mut(LEAVING).by_service = true;
     let machine = scene.machine(LEAVING);
     machine.owner = Owner::Systemd { unit: "kwbase-5".into() };
@@ -220,13 +225,14 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
 #[test]
 fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
     let refusals = |users: Fact<Vec<DirectoryUser>>| {
-        let mut scene = Scene::new();
+        let mut scene = Scene::five_members();
         scene.machine(LEAVING).owner = Owner::Pid;
         scene.cluster.host_mut(LEAVING).users = users;
         let found = scene.assess(scale_in(&[LEAVING]));
         let refused = found.findings.into_iter().filter(|f| f.check == "process-owner");
         refused.map(|f| f.message).collect::<Vec<_>>().join("; ")
     };
+    // A process uses the store either as a node, or only through an open file.
     let user = |hold| Fact::Known(vec![DirectoryUser::new(hold, 17, "root", "kwbase")]);
 
     assert_eq!(refusals(user(DirectoryHold::Node)), "");
@@ -238,7 +244,7 @@ fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
 #[test]
 fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
     for owner in [Owner::Quit, Owner::Pid, Owner::Systemd { unit: "kaiwudb".into() }] {
-        let mut scene = Scene::new();
+        let mut scene = Scene::five_members();
         scene.machine(5).owner = owner;
         let facts = scene.cluster.host_mut(5);
         facts.users = Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "root", "kwbase")]);
@@ -255,8 +261,9 @@ fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
     }
 }
 
+/// Returns a scene in which `change` was applied to the machine and the process of node 5.
 fn leaving_node_with(change: impl FnOnce(&mut Machine, &mut NodeProcess)) -> Scene {
-    let mut scene = Scene::new();
+    let mut scene = Scene::five_members();
     let mut process = process("/data/n5");
     change(scene.machine(LEAVING), &mut process);
     scene.machine(LEAVING).processes = Fact::Known(vec![process]);
@@ -266,8 +273,8 @@ fn leaving_node_with(change: impl FnOnce(&mut Machine, &mut NodeProcess)) -> Sce
 /// Asserts that the leaving node may not be stopped, but may be left drained.
 #[track_caller]
 fn assert_stop_refused(scene: &Scene, words: &[&str]) {
-    for operation in [scale_in(&[LEAVING]), replace(&[LEAVING], &[NEW])] {
-        scene.assert_finds(operation, Severity::Refuse, "process-owner", words);
+    for operation in [scale_in(&[LEAVING]), replace(&[LEAVING], &[NEW_HOST])] {
+        scene.assert_only_finding(operation, Severity::Refuse, "process-owner", words);
     }
 
     let mut request = scene.cluster.request(scale_in(&[LEAVING]));

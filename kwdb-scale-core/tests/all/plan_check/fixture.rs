@@ -24,8 +24,8 @@ use kwdb_scale_core::topology::{
 };
 
 pub(crate) const CLUSTER: &str = "6a1f5a3c-3f0e-4d4e-9d5c-0d6b7f1a2b3c";
-pub(crate) const SETTING: &str = "kv.allocator.ts_consider_rebalance.enabled";
-pub(crate) const REPAIR: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
+pub(crate) const REBALANCE_SETTING: &str = "kv.allocator.ts_consider_rebalance.enabled";
+pub(crate) const REPAIR_SETTING: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 
 pub(crate) fn now() -> Timestamp {
     "2026-03-01T12:00:00Z".parse().unwrap()
@@ -157,6 +157,7 @@ pub(crate) struct Cluster {
     pub(crate) settings: Vec<SettingRow>,
     pub(crate) jobs: Vec<JobRow>,
     pub(crate) is_admin: Option<bool>,
+    /// The gateways that are asked besides node 1.
     pub(crate) views: Vec<u32>,
 }
 
@@ -185,7 +186,7 @@ impl Cluster {
                 range_row(3, "/Table/53", &copies[2]),
             ],
             zones: vec![zone_row(0, "default", 3), zone_row(16, "meta", 5)],
-            settings: vec![SettingRow { name: SETTING.into(), value: "true".into() }],
+            settings: vec![SettingRow { name: REBALANCE_SETTING.into(), value: "true".into() }],
             jobs: Vec::new(),
             is_admin: Some(true),
             views: vec![2, 3],
@@ -253,6 +254,7 @@ pub(crate) fn gateway(n: u32) -> Gateway {
     Gateway { node: NodeId(n), address: address(n), sql_address: address(n), host: Some(host(n)) }
 }
 
+/// Returns the step in which host `n` starts with the nodes `others` in its `--join` list.
 pub(crate) fn join(n: u32, mode: &StartMode, others: &[u32]) -> Step {
     Step::Join {
         host: host(n),
@@ -272,6 +274,7 @@ pub(crate) struct World {
 }
 
 impl World {
+    /// Recomputes the plan's id, so that the checker does not reject the plan merely for having been edited.
     pub(crate) fn seal(&mut self) {
         self.plan.id = self.plan.content_id().unwrap();
     }
@@ -287,6 +290,8 @@ impl World {
     }
 }
 
+/// Builds a healthy cluster of `members` nodes, and a plan with these steps that adds the hosts `add` and
+/// removes the nodes `remove`.
 fn world(
     members: u32,
     mode: &StartMode,
@@ -327,7 +332,7 @@ fn world(
             cluster_id: Fact::Known(CLUSTER.into()),
             nodes: prints.collect(),
             zones: BTreeMap::from([("RANGE default".into(), zone(3)), ("RANGE meta".into(), zone(5))]),
-            settings: BTreeMap::from([(SETTING.into(), Fact::Known("true".into()))]),
+            settings: BTreeMap::from([(REBALANCE_SETTING.into(), Fact::Known("true".into()))]),
             refused: BTreeSet::new(),
         },
         start_mode: mode.clone(),
@@ -352,6 +357,8 @@ fn world(
     world
 }
 
+/// Returns a plan's last step, which verifies the members that stay, the hosts that joined and the nodes that
+/// left.
 fn verify(members: &[u32], joined: &[u32], left: &[u32], finish: Finish) -> Step {
     Step::Verify {
         members: nodes(members),
@@ -438,7 +445,7 @@ pub(crate) fn certified() -> World {
 pub(crate) fn single_replica_out() -> World {
     let mode = StartMode::SingleReplica;
     let steps = vec![
-        Step::SetSetting { name: SETTING.into(), value: "false".into() },
+        Step::SetSetting { name: REBALANCE_SETTING.into(), value: "false".into() },
         join(4, &mode, &[1, 2]),
         verify(&[1, 2, 3], &[4], &[], Finish::Stop),
     ];
@@ -495,12 +502,12 @@ pub(crate) fn leave_drained() -> World {
 pub(crate) fn replace() -> World {
     let mode = StartMode::MultiReplica;
     let steps = vec![
-        Step::SetSetting { name: SETTING.into(), value: "false".into() },
+        Step::SetSetting { name: REBALANCE_SETTING.into(), value: "false".into() },
         join(5, &mode, &[1, 2]),
         Step::Mark { nodes: nodes(&[4]) },
         Step::AwaitEmpty { nodes: nodes(&[4]) },
         Step::Stop { node: NodeId(4) },
-        Step::RestoreSetting { name: SETTING.into() },
+        Step::RestoreSetting { name: REBALANCE_SETTING.into() },
         verify(&[1, 2, 3], &[5], &[4], Finish::Stop),
     ];
     let operation = Goal::Replace { nodes: vec![NodeRef::Host(host(4))], hosts: vec![host(5)] };
@@ -517,7 +524,7 @@ fn kill(world: &mut World, ids: &[u32]) {
         (node.is_available, node.is_live) = (Fact::Known(false), Fact::Known(false));
         world.plan.fingerprint.nodes.get_mut(&NodeId(*id)).unwrap().class = NodeClass::Dead;
     }
-    world.plan.fingerprint.settings.insert(REPAIR.into(), Fact::Known("false".into()));
+    world.plan.fingerprint.settings.insert(REPAIR_SETTING.into(), Fact::Known("false".into()));
     world.seal();
 }
 
@@ -525,10 +532,10 @@ fn kill(world: &mut World, ids: &[u32]) {
 pub(crate) fn scale_in_gone() -> World {
     let leaving = nodes(&[5, 6]);
     let steps = vec![
-        Step::SetSetting { name: REPAIR.into(), value: "true".into() },
+        Step::SetSetting { name: REPAIR_SETTING.into(), value: "true".into() },
         Step::MarkGone { nodes: leaving.clone() },
         Step::AwaitRepair { nodes: leaving },
-        Step::RestoreSetting { name: REPAIR.into() },
+        Step::RestoreSetting { name: REPAIR_SETTING.into() },
         verify(&[1, 2, 3, 4], &[], &[5, 6], Finish::Stop),
     ];
     let operation = Goal::ScaleInGone { nodes: vec![NodeRef::Id(NodeId(5)), NodeRef::Host(host(6))] };
@@ -541,12 +548,12 @@ pub(crate) fn scale_in_gone() -> World {
 pub(crate) fn replace_gone() -> World {
     let mode = StartMode::MultiReplica;
     let steps = vec![
-        Step::SetSetting { name: REPAIR.into(), value: "true".into() },
+        Step::SetSetting { name: REPAIR_SETTING.into(), value: "true".into() },
         join(3, &mode, &[1, 2]),
         Step::MarkGone { nodes: nodes(&[3]) },
         Step::AwaitRepair { nodes: nodes(&[3]) },
         Step::AwaitBalance,
-        Step::RestoreSetting { name: REPAIR.into() },
+        Step::RestoreSetting { name: REPAIR_SETTING.into() },
         verify(&[1, 2], &[3], &[3], Finish::Stop),
     ];
     let operation = Goal::ReplaceGone { nodes: vec![NodeRef::Id(NodeId(3))], hosts: vec![host(3)] };

@@ -90,31 +90,34 @@ fn oddity() -> impl Strategy<Value = Oddity> {
     ]
 }
 
+/// Edits the rows to show the oddity. Most oddities do nothing if the cluster lacks their node.
 fn apply_oddity(cluster: &mut Cluster, oddity: &Oddity) {
-    let at = |n: u32| (n as usize).saturating_sub(1);
-    let live = cluster.liveness.len() - 1;
-    let fits = |n: u32| at(n) < live;
+    let index = |n: u32| (n as usize).saturating_sub(1);
+    // The last row is that of the removed node, whose liveness has expired. Its index is the number of
+    // members.
+    let members = cluster.liveness.len() - 1;
+    let is_member = |n: u32| index(n) < members;
 
     match oddity {
-        Oddity::Dead(n) if fits(*n) => {
-            cluster.liveness[at(*n)].expiration = cluster.liveness[live].expiration;
-            cluster.nodes[at(*n)].is_live = Some(false);
+        Oddity::Dead(n) if is_member(*n) => {
+            cluster.liveness[index(*n)].expiration = cluster.liveness[members].expiration;
+            cluster.nodes[index(*n)].is_live = Some(false);
         }
-        Oddity::Upgrading(n) if fits(*n) => cluster.liveness[at(*n)].upgrading = Some(true),
-        Oddity::Draining(n) if fits(*n) => cluster.liveness[at(*n)].draining = Some(true),
+        Oddity::Upgrading(n) if is_member(*n) => cluster.liveness[index(*n)].upgrading = Some(true),
+        Oddity::Draining(n) if is_member(*n) => cluster.liveness[index(*n)].draining = Some(true),
         Oddity::StaleStatus(n) => {
             for row in cluster.stores.iter_mut().filter(|row| row.node_id == NodeId(*n)) {
                 row.updated_at = row.started_at;
             }
         }
-        Oddity::Marked(n) if fits(*n) => cluster.liveness[at(*n)].decommissioning = Some(true),
+        Oddity::Marked(n) if is_member(*n) => cluster.liveness[index(*n)].decommissioning = Some(true),
         Oddity::NoReplicas(n) => {
             for range in &mut cluster.ranges {
                 range.replicas.retain(|replica| *replica != store(*n));
             }
         }
-        Oddity::Null(n, what) if fits(*n) => {
-            let row = &mut cluster.liveness[at(*n)];
+        Oddity::Null(n, what) if is_member(*n) => {
+            let row = &mut cluster.liveness[index(*n)];
             match what {
                 0 => row.decommissioning = None,
                 2 => row.upgrading = None,
@@ -122,11 +125,11 @@ fn apply_oddity(cluster: &mut Cluster, oddity: &Oddity) {
             }
         }
         Oddity::NoDescriptor(n) => cluster.nodes.retain(|row| row.node_id != NodeId(*n)),
-        Oddity::SecondStore(n) if fits(*n) => cluster.stores.push(store_row(*n, StoreId(90 + n))),
+        Oddity::SecondStore(n) if is_member(*n) => cluster.stores.push(store_row(*n, StoreId(90 + n))),
         Oddity::NoStores(n) => cluster.stores.retain(|row| row.node_id != NodeId(*n)),
         Oddity::Factor(factor) => cluster.zones.push(zone_row(17, "liveness", *factor)),
         Oddity::Constraint(text) => {
-            let last = u32::try_from(live).unwrap();
+            let last = u32::try_from(members).unwrap();
             cluster.zones.push(partition_row(text));
             cluster.ranges.push(range_row(60, "/Table/60/1/1", &[last - 2, last - 1, last]));
         }
@@ -252,7 +255,7 @@ fn removals_of_marked_nodes() -> impl Strategy<Value = Recipe> {
     })
 }
 
-fn names_of_hosts(request: &Request) -> BTreeSet<u32> {
+fn requested_host_numbers(request: &Request) -> BTreeSet<u32> {
     let goal = &request.operation;
     let hosts = goal.members().unwrap_or(goal.joining());
     (1..=10).filter(|n| hosts.contains(&host(*n))).collect()
@@ -273,7 +276,8 @@ fn check_plans_and_count_kinds(
 
         let request =
             Request { operation: recipe.operation, inventory: inventory(1..=10), options: recipe.options };
-        let looked_at = names_of_hosts(&request).into_iter().map(|n| (host(n), free_host(n))).collect();
+        let looked_at =
+            requested_host_numbers(&request).into_iter().map(|n| (host(n), free_host(n))).collect();
         let mut observation = cluster.observe(looked_at);
         let has_marked_node = recipe.odd.iter().any(|oddity| matches!(oddity, Oddity::Marked(_)));
         if request.operation.is_repair() || has_marked_node {
@@ -347,6 +351,7 @@ fn host_at_the_sql_address_of_a_dead_member_is_refused() {
     let recipe = Recipe {
         members: 4,
         mode: StartMode::MultiReplica,
+        // Node 4 loses its RPC address, but its SQL address is still that of host 4.
         odd: vec![Oddity::Dead(4), Oddity::NoAddress(4)],
         operation: Goal::ScaleOut { hosts: vec![host(4)] },
         options: Options::default(),

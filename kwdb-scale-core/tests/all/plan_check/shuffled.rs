@@ -19,11 +19,12 @@ fn first_unsafe_step(plan: &Plan) -> Option<String> {
     let mut marked = BTreeSet::new();
     let mut empty = BTreeSet::new();
     let mut stopped = BTreeSet::new();
-    let mut set = BTreeSet::new();
-    let mut proven = false;
+    let mut changed_settings = BTreeSet::new();
+    let mut is_verified = false;
 
     for (i, step) in plan.steps.iter().enumerate() {
-        let wrong = proven
+        // No step may follow the verification.
+        let wrong = is_verified
             || match step {
                 // In a one-by-one replacement, a host may join once all marked nodes have stopped.
                 Step::Join { join, .. } if plan.request.operation.is_one_by_one() => {
@@ -44,10 +45,10 @@ fn first_unsafe_step(plan: &Plan) -> Option<String> {
                 Step::Stop { node } => {
                     !empty.contains(node) || !leaving.contains(node) || !stopped.insert(*node)
                 }
-                Step::SetSetting { name, .. } => !set.insert(name.clone()),
-                Step::RestoreSetting { name } => !set.remove(name),
+                Step::SetSetting { name, .. } => !changed_settings.insert(name.clone()),
+                Step::RestoreSetting { name } => !changed_settings.remove(name),
                 Step::Verify { .. } => {
-                    proven = true;
+                    is_verified = true;
                     false
                 }
                 _ => false,
@@ -58,18 +59,20 @@ fn first_unsafe_step(plan: &Plan) -> Option<String> {
         }
     }
 
-    if marked != leaving || empty != leaving || (!plan.steps.is_empty() && !proven) {
+    if marked != leaving || empty != leaving || (!plan.steps.is_empty() && !is_verified) {
         return Some("not all was done".into());
     }
     None
 }
 
+/// A change to the steps of a plan. Each `usize` is a position, which wraps around.
 #[derive(Clone, Debug)]
 enum Edit {
     Swap(usize, usize),
     Remove(usize),
     Double(usize, usize),
     Move(usize, usize),
+    /// Makes the step act on the node with this id.
     Retarget(usize, u32),
 }
 
@@ -120,6 +123,7 @@ proptest! {
 
     #[test]
     fn shuffled_plans_that_pass_the_checker_are_safe(
+        // The first seven valid plans, or number 12, which replaces nodes one by one.
         which in prop_oneof![7 => 0..7_usize, 2 => Just(12)],
         edits in prop::collection::vec(edit(), 1..5),
     ) {
@@ -138,6 +142,7 @@ proptest! {
 #[test]
 fn checker_rejects_a_stop_before_the_node_is_empty() {
     for node in [5, 6] {
+        // Step 0 marks nodes 5 and 6, and step 1 waits until they are empty. Move the stop before either.
         for at in 0..2 {
             let mut world = scale_in();
             let stop = world.plan.steps.iter().position(|s| *s == Step::Stop { node: NodeId(node) }).unwrap();

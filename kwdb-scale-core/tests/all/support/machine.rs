@@ -19,6 +19,7 @@ pub(crate) fn certificate(name: &str, now: jiff::Timestamp, names: &[&str]) -> C
     read
 }
 
+/// Returns a file of the certificate directory. A key has no `certificate`.
 pub(crate) fn file(name: &str, mode: u32, certificate: Option<Certificate>) -> CertificateFile {
     CertificateFile {
         name: name.into(),
@@ -32,6 +33,7 @@ pub(crate) fn file(name: &str, mode: u32, certificate: Option<Certificate>) -> C
     }
 }
 
+/// Returns a complete and valid certificate directory, whose `node.crt` is for `names`.
 pub(crate) fn certificates(now: jiff::Timestamp, names: &[&str]) -> CertificateDirectory {
     CertificateDirectory {
         path: "/etc/kaiwudb/certs".into(),
@@ -46,6 +48,7 @@ pub(crate) fn certificates(now: jiff::Timestamp, names: &[&str]) -> CertificateD
     }
 }
 
+/// Returns the record that KWDB's installer leaves for an insecure node outside a container.
 pub(crate) fn installed(data_root: &str) -> Installed {
     Installed {
         method: InstallMethod::Bare,
@@ -60,6 +63,7 @@ pub(crate) fn installed(data_root: &str) -> Installed {
     }
 }
 
+/// Returns a machine on which KWDB is installed with this store, but does not run.
 pub(crate) fn machine(store: &str) -> Machine {
     let unlimited = Fact::Known(Limit { soft: None, hard: None });
     Machine {
@@ -121,6 +125,7 @@ pub(crate) fn machine(store: &str) -> Machine {
     }
 }
 
+/// Returns process 4711, a node that runs on this store without a unit or container.
 pub(crate) fn process(store: &str) -> NodeProcess {
     NodeProcess {
         pid: 4711,

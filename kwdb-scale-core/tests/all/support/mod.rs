@@ -33,8 +33,10 @@ const GIB: u64 = 1 << 30;
 #[derive(Clone, Debug)]
 pub struct Cluster {
     pub now: Timestamp,
+    /// The node that answers all queries.
     pub gateway: u32,
-    pub views: Vec<u32>,
+    /// The nodes that are also asked for the cluster id and the liveness rows.
+    pub other_gateways: Vec<u32>,
     pub cluster_id: ClusterId,
     pub is_admin: Option<bool>,
     pub liveness: Vec<LivenessRow>,
@@ -44,17 +46,18 @@ pub struct Cluster {
     pub zones: Vec<ZoneRow>,
     pub jobs: Vec<JobRow>,
     pub settings: Vec<SettingRow>,
-    /// Queries that fail, each with its error.
-    pub failing: Vec<(&'static str, &'static str)>,
+    /// Queries that fail, as `NAME` or `GATEWAY:NAME`, each with its error.
+    failing: Vec<(String, &'static str)>,
     pub hosts: BTreeMap<HostName, Fact<HostFacts>>,
     pub inventory: Inventory,
     /// Liveness rows that another gateway reports instead of the real ones.
-    pub view_liveness: BTreeMap<u32, Vec<LivenessRow>>,
-    pub view_cluster: BTreeMap<u32, ClusterId>,
-    pub view_offset: BTreeMap<u32, SignedDuration>,
+    pub liveness_by_gateway: BTreeMap<u32, Vec<LivenessRow>>,
+    pub cluster_id_by_gateway: BTreeMap<u32, ClusterId>,
+    pub clock_offset_by_gateway: BTreeMap<u32, SignedDuration>,
     /// How nodes are marked and stopped, if the test specifies that.
     pub means: Option<Means>,
-    pub owned: BTreeSet<HostName>,
+    /// Hosts on which a unit or a container owns the node's process.
+    pub hosts_run_by_service: BTreeSet<HostName>,
 }
 
 pub fn address(node: u32) -> Address {
@@ -65,6 +68,11 @@ pub fn host(node: u32) -> HostName {
     HostName::new(format!("h{node}"))
 }
 
+pub fn first_store(node: u32) -> StoreId {
+    stores_of(node, 1)[0]
+}
+
+/// Returns the store ids of a node. Those of node 3 are 130, 131 and so on.
 pub fn stores_of(node: u32, per_node: u32) -> Vec<StoreId> {
     (0..per_node).map(|i| StoreId(100 + node * 10 + i)).collect()
 }
@@ -84,16 +92,22 @@ pub fn zone(id: u64, target: &str, range: Option<&str>, database: Option<&str>, 
     }
 }
 
-/// Returns the zone of `PARTITION name OF INDEX app.public.pt@primary`, in table 79.
-pub fn partition(subzone: u64, name: &str, factor: u32, fields: &str) -> ZoneRow {
-    let target = format!("PARTITION {name} OF INDEX app.public.pt@primary");
+/// Returns the zone of a partition of the table `app.pt`, with three replicas and these `CONFIGURE ZONE`
+/// fields.
+pub fn partition_zone(fields: &str) -> ZoneRow {
+    partition_zone_with_factor(3, fields)
+}
+
+/// Like [`partition_zone`], with another replication factor.
+pub fn partition_zone_with_factor(factor: u32, fields: &str) -> ZoneRow {
+    let target = "PARTITION a OF INDEX app.public.pt@primary".to_owned();
     ZoneRow {
         zone_id: 79,
-        subzone_id: subzone,
+        subzone_id: 1,
         database: Some("app".into()),
         table: Some("pt".into()),
         index: Some("primary".into()),
-        partition: Some(name.to_owned()),
+        partition: Some("a".into()),
         raw_config_sql: Some(format!("ALTER {target} CONFIGURE ZONE USING\n\t{fields}")),
         full_config_sql: Some(format!(
             "ALTER {target} CONFIGURE ZONE USING\n\tnum_replicas = {factor},\n\t{fields}"
@@ -116,18 +130,23 @@ const KEYS: [(&str, &str, &str, u32); 9] = [
     ("/Table/79", "app", "pt", 3),
 ];
 
+/// The index of the first range of a user's table. The ranges before it are KWDB's own.
+pub const USER_RANGE: usize = 6;
+/// The index of the only range of the table to which [`partition_zone`] belongs.
+pub const PARTITIONED_RANGE: usize = 8;
+
 impl Cluster {
     /// A healthy multi-replica cluster of nodes 1 to `n` with one store each.
     pub fn new(n: u32) -> Self {
-        Self::with_stores(n, 1)
+        Self::with_stores_per_node(n, 1)
     }
 
-    pub fn with_stores(n: u32, per_node: u32) -> Self {
+    pub fn with_stores_per_node(n: u32, per_node: u32) -> Self {
         let now: Timestamp = "2026-11-23T13:00:00Z".parse().unwrap();
         let mut cluster = Self {
             now,
             gateway: 1,
-            views: (2..=n.min(3)).collect(),
+            other_gateways: (2..=n.min(3)).collect(),
             cluster_id: ClusterId::new("4bf36bef-896c-419d-8f82-3b569ba84a9f"),
             is_admin: Some(true),
             liveness: Vec::new(),
@@ -159,10 +178,10 @@ impl Cluster {
             hosts: BTreeMap::new(),
             inventory: Inventory::default(),
             means: None,
-            owned: BTreeSet::new(),
-            view_liveness: BTreeMap::new(),
-            view_cluster: BTreeMap::new(),
-            view_offset: BTreeMap::new(),
+            hosts_run_by_service: BTreeSet::new(),
+            liveness_by_gateway: BTreeMap::new(),
+            cluster_id_by_gateway: BTreeMap::new(),
+            clock_offset_by_gateway: BTreeMap::new(),
         };
         for node in 1..=n {
             cluster.add_node(node, per_node);
@@ -174,7 +193,7 @@ impl Cluster {
             );
             cluster.hosts.insert(host(node), Fact::Known(host_facts(node, node <= n)));
         }
-        cluster.spread();
+        cluster.spread_replicas();
         cluster
     }
 
@@ -222,12 +241,12 @@ impl Cluster {
     }
 
     /// Recreates the ranges with their required replicas, spread over all nodes.
-    pub fn spread(&mut self) {
-        self.spread_with(3);
+    pub fn spread_replicas(&mut self) {
+        self.spread_with_factor(3);
     }
 
-    /// Like [`Self::spread`], with `default_factor` as the replication factor of `RANGE default`.
-    pub fn spread_with(&mut self, default_factor: u32) {
+    /// Like [`Self::spread_replicas`], with `default_factor` as the replication factor of `RANGE default`.
+    pub fn spread_with_factor(&mut self, default_factor: u32) {
         self.zones[0] = zone(0, "RANGE default", Some("default"), None, default_factor);
         let nodes: Vec<u32> = self.liveness.iter().map(|l| l.node_id.0).collect();
         let single = self.nodes.iter().any(|n| n.start_mode == Some(StartMode::SingleReplica));
@@ -260,15 +279,15 @@ impl Cluster {
             .collect();
     }
 
-    /// Like [`Self::spread`], but uses only the nodes that have a status row.
-    pub fn spread_known(&mut self) {
+    /// Like [`Self::spread_replicas`], but uses only the nodes that have a status row.
+    pub fn spread_over_nodes_with_status(&mut self) {
         let all = self.liveness.clone();
         self.liveness.retain(|l| self.stores.iter().any(|s| s.node_id == l.node_id));
-        self.spread();
+        self.spread_replicas();
         self.liveness = all;
     }
 
-    pub fn live_row(&mut self, node: u32) -> &mut LivenessRow {
+    pub fn liveness_row(&mut self, node: u32) -> &mut LivenessRow {
         self.liveness.iter_mut().find(|l| l.node_id.0 == node).unwrap()
     }
 
@@ -283,7 +302,7 @@ impl Cluster {
     /// Expires the node's liveness record, and makes gossip report it as not live.
     pub fn kill(&mut self, node: u32) {
         let past = self.now - SignedDuration::from_secs(60);
-        self.live_row(node).expiration = Some(past);
+        self.liveness_row(node).expiration = Some(past);
         self.node_row(node).is_live = Some(false);
         for store in self.stores.iter_mut().filter(|s| s.node_id.0 == node) {
             store.updated_at = Some(past);
@@ -292,7 +311,7 @@ impl Cluster {
 
     /// Marks the node as decommissioning, without moving its replicas.
     pub fn mark(&mut self, node: u32) {
-        self.live_row(node).decommissioning = Some(true);
+        self.liveness_row(node).decommissioning = Some(true);
     }
 
     /// Makes the node removed: marked, without replicas, and stopped.
@@ -302,7 +321,7 @@ impl Cluster {
         self.kill(node);
     }
 
-    /// Moves the node's replicas to other nodes.
+    /// Moves each of the node's replicas to an unmarked node without that range. If there is none, drops it.
     pub fn empty(&mut self, node: u32) {
         let own: BTreeSet<StoreId> =
             self.stores.iter().filter(|s| s.node_id.0 == node).map(|s| s.store_id).collect();
@@ -316,13 +335,13 @@ impl Cluster {
             .collect();
         let owner: BTreeMap<StoreId, NodeId> = self.stores.iter().map(|s| (s.store_id, s.node_id)).collect();
         for range in &mut self.ranges {
-            let here: BTreeSet<NodeId> = range.replicas.iter().map(|s| owner[s]).collect();
+            let holders: BTreeSet<NodeId> = range.replicas.iter().map(|s| owner[s]).collect();
             range.replicas = range
                 .replicas
                 .iter()
                 .filter_map(|s| {
                     if own.contains(s) {
-                        others.iter().copied().find(|o| !here.contains(&owner[o]))
+                        others.iter().copied().find(|o| !holders.contains(&owner[o]))
                     } else {
                         Some(*s)
                     }
@@ -331,10 +350,20 @@ impl Cluster {
         }
     }
 
-    pub fn all_nodes(&mut self, change: impl Fn(&mut NodeRow)) {
+    pub fn edit_all_nodes(&mut self, change: impl Fn(&mut NodeRow)) {
         self.nodes.iter_mut().for_each(change);
     }
 
+    /// Makes the query with this name, such as `Ranges`, fail at every gateway.
+    pub fn fail_query(&mut self, query: &str, error: &'static str) {
+        self.failing.push((query.to_owned(), error));
+    }
+
+    pub fn fail_query_at_gateway(&mut self, gateway: u32, query: &str, error: &'static str) {
+        self.failing.push((format!("{gateway}:{query}"), error));
+    }
+
+    /// Sets a cluster setting.
     pub fn set(&mut self, name: &str, value: &str) {
         self.settings.retain(|s| s.name != name);
         self.settings.push(setting(name, value));
@@ -347,13 +376,14 @@ impl Cluster {
         }
     }
 
+    /// Returns a gateway's reply to a query: `rows`, unless the test has made the query fail.
     fn reply(&self, node: u32, query: Query, rows: Rows) -> Reply {
         let name = format!("{query:?}");
-        let offset = self.view_offset.get(&node).copied().unwrap_or(SignedDuration::ZERO);
+        let offset = self.clock_offset_by_gateway.get(&node).copied().unwrap_or(SignedDuration::ZERO);
         let failure = self
             .failing
             .iter()
-            .find(|(what, _)| name.starts_with(what) || *what == format!("{node}:{name}").as_str());
+            .find(|(what, _)| name.starts_with(what.as_str()) || *what == format!("{node}:{name}"));
         let result = match failure {
             Some((_, why)) => Err((*why).to_owned()),
             None => Ok(Answer { gateway: address(node), server_time: self.now + offset, rows }),
@@ -361,36 +391,37 @@ impl Cluster {
         Reply { gateway: address(node), query, result }
     }
 
+    /// Returns the replies of all gateways, from which an observation is built.
     pub fn replies(&self) -> Vec<Reply> {
-        let own = |node: u32| ClusterRow {
-            cluster_id: self.view_cluster.get(&node).unwrap_or(&self.cluster_id).clone(),
+        let cluster_row = |node: u32| ClusterRow {
+            cluster_id: self.cluster_id_by_gateway.get(&node).unwrap_or(&self.cluster_id).clone(),
             gateway_node: NodeId(node),
             build: Some("V3.2.1".into()),
             is_admin: self.is_admin,
         };
-        let g = self.gateway;
+        let gateway = self.gateway;
         let mut replies = vec![
-            self.reply(g, Query::Cluster, Rows::Cluster(own(g))),
-            self.reply(g, Query::Liveness, Rows::Liveness(self.liveness.clone())),
-            self.reply(g, Query::Nodes, Rows::Nodes(self.nodes.clone())),
-            self.reply(g, Query::Stores, Rows::Stores(self.stores.clone())),
-            self.reply(g, Query::Ranges, Rows::Ranges(self.ranges.clone())),
-            self.reply(g, Query::Zones, Rows::Zones(self.zones.clone())),
-            self.reply(g, Query::Jobs, Rows::Jobs(self.jobs.clone())),
-            self.reply(g, Query::Settings(Vec::new()), Rows::Settings(self.settings.clone())),
+            self.reply(gateway, Query::Cluster, Rows::Cluster(cluster_row(gateway))),
+            self.reply(gateway, Query::Liveness, Rows::Liveness(self.liveness.clone())),
+            self.reply(gateway, Query::Nodes, Rows::Nodes(self.nodes.clone())),
+            self.reply(gateway, Query::Stores, Rows::Stores(self.stores.clone())),
+            self.reply(gateway, Query::Ranges, Rows::Ranges(self.ranges.clone())),
+            self.reply(gateway, Query::Zones, Rows::Zones(self.zones.clone())),
+            self.reply(gateway, Query::Jobs, Rows::Jobs(self.jobs.clone())),
+            self.reply(gateway, Query::Settings(Vec::new()), Rows::Settings(self.settings.clone())),
         ];
-        for view in &self.views {
-            let rows = self.view_liveness.get(view).unwrap_or(&self.liveness).clone();
-            replies.push(self.reply(*view, Query::Cluster, Rows::Cluster(own(*view))));
+        for view in &self.other_gateways {
+            let rows = self.liveness_by_gateway.get(view).unwrap_or(&self.liveness).clone();
+            replies.push(self.reply(*view, Query::Cluster, Rows::Cluster(cluster_row(*view))));
             replies.push(self.reply(*view, Query::Liveness, Rows::Liveness(rows)));
         }
-        replies.push(self.reply(g, Query::Cluster, Rows::Cluster(own(g))));
+        replies.push(self.reply(gateway, Query::Cluster, Rows::Cluster(cluster_row(gateway))));
         replies
     }
 
     pub fn observe(&self) -> Observation {
         let observation = Observation::build(&address(self.gateway), &self.replies(), self.hosts.clone());
-        Observation { means: self.means.clone(), owned: self.owned.clone(), ..observation }
+        Observation { means: self.means.clone(), owned: self.hosts_run_by_service.clone(), ..observation }
     }
 
     pub fn request(&self, operation: Goal) -> Request {
@@ -402,6 +433,7 @@ impl Cluster {
     }
 }
 
+/// Returns a healthy host. A member's store and port are in use, and those of any other host are free.
 pub fn host_facts(node: u32, member: bool) -> HostFacts {
     let content =
         if member { StoreContent::InUse(vec!["kwbase.start_mode".into()]) } else { StoreContent::Absent };
@@ -437,6 +469,7 @@ pub fn scale_in(nodes: &[u32]) -> Goal {
     Goal::ScaleIn { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
 }
 
+/// Returns the goal that `nodes` leave and `hosts` join.
 pub fn replace(nodes: &[u32], hosts: &[u32]) -> Goal {
     Goal::Replace {
         nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect(),
@@ -444,12 +477,13 @@ pub fn replace(nodes: &[u32], hosts: &[u32]) -> Goal {
     }
 }
 
+/// Returns the goal that exactly these hosts are members.
 pub fn reach(members: &[u32]) -> Goal {
     Goal::Reach { members: members.iter().map(|h| host(*h)).collect() }
 }
 
 /// Returns the distinct names of the checks with a finding of `severity`.
-pub fn checks(assessment: &Assessment, severity: Severity) -> Vec<String> {
+pub fn checks_with(assessment: &Assessment, severity: Severity) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for finding in assessment.findings.iter().filter(|f| f.severity == severity) {
         if !names.contains(&finding.check) {

@@ -19,9 +19,11 @@ pub enum State {
     Removed,
     Draining,
     Upgrading,
+    /// Gossip reports the node as not live, although its liveness record is valid.
     Unheard,
 }
 
+/// The state of every host that has no node.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Host {
     Fine,
@@ -32,32 +34,36 @@ pub enum Host {
     Secure,
 }
 
+/// A partition's constraint: no replica, all replicas or one replica on the node with this id.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Want {
+pub enum Constraint {
     Without(u32),
     Only(u32),
     OneAt(u32),
 }
 
+/// The parameters of a random cluster, and the request for it.
 #[derive(Clone, Debug)]
 pub struct Spec {
     pub states: Vec<State>,
     pub stores_per_node: u32,
     pub default_factor: u32,
     pub mode: StartMode,
+    /// The index of a range, and how many of its replicas are missing.
     pub lost_replicas: Option<(usize, usize)>,
-    pub want: Option<Want>,
+    pub constraint: Option<Constraint>,
     pub job: Option<&'static str>,
     pub admin: bool,
-    pub views: Vec<u32>,
-    pub stale: Option<u32>,
-    pub gauge: Option<u32>,
-    pub full: Option<u32>,
+    pub other_gateways: Vec<u32>,
+    pub stale_node: Option<u32>,
+    pub node_reporting_unavailable: Option<u32>,
+    pub full_node: Option<u32>,
     pub host: Host,
-    pub marking: bool,
+    pub hosts_can_authenticate: bool,
     pub operation: Goal,
 }
 
+/// Generates a value in one of 13 cases, and `None` otherwise.
 fn rarely<T: std::fmt::Debug + Clone + 'static>(
     value: impl Strategy<Value = T> + 'static,
 ) -> impl Strategy<Value = Option<T>> {
@@ -80,6 +86,7 @@ fn operation() -> impl Strategy<Value = Goal> {
     ]
 }
 
+/// Generates mostly healthy clusters. The tuples have the fields of [`Spec`] in order.
 pub fn spec() -> impl Strategy<Value = Spec> {
     let cluster = (
         prop::collection::vec(state(), 1..9),
@@ -92,9 +99,9 @@ pub fn spec() -> impl Strategy<Value = Spec> {
         ],
         rarely((0..9_usize, 1..4_usize)),
         rarely(prop_oneof![
-            (1..9_u32).prop_map(Want::Without),
-            (1..9_u32).prop_map(Want::Only),
-            (1..9_u32).prop_map(Want::OneAt)
+            (1..9_u32).prop_map(Constraint::Without),
+            (1..9_u32).prop_map(Constraint::Only),
+            (1..9_u32).prop_map(Constraint::OneAt)
         ]),
         rarely(prop::sample::select(vec![
             "SCHEMA CHANGE",
@@ -121,8 +128,17 @@ pub fn spec() -> impl Strategy<Value = Spec> {
     );
 
     (cluster, rest).prop_map(|(cluster, rest)| {
-        let (mut states, stores_per_node, default_factor, mode, lost_replicas, want, job, admin) = cluster;
-        let (views, stale, gauge, full, host, marking, operation) = rest;
+        let (mut states, stores_per_node, default_factor, mode, lost_replicas, constraint, job, admin) =
+            cluster;
+        let (
+            other_gateways,
+            stale_node,
+            node_reporting_unavailable,
+            full_node,
+            host,
+            hosts_can_authenticate,
+            operation,
+        ) = rest;
         // Node 1 is the gateway, so it must be live.
         if matches!(states[0], State::Dead | State::Removed) {
             states[0] = State::Live;
@@ -133,15 +149,15 @@ pub fn spec() -> impl Strategy<Value = Spec> {
             default_factor,
             mode,
             lost_replicas,
-            want,
+            constraint,
             job,
             admin,
-            views,
-            stale,
-            gauge,
-            full,
+            other_gateways,
+            stale_node,
+            node_reporting_unavailable,
+            full_node,
             host,
-            marking,
+            hosts_can_authenticate,
             operation,
         }
     })
@@ -169,56 +185,57 @@ impl Spec {
             cluster.kill(node);
         }
         for node in nodes_in(State::Draining) {
-            cluster.live_row(node).draining = Some(true);
+            cluster.liveness_row(node).draining = Some(true);
         }
         for node in nodes_in(State::Upgrading) {
-            cluster.live_row(node).upgrading = Some(true);
+            cluster.liveness_row(node).upgrading = Some(true);
         }
         for node in nodes_in(State::Unheard) {
             cluster.node_row(node).is_live = Some(false);
         }
     }
 
+    /// Builds a healthy cluster, and then adds each fault of this specification.
     pub fn cluster(&self) -> Cluster {
         let n = self.nodes();
-        let mut cluster = Cluster::with_stores(n, self.stores_per_node);
-        cluster.all_nodes(|node| node.start_mode = Some(self.mode.clone()));
-        cluster.spread_with(self.default_factor);
+        let mut cluster = Cluster::with_stores_per_node(n, self.stores_per_node);
+        cluster.edit_all_nodes(|node| node.start_mode = Some(self.mode.clone()));
+        cluster.spread_with_factor(self.default_factor);
 
         self.apply_states(&mut cluster);
         if let Some((range, lost)) = self.lost_replicas {
             let replicas = &mut cluster.ranges[range].replicas;
             replicas.truncate(replicas.len().saturating_sub(lost).max(1));
         }
-        if let Some(want) = &self.want {
-            let fields = match want {
-                Want::Without(i) => format!("constraints = '[-region=NODE{i}]'"),
-                Want::Only(i) => format!("constraints = '[+region=NODE{i}]'"),
-                Want::OneAt(i) => format!("constraints = '{{+region=NODE{i}: 1}}'"),
+        if let Some(constraint) = &self.constraint {
+            let fields = match constraint {
+                Constraint::Without(i) => format!("constraints = '[-region=NODE{i}]'"),
+                Constraint::Only(i) => format!("constraints = '[+region=NODE{i}]'"),
+                Constraint::OneAt(i) => format!("constraints = '{{+region=NODE{i}: 1}}'"),
             };
-            cluster.zones.push(partition(1, "a", self.default_factor, &fields));
+            cluster.zones.push(partition_zone_with_factor(self.default_factor, &fields));
         }
 
         cluster.jobs.extend(self.job.map(|j| job(j, "running")));
         cluster.is_admin = Some(self.admin);
-        cluster.views = self.views.iter().copied().filter(|v| *v <= n && *v != 1).collect();
+        cluster.other_gateways = self.other_gateways.iter().copied().filter(|v| *v <= n && *v != 1).collect();
 
         let old = cluster.now - SignedDuration::from_secs(45);
         for store in &mut cluster.stores {
-            if Some(store.node_id.0) == self.stale {
+            if Some(store.node_id.0) == self.stale_node {
                 store.updated_at = Some(old);
             }
-            if Some(store.node_id.0) == self.gauge {
+            if Some(store.node_id.0) == self.node_reporting_unavailable {
                 store.ranges_unavailable = Some(1);
             }
-            if Some(store.node_id.0) == self.full {
+            if Some(store.node_id.0) == self.full_node {
                 store.available = Some(0);
             }
         }
 
         for i in 1..=HOSTS {
             if i <= n && !matches!(self.states[(i - 1) as usize], State::Removed) {
-                cluster.host_mut(i).can_authenticate = Fact::Known(self.marking);
+                cluster.host_mut(i).can_authenticate = Fact::Known(self.hosts_can_authenticate);
                 continue;
             }
             *cluster.host_mut(i) = host_facts(i, false);

@@ -21,7 +21,7 @@ use self::facts::FACTS;
 use self::gone::GONE;
 use self::steps::STEPS;
 use super::fixture::{
-    SETTING, World, address, all, authority, certified, come_back, gateway, host, install, join,
+    REBALANCE_SETTING, World, address, all, authority, certified, come_back, gateway, host, install, join,
     leave_drained, nodes, nothing, now, one_by_one, partition_row, range_row, reach, replace, replace_gone,
     scale_in, scale_in_gone, scale_in_one_by_one, scale_out, single_replica_out, store, zone_row,
 };
@@ -167,7 +167,7 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     // A setting that is already off needs no step.
     let mut world = single_replica_out();
     world.plan.steps.remove(0);
-    world.plan.fingerprint.settings.insert(SETTING.into(), Fact::Known("false".into()));
+    world.plan.fingerprint.settings.insert(REBALANCE_SETTING.into(), Fact::Known("false".into()));
     world.seal();
     assert_breaks_no_rule(&world);
 

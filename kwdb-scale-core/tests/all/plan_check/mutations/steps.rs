@@ -602,7 +602,9 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "set to true",
         valid: single_replica_out,
-        mutate: |world| world.plan.steps[0] = Step::SetSetting { name: SETTING.into(), value: "true".into() },
+        mutate: |world| {
+            world.plan.steps[0] = Step::SetSetting { name: REBALANCE_SETTING.into(), value: "true".into() }
+        },
         violates: &["setting-as-asked"],
     },
     Mutation {
@@ -654,7 +656,7 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "restored twice",
         valid: replace,
-        mutate: |world| world.plan.steps.insert(5, Step::RestoreSetting { name: SETTING.into() }),
+        mutate: |world| world.plan.steps.insert(5, Step::RestoreSetting { name: REBALANCE_SETTING.into() }),
         violates: &["restore-as-asked"],
     },
     Mutation {
