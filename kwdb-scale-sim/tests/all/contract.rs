@@ -11,7 +11,7 @@ use kwdb_scale_sim::memory::{MemJournal, MemLock, MemStore, SimHost, SimTranspor
 use kwdb_scale_sim::model::Config;
 use kwdb_scale_sim::transport_contract;
 
-const NOBODY: &str = "127.0.0.1:1";
+const CLOSED_ADDRESS: &str = "127.0.0.1:1";
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn hosts(n: u16) -> Vec<SimHost> {
@@ -28,7 +28,7 @@ fn gateway(world: &World, n: u16) -> Gateway {
     }
 }
 
-fn leaving(world: &World) -> [NodeId; 2] {
+fn nodes_4_and_5(world: &World) -> [NodeId; 2] {
     [4, 5].map(|n| gateway(world, n).node)
 }
 
@@ -63,8 +63,8 @@ async fn check_control_contract(world: &World, control: &dyn DecommissionControl
         facts: &facts,
         clock: &clock,
         via: gateway(world, 1),
-        leaving: leaving(world),
-        nobody: NOBODY.into(),
+        leaving: nodes_4_and_5(world),
+        nobody: CLOSED_ADDRESS.into(),
     })
     .await;
 }
@@ -78,7 +78,7 @@ async fn check_single_replica_contract(world: &World, control: &dyn Decommission
         clock: &clock,
         via: gateway(world, 1),
         leaving: [NodeId(2), NodeId(3)],
-        nobody: NOBODY.into(),
+        nobody: CLOSED_ADDRESS.into(),
     })
     .await;
 }
@@ -113,7 +113,7 @@ async fn in_memory_facts_and_settings_meet_their_contracts() {
     let fixture = FactsFixture {
         source: &facts,
         gateways: hosts(4).into_iter().map(|h| h.address).collect(),
-        nobody: NOBODY.into(),
+        nobody: CLOSED_ADDRESS.into(),
         clock: &clock,
         kill: Mutex::new(Some(Box::new(kill))),
     };
@@ -129,9 +129,12 @@ async fn in_memory_decommission_control_meets_its_contract() {
     check_control_contract(&world, &*world.ports().control).await;
 
     let world = World::started(5);
-    let without = world.control().without_status();
-    assert_eq!(without.status(&gateway(&world, 1), &leaving(&world), DEADLINE).await.unwrap(), None);
-    check_control_contract(&world, &without).await;
+    let without_status = world.control().without_status();
+    assert_eq!(
+        without_status.status(&gateway(&world, 1), &nodes_4_and_5(&world), DEADLINE).await.unwrap(),
+        None
+    );
+    check_control_contract(&world, &without_status).await;
 
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
     check_single_replica_contract(&world, &*world.ports().control).await;
@@ -177,6 +180,7 @@ async fn journal_lock_and_clocks_meet_their_contracts() {
     contract::clock(&contract::WallClock::default()).await;
 }
 
+/// Returns a simulated host for the transport's contract, with one command that succeeds and one that fails.
 fn transport() -> TransportFixture {
     let world = World::started(1);
     let host = SimHost::numbered(1);
@@ -186,7 +190,7 @@ fn transport() -> TransportFixture {
         scratch: "/scratch".to_owned(),
         says: ["kwbase", "version"].map(str::to_owned).into(),
         fails: ["kwbase", "bogus"].map(str::to_owned).into(),
-        open_and_closed: (host.address, NOBODY.into()),
+        open_and_closed: (host.address, CLOSED_ADDRESS.into()),
         keep: Box::new(world),
     }
 }

@@ -61,6 +61,7 @@ async fn connect(address: &Address) -> Result<Client, tokio_postgres::Error> {
     Ok(client)
 }
 
+/// Returns the values of the rows among a server's messages.
 fn cells(messages: &[SimpleQueryMessage]) -> Vec<Vec<Option<String>>> {
     let rows = messages.iter().filter_map(|m| match m {
         SimpleQueryMessage::Row(row) => Some(row),
@@ -146,7 +147,11 @@ async fn answers_simple_statements_and_rejects_unsupported_ones() {
     assert_eq!(code_and_message(&error).0, "0A000");
     // The session is still usable after both errors.
     client.simple_query("SELECT 1").await.unwrap();
+}
 
+#[tokio::test]
+async fn unknown_user_cannot_log_in() {
+    let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
     let config = format!("host=127.0.0.1 port={} user=nosuchuser", nodes.addresses[0].port().unwrap());
     let Err(error) = tokio_postgres::connect(&config, NoTls).await else { panic!() };
     assert_eq!(
@@ -195,6 +200,7 @@ async fn non_admin_user_cannot_read_the_topology() {
     assert_eq!(row.is_admin, Some(false));
 
     let rows = select(&client, &statement::sql(&Query::Zones)).await;
+    // Without the role, the reply about zones is unusable.
     let zones =
         statement::parse(&Query::Zones, &nodes.addresses[0], statement::columns(&Query::Zones), &rows);
     assert!(zones.is_err());
@@ -226,6 +232,7 @@ async fn drained_node_refuses_clients_and_killed_node_closes_its_port() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 
+    // After a restart, the node accepts clients again.
     let again = NodeStart::new(nodes.addresses[2].clone(), nodes.addresses.clone());
     nodes.model().start_node(again).unwrap();
     nodes.listeners.open(&nodes.addresses[2]).await.unwrap();

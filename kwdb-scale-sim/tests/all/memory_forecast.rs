@@ -20,8 +20,15 @@ use crate::planning::plan;
 
 const MIB: u64 = 1 << 20;
 
-/// A settled cluster with a table.
-fn settled_world(config: Config, nodes: u16, ranges: u32, bytes_per_range: u64) -> World {
+/// The size of a cluster and of its table. With zero ranges, there is no table.
+struct Size {
+    nodes: u16,
+    ranges: u32,
+    bytes_per_range: u64,
+}
+
+/// Returns a cluster of this size in which no replica moves any more.
+fn settled_world(config: Config, Size { nodes, ranges, bytes_per_range }: Size) -> World {
     let config = Config { store_capacity: 1 << 42, ..config };
     let world = World::started_with(config, StartMode::MultiReplica, nodes);
     if ranges > 0 {
@@ -84,7 +91,7 @@ async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
         (6, 200, 64, Pace::Tail),
         (4, 200, 512, Pace::Tail),
     ] {
-        let world = settled_world(Config::default(), nodes, ranges, mib * MIB);
+        let world = settled_world(Config::default(), Size { nodes, ranges, bytes_per_range: mib * MIB });
         let (observation, plan) = plan_scale_in(&world, &[u32::from(nodes)], pace).await;
 
         let forecast = forecast(&observation, &plan, None);
@@ -100,7 +107,7 @@ async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
 
 #[tokio::test]
 async fn forecast_fits_two_nodes_removed_together() {
-    let world = settled_world(Config::default(), 6, 600, MIB);
+    let world = settled_world(Config::default(), Size { nodes: 6, ranges: 600, bytes_per_range: MIB });
     let (observation, plan) = plan_scale_in(&world, &[5, 6], Pace::Tail).await;
 
     let forecast = forecast(&observation, &plan, None);
@@ -115,7 +122,7 @@ async fn forecast_fits_two_nodes_removed_together() {
 async fn forecast_uses_the_speed_of_an_earlier_removal() {
     let mut config = Config::default();
     config.timings.snapshot_bytes_per_second = 2 * MIB;
-    let world = settled_world(config, 6, 200, 64 * MIB);
+    let world = settled_world(config, Size { nodes: 6, ranges: 200, bytes_per_range: 64 * MIB });
 
     let (observation, plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
     let first = forecast_seconds(&forecast(&observation, &plan, None));
@@ -134,9 +141,9 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
         edit(&mut other);
         forecast(&observation, &plan, Some(&Measured::by(vec![other])))
     };
-    let settings = forecast(&observation, &plan, None);
-    assert_eq!(forecast_with_edited(&|former| former.replicas = 3), settings);
-    assert_eq!(forecast_with_edited(&|former| former.pace = Pace::Full), settings);
+    let without_history = forecast(&observation, &plan, None);
+    assert_eq!(forecast_with_edited(&|former| former.replicas = 3), without_history);
+    assert_eq!(forecast_with_edited(&|former| former.pace = Pace::Full), without_history);
 
     let (took, _) = run_and_measure(&world, plan).await;
     assert_within_factor_of_two(forecast_seconds(&second), took, "the second removal");
@@ -161,7 +168,8 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
         (5, &[5], 357, Pace::Tail, 43.9),
         (4, &[4], 357, Pace::Tail, 86.5),
     ] {
-        let world = settled_world(Config::default(), nodes, ranges - system_ranges, bytes_per_range);
+        let world =
+            settled_world(Config::default(), Size { nodes, ranges: ranges - system_ranges, bytes_per_range });
         let (observation, plan) = plan_scale_in(&world, leaving, pace).await;
 
         let forecast = forecast(&observation, &plan, None);
@@ -178,7 +186,7 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
 /// without copying, took 28 s in total.
 #[tokio::test]
 async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
-    let world = settled_world(Config::default(), 6, 40, 1000);
+    let world = settled_world(Config::default(), Size { nodes: 6, ranges: 40, bytes_per_range: 1000 });
     let (_, first_plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
     let (_, mut former) = run_and_measure(&world, first_plan).await;
     former.took = SignedDuration::from_secs(34);
@@ -205,7 +213,7 @@ async fn forecast_matches_recorded_runs_of_sped_up_labs() {
         (5, 400, 20.0, Pace::Server, 23.8),
         (5, 200, 5.0, Pace::Full, 7.6),
     ] {
-        let world = settled_world(Config::default(), nodes, ranges, 1000);
+        let world = settled_world(Config::default(), Size { nodes, ranges, bytes_per_range: 1000 });
         let (observation, mut plan) = plan_scale_in(&world, &[u32::from(nodes)], pace).await;
         // Use the policy of a lab's configuration file.
         plan.policy.stays_down = SignedDuration::from_millis(500);
@@ -228,7 +236,7 @@ fn edit_stores(observation: &mut Observation, node: u32, edit: impl Fn(&mut Stor
 
 #[tokio::test]
 async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
-    let world = settled_world(Config::default(), 4, 200, 64 * MIB);
+    let world = settled_world(Config::default(), Size { nodes: 4, ranges: 200, bytes_per_range: 64 * MIB });
     let (mut observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
 
     let whole = forecast(&observation, &plan, None);
@@ -250,6 +258,7 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
 
     // A member whose disk is nearly full of other files.
     edit_stores(&mut observation, 2, |row| {
+        // It is 79.5 % full, and so large that the moved data hardly counts.
         row.capacity = Some(1000 * moved);
         row.available = Some(205 * moved);
     });
@@ -270,14 +279,14 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
     for why in [young.bytes.why_unknown(), young.duration.why_unknown(), young.fullest.why_unknown()] {
         assert_eq!(why, Some("n4 started less than a minute ago"));
     }
-    let said =
+    let expected =
         "moves data of unknown size, because n4 started less than a minute ago\ntakes an unknown time\n";
-    assert_eq!(young.to_string(), said);
+    assert_eq!(young.to_string(), expected);
 }
 
 #[tokio::test]
 async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
-    let world = settled_world(Config::default(), 4, 0, 0);
+    let world = settled_world(Config::default(), Size { nodes: 4, ranges: 0, bytes_per_range: 0 });
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 40) };
     world.cluster().create_table(table).unwrap();
     world.advance(Duration::from_secs(4 * 3600));
@@ -298,7 +307,7 @@ async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
 /// When one of five nodes leaves, ranges with five replicas drop its replica instead of moving it.
 #[tokio::test]
 async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
-    let world = settled_world(Config::default(), 5, 0, 0);
+    let world = settled_world(Config::default(), Size { nodes: 5, ranges: 0, bytes_per_range: 0 });
     let (mut observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
 
     // Keep only the ranges with a replica on every store. They shrink, so nothing is copied.
@@ -315,7 +324,7 @@ async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
 
 #[tokio::test]
 async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
-    let world = settled_world(Config::default(), 4, 0, 0);
+    let world = settled_world(Config::default(), Size { nodes: 4, ranges: 0, bytes_per_range: 0 });
     let table = TableSpec {
         kind: RangeKind::TimeSeries,
         bytes_per_range: 8 * MIB,
@@ -330,6 +339,7 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     else {
         panic!()
     };
+    // The logical bytes of node 4, which leaves.
     let logical = sizes[3].logical_bytes.unwrap();
     measured.sizes = sizes;
 

@@ -18,29 +18,35 @@ use kwdb_scale_sim::model::{Cluster, Config, MembershipStatus, Security, TableSp
 
 use crate::planning::plan;
 
-const REPAIR: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
+const REPAIR_SETTING: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 
 fn address(n: u16) -> Address {
     SimHost::numbered(n).address
 }
 
-/// Creates a settled cluster of `nodes` nodes with 40 relational and 10 time-series ranges. The last `dead`
-/// nodes died 20 s ago.
-fn cluster_with_dead(nodes: u16, dead: u16) -> World {
-    configured_cluster_with_dead(Config::default(), nodes, dead)
+/// The size of a cluster. The dead nodes are those with the highest ids.
+struct Nodes {
+    total: u16,
+    dead: u16,
 }
 
-fn configured_cluster_with_dead(config: Config, nodes: u16, dead: u16) -> World {
-    let world = World::started_with(config, StartMode::MultiReplica, nodes);
+/// Creates a settled cluster with 40 relational and 10 time-series ranges. Its dead nodes died 20 s ago.
+fn cluster_of(nodes: Nodes) -> World {
+    configured_cluster_of(Config::default(), nodes)
+}
+
+fn configured_cluster_of(config: Config, Nodes { total, dead }: Nodes) -> World {
+    let world = World::started_with(config, StartMode::MultiReplica, total);
     world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
     let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "metrics", 10) };
     world.cluster().create_table(series).unwrap();
+    // With five replicas, every range keeps its quorum when two nodes die.
     if dead > 1 {
         world.cluster().configure_zone(ZoneTarget::Range("default".into()), Some(5), None).unwrap();
     }
     world.advance(Duration::from_secs(3600));
 
-    for n in nodes - dead + 1..=nodes {
+    for n in total - dead + 1..=total {
         world.cluster().kill_node(&address(n));
     }
     world.advance(Duration::from_secs(20));
@@ -83,10 +89,11 @@ async fn plan_and_run(world: &World, ports: Ports, operation: Goal) -> End {
     plan_and_begin(world, ports, operation).await.run().await
 }
 
+/// Returns the final report of an operation, which must have reached its goal.
 #[track_caller]
 fn expect_done(end: End) -> String {
     match end {
-        End::Done(proof) => proof.join("\n"),
+        End::Done(report) => report.join("\n"),
         other => panic!("{other:?}"),
     }
 }
@@ -119,6 +126,7 @@ fn assert_repaired(world: &World, node: u32) {
     assert_eq!(cluster.under_replicated(), 0);
 }
 
+/// Returns ports that mark, start and stop nodes with `kwbase` commands on simulated hosts.
 fn kwbase_ports(world: &World) -> Ports {
     let hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
     let kwbase = Arc::new(Kwbase::new(Arc::new(world.transport()), hosts).unwrap());
@@ -129,15 +137,15 @@ fn kwbase_ports(world: &World) -> Ports {
 #[ignore = "slow"]
 async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
     for nodes in 3..=5 {
-        let world = cluster_with_dead(nodes, 1);
+        let world = cluster_of(Nodes { total: nodes, dead: 1 });
 
         let began = world.now();
         let goal = replace_with_new_host(&world, u32::from(nodes), nodes + 1);
-        let proof = expect_done(plan_and_run(&world, world.ports(), goal).await);
+        let report = expect_done(plan_and_run(&world, world.ports(), goal).await);
 
         assert_repaired(&world, u32::from(nodes));
-        assert!(proof.contains(&format!("never start node {nodes} again")), "{proof}");
-        assert!(proof.contains(&format!("take {} out of the --join lists", address(nodes))), "{proof}");
+        assert!(report.contains(&format!("never start node {nodes} again")), "{report}");
+        assert!(report.contains(&format!("take {} out of the --join lists", address(nodes))), "{report}");
         let took = world.now().duration_since(began);
         assert!(
             took < SignedDuration::from_mins(30),
@@ -150,27 +158,27 @@ async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
 #[ignore = "slow"]
 async fn removes_a_dead_node_from_clusters_of_four_and_five() {
     for nodes in 4..=5 {
-        let world = cluster_with_dead(nodes, 1);
+        let world = cluster_of(Nodes { total: nodes, dead: 1 });
 
         let began = world.now();
-        let proof =
+        let report =
             expect_done(plan_and_run(&world, world.ports(), scale_in_gone(&[u32::from(nodes)])).await);
 
         assert_repaired(&world, u32::from(nodes));
         let took = world.now().duration_since(began);
         assert!(
             took < SignedDuration::from_mins(30),
-            "{nodes} nodes: it waited until the node counted as dead: {took:#}\n{proof}"
+            "{nodes} nodes: it waited until the node counted as dead: {took:#}\n{report}"
         );
     }
 }
 
-/// Without failed copies, a stall would be reported only after 40 minutes: when every node considers the
-/// stores dead and the scanner has finished a cycle.
+/// Failed copies reveal the stall early. Otherwise it is reported only after 40 minutes, when every node
+/// considers the stores dead and the scanner has finished a cycle.
 #[tokio::test]
 #[ignore = "slow"]
 async fn repair_with_failing_copies_is_reported_as_stalled() {
-    let world = cluster_with_dead(4, 0);
+    let world = cluster_of(Nodes { total: 4, dead: 0 });
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;
     let spec = TableSpec::new("tsdb", "large", 4);
     world
@@ -181,6 +189,7 @@ async fn repair_with_failing_copies_is_reported_as_stalled() {
 
     world.cluster().kill_node(&address(4));
     world.advance(Duration::from_secs(20));
+    // Every copy of a time-series range to a remaining node fails, as with a full disk.
     for node in 1..=3 {
         world.cluster().refuse_series(NodeId(node), true);
     }
@@ -197,7 +206,7 @@ async fn repair_with_failing_copies_is_reported_as_stalled() {
 async fn removes_and_replaces_a_dead_node_with_kwbase_secure_and_insecure() {
     for security in [Security::Insecure, Security::Ca("lab".to_owned())] {
         let config = Config { security, ..Config::default() };
-        let before = configured_cluster_with_dead(config, 4, 1);
+        let before = configured_cluster_of(config, Nodes { total: 4, dead: 1 });
 
         let world = before.fork();
         expect_done(plan_and_run(&world, kwbase_ports(&world), scale_in_gone(&[4])).await);
@@ -213,19 +222,19 @@ async fn removes_and_replaces_a_dead_node_with_kwbase_secure_and_insecure() {
 /// The new machine has the name and the address of the dead one, and an empty disk.
 #[tokio::test]
 async fn a_new_machine_takes_the_address_of_the_dead_one() {
-    let world = cluster_with_dead(3, 1);
+    let world = cluster_of(Nodes { total: 3, dead: 1 });
     let key = SimHost::numbered(3).store_key("/data/n3");
     assert!(world.cluster().wipe_store(&key));
 
     let goal = Goal::ReplaceGone { nodes: refs(&[3]), hosts: vec![HostName::new("n3")] };
-    let proof = expect_done(plan_and_run(&world, world.ports(), goal).await);
+    let report = expect_done(plan_and_run(&world, world.ports(), goal).await);
 
     assert_repaired(&world, 3);
     assert_eq!(world.node_on("n3"), Some(NodeId(4)));
-    assert!(!proof.contains("--join"), "its address is in use: {proof}");
+    assert!(!report.contains("--join"), "its address is in use: {report}");
 
     // The members still listed the dead node at that address, so KWDB did not write the start mode file.
-    assert!(proof.contains("kwbase.start_mode, which KWDB had left out, is written"), "{proof}");
+    assert!(report.contains("kwbase.start_mode, which KWDB had left out, is written"), "{report}");
     // With that file, the node can be restarted.
     let host = SimHost::numbered(3);
     world.cluster().kill_node(&host.address);
@@ -234,7 +243,7 @@ async fn a_new_machine_takes_the_address_of_the_dead_one() {
 
 #[tokio::test]
 async fn removes_two_dead_nodes_together_if_every_range_has_a_quorum() {
-    let world = cluster_with_dead(6, 2);
+    let world = cluster_of(Nodes { total: 6, dead: 2 });
 
     let ports = world.ports();
     let journal = Arc::clone(&ports.journal);
@@ -252,7 +261,7 @@ async fn removes_two_dead_nodes_together_if_every_range_has_a_quorum() {
 #[tokio::test]
 async fn unsafe_dead_node_requests_are_refused_with_a_reason() {
     // The request names only one of the two dead nodes.
-    let world = cluster_with_dead(6, 2);
+    let world = cluster_of(Nodes { total: 6, dead: 2 });
     let text = refusal_text(&world, scale_in_gone(&[6])).await;
     assert!(
         text.contains("node 5 at") && text.contains("replace nodes 5, 6 with new hosts, or scale them in"),
@@ -260,7 +269,7 @@ async fn unsafe_dead_node_requests_are_refused_with_a_reason() {
     );
 
     // Fewer than three nodes would remain.
-    let world = cluster_with_dead(3, 1);
+    let world = cluster_of(Nodes { total: 3, dead: 1 });
     let text = refusal_text(&world, scale_in_gone(&[3])).await;
     assert!(text.contains("replace node 3 with a new host and state"), "{text}");
 
@@ -301,20 +310,20 @@ async fn removal_is_refused_if_ranges_have_lost_two_of_three_replicas() {
 /// dead node.
 #[tokio::test]
 async fn repairs_time_series_ranges_and_restores_the_setting() {
-    let world = cluster_with_dead(4, 1);
+    let world = cluster_of(Nodes { total: 4, dead: 1 });
     // Disable rebalancing too, so that it cannot move them either.
-    for setting in [REPAIR, "kv.allocator.ts_consider_rebalance.enabled"] {
+    for setting in [REPAIR_SETTING, "kv.allocator.ts_consider_rebalance.enabled"] {
         world.cluster().set_setting(setting, "false").unwrap();
     }
     world.advance(Duration::from_secs(7200));
     assert!(world.cluster().replica_count(NodeId(4)) > 0, "it is repaired already: this shows nothing");
 
-    let was_enabled = flag_when(&world, |cluster| cluster.setting(REPAIR) == Some("true"));
+    let was_enabled = flag_when(&world, |cluster| cluster.setting(REPAIR_SETTING) == Some("true"));
     expect_done(plan_and_run(&world, world.ports(), scale_in_gone(&[4])).await);
 
     assert_repaired(&world, 4);
     assert!(*was_enabled.lock().unwrap());
-    assert_eq!(world.cluster().setting(REPAIR), Some("false"));
+    assert_eq!(world.cluster().setting(REPAIR_SETTING), Some("false"));
 }
 
 /// Returns each range's number of live replicas, capped at three, since no range needs more after the
@@ -335,7 +344,7 @@ fn live_replicas_up_to_three(cluster: &Cluster) -> BTreeMap<RangeId, usize> {
 #[tokio::test]
 #[ignore = "slow"]
 async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
-    let world = cluster_with_dead(5, 1);
+    let world = cluster_of(Nodes { total: 5, dead: 1 });
     world.advance(Duration::from_secs(300));
 
     world.cluster().kill_node(&address(2));
@@ -345,7 +354,7 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     let started = world.now();
     world.advance(Duration::from_secs(60));
     let before = live_replicas_up_to_three(&world.cluster());
-    let thinned = flag_when(&world, move |cluster| {
+    let has_lost_live_replica = flag_when(&world, move |cluster| {
         live_replicas_up_to_three(cluster)
             .iter()
             .any(|(range, live)| before.get(range).is_some_and(|had| live < had))
@@ -356,7 +365,7 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     expect_done(plan_and_run(&world, ports, scale_in_gone(&[5])).await);
 
     assert_repaired(&world, 5);
-    assert!(!*thinned.lock().unwrap(), "a range lost a live replica that it needed");
+    assert!(!*has_lost_live_replica.lock().unwrap(), "a range lost a live replica that it needed");
 
     let records = journal.records().await.unwrap();
     let mark = |r: &&JournalRecord| matches!(r.record, Record::Intent { act: Act::MarkGone { .. }, .. });
@@ -375,7 +384,7 @@ fn restart_event(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
 /// The node is emptied like any leaving node, but never stopped. The operation asks the user to stop it.
 #[tokio::test]
 async fn dead_node_that_returns_midway_is_emptied_but_not_stopped() {
-    let world = cluster_with_dead(4, 1);
+    let world = cluster_of(Nodes { total: 4, dead: 1 });
     let goal = replace_with_new_host(&world, 4, 5);
     let is_marked = |cluster: &Cluster| {
         use MembershipStatus::{Decommissioned, Decommissioning};
@@ -401,7 +410,7 @@ async fn dead_node_that_returns_midway_is_emptied_but_not_stopped() {
 /// A node that returns before it is marked is an ordinary member.
 #[tokio::test]
 async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
-    let world = cluster_with_dead(4, 1);
+    let world = cluster_of(Nodes { total: 4, dead: 1 });
     let mut operation = plan_and_begin(&world, world.ports(), scale_in_gone(&[4])).await;
     restart_event(4)(&mut world.cluster());
     world.advance(Duration::from_secs(10));
@@ -409,7 +418,7 @@ async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
     assert!(operation.ledger().marked.is_empty(), "{stop:?}");
 
     // This time it returns while the new host is joining.
-    let world = cluster_with_dead(4, 1);
+    let world = cluster_of(Nodes { total: 4, dead: 1 });
     let goal = replace_with_new_host(&world, 4, 5);
     world.when(|cluster| cluster.listening(&address(5)), restart_event(4));
     let mut operation = plan_and_begin(&world, world.ports(), goal).await;
@@ -422,7 +431,8 @@ async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn repair_waits_for_another_member_that_goes_down_without_recommissioning() {
-    let world = cluster_with_dead(5, 1);
+    let world = cluster_of(Nodes { total: 5, dead: 1 });
+    // Node 3 dies halfway through the repair, and returns ten minutes after its start.
     let half = world.cluster().replica_count(NodeId(5)) / 2;
     world.when(
         move |cluster| cluster.replica_count(NodeId(5)) < half,
@@ -446,7 +456,7 @@ async fn repair_waits_for_another_member_that_goes_down_without_recommissioning(
 #[tokio::test]
 async fn mark_is_not_repeated_after_its_answer_is_lost() {
     for kind in [PortErrorKind::ConnectionLost, PortErrorKind::UnknownNode] {
-        let world = cluster_with_dead(4, 1);
+        let world = cluster_of(Nodes { total: 4, dead: 1 });
         let ports = world.ports();
         let control = Faulty::new(&world, ports.control.clone()).with(
             Call::Mark,
@@ -468,8 +478,8 @@ async fn mark_is_not_repeated_after_its_answer_is_lost() {
 /// An undo recommissions the dead node, unless it is already removed.
 #[tokio::test]
 async fn undo_recommissions_the_dead_node_and_reports_it() {
-    let world = cluster_with_dead(5, 1);
-    world.cluster().set_setting(REPAIR, "false").unwrap();
+    let world = cluster_of(Nodes { total: 5, dead: 1 });
+    world.cluster().set_setting(REPAIR_SETTING, "false").unwrap();
     let mut operation = plan_and_begin(&world, world.ports(), scale_in_gone(&[5])).await;
     let canceller = operation.canceller();
     let half = world.cluster().replica_count(NodeId(5)) / 2;
@@ -482,7 +492,7 @@ async fn undo_recommissions_the_dead_node_and_reports_it() {
 
     let End::Undone(lines) = end else { panic!("{end:?}") };
     assert!(lines.join("\n").contains("recommissioned n5 (node 5)"), "{lines:?}");
-    assert_eq!(world.cluster().setting(REPAIR), Some("false"));
+    assert_eq!(world.cluster().setting(REPAIR_SETTING), Some("false"));
 }
 
 /// A journal that fails after a number of records, as if its disk had gone.
@@ -509,8 +519,9 @@ impl Journal for FailingJournal {
 #[tokio::test]
 #[ignore = "slow"]
 async fn resume_after_a_crash_at_any_record() {
-    let before = cluster_with_dead(4, 1);
-    before.cluster().set_setting(REPAIR, "false").unwrap();
+    let before = cluster_of(Nodes { total: 4, dead: 1 });
+    // With this setting off, the repair must also change and restore it.
+    before.cluster().set_setting(REPAIR_SETTING, "false").unwrap();
     before.advance(Duration::from_secs(15));
 
     for replaces in [false, true] {
@@ -540,7 +551,7 @@ async fn resume_after_a_crash_at_any_record() {
             let end = Operation::resume(ports).await.unwrap().run().await;
             assert!(matches!(end, End::Done(_)), "after record {crash} of {records}: {end:?}");
             assert_repaired(&world, 4);
-            assert_eq!(world.cluster().setting(REPAIR), Some("false"), "after record {crash}");
+            assert_eq!(world.cluster().setting(REPAIR_SETTING), Some("false"), "after record {crash}");
         }
     }
 }

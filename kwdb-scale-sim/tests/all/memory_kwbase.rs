@@ -147,7 +147,7 @@ async fn inspection_reports_build_store_content_and_open_ports() {
     let used = kwbase.inspect(&HostName::new("n1")).await.unwrap();
     let Fact::Known(StoreContent::InUse(names)) = &used.stores[0].content else { panic!("{used:?}") };
     assert!(names.iter().any(|n| n == "kwbase.start_mode"), "{names:?}");
-    assert_eq!(used.listening.known().map(Vec::len), Some(2));
+    assert_eq!(used.listening.known().map(Vec::len), Some(2), "the ports for RPC and HTTP");
 }
 
 #[tokio::test]
@@ -155,6 +155,7 @@ async fn command_errors_map_to_the_right_error_kinds() {
     let world = World::started(4);
     let kwbase = kwbase(&world);
     let via = gateway(&world, 1);
+    // There is no node 99.
     let unknown = kwbase.mark(&via, &[NodeId(4), NodeId(99)], MINUTE).await.unwrap_err();
     assert_eq!(unknown.kind(), PortErrorKind::UnknownNode, "{}", unknown.chain());
     let back = kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap();
@@ -181,12 +182,16 @@ async fn command_errors_map_to_the_right_error_kinds() {
     kwbase.stop(&stop).await.unwrap();
     assert_eq!(kwbase.process(&stop).await.unwrap(), ProcessState::Stopped);
     kwbase.stop(&stop).await.unwrap();
+}
 
+#[tokio::test]
+async fn mark_on_a_single_replica_cluster_fails_with_its_own_error_kind() {
     let single = World::started_with(Config::default(), StartMode::SingleReplica, 3);
-    let refused = self::kwbase(&single).mark(&gateway(&single, 1), &[NodeId(3)], MINUTE).await.unwrap_err();
+    let refused = kwbase(&single).mark(&gateway(&single, 1), &[NodeId(3)], MINUTE).await.unwrap_err();
     assert_eq!(refused.kind(), PortErrorKind::SingleReplica, "{}", refused.chain());
 }
 
+/// With two of three nodes dead there is no quorum, so the decommission never returns.
 #[tokio::test]
 async fn a_command_that_hangs_ends_at_its_deadline() {
     let world = World::started(3);
@@ -272,6 +277,8 @@ impl NodeLifecycle for Firewall {
     }
 }
 
+/// Adds host n5 to four members. Once its node runs, successive probes of `port` from n4 have these
+/// `results`.
 async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> End {
     let world = World::started(4);
     world.add_host(SimHost::numbered(5));

@@ -52,9 +52,10 @@ async fn plan_and_run(world: &World, ports: Ports, operation: Goal) -> End {
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 
+/// Plans and runs an operation that must reach its goal. Returns the lines of its final report.
 async fn run_to_done(world: &World, operation: Goal) -> Vec<String> {
     match plan_and_run(world, world.ports(), operation).await {
-        End::Done(proof) => proof,
+        End::Done(report) => report,
         other => panic!("{other:?}"),
     }
 }
@@ -97,17 +98,17 @@ async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
     world.advance(Duration::from_secs(30));
 
     let began = world.now();
-    let proof = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
+    let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
 
-    assert!(world.now().duration_since(began) < SignedDuration::from_mins(20), "{proof}");
-    assert!(proof.contains("node 4") && proof.contains("is down; repair its network"), "{proof}");
+    assert!(world.now().duration_since(began) < SignedDuration::from_mins(20), "{report}");
+    assert!(report.contains("node 4") && report.contains("is down; repair its network"), "{report}");
     assert!(world.cluster().under_replicated() > 0, "repaired already: this shows nothing");
 
     // Once the ranges are repaired, the report no longer mentions the dead node.
     world.add_host(SimHost::numbered(6));
     world.advance(Duration::from_secs(3600));
-    let proof = run_to_done(&world, scale_out(&["n6"])).await.join("\n");
-    assert!(!proof.contains("is down"), "{proof}");
+    let report = run_to_done(&world, scale_out(&["n6"])).await.join("\n");
+    assert!(!report.contains("is down"), "{report}");
 }
 
 #[tokio::test]
@@ -161,9 +162,9 @@ async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
 async fn removes_two_of_six_nodes_together() {
     let world = settled_cluster(6);
 
-    let proof = run_to_done(&world, scale_in(&[5, 6])).await;
+    let report = run_to_done(&world, scale_in(&[5, 6])).await;
 
-    assert!(!proof.is_empty());
+    assert!(!report.is_empty());
     for node in [5, 6] {
         assert_eq!(world.cluster().replica_count(NodeId(node)), 0);
     }
@@ -181,6 +182,7 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
     let ports = world.ports();
     let options = Options { pace, ..Options::default() };
     let plan = try_plan_with(&world, &ports, scale_in(&[4]), options).await.unwrap();
+    // Events count steps from one, and journal records from zero.
     let empty_step = plan.steps.iter().position(|s| matches!(s, Step::AwaitEmpty { .. })).unwrap() + 1;
     let journal = Arc::clone(&ports.journal);
     let mut operation = Operation::begin(plan, ports).await.unwrap();
@@ -258,7 +260,9 @@ async fn long_running_copy_is_not_a_stall() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn repeatedly_failing_copy_is_a_stall() {
-    let world = with_large_ranges(RangeKind::TimeSeries, 2, 200);
+    let ranges = 2;
+    let seconds_per_copy = 200;
+    let world = with_large_ranges(RangeKind::TimeSeries, ranges, seconds_per_copy);
     for node in 1..=4 {
         world.cluster().refuse_series(NodeId(node), true);
     }
@@ -294,22 +298,22 @@ async fn repeatedly_failing_copy_is_a_stall() {
 /// The count is reported separately because relational ranges alone can even out the totals.
 #[tokio::test]
 async fn scale_out_reports_the_new_nodes_time_series_ranges() {
-    for moves in [true, false] {
+    for is_rebalancing_on in [true, false] {
         let world = settled_cluster(4);
         let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", 20) };
         world.cluster().create_table(table).unwrap();
         world.advance(Duration::from_secs(3600));
-        world.cluster().set_setting(TS_REBALANCE, &moves.to_string()).unwrap();
+        world.cluster().set_setting(TS_REBALANCE, &is_rebalancing_on.to_string()).unwrap();
         world.add_host(SimHost::numbered(5));
 
-        let proof = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
+        let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
 
-        let (_, rest) = proof
+        let (_, rest) = report
             .split_once("of 20 time-series ranges n5 (node 5) has ")
-            .unwrap_or_else(|| panic!("{proof}"));
+            .unwrap_or_else(|| panic!("{report}"));
         let count: u32 = rest.split([',', '\n']).next().unwrap().parse().unwrap();
-        assert_eq!(count > 0, moves, "{proof}");
-        assert_eq!(proof.contains("time-series data is not balanced"), !moves, "{proof}");
+        assert_eq!(count > 0, is_rebalancing_on, "{report}");
+        assert_eq!(report.contains("time-series data is not balanced"), !is_rebalancing_on, "{report}");
     }
 }
 
@@ -362,6 +366,7 @@ async fn removes_a_two_store_node_while_ranges_shrink_from_five_replicas() {
 #[ignore = "slow"]
 async fn leaving_node_is_not_stopped_if_a_remaining_node_dies() {
     let world = settled_cluster(5);
+    // Node 2 dies while the last replicas leave node 5.
     world.when(
         |cluster| cluster.replica_count(NodeId(5)) < 20,
         |cluster| {
@@ -455,11 +460,11 @@ async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     assert!(held > 0 && world.cluster().listening(&address(4)), "{held} replicas; {end:?}");
 }
 
-/// A source whose first gateway stops answering after `from` queries, as if its process were frozen.
+/// A source whose first gateway stops answering after some queries, as if its process were frozen.
 #[derive(Debug)]
 struct HangingGateway {
     inner: Arc<dyn FactSource>,
-    from: usize,
+    hangs_after_queries: usize,
     asked: AtomicUsize,
 }
 
@@ -472,7 +477,10 @@ impl FactSource for HangingGateway {
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         // Do not hang on scans: they have their own deadline, which the source enforces.
         let scans = matches!(query, Query::Ranges | Query::ReplicaCounts(_));
-        if *gateway == address(1) && !scans && self.asked.fetch_add(1, Ordering::SeqCst) >= self.from {
+        if *gateway == address(1)
+            && !scans
+            && self.asked.fetch_add(1, Ordering::SeqCst) >= self.hangs_after_queries
+        {
             std::future::pending::<()>().await;
         }
         self.inner.fetch(gateway, query).await
@@ -481,15 +489,19 @@ impl FactSource for HangingGateway {
 
 #[tokio::test(start_paused = true)]
 async fn scale_in_finishes_although_one_gateway_hangs() {
-    for from in [20, 60] {
+    for hangs_after_queries in [20, 60] {
         let world = settled_cluster(5);
         let ports = world.ports();
-        let facts = Arc::new(HangingGateway { inner: ports.facts.clone(), from, asked: AtomicUsize::new(0) });
+        let facts = Arc::new(HangingGateway {
+            inner: ports.facts.clone(),
+            hangs_after_queries,
+            asked: AtomicUsize::new(0),
+        });
 
         let end = plan_and_run(&world, Ports { facts: facts.clone(), ..ports }, scale_in(&[5])).await;
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        assert!(facts.asked.load(Ordering::SeqCst) > from, "it never hung");
+        assert!(facts.asked.load(Ordering::SeqCst) > hangs_after_queries, "it never hung");
         assert!(!world.cluster().listening(&address(5)));
     }
 }
@@ -532,11 +544,11 @@ impl DecommissionControl for RecordingControl {
         deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
         self.asked.lock().unwrap().insert(via.node);
-        let mut said = self.inner.status(via, nodes, deadline).await?;
+        let mut statuses = self.inner.status(via, nodes, deadline).await?;
         if let Some((_, miscount)) = self.miscount.filter(|(node, _)| *node == via.node) {
-            said.iter_mut().flatten().for_each(|status| status.replicas += miscount);
+            statuses.iter_mut().flatten().for_each(|status| status.replicas += miscount);
         }
-        Ok(said)
+        Ok(statuses)
     }
 }
 

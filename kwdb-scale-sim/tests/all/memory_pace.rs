@@ -31,6 +31,7 @@ impl Timeline {
     }
 }
 
+/// Removes `leaving` from a cluster of `nodes` nodes, and records the operation's events.
 async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timeline {
     let world = World::started_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, nodes);
     world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
@@ -88,14 +89,16 @@ async fn nodes_that_leave_together_are_stopped_concurrently() {
 
         let last_stop =
             timeline.position(|e| matches!(e, Progress::Acting { act: Act::Stop { node: NodeId(6) } }));
-        let first_proof = timeline.position(|e| matches!(e, Progress::StepDone { step: 3, .. }));
-        assert!(last_stop < first_proof, "seed {seed}: {:?}", timeline.events);
+        // Step 3 is the stop of node 5, after the mark and the wait until the nodes are empty.
+        let first_stop_done = timeline.position(|e| matches!(e, Progress::StepDone { step: 3, .. }));
+        assert!(last_stop < first_stop_done, "seed {seed}: {:?}", timeline.events);
     }
 }
 
 #[tokio::test]
 async fn unchanged_replica_count_is_not_reported_again() {
-    let timeline = timeline_of_scale_in(1, 5, &[5]).await;
+    let seed = 1;
+    let timeline = timeline_of_scale_in(seed, 5, &[5]).await;
 
     let counts = timeline.events.iter().filter_map(|(_, event)| match event {
         Progress::Replicas { left, .. } => Some(*left),

@@ -9,6 +9,7 @@ use kwdb_scale_sim::cli::{Certs, CliReply, ClientEnv, run};
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Phase, Security};
 use model_support::*;
 
+/// Runs `kwbase` with the arguments in `line`. The exit code is `None` if it still runs after two minutes.
 fn kwbase_as(cluster: &mut Cluster, env: &ClientEnv, line: &str) -> CliReply {
     let argv: Vec<String> = format!("kwbase {line}").split(' ').map(str::to_owned).collect();
     run(cluster, &argv, env, seconds(120))
@@ -29,11 +30,19 @@ fn older_releases_print_time_zones_and_reject_the_brpc_flag() {
     let old = ClientEnv { build: Some("V2.2.2".to_owned()), ..ClientEnv::default() };
     let start = kwbase_as(&mut cluster, &old, "start --insecure --brpc-addr=:1 --join=127.0.0.1:26257");
     assert!(start.stderr.contains("unknown flag: --brpc-addr") && start.exit == Some(1), "{start:?}");
+}
 
+#[test]
+fn release_2_2_0_needs_a_licence_to_decommission() {
+    let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     let older = ClientEnv { build: Some("V2.2.0".to_owned()), ..ClientEnv::default() };
     let refused = kwbase_as(&mut cluster, &older, "node decommission 3 --insecure --host=127.0.0.1:26257");
     assert!(refused.stderr.contains("enterprise license"), "{refused:?}");
+}
 
+#[test]
+fn liveness_of_an_older_release_expires_within_ten_seconds() {
+    let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     cluster.kill_node(&address(3));
     cluster.advance(seconds(10));
     assert!(liveness_via(&cluster, 1)[2].expiration.unwrap() < cluster.now(), "nine seconds before V3.2.1");
@@ -59,7 +68,7 @@ fn without_a_quorum_status_times_out_and_decommission_hangs() {
 #[test]
 fn uninitialised_node_rejects_quit_and_accepts_init() {
     let mut cluster = Cluster::new(Config::default());
-    cluster.start_node(node_start(1, &[1, 2])).unwrap();
+    cluster.start_node(start_joining(1, &[1, 2])).unwrap();
     cluster.advance(seconds(3));
 
     let quit = kwbase(&mut cluster, "quit --insecure --host=127.0.0.1:26257");
@@ -71,6 +80,7 @@ fn uninitialised_node_rejects_quit_and_accepts_init() {
 
 #[test]
 fn init_waits_for_the_node_to_listen() {
+    // No node is started.
     let mut cluster = Cluster::new(Config::default());
     let argv: Vec<String> =
         ["kwbase", "init", "--insecure", "--host=127.0.0.1:26257"].map(str::to_owned).to_vec();
@@ -89,7 +99,7 @@ fn wrong_or_missing_certificates_give_kwbase_errors() {
     let lab = Config { security: Security::Ca("lab".to_owned()), ..Config::default() };
     let mut cluster = Cluster::new(lab);
     cluster
-        .start_node(NodeStart { security: Security::Ca("lab".to_owned()), ..node_start(1, &[1]) })
+        .start_node(NodeStart { security: Security::Ca("lab".to_owned()), ..start_joining(1, &[1]) })
         .unwrap();
     cluster.advance(seconds(3));
 

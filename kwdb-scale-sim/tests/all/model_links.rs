@@ -82,6 +82,8 @@ fn both_sides_of_a_split_answer_like_real_ones() {
     assert_eq!(replies_compared, 25);
 }
 
+/// Real nodes with a stalled disk were recorded in two states. One still gossips, and the other is as silent
+/// as a frozen process.
 #[test]
 fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
     let is_gossip_of_n2 = |_, gateway, query: &Query| (gateway, query) == (2, &Query::Nodes);

@@ -26,6 +26,7 @@ fn replicas_on(cluster: &Cluster, node: u32) -> u64 {
     cluster.decommission_status(&address(1), &[NodeId(node)]).unwrap()[0].replicas
 }
 
+/// Advances time until `done` holds. Returns the seconds that passed, or `None` after `limit`.
 fn seconds_until(cluster: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> bool) -> Option<u64> {
     (1..=limit).find(|_| {
         cluster.advance(Duration::from_secs(1));
@@ -41,8 +42,10 @@ fn fourth_node_gets_its_replicas_in_about_a_minute() {
     cluster.advance(Duration::from_secs(12));
 
     cluster.start_node(NodeStart::new(address(4), vec![address(1)])).unwrap();
-    cluster.advance(Duration::from_secs(3));
-    let took = seconds_until(&mut cluster, 300, |cluster| replicas_on(cluster, 4) >= 45).unwrap() + 3;
+    let startup_seconds = 3;
+    cluster.advance(Duration::from_secs(startup_seconds));
+    let took =
+        seconds_until(&mut cluster, 300, |cluster| replicas_on(cluster, 4) >= 45).unwrap() + startup_seconds;
     assert!((20..=120).contains(&took), "{took} s");
 }
 

@@ -15,9 +15,9 @@ use crate::property;
 
 #[derive(Clone, Debug)]
 enum Op {
-    Advance(u64),
+    AdvanceMillis(u64),
     Start(u32),
-    Fresh(u32),
+    StartOnNewStore(u32),
     Kill(u32),
     Stop(u32),
     Freeze(u32, bool),
@@ -29,9 +29,9 @@ enum Op {
 
 fn op(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> {
     prop_oneof![
-        5 => (100u64..60_000).prop_map(Op::Advance),
+        5 => (100u64..60_000).prop_map(Op::AdvanceMillis),
         1 => nodes.clone().prop_map(Op::Start),
-        1 => nodes.clone().prop_map(Op::Fresh),
+        1 => nodes.clone().prop_map(Op::StartOnNewStore),
         1 => nodes.clone().prop_map(Op::Kill),
         1 => nodes.clone().prop_map(Op::Stop),
         1 => (nodes.clone(), any::<bool>()).prop_map(|(n, f)| Op::Freeze(n, f)),
@@ -42,20 +42,21 @@ fn op(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Applies an operation. An advance of time is split into `pieces` steps.
+/// Applies an operation, and ignores its errors. An advance of time is split into `pieces` steps. `turn`
+/// makes the name of a new store unique.
 fn perform(cluster: &mut Cluster, op: &Op, pieces: u64, turn: usize) {
     match op {
-        Op::Advance(ms) => {
+        Op::AdvanceMillis(ms) => {
             let until = cluster.now() + Duration::from_millis(*ms);
             for i in 1..pieces {
                 cluster.advance_to(until - Duration::from_millis(ms - ms * i / pieces));
             }
             cluster.advance_to(until);
         }
-        Op::Start(n) => drop(cluster.start_node(node_start(*n, &[1, 2, 3]))),
-        Op::Fresh(n) => {
+        Op::Start(n) => drop(cluster.start_node(start_joining(*n, &[1, 2, 3]))),
+        Op::StartOnNewStore(n) => {
             let stores = vec![format!("fresh-{turn}")];
-            drop(cluster.start_node(NodeStart { stores, ..node_start(*n, &[1, 2, 3]) }));
+            drop(cluster.start_node(NodeStart { stores, ..start_joining(*n, &[1, 2, 3]) }));
         }
         Op::Kill(n) => drop(cluster.kill_node(&address(*n))),
         Op::Stop(n) => drop(cluster.stop_node(&address(*n))),
@@ -163,13 +164,13 @@ proptest! {
         seed in any::<u64>(),
         nodes in 4u32..8,
         leaving in proptest::collection::btree_set(2u32..8, 1..4),
-        tables in 1u32..40,
+        table_ranges in 1u32..40,
     ) {
         let leaving: Vec<NodeId> = leaving.into_iter().filter(|n| *n <= nodes).map(NodeId).collect();
         prop_assume!(!leaving.is_empty() && nodes as usize - leaving.len() >= 3);
         let config = Config { seed, ..Config::default() };
         let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, nodes);
-        cluster.create_table(TableSpec::new("app", "kv", tables)).unwrap();
+        cluster.create_table(TableSpec::new("app", "kv", table_ranges)).unwrap();
         cluster.advance(seconds(30));
 
         cluster.decommission(&address(1), &leaving).unwrap();

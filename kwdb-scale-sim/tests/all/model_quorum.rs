@@ -96,7 +96,7 @@ fn decommission_with_two_members_down_loses_the_quorum() {
     cluster.kill_node(&address(3));
     cluster.kill_node(&address(4));
 
-    let lost = advance_until(&mut cluster, 300, |cluster| cluster.gateway(&address(1)).is_err());
+    let lost = advance_until(&mut cluster, seconds(300), |cluster| cluster.gateway(&address(1)).is_err());
     assert!(lost.is_some(), "the ranges of the system kept their quorum");
 }
 
@@ -106,6 +106,7 @@ fn decommission_with_two_members_down_loses_the_quorum() {
 fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     let (mut cluster, with_five) = five_nodes();
     cluster.kill_node(&address(4));
+    // After 30 minutes, the running nodes consider its store dead.
     cluster.advance(seconds(2400));
     let dead = store_of(&cluster, 4);
     let mut not_restarted = cluster.clone();
@@ -115,7 +116,7 @@ fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     }
     cluster.advance(seconds(1));
     for n in [1, 2, 3, 5] {
-        cluster.start_node(node_start(n, &[1, 2, 3])).unwrap();
+        cluster.start_node(start_joining(n, &[1, 2, 3])).unwrap();
     }
     cluster.advance(seconds(60));
 
@@ -148,7 +149,7 @@ fn time_series_replicas_stay_on_a_dead_node_while_repair_is_disabled() {
 
     let mut alive = cluster.clone();
     alive.decommission(&address(1), &[NodeId(4)]).unwrap();
-    assert!(empties_within(&mut alive, NodeId(4), 600));
+    assert!(empties_within(&mut alive, NodeId(4), seconds(600)));
 
     cluster.kill_node(&address(4));
     cluster.advance(seconds(120));
@@ -158,5 +159,5 @@ fn time_series_replicas_stay_on_a_dead_node_while_repair_is_disabled() {
     assert_eq!(replicas_on(&cluster, 4), time_series_replicas_on(&cluster, 4), "only those are left");
 
     cluster.set_setting("kv.allocator.ts_store_dead_rebalance.enabled", "true").unwrap();
-    assert!(empties_within(&mut cluster, NodeId(4), 1200));
+    assert!(empties_within(&mut cluster, NodeId(4), seconds(1200)));
 }

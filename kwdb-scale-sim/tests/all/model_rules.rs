@@ -44,14 +44,14 @@ fn gossip_of(cluster: &Cluster, node: u32) -> Option<NodeRow> {
 fn cluster_with_node_4_removed() -> Cluster {
     let mut cluster = settled_cluster(4);
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
-    assert!(empties_within(&mut cluster, NodeId(4), 600));
+    assert!(empties_within(&mut cluster, NodeId(4), seconds(600)));
     cluster.stop_node(&address(4));
     cluster.advance(seconds(60));
     cluster
 }
 
 fn restart_and_wait(cluster: &mut Cluster, node: u32) {
-    cluster.start_node(node_start(node, &[1, 2, 3])).unwrap();
+    cluster.start_node(start_joining(node, &[1, 2, 3])).unwrap();
     cluster.advance(seconds(30));
 }
 
@@ -65,11 +65,12 @@ fn decommission_on_three_nodes_hangs_silently_until_a_fourth_joins() {
 
     assert_eq!(replicas_on(&cluster, 3), held);
     assert!(stores_via(&cluster, 1).iter().all(|s| s.ranges_underreplicated == Some(0)));
+    // KWDB's purgatory holds the ranges for which it finds no target.
     let stuck: u64 = stores_via(&cluster, 1).iter().filter_map(|s| s.replicate_purgatory).sum();
     assert_eq!(stuck, cluster.range_count() as u64, "each range waits on its leaseholder");
 
-    join_node(&mut cluster, node_start(4, &[1]));
-    assert!(empties_within(&mut cluster, NodeId(3), 120), "{} left", replicas_on(&cluster, 3));
+    join_node(&mut cluster, start_joining(4, &[1]));
+    assert!(empties_within(&mut cluster, NodeId(3), seconds(120)), "{} left", replicas_on(&cluster, 3));
 }
 
 /// KWDB moves leases not only off an overfull store but also to an underfull one, which is the case here.
@@ -81,7 +82,7 @@ fn a_new_node_gets_leases_until_it_is_within_five_of_the_mean() {
         cluster.create_table(TableSpec::new("app", "kv", 60)).unwrap();
         cluster.advance(seconds(600));
 
-        join_node(&mut cluster, node_start(7, &[1]));
+        join_node(&mut cluster, start_joining(7, &[1]));
         cluster.advance(seconds(600));
 
         let leases: Vec<u64> = stores_via(&cluster, 1).iter().map(|s| s.lease_count.unwrap()).collect();
@@ -113,16 +114,17 @@ fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
     let mut unmarked = cluster.clone();
 
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
-    assert!(empties_within(&mut cluster, NodeId(4), 300));
+    assert!(empties_within(&mut cluster, NodeId(4), seconds(300)));
 
-    let took = advance_until(&mut unmarked, 1200, |cluster| replicas_on(cluster, 4) == 0).unwrap() + dead_for;
+    let took = advance_until(&mut unmarked, seconds(1200), |cluster| replicas_on(cluster, 4) == 0).unwrap()
+        + dead_for;
     assert!((1800..2400).contains(&took), "{took}");
 
     // The 30 minutes are a setting.
     let mut quick = settled_cluster(4);
     quick.set_setting("server.time_until_store_dead", "75s").unwrap();
     quick.kill_node(&address(4));
-    assert!(empties_within(&mut quick, NodeId(4), 400));
+    assert!(empties_within(&mut quick, NodeId(4), seconds(400)));
 }
 
 #[test]
@@ -133,7 +135,7 @@ fn five_replicas_shrink_to_three_when_the_fifth_node_leaves() {
     assert!(ranges_with_five >= 39, "system ranges want five: {ranges_with_five}");
 
     cluster.decommission(&address(1), &[NodeId(5)]).unwrap();
-    assert!(empties_within(&mut cluster, NodeId(5), 600));
+    assert!(empties_within(&mut cluster, NodeId(5), seconds(600)));
     cluster.advance(seconds(300));
 
     assert!(ranges_via(&cluster, 1).iter().all(|r| r.replicas.len() == 3));
@@ -169,7 +171,7 @@ fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded(
     assert!(stores_via(&cluster, 1).iter().all(|s| s.ranges_underreplicated == Some(0)));
 
     assert!(cluster.discard_zone(&target));
-    assert!(empties_within(&mut cluster, NodeId(4), 30));
+    assert!(empties_within(&mut cluster, NodeId(4), seconds(30)));
 }
 
 #[test]
@@ -190,7 +192,7 @@ fn single_replica_cluster_neither_rebalances_nor_decommissions() {
     assert_eq!(cluster.recommission(&address(1), &[NodeId(99)]), Err(RpcError::SingleReplica));
 
     let mode = StartMode::SingleReplica;
-    join_node(&mut cluster, NodeStart { mode, ..node_start(4, &[1]) });
+    join_node(&mut cluster, NodeStart { mode, ..start_joining(4, &[1]) });
     cluster.advance(seconds(600));
     assert_eq!(replicas_on(&cluster, 4), 0);
     assert_eq!(cluster.setting("server.time_until_store_dead"), Some("30m0s"));
@@ -200,7 +202,7 @@ fn single_replica_cluster_neither_rebalances_nor_decommissions() {
 fn two_stores_of_a_node_never_hold_the_same_range() {
     let mut cluster = settled_cluster(3);
     let stores_of_4 = vec!["a".to_owned(), "b".to_owned()];
-    join_node(&mut cluster, NodeStart { stores: stores_of_4, ..node_start(4, &[1]) });
+    join_node(&mut cluster, NodeStart { stores: stores_of_4, ..start_joining(4, &[1]) });
     cluster.create_table(TableSpec::new("app", "kv", 40)).unwrap();
     cluster.advance(seconds(900));
 
@@ -212,13 +214,13 @@ fn two_stores_of_a_node_never_hold_the_same_range() {
     }
 
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
-    assert!(empties_within(&mut cluster, NodeId(4), 900));
+    assert!(empties_within(&mut cluster, NodeId(4), seconds(900)));
 }
 
 #[test]
 fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
     let mut cluster = settled_cluster(3);
-    let wrong = || NodeStart { mode: StartMode::SingleReplica, ..node_start(4, &[1]) };
+    let wrong = || NodeStart { mode: StartMode::SingleReplica, ..start_joining(4, &[1]) };
     cluster.start_node(wrong()).unwrap();
     cluster.advance(seconds(3));
     let Phase::Exited { code, message } = cluster.process(&address(4)).unwrap().phase else { panic!() };
@@ -234,7 +236,7 @@ fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
 
     // A store with data is checked against its own file.
     cluster.kill_node(&address(3));
-    let refused = cluster.start_node(NodeStart { mode: StartMode::SingleReplica, ..node_start(3, &[1]) });
+    let refused = cluster.start_node(NodeStart { mode: StartMode::SingleReplica, ..start_joining(3, &[1]) });
     assert!(matches!(refused, Err(StartError::StartMode { .. })), "{refused:?}");
 }
 
@@ -248,7 +250,7 @@ fn a_restart_begins_a_new_liveness_epoch_even_before_there_is_a_quorum() {
     cluster.advance(seconds(5));
 
     for n in 1..=4 {
-        cluster.start_node(node_start(n, &[1, 2, 3])).unwrap();
+        cluster.start_node(start_joining(n, &[1, 2, 3])).unwrap();
     }
     cluster.advance(seconds(30));
 
@@ -260,7 +262,8 @@ fn a_restart_begins_a_new_liveness_epoch_even_before_there_is_a_quorum() {
 fn node_with_unreachable_join_addresses_waits_forever() {
     let mut cluster = settled_cluster(3);
 
-    cluster.start_node(node_start(4, &[9])).unwrap();
+    // No node runs at the ninth address.
+    cluster.start_node(start_joining(4, &[9])).unwrap();
     cluster.advance(seconds(3600));
 
     assert_eq!(cluster.process(&address(4)).unwrap().phase, Phase::Waiting);
@@ -278,13 +281,13 @@ fn node_with_wrong_or_no_certificates_never_joins() {
     let lab = Config { security: Security::Ca("lab".to_owned()), ..Config::default() };
     let mut cluster = Cluster::new(lab);
     let secure =
-        |n: u32, ca: &str| NodeStart { security: Security::Ca(ca.to_owned()), ..node_start(n, &[1]) };
+        |n: u32, ca: &str| NodeStart { security: Security::Ca(ca.to_owned()), ..start_joining(n, &[1]) };
     cluster.start_node(secure(1, "lab")).unwrap();
     cluster.advance(seconds(2));
     cluster.init(&address(1)).unwrap();
 
     cluster.start_node(secure(2, "other")).unwrap();
-    cluster.start_node(node_start(3, &[1])).unwrap();
+    cluster.start_node(start_joining(3, &[1])).unwrap();
     cluster.advance(seconds(600));
 
     for n in [2, 3] {
@@ -302,7 +305,7 @@ fn old_store_keeps_the_node_id_and_fresh_store_gets_a_new_one() {
     assert!(stores_via(&cluster, 1).iter().any(|s| s.node_id == NodeId(4)));
 
     // On its old store, the node comes back with its id and its mark.
-    assert_eq!(join_node(&mut cluster, node_start(4, &[1])), NodeId(4));
+    assert_eq!(join_node(&mut cluster, start_joining(4, &[1])), NodeId(4));
     let restarted = liveness_of(&cluster, 4);
     assert_eq!(restarted.decommissioning, Some(true));
     assert_eq!(restarted.draining, Some(false));
@@ -311,7 +314,7 @@ fn old_store_keeps_the_node_id_and_fresh_store_gets_a_new_one() {
     assert_eq!(replicas_on(&cluster, 4), 0, "it gets nothing until it is recommissioned");
 
     cluster.kill_node(&address(4));
-    let fresh = NodeStart { stores: vec!["fresh".to_owned()], ..node_start(4, &[1]) };
+    let fresh = NodeStart { stores: vec!["fresh".to_owned()], ..start_joining(4, &[1]) };
     assert_eq!(join_node(&mut cluster, fresh), NodeId(5));
     let here = nodes_via(&cluster, 1).iter().filter(|n| n.address == Some(address(4))).count();
     assert_eq!(here, 2, "two rows share one address");
@@ -323,18 +326,20 @@ fn gossip_and_liveness_of_a_dead_node_expire_as_on_real_kwdb() {
     cluster.kill_node(&address(4));
 
     // All times are seconds since the death.
-    let not_live_at =
-        advance_until(&mut cluster, 60, |cluster| gossip_of(cluster, 4).unwrap().is_live == Some(false))
-            .unwrap();
+    let not_live_at = advance_until(&mut cluster, seconds(60), |cluster| {
+        gossip_of(cluster, 4).unwrap().is_live == Some(false)
+    })
+    .unwrap();
     assert!((3..=5).contains(&not_live_at), "{not_live_at}");
 
-    let waited = advance_until(&mut cluster, 60, |cluster| {
+    let waited = advance_until(&mut cluster, seconds(60), |cluster| {
         liveness_of(cluster, 4).expiration.unwrap() <= cluster.now()
     });
     let expired_at = not_live_at + waited.unwrap();
     assert!((7..=16).contains(&expired_at), "{expired_at}");
 
-    let waited = advance_until(&mut cluster, 200, |cluster| gossip_of(cluster, 4).unwrap().ranges == Some(0));
+    let waited =
+        advance_until(&mut cluster, seconds(200), |cluster| gossip_of(cluster, 4).unwrap().ranges == Some(0));
     let no_ranges_at = expired_at + waited.unwrap();
     assert!((50..=121).contains(&no_ranges_at), "{no_ranges_at}");
 
@@ -383,9 +388,9 @@ fn queries_and_shutdown_hang_until_the_quorum_is_restored() {
     assert!(cluster.listening(&address(1)), "a graceful stop hangs");
 
     let mut healed = cluster.clone();
-    healed.start_node(node_start(2, &[1])).unwrap();
+    healed.start_node(start_joining(2, &[1])).unwrap();
     // The drain now has a quorum, and ends.
-    assert!(advance_until(&mut healed, 60, |cluster| !cluster.listening(&address(1))).is_some());
+    assert!(advance_until(&mut healed, seconds(60), |cluster| !cluster.listening(&address(1))).is_some());
     assert_eq!(cluster.gateway(&address(2)), Err(QueryError::Unreachable));
 }
 
@@ -393,6 +398,7 @@ fn queries_and_shutdown_hang_until_the_quorum_is_restored() {
 fn drained_nodes_refuse_clients_and_stay_members() {
     let mut cluster = settled_cluster(4);
 
+    // A drain returns the amount of work that it did, so a second one returns zero.
     assert!(cluster.drain(&address(4)).unwrap() > 0);
     assert_eq!(cluster.drain(&address(4)), Ok(0));
     assert_eq!(cluster.gateway(&address(4)), Err(QueryError::NotAccepting));
@@ -434,7 +440,11 @@ fn decommission_fails_at_an_unknown_id_but_marks_earlier_ids() {
     cluster.advance(seconds(1));
     let marked: Vec<bool> = liveness_via(&cluster, 1).iter().map(|l| l.decommissioning.unwrap()).collect();
     assert_eq!(marked, [false, false, false, true]);
+}
 
+#[test]
+fn decommission_fails_while_a_node_is_upgrading() {
+    let mut cluster = settled_cluster(4);
     cluster.set_upgrading(NodeId(2), true);
     assert_eq!(cluster.decommission(&address(1), &[NodeId(3)]), Err(RpcError::Upgrading));
 }
@@ -444,7 +454,7 @@ fn replicas_spread_over_localities() {
     let mut cluster = settled_cluster(3);
     for n in [4, 5] {
         let locality = Some(Locality::from("zone=a".to_owned()));
-        join_node(&mut cluster, NodeStart { locality, ..node_start(n, &[1]) });
+        join_node(&mut cluster, NodeStart { locality, ..start_joining(n, &[1]) });
     }
 
     cluster.create_table(TableSpec::new("app", "kv", 20)).unwrap();
@@ -464,10 +474,10 @@ fn init_on_a_joining_node_keeps_it_out_of_the_cluster() {
     assert_eq!(cluster.init(&address(1)), Err(RpcError::AlreadyInitialised));
 
     // The fourth host is initialised while it waits for the ninth, which joins the cluster only later.
-    cluster.start_node(node_start(4, &[9])).unwrap();
+    cluster.start_node(start_joining(4, &[9])).unwrap();
     cluster.advance(seconds(2));
     cluster.init(&address(4)).unwrap();
-    cluster.start_node(node_start(9, &[1])).unwrap();
+    cluster.start_node(start_joining(9, &[1])).unwrap();
     cluster.advance(seconds(600));
 
     assert_eq!(cluster.process(&address(4)).unwrap().node, None);

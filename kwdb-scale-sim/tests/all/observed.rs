@@ -28,147 +28,150 @@ fn every_recording_is_reproduced_or_listed_as_unsupported() {
     );
     assert_eq!(uncovered.len(), UNCOVERED, "the list changed: it may only shrink");
 
-    let mut answered = insecure_cluster();
-    answered.extend(secure_cluster());
-    answered.extend(single_replica_cluster());
-    answered.extend(four_nodes_in_another_order());
-    assert_eq!(answered, covered);
+    let mut reproduced = replay_insecure_cluster();
+    reproduced.extend(replay_secure_cluster());
+    reproduced.extend(replay_single_replica_cluster());
+    reproduced.extend(replay_four_nodes_in_another_order());
+    assert_eq!(reproduced, covered);
 }
 
-const N: [&str; 5] =
+const ADDRESSES: [&str; 5] =
     ["127.0.0.1:26257", "127.0.0.1:26258", "127.0.0.1:26259", "127.0.0.1:26260", "127.0.0.1:26261"];
 
 /// Replays the long insecure session: three nodes start, a fourth joins, leaves and returns, and a fifth
 /// joins.
-fn insecure_cluster() -> BTreeSet<String> {
-    let mut r = Replay::new("2026-11-23T12:54:05Z", Security::Insecure);
-    r.check("00-version.txt");
+fn replay_insecure_cluster() -> BTreeSet<String> {
+    let mut replay = Replay::new("2026-11-23T12:54:05Z", Security::Insecure);
+    replay.check("00-version.txt");
     for name in ["node", "node_ls", "node_status", "node_decommission", "node_recommission", "node_drain"] {
-        r.check(&format!("help/{name}.txt"));
+        replay.check(&format!("help/{name}.txt"));
     }
-    r.check("help/quit.txt");
-    r.check("help/init.txt");
-    let seeds = &N[..3];
-    r.at("2026-11-23T12:54:06Z");
-    r.start(N[0], seeds, StartMode::MultiReplica);
-    r.at("2026-11-23T12:54:08Z");
-    r.start(N[1], seeds, StartMode::MultiReplica);
-    r.check("01-init.txt");
-    r.check("02-init-again.txt");
-    r.at("2026-11-23T12:54:12.200Z");
-    r.start(N[2], seeds, StartMode::MultiReplica);
-    r.check("03-node-status-3nodes.txt");
-    r.check_dir("20-status-3", &[]);
-    r.at("2026-11-23T12:55:40Z");
-    r.cluster().create_table(TableSpec::new("app", "kv", 21)).unwrap();
-    r.check("30-scale-out/01-before.txt");
-    r.check_start("30-scale-out/02-start-node4.txt", 0);
-    r.check_dir("30-scale-out", &["01-", "02-"]);
-    r.check_dir("40-decommission-none", &[]);
-    r.check("41-decommission-live/01-decommission-4-wait-live.txt");
-    r.check("41-decommission-live/02-status.txt");
-    r.check_dir("42-decommission-bad", &[]);
-    r.check_list("43-decommission-finish", &["00-", "01-", "02-", "03-", "04-", "05-", "06-"]);
+    replay.check("help/quit.txt");
+    replay.check("help/init.txt");
+    let seeds = &ADDRESSES[..3];
+    replay.at("2026-11-23T12:54:06Z");
+    replay.start(ADDRESSES[0], seeds, StartMode::MultiReplica);
+    replay.at("2026-11-23T12:54:08Z");
+    replay.start(ADDRESSES[1], seeds, StartMode::MultiReplica);
+    replay.check("01-init.txt");
+    replay.check("02-init-again.txt");
+    replay.at("2026-11-23T12:54:12.200Z");
+    replay.start(ADDRESSES[2], seeds, StartMode::MultiReplica);
+    replay.check("03-node-status-3nodes.txt");
+    replay.check_dir_except("20-status-3", &[]);
+    replay.at("2026-11-23T12:55:40Z");
+    replay.cluster().create_table(TableSpec::new("app", "kv", 21)).unwrap();
+    replay.check("30-scale-out/01-before.txt");
+    replay.check_start_at_line("30-scale-out/02-start-node4.txt", 0);
+    replay.check_dir_except("30-scale-out", &["01-", "02-"]);
+    replay.check_dir_except("40-decommission-none", &[]);
+    replay.check("41-decommission-live/01-decommission-4-wait-live.txt");
+    replay.check("41-decommission-live/02-status.txt");
+    replay.check_dir_except("42-decommission-bad", &[]);
+    replay.check_list("43-decommission-finish", &["00-", "01-", "02-", "03-", "04-", "05-", "06-"]);
     // The real node's last heartbeat was at 44.665, 15 s before the expiration in 12-liveness.txt. Its quit
     // began at 48.9.
-    r.align(N[0], 4, "2026-11-23T12:58:48.900Z", "2026-11-23T12:58:44.665Z");
-    r.check_list("43-decommission-finish", &["09-"]);
+    replay.align_heartbeat(ADDRESSES[0], 4, "2026-11-23T12:58:48.900Z", "2026-11-23T12:58:44.665Z");
+    replay.check_list("43-decommission-finish", &["09-"]);
     for after in [0, 3, 8, 12] {
-        r.check(&format!("43-decommission-finish/10-after-quit-status-decommission-plus-{after}.txt"));
-        r.check(&format!("43-decommission-finish/11-after-quit-status-plain-plus-{after}.txt"));
+        replay.check(&format!("43-decommission-finish/10-after-quit-status-decommission-plus-{after}.txt"));
+        replay.check(&format!("43-decommission-finish/11-after-quit-status-plain-plus-{after}.txt"));
         if after == 0 {
-            r.slip(Duration::from_millis(900));
+            replay.delay_by(Duration::from_millis(900));
         }
     }
-    r.check_list("43-decommission-finish", &["13-", "14-", "15-", "16-"]);
-    r.check_dir("44-three-nodes", &[]);
+    replay.check_list("43-decommission-finish", &["13-", "14-", "15-", "16-"]);
+    replay.check_dir_except("44-three-nodes", &[]);
 
     // The removed node restarts on its old store and is recommissioned.
-    r.at("2026-11-23T13:00:20Z");
-    r.start(N[3], seeds, StartMode::MultiReplica);
-    r.at("2026-11-23T13:00:34Z");
-    r.quietly("kwbase node recommission 4 --insecure --host=127.0.0.1:26257");
-    r.at("2026-11-23T13:01:50Z");
-    r.hold_transaction(N[3], "2026-11-23T13:02:30Z");
-    r.check_list("50-client-during-shutdown", &["02-", "03-status-during-1", "03-status-during-2"]);
-    r.check_list("50-client-during-shutdown", &["03-status-during-4", "05-"]);
+    replay.at("2026-11-23T13:00:20Z");
+    replay.start(ADDRESSES[3], seeds, StartMode::MultiReplica);
+    replay.at("2026-11-23T13:00:34Z");
+    replay.run_unrecorded("kwbase node recommission 4 --insecure --host=127.0.0.1:26257");
+    replay.at("2026-11-23T13:01:50Z");
+    replay.hold_transaction(ADDRESSES[3], "2026-11-23T13:02:30Z");
+    replay.check_list("50-client-during-shutdown", &["02-", "03-status-during-1", "03-status-during-2"]);
+    replay.check_list("50-client-during-shutdown", &["03-status-during-4", "05-"]);
 
     // The node must join just after 13:04:40, so that its gossip expires between samples 4 and 5.
-    r.at("2026-11-23T13:04:39.750Z");
-    r.start(N[3], seeds, StartMode::MultiReplica);
-    r.check("61-kill9/00-before.txt");
-    r.check("61-kill9/01-sample-01.txt");
-    r.at("2026-11-23T13:08:09.900Z");
-    r.cluster().kill_node(&N[3].into());
-    r.check_dir("61-kill9", &["00-", "01-sample-01.txt", "03-"]);
-    r.check("61-kill9/03-status-plain.txt");
+    replay.at("2026-11-23T13:04:39.750Z");
+    replay.start(ADDRESSES[3], seeds, StartMode::MultiReplica);
+    replay.check("61-kill9/00-before.txt");
+    replay.check("61-kill9/01-sample-01.txt");
+    replay.at("2026-11-23T13:08:09.900Z");
+    replay.cluster().kill_node(&ADDRESSES[3].into());
+    replay.check_dir_except("61-kill9", &["00-", "01-sample-01.txt", "03-"]);
+    replay.check("61-kill9/03-status-plain.txt");
 
-    r.at("2026-11-23T13:10:26Z");
-    r.start(N[3], seeds, StartMode::MultiReplica);
-    r.start(N[4], seeds, StartMode::MultiReplica);
-    r.check_list("62-five-nodes", &["00-", "01-", "02-", "03-", "04-", "05-", "06-", "07c-", "08-"]);
-    r.at("2026-11-23T13:11:11.400Z");
-    r.start(N[4], seeds, StartMode::MultiReplica);
-    r.quietly("kwbase node decommission 4 --insecure --host=127.0.0.1:26257 --wait=none");
-    r.check("62-five-nodes/09-decommission-4-and-5-wait-all-via-node5.txt");
-    r.check("62-five-nodes/10-status.txt");
-    r.check_list("27-http-drain", &["02-", "05-", "06-"]);
+    replay.at("2026-11-23T13:10:26Z");
+    replay.start(ADDRESSES[3], seeds, StartMode::MultiReplica);
+    replay.start(ADDRESSES[4], seeds, StartMode::MultiReplica);
+    replay.check_list("62-five-nodes", &["00-", "01-", "02-", "03-", "04-", "05-", "06-", "07c-", "08-"]);
+    replay.at("2026-11-23T13:11:11.400Z");
+    replay.start(ADDRESSES[4], seeds, StartMode::MultiReplica);
+    replay.run_unrecorded("kwbase node decommission 4 --insecure --host=127.0.0.1:26257 --wait=none");
+    replay.check("62-five-nodes/09-decommission-4-and-5-wait-all-via-node5.txt");
+    replay.check("62-five-nodes/10-status.txt");
+    replay.check_list("27-http-drain", &["02-", "05-", "06-"]);
 
-    r.at("2026-11-23T13:17:00Z");
-    r.cluster().stop_node(&N[3].into());
-    r.at("2026-11-23T13:23:30Z");
-    r.check("90-ts-stub/03-status.txt");
-    r.done()
+    replay.at("2026-11-23T13:17:00Z");
+    replay.cluster().stop_node(&ADDRESSES[3].into());
+    replay.at("2026-11-23T13:23:30Z");
+    replay.check("90-ts-stub/03-status.txt");
+    replay.done()
 }
 
-fn secure_cluster() -> BTreeSet<String> {
-    let n = ["127.0.0.1:36257", "127.0.0.1:36258", "127.0.0.1:36259"];
-    let mut r = Replay::new("2026-11-23T13:05:20Z", Security::Ca("lab".to_owned()));
-    r.at("2026-11-23T13:05:22Z");
-    r.start(n[0], &n, StartMode::MultiReplica);
-    r.at("2026-11-23T13:05:24Z");
-    r.start(n[1], &n, StartMode::MultiReplica);
-    r.check("70-secure/04-init.txt");
-    r.at("2026-11-23T13:05:28.200Z");
-    r.start(n[2], &n, StartMode::MultiReplica);
-    r.at("2026-11-23T13:05:30.500Z");
-    r.check_start("70-secure/05-start4.txt", 0);
-    r.check_list("70-secure", &["06-", "06b-", "07-", "08-", "09-", "21-", "22-"]);
+/// Replays the secure session, in which a fourth node joins and leaves. Returns the names of its recordings.
+fn replay_secure_cluster() -> BTreeSet<String> {
+    let addresses = ["127.0.0.1:36257", "127.0.0.1:36258", "127.0.0.1:36259"];
+    let mut replay = Replay::new("2026-11-23T13:05:20Z", Security::Ca("lab".to_owned()));
+    replay.at("2026-11-23T13:05:22Z");
+    replay.start(addresses[0], &addresses, StartMode::MultiReplica);
+    replay.at("2026-11-23T13:05:24Z");
+    replay.start(addresses[1], &addresses, StartMode::MultiReplica);
+    replay.check("70-secure/04-init.txt");
+    replay.at("2026-11-23T13:05:28.200Z");
+    replay.start(addresses[2], &addresses, StartMode::MultiReplica);
+    replay.at("2026-11-23T13:05:30.500Z");
+    replay.check_start_at_line("70-secure/05-start4.txt", 0);
+    replay.check_list("70-secure", &["06-", "06b-", "07-", "08-", "09-", "21-", "22-"]);
     // The real node exited 85 ms before its next heartbeat. A simulated one may take 0.2 s longer, so shift
     // its heartbeats by 0.3 s.
-    r.align(n[0], 4, "2026-11-23T13:07:36.700Z", "2026-11-23T13:07:31.932Z");
-    r.check_list("70-secure", &["23-", "24-", "25-", "27-"]);
-    r.check("70-secure/30-status-as-alice.txt");
-    r.done()
+    replay.align_heartbeat(addresses[0], 4, "2026-11-23T13:07:36.700Z", "2026-11-23T13:07:31.932Z");
+    replay.check_list("70-secure", &["23-", "24-", "25-", "27-"]);
+    replay.check("70-secure/30-status-as-alice.txt");
+    replay.done()
 }
 
-fn single_replica_cluster() -> BTreeSet<String> {
-    let n = ["127.0.0.1:46257", "127.0.0.1:46258", "127.0.0.1:46259"];
-    let mut r = Replay::new("2026-11-23T13:13:02Z", Security::Insecure);
-    r.check_start("80-single-replica/00-cmd.txt", 3);
-    r.at("2026-11-23T13:13:08Z");
-    r.start(n[1], &n, StartMode::SingleReplica);
-    r.check("80-single-replica/01-init.txt");
-    r.at("2026-11-23T13:13:12.200Z");
-    r.start(n[2], &n, StartMode::SingleReplica);
-    r.check("80-single-replica/02-status.txt");
-    r.cluster().create_table(TableSpec::new("app", "kv", 1)).unwrap();
-    r.check_list("80-single-replica", &["05-", "06-", "08-", "09-"]);
-    r.done()
+/// Replays the session in which a single-replica cluster refuses to decommission. Returns the names of its
+/// recordings.
+fn replay_single_replica_cluster() -> BTreeSet<String> {
+    let addresses = ["127.0.0.1:46257", "127.0.0.1:46258", "127.0.0.1:46259"];
+    let mut replay = Replay::new("2026-11-23T13:13:02Z", Security::Insecure);
+    replay.check_start_at_line("80-single-replica/00-cmd.txt", 3);
+    replay.at("2026-11-23T13:13:08Z");
+    replay.start(addresses[1], &addresses, StartMode::SingleReplica);
+    replay.check("80-single-replica/01-init.txt");
+    replay.at("2026-11-23T13:13:12.200Z");
+    replay.start(addresses[2], &addresses, StartMode::SingleReplica);
+    replay.check("80-single-replica/02-status.txt");
+    replay.cluster().create_table(TableSpec::new("app", "kv", 1)).unwrap();
+    replay.check_list("80-single-replica", &["05-", "06-", "08-", "09-"]);
+    replay.done()
 }
 
 /// Node ids follow the order of joining, not the order of ports.
-fn four_nodes_in_another_order() -> BTreeSet<String> {
-    let mut r = Replay::new("2026-11-23T13:32:40Z", Security::Insecure);
-    r.at("2026-11-23T13:32:42Z");
-    let order = [N[0], N[3], N[1], N[2]];
-    r.start(order[0], &N[..4], StartMode::MultiReplica);
-    r.at("2026-11-23T13:32:44Z");
-    r.cluster().init(&N[0].into()).unwrap();
+fn replay_four_nodes_in_another_order() -> BTreeSet<String> {
+    let mut replay = Replay::new("2026-11-23T13:32:40Z", Security::Insecure);
+    replay.at("2026-11-23T13:32:42Z");
+    let order = [ADDRESSES[0], ADDRESSES[3], ADDRESSES[1], ADDRESSES[2]];
+    replay.start(order[0], &ADDRESSES[..4], StartMode::MultiReplica);
+    replay.at("2026-11-23T13:32:44Z");
+    replay.cluster().init(&ADDRESSES[0].into()).unwrap();
     for (address, at) in order[1..].iter().zip(["45", "46.500", "48"]) {
-        r.at(&format!("2026-11-23T13:32:{at}Z"));
-        r.start(address, &N[..4], StartMode::MultiReplica);
+        replay.at(&format!("2026-11-23T13:32:{at}Z"));
+        replay.start(address, &ADDRESSES[..4], StartMode::MultiReplica);
     }
-    r.check("92-final-4-node-check.txt");
-    r.done()
+    replay.check("92-final-4-node-check.txt");
+    replay.done()
 }

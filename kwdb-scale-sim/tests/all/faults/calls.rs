@@ -12,7 +12,7 @@ use kwdb_scale_sim::memory::{Call, Edit, Fault, Which};
 
 use super::scene::{CALLS, Scene, TestJournal};
 
-pub(crate) fn faults() -> [Fault; 6] {
+pub(crate) fn every_fault() -> [Fault; 6] {
     [
         Fault::Fail(PortErrorKind::Unreachable),
         Fault::Fail(PortErrorKind::CommandFailed),
@@ -23,6 +23,8 @@ pub(crate) fn faults() -> [Fault; 6] {
     ]
 }
 
+/// Runs the scene with one fault. The operation must be refused before any action, or finish, if need be
+/// after a resume.
 pub(crate) async fn assert_survives_fault(scene: &Scene, call: Call, which: Which, fault: Fault) {
     let what = format!("{call:?} {which:?} {fault:?}");
     let mut trial = scene.new_trial();
@@ -65,17 +67,18 @@ async fn scenes() -> [Scene; 3] {
     ]
 }
 
+/// Returns how often a run without faults makes each call.
 async fn count_calls(scene: &Scene) -> BTreeMap<Call, u32> {
     let mut clean = scene.new_trial();
     clean.assert_runs_to_done("without faults").await;
     clean.calls
 }
 
-/// The reads are too many for this, so other tests take samples of them.
+/// Injects every fault into every call, one per run. Reads are too many for this, so other tests sample them.
 async fn fail_each_action_once(scene: &Scene, calls: &BTreeMap<Call, u32>) {
     for call in CALLS.into_iter().filter(|call| !matches!(call, Call::Fetch | Call::Inspect)) {
         for n in 1..=calls[&call] {
-            for fault in faults() {
+            for fault in every_fault() {
                 // Skip a duplicated start: the executor cannot prevent the port itself from starting a node
                 // twice.
                 if call == Call::Start && matches!(fault, Fault::Twice) {
@@ -93,13 +96,13 @@ async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() 
     let calls = count_calls(&scene).await;
     assert_eq!(calls[&Call::ClearData], 1);
 
-    for fault in faults() {
+    for fault in every_fault() {
         assert_survives_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
     }
 
     // Inspections alternate between the two plain failures.
     for n in 1..=calls[&Call::Inspect] {
-        let fault = faults()[n as usize % 2].clone();
+        let fault = every_fault()[n as usize % 2].clone();
         assert_survives_fault(&scene, Call::Inspect, Which::Nth(n), fault).await;
     }
 }
@@ -116,9 +119,10 @@ async fn replace_survives_a_failed_or_delayed_read() {
         let count = clean.calls[&call];
         let step = (count / 7).max(1) as usize;
         for (i, n) in (1..=count).step_by(step).enumerate() {
-            let fault = faults()[i % 5].clone();
+            // The sixth fault, which repeats the call, is left out.
+            let fault = every_fault()[i % 5].clone();
             assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
-            let fault = faults()[(i + 2) % 5].clone();
+            let fault = every_fault()[(i + 2) % 5].clone();
             assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
         }
     }
@@ -134,6 +138,7 @@ async fn operation_stops_when_a_port_keeps_failing_and_can_be_resumed() {
     }
 }
 
+/// Makes each kind of call fail for good, from about five starting points. The two kinds of error alternate.
 async fn keep_failing_each_call(scene: &Scene) {
     for (call, count) in count_calls(scene).await {
         let step = (count / 5).max(1) as usize;
@@ -174,6 +179,8 @@ async fn inspections_if_live_after(scene: &Scene, live_after: i64) -> u32 {
 async fn host_is_not_inspected_again_once_members_list_its_node() {
     let scene = Scene::scale_out_by_one().await;
 
+    // The members list the node after 60 s. It becomes live after 80 s in one run, and after 110 s in the
+    // other.
     let with_short_wait = inspections_if_live_after(&scene, 80).await;
     let with_long_wait = inspections_if_live_after(&scene, 110).await;
 

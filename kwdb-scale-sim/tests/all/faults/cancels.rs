@@ -8,6 +8,7 @@ use kwdb_scale_sim::model::MembershipStatus;
 
 use super::scene::{Moment, Scene, TestJournal};
 
+/// Returns the points at which to cancel: the records of an undisturbed run, and about eight of its sleeps.
 async fn moments(scene: &Scene) -> Vec<Moment> {
     let journal = TestJournal::default();
     let end = scene.new_trial().run(&journal).await.unwrap();
@@ -27,6 +28,7 @@ pub(crate) async fn assert_can_be_cancelled_everywhere(scene: Scene) {
     }
 }
 
+/// Cancels without an undo. The report must say whether a node stays marked, and a resume must finish.
 async fn assert_resumes_after_cancel(scene: &Scene, moment: Moment) {
     let case = format!("leave at {moment:?}");
     let mut trial = scene.new_trial();
@@ -45,6 +47,7 @@ async fn assert_resumes_after_cancel(scene: &Scene, moment: Moment) {
     trial.assert_done(&end, &case);
 }
 
+/// Requests an undo at `moment`. It must restore everything except a node that was already told to stop.
 async fn assert_can_be_undone(scene: &Scene, moment: Moment) {
     let case = format!("undo at {moment:?}");
     let mut trial = scene.new_trial();
@@ -72,8 +75,11 @@ async fn assert_can_be_undone(scene: &Scene, moment: Moment) {
         let cluster = trial.world.cluster();
         for leaving in &trial.plan.leaving {
             let status = cluster.membership_status(leaving.node);
-            let told = notes.iter().any(|n| n.contains("was already told to stop"));
-            assert!(status == Some(MembershipStatus::Live) || told, "{case}: {status:?}, {notes:?}");
+            let was_told_to_stop = notes.iter().any(|n| n.contains("was already told to stop"));
+            assert!(
+                status == Some(MembershipStatus::Live) || was_told_to_stop,
+                "{case}: {status:?}, {notes:?}"
+            );
         }
     } else {
         trial.assert_undone(&end, &case);

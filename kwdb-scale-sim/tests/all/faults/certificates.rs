@@ -12,9 +12,9 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::request::Certificates;
 use kwdb_scale_core::topology::HostName;
-use kwdb_scale_sim::memory::{Call, Fault, Which};
+use kwdb_scale_sim::memory::{Call, Fault, Which, World};
 
-use super::calls::{assert_survives_fault, faults};
+use super::calls::{assert_survives_fault, every_fault};
 use super::cancels::assert_can_be_cancelled_everywhere;
 use super::crashes::assert_resumes_after_every_crash;
 use super::scene::{CERTIFICATE_CALLS, Moment, OldCertificates, Scene, TestJournal};
@@ -49,7 +49,7 @@ async fn scale_out_survives_one_fault_in_any_certificate_call() {
         let count = clean.calls[&call];
         assert!(count > 0, "{call:?} was never called");
         for n in 1..=count {
-            for fault in faults() {
+            for fault in every_fault() {
                 assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
             }
         }
@@ -62,19 +62,20 @@ async fn interrupted_installation_is_finished_or_rolled_back() {
     for old in [OldCertificates::None, OldCertificates::RootOnly] {
         let scene = Scene::scale_out_issuing_certificates(old).await;
         let mut trial = scene.new_trial();
-        trial.world.cut_certificates(&HostName::new("n5"));
+        interrupt_next_installation(&trial.world);
         let journal = TestJournal::default();
         let end = trial.run(&journal).await.unwrap();
         let end = if matches!(end, End::Stopped(_)) { trial.resume(&journal).await } else { end };
         trial.assert_done(&end, "cut");
 
         let mut trial = scene.new_trial();
-        trial.world.cut_certificates(&HostName::new("n5"));
+        interrupt_next_installation(&trial.world);
         let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
         let end = trial.run(&journal).await.unwrap();
         trial.assert_undone(&end, "cut, then undone");
-        let put_back = |r: &Record| matches!(r, Record::Intent { act: Act::RestoreCertificates { .. }, .. });
-        assert!(journal.all_records().await.iter().any(put_back));
+        let is_restore =
+            |r: &Record| matches!(r, Record::Intent { act: Act::RestoreCertificates { .. }, .. });
+        assert!(journal.all_records().await.iter().any(is_restore));
     }
 }
 
@@ -89,6 +90,7 @@ async fn failure_report_says_whether_certificates_may_have_been_replaced() {
         let scene = Scene::scale_out_issuing_certificates(old).await;
         let failing_retries =
             (Call::InstallCertificates, Which::From(2), Fault::Fail(PortErrorKind::Malformed));
+        // Only a lost connection or an interrupted first attempt leaves the result unknown.
         for (rule, is_interrupted, expected, unexpected) in [
             (fail(PortErrorKind::Malformed), false, UNCHANGED, MAYBE_REPLACED),
             (fail(PortErrorKind::Unreachable), false, UNCHANGED, MAYBE_REPLACED),
@@ -97,7 +99,7 @@ async fn failure_report_says_whether_certificates_may_have_been_replaced() {
         ] {
             let mut trial = scene.new_trial();
             if is_interrupted {
-                trial.world.cut_certificates(&HostName::new("n5"));
+                interrupt_next_installation(&trial.world);
             }
 
             let what = format!("{rule:?}");
@@ -106,12 +108,17 @@ async fn failure_report_says_whether_certificates_may_have_been_replaced() {
             let End::Stopped(stopped) = end else { panic!("{what}: {end:?}") };
             let has = |line: &str| stopped.evidence.iter().any(|l| l == line);
             assert!(has(expected) && !has(unexpected), "{what}: {stopped:?}");
-            assert_eq!(names_what_is_left(&stopped), is_interrupted, "{what}: {stopped:?}");
+            assert_eq!(lists_temporary_files(&stopped), is_interrupted, "{what}: {stopped:?}");
         }
     }
 }
 
-fn names_what_is_left(stopped: &Stopped) -> bool {
+/// Makes the next installation on the new host stop halfway, and leave temporary files.
+fn interrupt_next_installation(world: &World) {
+    world.cut_certificates(&HostName::new("n5"));
+}
+
+fn lists_temporary_files(stopped: &Stopped) -> bool {
     stopped
         .evidence
         .iter()
@@ -124,7 +131,7 @@ fn names_what_is_left(stopped: &Stopped) -> bool {
 async fn failed_undo_lists_the_temporary_files_left_behind() {
     let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
     let mut trial = scene.new_trial();
-    trial.world.cut_certificates(&HostName::new("n5"));
+    interrupt_next_installation(&trial.world);
     let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
     let rule = (Call::RestoreCertificates, Which::All, Fault::Fail(PortErrorKind::Malformed));
 
@@ -132,7 +139,7 @@ async fn failed_undo_lists_the_temporary_files_left_behind() {
 
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::ActFailed, "{stopped:?}");
-    assert!(names_what_is_left(&stopped), "{stopped:?}");
+    assert!(lists_temporary_files(&stopped), "{stopped:?}");
 }
 
 #[tokio::test]
@@ -146,8 +153,8 @@ async fn undo_ends_without_a_new_host_once_that_is_stated_to_be_gone() {
 
     trial.gone = vec!["n5".into()];
     let end = trial.run_with_faults(&journal.reopened(), &lost).await.unwrap();
-    let End::Undone(told) = end else { panic!("{end:?}") };
-    assert!(told.iter().any(|line| line.contains("host n5") && line.contains("gone")), "{told:?}");
+    let End::Undone(report) = end else { panic!("{end:?}") };
+    assert!(report.iter().any(|line| line.contains("host n5") && line.contains("gone")), "{report:?}");
 }
 
 /// Once a start was attempted, the node may be running, so an undo keeps its certificates and reports that.
@@ -168,8 +175,8 @@ async fn undo_after_a_failed_start_reports_that_certificates_remain() {
     let end = trial.run_with_faults(&journal, &[rule]).await.unwrap();
 
     trial.assert_undone(&end, "after a start that failed");
-    let End::Undone(told) = end else { panic!() };
-    assert!(told.iter().any(|l| l.contains("made for host n5 stay there")), "{told:?}");
+    let End::Undone(report) = end else { panic!() };
+    assert!(report.iter().any(|l| l.contains("made for host n5 stay there")), "{report:?}");
 }
 
 #[tokio::test]
@@ -196,6 +203,7 @@ async fn stops_if_a_node_was_started_on_the_host_after_planning() {
     let host = trial.world.host(&HostName::new("n5")).unwrap();
     let join = trial.plan.gateways.iter().map(|g| g.address.clone()).collect();
     let start = host.node_start(trial.plan.start_mode.clone(), join);
+    // The node starts just after the operation has begun.
     let at = trial.world.now() + std::time::Duration::from_millis(200);
     trial.world.at(at, move |cluster| {
         cluster.start_node(start).unwrap();
@@ -210,10 +218,10 @@ async fn stops_if_a_node_was_started_on_the_host_after_planning() {
 
 /// A fake host of an abandoned operation.
 #[derive(Clone, Debug, Default)]
-struct Abandoned {
+struct AbandonedHost {
     facts: CertificateFacts,
-    look: Option<PortErrorKind>,
-    clean: Option<PortErrorKind>,
+    look_error: Option<PortErrorKind>,
+    clean_error: Option<PortErrorKind>,
     /// True if the leftovers remain even after `clean` succeeds.
     stays: bool,
     cleaned: Arc<Mutex<Vec<CertifyHost>>>,
@@ -224,14 +232,14 @@ fn failing(kind: Option<PortErrorKind>) -> Result<(), PortError> {
 }
 
 #[async_trait]
-impl CertificateControl for Abandoned {
+impl CertificateControl for AbandonedHost {
     async fn authority(&self, _members: &[HostName]) -> Result<AuthorityFacts, PortError> {
         unreachable!("nobody asks for the authority")
     }
 
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
         assert_eq!((job.tag.as_str(), &job.made), ("20260102T030405Z-0a1b2c3d-1", &None));
-        failing(self.look)?;
+        failing(self.look_error)?;
         let gone = !self.stays && !self.cleaned.lock().unwrap().is_empty();
         let leftovers = if gone { Vec::new() } else { self.facts.leftovers.clone() };
         Ok(CertificateFacts { leftovers, ..self.facts.clone() })
@@ -246,7 +254,7 @@ impl CertificateControl for Abandoned {
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
-        failing(self.clean)?;
+        failing(self.clean_error)?;
         self.cleaned.lock().unwrap().push(job.clone());
         Ok(())
     }
@@ -259,7 +267,8 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     let n5 = HostName::new("n5");
     let mut ledger = Ledger::new(scene.new_trial().plan.clone());
     let now = Timestamp::UNIX_EPOCH;
-    assert!(clean_certificates(&ledger, &Abandoned::default(), now).await.is_empty());
+    // An operation that installed no certificates has nothing to clean.
+    assert!(clean_certificates(&ledger, &AbandonedHost::default(), now).await.is_empty());
 
     let certification = Certification {
         host: n5.clone(),
@@ -282,21 +291,30 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     };
     let denied = Some(PortErrorKind::Denied);
     let lost = Some(PortErrorKind::Unreachable);
-    let host_with = |facts: &CertificateFacts| Abandoned { facts: facts.clone(), ..Abandoned::default() };
+    let host_with =
+        |facts: &CertificateFacts| AbandonedHost { facts: facts.clone(), ..AbandonedHost::default() };
 
-    for (control, cleans, want) in [
-        (Abandoned::default(), 0, Remains::Nothing),
+    for (control, expected_clean_calls, want) in [
+        (AbandonedHost::default(), 0, Remains::Nothing),
         (host_with(&temporary), 1, Remains::Removed(vec![path.clone()])),
         (host_with(&half), 0, left(&[&path], "being installed")),
         (host_with(&archive), 0, left(&["kaiwudb_certs.tar.gz on host n5"], "join")),
-        (Abandoned { look: lost, ..host_with(&temporary) }, 0, left(&[], "could not be inspected: ")),
-        (Abandoned { clean: denied, ..host_with(&temporary) }, 0, left(&[&path], "could not be removed: ")),
-        (Abandoned { stays: true, ..host_with(&temporary) }, 1, left(&[&path], "still exists")),
+        (
+            AbandonedHost { look_error: lost, ..host_with(&temporary) },
+            0,
+            left(&[], "could not be inspected: "),
+        ),
+        (
+            AbandonedHost { clean_error: denied, ..host_with(&temporary) },
+            0,
+            left(&[&path], "could not be removed: "),
+        ),
+        (AbandonedHost { stays: true, ..host_with(&temporary) }, 1, left(&[&path], "still exists")),
     ] {
         let mut found = clean_certificates(&ledger, &control, now).await;
         let got = found.remove(&n5).unwrap();
 
-        assert_eq!(control.cleaned.lock().unwrap().len(), cleans, "{control:?}");
+        assert_eq!(control.cleaned.lock().unwrap().len(), expected_clean_calls, "{control:?}");
         match (&got, &want) {
             (Remains::Left { what, why }, Remains::Left { what: wanted, why: word }) => {
                 assert!(what == wanted && why.contains(word), "{got:?}");

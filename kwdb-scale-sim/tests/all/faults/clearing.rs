@@ -8,6 +8,7 @@ use kwdb_scale_sim::memory::{Call, Fault, SimHost, Which};
 
 use super::scene::{Crash, Scene, TestJournal};
 
+/// Falsifies a reply, so that no node is marked any more.
 fn show_recommission(_: &Query, answer: &mut Answer) {
     let Rows::Liveness(rows) = &mut answer.rows else { return };
     for row in rows {
@@ -15,6 +16,7 @@ fn show_recommission(_: &Query, answer: &mut Answer) {
     }
 }
 
+/// Falsifies a reply, so that a live node has the address of the host that is to be cleared.
 fn show_new_node_at_the_address(_: &Query, answer: &mut Answer) {
     let Rows::Nodes(rows) = &mut answer.rows else { return };
     let member = rows.first().unwrap().clone();
@@ -23,7 +25,7 @@ fn show_new_node_at_the_address(_: &Query, answer: &mut Answer) {
 
 #[tokio::test]
 async fn data_is_not_cleared_once_a_node_may_need_it() {
-    const ADMISSION: usize = 2;
+    const ADMISSION_RECORD: usize = 2;
     let scene = Scene::rejoin_over_old_data().await;
 
     for (change, words) in [
@@ -31,7 +33,8 @@ async fn data_is_not_cleared_once_a_node_may_need_it() {
         (Fault::Falsify(Arc::new(show_new_node_at_the_address)), "is live at the address"),
     ] {
         let mut trial = scene.new_trial();
-        let journal = TestJournal::crashing_at(ADMISSION, Crash::After);
+        // Crash once the checks have passed, so that only the resumed run sees the change.
+        let journal = TestJournal::crashing_at(ADMISSION_RECORD, Crash::After);
         trial.run(&journal).await.unwrap();
 
         let end =

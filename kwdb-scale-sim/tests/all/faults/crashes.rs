@@ -6,6 +6,8 @@ use kwdb_scale_core::execute::{Cancel, End, StopReason};
 
 use super::scene::{Crash, Moment, Scene, TestJournal};
 
+/// Counts the records of an undisturbed run. Then crashes before and after each, and asserts that a resume
+/// finishes.
 pub(crate) async fn assert_resumes_after_every_crash(scene: Scene) {
     let mut trial = scene.new_trial();
     let journal = TestJournal::default();
@@ -25,6 +27,7 @@ pub(crate) async fn assert_resumes_after_every_crash(scene: Scene) {
                 Err(e) => panic!("{case}: {e}"),
             }
 
+            // In half of the cases, the cluster runs on for a while before the resume.
             if how == Crash::After {
                 trial.world.advance(Duration::from_secs(400));
             }
@@ -70,6 +73,7 @@ async fn scale_in_that_leaves_the_node_drained_resumes_after_any_crash() {
 /// After a crash at any record of an undo, a resume continues the undo.
 #[tokio::test]
 async fn undo_resumes_after_any_crash() {
+    // The undo is requested while record 12 is written, so record 13 holds the request.
     const UNDO_REQUEST: usize = 13;
     let scene = Scene::replace_with_setting_and_drain().await;
     let cancel = [(Moment::Record(UNDO_REQUEST - 1), Cancel::Undo)];

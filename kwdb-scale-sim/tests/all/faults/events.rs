@@ -12,7 +12,7 @@ use super::scene::{Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
 
 /// Seconds after the start at which to inject an event: in the preflight, around the mark, in the middle,
 /// around the stop, and at the end.
-const TIMES: [u64; 9] = [0, 1, 3, 8, 20, 45, 70, 90, 110];
+const EVENT_SECONDS: [u64; 9] = [0, 1, 3, 8, 20, 45, 70, 90, 110];
 
 fn address(n: u16) -> Address {
     SimHost::numbered(n).address
@@ -29,23 +29,25 @@ fn stop_reason(end: &End) -> Option<StopReason> {
     }
 }
 
-fn kill_after(trial: &Trial, seconds: u64, node: u16) {
-    schedule_after(trial, seconds, move |cluster| {
+/// Returns an event that kills the node.
+fn kill_node(node: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
+    move |cluster| {
         cluster.kill_node(&address(node));
-    });
+    }
 }
 
 #[tokio::test]
 async fn scale_in_finishes_if_the_leaving_node_dies() {
     let scene = Scene::remove_one_of_five().await;
-    for second in TIMES {
+    for second in EVENT_SECONDS {
         let case = format!("killed at {second} s");
         let mut trial = scene.new_trial();
-        kill_after(&trial, second, 5);
+        schedule_after(&trial, second, kill_node(5));
 
         let journal = TestJournal::default();
         let end = trial.run(&journal).await.unwrap();
 
+        // If the node dies before the first action, the checks refuse the operation.
         if journal.has_any_intent().await {
             trial.assert_done(&end, &case);
         } else {
@@ -59,11 +61,11 @@ async fn scale_in_finishes_if_the_leaving_node_dies() {
 #[ignore = "slow"]
 async fn scale_in_finishes_if_a_remaining_node_restarts() {
     let scene = Scene::remove_one_of_five().await;
-    for second in TIMES {
+    for second in EVENT_SECONDS {
         for victim in [1, 3] {
             let case = format!("n{victim} restarted at {second} s");
             let mut trial = scene.new_trial();
-            kill_after(&trial, second, victim);
+            schedule_after(&trial, second, kill_node(victim));
             schedule_after(&trial, second + 40, trial.restart_event(victim));
 
             let journal = TestJournal::default();
@@ -83,10 +85,10 @@ async fn scale_in_finishes_if_a_remaining_node_restarts() {
 #[ignore = "slow"]
 async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
     let scene = Scene::remove_one_of_five().await;
-    for second in TIMES {
+    for second in EVENT_SECONDS {
         let case = format!("gateway killed at {second} s");
         let mut trial = scene.new_trial();
-        kill_after(&trial, second, 1);
+        schedule_after(&trial, second, kill_node(1));
 
         let journal = TestJournal::default();
         let end = trial.run(&journal).await.unwrap();
@@ -139,7 +141,7 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     for (second, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
         let case = format!("killed at {second} s, another there {gap} s later");
         let mut trial = scene.new_trial();
-        kill_after(&trial, second, 5);
+        schedule_after(&trial, second, kill_node(5));
 
         let mut start = SimHost::numbered(5)
             .node_start(kwdb_scale_core::topology::StartMode::MultiReplica, vec![address(1), address(2)]);
@@ -158,6 +160,7 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
         assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
 
         trial.world.advance(Duration::from_secs(60));
+        // The new node has the id 6.
         let status = trial.world.cluster().membership_status(NodeId(6));
         assert_eq!(status, Some(MembershipStatus::Live), "{case}");
     }

@@ -17,19 +17,21 @@ use super::scene::{Crash, Moment, Scene, TestJournal, Trial, cluster_of, is_mark
 const FOR_GOOD: Duration = Duration::from_secs(3600);
 const STALL_MINUTES: i64 = 4;
 /// The record of the outcome of the guard's first recommission.
-const FIRST_FAILURE: Moment = Moment::Record(7);
+const AFTER_FIRST_RECOMMISSION: Moment = Moment::Record(7);
 /// A round of attempts asks each of the remaining members once.
 const CALLS_PER_ROUND: u32 = 4;
 /// The first three records are: begun, admitted, and the intent to mark.
 const MARK_INTENT: usize = 3;
 
+/// Returns a removal of node 5 of five, in which node 3 is down for `outage` from the mark on. The guard must
+/// then recommission node 5, or KWDB would drop live replicas.
 async fn scale_in_with_member_down(outage: Duration) -> Trial {
     let mut trial = Scene::scale_in_during_outage(outage).await.new_trial();
     trial.plan.policy.stall_after = SignedDuration::from_mins(STALL_MINUTES);
     trial
 }
 
-fn failing_recommission(kind: PortErrorKind) -> (Call, Which, Fault) {
+fn every_recommission_fails(kind: PortErrorKind) -> (Call, Which, Fault) {
     (Call::Recommission, Which::All, Fault::Fail(kind))
 }
 
@@ -51,10 +53,11 @@ fn evidence_mentions(stopped: &Stopped, words: &str) -> bool {
     stopped.evidence.iter().any(|line| line.contains(words))
 }
 
-fn names_danger(stopped: &Stopped) -> bool {
+fn warns_of_dropped_replicas(stopped: &Stopped) -> bool {
     evidence_mentions(stopped, "drops live replicas") && evidence_mentions(stopped, "kwscale recommission 5")
 }
 
+/// Returns `true` if node 5 is marked, and a range has yet to shrink from five replicas.
 fn is_shrinking(trial: &Trial) -> bool {
     let cluster = trial.world.cluster();
     let answer = cluster.rows(SimHost::numbered(1).sql(), &Query::Ranges).unwrap();
@@ -71,10 +74,10 @@ async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() 
     ] {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let (stopped, minutes_taken) =
-            run_to_stop(&mut trial, &TestJournal::default(), &[failing_recommission(kind)]).await;
+            run_to_stop(&mut trial, &TestJournal::default(), &[every_recommission_fails(kind)]).await;
 
         assert_eq!((stopped.reason, minutes_taken), (reason, expected_minutes), "{stopped:?}");
-        assert!(names_danger(&stopped), "{stopped:?}");
+        assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
         assert!(trial.calls[&Call::Recommission] < CALLS_PER_ROUND * 15, "the pauses grow");
     }
 }
@@ -83,6 +86,7 @@ async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() 
 async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() {
     // If the first member is unreachable, all that answer reject the credentials, so one round is enough.
     for (other, rounds) in [(Unreachable, 1), (CommandFailed, 2)] {
+        // Any other error of the first member takes a second round.
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let faults = [
             (Call::Recommission, Which::Nth(1), Fault::Fail(other)),
@@ -106,32 +110,36 @@ async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
 
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     let end = trial
-        .run_with_faults(&TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Undo)]), &faults)
+        .run_with_faults(&TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Undo)]), &faults)
         .await
         .unwrap();
     trial.assert_undone(&end, "the undo");
 }
 
+/// After a cancel, the guard retries its failing recommission for two minutes, not for the whole stall time.
 #[tokio::test]
 async fn pending_stop_bounds_the_attempts_to_two_minutes() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
-    let journal = TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Leave)]);
-    let (stopped, minutes_taken) = run_to_stop(&mut trial, &journal, &[failing_recommission(Denied)]).await;
+    let journal = TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Leave)]);
+    let (stopped, minutes_taken) =
+        run_to_stop(&mut trial, &journal, &[every_recommission_fails(Denied)]).await;
 
     assert_eq!(minutes_taken, 2);
-    assert!(names_danger(&stopped), "{stopped:?}");
+    assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
 #[tokio::test]
 async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommission() {
     let mut trial = scale_in_with_member_down(Duration::from_secs(15)).await;
-    let journal = TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Leave)]);
-    let (stopped, _) = run_to_stop(&mut trial, &journal, &[failing_recommission(Unreachable)]).await;
+    let journal = TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Leave)]);
+    let (stopped, _) = run_to_stop(&mut trial, &journal, &[every_recommission_fails(Unreachable)]).await;
 
     assert_eq!(stopped.reason, StopReason::Cancelled);
-    assert!(!is_shrinking(&trial) && !names_danger(&stopped), "{stopped:?}");
+    assert!(!is_shrinking(&trial) && !warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
+/// A first cancel waits until the ranges have shrunk. A second one exits at once, and warns that they are
+/// unguarded.
 #[tokio::test]
 async fn second_stop_names_the_danger() {
     let mut trial = Scene::remove_one_of_five().await.new_trial();
@@ -140,7 +148,7 @@ async fn second_stop_names_the_danger() {
     let journal = TestJournal::cancelling_at(&[first_stop, second_stop]);
     let (stopped, _) = run_to_stop(&mut trial, &journal, &[]).await;
 
-    assert!(is_shrinking(&trial) && names_danger(&stopped), "{stopped:?}");
+    assert!(is_shrinking(&trial) && warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
 #[tokio::test]
@@ -149,19 +157,25 @@ async fn rejected_mark_is_no_danger() {
     let fault = (Call::Mark, Which::All, Fault::Fail(Denied));
     let (stopped, _) = run_to_stop(&mut trial, &TestJournal::default(), &[fault]).await;
 
-    assert!(!names_danger(&stopped), "{stopped:?}");
+    assert!(!warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
+/// The recommission takes effect, but its call times out. The remaining members show that the mark is gone.
 #[tokio::test]
 async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     let fault = (Call::Recommission, Which::All, Fault::LoseAnswer(Deadline));
-    let journal = TestJournal::cancelling_at(&[(FIRST_FAILURE, Cancel::Leave)]);
+    let journal = TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Leave)]);
     let (stopped, _) = run_to_stop(&mut trial, &journal, &[fault]).await;
 
-    assert!(evidence_mentions(&stopped, "was recommissioned") && !names_danger(&stopped), "{stopped:?}");
+    assert!(
+        evidence_mentions(&stopped, "was recommissioned") && !warns_of_dropped_replicas(&stopped),
+        "{stopped:?}"
+    );
 }
 
+/// The guard clears the first mark while the member is down. Every later mark takes effect, but reports an
+/// error.
 #[tokio::test]
 async fn mark_that_fails_after_its_effect_is_taken_back_before_the_stop() {
     let mut trial = scale_in_with_member_down(Duration::from_secs(15)).await;
@@ -202,6 +216,8 @@ async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
     }
 }
 
+/// The guard has recommissioned node 5, which then dies too. The report advises a repair, unless someone else
+/// has marked the node meanwhile.
 #[tokio::test]
 async fn recommissioned_node_that_dies_is_named_unless_a_repair_has_marked_it() {
     for is_repaired in [false, true] {

@@ -13,10 +13,10 @@ use kwdb_scale_sim::model::ZoneTarget;
 
 use super::cancels::assert_can_be_cancelled_everywhere;
 use super::crashes::assert_resumes_after_every_crash;
-use super::scene::{Scene, TestJournal, cluster_of, ids, is_marked, names};
+use super::scene::{Scene, TestJournal, cluster_of, host_names, is_marked, node_refs};
 
 fn one_by_one(nodes: &[u32], hosts: &[u16]) -> Goal {
-    Goal::ReplaceOneByOne { nodes: ids(nodes), hosts: names(hosts) }
+    Goal::ReplaceOneByOne { nodes: node_refs(nodes), hosts: host_names(hosts) }
 }
 
 /// Creates a cluster of `nodes` nodes, and `spares` spare hosts numbered from 11.
@@ -72,6 +72,7 @@ async fn replaces_all_three_nodes_with_at_most_four_running() {
     trial.assert_runs_to_done("all of three").await;
 
     assert_eq!(*peak.lock().unwrap(), 4);
+    // The three new hosts have become nodes 4 to 6.
     for node in 4..=6 {
         assert!(trial.world.cluster().replica_count(NodeId(node)) > 0);
     }
@@ -92,7 +93,7 @@ async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
 
 #[tokio::test]
 async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
-    let goal = Goal::ReachOneByOne { members: names(&[1, 11, 12, 13, 14]) };
+    let goal = Goal::ReachOneByOne { members: host_names(&[1, 11, 12, 13, 14]) };
     let scene = Scene::new(&cluster_with_spares(3, 4), goal, Options::default()).await;
     assert_eq!(joins_and_stops(&scene.plan), ["+n11", "-2", "+n12", "-3", "+n13", "+n14"]);
 

@@ -10,7 +10,7 @@ use kwdb_scale_sim::memory::{Call, SimHost, World};
 use kwdb_scale_sim::model::{Config, MembershipStatus, TableSpec, ZoneTarget};
 
 use super::scene::{
-    Scene, TestJournal, Trial, cluster_of, moved_aside, names, scale_in, scale_out, try_plan,
+    Scene, TestJournal, Trial, cluster_of, host_names, moved_aside, scale_in, scale_out, try_plan,
 };
 
 /// Plans and runs an operation on a copy of the world, and checks its end state.
@@ -51,7 +51,7 @@ async fn reach_adds_and_removes_nodes_to_match_the_member_list() {
     let world = cluster_of(4);
     world.add_host(SimHost::numbered(5));
     world.add_host(SimHost::numbered(6));
-    let reach = |hosts: &[u16]| Goal::Reach { members: names(hosts) };
+    let reach = |hosts: &[u16]| Goal::Reach { members: host_names(hosts) };
 
     let trial = run_to_done(&world, reach(&[1, 2, 3, 5, 6]), Options::default()).await;
     let again = try_plan(&trial.world, reach(&[1, 2, 3, 5, 6]), Options::default()).await.unwrap();
@@ -176,10 +176,11 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
             assert!(matches!(begun, Err(ExecuteError::Consent { .. })), "{consent:?}");
         }
 
+        // A trial passes the plan's own token.
         let mut back = scene.new_trial();
         back.assert_runs_to_done("back").await;
         let cluster = back.world.cluster();
-        let host = back.world.host(&names(&[5])[0]).unwrap();
+        let host = back.world.host(&host_names(&[5])[0]).unwrap();
         assert_eq!(cluster.process(&host.address).unwrap().node, Some(NodeId(6)), "it got an id of its own");
     }
 }

@@ -25,7 +25,7 @@ fn kill(cluster: &mut Cluster, n: u16) {
 }
 
 /// Returns the number of live voters and of all voters of each range, queried through any running node.
-fn voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
+fn live_and_total_voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
     let cluster = world.cluster();
     let hosts = world.hosts();
     let ask = |query: &Query| hosts.iter().find_map(|h| cluster.rows(h.sql(), query).ok()).map(|a| a.rows);
@@ -44,9 +44,14 @@ fn voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
 
 /// Returns the ranges that currently have five replicas.
 fn ranges_with_five_replicas(world: &World) -> BTreeSet<RangeId> {
-    voters(world).into_iter().filter(|(_, (_, all))| *all == 5).map(|(range, _)| range).collect()
+    live_and_total_voters(world)
+        .into_iter()
+        .filter(|(_, (_, all))| *all == 5)
+        .map(|(range, _)| range)
+        .collect()
 }
 
+/// Returns the time of the first mark, whose outcome is a count of replicas.
 fn marked_at(records: &[(Timestamp, Record)]) -> Timestamp {
     let is_mark = |r: &Record| matches!(r, Record::Outcome { result: ActResult::Counted(_), .. });
     records.iter().find(|(_, r)| is_mark(r)).map(|(at, _)| *at).unwrap()
@@ -92,14 +97,14 @@ fn ports(trial: &Trial, journal: &TestJournal, queue: Queue) -> Ports {
 /// shrunk.
 async fn time_undisturbed_run(scene: &Scene, queue: Queue) -> (Timestamp, u64) {
     let trial = scene.new_trial();
-    let five = ranges_with_five_replicas(&trial.world);
-    assert!(five.len() >= 39, "{}", five.len());
+    let had_five = ranges_with_five_replicas(&trial.world);
+    assert!(had_five.len() >= 39, "{}", had_five.len());
 
     let journal = TestJournal::default();
     let mut operation = Operation::begin(trial.plan.clone(), ports(&trial, &journal, queue)).await.unwrap();
     let shrinks = |world: &World| {
-        let now = voters(world);
-        five.iter().any(|r| now.get(r).is_some_and(|(_, all)| *all > 3))
+        let now = live_and_total_voters(world);
+        had_five.iter().any(|r| now.get(r).is_some_and(|(_, all)| *all > 3))
     };
     while shrinks(&trial.world) {
         let next = trial.world.now() + Duration::from_millis(500);
@@ -119,12 +124,12 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
     let (marked, seconds) = time_undisturbed_run(&scene, queue).await;
     println!("ranges gave up replicas for {seconds} s");
 
-    let mut stepped_in = 0;
+    let mut runs_with_recommission = 0;
     for victim in 1..=4 {
         for second in (0..=seconds).step_by(step) {
             let case = format!("n{victim} killed {second} s after the mark");
             let trial = scene.new_trial();
-            let five = ranges_with_five_replicas(&trial.world);
+            let had_five = ranges_with_five_replicas(&trial.world);
             trial.world.at(marked + Duration::from_secs(second), move |cluster| kill(cluster, victim));
 
             let journal = TestJournal::default();
@@ -134,11 +139,13 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
             let end = run_until(&mut operation, &trial.world, later).await;
             assert_eq!(end, None, "{case}");
 
-            let now = voters(&trial.world);
-            let thin: Vec<_> = five.iter().filter(|r| now.get(r).is_none_or(|(live, _)| *live < 3)).collect();
-            assert!(thin.is_empty(), "{case}: {} ranges have fewer than 3 live replicas", thin.len());
-            stepped_in += usize::from(has_recommission(&timed_records(&journal).await));
+            let now = live_and_total_voters(&trial.world);
+            let weakened: Vec<_> =
+                had_five.iter().filter(|r| now.get(r).is_none_or(|(live, _)| *live < 3)).collect();
+            assert!(weakened.is_empty(), "{case}: {} ranges have fewer than 3 live replicas", weakened.len());
+            runs_with_recommission += usize::from(has_recommission(&timed_records(&journal).await));
 
+            // Only some of the runs continue to their end.
             if second % 3 == 0 {
                 trial.restart_now(victim);
                 let end = operation.run().await;
@@ -146,7 +153,7 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
             }
         }
     }
-    assert!(stepped_in > 0, "the mark was never taken back: this shows nothing");
+    assert!(runs_with_recommission > 0, "the mark was never taken back: this shows nothing");
 }
 
 #[tokio::test]
@@ -172,6 +179,7 @@ async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
         let mut trial = scene.new_trial();
         let begun = trial.world.now();
 
+        // Allow four seconds for the operation to reach its mark.
         let killed_at = begun + Duration::from_secs(4 + second);
         let restarted_at = killed_at + Duration::from_secs(20);
         trial.world.at(killed_at, |cluster| kill(cluster, 3));
@@ -209,6 +217,7 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
 
     // Skip crashes before the mark's intent: there is nothing to guard yet, and the plan would be out of
     // date.
+    // That intent is record 3.
     for n in 3..=all.len() {
         for how in [Crash::Before, Crash::After] {
             if n == 3 && how == Crash::Before {
@@ -217,7 +226,7 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
 
             let case = format!("crash {how:?} record {n} of {}", all.len());
             let mut trial = trial_with_outage();
-            let five = ranges_with_five_replicas(&trial.world);
+            let had_five = ranges_with_five_replicas(&trial.world);
             let journal = TestJournal::crashing_at(n, how);
             let end = trial.run(&journal).await.unwrap();
             assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Journal), "{case}: {end:?}");
@@ -225,8 +234,8 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
             trial.world.advance(Duration::from_secs(if how == Crash::After { 5 } else { 90 }));
             let end = trial.resume(&journal).await;
             trial.assert_done(&end, &case);
-            let now = voters(&trial.world);
-            assert!(five.iter().all(|r| now.get(r).is_some_and(|(live, _)| *live >= 3)), "{case}");
+            let now = live_and_total_voters(&trial.world);
+            assert!(had_five.iter().all(|r| now.get(r).is_some_and(|(live, _)| *live >= 3)), "{case}");
         }
     }
 }
@@ -257,7 +266,8 @@ async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
     trial.assert_done(&end, "resumed");
 }
 
-/// A leaving node that is itself dead is never recommissioned.
+/// The death of the remaining node 4 would normally make the guard recommission node 5, but that has died
+/// first.
 #[tokio::test]
 async fn dead_leaving_node_is_not_recommissioned() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
@@ -307,7 +317,7 @@ async fn first_cancel_waits_for_shrinking_ranges_and_second_exits_immediately() 
         let (mut trial, journal, end) = cancel_after_mark(&scene, queue, cancels).await;
 
         assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{case}: {end:?}");
-        let shrinking = voters(&trial.world).values().filter(|(_, all)| *all > 3).count();
+        let shrinking = live_and_total_voters(&trial.world).values().filter(|(_, all)| *all > 3).count();
         assert_eq!(shrinking == 0, cancels == 1, "{case}: {shrinking} ranges are left alone");
 
         let end = trial.resume(&journal).await;

@@ -31,9 +31,12 @@ async fn plan_of(world: &World, goal: Goal) -> Plan {
     }
 }
 
+/// A user who runs one operation, with a journal of their own.
 struct Operator {
     journal: TestJournal,
+    /// `None` while the user's process is dead.
     operation: Option<Operation>,
+    /// The time until which the operation waits.
     until: jiff::Timestamp,
     end: Option<End>,
 }
@@ -69,7 +72,8 @@ impl Operator {
             .any(|r| matches!(r, Record::Intent { act: Act::Mark { .. }, .. }))
     }
 
-    async fn turn(&mut self, world: &World) {
+    /// Advances the operation by one step, unless it is killed, has ended or still waits.
+    async fn step_if_due(&mut self, world: &World) {
         let Some(operation) = &mut self.operation else { return };
         if self.end.is_some() || self.until > world.now() {
             return;
@@ -95,7 +99,7 @@ async fn run_both(world: &World, operators: &mut [Operator; 2], limit: Duration)
     let last = world.now() + limit;
     while world.now() < last {
         for operator in operators.iter_mut() {
-            operator.turn(world).await;
+            operator.step_if_due(world).await;
         }
         let open = operators.iter().filter(|o| o.end.is_none() && o.operation.is_some());
         let Some(next) = open.map(|o| o.until).min() else { return };
@@ -103,7 +107,7 @@ async fn run_both(world: &World, operators: &mut [Operator; 2], limit: Duration)
     }
 }
 
-const LONG: Duration = Duration::from_secs(3600);
+const ONE_HOUR: Duration = Duration::from_secs(3600);
 
 fn has_yielded(end: &Option<End>) -> bool {
     matches!(end, Some(End::Stopped(s)) if s.reason == StopReason::Yielded)
@@ -112,11 +116,12 @@ fn has_yielded(end: &Option<End>) -> bool {
 /// Two users each remove a node. One operation finishes, and the other yields and clears its mark.
 #[tokio::test]
 async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
+    // `first` and `second` are the ids of the nodes that the two users remove.
     for (nodes, first, second) in [(6, 5, 6), (6, 6, 5), (4, 3, 4), (4, 4, 3)] {
         let world = cluster_with_slow_gossip(nodes);
         let mut operators = begin_two_scale_ins(&world, &[first], &[second]).await;
 
-        run_both(&world, &mut operators, LONG).await;
+        run_both(&world, &mut operators, ONE_HOUR).await;
 
         let case = format!("{nodes} nodes, {first} and {second}");
         for operator in &operators {
@@ -153,13 +158,13 @@ async fn same_operation_wins_if_either_crashes_and_resumes() {
             operators[killed].kill();
             run_both(&world, &mut operators, Duration::from_secs(away)).await;
             operators[killed].resume(&world).await;
-            run_both(&world, &mut operators, LONG).await;
+            run_both(&world, &mut operators, ONE_HOUR).await;
 
             assert!(has_yielded(&operators[1].end), "{case}: {:?}", operators[1].end);
             if matches!(operators[0].end, Some(End::Stopped(_))) {
                 // The winner stopped waiting for the killed operation, so resume it.
                 operators[0].resume(&world).await;
-                run_both(&world, &mut operators, LONG).await;
+                run_both(&world, &mut operators, ONE_HOUR).await;
             }
             assert!(matches!(operators[0].end, Some(End::Done(_))), "{case}: {:?}", operators[0].end);
             assert!(!is_marked(&world.cluster(), NodeId(6)), "{case}");
@@ -175,7 +180,7 @@ async fn node_in_both_concurrent_scale_ins_is_still_removed() {
         let world = cluster_with_slow_gossip(7);
         let mut operators = begin_two_scale_ins(&world, one, other).await;
 
-        run_both(&world, &mut operators, LONG).await;
+        run_both(&world, &mut operators, ONE_HOUR).await;
 
         assert!(matches!(operators[0].end, Some(End::Done(_))), "{case}: {:?}", operators[0].end);
         assert!(has_yielded(&operators[1].end), "{case}: {:?}", operators[1].end);
@@ -209,6 +214,7 @@ async fn stops_and_names_a_node_that_another_user_decommissions() {
         world.cluster().create_table(TableSpec::new("app", "large", 300)).unwrap();
         world.advance(Duration::from_secs(900));
         let plan = plan_of(&world, scale_in(&[5])).await;
+        // With many ranges and no requests for moves, the operation still runs at the later mark.
         let ports = Ports { queue: None, ..world.ports() };
         let mut operation = Operation::begin(plan, ports).await.unwrap();
         mark_node_6_after_node_5(&world, second);
@@ -236,7 +242,7 @@ async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
         let plan = plan_of(&world, scale_in(&[5])).await;
         let mut operators = [Operator::begin(&world, &plan).await, Operator::begin(&world, &plan).await];
 
-        run_both(&world, &mut operators, LONG).await;
+        run_both(&world, &mut operators, ONE_HOUR).await;
 
         let [first, second] = &operators;
         assert!(matches!(first.end, Some(End::Done(_))), "{:?}", first.end);

@@ -44,6 +44,7 @@ pub(crate) enum Moment {
     Sleep(usize),
 }
 
+/// Counts an operation's records and sleeps, and cancels it at the chosen ones.
 #[derive(Debug, Default)]
 struct Trigger {
     cancels: Vec<(Moment, Cancel)>,
@@ -53,8 +54,8 @@ struct Trigger {
 }
 
 impl Trigger {
-    fn pull(&self, hit: impl Fn(&Moment) -> bool) {
-        for (_, how) in self.cancels.iter().filter(|(m, _)| hit(m)) {
+    fn send_due_cancels(&self, is_due: impl Fn(&Moment) -> bool) {
+        for (_, how) in self.cancels.iter().filter(|(m, _)| is_due(m)) {
             if let Some(canceller) = &self.canceller {
                 canceller.cancel(*how);
             }
@@ -71,6 +72,7 @@ pub(crate) struct TestJournal {
 }
 
 impl TestJournal {
+    /// Returns a journal that crashes at its `n`-th record, counted from one.
     pub(crate) fn crashing_at(n: usize, how: Crash) -> Self {
         Self { crash: Some((n, how)), ..Self::default() }
     }
@@ -108,6 +110,7 @@ impl TestJournal {
         self.all_records().await.iter().any(|record| matches!(record, Record::Intent { .. }))
     }
 
+    /// Returns how often the operation has slept.
     pub(crate) fn sleeps(&self) -> usize {
         self.trigger.lock().unwrap().sleeps
     }
@@ -119,7 +122,7 @@ impl Journal for TestJournal {
         let number = {
             let mut trigger = self.trigger.lock().unwrap();
             trigger.records += 1;
-            trigger.pull(|m| matches!(m, Moment::Record(n) if *n == trigger.records));
+            trigger.send_due_cancels(|m| matches!(m, Moment::Record(n) if *n == trigger.records));
             trigger.records
         };
         // With most other kinds of error, the guard would still recommission. A dead process does nothing.
@@ -156,7 +159,7 @@ impl Clock for CountingClock {
         {
             let mut trigger = self.trigger.lock().unwrap();
             trigger.sleeps += 1;
-            trigger.pull(|m| matches!(m, Moment::Sleep(n) if *n == trigger.sleeps));
+            trigger.send_due_cancels(|m| matches!(m, Moment::Sleep(n) if *n == trigger.sleeps));
         }
         self.inner.sleep_until(until).await;
     }
@@ -186,7 +189,7 @@ impl SafetyMonitor {
 
     /// Returns `true` if the node must not be a gateway. In a rolling operation, that holds only once it is
     /// marked.
-    fn leaves(&self, node: NodeId) -> bool {
+    fn is_unfit_as_gateway(&self, node: NodeId) -> bool {
         if self.plan.request.operation.is_one_by_one() {
             is_marked(&self.world.cluster(), node)
         } else {
@@ -198,18 +201,18 @@ impl SafetyMonitor {
     fn check_stop_target(&self, what: &str, target: &StopNode) {
         let id = target.node;
         self.require(self.leaving.contains(&id), format!("{what} of node {}, which does not leave", id.0));
-        self.require(!self.leaves(target.via.node), format!("{what} through a leaving node"));
+        self.require(!self.is_unfit_as_gateway(target.via.node), format!("{what} through a leaving node"));
 
         let cluster = self.world.cluster();
-        let there = cluster.process(&target.address).filter(|p| !matches!(p.phase, Phase::Exited { .. }));
+        let running = cluster.process(&target.address).filter(|p| !matches!(p.phase, Phase::Exited { .. }));
         let left = cluster.replica_count(id);
         let marked = is_marked(&cluster, id);
         drop(cluster);
 
         self.require(left == 0, format!("{what} of node {} with {left} replicas", id.0));
         self.require(marked, format!("{what} of node {}, which is not marked", id.0));
-        if let Some(there) = there {
-            self.require(there.node == Some(id), format!("{what} of node {} hit {:?}", id.0, there.node));
+        if let Some(running) = running {
+            self.require(running.node == Some(id), format!("{what} of node {} hit {:?}", id.0, running.node));
         }
     }
 
@@ -288,9 +291,9 @@ impl NodeLifecycle for SafetyMonitor {
             std::future::pending::<()>().await;
         }
 
-        let before = without_quorum(&self.world);
+        let before = ranges_without_quorum(&self.world);
         let result = self.lifecycle.stop(node).await;
-        let after = without_quorum(&self.world);
+        let after = ranges_without_quorum(&self.world);
         self.require(
             after <= before,
             format!("the stop of {} left {after} ranges without quorum", node.node),
@@ -319,7 +322,10 @@ impl DecommissionControl for SafetyMonitor {
             named == self.leaving
         };
         self.require(is_planned, format!("{nodes:?} were marked"));
-        self.require(!self.leaves(via.node) && !named.contains(&via.node), "marked through a leaving node");
+        self.require(
+            !self.is_unfit_as_gateway(via.node) && !named.contains(&via.node),
+            "marked through a leaving node",
+        );
 
         self.control.mark(via, nodes, deadline).await
     }
@@ -390,8 +396,8 @@ pub(crate) fn is_marked(cluster: &Cluster, node: NodeId) -> bool {
     matches!(status, Some(MembershipStatus::Decommissioning | MembershipStatus::Decommissioned))
 }
 
-/// Returns the number of ranges without a quorum of running processes.
-fn without_quorum(world: &World) -> usize {
+/// Returns the number of ranges without a quorum of running processes, or `usize::MAX` if no node answers.
+fn ranges_without_quorum(world: &World) -> usize {
     let cluster = world.cluster();
     let hosts = world.hosts();
     let up: BTreeSet<NodeId> = hosts
@@ -438,12 +444,14 @@ pub(crate) struct Trial {
     pub(crate) plan: Plan,
     hosts: Vec<SimHost>,
     violations: Arc<Mutex<Vec<String>>>,
+    /// How often the last run made each call.
     pub(crate) calls: BTreeMap<Call, u32>,
     pub(crate) stop_hangs: bool,
     /// The machines that the operator states to be gone.
     pub(crate) gone: Vec<NodeRef>,
 }
 
+/// Returns a policy with short deadlines, so that a stuck operation stops soon.
 pub(crate) fn policy() -> Policy {
     Policy {
         poll: SignedDuration::from_secs(5),
@@ -466,22 +474,22 @@ pub(crate) fn cluster_of(nodes: u16) -> World {
 }
 
 pub(crate) fn scale_in(nodes: &[u32]) -> Goal {
-    Goal::ScaleIn { nodes: ids(nodes) }
+    Goal::ScaleIn { nodes: node_refs(nodes) }
 }
 
 pub(crate) fn scale_out(hosts: &[u16]) -> Goal {
-    Goal::ScaleOut { hosts: names(hosts) }
+    Goal::ScaleOut { hosts: host_names(hosts) }
 }
 
 pub(crate) fn replace(nodes: &[u32], hosts: &[u16]) -> Goal {
-    Goal::Replace { nodes: ids(nodes), hosts: names(hosts) }
+    Goal::Replace { nodes: node_refs(nodes), hosts: host_names(hosts) }
 }
 
-pub(crate) fn ids(nodes: &[u32]) -> Vec<NodeRef> {
+pub(crate) fn node_refs(nodes: &[u32]) -> Vec<NodeRef> {
     nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect()
 }
 
-pub(crate) fn names(hosts: &[u16]) -> Vec<HostName> {
+pub(crate) fn host_names(hosts: &[u16]) -> Vec<HostName> {
     hosts.iter().map(|n| HostName::new(format!("n{n}"))).collect()
 }
 
@@ -543,6 +551,8 @@ impl Scene {
         Self::new(&cluster_of(6), scale_in(&[5, 6]), options).await
     }
 
+    /// Host 5 replaces node 4 of four. The plan switches rebalancing off meanwhile, and drains the node
+    /// before its stop.
     pub(crate) async fn replace_with_setting_and_drain() -> Self {
         let world = cluster_of(4);
         world.add_host(SimHost::numbered(5));
@@ -559,11 +569,13 @@ impl Scene {
         Self::new(&trial.world, scale_out(&[5]), moved_aside()).await
     }
 
+    /// Node 4 of four is emptied and drained, but not stopped.
     pub(crate) async fn leave_drained() -> Self {
         let options = Options { finish: Finish::LeaveDrained, drain: true, ..Options::default() };
         Self::new(&cluster_of(4), scale_in(&[4]), options).await
     }
 
+    /// Returns a fresh copy of the cluster and the plan, on which nothing has run yet.
     pub(crate) fn new_trial(&self) -> Trial {
         let world = World::over(Arc::new(Mutex::new(self.cluster.clone())));
         for host in &self.hosts {
@@ -604,7 +616,12 @@ pub(crate) const CALLS: [Call; 10] = [
 pub(crate) const CERTIFICATE_CALLS: [Call; 3] =
     [Call::Authority, Call::LookAtCertificates, Call::InstallCertificates];
 
+fn assert_in_case(holds: bool, problem: &str, case: &str) {
+    assert!(holds, "{case}: {problem}");
+}
+
 impl Trial {
+    /// Kills node 3 as soon as node 5 is marked, and restarts it after `outage`.
     fn kill_member_at_mark(&self, outage: Duration) {
         let back_at = Arc::new(OnceLock::new());
         let due = back_at.clone();
@@ -716,6 +733,7 @@ impl Trial {
             match self.run(&journal.reopened()).await {
                 Ok(end @ (End::Done(_) | End::Undone(_))) => return end,
                 Ok(end) => last = Some(end),
+                // The operation had ended already, so its last record has the result.
                 Err(ExecuteError::Ended(_)) => {
                     let Some(Record::Ended { end }) = journal.all_records().await.pop() else {
                         panic!("no end")
@@ -729,13 +747,16 @@ impl Trial {
     }
 
     /// Asserts that the journal and the ending list each leaving node that the model has marked.
-    pub(crate) async fn assert_marks_listed(&self, journal: &TestJournal, stopped: &Stopped, which: &str) {
+    pub(crate) async fn assert_marks_listed(&self, journal: &TestJournal, stopped: &Stopped, case: &str) {
         let listed = Ledger::replay(&journal.all_records().await).unwrap().left_marked();
         for node in &self.plan.change.remove {
             let claim = format!("({node}) was recommissioned");
-            let is_denied =
+            let is_reported_unmarked =
                 !listed.contains(node) || stopped.evidence.iter().any(|line| line.contains(&claim));
-            assert!(!(is_denied && is_marked(&self.world.cluster(), *node)), "{which}: {stopped:?}");
+            assert!(
+                !(is_reported_unmarked && is_marked(&self.world.cluster(), *node)),
+                "{case}: {stopped:?}"
+            );
         }
     }
 
@@ -745,74 +766,70 @@ impl Trial {
         assert!(violations.is_empty(), "{what}: {violations:#?}");
     }
 
-    fn expect(&self, ok: bool, what: &str, which: &str) {
-        assert!(ok, "{which}: {what}");
-    }
-
     /// Asserts that the operation is done, and that the model itself shows the expected end state.
-    pub(crate) fn assert_done(&self, end: &End, which: &str) {
-        self.assert_no_rule_broken(which);
-        assert!(matches!(end, End::Done(_)), "{which}: {end:?}");
-        self.expect(!self.world.certificates_unfinished(), "something temporary is left", which);
+    pub(crate) fn assert_done(&self, end: &End, case: &str) {
+        self.assert_no_rule_broken(case);
+        assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
+        assert_in_case(!self.world.certificates_unfinished(), "something temporary is left", case);
 
         let cluster = self.world.cluster();
-        let stop = self.plan.request.options.finish == Finish::Stop;
+        let must_be_stopped = self.plan.request.options.finish == Finish::Stop;
         for leaving in &self.plan.leaving {
             let id = leaving.node;
-            self.expect(is_marked(&cluster, id), &format!("node {} is not marked", id.0), which);
-            self.expect(cluster.replica_count(id) == 0, &format!("node {} holds replicas", id.0), which);
-            let up = cluster
+            assert_in_case(is_marked(&cluster, id), &format!("node {} is not marked", id.0), case);
+            assert_in_case(cluster.replica_count(id) == 0, &format!("node {} holds replicas", id.0), case);
+            let is_running = cluster
                 .process(&leaving.address)
                 .is_some_and(|p| p.node == Some(id) && !matches!(p.phase, Phase::Exited { .. }));
-            self.expect(up != stop, &format!("node {} runs: {up}", id.0), which);
+            assert_in_case(is_running != must_be_stopped, &format!("node {} runs: {is_running}", id.0), case);
         }
 
         for host in &self.plan.change.add {
             let address = self.world.host(host).unwrap().address;
             let node = cluster.process(&address).and_then(|p| p.node);
             let live = node.and_then(|n| cluster.membership_status(n)) == Some(MembershipStatus::Live);
-            self.expect(live, &format!("host {host} has no live member"), which);
+            assert_in_case(live, &format!("host {host} has no live member"), case);
         }
 
         for gateway in self.plan.gateways.iter().filter(|g| self.plan.leaving(g.node).is_none()) {
             let live = cluster.membership_status(gateway.node) == Some(MembershipStatus::Live);
-            self.expect(live, &format!("node {} is no live member", gateway.node.0), which);
+            assert_in_case(live, &format!("node {} is no live member", gateway.node.0), case);
         }
 
-        self.expect(cluster.under_replicated() == 0, "ranges are under-replicated", which);
+        assert_in_case(cluster.under_replicated() == 0, "ranges are under-replicated", case);
         let setting = cluster.setting(TS_REBALANCE);
-        self.expect(setting == Some("true"), &format!("the setting is {setting:?}"), which);
+        assert_in_case(setting == Some("true"), &format!("the setting is {setting:?}"), case);
     }
 
     /// Asserts that the operation is undone, and that the model itself shows no trace of it.
-    pub(crate) fn assert_undone(&self, end: &End, which: &str) {
-        self.assert_no_rule_broken(which);
-        let End::Undone(told) = end else { panic!("{which}: {end:?}") };
-        self.expect(!self.world.certificates_unfinished(), "something temporary is left", which);
+    pub(crate) fn assert_undone(&self, end: &End, case: &str) {
+        self.assert_no_rule_broken(case);
+        let End::Undone(report) = end else { panic!("{case}: {end:?}") };
+        assert_in_case(!self.world.certificates_unfinished(), "something temporary is left", case);
 
         for host in &self.hosts {
-            let there = self.world.host(&host.name).unwrap();
-            let started = self.world.cluster().process(&there.address).is_some();
-            let same = (there.node_certificate, there.root_certificate)
+            let host_now = self.world.host(&host.name).unwrap();
+            let started = self.world.cluster().process(&host_now.address).is_some();
+            let has_old_certificates = (host_now.node_certificate, host_now.root_certificate)
                 == (host.node_certificate, host.root_certificate);
-            let said = told
+            let is_change_reported = report
                 .iter()
                 .filter(|line| line.contains(&format!("host {} ", host.name)))
                 .any(|line| line.contains("stay there") || line.contains("stays a member"));
             let what = format!("{} has not its old certificates, and nobody says so", host.name);
-            self.expect(same || said, &what, which);
+            assert_in_case(has_old_certificates || is_change_reported, &what, case);
 
-            let empty = self.world.certificates_left_empty(&there);
-            self.expect(started || !empty, &format!("a directory was left on {}", host.name), which);
+            let empty = self.world.certificates_left_empty(&host_now);
+            assert_in_case(started || !empty, &format!("a directory was left on {}", host.name), case);
         }
 
         let cluster = self.world.cluster();
         for leaving in &self.plan.leaving {
             let live = cluster.membership_status(leaving.node) == Some(MembershipStatus::Live);
-            self.expect(live, &format!("node {} is no live member", leaving.node.0), which);
+            assert_in_case(live, &format!("node {} is no live member", leaving.node.0), case);
         }
         let setting = cluster.setting(TS_REBALANCE);
-        self.expect(setting == Some("true"), &format!("the setting is {setting:?}"), which);
+        assert_in_case(setting == Some("true"), &format!("the setting is {setting:?}"), case);
     }
 
     /// Restarts host `n`'s node on its old store.

@@ -38,13 +38,14 @@ pub(crate) const MACHINE_MOVES_PER_SECOND: f64 = 4.0;
 pub(crate) const ONE_OF_FOUR: Removal =
     Removal { nodes: 4, table: 400, steps: &[&[3]], moves: 355, seconds: 773.5 };
 /// Samples of that run: seconds since the mark, and replicas left.
-pub(crate) const ONE_OF_FOUR_LEFT: [(u64, u64); 5] = [(0, 353), (61, 207), (121, 104), (301, 41), (480, 29)];
+pub(crate) const REPLICAS_LEFT_OVER_TIME: [(u64, u64); 5] =
+    [(0, 353), (61, 207), (121, 104), (301, 41), (480, 29)];
 /// Seconds from the mark until the node was empty, on the same data, when all its ranges were sent to their
 /// leaseholders' replicate queues (three at a time, in two rounds).
-pub(crate) const ONE_OF_FOUR_SENT: f64 = 34.5;
+pub(crate) const SECONDS_TO_EMPTY_IF_ENQUEUED: f64 = 34.5;
 /// Seconds from the mark until the first range was sent: a wait of six seconds, then a read of the view
 /// `ranges`, which looks up every lease. (By 14.6 s, 20 replicas had left.)
-pub(crate) const ONE_OF_FOUR_LISTED: f64 = 13.4;
+pub(crate) const SECONDS_TO_FIRST_ENQUEUE: f64 = 13.4;
 
 /// Uptime of the nodes at the first mark. It was not recorded, so it is fitted to the number of ranges left
 /// after five minutes of [`ONE_OF_FOUR`].
@@ -53,4 +54,4 @@ pub(crate) const UP_SECONDS: u64 = 24;
 /// A fifth node joins four with 492 to 494 replicas each. Each pair is the seconds since its start, and the
 /// largest relative deviation of any store from the mean. It reached 0.05 at 581.7 s, but other measurements
 /// were loading the machine by then.
-pub(crate) const FURTHER_NODE: [(f64, f64); 3] = [(209.2, 0.5), (300.8, 0.2), (347.4, 0.1)];
+pub(crate) const NEW_NODE_BALANCE: [(f64, f64); 3] = [(209.2, 0.5), (300.8, 0.2), (347.4, 0.1)];

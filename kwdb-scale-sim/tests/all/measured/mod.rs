@@ -12,6 +12,7 @@ use kwdb_scale_core::topology::{Address, NodeId, StoreId};
 use kwdb_scale_sim::model::{Cluster, Config, Enqueue, EnqueueRun, NodeStart, TableSpec, Timings};
 
 const SEEDS: std::ops::Range<u64> = 1..4;
+/// The number of seeds.
 const RUNS: f64 = 3.0;
 
 fn address(n: u32) -> Address {
@@ -42,7 +43,7 @@ fn advance_until(cluster: &mut Cluster, done: impl Fn(&Cluster) -> bool) -> f64 
 
 /// Creates a settled cluster of nodes 1 to `nodes`. An extra node is removed first, which makes the stores as
 /// even as the measured ones. With rebalancing alone they differ by a tenth.
-fn settled_cluster(seed: u64, timings: Timings, nodes: u32, table: u32) -> Cluster {
+fn settled_cluster(seed: u64, timings: Timings, nodes: u32, table_ranges: u32) -> Cluster {
     let mut cluster = Cluster::new(Config { seed, timings, ..Config::default() });
     let spare = nodes + 1;
     for n in 1..=spare {
@@ -55,8 +56,9 @@ fn settled_cluster(seed: u64, timings: Timings, nodes: u32, table: u32) -> Clust
     }
     cluster.advance(seconds(120));
 
-    cluster.create_table(TableSpec::new("app", "kv", table)).unwrap();
-    assert_eq!(cluster.range_count() as u32, 57 + table);
+    cluster.create_table(TableSpec::new("app", "kv", table_ranges)).unwrap();
+    let system_ranges = 57;
+    assert_eq!(cluster.range_count() as u32, system_ranges + table_ranges);
     cluster.advance(seconds(2400));
 
     mark(&mut cluster, &[spare]);
@@ -127,6 +129,7 @@ fn mean_costs(in_turn: &Removal, together: &Removal, timings: &Timings) -> [Cost
     means
 }
 
+/// Asserts that the two values differ by a factor of at most 1.5.
 #[track_caller]
 fn assert_near(what: &str, simulated: f64, measured: f64) {
     println!("{what}: {simulated:.1}, measured {measured:.1}");
@@ -186,7 +189,7 @@ fn removing_three_of_six_nodes_matches_measurements() {
 fn removal_at_the_scanners_pace_matches_measurements() {
     let run = &ONE_OF_FOUR;
     let leaving = run.steps[0];
-    let mut left = [0.0; ONE_OF_FOUR_LEFT.len()];
+    let mut left = [0.0; REPLICAS_LEFT_OVER_TIME.len()];
     let mut mean = Cost::default();
 
     for seed in SEEDS {
@@ -196,7 +199,7 @@ fn removal_at_the_scanners_pace_matches_measurements() {
         let before = cluster.replicas_added();
 
         mark(&mut cluster, leaving);
-        for ((at, _), left) in ONE_OF_FOUR_LEFT.iter().zip(&mut left) {
+        for ((at, _), left) in REPLICAS_LEFT_OVER_TIME.iter().zip(&mut left) {
             cluster.advance_to(began + seconds(*at));
             *left += replicas_on(&cluster, leaving) as f64 / RUNS;
         }
@@ -207,7 +210,7 @@ fn removal_at_the_scanners_pace_matches_measurements() {
     }
 
     assert_cost_near("one of four", mean, run);
-    for ((at, measured), left) in ONE_OF_FOUR_LEFT.iter().zip(left) {
+    for ((at, measured), left) in REPLICAS_LEFT_OVER_TIME.iter().zip(left) {
         assert_near(&format!("left after {at} s"), left, *measured as f64);
     }
 }
@@ -260,7 +263,7 @@ fn removal_with_enqueued_ranges_matches_measurements() {
 
         let began = cluster.now();
         mark(&mut cluster, leaving);
-        cluster.advance(Duration::from_secs_f64(ONE_OF_FOUR_LISTED));
+        cluster.advance(Duration::from_secs_f64(SECONDS_TO_FIRST_ENQUEUE));
         while replicas_on(&cluster, leaving) > 0 {
             enqueue_three_at_a_time(&mut cluster, &stores);
             cluster.advance(Duration::from_millis(10));
@@ -268,7 +271,7 @@ fn removal_with_enqueued_ranges_matches_measurements() {
         time += cluster.now().duration_since(began).as_secs_f64() / RUNS;
     }
 
-    assert_near("all ranges sent, seconds", time, ONE_OF_FOUR_SENT);
+    assert_near("all ranges sent, seconds", time, SECONDS_TO_EMPTY_IF_ENQUEUED);
 }
 
 /// Returns `true` if no node's replica count differs from the mean by more than the fraction `tolerance`.
@@ -280,20 +283,23 @@ fn is_balanced(cluster: &Cluster, nodes: &[u32], tolerance: f64) -> bool {
 #[test]
 #[ignore = "slow"]
 fn rebalancing_onto_a_new_node_matches_measurements() {
-    let mut times = [0.0; FURTHER_NODE.len()];
+    let mut times = [0.0; NEW_NODE_BALANCE.len()];
     for seed in SEEDS {
-        let mut cluster = settled_cluster(seed, Timings::default(), 4, 600);
+        let nodes = 4;
+        let table_ranges = 600;
+        let mut cluster = settled_cluster(seed, Timings::default(), nodes, table_ranges);
         let began = cluster.now();
+        // The new node is number 6, because the setup has added and removed a node 5.
         cluster.start_node(start(6)).unwrap();
         advance_until(&mut cluster, |cluster| replicas_on(cluster, &[6]) > 0);
 
-        for ((_, tolerance), time) in FURTHER_NODE.iter().zip(&mut times) {
+        for ((_, tolerance), time) in NEW_NODE_BALANCE.iter().zip(&mut times) {
             advance_until(&mut cluster, |cluster| is_balanced(cluster, &[1, 2, 3, 4, 6], *tolerance));
             *time += cluster.now().duration_since(began).as_secs_f64() / RUNS;
         }
     }
 
-    for ((measured, tolerance), time) in FURTHER_NODE.iter().zip(times) {
+    for ((measured, tolerance), time) in NEW_NODE_BALANCE.iter().zip(times) {
         assert_near(&format!("within {tolerance} of the mean, seconds"), time, *measured);
     }
 }

@@ -17,7 +17,7 @@ pub(crate) fn seconds(n: u64) -> Duration {
 }
 
 /// Returns the start command of the n-th node, with these nodes in its `--join` list.
-pub(crate) fn node_start(n: u32, join: &[u32]) -> NodeStart {
+pub(crate) fn start_joining(n: u32, join: &[u32]) -> NodeStart {
     NodeStart::new(address(n), join.iter().map(|n| address(*n)).collect())
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn join_node(cluster: &mut Cluster, start: NodeStart) -> NodeId {
 pub(crate) fn settled_cluster_with(config: Config, mode: StartMode, nodes: u32) -> Cluster {
     let mut cluster = Cluster::new(config);
     for n in 1..=nodes {
-        cluster.start_node(NodeStart { mode: mode.clone(), ..node_start(n, &[1, 2, 3]) }).unwrap();
+        cluster.start_node(NodeStart { mode: mode.clone(), ..start_joining(n, &[1, 2, 3]) }).unwrap();
         cluster.advance(seconds(3));
         if n == 1 {
             cluster.init(&address(1)).unwrap();
@@ -55,10 +55,10 @@ pub(crate) fn replicas_on(cluster: &Cluster, node: u32) -> u64 {
 /// Advances time until `done` holds. Returns the seconds that passed, or `None` after `limit`.
 pub(crate) fn advance_until(
     cluster: &mut Cluster,
-    limit: u64,
+    limit: Duration,
     done: impl Fn(&Cluster) -> bool,
 ) -> Option<u64> {
-    for elapsed in 0..=limit {
+    for elapsed in 0..=limit.as_secs() {
         if elapsed > 0 {
             cluster.advance(seconds(1));
         }
@@ -69,11 +69,12 @@ pub(crate) fn advance_until(
     None
 }
 
-/// Advances time until the node has no replicas. Returns `false` if it still has some after `limit` seconds.
-pub(crate) fn empties_within(cluster: &mut Cluster, node: NodeId, limit: u64) -> bool {
+/// Advances time until the node has no replicas. Returns `false` if it still has some after `limit`.
+pub(crate) fn empties_within(cluster: &mut Cluster, node: NodeId, limit: Duration) -> bool {
     advance_until(cluster, limit, |cluster| cluster.replica_count(node) == 0).is_some()
 }
 
+/// Returns the ranges as node `via` reports them.
 pub(crate) fn ranges_via(cluster: &Cluster, via: u32) -> Vec<RangeRow> {
     let Rows::Ranges(rows) = cluster.rows(&address(via), &Query::Ranges).unwrap().rows else { panic!() };
     rows

@@ -40,7 +40,7 @@ struct Recording {
     exit: Option<i32>,
 }
 
-fn data(name: &str) -> String {
+fn recording_text(name: &str) -> String {
     let path =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../kwdb-scale-core/tests/data/observed").join(name);
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{name}: {e}"))
@@ -51,8 +51,8 @@ fn between<'a>(text: &'a str, from: &str, to: &str) -> &'a str {
     rest.split_once(to).unwrap_or((rest, "")).0
 }
 
-fn read(name: &str) -> Recording {
-    let text = data(name);
+fn read_recording(name: &str) -> Recording {
+    let text = recording_text(name);
     let ended: Timestamp = between(&text, "### date: ", "   ").trim().parse().unwrap();
     let took: f64 = between(&text, "elapsed_s: ", "   ").trim().parse().unwrap();
     let limit: u64 = between(&text, "observer: ", "s;").parse().unwrap();
@@ -64,6 +64,7 @@ fn read(name: &str) -> Recording {
         argv: argv(between(&text, "\n$ ", "\n--- stdout")),
         stdout: between(&text, "--- stdout\n", "--- stderr\n").to_owned(),
         stderr: between(&text, "--- stderr\n", "--- exit code").to_owned(),
+        // 124 is the exit code of a command that the recorder's timeout ended.
         exit: (exit != 124).then_some(exit),
     }
 }
@@ -72,14 +73,15 @@ fn argv(line: &str) -> Vec<String> {
     line.split_whitespace().map(|w| w.replace('\\', "")).collect()
 }
 
+/// A simulated cluster on which recorded commands run again. It collects the differences in their results.
 pub(crate) struct Replay {
     world: World,
     env: ClientEnv,
     security: Security,
     /// Time by which the simulation lags behind the recording.
-    late: Duration,
-    answered: BTreeSet<String>,
-    wrong: Vec<String>,
+    lag: Duration,
+    checked: BTreeSet<String>,
+    differences: Vec<String>,
 }
 
 impl Replay {
@@ -95,9 +97,9 @@ impl Replay {
             world: World::new(config),
             env: ClientEnv { certs, ..ClientEnv::default() },
             security,
-            late: Duration::ZERO,
-            answered: BTreeSet::new(),
-            wrong: Vec::new(),
+            lag: Duration::ZERO,
+            checked: BTreeSet::new(),
+            differences: Vec::new(),
         }
     }
 
@@ -107,20 +109,20 @@ impl Replay {
 
     /// Advances to a time of the recordings.
     pub(crate) fn at(&mut self, time: &str) {
-        self.advance_to(time.parse::<Timestamp>().unwrap() + self.late);
+        self.advance_to(time.parse::<Timestamp>().unwrap() + self.lag);
     }
 
     /// Delays all later commands by `by`. Recordings have whole seconds, so a command may have run up to a
     /// second later than stated.
-    pub(crate) fn slip(&mut self, by: Duration) {
-        self.late += by;
+    pub(crate) fn delay_by(&mut self, by: Duration) {
+        self.lag += by;
     }
 
     /// Shifts the replay so that at `time` the node's last heartbeat is as old as it was in the recording,
     /// where it was at `heartbeat`.
-    pub(crate) fn align(&mut self, gateway: &str, node: u32, time: &str, heartbeat: &str) {
+    pub(crate) fn align_heartbeat(&mut self, gateway: &str, node: u32, time: &str, heartbeat: &str) {
         let parse = |t: &str| t.parse::<Timestamp>().unwrap();
-        self.advance_to(parse(time) + self.late);
+        self.advance_to(parse(time) + self.lag);
         let wanted = parse(time).duration_since(parse(heartbeat)).as_millis();
 
         let Rows::Liveness(rows) = self.cluster().rows(&gateway.into(), &Query::Liveness).unwrap().rows
@@ -128,9 +130,9 @@ impl Replay {
             panic!("no liveness rows");
         };
         let row = rows.iter().find(|r| r.node_id.0 == node).unwrap();
-        let is = self.world.now().duration_since(row.updated_at.unwrap()).as_millis();
+        let actual = self.world.now().duration_since(row.updated_at.unwrap()).as_millis();
         let period = self.cluster().config().timings.heartbeat.as_millis() as i128;
-        self.slip(Duration::from_millis((wanted - is).rem_euclid(period) as u64));
+        self.delay_by(Duration::from_millis((wanted - actual).rem_euclid(period) as u64));
     }
 
     fn advance_to(&mut self, until: Timestamp) {
@@ -147,10 +149,12 @@ impl Replay {
     }
 
     pub(crate) fn hold_transaction(&mut self, address: &str, until: &str) {
-        let until = until.parse::<Timestamp>().unwrap() + self.late;
+        let until = until.parse::<Timestamp>().unwrap() + self.lag;
         self.world.cluster().hold_transaction(&address.into(), until);
     }
 
+    /// Runs a command, and returns its stdout, stderr and exit code. The code is `None` if it still runs
+    /// after `limit`.
     fn run(&mut self, argv: &[String], env: &ClientEnv, limit: Duration) -> (String, String, Option<i32>) {
         let end = self.world.now() + limit;
         let mut session = Session::new(&mut self.world.cluster(), argv, env);
@@ -175,17 +179,18 @@ impl Replay {
     }
 
     /// Runs a command that was not recorded.
-    pub(crate) fn quietly(&mut self, line: &str) {
+    pub(crate) fn run_unrecorded(&mut self, line: &str) {
         let env = self.env.clone();
         let (_, stderr, exit) = self.run(&argv(line), &env, Duration::from_secs(60));
         assert_eq!(exit, Some(0), "{line}: {stderr}");
     }
 
-    pub(crate) fn check_dir(&mut self, dir: &str, but: &[&str]) {
+    /// Checks the supported recordings in `dir`, except those that begin with a prefix in `skipped`.
+    pub(crate) fn check_dir_except(&mut self, dir: &str, skipped: &[&str]) {
         let mut names = covered(&format!("{dir}/"));
-        names.retain(|name| !but.iter().any(|start| name.starts_with(&format!("{dir}/{start}"))));
+        names.retain(|name| !skipped.iter().any(|start| name.starts_with(&format!("{dir}/{start}"))));
         // In the order in which they were made; names break ties.
-        names.sort_by_cached_key(|name| (read(name).began, *name));
+        names.sort_by_cached_key(|name| (read_recording(name).began, *name));
         for name in names {
             self.check(name);
         }
@@ -202,15 +207,16 @@ impl Replay {
 
     /// Runs a recorded command at its time and compares.
     pub(crate) fn check(&mut self, name: &str) {
-        let recording = read(name);
-        self.advance_to(recording.began + self.late);
+        let recording = read_recording(name);
+        self.advance_to(recording.began + self.lag);
         let (argv, env) = self.without_env(&recording.argv);
         let (stdout, stderr, exit) = self.run(&argv, &env, recording.limit);
         self.compare(name, &recording, &stdout, &stderr, exit);
 
         let ended = recording.began + recording.took;
-        if self.world.now() > ended + self.late {
-            self.late = Duration::try_from(self.world.now().duration_since(ended)).unwrap();
+        // If the simulated command took longer than the real one, all later ones are delayed.
+        if self.world.now() > ended + self.lag {
+            self.lag = Duration::try_from(self.world.now().duration_since(ended)).unwrap();
         }
     }
 
@@ -223,29 +229,31 @@ impl Replay {
 
     /// Checks a start command whose stdout and stderr were recorded together. It begins at line `at` of the
     /// file.
-    pub(crate) fn check_start(&mut self, name: &str, at: usize) {
-        let text = data(name);
+    pub(crate) fn check_start_at_line(&mut self, name: &str, at: usize) {
+        let text = recording_text(name);
         let mut lines = text.lines().skip(at);
         let line = lines.next().unwrap().trim_start_matches("$ ").to_owned();
         let wanted: Vec<&str> = lines.take_while(|l| !l.starts_with("---")).collect();
         let env = self.env.clone();
         let (stdout, stderr, exit) = self.run(&argv(&line), &env, Duration::from_secs(10));
-        let said = stderr + &stdout;
-        let said: Vec<&str> = said.lines().collect();
+        let printed = stderr + &stdout;
+        let printed: Vec<&str> = printed.lines().collect();
         // The recording does not include the time that `--background` took to return, so add it to the lag.
-        self.late += Duration::from_secs(3);
+        self.lag += Duration::from_secs(3);
 
-        if said != wanted || exit != Some(0) {
-            self.wrong.push(format!(
+        if printed != wanted || exit != Some(0) {
+            self.differences.push(format!(
                 "{name}: {exit:?}\n{}\n--- wanted\n{}",
-                said.join("\n"),
+                printed.join("\n"),
                 wanted.join("\n")
             ));
         }
-        self.answered.insert(name.to_owned());
+        self.checked.insert(name.to_owned());
     }
 
+    /// Records each difference between a command's masked results and the recorded ones.
     fn compare(&mut self, name: &str, recording: &Recording, stdout: &str, stderr: &str, exit: Option<i32>) {
+        // A decommission that waits prints its table again and again, and how often differs between runs.
         let waits =
             recording.argv.iter().any(|w| w == "decommission") && recording.stdout.lines().count() > 2;
         let mask = |text: &str| {
@@ -261,18 +269,25 @@ impl Replay {
             if ours != theirs {
                 let text =
                     format!("{name}: {stream}\n{}\n--- wanted\n{}", ours.join("\n"), theirs.join("\n"));
-                self.wrong.push(text);
+                self.differences.push(text);
             }
         }
         if exit != recording.exit {
-            self.wrong.push(format!("{name}: exit {exit:?}, wanted {:?}\n{stdout}{stderr}", recording.exit));
+            self.differences
+                .push(format!("{name}: exit {exit:?}, wanted {:?}\n{stdout}{stderr}", recording.exit));
         }
-        self.answered.insert(name.to_owned());
+        self.checked.insert(name.to_owned());
     }
 
+    /// Asserts that nothing differed, and returns the names of the recordings that were checked.
     pub(crate) fn done(self) -> BTreeSet<String> {
-        assert!(self.wrong.is_empty(), "{} differences:\n\n{}", self.wrong.len(), self.wrong.join("\n\n"));
-        self.answered
+        assert!(
+            self.differences.is_empty(),
+            "{} differences:\n\n{}",
+            self.differences.len(),
+            self.differences.join("\n\n")
+        );
+        self.checked
     }
 }
 
@@ -286,6 +301,7 @@ fn masked(text: &str) -> Vec<String> {
         .collect()
 }
 
+/// Replaces a count, date or time with a placeholder. A number that is the line's first word is kept.
 fn mask_word(word: &str, is_first: bool) -> &str {
     let bytes = word.as_bytes();
     let is_count = !is_first && bytes.iter().all(u8::is_ascii_digit);
@@ -306,6 +322,7 @@ fn mask_word(word: &str, is_first: bool) -> &str {
     }
 }
 
+/// Masks each word of a line, and collapses the padding and the rules of tables.
 fn mask_line(line: &str) -> String {
     for stamp in ["Build Time:", "Build SHA-1:"] {
         if line.starts_with(stamp) {
