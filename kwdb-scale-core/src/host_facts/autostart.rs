@@ -30,7 +30,8 @@ impl HostFacts {
         of_unit.or_else(|| self.autostart_of_installers_container())
     }
 
-    /// The engine applies a restart policy at boot, whatever has started the container before.
+    /// Returns the restart policy of the installer's container, unless that runs another node. The engine
+    /// applies the policy at boot, whatever has started the container before.
     fn autostart_of_installers_container(&self) -> Option<Autostart> {
         let container = self.machine.as_deref()?.container.known()?.as_ref()?;
         let runs_other_node = container.state == "running" && self.setup.mapping.is_none();
@@ -44,6 +45,8 @@ impl HostFacts {
         })
     }
 
+    /// Returns what starts the unit `name`: it is enabled, systemd keeps restarting it, or another unit
+    /// depends on it.
     fn autostart_of_unit(&self, name: &str, unit: &Unit) -> Option<Autostart> {
         let disable = format!("run systemctl disable --now {name} there");
         if unit.enabled == "enabled" && !is_rc_local(name) {
@@ -65,6 +68,7 @@ impl HostFacts {
         Some(Autostart { cause: format!("{starter} still starts the unit {name}"), cure })
     }
 
+    /// Returns what starts the container that owns the node: a unit, or its own restart policy.
     fn autostart_of_container(&self) -> Option<Autostart> {
         let machine = self.machine.as_deref()?;
         let Owner::Container { name, .. } = &machine.owner else { return None };

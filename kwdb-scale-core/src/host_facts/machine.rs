@@ -385,8 +385,8 @@ impl fmt::Display for Rights {
 }
 
 impl Rights {
-    /// Returns `true` if `user` certainly cannot create a file in it. The user's groups are unknown, except
-    /// the one with the user's name.
+    /// Returns `true` if `user` certainly cannot create a file in the directory. The user's groups are
+    /// unknown, except the one with the user's name.
     pub fn shut_out(&self, user: &str) -> bool {
         // Creating a file takes the rights to write and to search.
         let owner_may = self.mode & 0o300 == 0o300;

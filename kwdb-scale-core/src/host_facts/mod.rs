@@ -349,6 +349,7 @@ impl HostFacts {
         let container = machine.container.known()?.as_ref()?;
         let Owner::Systemd { unit: name } = &machine.owner else { return None };
 
+        // There is a mapping only if the unit runs the installer's compose file.
         let is_restarted_by_docker = self.setup.mapping.is_some() && container.is_up() && !unit.is_up();
         is_restarted_by_docker.then(|| format!("run systemctl enable --now {name} on host {}", self.host))
     }
@@ -358,7 +359,8 @@ impl HostFacts {
         self.machine.as_deref()?.certificates.known()?.as_ref()
     }
 
-    /// Returns the directories that hold exports or may do so, each with the reason if that is unknown.
+    /// Returns the directories that hold exports, or may. Each comes with the reason why its content is
+    /// unknown, if it is.
     pub(crate) fn exports(&self) -> Vec<(String, Option<&str>)> {
         let Some(probed) = &self.setup.exports else {
             // Without a probe, only the listings of the stores tell where exports may be.

@@ -21,6 +21,7 @@ pub struct LocalNetwork {
 impl LocalNetwork {
     /// Returns `true` if the network contains `ip`.
     pub fn holds(self, ip: IpAddr) -> bool {
+        // The two addresses may differ only in the bits after the prefix.
         let host_bits = |width: u32| width.saturating_sub(u32::from(self.prefix));
         match (self.ip.to_canonical(), ip.to_canonical()) {
             (IpAddr::V4(own), IpAddr::V4(ip)) => {

@@ -96,6 +96,7 @@ impl HostFacts {
         let processes = self.machine.as_deref()?.processes.known()?;
         let candidates =
             processes.iter().filter(|process| self.advertises(process, address) || self.runs_as(process));
+        // A match of the address counts for more than one of the stores.
         candidates.max_by_key(|process| (self.advertises(process, address), self.runs_as(process)))
     }
 
@@ -105,6 +106,7 @@ impl HostFacts {
         self.setup.processes.get(&process.pid).cloned().unwrap_or_default()
     }
 
+    /// Returns `true` if the flags of a process say that it is the node at `address`.
     fn advertises(&self, process: &NodeProcess, address: &Address) -> bool {
         match self.surroundings(process).advertised {
             Some(advertised) if !is_wildcard_host(advertised.host()) => advertised == *address,

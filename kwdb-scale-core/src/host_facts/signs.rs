@@ -43,6 +43,8 @@ impl Signs {
         self.advertised.contains(address) || address.ip().is_some_and(|ip| self.has_ip(ip))
     }
 
+    /// Returns `true` if `ip` is known to be this machine's. Loopback addresses do not count: every machine
+    /// has them.
     pub(crate) fn has_ip(&self, ip: IpAddr) -> bool {
         // With `ip_nonlocal_bind`, a machine lists the network of all addresses.
         let mut own = self.networks.known().into_iter().flatten().filter(|network| network.prefix > 0);
@@ -51,6 +53,7 @@ impl Signs {
 }
 
 impl HostFacts {
+    /// Collects the evidence of which node this machine belongs to.
     pub(crate) fn signs(&self) -> Signs {
         let of_stores = self.stores.iter().filter_map(|store| store.advertised.known()?.clone());
         let mut advertised = Vec::from_iter(of_stores);

@@ -153,7 +153,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Returns `None` if the command is empty.
+    /// Reads the locality and the attributes from a start command. Returns `None` if the command is empty.
     pub(crate) fn from_command(words: &[String]) -> Option<Self> {
         let arguments = Arguments::parse(words);
         let locality = arguments.get("locality").map(text).map(Locality::from).unwrap_or_default();
@@ -267,6 +267,8 @@ impl StartLine {
         Some(format!("runs kwbase {runs} --insecure, but the host is configured as {configured}"))
     }
 
+    /// Describes the fault if the command has no store, or one that is not `configured`. An empty
+    /// `configured` means that the paths cannot be compared.
     fn store_mismatch(&self, configured: &[String]) -> Option<String> {
         if configured.is_empty() {
             return None;

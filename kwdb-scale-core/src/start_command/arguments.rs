@@ -142,6 +142,7 @@ impl Arguments {
         join_address(machine_name, port.unwrap_or(PORT))
     }
 
+    /// Returns `--advertise-addr` and `--listen-addr`, with older flags such as `--host` merged in.
     fn address_flags(&self) -> [Option<Address>; 2] {
         let current = self.clone().without_old_flags();
         ["advertise-addr", "listen-addr"].map(|name| current.get(name).map(Address::new))

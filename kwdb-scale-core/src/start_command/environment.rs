@@ -139,6 +139,8 @@ impl Environment {
         words.into_iter().flat_map(|word| self.expand_word(word, in_shell)).collect()
     }
 
+    /// Returns the words that one word becomes, by the rules of a shell if `in_shell`, and otherwise of
+    /// systemd.
     fn expand_word(&self, word: String, in_shell: bool) -> Vec<String> {
         if !word.contains('$') {
             return vec![word];
@@ -194,6 +196,7 @@ fn is_variable_name(name: &str) -> bool {
 mod tests {
     use super::*;
 
+    /// Expands `command` with the variables of an environment file, and joins its words with `|`.
     fn expanded(file: &str, command: &str) -> String {
         Environment::from_file(file).expand(split(command)).join("|")
     }

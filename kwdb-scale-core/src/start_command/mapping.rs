@@ -58,6 +58,7 @@ impl Mapping {
         for (name, value) in &arguments.flags {
             command.push(format!("--{name}={}", self.on_machine(name, value)));
         }
+        // Keep unexpanded variables, so that the result still shows that it may lack flags.
         if arguments.has_variables {
             command.extend(words.iter().filter(|word| word.starts_with(['$', '`'])).cloned());
         }

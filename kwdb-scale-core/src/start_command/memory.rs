@@ -20,7 +20,8 @@ pub(crate) enum MemorySize {
 impl MemoryFlags {
     pub(crate) const NAMES: [&str; 2] = ["cache", "max-sql-memory"];
 
-    /// Leaves out a value that is no size, which may be any text from an environment file.
+    /// Reads `--cache` and `--max-sql-memory`. Leaves out a value that is no size, because it may be any text
+    /// from an environment file.
     pub(crate) fn read(arguments: &Arguments) -> Self {
         let values = Self::NAMES.into_iter().filter_map(|name| Some((name, arguments.get(name)?.to_owned())));
         Self(values.filter(|(_, value)| MemorySize::parse(value).is_some()).collect())

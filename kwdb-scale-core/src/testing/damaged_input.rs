@@ -55,7 +55,8 @@ fn mutated_zone_configurations_cause_no_panic() {
     let mut observed = csv::Reader::from_reader(&include_bytes!("../../tests/data/observed/zones.csv")[..]);
     let rows = Vec::from_iter(observed.records().map(Result::unwrap));
 
-    survives(&Vec::from_iter(rows.iter().map(|row| &row[9])), |text| {
+    let full_config_sql_column = 9;
+    survives(&Vec::from_iter(rows.iter().map(|row| &row[full_config_sql_column])), |text| {
         let sql = Some(text.to_owned());
         let row = ZoneRow {
             target: Some("RANGE default".into()),

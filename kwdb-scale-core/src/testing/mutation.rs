@@ -42,6 +42,8 @@ const TOKENS: &[&str] = &[
 
 /// Asserts that `parse` does not panic on mutations of the samples.
 pub(crate) fn survives(samples: &[&str], parse: impl Fn(&str)) {
+    // Up to three edits. Each replaces a piece with a token or with another piece, inserts a token, or cuts
+    // the text off.
     let edits = prop::collection::vec((any::<Index>(), any::<Index>(), select(TOKENS), 0..4), 0..4);
 
     let result = TestRunner::new(property::config(200)).run(&(any::<Index>(), edits), |(sample, edits)| {

@@ -121,6 +121,7 @@ impl Archive {
         }
 
         // Limit the decompressed size: a gzip of zeros expands a thousandfold.
+        // Each entry has up to 1024 bytes of header and padding.
         let unpacked_max = (FILE_MAX + 1024) * (FILES_MAX + 1);
         let mut archive = tar::Archive::new(GzDecoder::new(packed).take(unpacked_max as u64));
 

@@ -47,7 +47,8 @@ pub(crate) enum ArchiveState {
 }
 
 impl ArchiveState {
-    /// Parses the items of [`shell_function`], and ignores others.
+    /// Parses the items of [`shell_function`], and ignores others. `A` is the archive's listing or the reason
+    /// why there is none, `C` its certificate, and `B` whether its key matches that.
     pub(crate) fn read<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Self {
         let item = |tag| items.clone().find_map(|item| item.strip_prefix(tag));
         let listing = match item('A') {
@@ -166,7 +167,7 @@ mod tests {
                 (b"garbage", Some("a ca.key that is not a private key")),
             ] {
                 fs::write(&file, packed(&[("./ca.crt", &crt), ("./ca.key", key)])).unwrap();
-                match (found(&shell, file.to_str().unwrap(), ""), fault) {
+                match (inspect_archive(&shell, file.to_str().unwrap(), ""), fault) {
                     (ArchiveState::Usable(_), None) => {}
                     (ArchiveState::Unusable(why), Some(words)) => {
                         assert!(why.contains(words), "{shell:?}: {why}")
@@ -198,6 +199,7 @@ mod tests {
         builder.into_inner().unwrap().finish().unwrap()
     }
 
+    /// Returns the command of each shell that is installed.
     fn shells() -> Vec<Vec<&'static str>> {
         let all = [&["sh"][..], &["bash", "--posix"], &["busybox", "sh"]];
         let there = |words: &&&[&str]| {
@@ -208,9 +210,10 @@ mod tests {
         all.iter().filter(there).map(|words| words.to_vec()).collect()
     }
 
-    /// Inspects the archive at `path`, and asserts that the key is not printed.
-    fn found(shell: &[&str], path: &str, more: &str) -> ArchiveState {
-        let script = format!("{COMMON}{more}{}archive \"$1\"", shell_function());
+    /// Inspects the archive at `path`, and asserts that the key is not printed. `overrides` defines shell
+    /// functions that replace the tools.
+    fn inspect_archive(shell: &[&str], path: &str, overrides: &str) -> ArchiveState {
+        let script = format!("{COMMON}{overrides}{}archive \"$1\"", shell_function());
         let output =
             Command::new(shell[0]).args(&shell[1..]).args(["-c", &script, "sh", path]).output().unwrap();
         assert!(output.stderr.is_empty(), "{shell:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -230,6 +233,7 @@ mod tests {
         let ca = certificate();
         let whole = packed(&[("./ca.key", KEY), ("./ca.crt", &ca)]);
         let ca_with_key = [&ca[..], KEY].concat();
+        // The entries of two more bad archives: five large files of scrambled bytes, and 400 empty files.
         let noise: Vec<u8> =
             (0..60_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
         let long: Vec<(&str, &[u8])> =
@@ -238,7 +242,7 @@ mod tests {
         let many: Vec<(&str, &[u8])> = many.iter().map(|(name, content)| (name.as_str(), *content)).collect();
 
         for shell in shells() {
-            assert_eq!(found(&shell, path, ""), ArchiveState::Absent, "{shell:?}");
+            assert_eq!(inspect_archive(&shell, path, ""), ArchiveState::Absent, "{shell:?}");
 
             for good in [
                 whole.clone(),
@@ -248,13 +252,14 @@ mod tests {
                 packed(&[("ca.crt", &ca_with_key), ("ca.key", KEY)]),
             ] {
                 fs::write(&file, good).unwrap();
-                let ArchiveState::Usable(of) = found(&shell, path, "") else {
+                let ArchiveState::Usable(of) = inspect_archive(&shell, path, "") else {
                     panic!("{shell:?}: a good archive")
                 };
                 assert_eq!(*of, Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(), "{shell:?}");
             }
 
             let cut = whole.len() - 40;
+            // Each case has a bad archive, and a part of the reason why it is unusable.
             for (bad, words) in [
                 (b"garbage".to_vec(), "tar finds nothing"),
                 (Vec::new(), "tar finds nothing"),
@@ -268,7 +273,7 @@ mod tests {
                 (packed(&many), "file-0"),
             ] {
                 fs::write(&file, &bad).unwrap();
-                match found(&shell, path, "") {
+                match inspect_archive(&shell, path, "") {
                     ArchiveState::Unusable(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
                     other => panic!("{shell:?}: {words}: {other:?}"),
                 }
@@ -276,14 +281,14 @@ mod tests {
 
             // A tool is missing, or times out.
             fs::write(&file, &whole).unwrap();
-            for (more, words) in [
+            for (overrides, words) in [
                 ("command() { [ \"$2\" != gzip ]; }\n", "no tar or no gzip"),
                 (
                     "tar() { sleep 9; }\nbound() { if [ \"$1\" = tar ]; then (exit 124); else \"$@\"; fi; }\n",
                     "timed out",
                 ),
             ] {
-                match found(&shell, path, more) {
+                match inspect_archive(&shell, path, overrides) {
                     ArchiveState::Unknown(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
                     other => panic!("{shell:?}: {words}: {other:?}"),
                 }
@@ -294,7 +299,7 @@ mod tests {
             let made = Command::new("mkfifo").arg(&file).status().unwrap();
             assert!(made.success());
             assert!(
-                matches!(found(&shell, path, ""), ArchiveState::Unusable(why) if why.contains("not a file"))
+                matches!(inspect_archive(&shell, path, ""), ArchiveState::Unusable(why) if why.contains("not a file"))
             );
             fs::remove_file(&file).unwrap();
         }
@@ -302,6 +307,7 @@ mod tests {
         fs::remove_dir_all(&dir).unwrap();
     }
 
+    /// In a reply, the item that begins with `A` has the state of the archive.
     #[test]
     fn an_unreadable_archive_is_unknown_and_an_unreported_one_is_absent() {
         assert_eq!(

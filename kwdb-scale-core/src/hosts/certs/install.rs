@@ -17,7 +17,7 @@ use super::{Archive, CertificateSet, IssueOrder, archive, brief, check_tag};
 use crate::certificate::Certificate;
 use crate::host_facts::key_damage;
 use crate::hosts::command::KwbaseHost;
-use crate::hosts::probe::{COMMON, LOOKS, parse_key_match};
+use crate::hosts::probe::{COMMON, KEY_AND_VERSION_CHECKS, parse_key_match};
 use crate::hosts::reply::Reply;
 use crate::ports::{CertificateState, HostTransport, PortError, PortErrorKind};
 
@@ -28,8 +28,8 @@ use crate::ports::{CertificateState, HostTransport, PortError, PortErrorKind};
 /// * `P<mode> <name>` for each file that exists;
 /// * `D` if the directory is not readable;
 /// * `M<path>` for the topmost directory that is missing;
-/// * `Q<stem>`, before the result of comparing that certificate with its key (see [`LOOKS`]).
-const SCRIPT: &[&str] = &[COMMON, LOOKS, include_str!("install.sh")];
+/// * `Q<stem>`, before the result of comparing that certificate with its key (see [`KEY_AND_VERSION_CHECKS`]).
+const SCRIPT: &[&str] = &[COMMON, KEY_AND_VERSION_CHECKS, include_str!("install.sh")];
 
 /// Returns the action `seek`, which inspects an archive and reports a partial upload. It prints items like
 /// [`SCRIPT`].
@@ -54,6 +54,7 @@ pub(crate) struct DirectoryContents {
 }
 
 impl DirectoryContents {
+    /// Parses the reply to the action `look`. [`SCRIPT`] explains the tags of its items.
     fn from_reply(host: &KwbaseHost, dir: &str, reply: &Reply<'_>) -> Result<Self, PortError> {
         if reply.has("D") {
             let text = format!("{dir} on host {} is not readable by the user that runs kwbase", host.name);
@@ -159,6 +160,7 @@ pub(crate) struct CertificateDirectory<'a, H: HostTransport + ?Sized> {
 }
 
 impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
+    /// Runs the action `verb` of `install.sh` on this directory, and returns its reply.
     async fn run(
         &self,
         verb: &'static str,
@@ -168,6 +170,8 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         self.run_script(&SCRIPT.concat(), verb, args, stdin).await
     }
 
+    /// Runs `script` on the host with `verb`, the directory, the tag and `args` as its arguments. Returns its
+    /// reply.
     async fn run_script(
         &self,
         script: &str,
@@ -195,7 +199,8 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         complete_stdout(self.host, verb_name(verb), output)
     }
 
-    /// Inspects the directory. `made` is [`CertifyHost::made`](crate::ports::CertifyHost::made).
+    /// Inspects the directory. `made` is the topmost directory that the operation has created, if any: an
+    /// empty directory of the operation is reported as a leftover.
     pub(crate) async fn inspect(&self, made: Option<&str>) -> Result<DirectoryContents, PortError> {
         let stdout = self.run("look", &[made.unwrap_or_default()], None).await?;
         let reply = Reply::read(&stdout);
@@ -215,6 +220,7 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
             text.push_str(&format!("file {name}\n{}\n", pem.trim()));
         }
 
+        // The last four arguments apply only to an archive: see `stage_archive`.
         let args = ["issue", owner, "no", "", "", ""];
         let stdout = self.run("stage", &args, Some(text.into_bytes())).await?;
         self.parse_staged(&stdout)
@@ -229,9 +235,10 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         owner: &str,
         keep_ca_key: bool,
     ) -> Result<Staged, PortError> {
+        // The archive names no owner, because the script sets that of the staged files.
         let packed = pack_archive(archive, "")?;
-        let lifetime =
-            super::shortened_lifetime(archive.authority(), order.now).unwrap_or_else(|| "43920h".to_owned());
+        let lifetime = super::shortened_lifetime(archive.authority(), order.now)
+            .unwrap_or_else(|| super::DEFAULT_LIFETIME.to_owned());
         let keep = yes_or_no(keep_ca_key);
         let fixed = ["archive", owner, keep, &self.host.program, &lifetime, archive::NAME];
         let args: Vec<&str> = fixed.into_iter().chain(order.names.iter().map(String::as_str)).collect();
@@ -267,6 +274,9 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
 
     /// Restores the old set, even after a commit that could not be finished. With `fresh`, there was no old
     /// set, so the new one is removed. `made` is the topmost directory that the operation created.
+    ///
+    /// `keep_ca_key` says that the installation left `ca.key` on the host, so the restore must remove that
+    /// too.
     pub(crate) async fn restore(
         &self,
         fresh: bool,
@@ -341,6 +351,8 @@ pub(crate) struct FoundArchive {
 }
 
 /// Inspects the archive in `dir` on a host. Its key is neither printed nor transferred.
+///
+/// `tag` is in the name of a partial upload, and `authority` is the fingerprint of the cluster's CA.
 pub(crate) async fn find_archive<H: HostTransport + ?Sized>(
     transport: &Arc<H>,
     host: &KwbaseHost,
@@ -398,6 +410,7 @@ pub(crate) async fn remove_partial_upload<H: HostTransport + ?Sized>(
     remove_uploads(&CertificateDirectory { transport, host, dir, tag, deadline }, "half").await
 }
 
+/// Removes a partial upload if `what` is `half`, and also the complete archive if it is `all`.
 async fn remove_uploads<H: HostTransport + ?Sized>(
     directory: &CertificateDirectory<'_, H>,
     what: &str,

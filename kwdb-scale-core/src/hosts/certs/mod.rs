@@ -47,6 +47,9 @@ use crate::ports::{PortError, PortErrorKind};
 use crate::secret::Secret;
 use crate::topology::HostName;
 
+/// The default `--lifetime` of `kwbase cert`: five years.
+const DEFAULT_LIFETIME: &str = "43920h";
+
 /// A certificate with its private key, both in PEM.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Pair {
@@ -171,6 +174,9 @@ mockall::mock! {
 ///
 /// `ca`, `node` and `root` are PEM texts, or `None` if the file is absent. Signatures are not verified here;
 /// TLS does that when they are used.
+///
+/// `authority` is the fingerprint of the cluster's CA, and `names` are those that the node's certificate must
+/// cover. Without `now`, expiry is not checked.
 pub(crate) fn certificate_faults(
     ca: Option<&str>,
     node: Option<&str>,

@@ -14,7 +14,7 @@ use crate::certificate::Certificate;
 use crate::fact::Fact;
 use crate::hosts::command::{KwbaseHost, error};
 use crate::hosts::probe::read::parse_release_and_key_match;
-use crate::hosts::probe::{COMMON, LOOKS};
+use crate::hosts::probe::{COMMON, KEY_AND_VERSION_CHECKS};
 use crate::hosts::reply::Reply;
 use crate::ports::{CommandOutput, HostTransport, PortError, PortErrorKind};
 use crate::secret::Secret;
@@ -24,8 +24,8 @@ use crate::topology::HostName;
 /// whose name has the order's tag, and removes that on every exit except SIGKILL.
 ///
 /// The reply has NUL-terminated items: `F<name>:<content>`, `+` or `-` (the key is readable or not), `M<the
-/// key's mode>`, the items of `probe::LOOKS`, `L<path>`, `A<base64>`, and `E` at the end.
-const SCRIPT: &[&str] = &[COMMON, LOOKS, include_str!("on_host.sh")];
+/// key's mode>`, the items of `probe::KEY_AND_VERSION_CHECKS`, `L<path>`, `A<base64>`, and `E` at the end.
+const SCRIPT: &[&str] = &[COMMON, KEY_AND_VERSION_CHECKS, include_str!("on_host.sh")];
 
 /// Issues certificates on the host that has the CA's key. That is a node of the cluster, or the operator's
 /// own machine if the transport reaches it.
@@ -73,6 +73,8 @@ impl<H: HostTransport + ?Sized> IssueOnHost<H> {
         Ok(issuer)
     }
 
+    /// Runs the action `what` of `on_host.sh` on the CA's host, and returns its reply. `tag` is in the names
+    /// of its temporary files.
     async fn run(
         &self,
         what: &'static str,
@@ -194,6 +196,7 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
 
     async fn authority(&self, deadline: Duration) -> Result<IssuingAuthority, PortError> {
         let program = &self.host.program;
+        // An inspection belongs to no order, so it has no tag.
         let stdout = self.run("authority", "none", &[program], deadline).await?;
         let reply = Reply::read(&stdout);
 
@@ -201,6 +204,8 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
             let text = format!("the CA certificate {} on host {}: {why}", self.ca_crt, self.host.name);
             PortError::new(PortErrorKind::NotFound, text)
         })?;
+
+        // The item `+` says that the key is readable, and `M` has its mode.
         let can_sign = Fact::Known(reply.has("+"));
         let (build, key) = parse_release_and_key_match(program, reply.items());
         let key_mode = reply.first('M').and_then(|mode| u32::from_str_radix(mode, 8).ok());
@@ -209,7 +214,8 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
 
     async fn issue(&self, order: &IssueOrder) -> Result<CertificateSet, PortError> {
         let ca = self.check_order_and_ca(order).await?;
-        let lifetime = shortened_lifetime(&ca, order.now).unwrap_or_else(|| "43920h".to_owned());
+        let lifetime =
+            shortened_lifetime(&ca, order.now).unwrap_or_else(|| super::DEFAULT_LIFETIME.to_owned());
 
         let fixed = [self.host.program.as_str(), lifetime.as_str(), ROOT];
         let args: Vec<&str> = fixed.into_iter().chain(order.names.iter().map(String::as_str)).collect();

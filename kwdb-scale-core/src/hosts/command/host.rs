@@ -445,6 +445,8 @@ impl Listener {
         self.host == other.host || self.is_wildcard_for(&other.host) || other.is_wildcard_for(&self.host)
     }
 
+    /// Returns `true` if this listener is on a wildcard address that overlaps `host`. `0.0.0.0` overlaps no
+    /// specific IPv6 address.
     fn is_wildcard_for(&self, host: &str) -> bool {
         match self.host.as_str() {
             "" | "::" => true,

@@ -291,7 +291,7 @@ impl KwbaseHost {
         let brpc = Capabilities::of(version).brpc_addr.then(|| self.brpc_addr_or_default());
         let listen = match self.rpc_address() {
             Some(_) => listen_address_for_brpc(self.listen_addr.clone(), brpc.as_ref()),
-            // The node would advertise a wildcard.
+            // No flag names the host, so the node would advertise a wildcard that was added here.
             None => self.listen_addr.clone(),
         };
 
@@ -364,8 +364,10 @@ impl KwbaseHost {
         self.on_machine(name, self.prefix().into_iter().chain(argv).collect())
     }
 
+    /// Returns the command that runs kwbase with `args`. `name` is the subcommand, for messages.
     fn kwbase_command(&self, name: &'static str, args: impl IntoIterator<Item = String>) -> CommandLine {
         let mut argv = Vec::new();
+        // The machine itself has no kwbase then, so a shell function runs the one of the container's image.
         if self.has_program_in_image() {
             let launcher = format!("{IMAGE}run_kwbase \"$@\"");
             argv.extend(["sh".to_owned(), "-c".to_owned(), launcher, "sh".to_owned()]);
@@ -429,7 +431,7 @@ impl KwbaseHost {
     }
 }
 
-/// Zero would mean "without limit" to kwbase.
+/// Returns `--drain-wait` with at least 1 ms, because zero would mean "without limit" to kwbase.
 fn drain_wait_flag(wait: Duration) -> String {
     format!("--drain-wait={}ms", wait.as_millis().max(1))
 }

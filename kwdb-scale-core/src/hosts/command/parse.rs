@@ -299,6 +299,7 @@ impl Table {
         } else if let [note] = fields.as_slice()
             && note.parse::<u64>().is_err()
         {
+            // A sentence without commas. A lone number would be a row that was cut off.
             self.notes.push((*note).to_owned());
         } else if fields.first().is_some_and(|f| f.contains(' ')) {
             // A sentence with commas, such as a later release's wording of the closing one.

@@ -103,6 +103,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         Ok(parse_shown(&output.stdout))
     }
 
+    /// Reads what KWDB's installer has set up on a host. Changes nothing.
     pub(super) async fn inspect_installation(
         &self,
         host: &DeployHost,
@@ -150,7 +151,8 @@ fn unit_owned_configuration(
 #[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
-    /// Every method is forwarded here, and the lint reports one that is not.
+    /// Returns `None`, because each method forwards its own calls. The lint on this `impl` reports a missing
+    /// one.
     fn wrapped(&self) -> Option<Arc<dyn NodeLifecycle>> {
         None
     }
@@ -251,6 +253,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         mode: &StartMode,
         deadline: Duration,
     ) -> Result<(), PortError> {
+        // The stores of a `deploy.sh` host are configured by their paths on the machine, outside any
+        // container.
         let adapter = if self.hosts.contains_key(host) { &self.machines } else { &self.kwbase };
         adapter.write_start_mode(host, mode, deadline).await
     }

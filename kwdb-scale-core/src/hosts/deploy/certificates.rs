@@ -65,6 +65,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         Ok(AuthorityFacts { archive_only: self.hosts.keys().cloned().collect(), ..facts })
     }
 
+    /// For a `deploy.sh` host, reports the archive in place of the certificates, which the script issues from
+    /// it.
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
         let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.look(job).await;
@@ -93,13 +95,15 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
             present: if found.exists { vec![archive::NAME.to_owned()] } else { Vec::new() },
             faults: found.faults,
             leftovers,
-            remains: self.join_leftovers(deploy, false).await?,
+            remains: self.find_join_leftovers(deploy).await?,
             joining,
             missing: None,
             kept: format!("{}/etc/kaiwudb/before-join on host {}", deploy.root, job.host),
         })
     }
 
+    /// For a `deploy.sh` host, only uploads the CA's archive. The script issues the certificates when the
+    /// node joins.
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
         let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.install(job).await;
@@ -145,14 +149,16 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         put_archive(transport, &machine, deploy.ca_dir(), (&archive, user), &job.tag, transfer_limit).await
     }
 
+    /// For a `deploy.sh` host, cleans up after an interrupted join, and removes the archive that the
+    /// operation uploaded.
     async fn restore(&self, job: &CertifyHost) -> Result<(), PortError> {
         let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.restore(job).await;
         };
 
         let command_limit = job.deadline / 2;
-        self.join_leftovers(deploy, true).await?;
-        // Keep an archive that was there before the operation.
+        self.clean_join_leftovers(deploy).await?;
+        // `fresh` says that the host had no archive before, so this one is the operation's.
         if job.fresh {
             remove_archive(self.transport(), &machine, deploy.ca_dir(), &job.tag, command_limit).await?;
         }

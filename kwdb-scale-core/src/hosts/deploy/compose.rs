@@ -201,13 +201,15 @@ services:
 
     #[test]
     fn a_compose_file_that_differs_from_the_configuration_is_a_fault() {
+        // The installer's record and the host's configuration both agree with `FILE`.
         let mode = "container\nmulti-replication\nkwdb/kwdb:3.2.1\n/data/kw\n26258\n8080\nkaiwudb\ntls\nfalse\n10.0.0.4";
         let mode = installed::mode(mode).unwrap();
         let mut host = KwbaseHost::new("n4", Security::Certs { certs_dir: CERTS.into() });
         host.advertise_addr = Some("10.0.0.4:26258".into());
-        let told = |text: &str, host: &KwbaseHost| file_fault(text, &mode, host);
-        assert_eq!(told(FILE, &host), None);
+        let fault_of = |text: &str, host: &KwbaseHost| file_fault(text, &mode, host);
+        assert_eq!(fault_of(FILE, &host), None);
 
+        // Each case edits the file, and names a part of the fault.
         for (from, to, words) in [
             ("/kaiwudb/bin/kwbase  start", "/bin/true", "has 0 lines with"),
             ("version:", "# /kaiwudb/bin/kwbase\nversion:", "has 2 lines with"),
@@ -228,14 +230,14 @@ services:
             ("- 27257:", "- 27258:", "does not publish port 27257 for brpc"),
         ] {
             assert!(FILE.contains(from), "{from}");
-            let (told, _) = told(&FILE.replacen(from, to, 1), &host).unwrap_or_default();
-            assert!(told.contains(words), "{words}: {told}");
+            let (fault, _) = fault_of(&FILE.replacen(from, to, 1), &host).unwrap_or_default();
+            assert!(fault.contains(words), "{words}: {fault}");
         }
 
         // docker-compose expands `$NAME` to nothing. `$$NAME` reaches the container, and may contain the
         // flag.
         host.locality = Some("region=a".into());
-        assert!(told(FILE, &host).unwrap().0.contains("has no --locality"));
-        assert_eq!(told(&FILE.replace(" $KAI", " $$KAI"), &host), None);
+        assert!(fault_of(FILE, &host).unwrap().0.contains("has no --locality"));
+        assert_eq!(fault_of(&FILE.replace(" $KAI", " $$KAI"), &host), None);
     }
 }

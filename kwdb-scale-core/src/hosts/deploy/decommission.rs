@@ -58,6 +58,7 @@ impl<H: HostTransport + ?Sized> DecommissionControl for DeployScript<H> {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let statuses = self.kwbase.recommission(via, nodes, deadline).await?;
 
+        // `deploy.sh decommission` leaves a polling loop on each host, which is no longer needed.
         if !self.hosts.is_empty() {
             let rows = self.kwbase.status_rows(via, READ_TIMEOUT).await.unwrap_or_default();
             let hosts = rows
@@ -182,7 +183,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         let host = self.kwbase.require_host(&deploy.name)?;
 
         let mut groups = search::for_mark(begun);
-        // Do not match `--host`: the script connects to the node itself, by the loopback address.
+        // Drop the third group, `--host`: the script connects to the node itself, by the loopback address.
         groups.truncate(2);
         if let Some(found) = self.kwbase.find_running_command(host, WHAT, &groups).await? {
             return Ok(Some(found));
@@ -193,6 +194,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             return Ok(None);
         };
 
+        // Once the script has printed its completion, the process that was found is only its loop.
         let file = output_file(deploy, ScriptCommand::Decommission);
         match self.kwbase.transport().get(&host.name, &file, OUTPUT_MAX).await {
             Ok(text) => {

@@ -22,6 +22,8 @@ use crate::ports::{CommandEnd, HostTransport, PortError, PortErrorKind, Spawned,
 use crate::topology::Address;
 
 impl<H: HostTransport + ?Sized> DeployScript<H> {
+    /// Checks the installation, runs `deploy.sh join` detached, and waits for it until the deadline of
+    /// `node`.
     pub(super) async fn join(
         &self,
         deploy: &DeployHost,
@@ -48,15 +50,19 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         }
     }
 
-    /// Returns the paths that an interrupted join left on a host, each with the host's name. With
-    /// `take_back`, cleans them up first.
-    pub(super) async fn join_leftovers(
-        &self,
-        host: &DeployHost,
-        take_back: bool,
-    ) -> Result<Vec<String>, PortError> {
+    /// Returns the paths that an interrupted join left on a host, each with the host's name.
+    pub(super) async fn find_join_leftovers(&self, host: &DeployHost) -> Result<Vec<String>, PortError> {
+        self.run_leftovers_script(host, "look").await
+    }
+
+    /// Cleans up what an interrupted join left on a host.
+    pub(super) async fn clean_join_leftovers(&self, host: &DeployHost) -> Result<(), PortError> {
+        self.run_leftovers_script(host, "take-back").await.map(drop)
+    }
+
+    /// Runs an action of `leftovers.sh`, and returns the paths that are left afterwards.
+    async fn run_leftovers_script(&self, host: &DeployHost, verb: &str) -> Result<Vec<String>, PortError> {
         let kwbase = self.kwbase.require_host(&host.name)?;
-        let verb = if take_back { "take-back" } else { "look" };
         let keep = if host.keep_ca_key { "keep" } else { "" };
         let dir = host.install_dir.trim_end_matches('/');
         let arguments = [verb, dir, host.root.as_str(), keep].map(str::to_owned);
@@ -186,6 +192,8 @@ struct JoinOutput<'a> {
 }
 
 impl<'a> JoinOutput<'a> {
+    /// Separates the reports of `join.sh` from the output of other programs, which it splits where
+    /// `deploy.sh` exited.
     fn parse(text: &'a str) -> Self {
         let mut join = Self::default();
         for line in text.lines() {
@@ -252,14 +260,16 @@ mod tests {
 
     const EXIT_1: CommandEnd = CommandEnd::Exit(1);
 
+    /// Lines that begin with `kwdb-scale` come from `join.sh`: `exit` has the exit code of `deploy.sh`, and
+    /// `died` says that the node's process has ended.
     #[test]
     fn a_failed_join_distinguishes_a_dead_node_from_an_error_of_the_script() {
         let ended = "the unit was started and its process ended";
-        let red =
+        let error_line =
             |text: &str| format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "");
 
         let killed = "Terminated\nkwdb-scale exit 143\nkwdb-scale died\nkwdb-scale log no such flag\n";
-        let early = red("Join to cluster failed. For more information, check kwbase's log.");
+        let early = error_line("Join to cluster failed. For more information, check kwbase's log.");
         for text in [killed, &format!("{early}kwdb-scale exit 1\nkwdb-scale died\n")] {
             let explanation = explain_failed_join(EXIT_1, text);
             assert!(explanation.contains(ended) && !explanation.contains("the node runs"), "{explanation}");
@@ -269,7 +279,7 @@ mod tests {
         let unlogged = "/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: Permission denied\n";
         for (text, expected) in [
             (unlogged, "could not write to its log /opt/k/log/2026-11-27"),
-            (&red("Join failed: tar: x"), "the certificates could not be made: tar: x"),
+            (&error_line("Join failed: tar: x"), "the certificates could not be made: tar: x"),
             ("bash: no such thing\n", "bash: no such thing"),
         ] {
             let explanation = explain_failed_join(EXIT_1, &format!("{text}kwdb-scale exit 1\n"));
@@ -277,14 +287,15 @@ mod tests {
         }
 
         // The script's loop was killed before the script itself, which then reports a failed start.
-        let first = format!("{}kwdb-scale exit 1\nkwdb-scale died\n", red("Start KaiwuDB failed."));
+        let first = format!("{}kwdb-scale exit 1\nkwdb-scale died\n", error_line("Start KaiwuDB failed."));
         assert!(explain_failed_join(EXIT_1, &first).contains(ended));
     }
 
     #[test]
     fn a_join_that_did_not_run_to_its_end_reports_why() {
         const KILLED: CommandEnd = CommandEnd::Signal(9);
-        for (end, text, told) in [
+        // Each case has the exit status of `join.sh`, its output, and a part of the explanation.
+        for (end, text, expected) in [
             (
                 CommandEnd::Exit(96),
                 "cp: no space left\nkwdb-scale failed x could not be kept aside\n",
@@ -304,11 +315,13 @@ mod tests {
             ),
         ] {
             let words = explain_failed_join(end, text);
-            assert!(words.contains(told), "{told}: {words}");
+            assert!(words.contains(expected), "{expected}: {words}");
         }
     }
 
     /// Runs `join.sh` in a temporary tree without systemd. `deploy` is the body of a fake `deploy.sh`.
+    ///
+    /// `change` edits the tree first. Returns the explanation of the failure.
     fn run_join(deploy: &str, change: impl FnOnce(&std::path::Path)) -> String {
         use std::fs;
 
@@ -331,6 +344,7 @@ mod tests {
 
         let home = dir.path().to_str().unwrap();
         let output = at("out").to_str().unwrap().to_owned();
+        // The head of `join.sh` lists these. The join is insecure, and the node never answers (`false`).
         let arguments = [home, "10.0.0.1:26257", "", home, home, "", "", &output, "60", "false"];
         let argv = script_argv(JOIN_SCRIPT, arguments.map(str::to_owned));
         let path = format!("{home}/bin:{}", std::env::var("PATH").unwrap());
@@ -345,6 +359,7 @@ mod tests {
     #[test]
     fn the_join_script_reports_why_it_failed() {
         // The last line has no line break, as after a prompt on a terminal.
+        // The first argument is the body of a fake `deploy.sh`.
         let report = run_join("printf 'out of luck'; exit 3", |_| {});
         assert!(report.contains("out of luck") && report.contains("exit code 3"), "{report}");
 

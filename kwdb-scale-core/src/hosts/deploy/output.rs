@@ -300,12 +300,13 @@ mod tests {
         "                                                                                  \r";
     const OK: CommandEnd = CommandEnd::Exit(0);
 
-    fn red(text: &str) -> String {
+    /// Returns an error as `deploy.sh` prints it: in red, with a timestamp.
+    fn error_line(text: &str) -> String {
         format!("{BLANKS}\u{1b}[31m [ERROR] 2026-11-23 12:57:07 {text} \u{1b}[0m\n")
     }
 
-    fn error(command: ScriptCommand, text: &str) -> DeployError {
-        judge(command, CommandEnd::Exit(1), &red(text)).unwrap_err()
+    fn failure_after_printing(command: ScriptCommand, text: &str) -> DeployError {
+        judge(command, CommandEnd::Exit(1), &error_line(text)).unwrap_err()
     }
 
     #[test]
@@ -344,23 +345,29 @@ mod tests {
     fn errors_on_standard_output_are_typed() {
         use ScriptCommand::{Decommission, Join};
 
-        let failure = error(Join, "KaiwuDB does not exist. Please install KaiwuDB first.");
+        let failure = failure_after_printing(Join, "KaiwuDB does not exist. Please install KaiwuDB first.");
         assert_eq!(failure, DeployError::NotInstalled);
-        assert_eq!(error(Join, "KaiwuDB already running."), DeployError::AlreadyRunning);
-        let failure = error(Decommission, "KaiwuDB is not running, please start KaiwuDB first.");
+        assert_eq!(failure_after_printing(Join, "KaiwuDB already running."), DeployError::AlreadyRunning);
+        let failure =
+            failure_after_printing(Decommission, "KaiwuDB is not running, please start KaiwuDB first.");
         assert_eq!(failure, DeployError::NotRunning);
-        let failure = error(Join, "The current mode is not supported join a cluster.");
+        let failure = failure_after_printing(Join, "The current mode is not supported join a cluster.");
         assert_eq!(failure, DeployError::ModeNotSupported);
 
-        let failure = error(Join, "Join failed: /opt/x/kaiwudb_certs.tar.gz: No such file.");
+        let failure = failure_after_printing(Join, "Join failed: /opt/x/kaiwudb_certs.tar.gz: No such file.");
         assert_eq!(failure, DeployError::Certificates("/opt/x/kaiwudb_certs.tar.gz: No such file.".into()));
         assert!(failure.to_string().ends_with("there"), "{failure}");
-        let failure = error(Join, "Join failed: ERROR: open /etc/kaiwudb/certs/node.crt: permission denied");
+        let failure = failure_after_printing(
+            Join,
+            "Join failed: ERROR: open /etc/kaiwudb/certs/node.crt: permission denied",
+        );
         assert!(failure.to_string().ends_with("permission denied"), "{failure}");
 
-        let failure = error(Join, "Start KaiwuDB failed. For more information, check kwbase's log.");
+        let failure =
+            failure_after_printing(Join, "Start KaiwuDB failed. For more information, check kwbase's log.");
         assert!(matches!(failure, DeployError::Start(_)));
-        let failure = error(Join, "Join to cluster failed. For more information, check kwbase's log.");
+        let failure =
+            failure_after_printing(Join, "Join to cluster failed. For more information, check kwbase's log.");
         assert_eq!(failure.kind(), PortErrorKind::Other);
 
         let failure = judge(Join, CommandEnd::Exit(1), "Invalid parameter\n").unwrap_err();
@@ -387,7 +394,7 @@ mod tests {
 
     #[test]
     fn an_error_of_kwbase_inside_the_script_keeps_its_kind() {
-        let failure = error(
+        let failure = failure_after_printing(
             ScriptCommand::Decommission,
             "Decommission from cluster failed: ERROR: rpc error: code = Unknown desc = node cannot be decommissioned \
              in mpp mode Failed running \"node decommission\"",
@@ -395,7 +402,7 @@ mod tests {
         let failure = failure.on(&HostName::new("n4"), ScriptCommand::Decommission);
         assert_eq!(failure.kind(), PortErrorKind::SingleReplica, "{}", failure.chain());
 
-        let failure = error(
+        let failure = failure_after_printing(
             ScriptCommand::Decommission,
             "Decommission from cluster failed: ERROR: requires at least 1 arg(s), only received 0 Failed running \
              \"node decommission\"",
@@ -410,7 +417,7 @@ mod tests {
                     invalid syntax Failed running \"node decommission\" bash: line 2: Is: command not found bash: line 6: \
                     Failed: command not found";
 
-        let failure = error(ScriptCommand::Decommission, text);
+        let failure = failure_after_printing(ScriptCommand::Decommission, text);
         assert_eq!(failure, DeployError::NumberUntold);
 
         let failure = failure.on(&HostName::new("n4"), ScriptCommand::Decommission);

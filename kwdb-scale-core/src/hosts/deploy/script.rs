@@ -57,7 +57,8 @@ pub(super) fn output_file(deploy: &DeployHost, command: ScriptCommand) -> String
     format!("{}/kwdb-scale.{}.out", deploy.install_dir.trim_end_matches('/'), command.word())
 }
 
-/// Matches a run of `deploy.sh`, or our script around it.
+/// Returns the words that find a running `deploy.sh` by its path and subcommand, or our script around it by
+/// its output file.
 pub(super) fn script_search_words(deploy: &DeployHost, command: ScriptCommand) -> search::WordGroups {
     let dir = deploy.install_dir.trim_end_matches('/');
     let file = output_file(deploy, command);
@@ -65,6 +66,7 @@ pub(super) fn script_search_words(deploy: &DeployHost, command: ScriptCommand) -
     vec![program.to_vec(), vec![command.word().to_owned(), file]]
 }
 
+/// Returns the command that runs the script `text` after the shared functions, with `kwdb-scale` as its `$0`.
 pub(super) fn script_argv(text: &str, arguments: impl IntoIterator<Item = String>) -> Vec<String> {
     let fixed = ["sh".to_owned(), "-c".to_owned(), format!("{COMMON}{text}"), "kwdb-scale".to_owned()];
     fixed.into_iter().chain(arguments).collect()

@@ -98,7 +98,7 @@ mod tests {
 ";
     const TSV: &str = "id\taddress\tis_live\n1\t10.0.0.1:26257\ttrue\n";
 
-    fn answer(cluster: &str) -> Shown {
+    fn shown_with_cluster_table(cluster: &str) -> Shown {
         parse_shown(&format!(
             "\nkwdb-scale status\n\u{1b}[1;32m[STATUS COMPLETED]:\u{1b}[0mKaiwuDB is runnning now.\n\nkwdb-scale exit 0\n\n\
              kwdb-scale cluster\n{cluster}\nkwdb-scale kw-status\n{TSV}\nkwdb-scale progress\n17\n\nkwdb-scale end\n"
@@ -108,7 +108,8 @@ mod tests {
     #[test]
     fn status_tables_are_parsed_with_and_without_a_terminal() {
         // On a terminal, the table is drawn, lines end with CRLF, and control characters may precede it.
-        let drawn = answer(&format!("^@  {}", TABLE.replace('\n', "\r\n")));
+        let drawn = shown_with_cluster_table(&format!("^@  {}", TABLE.replace('\n', "\r\n")));
+        // The rest of the reply is fixed: KWDB runs, `kw-status` has one row, and 17 replicas are left.
         assert_eq!((drawn.running, drawn.kw_status.len(), drawn.progress), (Some(true), 1, Some(17)));
         let nodes: Vec<_> =
             drawn.cluster.iter().map(|r| (r.node_id.0, r.is_live, r.sql_address.is_some())).collect();
@@ -116,7 +117,7 @@ mod tests {
         assert!(drawn.cluster[0].started_at.is_some());
 
         // Without one, the rows are tab-separated.
-        assert_eq!(answer(&format!("warning: x\n{TSV}")).cluster.len(), 1);
-        assert_eq!(answer("ERROR: cannot dial server.\n").cluster, []);
+        assert_eq!(shown_with_cluster_table(&format!("warning: x\n{TSV}")).cluster.len(), 1);
+        assert_eq!(shown_with_cluster_table("ERROR: cannot dial server.\n").cluster, []);
     }
 }

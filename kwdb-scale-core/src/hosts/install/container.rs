@@ -45,6 +45,7 @@ fn directory_of<'a>(flag: &str, values: &'a [String]) -> Result<&'a str, &'stati
     path.filter(|path| !path.contains(':')).ok_or("a path with a colon cannot be mounted")
 }
 
+/// Edits the compose file `text`, so that its mount at `target` comes from the machine's `directory`.
 fn mount(text: &mut String, directory: &str, target: &str) -> Result<(), String> {
     let file = Compose::parse(text);
     let mount = file.mounts().find(|mount| mount.inside == target);
@@ -54,7 +55,8 @@ fn mount(text: &mut String, directory: &str, target: &str) -> Result<(), String>
     Ok(())
 }
 
-/// Publishes the model's listener at the port of `wanted`, and returns the value of its flag.
+/// Edits the compose file `text` to publish the listener of the flag `name` at the port of the address
+/// `wanted`. `model` is the flag's value in the model's container. Returns its value in the new one.
 fn publish(text: &mut String, name: &str, model: Option<&str>, wanted: &str) -> Result<String, String> {
     let model = Address::new(model.ok_or_else(|| format!("its container has no --{name} to publish"))?);
     let (host, inside) = with_port(&model);

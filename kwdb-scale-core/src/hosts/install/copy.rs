@@ -20,9 +20,9 @@ const PIECE: u64 = 8 << 20;
 /// memory.
 const IN_FLIGHT: usize = 2;
 /// A transport returns output as text, so a piece is read in Base64. A failure shows in the length.
-const READ: &str = r#"dd if="$1" iflag=nofollow,skip_bytes,count_bytes bs=128K skip="$2" count="$3" status=none | base64 -w0"#;
+const READ_AS_BASE64: &str = r#"dd if="$1" iflag=nofollow,skip_bytes,count_bytes bs=128K skip="$2" count="$3" status=none | base64 -w0"#;
 /// The suffix that `target.sh` gives to a file until it is complete.
-const PART: &str = ".kwdb-scale-part";
+const PARTIAL_SUFFIX: &str = ".kwdb-scale-part";
 
 /// A copy from `model` to `host`.
 pub(super) struct Transfer<'a, H: ?Sized> {
@@ -34,6 +34,7 @@ pub(super) struct Transfer<'a, H: ?Sized> {
 impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     /// Copies chunks of programs. Verifies the files that end with them, and puts those in place.
     pub(super) async fn copy_programs(&self, mut chunks: Vec<Chunk<'_>>) -> Result<(), PortError> {
+        // `begin` creates the partial files. Its `C` items name those that an earlier attempt has completed.
         let paths = BTreeSet::from_iter(chunks.iter().map(|chunk| chunk.path));
         let begin = Vec::from_iter(["begin"].into_iter().chain(paths));
         let begun = self.run_on_host(&begin, String::new()).await?;
@@ -45,6 +46,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         });
         self.copy_ranges(ranges.collect()).await?;
 
+        // A file is complete once its last chunk is copied.
         chunks.retain(Chunk::is_last);
         if chunks.is_empty() {
             return Ok(());
@@ -65,6 +67,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
 
         let originals = Reply::read(&originals);
         let copies = Reply::read(&copies);
+        // The `H` items are the checksums, in the order of `chunks`.
         let equal =
             originals.all('H').zip(copies.all('H')).take_while(|(original, copy)| original == copy).count();
         if let Some(file) = chunks.get(equal) {
@@ -86,7 +89,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         Ok(())
     }
 
-    /// Copies one of `of` equal parts of the archive.
+    /// Copies part number `part`, from 1, of the image's archive, which is split into `of` equal parts.
     pub(super) async fn copy_image_part(
         &self,
         container: &NewContainer,
@@ -106,6 +109,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         self.copy_ranges(vec![(&archive, start..end)]).await
     }
 
+    /// Loads the copied archive into the new host's Docker, unless that has the image. Then removes the
+    /// archive on both hosts.
     pub(super) async fn load_image(&self, container: &NewContainer) -> Result<(), PortError> {
         let archive = self.archive_path(container);
         if !self.has_image(container).await? {
@@ -129,11 +134,13 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         format!("/var/lib/kwdb-scale-image.{}.tar", String::from_iter(id.take(12)))
     }
 
+    /// Returns `true` if the new host's Docker has the model's image, which the item `I` reports.
     async fn has_image(&self, container: &NewContainer) -> Result<bool, PortError> {
         let fingerprint = self.model.fingerprint(&container.image).await?;
         Ok(Reply::read(&self.run_on_host(&["has-image", &fingerprint], String::new()).await?).has("I"))
     }
 
+    /// Returns the size in bytes of a file on the model, which the item `Z` reports.
     async fn size_on_model(&self, path: &str) -> Result<u64, PortError> {
         let reply = self.model.run_model_script(&["size", path]).await?;
         Reply::read(&reply)
@@ -155,8 +162,11 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         stream::iter(pieces).buffer_unordered(IN_FLIGHT).try_collect().await
     }
 
+    /// Reads `len` bytes at offset `start` of a file on the model, and writes them at the same offset of its
+    /// partial copy.
     async fn copy_piece(&self, path: &str, start: u64, len: u64) -> Result<(), PortError> {
-        let read = Command::new(["sh", "-c", READ, "sh", path, &start.to_string(), &len.to_string()]);
+        let read =
+            Command::new(["sh", "-c", READ_AS_BASE64, "sh", path, &start.to_string(), &len.to_string()]);
         let output_cap = usize::try_from(2 * PIECE).unwrap_or(usize::MAX);
         let bytes = STANDARD
             .decode(self.model.run(Command { output_cap, ..read }).await?)
@@ -164,7 +174,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             .filter(|bytes| u64::try_from(bytes.len()) == Ok(len))
             .ok_or_else(|| self.model.changed_error(path))?;
 
-        let file = format!("of={path}{PART}");
+        let file = format!("of={path}{PARTIAL_SUFFIX}");
         let seek = format!("seek={start}");
         let write = [
             "dd",

@@ -26,7 +26,8 @@ pub(crate) struct Installer<'a, H: ?Sized> {
     pub(crate) model: Remote<'a, H>,
 }
 
-/// Returns the container of a service, as if the host lacked its image.
+/// Describes the container of a service for a plan, with the size of the image to copy. `None` if the service
+/// runs no container.
 pub(super) fn container(service: &Service) -> Option<NewContainer> {
     let (file, (image, bytes)) = service.compose().zip(service.image.clone())?;
     Some(NewContainer {
@@ -43,6 +44,8 @@ fn is_directory(kind: &PathKind) -> bool {
 }
 
 /// Returns `true` if the recipe has the same path, of the same kind.
+///
+/// [`SYSCTL_FILE`] counts too, because plans of older versions list it.
 fn is_in_recipe(recipe: &Recipe, new: &NewPath) -> bool {
     recipe.paths.get(&new.path) == Some(&new.kind)
         || new.path == SYSCTL_FILE && new.kind == PathKind::Configuration
@@ -130,10 +133,14 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
     /// Returns the files and links of the host that equal those of the recipe. `found` is the reply to
     /// `look`.
     async fn equal_files(&self, recipe: &Recipe, found: &Reply<'_>) -> Result<Vec<String>, PortError> {
+        // Both maps give a path its checksum, or `link TARGET`. In the reply, `F` is a path and `=` that
+        // value.
         let theirs = BTreeMap::from_iter(found.all('F').zip(found.all('=')));
         let mut ours =
             BTreeMap::from_iter(recipe.texts.iter().map(|file| (file.path.as_str(), sha256_hex(&file.text))));
 
+        // The model computes the checksums of programs: this is the action of its script, and the paths
+        // follow.
         let mut programs = vec!["sum"];
         for (path, kind) in recipe.paths.iter().filter(|(path, _)| theirs.contains_key(path.as_str())) {
             match kind {
@@ -246,6 +253,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         own_flags(&service.arguments_on_machine(), self.host.host, join)
             .map_err(|why| PortError::new(PortErrorKind::Config, why))?;
 
+        // The model lists the files beside its program, without those in the node's data directories.
         let mut words = vec!["files", &program, &service.home];
         words.extend(data_directories(&arguments, false));
         let reply = self.model.run_model_script(&words).await?;
@@ -295,6 +303,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             return Err(self.model.changed_error(&new.path.escape_debug().to_string()));
         }
 
+        // The size only says whether the new host needed a copy of the image.
         let without_size = |container: NewContainer| NewContainer { bytes: None, ..container };
         let current = container(&recipe.service).map(without_size);
         let planned = installation.container.as_deref().cloned().map(without_size);
@@ -311,6 +320,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         }
     }
 
+    /// Creates the node's user, its group and the directories on the new host.
     async fn create_account(&self, installation: &Installation, join: &[Address]) -> Result<(), PortError> {
         let recipe = self.planned_recipe(installation, join).await?;
 
@@ -350,6 +360,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         Ok(texts)
     }
 
+    /// Creates the links, the image's tag and the configuration files, tests that kwbase runs, and installs
+    /// the unit.
     async fn set_up_service(&self, installation: &Installation, join: &[Address]) -> Result<(), PortError> {
         let Recipe { texts, max_map_count, service, .. } = self.planned_recipe(installation, join).await?;
         let mut texts = self.planned_texts(installation, texts, max_map_count)?;

@@ -69,6 +69,8 @@ fn parse_program(item: &str) -> Option<(String, u32, u64)> {
 const MALFORMED: &str = "its reply cannot be parsed";
 
 impl Service {
+    /// Parses the reply to the action `service` of `model.sh`. A file takes two items: its mode and path,
+    /// then its text.
     pub(super) fn parse(reply: &Reply<'_>) -> Result<Self, String> {
         let mut service = Self::default();
         let mut items = reply.items().iter().copied();
@@ -103,6 +105,8 @@ impl Service {
 }
 
 impl Files {
+    /// Parses the reply to the action `files` of `model.sh`. The target of a link, or the text of a file, is
+    /// the item after its path.
     pub(super) fn parse(reply: &Reply<'_>) -> Result<Self, String> {
         let mut files = Self::default();
         let mut real_top = None;

@@ -36,7 +36,8 @@ pub(crate) async fn before_start<H: HostTransport + ?Sized>(
     })
 }
 
-/// Returns the input of [`test_access`].
+/// Returns a line `KIND PATH` for the program and for each directory that the node needs, as input of
+/// [`test_access`].
 pub(super) fn required_access(program: Option<&str>, arguments: &Arguments, in_container: bool) -> String {
     let mut needs = Vec::new();
     if let Some(program) = program {
@@ -56,7 +57,8 @@ pub(super) fn required_access(program: Option<&str>, arguments: &Arguments, in_c
     lines(needs)
 }
 
-/// Tests the rights of the node's user. `when` is `plan` or `start`.
+/// Returns an obstacle for each path in `needs` that the node's user cannot use. `when` is `start`, or `plan`
+/// while directories may still be missing.
 pub(super) async fn test_access<H: HostTransport + ?Sized>(
     host: &Remote<'_, H>,
     account: Account<'_>,
@@ -71,7 +73,7 @@ pub(super) async fn test_access<H: HostTransport + ?Sized>(
 pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obstacle> {
     // Before a start the caller does not know the group.
     let group = if group.is_empty() { user } else { group };
-    let give = |path: &str| {
+    let command_to_own = |path: &str| {
         let chown = chown_command(user, path);
         if reply.has("Kno-user") {
             format!("groupadd -rf {group} && useradd -r -s /sbin/nologin -g {group} {user} && {chown}")
@@ -94,11 +96,12 @@ pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<O
             ),
             "unusable" => obstacle(
                 format!("{user} cannot use {path} or its files"),
-                format!("run {} && chmod u+rwx {path}", give(value)),
+                format!("run {} && chmod u+rwx {path}", command_to_own(value)),
             ),
-            "absent" => {
-                obstacle(format!("{path} does not exist"), format!("run mkdir -p {path} && {}", give(value)))
-            }
+            "absent" => obstacle(
+                format!("{path} does not exist"),
+                format!("run mkdir -p {path} && {}", command_to_own(value)),
+            ),
             "read-only" => obstacle(format!("{path} is on a read-only file system"), "mount it writable"),
             "program" => {
                 obstacle(format!("{path} version fails as {user}"), "run it as that user to see why")
@@ -122,6 +125,7 @@ pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<O
     found.collect()
 }
 
+/// Returns an obstacle for each program that the unit needs and the new host lacks.
 pub(super) fn missing_programs(recipe: &Recipe) -> Vec<Obstacle> {
     let mut obstacles = Vec::new();
     for &program in &recipe.missing {

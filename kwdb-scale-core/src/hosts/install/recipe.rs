@@ -49,9 +49,13 @@ pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> imp
 
 /// Returns the mode of a copy that belongs to root. The node's user may read and run what the model's owner
 /// could, through its group.
-fn root_mode(mode: u32) -> u32 {
-    let owners = (mode >> 6) & 0o5;
-    0o200 | owners << 6 | owners << 3 | mode & 0o5
+fn permissions_of_copy(mode: u32) -> u32 {
+    const READ_AND_EXECUTE: u32 = 0o5;
+    const OWNER_WRITE: u32 = 0o200;
+
+    let of_owner = (mode >> 6) & READ_AND_EXECUTE;
+    let of_others = mode & READ_AND_EXECUTE;
+    OWNER_WRITE | of_owner << 6 | of_owner << 3 | of_others
 }
 
 /// Returns the recipe for `host`, whose unit is called `unit`, or the reason why the model cannot be copied.
@@ -88,7 +92,7 @@ pub(super) fn recipe(
     add_service_files(&mut texts, &service, unit)?;
 
     let programs = files.programs.iter().map(|(path, mode, bytes)| {
-        (path.clone(), PathKind::Program { bytes: *bytes, mode: root_mode(*mode) })
+        (path.clone(), PathKind::Program { bytes: *bytes, mode: permissions_of_copy(*mode) })
     });
     let mut paths: BTreeMap<String, PathKind> = programs.collect();
     paths.extend(texts.iter().map(|file| (file.path.clone(), PathKind::Configuration)));
@@ -116,7 +120,7 @@ fn helper_files(files: &Files, service: &Service, host: &KwbaseHost, join: &[Add
     }
 
     for file in &mut texts {
-        file.mode = root_mode(file.mode);
+        file.mode = permissions_of_copy(file.mode);
     }
     texts
 }
@@ -166,6 +170,8 @@ fn has_path_below(paths: &BTreeMap<String, PathKind>, directory: &str) -> bool {
 }
 
 /// Adds the links to files that are copied.
+///
+/// Fails if a link beside the programs leads out of their directory, to something that is not copied.
 fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<(), String> {
     for (path, target) in &files.links {
         if has_path_below(paths, target) {
@@ -183,6 +189,7 @@ fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<()
     Ok(())
 }
 
+/// Adds the directories that the node's user owns, and the parents of all paths.
 fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) -> Result<(), String> {
     let arguments = service.arguments_on_machine();
     let directories = || data_directories(&arguments, service.compose_file.is_some());

@@ -44,7 +44,8 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
         .await
     }
 
-    /// Returns what identifies an image of the model in any engine, which its id does not.
+    /// Returns a digest that identifies an image of the model. Unlike the image's id, it is the same in every
+    /// engine.
     pub(super) async fn fingerprint(&self, image: &str) -> Result<String, PortError> {
         let reply = self.run_model_script(&["fingerprint", image]).await?;
         let fingerprint =

@@ -15,6 +15,7 @@ pub(super) struct Line {
 }
 
 impl Line {
+    /// Splits the text of a unit into lines. A line that ends with a backslash goes on in the next.
     pub(super) fn parse_all(text: &str) -> Vec<Self> {
         let mut lines = Vec::<Self>::new();
         let mut continues = false;
@@ -130,6 +131,7 @@ impl Service {
             .collect()
     }
 
+    /// Returns the `WorkingDirectory` in effect, if it is absolute. Drops the `-` that lets it be missing.
     pub(super) fn working_directory(&self) -> Option<String> {
         let (path, _) = self.directive_values("WorkingDirectory").pop()?;
         Some(path.trim_start_matches('-').to_owned()).filter(|path| path.starts_with('/'))
@@ -137,6 +139,7 @@ impl Service {
 
     /// Returns the files to which systemd writes the node's output. It does not create their directories.
     pub(super) fn output_files(&self) -> Vec<String> {
+        // Such a value has the form `append:/path`.
         let values = ["StandardOutput", "StandardError"]
             .into_iter()
             .filter_map(|key| self.directive_values(key).pop());

@@ -22,7 +22,7 @@ const UNIT: &str = "/etc/systemd/system/kaiwudb.service";
 const ENVIRONMENT: &str = "/etc/kaiwudb/script/kaiwudb_env";
 
 /// The lines that matter of the unit that `deploy.sh` writes.
-const INSTALLERS: &str = "[Service]
+const INSTALLER_UNIT: &str = "[Service]
 User=kaiwudb
 WorkingDirectory=/usr/local/kaiwudb/bin
 ExecStartPre=/usr/bin/sudo /usr/sbin/sysctl -w vm.max_map_count=10000000
@@ -36,13 +36,13 @@ fn text(path: &str, text: &str) -> Text {
     Text { path: path.to_owned(), mode: 0o644, text: text.to_owned() }
 }
 
-fn host() -> KwbaseHost {
+fn new_host() -> KwbaseHost {
     let mut host = KwbaseHost::new("db4", Security::Certs { certs_dir: "/etc/kaiwudb/certs".to_owned() });
     host.advertise_addr = Some("10.0.0.4:26257".into());
     host
 }
 
-fn files() -> Files {
+fn model_files() -> Files {
     Files {
         programs: vec![(PROGRAM.to_owned(), 0o4700, 9)],
         top: Some("/usr/local/kaiwudb".to_owned()),
@@ -50,6 +50,7 @@ fn files() -> Files {
     }
 }
 
+/// Returns the model's service. `units` has the text of its unit, then those of its drop-ins.
 fn service(units: &[&str], environment: &str) -> Service {
     let path = |index| if index == 0 { UNIT.to_owned() } else { format!("{UNIT}.d/{index}.conf") };
     Service {
@@ -62,6 +63,7 @@ fn service(units: &[&str], environment: &str) -> Service {
     }
 }
 
+/// Returns the recipe for a `host` that has all tools in `/bin`, and joins 10.0.0.1 and 10.0.0.2.
 fn copy_of(service: &Service, files: &Files, host: &KwbaseHost) -> Result<Recipe, String> {
     service.program()?;
     let tools = Tools::from(
@@ -70,28 +72,33 @@ fn copy_of(service: &Service, files: &Files, host: &KwbaseHost) -> Result<Recipe
     recipe(service, files, host, "kaiwudb", &["10.0.0.1:26257".into(), "10.0.0.2:26257".into()], &tools)
 }
 
-fn copy(units: &[&str], environment: &str, files: &Files, host: &KwbaseHost) -> Result<Recipe, String> {
+/// Returns the recipe from a model with this unit and drop-ins, and this text in its environment file.
+fn copy_units(units: &[&str], environment: &str, files: &Files, host: &KwbaseHost) -> Result<Recipe, String> {
     copy_of(&service(units, environment), files, host)
 }
 
-fn file<'a>(recipe: &'a Recipe, path: &str) -> &'a str {
+fn text_of<'a>(recipe: &'a Recipe, path: &str) -> &'a str {
     &recipe.texts.iter().find(|file| file.path == path).unwrap().text
 }
 
+/// The model is 10.0.0.1. The new host is 10.0.0.4, has `/bin/sysctl`, and joins two members.
 #[test]
 fn a_copied_unit_differs_only_in_the_new_hosts_values() {
-    let recipe = copy(&[INSTALLERS], "KAIWUDB_START_ARG=\"--cache=1GiB\"\n", &files(), &host()).unwrap();
+    let recipe =
+        copy_units(&[INSTALLER_UNIT], "KAIWUDB_START_ARG=\"--cache=1GiB\"\n", &model_files(), &new_host())
+            .unwrap();
 
-    let expected = INSTALLERS
+    let expected = INSTALLER_UNIT
         .replace("/usr/bin/sudo /usr/sbin/sysctl", "-+/bin/sysctl")
         .replace("advertise-addr=10.0.0.1", "advertise-addr=10.0.0.4")
         .replace("--join 10.0.0.1:26257", "--join=10.0.0.1:26257,10.0.0.2:26257");
-    assert_eq!(file(&recipe, UNIT), expected);
-    assert_eq!(file(&recipe, ENVIRONMENT), "KAIWUDB_START_ARG=\"--cache=1GiB\"\n");
+    assert_eq!(text_of(&recipe, UNIT), expected);
+    assert_eq!(text_of(&recipe, ENVIRONMENT), "KAIWUDB_START_ARG=\"--cache=1GiB\"\n");
 
-    let second_copy = copy_of(&recipe.service, &files(), &host()).unwrap();
-    assert_eq!(file(&second_copy, UNIT), expected, "a copy of the copy");
+    let second_copy = copy_of(&recipe.service, &model_files(), &new_host()).unwrap();
+    assert_eq!(text_of(&second_copy, UNIT), expected, "a copy of the copy");
 
+    // The unit is written last. The model's program has mode 4700, and its copy loses the setuid bit.
     assert_eq!(recipe.texts.last().unwrap().path, UNIT);
     assert_eq!(recipe.paths[PROGRAM], PathKind::Program { bytes: 9, mode: 0o750 });
     let data_directories = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
@@ -103,7 +110,7 @@ fn a_copied_unit_differs_only_in_the_new_hosts_values() {
 
 #[test]
 fn flags_are_adapted_where_they_are_written() {
-    let mut host = host();
+    let mut host = new_host();
     host.stores = vec![StoreSpec::from_flag("path=/a,size=20%"), StoreSpec::new("/b")];
     host.locality = Some("rack=4".into());
     let drop_in = format!(
@@ -112,16 +119,16 @@ fn flags_are_adapted_where_they_are_written() {
     let environment =
         "IP=10.0.0.1\nOTHER=10.0.0.11\nMORE='--locality \"rack=1\" --advertise-addr=10.0.0.1:26257'\n";
 
-    let recipe = copy(&[INSTALLERS, &drop_in], environment, &files(), &host).unwrap();
+    let recipe = copy_units(&[INSTALLER_UNIT, &drop_in], environment, &model_files(), &host).unwrap();
 
     // 10.0.0.11 only begins like the model's address, so it stays.
     assert_eq!(
-        file(&recipe, ENVIRONMENT),
+        text_of(&recipe, ENVIRONMENT),
         "IP=10.0.0.4\nOTHER=10.0.0.11\nMORE='--locality=rack=4 --advertise-addr=10.0.0.4:26257'\n"
     );
 
     // systemd needs the percent sign doubled. The comment stays, and missing flags are appended.
-    let adapted = file(&recipe, &format!("{UNIT}.d/1.conf"));
+    let adapted = text_of(&recipe, &format!("{UNIT}.d/1.conf"));
     assert!(adapted.contains("  --store=path=/a,size=20%% --store=/b \\\n# --store=/older\n"), "{adapted}");
     assert!(
         adapted.ends_with("$MORE --join=10.0.0.1:26257,10.0.0.2:26257 --certs-dir=/etc/kaiwudb/certs\n"),
@@ -131,6 +138,7 @@ fn flags_are_adapted_where_they_are_written() {
 
 #[test]
 fn an_unsupported_unit_is_refused_with_its_line_number() {
+    // Each case has a line that becomes line 8 of the unit, the environment file, and a part of the refusal.
     for (line, environment, named) in [
         ("ExecStartPre=/opt/mount-disks", "", "service:8 has a command"),
         ("ExecStartPre=/usr/bin/sudo /opt/x vm.max_map_count=1", "", "service:8 has a command"),
@@ -143,21 +151,25 @@ fn an_unsupported_unit_is_refused_with_its_line_number() {
         ("", "KAIWUDB_START_ARG=\"-s /secret\"", "spells a flag"),
         ("", "KAIWUDB_START_ARG=--log-dir=/usr/local/kaiwudb", "also holds programs"),
     ] {
-        let why = copy(&[&format!("{INSTALLERS}{line}\n")], environment, &files(), &host()).err().unwrap();
+        let why =
+            copy_units(&[&format!("{INSTALLER_UNIT}{line}\n")], environment, &model_files(), &new_host())
+                .err()
+                .unwrap();
         assert!(why.contains(named) && !why.contains("secret"), "{why}");
     }
 }
 
 #[test]
 fn copied_unit_gives_brpc_a_host_to_listen_on() {
-    let host = KwbaseHost { listen_addr: Some(":26257".into()), brpc_addr: Some(":27257".into()), ..host() };
-    let recipe = copy(&[INSTALLERS], "", &files(), &host).unwrap();
-    assert!(file(&recipe, UNIT).contains("--listen-addr=0.0.0.0:26257"));
+    let host =
+        KwbaseHost { listen_addr: Some(":26257".into()), brpc_addr: Some(":27257".into()), ..new_host() };
+    let recipe = copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).unwrap();
+    assert!(text_of(&recipe, UNIT).contains("--listen-addr=0.0.0.0:26257"));
 }
 
 #[test]
 fn helper_scripts_and_the_installers_records_name_the_new_host() {
-    let mut host = host();
+    let mut host = new_host();
     host.advertise_addr = Some("10.0.0.4:26300".into());
     let texts = vec![
         text(
@@ -168,22 +180,24 @@ fn helper_scripts_and_the_installers_records_name_the_new_host() {
         text("/usr/local/kaiwudb/bin/kw-sql.sh", "sudo -u kaiwudb ./kwbase sql --host=127.0.0.1:26257\n"),
     ];
 
-    let recipe = copy(&[INSTALLERS], "", &Files { texts, ..files() }, &host).unwrap();
+    let recipe = copy_units(&[INSTALLER_UNIT], "", &Files { texts, ..model_files() }, &host).unwrap();
 
+    // MODE gets the new host's store, ports and address, and NODE the members that it joins.
     let mode = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26300\n8081\nkaiwudb\ntls\nfalse\n10.0.0.4\n";
-    assert_eq!(file(&recipe, "/etc/kaiwudb/info/MODE"), mode);
-    assert_eq!(file(&recipe, "/etc/kaiwudb/info/NODE"), "10.0.0.1 10.0.0.2\n22\nops\n");
-    assert!(file(&recipe, "/usr/local/kaiwudb/bin/kw-sql.sh").ends_with("--host=127.0.0.1:26300\n"));
+    assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/MODE"), mode);
+    assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/NODE"), "10.0.0.1 10.0.0.2\n22\nops\n");
+    assert!(text_of(&recipe, "/usr/local/kaiwudb/bin/kw-sql.sh").ends_with("--host=127.0.0.1:26300\n"));
 }
 
 #[test]
 fn a_link_may_not_leave_the_copied_tree() {
     let is_link_copied = |target: &str| {
         let links = vec![("/usr/local/kaiwudb/bin/link".to_owned(), target.to_owned())];
-        copy(&[INSTALLERS], "", &Files { links, ..files() }, &host())
+        copy_units(&[INSTALLER_UNIT], "", &Files { links, ..model_files() }, &new_host())
             .map(|recipe| recipe.paths.contains_key("/usr/local/kaiwudb/bin/link"))
     };
 
+    // The tree is /usr/local/kaiwudb. A link to a file in it that is not copied is dropped.
     assert_eq!(is_link_copied(PROGRAM), Ok(true));
     assert_eq!(is_link_copied("/usr/local/kaiwudb/logs/x"), Ok(false));
     assert!(is_link_copied("/var/lib/kaiwudb/x").unwrap_err().contains("outside"));
@@ -215,6 +229,7 @@ fn data_logs_and_keys_are_not_listed() {
     }
     symlink("lib a.so.1", top.join("lib/liba.so")).unwrap();
 
+    // The action `files` takes the program, the user's home, and the node's data directories.
     let at = |name: &str| top.join(name).display().to_string();
     let [shell, words @ ..] = sh(MODEL);
     let output = std::process::Command::new(shell)
@@ -231,10 +246,10 @@ fn data_logs_and_keys_are_not_listed() {
 
 #[test]
 fn a_model_whose_unit_does_not_set_the_map_count_passes_on_its_current_value() {
-    let unit = INSTALLERS.replace("ExecStartPre=", "#");
+    let unit = INSTALLER_UNIT.replace("ExecStartPre=", "#");
     let copied_unit = |count| {
         let model = Service { max_map_count: Some(count), ..service(&[&unit], "") };
-        file(&copy_of(&model, &files(), &host()).unwrap(), UNIT).to_owned()
+        text_of(&copy_of(&model, &model_files(), &new_host()).unwrap(), UNIT).to_owned()
     };
 
     assert!(
@@ -247,19 +262,19 @@ fn a_model_whose_unit_does_not_set_the_map_count_passes_on_its_current_value() {
 
 #[test]
 fn the_hosts_options_are_applied_and_shown_without_secrets() {
-    let mut host = host();
+    let mut host = new_host();
     host.cache = Some("25%".into());
     host.max_sql_memory = Some("1GiB".into());
     host.extra_flags =
         ["--log-dir=/logs", "--temp-dir=/var/lib/kaiwudb/tmp", "--no-color"].map(String::from).into();
     let environment = "KAIWUDB_START_ARG=\"--cache=1GiB --vmodule=hidden\"\n";
-    let unit = INSTALLERS.replace("  --join", " --import-password=hidden --join");
+    let unit = INSTALLER_UNIT.replace("  --join", " --import-password=hidden --join");
 
-    let recipe = copy(&[&unit], environment, &files(), &host).unwrap();
+    let recipe = copy_units(&[&unit], environment, &model_files(), &host).unwrap();
 
-    assert_eq!(file(&recipe, ENVIRONMENT), environment.replace("1GiB", "25%"));
+    assert_eq!(text_of(&recipe, ENVIRONMENT), environment.replace("1GiB", "25%"));
     let added = "--max-sql-memory=1GiB --log-dir=/logs --temp-dir=/var/lib/kaiwudb/tmp --no-color";
-    assert!(file(&recipe, UNIT).contains(&format!("{added}\n")));
+    assert!(text_of(&recipe, UNIT).contains(&format!("{added}\n")));
     assert!(recipe.paths.contains_key("/logs") && !recipe.paths.contains_key("/var/lib/kaiwudb/tmp"));
 
     let command = &recipe.command;
@@ -270,7 +285,10 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     assert!(command.ends_with(added) && !command.contains("hidden"), "{command}");
 
     host.extra_flags = vec!["--vmodule=raft*=1".to_owned()];
-    assert!(file(&copy(&[INSTALLERS], "", &files(), &host).unwrap(), UNIT).contains(" --vmodule=raft*=1\n"));
+    assert!(
+        text_of(&copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).unwrap(), UNIT)
+            .contains(" --vmodule=raft*=1\n")
+    );
 
     // These flags are refused, and the refusal shows no value either.
     for (flag, named) in [
@@ -279,7 +297,7 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
         ("--x=hidden $a", "--x for host db4"),
     ] {
         host.extra_flags = vec![flag.to_owned()];
-        let why = copy(&[INSTALLERS], "", &files(), &host).err().unwrap();
+        let why = copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).err().unwrap();
         assert!(why.contains(named) && !why.contains("hidden"), "{why}");
     }
 }
@@ -290,6 +308,8 @@ ExecStart=/usr/local/bin/docker-compose --compatibility up
 ExecStop=/usr/local/bin/docker-compose stop
 ";
 
+/// Returns the recipe from a model that runs `compose_file`. `change` edits the new host's configuration
+/// first.
 fn copy_container(compose_file: &str, change: impl FnOnce(&mut KwbaseHost)) -> Result<Recipe, String> {
     let model = Service {
         units: vec![text(UNIT, COMPOSE_UNIT)],
@@ -300,7 +320,7 @@ fn copy_container(compose_file: &str, change: impl FnOnce(&mut KwbaseHost)) -> R
         group: "root".to_owned(),
         ..Service::default()
     };
-    let mut host = host();
+    let mut host = new_host();
     host.program = compose::PROGRAM.to_owned();
     host.owner = Owner::Systemd { unit: "kaiwudb".into() };
     change(&mut host);
@@ -330,12 +350,13 @@ fn a_container_gets_the_hosts_directories_and_ports() {
             "--join 10.0.0.1:26258",
             "--join=10.0.0.1:26257,10.0.0.2:26257 --ts-store=/kaiwudb/deploy/kaiwudb-container/ts",
         );
-    assert_eq!(file(&recipe, compose::FILE), expected);
+    assert_eq!(text_of(&recipe, compose::FILE), expected);
 
-    assert_eq!(file(&recipe, UNIT), COMPOSE_UNIT.replace("/usr/local", ""));
-    assert_eq!(file(&recipe, ENVIRONMENT), "TOKEN=secret\n");
+    assert_eq!(text_of(&recipe, UNIT), COMPOSE_UNIT.replace("/usr/local", ""));
+    assert_eq!(text_of(&recipe, ENVIRONMENT), "TOKEN=secret\n");
     assert!(
-        file(&recipe, "/etc/kaiwudb/script/kw-sql.sh").ends_with("=/kaiwudb/certs --host=127.0.0.1:26257\n")
+        text_of(&recipe, "/etc/kaiwudb/script/kw-sql.sh")
+            .ends_with("=/kaiwudb/certs --host=127.0.0.1:26257\n")
     );
 
     let owned = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
@@ -354,11 +375,12 @@ proptest::proptest! {
         let [recipe, plain] = [&*model, compose::tests::INSTALLERS].map(|text| copy_container(text, |_| {}).unwrap());
         assert_eq!(recipe.service.arguments_on_machine().flags, plain.service.arguments_on_machine().flags);
 
-        let copy = file(&recipe, compose::FILE);
+        let copy = text_of(&recipe, compose::FILE);
         for kept in ["\n", "\r", "# 注释", "'", "\"", "\u{feff}"] {
             assert_eq!(copy.matches(kept).count(), model.matches(kept).count(), "{copy}");
         }
 
+        // The shell scripts find the image in the copy too.
         let saved = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&saved, copy).unwrap();
         let [shell, words @ ..] = sh(&[crate::hosts::command::IMAGE, "compose_file=$1; image_tag"]);
@@ -375,7 +397,8 @@ fn a_container_on_the_hosts_network_listens_at_the_hosts_port() {
     let recipe = copy_container(&model, |host| host.advertise_addr = Some("10.0.0.4:26300".into())).unwrap();
 
     assert!(
-        file(&recipe, compose::FILE).contains("--listen-addr=0.0.0.0:26300 --advertise-addr=10.0.0.4:26300 ")
+        text_of(&recipe, compose::FILE)
+            .contains("--listen-addr=0.0.0.0:26300 --advertise-addr=10.0.0.4:26300 ")
     );
 }
 
@@ -394,6 +417,7 @@ fn a_host_with_too_few_cores_or_without_a_time_zone_is_refused() {
         compose::Compose::parse(&compose::tests::INSTALLERS.replace("/dev:/dev", compose::TIME_ZONE_MOUNT));
     let unmet = |reply| super::obstacles::unmet_settings(&file, &Reply::read(reply));
 
+    // The file asks for 1.5 CPUs, and mounts /etc/localtime. Each reply describes the new host.
     assert_eq!(unmet("Kcores 2\0"), []);
     assert!(unmet("Kcores 1\0")[0].cure.contains("cpus to at most 1"));
     assert!(unmet("Kcores 2\0Kno-localtime\0")[0].what.contains("/etc/localtime"));
@@ -432,7 +456,7 @@ fn progress_counts_the_bytes_before_each_part() {
 fn environment_files_are_found_by_both_names_of_the_property() {
     let dir = tempfile::tempdir().unwrap();
     let path_of = |name: &str| dir.path().join(name).display().to_string();
-    std::fs::write(path_of("unit"), INSTALLERS).unwrap();
+    std::fs::write(path_of("unit"), INSTALLER_UNIT).unwrap();
     std::fs::write(path_of("env"), "A=1\n").unwrap();
 
     for property in ["EnvironmentFiles", "EnvironmentFile"] {
@@ -493,6 +517,7 @@ async fn an_edited_plan_cannot_install_files_that_the_model_host_lacks() {
     };
     let program = |mode: u32| serde_json::json!({"program": {"bytes": 65 << 20, "mode": mode}});
 
+    // The model has the group kaiwudb, the home /home/kaiwudb, and only `PROGRAM`, with mode 755.
     for installation in [
         forged("group", "sudo".into()),
         forged("home", "/root".into()),
@@ -523,9 +548,11 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
     let log = Arc::clone(&changes);
 
     transport.expect_run().returning(move |_, command| {
+        // The action follows `sh -c SCRIPT sh`. For `target.sh`, the unit, the user and the group precede its
+        // first argument.
         let items = match command.argv[4].as_str() {
             "service" => {
-                format!("U644 {UNIT}\0{INSTALLERS}\0Kuser kaiwudb\0Kgroup kaiwudb\0Khome /home/kaiwudb\0")
+                format!("U644 {UNIT}\0{INSTALLER_UNIT}\0Kuser kaiwudb\0Kgroup kaiwudb\0Khome /home/kaiwudb\0")
             }
             "files" => format!("F755 {} {PROGRAM}\0", 65 << 20),
             "tools" => "Tsysctl=/sbin/sysctl\0".to_owned(),
@@ -546,16 +573,21 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
         })
     });
 
-    let mut model = host();
+    let mut model = new_host();
     model.name = "db1".into();
-    let kwbase = Kwbase::new(Arc::new(transport), [host(), model]).unwrap();
+    let kwbase = Kwbase::new(Arc::new(transport), [new_host(), model]).unwrap();
 
     let mut result = Ok(());
     for &action in actions {
         let installation = installation.clone();
         let join = vec!["10.0.0.1:26257".into()];
-        let job =
-            InstallHost { host: host().name, installation, action, join, deadline: Duration::from_secs(1) };
+        let job = InstallHost {
+            host: new_host().name,
+            installation,
+            action,
+            join,
+            deadline: Duration::from_secs(1),
+        };
         result = result.and(NodeLifecycle::install(&kwbase, &job).await.map(drop));
     }
     (result, changes.lock().unwrap().join(", "))
@@ -564,12 +596,12 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
 #[test]
 fn mutated_units_and_environment_files_cause_no_panic() {
     let reply = format!(
-        "U644 {UNIT}\0{INSTALLERS}Environment=\"A=1 2\" \\\n B=%%\n\0V600 {ENVIRONMENT}\0KAIWUDB_START_ARG=\"--cache=1GiB\"\n#A='b'\0\
+        "U644 {UNIT}\0{INSTALLER_UNIT}Environment=\"A=1 2\" \\\n B=%%\n\0V600 {ENVIRONMENT}\0KAIWUDB_START_ARG=\"--cache=1GiB\"\n#A='b'\0\
          Kuser kaiwudb\0Kgroup kaiwudb\0Khome /home/kaiwudb\0Kmaps 70000\0F755 9 {PROGRAM}\0T644 /etc/kaiwudb/info/MODE\0bare\n1\n\0E\0"
     );
     let copy_reply = |text: &str| {
         let reply = Reply::read(text);
-        copy_of(&Service::parse(&reply)?, &Files::parse(&reply)?, &host()).map(drop)
+        copy_of(&Service::parse(&reply)?, &Files::parse(&reply)?, &new_host()).map(drop)
     };
 
     assert_eq!(copy_reply(&reply), Ok(()));

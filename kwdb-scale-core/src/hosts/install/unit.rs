@@ -90,6 +90,8 @@ pub(super) fn adapt(
 }
 
 /// Replaces each of the flags where it is written, and appends the others to the start command.
+///
+/// `own` has the new host's flags, and `rename` puts its name in place of the model's in a text.
 fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String) -> Result<(), String> {
     const SHORT: &[(&str, &str)] = &[("-s", "store"), ("-j", "join")];
     // A unit takes `%` for the start of a specifier.
@@ -125,7 +127,8 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
     Ok(())
 }
 
-/// Fails unless the command of `copy` is the model's, with the flags of `own`.
+/// Fails unless the command of `copy` has the flags of `own`, otherwise equals the model's, and has no empty
+/// word. `rename` puts the new host's name in place of the model's.
 fn verify_flags(
     model: &Service,
     copy: &Service,

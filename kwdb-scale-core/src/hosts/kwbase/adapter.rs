@@ -170,6 +170,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
+    /// Returns the installer that makes `host` a copy of the member on `model`. `deadline` limits each
+    /// command.
     fn installer(
         &self,
         host: &HostName,
@@ -364,6 +366,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let host = self.require_host(name)?;
         let mut found = self.probe(host, also).await?;
 
+        // For a unit that an operation has installed but not started, find what would make its first start
+        // fail.
         if found.setup.is_unstarted
             && let Some(Some(unit)) = found.machine.unit.known()
             && !unit.is_up()
@@ -537,6 +541,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         Ok(facts)
     }
 
+    /// Returns the hosts whose node is stopped through a unit, a container or a signal, and not with `kwbase
+    /// quit`.
     fn owned(&self) -> BTreeSet<HostName> {
         self.hosts.values().filter(|h| !h.owner.is_quit()).map(|h| h.name.clone()).collect()
     }

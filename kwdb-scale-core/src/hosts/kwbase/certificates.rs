@@ -42,6 +42,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(CertificateDirectory { transport: &self.transport, host, dir: certs_dir, tag: &job.tag, deadline })
     }
 
+    /// Returns the order for the issuer. Its names are those of the job, of the host's configuration, and the
+    /// extra ones.
     pub(crate) fn issue_order(&self, job: &CertifyHost, deadline: Duration) -> Result<IssueOrder, PortError> {
         let host = self.require_host(&job.host)?;
         let names = node_names(

@@ -103,7 +103,8 @@ mod tests {
         host
     }
 
-    fn directory(path: &Path, aside: Option<&Path>) -> OldDirectory {
+    /// Returns the consent to clear what `path` holds now: to move it to `aside`, or else to delete it.
+    fn old_directory(path: &Path, aside: Option<&Path>) -> OldDirectory {
         let text = |p: &Path| p.display().to_string();
         let listed = fs::read_dir(path).into_iter().flatten();
         let entry = |e: std::io::Result<fs::DirEntry>| OldEntry {
@@ -113,13 +114,17 @@ mod tests {
         OldDirectory { path: text(path), aside: aside.map(text), entries: listed.map(entry).collect() }
     }
 
-    fn run(host: &KwbaseHost, directories: &[OldDirectory]) -> Result<String, String> {
-        let line = command(host, directories).unwrap();
-        let output = Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap();
-        read_summary(host, &said(output)).map_err(|e| e.to_string())
+    fn to_delete(path: &Path) -> OldDirectory {
+        old_directory(path, None)
     }
 
-    fn said(output: Output) -> CommandOutput {
+    fn clear(host: &KwbaseHost, directories: &[OldDirectory]) -> Result<String, String> {
+        let line = command(host, directories).unwrap();
+        let output = Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap();
+        read_summary(host, &to_command_output(output)).map_err(|e| e.to_string())
+    }
+
+    fn to_command_output(output: Output) -> CommandOutput {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         CommandOutput {
             end: CommandEnd::Exit(output.status.code().unwrap()),
@@ -129,9 +134,9 @@ mod tests {
         }
     }
 
-    /// Like `run`, but first runs the shell command `before` in a new mount namespace. `None` if no namespace
+    /// Like `clear`, but first runs the shell command `before` in a new mount namespace. `None` if no namespace
     /// can be created.
-    fn run_mounted(
+    fn clear_after_mounting(
         before: &str,
         host: &KwbaseHost,
         directories: &[OldDirectory],
@@ -148,10 +153,10 @@ mod tests {
             return None;
         }
         let output = Command::new("unshare").args(shell).args(line.argv()).output().unwrap();
-        Some(read_summary(host, &said(output)).map_err(|e| e.to_string()))
+        Some(read_summary(host, &to_command_output(output)).map_err(|e| e.to_string()))
     }
 
-    fn store(dir: &Path, name: &str) -> std::path::PathBuf {
+    fn create_store(dir: &Path, name: &str) -> std::path::PathBuf {
         let store = dir.join(name);
         fs::create_dir_all(store.join("logs")).unwrap();
         fs::write(store.join("kwbase.start_mode"), "start").unwrap();
@@ -166,11 +171,11 @@ mod tests {
         let dir = dir.path().canonicalize().unwrap();
 
         // A name that a shell would expand if it were not passed as an argument.
-        let a = store(&dir, "a $(touch canary) '\"--x*;");
+        let a = create_store(&dir, "a $(touch canary) '\"--x*;");
         let aside = dir.join("a.node-5");
-        let job = [directory(&a, Some(&aside))];
+        let job = [old_directory(&a, Some(&aside))];
 
-        let report = run(&host(&[&a]), &job).unwrap();
+        let report = clear(&host(&[&a]), &job).unwrap();
 
         assert!(report.contains("was moved to"), "{report}");
         assert!(aside.join("kwbase.start_mode").is_file());
@@ -180,13 +185,13 @@ mod tests {
 
         // A second run does not overwrite the data that was moved aside.
         fs::write(a.join("CURRENT"), "x").unwrap();
-        let error = run(&host(&[&a]), &job).unwrap_err();
+        let error = clear(&host(&[&a]), &job).unwrap_err();
         assert!(error.contains("is there already"), "{error}");
         assert!(a.join("CURRENT").is_file());
 
         // A rerun recovers from a crash between the move and the `mkdir`.
         fs::remove_dir_all(&a).unwrap();
-        run(&host(&[&a]), &job).unwrap();
+        clear(&host(&[&a]), &job).unwrap();
         assert!(a.is_dir() && aside.join("kwbase.start_mode").is_file());
     }
 
@@ -195,18 +200,18 @@ mod tests {
     fn deleting_empties_the_store_and_keeps_its_directory() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let a = store(&dir, "a");
-        let b = store(&dir, "b");
-        let other = store(&dir, "other");
+        let a = create_store(&dir, "a");
+        let b = create_store(&dir, "b");
+        let other = create_store(&dir, "other");
         std::os::unix::fs::symlink(&other, a.join("link")).unwrap();
 
-        run(&host(&[&a, &b]), &[directory(&a, None), directory(&b, None)]).unwrap();
+        clear(&host(&[&a, &b]), &[to_delete(&a), to_delete(&b)]).unwrap();
 
         assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
         assert!(other.join("kwbase.start_mode").is_file(), "a link is deleted, not what it leads to");
 
         // Deleting may be repeated.
-        let summary = run(&host(&[&a]), &[directory(&a, None)]).unwrap();
+        let summary = clear(&host(&[&a]), &[to_delete(&a)]).unwrap();
         assert_eq!(summary, format!("what was in {} is deleted", a.display()));
     }
 
@@ -214,13 +219,13 @@ mod tests {
     #[ignore = "needs root"]
     fn lost_and_found_is_not_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        let a = store(&dir.path().canonicalize().unwrap(), "a [*]");
+        let a = create_store(&dir.path().canonicalize().unwrap(), "a [*]");
         fs::create_dir_all(a.join("logs/lost+found/deep")).unwrap();
-        let job = [directory(&a, None)];
+        let job = [to_delete(&a)];
         fs::create_dir_all(a.join("lost+found/#12")).unwrap();
         fs::write(a.join("lost+found/#13"), "recovered").unwrap();
 
-        run(&host(&[&a]), &job).unwrap();
+        clear(&host(&[&a]), &job).unwrap();
 
         // Only the lost+found at the top stays, with its content. The one in logs is deleted.
         assert_eq!(fs::read_dir(&a).unwrap().count(), 1);
@@ -232,8 +237,8 @@ mod tests {
     fn nothing_is_cleared_if_one_path_is_unsafe() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let a = store(&dir, "a");
-        let b = store(&dir, "b");
+        let a = create_store(&dir, "a");
+        let b = create_store(&dir, "b");
 
         let link = dir.join("link");
         std::os::unix::fs::symlink(&b, &link).unwrap();
@@ -247,16 +252,16 @@ mod tests {
             (&link, "is a link"),
             (&detour, "leads to another place"),
             (&file, "no directory"),
-            (&store(&dir, "two\nlines"), "line break"),
+            (&create_store(&dir, "two\nlines"), "line break"),
         ] {
-            let job = [directory(&a, Some(&dir.join("a.aside"))), directory(bad, None)];
-            let error = run(&host(&[&a, bad]), &job).unwrap_err();
+            let job = [old_directory(&a, Some(&dir.join("a.aside"))), to_delete(bad)];
+            let error = clear(&host(&[&a, bad]), &job).unwrap_err();
             assert!(error.contains(why) && error.starts_with("host n5"), "{error}");
             assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
         }
 
         // A directory that the host's configuration lacks is refused too.
-        let error = command(&host(&[&a]), &[directory(&b, None)]).unwrap_err();
+        let error = command(&host(&[&a]), &[to_delete(&b)]).unwrap_err();
         assert!(error.to_string().contains("is not one of them"), "{error}");
     }
 
@@ -265,17 +270,19 @@ mod tests {
     fn nothing_is_touched_when_something_is_mounted_below() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let a = store(&dir, "a");
-        let b = store(&dir, "b c");
+        let a = create_store(&dir, "a");
+        let b = create_store(&dir, "b c");
         fs::create_dir_all(b.join("ts db/deep")).unwrap();
 
         let mount = |at: &Path| format!("mount -t tmpfs none '{}'", at.display());
         let aside = dir.join("aside");
-        let job = |aside: Option<&Path>| [directory(&a, None), directory(&b, aside)];
+        let job = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
 
         for at in [b.join("ts db"), b.join("ts db/deep")] {
             for aside in [None, Some(&*aside)] {
-                let Some(done) = run_mounted(&mount(&at), &host(&[&a, &b]), &job(aside)) else { return };
+                let Some(done) = clear_after_mounting(&mount(&at), &host(&[&a, &b]), &job(aside)) else {
+                    return;
+                };
 
                 let error = done.unwrap_err();
                 let expected = format!("something is mounted at {}; unmount it first", at.display());
@@ -285,19 +292,30 @@ mod tests {
         }
 
         // A mount point in an unrelated directory is no obstacle.
-        let unrelated = store(&dir, "b");
-        run_mounted(&mount(&unrelated), &host(&[&a, &b]), &job(None)).unwrap().unwrap();
+        let unrelated = create_store(&dir, "b");
+        clear_after_mounting(&mount(&unrelated), &host(&[&a, &b]), &job(None)).unwrap().unwrap();
         assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_store_that_is_a_mount_point_is_emptied_but_not_moved() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let aside = dir.join("aside");
 
         // A directory that is bind-mounted on itself has the same device as its parent.
-        let a = store(&dir, "a");
-        let b = store(&dir, "b c");
+        let a = create_store(&dir, "a");
+        let b = create_store(&dir, "b c");
         let bind = format!("mount --bind '{0}' '{0}'", b.display());
-        let error = run_mounted(&bind, &host(&[&a, &b]), &job(Some(&aside))).unwrap().unwrap_err();
+        let job = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
+
+        let Some(moved) = clear_after_mounting(&bind, &host(&[&a, &b]), &job(Some(&aside))) else { return };
+        let error = moved.unwrap_err();
         assert!(error.contains("is a mount point and cannot be moved"), "{error}");
         assert!(a.join("kwbase.start_mode").is_file());
 
-        run_mounted(&bind, &host(&[&a, &b]), &job(None)).unwrap().unwrap();
+        clear_after_mounting(&bind, &host(&[&a, &b]), &job(None)).unwrap().unwrap();
         assert_eq!(fs::read_dir(&b).unwrap().count(), 0);
     }
 
@@ -306,30 +324,49 @@ mod tests {
     fn a_store_with_files_added_after_the_consent_is_not_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let a = store(&dir, "a");
-        let b = store(&dir, "b");
-        let delete = [directory(&a, None)];
-        let move_aside = [directory(&a, Some(&dir.join("a.aside")))];
+        let a = create_store(&dir, "a");
+
+        // A job lists the files that the store holds now. That list is what the operator consents to.
+        let delete = [to_delete(&a)];
+        let move_aside = [old_directory(&a, Some(&dir.join("a.aside")))];
 
         for job in [delete, move_aside] {
             fs::write(a.join("precious.doc"), "x").unwrap();
-            let error = run(&host(&[&a]), &job).unwrap_err();
+            let error = clear(&host(&[&a]), &job).unwrap_err();
             assert!(error.contains("does not hold what the consent was given for"), "{error}");
             assert!(a.join("precious.doc").is_file() && a.join("kwbase.start_mode").is_file());
             fs::remove_file(a.join("precious.doc")).unwrap();
+        }
+    }
 
-            // A mismatch in the second directory is found before the first is changed.
+    #[test]
+    #[ignore = "needs root"]
+    fn a_file_added_to_the_second_store_is_found_before_the_first_is_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let a = create_store(&dir, "a");
+        let b = create_store(&dir, "b");
+
+        for aside in [None, Some(dir.join("a.aside"))] {
+            let consent = [old_directory(&a, aside.as_deref()), old_directory(&b, aside.as_deref())];
             fs::write(b.join("new"), "x").unwrap();
-            let both = [job[0].clone(), OldDirectory { path: b.display().to_string(), ..job[0].clone() }];
-            assert!(run(&host(&[&a, &b]), &both).is_err());
+
+            assert!(clear(&host(&[&a, &b]), &consent).is_err());
+
             assert!(a.join("kwbase.start_mode").is_file() && b.join("new").is_file());
             fs::remove_file(b.join("new")).unwrap();
         }
+    }
 
-        // The order of the entries does not matter.
-        let mut job = [directory(&a, None)];
+    #[test]
+    #[ignore = "needs root"]
+    fn the_order_of_the_entries_in_a_consent_does_not_matter() {
+        let dir = tempfile::tempdir().unwrap();
+        let a = create_store(&dir.path().canonicalize().unwrap(), "a");
+
+        let mut job = [to_delete(&a)];
         job[0].entries.reverse();
-        run(&host(&[&a]), &job).unwrap();
+        clear(&host(&[&a]), &job).unwrap();
     }
 
     #[test]
@@ -337,11 +374,11 @@ mod tests {
     fn a_store_that_a_process_uses_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let a = store(&dir, "a");
-        let b = store(&dir, "b");
+        let a = create_store(&dir, "a");
+        let b = create_store(&dir, "b");
 
         let clear_both = |first: &Path, second: &Path| {
-            run(&host(&[first, second]), &[directory(first, None), directory(second, None)])
+            clear(&host(&[first, second]), &[to_delete(first), to_delete(second)])
         };
         let open = |path: &Path| fs::File::options().create(true).append(true).open(path).unwrap();
         let assert_refused = |said: Result<String, String>| {
@@ -370,11 +407,11 @@ mod tests {
     #[ignore = "needs root"]
     fn a_store_that_a_hidden_process_may_use_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let a = store(&dir.path().canonicalize().unwrap(), "a");
+        let a = create_store(&dir.path().canonicalize().unwrap(), "a");
 
         // Simulates the mount option `hidepid`.
         let hide = "mount -t tmpfs none /proc/1";
-        let Some(done) = run_mounted(hide, &host(&[&a]), &[directory(&a, None)]) else { return };
+        let Some(done) = clear_after_mounting(hide, &host(&[&a]), &[to_delete(&a)]) else { return };
 
         let error = done.unwrap_err();
         assert!(error.contains("cannot determine if a process uses the old data: /proc hides"), "{error}");

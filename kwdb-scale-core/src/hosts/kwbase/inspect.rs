@@ -152,6 +152,8 @@ pub(super) fn addresses_in_use(addresses: Vec<Address>, ports: &[Listener]) -> V
     addresses.into_iter().filter(|address| is_in_use(address, ports)).collect()
 }
 
+/// Returns `true` if a listener occupies `address`. Any listener on the port counts for a host name, and for
+/// a loopback address, which may stand for a wildcard.
 fn is_in_use(address: &Address, listeners: &[Listener]) -> bool {
     let mut on_port = listeners.iter().filter(|listener| Some(listener.port) == address.port());
     match address.host().parse::<IpAddr>() {

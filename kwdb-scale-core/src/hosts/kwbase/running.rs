@@ -8,7 +8,7 @@ use crate::hosts::owner::{self, Owner};
 use crate::hosts::probe::items::Facts;
 use crate::hosts::probe::network::{addresses, listener, resolved_ips};
 use crate::hosts::probe::processes::{PROCESSES, command_lines};
-use crate::hosts::probe::{ADDRESSES, LISTENERS, SEES_ALL, USED, sh, users};
+use crate::hosts::probe::{ADDRESSES, LISTENERS, NON_EMPTY_CHECK, SEES_ALL, sh, users};
 use crate::hosts::reply::Reply;
 use crate::ports::{PortError, PortErrorKind, StopNode};
 use crate::start_command::Arguments;
@@ -18,11 +18,11 @@ use crate::topology::Address;
 /// store, and the command line that asks the owner, if any; its answer is item `O`.
 const SCRIPT: &str = include_str!("running.sh");
 
-/// Returns the command. It runs on the machine itself, which also sees the processes of
-/// its containers.
+/// Returns the command that checks if the host's node runs. It runs on the machine itself, which also sees
+/// the processes of its containers. See [`SCRIPT`] for its arguments.
 pub(super) fn check_argv(host: &KwbaseHost) -> Vec<String> {
     let mut argv: Vec<String> =
-        sh(&[ADDRESSES, USED, LISTENERS, SEES_ALL, PROCESSES, users::USERS, SCRIPT]).into();
+        sh(&[ADDRESSES, NON_EMPTY_CHECK, LISTENERS, SEES_ALL, PROCESSES, users::USERS, SCRIPT]).into();
     let directories = if node_sees_configured_paths(host) { host.data_directories() } else { Vec::new() };
     argv.push(users::places(&host.prefix(), directories));
     argv.push(host.rpc_address().and_then(|address| address.dns_name()).unwrap_or_default());
@@ -86,6 +86,8 @@ pub(super) fn read_is_running(
     Ok(if is_stopped { Some(false) } else { None })
 }
 
+/// Reads the evidence of which node the machine belongs to. The item `B` has the address that its store
+/// advertises, and is empty if the store does not say.
 fn read_signs(host: &KwbaseHost, reply: &Reply<'_>) -> Signs {
     let facts = Facts::from_items(reply.items());
     let commands = command_lines(reply.items());
@@ -112,6 +114,7 @@ fn owner_has_process(host: &KwbaseHost, reply: &Reply<'_>) -> Option<bool> {
 
 fn has_listener_at_node_address(host: &KwbaseHost, reply: &Reply<'_>) -> bool {
     let listeners: Vec<Listener> = reply.all('L').filter_map(listener).collect();
+    // The first is the RPC address.
     let node_address = host.listening_addresses().into_iter().take(1).collect();
     !addresses_in_use(node_address, &listeners).is_empty()
 }
@@ -150,11 +153,13 @@ mod tests {
         host
     }
 
-    fn told(host: &KwbaseHost, items: &[&str]) -> Option<bool> {
-        asked(host, items).unwrap()
+    fn is_running(host: &KwbaseHost, items: &[&str]) -> Option<bool> {
+        try_is_running(host, items).unwrap()
     }
 
-    fn asked(host: &KwbaseHost, items: &[&str]) -> Result<Option<bool>, PortError> {
+    /// Parses a reply of `items` for node 5. Also asserts that the same reply is an error without its last
+    /// item.
+    fn try_is_running(host: &KwbaseHost, items: &[&str]) -> Result<Option<bool>, PortError> {
         let address: Address = "10.0.0.5:26257".into();
         let via = Gateway { node: NodeId(1), address: "n1:1".into(), sql_address: "n1:1".into(), host: None };
         let deadline = std::time::Duration::ZERO;
@@ -167,26 +172,26 @@ mod tests {
         read_is_running(host, &node, &text)
     }
 
-    const NODE: &str = "Knodes ==> /proc/17/cmdline <==\n/k/kwbase\nstart\n--store\npath=/d/5/";
+    const NODE_PROCESS: &str = "Knodes ==> /proc/17/cmdline <==\n/k/kwbase\nstart\n--store\npath=/d/5/";
 
     #[test]
     fn a_running_node_is_recognised_by_its_store_or_its_port() {
         let host = host();
 
         // `T` says that the host has a table of listening sockets.
-        assert_eq!(told(&host, &[]), None, "a machine without such a table");
-        assert_eq!(told(&host, &["T"]), Some(false));
+        assert_eq!(is_running(&host, &[]), None, "a machine without such a table");
+        assert_eq!(is_running(&host, &["T"]), Some(false));
 
         // A process counts only if it has the node's store.
-        assert_eq!(told(&host, &[NODE]), Some(true));
-        assert_eq!(told(&host, &[&NODE.replace("/d/5/", "/d/6"), "T"]), Some(false));
+        assert_eq!(is_running(&host, &[NODE_PROCESS]), Some(true));
+        assert_eq!(is_running(&host, &[&NODE_PROCESS.replace("/d/5/", "/d/6"), "T"]), Some(false));
 
         // `L` is a listening socket, in the hexadecimal form of /proc/net/tcp.
         let own_socket = "L0500000A:6691"; // 10.0.0.5:26257
         let other_address = "L0600000A:6691"; // 10.0.0.6:26257
         let other_port = "L0500000A:1F90"; // 10.0.0.5:8080
-        assert_eq!(told(&host, &["T", own_socket]), Some(true));
-        assert_eq!(told(&host, &["T", other_address, other_port]), Some(false));
+        assert_eq!(is_running(&host, &["T", own_socket]), Some(true));
+        assert_eq!(is_running(&host, &["T", other_address, other_port]), Some(false));
     }
 
     #[cfg(target_os = "linux")]
@@ -216,13 +221,14 @@ mod tests {
     #[test]
     fn hidden_processes_are_an_error_without_other_evidence() {
         let mut host = host();
-        let hidden =
-            |host: &KwbaseHost, items: &[&str]| asked(host, &[&["T", "Kproc-looked hidden"], items].concat());
+        let hidden = |host: &KwbaseHost, items: &[&str]| {
+            try_is_running(host, &[&["T", "Kproc-looked hidden"], items].concat())
+        };
         let asks_for_sudo = |host: &KwbaseHost| hidden(host, &[]).unwrap_err().to_string().contains("(sudo)");
         assert!(asks_for_sudo(&host));
 
         // The node's process, or its socket at 10.0.0.5:26257, proves that it runs.
-        assert_eq!(hidden(&host, &[NODE]).unwrap(), Some(true));
+        assert_eq!(hidden(&host, &[NODE_PROCESS]).unwrap(), Some(true));
         assert_eq!(hidden(&host, &["L0500000A:6691"]).unwrap(), Some(true));
 
         // A node in a container needs evidence too.
@@ -241,21 +247,24 @@ mod tests {
     fn the_pid_of_the_unit_shows_if_the_node_runs() {
         let mut host = host();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
+        // `O` is the unit's answer. `T` alone is a readable table of sockets in which nothing listens.
         let unit_with_pid = |pid| format!("Okwdb-scale pid {pid}\nkwdb-scale command x\nkwdb-scale end");
 
-        assert_eq!(told(&host, &["T", &unit_with_pid(17)]), Some(true));
-        assert_eq!(told(&host, &["T", &unit_with_pid(0)]), Some(false));
-        assert_eq!(told(&host, &["T", "Okwdb-scale absent x\nkwdb-scale end"]), Some(false));
-        assert_eq!(told(&host, &["T", "O"]), None, "systemd gave no answer");
+        assert_eq!(is_running(&host, &["T", &unit_with_pid(17)]), Some(true));
+        assert_eq!(is_running(&host, &["T", &unit_with_pid(0)]), Some(false));
+        assert_eq!(is_running(&host, &["T", "Okwdb-scale absent x\nkwdb-scale end"]), Some(false));
+        assert_eq!(is_running(&host, &["T", "O"]), None, "systemd gave no answer");
     }
 
+    /// The node is at 10.0.0.5:26257, and `NODE_PROCESS` has the path of its store. With `None`, the caller
+    /// tries the node's port.
     #[test]
     fn containers_with_the_same_store_path_are_distinguished_by_address() {
         let mut host = host();
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
-        assert_eq!(told(&host, &[NODE]), Some(true));
+        assert_eq!(is_running(&host, &[NODE_PROCESS]), Some(true));
 
-        let runs_with_flag = |flag: &str| told(&host, &[&format!("{NODE}\n{flag}"), "T"]);
+        let runs_with_flag = |flag: &str| is_running(&host, &[&format!("{NODE_PROCESS}\n{flag}"), "T"]);
         assert_eq!(runs_with_flag("--advertise-addr=10.0.0.5"), Some(true));
         assert_eq!(runs_with_flag("--listen-addr=0.0.0.0:26257"), Some(true));
         assert_eq!(runs_with_flag("--advertise-addr=10.0.0.6:26257"), None, "the port decides");

@@ -22,11 +22,12 @@ const SCRIPT: &str = include_str!("search.sh");
 /// The words to search for. A process must have one word of each group.
 pub(crate) type WordGroups = Vec<Vec<String>>;
 
-/// Returns the search command. It runs on the machine itself, which also sees the processes of its
-/// containers.
+/// Returns the command that searches for processes with one word of each group. It runs on the machine
+/// itself, which also sees the processes of its containers.
 pub(crate) fn command(host: &KwbaseHost, groups: &WordGroups) -> CommandLine {
     let script = [SEES_ALL, SCRIPT].concat();
     let mut argv: Vec<String> = ["sh", "-c", &script, "kwdb-scale-look"].map(str::to_owned).to_vec();
+    // `-` begins a group. The `=` before each word keeps the search from matching itself.
     for group in groups {
         argv.push("-".to_owned());
         // grep would take a word with a line break for two patterns.
@@ -125,7 +126,7 @@ mod tests {
     use crate::ports::CommandEnd;
     use crate::testing::shellcheck;
 
-    fn look(groups: &WordGroups) -> Vec<u32> {
+    fn matching_pids(groups: &WordGroups) -> Vec<u32> {
         let host = KwbaseHost::new("n5", Security::Insecure);
         let line = command(&host, groups);
         let output = Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap();
@@ -139,7 +140,7 @@ mod tests {
         read_pids(&host, &output, |_| true).unwrap()
     }
 
-    fn process(arguments: &[&str]) -> Child {
+    fn spawn_with_arguments(arguments: &[&str]) -> Child {
         let fixed = ["-c", "read x", "/some/kwbase"];
         Command::new("sh").args(fixed).args(arguments).stdin(Stdio::piped()).spawn().unwrap()
     }
@@ -152,21 +153,21 @@ mod tests {
             any_of(["5", "6 $(touch canary)"]),
             any_of([&mine]),
         ];
-        assert_eq!(look(&groups), Vec::<u32>::new());
+        assert_eq!(matching_pids(&groups), Vec::<u32>::new());
 
-        let mut child = process(&["node", "decommission", "4", "5", "--wait=none", &mine]);
+        let mut child = spawn_with_arguments(&["node", "decommission", "4", "5", "--wait=none", &mine]);
         let near_misses = [
-            process(&["node", "decommission", "55", "--wait=none", &mine]),
-            process(&["node", "status", "5", "--decommission", &mine]),
-            process(&["node", "decommission 5", &mine]),
+            spawn_with_arguments(&["node", "decommission", "55", "--wait=none", &mine]),
+            spawn_with_arguments(&["node", "status", "5", "--decommission", &mine]),
+            spawn_with_arguments(&["node", "decommission 5", &mine]),
         ];
-        assert_eq!(look(&groups), [child.id()]);
+        assert_eq!(matching_pids(&groups), [child.id()]);
 
         child.kill().unwrap();
         // A zombie does not match either.
         let ended = (0..100).any(|_| {
             std::thread::sleep(std::time::Duration::from_millis(10));
-            look(&groups).is_empty()
+            matching_pids(&groups).is_empty()
         });
         assert!(ended);
 
@@ -175,6 +176,7 @@ mod tests {
             other.kill().unwrap();
             other.wait().unwrap();
         }
+        // No shell has expanded the words.
         assert!(!std::path::Path::new("canary").exists());
     }
 

@@ -35,6 +35,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self.run_stop(node, StopMode::Stop).await
     }
 
+    /// Stops the node through its unit, container or process, or else with `kwbase quit`. A trial ends after
+    /// the read-only checks.
     async fn run_stop(&self, node: &StopNode, mode: StopMode) -> Result<(), PortError> {
         if let Some(owned) = self.host_with_owner(node) {
             return self.stop_through_owner(owned, node, mode).await;

@@ -16,12 +16,14 @@ use std::fmt;
 use crate::host_facts::Setup;
 pub use crate::host_facts::{Described, Owner, StartLine};
 use crate::hosts::command::{CommandLine, KwbaseHost, Security, quote};
-use crate::hosts::probe::{RETURNS, SEES_ALL, users};
+use crate::hosts::probe::{RESTART_CHECK, SEES_ALL, users};
 use crate::hosts::reply;
 use crate::ports::{PortError, PortErrorKind};
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
-/// Returns the first three arguments of the scripts. `common.sh` describes them.
+/// Returns the first three arguments of the scripts: the kind of owner, its name, and the container engine. A
+/// plain process has its store in place of the name, and the command that inspects that in place of the
+/// engine.
 fn owner_arguments(host: &KwbaseHost) -> [String; 3] {
     match &host.owner {
         Owner::Pid => {
@@ -60,7 +62,7 @@ const GUARD_SCRIPT: &str = include_str!("guard.sh");
 const QUIT_SCRIPT: &[&str] = &[COMMON, GUARD_SCRIPT, include_str!("quit.sh")];
 /// Finds the process, confirms that the node is empty, stops and disables its unit or container, and verifies
 /// that the process has ended.
-const STOP_SCRIPT: &[&str] = &[COMMON, RETURNS, GUARD_SCRIPT, include_str!("stop.sh")];
+const STOP_SCRIPT: &[&str] = &[COMMON, RESTART_CHECK, GUARD_SCRIPT, include_str!("stop.sh")];
 /// Reports the state of the unit or container, or starts it.
 const START_SCRIPT: &[&str] = &[COMMON, include_str!("start.sh")];
 
@@ -88,6 +90,8 @@ impl Guard<'_> {
     }
 }
 
+/// Returns the command that runs the script made of `parts`, after the functions that find the processes of a
+/// store.
 fn script_argv(parts: &[&str], arguments: impl IntoIterator<Item = String>) -> Vec<String> {
     let text = format!("{SEES_ALL}{}{}", users::USERS, parts.concat());
     let fixed = ["sh".to_owned(), "-c".to_owned(), text, "kwdb-scale".to_owned()];
@@ -125,7 +129,8 @@ pub(crate) fn quit_argv(guard: &Guard<'_>, quit: &CommandLine) -> Vec<String> {
 
 /// Returns the command that reports the process of an owner.
 pub(crate) fn inspect_argv(host: &KwbaseHost) -> Vec<String> {
-    let more = ["look", "0"].map(str::to_owned);
+    let watch_seconds = "0";
+    let more = ["look", watch_seconds].map(str::to_owned);
     script_argv(START_SCRIPT, owner_arguments(host).into_iter().chain(more))
 }
 
@@ -158,6 +163,7 @@ pub(crate) struct StopReport {
 
 /// Parses the output of [`quit_argv`]. Fails if the guard prevented the stop.
 pub(crate) fn read_quit(host: &HostName, stdout: &str) -> Result<(), PortError> {
+    // If the guard agrees, the output is that of kwbase alone.
     if reply_lines(stdout).is_empty() { Ok(()) } else { read_stop(host, &"kwbase quit", stdout).map(drop) }
 }
 
@@ -309,6 +315,8 @@ mod tests {
         assert_eq!(find_pid(), "0");
         end(named);
 
+        // `flock` locks the file `start`, a link to LOCK. After `-x`, that word is no longer its first
+        // argument.
         for (words, is_node) in [(&["start"][..], true), (&["-x", "start"], false)] {
             let holder = spawn_lock_holder(words);
             let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
@@ -355,6 +363,7 @@ mod tests {
         host.stores = vec![StoreSpec::new("/d/")];
         host.ts_store = vec!["/ts".into()];
 
+        // The command of a container is JSON. Any other is that of a unit whose variables are unknown.
         let fits = |host: &KwbaseHost, command: &str| {
             let launch = if command.starts_with('"') {
                 Launch::of_container(command)
@@ -370,6 +379,7 @@ mod tests {
         };
         let check = |command: &str| fits(&host, command);
 
+        // Each of these spellings starts the configured node, and is accepted.
         for exec in [
             "{ path=/k ; argv[]=/k/kwbase start --insecure --store=/d --join 10.0.0.1:26257 ; ignore_errors=no }",
             "{ path=/k ; argv[]=/k/kwbase start --insecure --listen-addr=0.0.0.0 --advertise-addr=10.0.0.4 -s /d --join=10.0.0.4,[::1]:26258 ; ignore_errors=no }",

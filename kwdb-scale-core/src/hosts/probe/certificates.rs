@@ -9,12 +9,12 @@ use crate::fact::Fact;
 use crate::host_facts::{AuthorityKey, CertificateDirectory, CertificateFile, KeyMatch, TEXT, text};
 use crate::hosts::reply;
 
-/// Parses the certificate directory.
+/// Parses the certificate directory. It is `Known(None)` if it does not exist.
 pub(super) fn certificate_directory(
     question: &Question,
     items: &[&str],
     facts: &Facts<'_>,
-    missing: &str,
+    why_missing: &str,
 ) -> Fact<Option<CertificateDirectory>> {
     let path = question.certs_dir.clone().unwrap_or_default();
     match facts.one("certs") {
@@ -25,7 +25,7 @@ pub(super) fn certificate_directory(
             return Fact::Known(Some(CertificateDirectory { path, fault, files: Vec::new() }));
         }
         Some(_) => return Fact::unknown("it is not readable"),
-        None => return Fact::unknown(missing),
+        None => return Fact::unknown(why_missing),
     }
 
     Fact::Known(Some(CertificateDirectory { path, fault: None, files: parse_files(items) }))
@@ -96,13 +96,17 @@ fn parse_sha256(value: &str) -> Fact<String> {
 }
 
 /// Returns the facts about the CA's key, if the configuration places it on this host.
-pub(super) fn authority_key(question: &Question, facts: &Facts<'_>, missing: &str) -> Option<AuthorityKey> {
+pub(super) fn authority_key(
+    question: &Question,
+    facts: &Facts<'_>,
+    why_missing: &str,
+) -> Option<AuthorityKey> {
     let path = question.authority_key.clone()?;
     let sha256 = match facts.one("cakey").map(|value| value.split_once(' ').unwrap_or((value, ""))) {
         Some(("there", sum)) => parse_sha256(sum).map(Some),
         Some(("absent", _)) => Fact::Known(None),
         Some(_) => Fact::unknown("it is not readable"),
-        None => Fact::unknown(missing),
+        None => Fact::unknown(why_missing),
     };
     let mode = facts.one("cakey-mode").and_then(|mode| u32::from_str_radix(mode, 8).ok());
     Some(AuthorityKey { path, sha256, mode })

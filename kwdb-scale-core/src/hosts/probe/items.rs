@@ -7,7 +7,7 @@ use crate::host_facts::{Limit, text};
 use crate::hosts::reply;
 
 /// The reason for a fact whose item is missing.
-pub(super) const SILENT: &str = "the host did not report it";
+pub(super) const NOT_REPORTED: &str = "the host did not report it";
 
 /// The facts of a list of items, by key and in order.
 pub(crate) struct Facts<'a>(BTreeMap<&'a str, Vec<&'a str>>);
@@ -26,10 +26,12 @@ impl<'a> Facts<'a> {
         self.0.is_empty()
     }
 
+    /// Returns the values of all items with this key.
     pub(super) fn all(&self, key: &str) -> &[&'a str] {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the value of the first item with this key.
     pub(super) fn one(&self, key: &str) -> Option<&'a str> {
         self.all(key).first().copied()
     }
@@ -39,15 +41,17 @@ impl<'a> Facts<'a> {
         self.all("unit").iter().find_map(|line| line.strip_prefix(property)?.strip_prefix('='))
     }
 
+    /// Returns the first value of `key`. If that is absent or blank, it is unknown for the reason `why`.
     pub(super) fn non_blank(&self, key: &str, why: &str) -> Fact<String> {
         Fact::from_option(self.one(key).filter(|v| !v.trim().is_empty()).map(text), why)
     }
 }
 
 /// Parses `SOFT HARD`, each a number or `unlimited`.
-pub(super) fn parse_limit(value: Option<&str>, missing: &str) -> Fact<Limit> {
-    let Some(value) = value else { return Fact::unknown(missing) };
+pub(super) fn parse_limit(value: Option<&str>, why_missing: &str) -> Fact<Limit> {
+    let Some(value) = value else { return Fact::unknown(why_missing) };
 
+    // The outer `None` is an invalid word, and the inner one is no limit.
     let number = |word: &str| match word {
         "unlimited" => Some(None),
         digits => digits.parse().ok().map(Some),

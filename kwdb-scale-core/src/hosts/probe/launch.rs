@@ -37,6 +37,7 @@ impl Launch {
     /// will use.
     pub(crate) fn start_line(&self) -> Option<StartLine> {
         let mut line = StartLine::from_command(&self.words)?;
+        // Relative paths and the default store can be resolved only if the directory and all flags are known.
         if self.directory.is_none() || line.has_variables {
             return Some(line);
         }

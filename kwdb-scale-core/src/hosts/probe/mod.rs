@@ -44,23 +44,24 @@ mod tests;
 pub(crate) mod users;
 
 pub(crate) use certificates::parse_key_match;
-use processes::{KEPT, PROCESSES};
+use processes::{PROCESS_DETAILS, PROCESSES};
 
 use crate::host_facts::{CONTAINER, Described, DirectoryUse, Owner, UNIT, series_in};
 use crate::topology::Address;
 
 /// Defines `used`, which tests if a directory is not empty.
-pub(crate) const USED: &str = include_str!("used.sh");
+pub(crate) const NON_EMPTY_CHECK: &str = include_str!("used.sh");
 
 /// Defines `returns`, which finds what would restart a container. The stop script uses it too.
-pub(crate) const RETURNS: &str = include_str!("returns.sh");
+pub(crate) const RESTART_CHECK: &str = include_str!("returns.sh");
 
 /// The definitions that every script begins with.
 pub(crate) const COMMON: &str = include_str!("common.sh");
 
 /// Defines `pair`, which compares a key with its certificate, `version`, which runs `kwbase version`, and
 /// `run_kwbase`.
-pub(crate) const LOOKS: &str = concat!(include_str!("../command/image.sh"), include_str!("looks.sh"));
+pub(crate) const KEY_AND_VERSION_CHECKS: &str =
+    concat!(include_str!("../command/image.sh"), include_str!("looks.sh"));
 
 /// Defines `mounts`, which calls a function for each mount point at or below a resolved path. It decodes the
 /// escapes of the kernel's table (`\040`). The script that clears old data uses it too.
@@ -118,7 +119,8 @@ pub(crate) struct ExtraScript {
 }
 
 impl ExtraScript {
-    /// Returns its text for the probe, which ends by shifting its arguments away.
+    /// Returns the script as a part of the probe. Its items get the prefix `X`, and its arguments are shifted
+    /// away afterwards.
     fn embedded_text(&self) -> String {
         let script = &self.script;
         let count = self.arguments.len();
@@ -173,7 +175,7 @@ pub(crate) struct Question {
 
 impl Question {
     /// Returns the number of directories that must be empty before a node starts here.
-    pub(crate) fn stores(&self) -> usize {
+    pub(crate) fn store_count(&self) -> usize {
         self.directories.iter().filter(|(_, purpose)| *purpose != DirectoryUse::External).count()
     }
 
@@ -190,20 +192,21 @@ impl Question {
 
     /// Returns the command, which starts on the machine itself.
     pub(crate) fn argv(&self) -> Vec<String> {
-        let mut argv = self.outer_argv();
+        let mut argv = self.argv_on_machine();
         argv.extend(self.prefix.iter().cloned());
-        argv.extend(self.inner_argv());
+        argv.extend(self.argv_behind_prefix());
         argv
     }
 
-    /// Returns the command of the outer part, up to the inner command. See [`OUTSIDE`] for its arguments.
-    fn outer_argv(&self) -> Vec<String> {
+    /// Returns the command for the part of the probe that inspects the machine itself. See [`OUTSIDE`] for
+    /// its arguments, of which the caller appends the last.
+    fn argv_on_machine(&self) -> Vec<String> {
         let also = self.also.as_ref().map(ExtraScript::embedded_text).unwrap_or_default();
         let mut argv: Vec<String> = sh(&[
             CLOCK,
             MAY_ROOT,
             &also,
-            RETURNS,
+            RESTART_CHECK,
             launch::SCRIPT,
             crate::logout::SCRIPT,
             SEES_ALL,
@@ -221,28 +224,39 @@ impl Question {
         argv.extend([engines, container, unit].map(str::to_owned));
         argv.push(self.output_dir.clone().unwrap_or_default());
 
-        let stores = self.directories.iter().take(self.stores()).map(|(dir, _)| dir.as_str());
+        let stores = self.directories.iter().take(self.store_count()).map(|(dir, _)| dir.as_str());
         argv.push(users::places(&self.prefix, stores));
         argv
     }
 
-    /// Returns the command of the inner part. See [`INSIDE`] for its arguments.
-    fn inner_argv(&self) -> Vec<String> {
+    /// Returns the command for the part of the probe that runs where kwbase does, which may be a container.
+    /// See [`INSIDE`] for its arguments.
+    fn argv_behind_prefix(&self) -> Vec<String> {
         // With a trailing slash, the search for an existing parent would not go up at its first step.
-        let bare = |dir: &String| match dir.trim_end_matches('/') {
+        let without_trailing_slash = |dir: &String| match dir.trim_end_matches('/') {
             "" => "/".to_owned(),
             dir => dir.to_owned(),
         };
 
         let mut argv = Vec::from(sh(&[
-            LOOKS, ADDRESSES, MOUNTS, FSTAB, USED, INSIDE, LISTENERS, SEES_ALL, PROCESSES, KEPT, END,
+            KEY_AND_VERSION_CHECKS,
+            ADDRESSES,
+            MOUNTS,
+            FSTAB,
+            NON_EMPTY_CHECK,
+            INSIDE,
+            LISTENERS,
+            SEES_ALL,
+            PROCESSES,
+            PROCESS_DETAILS,
+            END,
         ]));
         argv.push(self.program.clone());
-        argv.push(self.certs_dir.as_ref().map(bare).unwrap_or_default());
+        argv.push(self.certs_dir.as_ref().map(without_trailing_slash).unwrap_or_default());
         argv.push(self.authority_key.clone().unwrap_or_default());
         argv.push(self.dns_name.clone().unwrap_or_default());
-        argv.push(self.stores().to_string());
-        argv.extend(self.directories.iter().map(|(dir, _)| bare(dir)));
+        argv.push(self.store_count().to_string());
+        argv.extend(self.directories.iter().map(|(dir, _)| without_trailing_slash(dir)));
         argv.extend(self.default_series());
         argv
     }

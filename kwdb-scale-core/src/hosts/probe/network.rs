@@ -32,11 +32,15 @@ pub(crate) fn listener(value: &str) -> Option<Listener> {
 
 /// Returns the machine's addresses. Every machine has an IPv4 loopback address, so a list without IPv4 means
 /// that they are unknown.
-pub(crate) fn addresses(facts: &Facts<'_>, missing: &str) -> Fact<Vec<LocalNetwork>> {
+pub(crate) fn addresses(facts: &Facts<'_>, why_missing: &str) -> Fact<Vec<LocalNetwork>> {
     let mut all: Vec<LocalNetwork> =
         facts.all("address").iter().filter_map(|value| parse_cidr(value)).collect();
     if !all.iter().any(|network| network.ip.is_ipv4()) {
-        return Fact::unknown(if facts.is_empty() { missing } else { "the host has no /proc/net/fib_trie" });
+        return Fact::unknown(if facts.is_empty() {
+            why_missing
+        } else {
+            "the host has no /proc/net/fib_trie"
+        });
     }
 
     all.extend(facts.all("address6").iter().filter_map(|digits| parse_ipv6_hex(digits)));

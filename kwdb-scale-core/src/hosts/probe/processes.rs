@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::items::{SILENT, parse_limit};
+use super::items::{NOT_REPORTED, parse_limit};
 use crate::fact::Fact;
 use crate::host_facts::{DEFAULT_STORE, Limit, NodeProcess, OtherService, Surroundings, text};
 use crate::start_command::{Arguments, MemoryFlags};
@@ -23,7 +23,7 @@ pub(crate) const PROCESSES: &str = include_str!("processes.sh");
 /// A unit owns a node that is its main process or runs under its start script, or if it has no main process
 /// and runs kwbase. Any other service, such as cron or a supervisor, is reported apart, because stopping it
 /// would end more than the node. The container in which the script itself runs does not count.
-pub(super) const KEPT: &str = include_str!("kept.sh");
+pub(super) const PROCESS_DETAILS: &str = include_str!("kept.sh");
 
 /// Returns the arguments of each node by its pid, from the item of [`PROCESSES`]. An argument with a line
 /// break is split, but no flag of kwbase has one.
@@ -93,7 +93,7 @@ pub(super) fn processes(items: &[&str]) -> (Vec<NodeProcess>, BTreeMap<u32, Surr
     (processes, all_surroundings)
 }
 
-/// The items of [`KEPT`] about one process.
+/// The items of [`PROCESS_DETAILS`] about one process.
 struct ProcessItems<'a> {
     items: &'a [&'a str],
     pid: u32,
@@ -106,14 +106,15 @@ impl ProcessItems<'_> {
         values.find(|(pid, _)| pid.parse() == Ok(self.pid)).map(|(_, value)| text(value))
     }
 
-    /// Returns the process's lines of an item that has a file in `/proc` and `separator` at the start of
-    /// each.
+    /// Reads the item `key`, whose lines have the form `/proc/PID/FILE`, `separator`, text. Returns the texts
+    /// of this process.
     fn lines(&self, key: &str, separator: char) -> impl Iterator<Item = &str> {
         let table = self.items.iter().find_map(|item| item.strip_prefix(key)).unwrap_or_default();
         let rows = table.lines().filter_map(move |line| line.split_once(separator));
         rows.filter(|(file, _)| pid_in_path(file) == Some(self.pid)).map(|(_, rest)| rest)
     }
 
+    /// Returns the service in which the process runs, if that cannot be configured as its owner.
     fn other_service(&self) -> Option<OtherService> {
         match self.value("Kin-user-service ") {
             Some(unit) => Some(OtherService::User { unit, user: self.user().unwrap_or_default() }),
@@ -129,6 +130,6 @@ impl ProcessItems<'_> {
     fn limit(&self, name: &str) -> Fact<Limit> {
         let row = self.lines("Klimits ", ':').find_map(|row| row.strip_prefix(name));
         let numbers = row.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "));
-        parse_limit(numbers.as_deref(), SILENT)
+        parse_limit(numbers.as_deref(), NOT_REPORTED)
     }
 }

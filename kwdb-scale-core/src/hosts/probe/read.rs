@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::certificates::{authority_key, certificate_directory, parse_key_match};
 use super::installed::{self, InfoError};
-use super::items::{Facts, SILENT, parse_limit};
+use super::items::{Facts, NOT_REPORTED, parse_limit};
 use super::launch::{self, Launch};
 use super::network::{addresses, listener, resolved_ips};
 use super::processes::processes;
@@ -59,6 +59,8 @@ pub(crate) fn all_unknown(question: &Question, why: &str) -> Report {
 
 /// Parses the reply. If the inner part is missing, `stderr` provides the reason.
 pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option<RoundTrip>) -> Report {
+    // `X` marks the items of an extra script. The last item, `Z`, has the exit code of the part that ran
+    // behind the prefix.
     let (extra_items, items): (Vec<&str>, Vec<&str>) =
         Reply::read(stdout).items().iter().partition(|item| item.starts_with('X'));
     let Some(exit_code) = items.last().and_then(|last| last.strip_prefix('Z')) else {
@@ -76,7 +78,7 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
         let (head, rest) = items.split_at_checked(begin).unwrap_or((&[], &[]));
         let (inner, tail) = rest.split_at_checked(end.saturating_sub(begin)).unwrap_or((rest, &[]));
         let outer = [head, tail].concat();
-        read_items(question, &outer, inner, trip, SILENT)
+        read_items(question, &outer, inner, trip, NOT_REPORTED)
     } else {
         let outer = items.get(..inner_begin.unwrap_or(items.len())).unwrap_or_default();
         let why = why_inner_part_is_missing(question, exit_code, stderr);
@@ -87,11 +89,14 @@ pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option
     Report { also: Fact::Known(also), ..report }
 }
 
-/// The inner part begins with a store, whose items have no key, or with the version if there are no stores.
+/// Returns `true` if an item can be the first from the part of the probe that runs where kwbase does. That
+/// part begins with a store, whose items have no key, or else with the version.
 fn begins_inner_part(item: &str) -> bool {
     reply::keyed(item).is_none_or(|(key, _)| key == "version-state")
 }
 
+/// Explains why the probe reported nothing from where kwbase runs: the prefix, such as `docker exec`, has
+/// failed, or else the reply was cut off.
 fn why_inner_part_is_missing(question: &Question, exit_code: &str, stderr: &str) -> String {
     let Some(prefix) = question.prefix.first() else { return CUT_OFF.to_owned() };
 
@@ -100,19 +105,23 @@ fn why_inner_part_is_missing(question: &Question, exit_code: &str, stderr: &str)
     if last_error.is_empty() { ended } else { format!("{ended}: {}", text(&last_error)) }
 }
 
-/// Builds the result from the items of both parts. `missing` is the reason for facts whose items are absent.
+/// Builds the result from the items of both parts. `why_missing` is the reason for facts whose items are
+/// absent.
+///
+/// `outer_items` describe the machine, and `inner_items` the place where kwbase runs, which may be a
+/// container.
 fn read_items(
     question: &Question,
     outer_items: &[&str],
     inner_items: &[&str],
     trip: Option<RoundTrip>,
-    missing: &str,
+    why_missing: &str,
 ) -> Report {
     let outer = Facts::from_items(outer_items);
     let inner = Facts::from_items(inner_items);
-    // `missing` explains an absent fact about the machine only if the probe printed nothing about the machine
-    // at all.
-    let silent = if outer_items.is_empty() { missing } else { SILENT };
+    // `why_missing` explains an absent fact about the machine only if the probe printed nothing about the
+    // machine at all.
+    let why_unreported = if outer_items.is_empty() { why_missing } else { NOT_REPORTED };
     let secure = question.certs_dir.is_some();
 
     let unit_command = Launch::read_unit(&outer, !question.prefix.is_empty());
@@ -123,37 +132,42 @@ fn read_items(
     let machine = Machine {
         program: question.program.clone(),
         inside: !question.prefix.is_empty(),
-        system: Fact::from_option(operating_system(&outer), silent),
-        user: outer.non_blank("user", silent),
-        sudo: Fact::from_option(outer.one("sudo").map(|answer| answer == "yes"), silent),
-        installed: installer_file(&outer, "mode", silent, |text| installed::mode(text).map(Installed::from)),
-        peers: installer_file(&outer, "node", silent, installed::peers),
-        deploy_scripts: deploy_scripts(&outer, silent),
-        unit: unit_state(&outer, &unit_command, silent),
-        container: container_state(question, &outer, &container_command, silent),
+        system: Fact::from_option(operating_system(&outer), why_unreported),
+        user: outer.non_blank("user", why_unreported),
+        sudo: Fact::from_option(outer.one("sudo").map(|answer| answer == "yes"), why_unreported),
+        installed: installer_file(&outer, "mode", why_unreported, |text| {
+            installed::mode(text).map(Installed::from)
+        }),
+        peers: installer_file(&outer, "node", why_unreported, installed::peers),
+        deploy_scripts: deploy_scripts(&outer, why_unreported),
+        unit: unit_state(&outer, &unit_command, why_unreported),
+        container: container_state(question, &outer, &container_command, why_unreported),
         owner: question.owner.clone(),
         described: question.described.clone(),
-        ports: listening_sockets(inner_items, missing),
-        addresses: addresses(&inner, missing),
+        ports: listening_sockets(inner_items, why_missing),
+        addresses: addresses(&inner, why_missing),
         binds: question.binds.clone(),
         clashes: Vec::new(),
         output_fault: output_fault(question, &outer),
-        file_systems: file_systems(question, &inner, missing),
-        writable: write_access(question, &inner, missing),
+        file_systems: file_systems(question, &inner, why_missing),
+        writable: write_access(question, &inner, why_missing),
         limits: Limits {
-            open_files: parse_limit(inner.one("session-files"), missing),
-            locked_memory: parse_limit(inner.one("session-memory"), missing),
-            max_map_count: Fact::from_option(outer.one("maps").and_then(|v| v.trim().parse().ok()), silent),
+            open_files: parse_limit(inner.one("session-files"), why_missing),
+            locked_memory: parse_limit(inner.one("session-memory"), why_missing),
+            max_map_count: Fact::from_option(
+                outer.one("maps").and_then(|v| v.trim().parse().ok()),
+                why_unreported,
+            ),
         },
-        clock: clock_offset(outer.all("clock"), trip, silent),
+        clock: clock_offset(outer.all("clock"), trip, why_unreported),
         certificates: if secure {
-            certificate_directory(question, inner_items, &inner, missing)
+            certificate_directory(question, inner_items, &inner, why_missing)
         } else {
             Fact::Known(None)
         },
-        authority_key: authority_key(question, &inner, missing),
-        leftovers: leftover_files(&outer, &inner, missing),
-        processes: visible_processes(processes, inner_items, &inner, missing),
+        authority_key: authority_key(question, &inner, why_missing),
+        leftovers: leftover_files(&outer, &inner, why_missing),
+        processes: visible_processes(processes, inner_items, &inner, why_missing),
     };
 
     let mut setup = launch::setup(&outer, &unit_command);
@@ -162,12 +176,12 @@ fn read_items(
     }
 
     Report {
-        build: kwbase_release(&question.program, &inner, "version", missing),
-        stores: store_facts(question, inner_items, missing),
+        build: kwbase_release(&question.program, &inner, "version", why_missing),
+        stores: store_facts(question, inner_items, why_missing),
         can_authenticate: match &machine.certificates {
             _ if !secure => Fact::Known(true),
             Fact::Known(Some(dir)) if !dir.damage(&["ca", "client.root"]).is_empty() => Fact::Known(false),
-            _ => are_credentials_readable(inner_items, missing),
+            _ => are_credentials_readable(inner_items, why_missing),
         },
         machine,
         setup: Setup {
@@ -177,7 +191,7 @@ fn read_items(
             unmounted: inner.all("unmounted").iter().map(|point| escape_file_name(point)).collect(),
             read_only: inner.all("read-only").iter().map(|point| text(point)).collect(),
             processes: surroundings,
-            exports: Some(export_directories(question, &inner, missing)),
+            exports: Some(export_directories(question, &inner, why_missing)),
             ..setup
         },
         command: if matches!(question.owner, Owner::Container { .. }) {
@@ -187,17 +201,19 @@ fn read_items(
         },
         users: match outer.one("use-looked") {
             Some(_) => users::read(outer.all("use").iter().copied()),
-            None => Fact::unknown(silent),
+            None => Fact::unknown(why_unreported),
         },
-        also: Fact::unknown(missing),
+        also: Fact::unknown(why_missing),
     }
 }
 
+/// Notes in `setup` the release that the unit's `command` starts, and the address that it advertises by
+/// default. `configured` is the configured path of kwbase.
 fn add_what_unit_starts(setup: &mut Setup, configured: &str, command: &[String], inner: &Facts<'_>) {
     let Some(program) = command.first() else { return };
 
     if inner.one("unit-version-state").is_some() {
-        setup.unit_build = Some(kwbase_release(&text(program), inner, "unit-version", SILENT));
+        setup.unit_build = Some(kwbase_release(&text(program), inner, "unit-version", NOT_REPORTED));
     } else {
         setup.starts_unknown_program = !command.iter().any(|word| word == configured);
     }
@@ -227,11 +243,13 @@ fn operating_system(facts: &Facts<'_>) -> Option<System> {
     })
 }
 
-fn deploy_scripts(facts: &Facts<'_>, silent: &str) -> Fact<Vec<String>> {
+/// Returns the paths at which `deploy.sh` was found. They are unknown unless the probe says that it has
+/// searched.
+fn deploy_scripts(facts: &Facts<'_>, why_unreported: &str) -> Fact<Vec<String>> {
     match facts.one("deploy-looked") {
         Some(_) => Fact::Known(facts.all("deploy").iter().map(|path| text(path)).collect()),
-        None if facts.is_empty() => Fact::unknown(SILENT),
-        None => Fact::unknown(silent),
+        None if facts.is_empty() => Fact::unknown(NOT_REPORTED),
+        None => Fact::unknown(why_unreported),
     }
 }
 
@@ -250,14 +268,14 @@ fn visible_processes(
     found: Vec<NodeProcess>,
     items: &[&str],
     facts: &Facts<'_>,
-    missing: &str,
+    why_missing: &str,
 ) -> Fact<Vec<NodeProcess>> {
     match facts.one("proc-looked") {
         Some("yes") => Fact::Known(found),
         // A visible node is running, even if others may be hidden.
         Some(_) if !found.is_empty() => Fact::Known(found),
         Some(_) => Fact::unknown(HIDDEN),
-        None if items.is_empty() => Fact::unknown(missing),
+        None if items.is_empty() => Fact::unknown(why_missing),
         None => Fact::unknown("the host has no /proc"),
     }
 }
@@ -271,13 +289,15 @@ fn reserved_bytes_by_mount(facts: &Facts<'_>) -> BTreeMap<String, u64> {
 }
 
 /// Returns the facts of each store of the question. The probe reports them in the same order, without paths.
-fn store_facts(question: &Question, items: &[&str], missing: &str) -> Vec<StoreFacts> {
+fn store_facts(question: &Question, items: &[&str], why_missing: &str) -> Vec<StoreFacts> {
     let mut reported = parse_stores(items).into_iter();
-    let unreported =
-        || StoreFacts { mounts: Fact::unknown(missing), ..StoreFacts::new("", Fact::unknown(missing)) };
+    let unreported = || StoreFacts {
+        mounts: Fact::unknown(why_missing),
+        ..StoreFacts::new("", Fact::unknown(why_missing))
+    };
 
     let mut stores = Vec::new();
-    for (path, _) in question.directories.iter().take(question.stores()) {
+    for (path, _) in question.directories.iter().take(question.store_count()) {
         let store = reported.next().unwrap_or_else(unreported);
         stores.push(StoreFacts { path: path.clone(), ..store });
     }
@@ -321,6 +341,8 @@ fn parse_stores(items: &[&str]) -> Vec<StoreFacts> {
     stores
 }
 
+/// Returns the first facts of a store. Its path and its entries are added later, so a directory starts as
+/// empty.
 fn store_from_state(state: &str) -> StoreFacts {
     let content = match state {
         "dir" => Fact::Known(StoreContent::Empty),
@@ -355,7 +377,8 @@ fn add_directory_entry(content: &mut Fact<StoreContent>, name: String) {
 }
 
 /// Returns `true` if the three files with which commands log in are readable.
-fn are_credentials_readable(items: &[&str], missing: &str) -> Fact<bool> {
+fn are_credentials_readable(items: &[&str], why_missing: &str) -> Fact<bool> {
+    // Each file has an item `C+NAME` if it is readable, and `C-NAME` otherwise.
     let mut readable = 0;
     for file in items.iter().filter_map(|item| item.strip_prefix('C')) {
         if !file.starts_with('+') {
@@ -363,13 +386,13 @@ fn are_credentials_readable(items: &[&str], missing: &str) -> Fact<bool> {
         }
         readable += 1;
     }
-    if readable == 3 { Fact::Known(true) } else { Fact::unknown(missing) }
+    if readable == 3 { Fact::Known(true) } else { Fact::unknown(why_missing) }
 }
 
 /// Parses the `L` items. They follow a `T` item, which says that the kernel's table is readable.
-fn listening_sockets(items: &[&str], missing: &str) -> Fact<Vec<Listener>> {
+fn listening_sockets(items: &[&str], why_missing: &str) -> Fact<Vec<Listener>> {
     let Some(table_start) = items.iter().position(|item| item.starts_with('T')) else {
-        return Fact::unknown(if items.is_empty() { missing } else { "the host has no /proc/net/tcp" });
+        return Fact::unknown(if items.is_empty() { why_missing } else { "the host has no /proc/net/tcp" });
     };
 
     let rows = items.iter().skip(table_start).filter_map(|item| item.strip_prefix('L'));
@@ -379,26 +402,30 @@ fn listening_sockets(items: &[&str], missing: &str) -> Fact<Vec<Listener>> {
     Fact::Known(sockets)
 }
 
-/// Parses the items of `probe::LOOKS`: the program's release, and the comparison of the key with the
+/// Parses the items of `probe::KEY_AND_VERSION_CHECKS`: the program's release, and the comparison of the key with the
 /// certificate if there is a key.
 pub(crate) fn parse_release_and_key_match(
     program: &str,
     items: &[&str],
 ) -> (Fact<String>, Option<Fact<KeyMatch>>) {
     let facts = Facts::from_items(items);
-    (kwbase_release(program, &facts, "version", SILENT), facts.one("pair").map(parse_key_match))
+    (kwbase_release(program, &facts, "version", NOT_REPORTED), facts.one("pair").map(parse_key_match))
 }
 
+/// Returns `true` if the program is our simulator, which prints `TWIN` in place of its commit.
 fn is_simulator(facts: &Facts<'_>) -> bool {
     let version = facts.one("version").and_then(|printed| output::version(printed).ok());
     version.is_some_and(|version| version.sha1.as_deref() == Some("TWIN"))
 }
 
 /// Returns the release that `kwbase version` printed.
-fn kwbase_release(program: &str, facts: &Facts<'_>, key: &str, missing: &str) -> Fact<String> {
+///
+/// The item `key` has the output, and `KEY-state` the exit code or the reason why it did not run. 124 is the
+/// code of `timeout`.
+fn kwbase_release(program: &str, facts: &Facts<'_>, key: &str, why_missing: &str) -> Fact<String> {
     let printed = facts.one(key).unwrap_or_default();
     match facts.one(&format!("{key}-state")) {
-        None => Fact::unknown(missing),
+        None => Fact::unknown(why_missing),
         Some("absent") => {
             Fact::unknown(format!("{program}: the program is not there; install KWDB, or name its path"))
         }
@@ -416,10 +443,11 @@ fn kwbase_release(program: &str, facts: &Facts<'_>, key: &str, missing: &str) ->
     }
 }
 
+/// Parses the installer's record `name` with `read`. It is `Known(None)` if the file does not exist.
 fn installer_file<T>(
     facts: &Facts<'_>,
     name: &str,
-    silent: &str,
+    why_unreported: &str,
     read: impl FnOnce(&str) -> Result<T, InfoError>,
 ) -> Fact<Option<T>> {
     match facts.one(&format!("{name}-state")) {
@@ -429,14 +457,15 @@ fn installer_file<T>(
             Err(e) => Fact::Unknown(e.to_string()),
         },
         Some(_) => Fact::unknown("it is not readable"),
-        None => Fact::unknown(silent),
+        None => Fact::unknown(why_unreported),
     }
 }
 
-fn unit_state(facts: &Facts<'_>, command: &Launch, silent: &str) -> Fact<Option<Unit>> {
+/// Returns the state of the unit. It is `Known(None)` if the host has no systemd, or no such unit.
+fn unit_state(facts: &Facts<'_>, command: &Launch, why_unreported: &str) -> Fact<Option<Unit>> {
     let property = |name: &str| facts.unit(name).map(text);
     match (facts.one("unit-state"), property("LoadState").as_deref()) {
-        (None, _) => return Fact::unknown(silent),
+        (None, _) => return Fact::unknown(why_unreported),
         (Some("absent"), _) | (Some("there"), Some("not-found")) => return Fact::Known(None),
         (Some("there"), Some(_)) => {}
         _ => return Fact::unknown("systemctl did not answer"),
@@ -457,11 +486,13 @@ fn unit_state(facts: &Facts<'_>, command: &Launch, silent: &str) -> Fact<Option<
     }))
 }
 
+/// Returns the state of the container, from the item `ENGINE STATE IMAGE COMMAND`. It is `Known(None)` if
+/// there is no such container.
 fn container_state(
     question: &Question,
     facts: &Facts<'_>,
     command: &Launch,
-    silent: &str,
+    why_unreported: &str,
 ) -> Fact<Option<Container>> {
     if let Some(line) = facts.one("container") {
         let mut words = line.splitn(4, ' ');
@@ -485,11 +516,12 @@ fn container_state(
     match (facts.one("container-unknown"), facts.one("container-absent")) {
         (Some(why), _) => Fact::unknown(text(why)),
         (None, Some(_)) => Fact::Known(None),
-        (None, None) => Fact::unknown(silent),
+        (None, None) => Fact::unknown(why_unreported),
     }
 }
 
-fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<FileSystem> {
+/// Returns the file system of each directory of the question. The probe reports them in the same order.
+fn file_systems(question: &Question, facts: &Facts<'_>, why_missing: &str) -> Vec<FileSystem> {
     let mut spaces = facts
         .all("space")
         .iter()
@@ -497,7 +529,7 @@ fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Fi
 
     let mut all = Vec::new();
     for (directory, purpose) in &question.directories {
-        let space = spaces.next().unwrap_or_else(|| Fact::unknown(missing));
+        let space = spaces.next().unwrap_or_else(|| Fact::unknown(why_missing));
         all.push(FileSystem { directory: directory.clone(), purpose: *purpose, space });
     }
 
@@ -512,7 +544,11 @@ fn file_systems(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Fi
 }
 
 /// Returns each directory for exports, with `true` if it is not empty.
-fn export_directories(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<(String, Fact<bool>)> {
+fn export_directories(
+    question: &Question,
+    facts: &Facts<'_>,
+    why_missing: &str,
+) -> Vec<(String, Fact<bool>)> {
     let mut directories = Vec::new();
     for (index, (directory, purpose)) in question.directories.iter().enumerate() {
         let path = match purpose {
@@ -524,7 +560,7 @@ fn export_directories(question: &Question, facts: &Facts<'_>, missing: &str) -> 
             Some("yes") => Fact::Known(true),
             Some("no") => Fact::Known(false),
             Some(_) => Fact::unknown("the login cannot read it"),
-            None => Fact::unknown(missing),
+            None => Fact::unknown(why_missing),
         };
         directories.push((path, is_used));
     }
@@ -552,7 +588,8 @@ fn parse_df_line(line: &str) -> Option<(Space, u64)> {
     Some((space, bytes_at(size_at + 1)?))
 }
 
-fn write_access(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Writable> {
+/// Returns the write access to each directory that the probe has tested, from the items `yes|no PATH`.
+fn write_access(question: &Question, facts: &Facts<'_>, why_missing: &str) -> Vec<Writable> {
     let rights = facts.all("rights");
     let reported = facts.all("write").iter().filter_map(|v| {
         let (answer, directory) = v.split_once(' ')?;
@@ -565,10 +602,14 @@ fn write_access(question: &Question, facts: &Facts<'_>, missing: &str) -> Vec<Wr
     let mut all: Vec<Writable> = reported.collect();
 
     // Every store gets an entry, even if the host did not report it.
-    for (directory, _) in question.directories.iter().take(question.stores()) {
+    for (directory, _) in question.directories.iter().take(question.store_count()) {
         let bare = directory.trim_end_matches('/');
         if !all.iter().any(|w| w.directory == bare) {
-            all.push(Writable { directory: bare.to_owned(), writable: Fact::unknown(missing), rights: None });
+            all.push(Writable {
+                directory: bare.to_owned(),
+                writable: Fact::unknown(why_missing),
+                rights: None,
+            });
         }
     }
     all
@@ -586,9 +627,9 @@ fn read_rights(value: &str, directory: &str) -> Option<Rights> {
 
 /// Computes the clock offset from the machine's two readings. The first was taken after the probe was sent,
 /// and the second before it was answered, so together they bound the offset.
-fn clock_offset(readings: &[&str], trip: Option<RoundTrip>, silent: &str) -> Fact<ClockOffset> {
+fn clock_offset(readings: &[&str], trip: Option<RoundTrip>, why_unreported: &str) -> Fact<ClockOffset> {
     let Some(trip) = trip else { return Fact::unknown("no clock to compare with was given") };
-    let [first, .., last] = readings else { return Fact::unknown(silent) };
+    let [first, .., last] = readings else { return Fact::unknown(why_unreported) };
     let Some(((first, truncation), (last, _))) = parse_clock_reading(first).zip(parse_clock_reading(last))
     else {
         return Fact::unknown("the host reported its time in an unexpected format");
@@ -629,17 +670,19 @@ fn parse_octal(word: &str) -> Option<u32> {
 
 /// Merges the temporary files that the probe found on the machine (`outer`) and where kwbase runs (`inner`).
 /// The list counts as empty only if both searches ran.
-fn leftover_files(outer: &Facts<'_>, inner: &Facts<'_>, missing: &str) -> Fact<Vec<Leftover>> {
-    match (reported_leftovers(outer, SILENT), reported_leftovers(inner, missing)) {
+fn leftover_files(outer: &Facts<'_>, inner: &Facts<'_>, why_missing: &str) -> Fact<Vec<Leftover>> {
+    match (reported_leftovers(outer, NOT_REPORTED), reported_leftovers(inner, why_missing)) {
         (Fact::Known(found), Fact::Known(more)) => Fact::Known([found, more].concat()),
         (Fact::Known(found), _) | (_, Fact::Known(found)) if !found.is_empty() => Fact::Known(found),
         (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => Fact::Unknown(why),
     }
 }
 
-fn reported_leftovers(facts: &Facts<'_>, missing: &str) -> Fact<Vec<Leftover>> {
+/// Returns the stray files that may hold private keys. They are unknown unless the probe says that it has
+/// searched.
+fn reported_leftovers(facts: &Facts<'_>, why_missing: &str) -> Fact<Vec<Leftover>> {
     if facts.one("left-looked").is_none() {
-        return Fact::unknown(if facts.is_empty() { missing } else { "there is no `stat` on the host" });
+        return Fact::unknown(if facts.is_empty() { why_missing } else { "there is no `stat` on the host" });
     }
 
     // The login's home is searched twice: by itself, and as one of /home/*.

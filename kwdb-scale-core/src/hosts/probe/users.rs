@@ -12,7 +12,8 @@ use crate::hosts::command::quote;
 /// [`SEES_ALL`](super::probe::SEES_ALL) must precede it.
 pub(crate) const USERS: &str = concat!(include_str!("used.sh"), include_str!("users.sh"));
 
-/// Returns the argument of `users`: a command that inspects the directories behind `prefix`.
+/// Returns the shell command that identifies `directories` for the shell function `users`. `prefix`, such as
+/// `docker exec NAME`, leads to where those paths are valid.
 pub(crate) fn places<'a>(prefix: &[String], directories: impl IntoIterator<Item = &'a str>) -> String {
     let paths = directories.into_iter().map(|path| match path.trim_end_matches('/') {
         "" => "/".to_owned(),
@@ -71,9 +72,12 @@ mod tests {
     use crate::hosts::probe::tests::shells;
     use crate::start_command::Arguments;
 
+    /// A value of `through`: no wrapper such as `unshare` runs the shell.
+    const DIRECTLY: &[&str] = &[];
+
     /// Runs `users` in each shell behind `through`, and returns their common result. `None` if `through`
     /// cannot run, which fails in CI.
-    fn said(through: &[&str], places: &str) -> Option<Fact<Vec<DirectoryUser>>> {
+    fn run_users_script(through: &[&str], places: &str) -> Option<Fact<Vec<DirectoryUser>>> {
         let script = format!("{SEES_ALL}{USERS}users \"$1\"");
         let mut answers: Vec<Fact<Vec<DirectoryUser>>> = Vec::new();
         for shell in shells() {
@@ -93,11 +97,11 @@ mod tests {
     }
 
     fn users_of(through: &[&str], directories: &[&Path]) -> Option<Fact<Vec<DirectoryUser>>> {
-        said(through, &places(&[], directories.iter().map(|d| d.to_str().unwrap())))
+        run_users_script(through, &places(&[], directories.iter().map(|d| d.to_str().unwrap())))
     }
 
     /// Asserts that this process is the only user, and returns its kind of use.
-    fn mine(found: &Fact<Vec<DirectoryUser>>) -> DirectoryHold {
+    fn hold_of_this_process(found: &Fact<Vec<DirectoryUser>>) -> DirectoryHold {
         let [user] = &found.known().unwrap()[..] else { panic!("{found:?}") };
         assert_eq!(user.pid, std::process::id());
         assert_eq!(user.name, fs::read_to_string("/proc/self/comm").unwrap().trim_end());
@@ -123,33 +127,33 @@ mod tests {
         std::os::unix::fs::symlink(&store, &link).unwrap();
 
         let both = [&*series, &*link];
-        assert_eq!(users_of(&[], &both).unwrap(), Fact::Known(Vec::new()));
+        assert_eq!(users_of(DIRECTLY, &both).unwrap(), Fact::Known(Vec::new()));
 
         // kwbase takes a POSIX lock, and the simulated node a BSD lock.
         let lock = open(&store.join("LOCK"));
         fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
-        assert_eq!(mine(&users_of(&[], &both).unwrap()), DirectoryHold::Lock);
+        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &both).unwrap()), DirectoryHold::Lock);
         drop(lock);
 
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
-        assert_eq!(mine(&users_of(&[], &[&store]).unwrap()), DirectoryHold::Lock);
-        assert_eq!(mine(&users_of(&[], &both).unwrap()), DirectoryHold::Lock);
+        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &[&store]).unwrap()), DirectoryHold::Lock);
+        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &both).unwrap()), DirectoryHold::Lock);
 
         // In another mount namespace, the directory has another path.
         let bind = format!("mount --bind \"$0\" {}; \"$@\"", quote::quote(series.to_str().unwrap()));
         let through = ["unshare", "-rm", "sh", "-ec", &bind, store.to_str().unwrap()];
         if let Some(found) = users_of(&through, &[&series]) {
-            assert_eq!(mine(&found), DirectoryHold::Lock);
+            assert_eq!(hold_of_this_process(&found), DirectoryHold::Lock);
         }
         drop(lock);
 
         // An open file counts without a lock.
         let log = open(&store.join("log"));
-        assert_eq!(mine(&users_of(&[], &both).unwrap()), DirectoryHold::File);
+        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &both).unwrap()), DirectoryHold::File);
 
         drop(log);
-        assert_eq!(users_of(&[], &both).unwrap(), Fact::Known(Vec::new()));
+        assert_eq!(users_of(DIRECTLY, &both).unwrap(), Fact::Known(Vec::new()));
         assert!(!Path::new("canary").exists());
     }
 
@@ -180,15 +184,15 @@ mod tests {
         let mut node = node.spawn().unwrap();
 
         for used in [&store, &series, &within, &below, &dir] {
-            let found = users_of(&[], &[used]).unwrap();
+            let found = users_of(DIRECTLY, &[used]).unwrap();
             let [user] = &found.known().unwrap()[..] else { panic!("{used:?}: {found:?}") };
             assert_eq!((user.hold, user.pid), (DirectoryHold::Data, node.id()), "{used:?}");
         }
-        assert_eq!(users_of(&[], &[&other]).unwrap(), Fact::Known(Vec::new()));
+        assert_eq!(users_of(DIRECTLY, &[&other]).unwrap(), Fact::Known(Vec::new()));
 
         drop(node.stdin.take());
         node.wait().unwrap();
-        assert_eq!(users_of(&[], &[&store, &series]).unwrap(), Fact::Known(Vec::new()));
+        assert_eq!(users_of(DIRECTLY, &[&store, &series]).unwrap(), Fact::Known(Vec::new()));
     }
 
     #[test]
@@ -204,7 +208,10 @@ mod tests {
         assert!(found.why_unknown().unwrap().contains("sudo = true"), "{found:?}");
 
         // Root itself sees the open file.
-        assert_eq!(mine(&users_of(&[], &[scratch.path()]).unwrap()), DirectoryHold::File);
+        assert_eq!(
+            hold_of_this_process(&users_of(DIRECTLY, &[scratch.path()]).unwrap()),
+            DirectoryHold::File
+        );
     }
 
     #[test]
@@ -223,7 +230,7 @@ mod tests {
             let mut node = Command::new("sh");
             node.arg0("kwbase").args(&words[1..]).current_dir(&dir).stdin(Stdio::piped());
             let mut node = node.spawn().unwrap();
-            let found = users_of(&[], &[&dir.join("d")]).unwrap();
+            let found = users_of(DIRECTLY, &[&dir.join("d")]).unwrap();
             drop(node.stdin.take());
             node.wait().unwrap();
 
@@ -246,6 +253,8 @@ mod tests {
         }
         fs::write(at("lower/old"), "").unwrap();
 
+        // Mounts an overlay at `all`, with `old` in its lower layer and `new` in its upper one. Then opens
+        // the file `$1`, and runs the other arguments.
         let mount = "mount -t tmpfs none \"$0/upper\"; mkdir \"$0/upper/u\" \"$0/upper/w\"\n\
                      mount -t overlay none -o \"lowerdir=$0/lower,upperdir=$0/upper/u,workdir=$0/upper/w\" \"$0/all\"\n\
                      : > \"$0/all/new\"; exec 9< \"$0/all/$1\"; shift; \"$@\"";
@@ -298,8 +307,15 @@ mod tests {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");
         }
 
+        // The prefix that should lead to the directory fails.
         let nowhere = places(&["sh".into(), "-c".into(), "exit 1".into()], ["/d"]);
-        assert!(said(&[], &nowhere).unwrap().why_unknown().unwrap().contains("cannot be looked at"));
+        assert!(
+            run_users_script(DIRECTLY, &nowhere)
+                .unwrap()
+                .why_unknown()
+                .unwrap()
+                .contains("cannot be looked at")
+        );
 
         for malformed in ["", "node", "node x root kwbase", "no such thing"] {
             assert!(read([malformed]).known().is_none(), "{malformed}");

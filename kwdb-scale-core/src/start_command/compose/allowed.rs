@@ -5,7 +5,8 @@ use super::items::{Mount, Port};
 use super::yaml::{Fault, Field, Node, Value};
 use super::{CERTS, Compose, LIMITS, STORE, TIME_ZONE_MOUNT};
 
-/// Returns the lines that are not copied, in a file whose start command is known.
+/// Returns a fault for each line that is not on the list of what may be copied. The start command is checked
+/// elsewhere.
 pub(super) fn find_others(file: &Compose) -> Vec<Fault> {
     let Ok(root) = &file.root else { return Vec::new() };
     let mut faults = Vec::from_iter(root.find_unclear());
@@ -24,6 +25,7 @@ pub(super) fn find_others(file: &Compose) -> Vec<Fault> {
     faults
 }
 
+/// Returns the reasons why a key of the service may not be copied. Empty if it may.
 fn check_field(field: &Field) -> Vec<Fault> {
     let Field { key, node, .. } = field;
     let is_allowed = match key.as_str() {
@@ -50,12 +52,15 @@ fn is_word(node: &Node) -> bool {
     node.text().is_some_and(|text| text.chars().all(|c| c.is_ascii_alphanumeric() || "._-:/".contains(c)))
 }
 
+/// Returns `true` if `key` and the keys `below` it spell one of the [`LIMITS`], apart from a last `soft` or
+/// `hard`.
 fn is_limit(key: &str, below: &[&str]) -> bool {
     let below = below.strip_suffix(&["soft"]).or(below.strip_suffix(&["hard"])).unwrap_or(below);
     LIMITS.iter().any(|limit| limit.split('.').eq([key].iter().chain(below).copied()))
 }
 
-/// Other drivers and options send the log to another machine, or need a plugin.
+/// Returns `true` if a value below `logging` keeps the log on the machine. Other drivers and options send it
+/// elsewhere, or need a plugin.
 fn is_local_logging(keys: &[&str], value: &Node) -> bool {
     match keys {
         ["driver"] => matches!(value.text(), Some("json-file" | "local" | "journald")),
@@ -64,7 +69,7 @@ fn is_local_logging(keys: &[&str], value: &Node) -> bool {
     }
 }
 
-/// A variable without a value would take that of root's environment.
+/// Returns `true` if every variable has a value. One without would take that of root's environment.
 fn has_only_own_values(environment: &Node) -> bool {
     match &environment.value {
         Value::Map(variables) => variables.iter().all(|variable| !variable.node.is_null()),
@@ -72,6 +77,8 @@ fn has_only_own_values(environment: &Node) -> bool {
     }
 }
 
+/// Returns a fault unless the mount is `/dev`, the time zone, or the store or the certificates in the short
+/// form `SOURCE:TARGET`.
 fn check_mount(mount: Mount<'_>) -> Option<Fault> {
     let plain = mount.spelled_with(mount.outside);
     let is_own = [STORE, CERTS].contains(&mount.inside);
@@ -85,6 +92,7 @@ fn check_mount(mount: Mount<'_>) -> Option<Fault> {
     Some(Fault::new(mount.node.line(), what))
 }
 
+/// Returns a fault unless the port is written in the short form, and would mean the same on another host.
 fn check_port(port: Port<'_>) -> Option<Fault> {
     let plain = port.spelled_with(port.outside, port.inside);
     let is_of_this_machine = port.address.is_some_and(|ip| !ip.is_loopback() && !ip.is_unspecified());

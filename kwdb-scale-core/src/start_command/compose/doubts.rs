@@ -21,6 +21,8 @@ const HARMLESS_KEYS: &str = "annotations blkio_config cap_add cap_drop cgroup_pa
 /// The keys of a network that can keep published ports from working.
 const KINDS_OF_NETWORK: &[&str] = &["internal", "external", "driver_opts"];
 
+/// Returns a fault for each line that may change the node's command, paths or ports in a way that is not
+/// understood.
 pub(super) fn find(file: &Compose) -> Vec<Fault> {
     let root = match &file.root {
         Ok(root) => root,
@@ -45,6 +47,7 @@ pub(super) fn find(file: &Compose) -> Vec<Fault> {
     faults
 }
 
+/// Returns a fault if a top-level key may change how the node starts.
 fn doubt_section(section: &Field) -> Option<Fault> {
     match section.key.as_str() {
         "services" => {
@@ -66,6 +69,7 @@ fn doubt_section(section: &Field) -> Option<Fault> {
     }
 }
 
+/// Returns the ways in which a key of the service may change how the node starts. Empty if it is understood.
 fn doubt_field(field: &Field) -> Vec<Fault> {
     let Field { key, node, .. } = field;
     if key.starts_with("x-") || HARMLESS_KEYS.split(' ').any(|harmless| harmless == key) {
@@ -95,6 +99,8 @@ fn runs_only_kwbase(line: &str) -> bool {
         && !line.contains([';', '&', '|', '<', '>', '`', '(', '\\', '#', '\n'])
 }
 
+/// Returns a fault if a mount may hide the program, a shell or the node's files, or leaves it unknown where
+/// those files are.
 fn doubt_mount(node: &Node) -> Option<Fault> {
     let Some(mount) = Mount::parse(node) else {
         return Some(Fault::new(node.line(), "a mount without a target"));

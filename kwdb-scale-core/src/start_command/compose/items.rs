@@ -14,6 +14,8 @@ pub(crate) struct Mount<'a> {
 }
 
 impl<'a> Mount<'a> {
+    /// Parses the short form `[SOURCE:]TARGET[:OPTIONS]`, or the long form, which is a map. `None` if that
+    /// has no target.
     pub(super) fn parse(node: &'a Node) -> Option<Self> {
         let Some(short) = node.text() else {
             return Some(Self {

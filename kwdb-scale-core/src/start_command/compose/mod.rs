@@ -71,6 +71,7 @@ impl Compose {
         self.root.as_ref().ok()?.get("services")?.fields().first()
     }
 
+    /// Returns the YAML value of the service at `path`, whose keys are joined by dots.
     fn node(&self, path: &str) -> Option<&Node> {
         self.service()?.node.get(path)
     }
@@ -92,6 +93,7 @@ impl Compose {
         self.items("ports").iter().filter_map(Port::parse)
     }
 
+    /// Returns the mounts and the ports that translate between the container and its machine.
     pub(crate) fn mapping(&self) -> Mapping {
         // A mount hides those above it, so the deepest must be found first.
         let mut mounts = Vec::from_iter(self.mounts().filter(Mount::has_known_source));
@@ -132,6 +134,7 @@ impl Compose {
         };
         environment.assign(self.assignments());
 
+        // A leading `sh` makes `expand` follow the rules of a shell.
         let in_shell = ["sh".to_owned()].into_iter().chain(words).collect();
         environment.expand(in_shell).into_iter().skip(1).collect()
     }
@@ -195,6 +198,8 @@ impl Compose {
         })
     }
 
+    /// Returns the text with `scalar` edited. `None` unless it may still be copied, and parses to the same
+    /// values but for that edit.
     fn try_edit(&self, scalar: &Node, edit: &dyn Fn(&str) -> String) -> Option<String> {
         let place = scalar.place_in(&self.source)?;
         let mut source = self.source.clone();
@@ -238,6 +243,8 @@ pub(crate) struct ComposeCommand<'a> {
 }
 
 impl<'a> ComposeCommand<'a> {
+    /// Parses `docker-compose [-f FILE] ACTION`, or the same with `docker compose`. The program's path must
+    /// be absolute.
     pub(crate) fn parse(command: &'a str) -> Option<Self> {
         let words = Vec::from_iter(command.split_whitespace().filter(|word| *word != "--compatibility"));
         let (program, rest) = match words.as_slice() {

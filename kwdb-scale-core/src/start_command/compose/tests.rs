@@ -46,6 +46,7 @@ services:
 --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.1:26258
 ";
 
+/// The file mounts /data/kw as the store, and publishes port 26257 as 26258 and 8080 as 8081.
 #[test]
 fn paths_and_ports_are_those_of_the_machine() {
     let compose = Compose::parse(INSTALLERS);
@@ -74,12 +75,13 @@ fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() 
     assert_eq!(first_flag(&doubled, "", None), "$KAIWUDB_START_ARG");
 }
 
-fn on_machine(text: &str) -> Vec<String> {
+fn command_on_machine(text: &str) -> Vec<String> {
     let compose = Compose::parse(text);
     assert_eq!(compose.check_start_is_known(), Ok(()), "{text}");
     compose.mapping().command(&compose.command(&Environment::default(), Some("")))
 }
 
+/// Returns the installer's file with `old` replaced by `new`.
 fn edited(old: &str, new: &str) -> String {
     assert!(INSTALLERS.contains(old), "{old}");
     INSTALLERS.replace(old, new)
@@ -98,13 +100,14 @@ fn ordinary_additions_are_understood_and_copied() {
         ("/dev:/dev", TIME_ZONE_MOUNT),
         ("- LD_LIBRARY_PATH=/kaiwudb/lib", "TOKEN: secret"),
     ] {
-        assert_eq!(on_machine(&edited(old, new)), on_machine(INSTALLERS));
+        assert_eq!(command_on_machine(&edited(old, new)), command_on_machine(INSTALLERS));
         assert_eq!(Compose::parse(&edited(old, new)).check_may_be_copied(), Ok(()));
     }
 }
 
 #[test]
 fn further_mounts_and_rights_are_understood_but_not_copied() {
+    // Each case edits the installer's file, and names a part of the refusal, with the number of the line.
     for (old, new, named) in [
         ("tty: true", "pid: host", ":31 has the key 'pid'"),
         ("tty: true", "devices: [/dev/sda]", ":31 has the key 'devices'"),
@@ -128,7 +131,7 @@ fn further_mounts_and_rights_are_understood_but_not_copied() {
         ("version: '3.3'", "volumes:", ":1 has the key 'volumes'"),
         ("join 10.0.0.1:26258\n", "join 10.0.0.1:26258\n  proxy: {image: x}", ":38 has a second service"),
     ] {
-        assert_eq!(on_machine(&edited(old, new)), on_machine(INSTALLERS));
+        assert_eq!(command_on_machine(&edited(old, new)), command_on_machine(INSTALLERS));
         let why = Compose::parse(&edited(old, new)).check_may_be_copied().unwrap_err();
         assert!(why.contains(named) && !why.contains("secret"), "{new}: {why}");
     }
@@ -138,6 +141,7 @@ fn further_mounts_and_rights_are_understood_but_not_copied() {
 fn what_can_change_the_start_is_doubted_with_its_line() {
     let deep = format!("tty: {}{}", "[".repeat(100), "]".repeat(100));
     let long = format!("# {}", "x".repeat(1 << 20));
+    // Each case edits the installer's file, and names a part of the refusal. No refusal may quote a secret.
     for (old, new, named) in [
         ("tty: true", "entrypoint: secret", ":31 has the key 'entrypoint'"),
         ("tty: true", "secret text: x", ":31 has the key ''"),
@@ -165,6 +169,7 @@ fn what_can_change_the_start_is_doubted_with_its_line() {
     }
 }
 
+/// The expansion would have 10 MB, and the limit is 2 MiB. So the word after `kwbase start` stays a variable.
 #[test]
 fn a_command_that_would_expand_without_reason_keeps_its_variables() {
     let text = edited("$KAIWUDB_START_ARG", &"$$A ".repeat(1000));
@@ -174,7 +179,9 @@ fn a_command_that_would_expand_without_reason_keeps_its_variables() {
 
 #[test]
 fn an_edit_that_would_read_otherwise_is_refused_with_its_line() {
+    // In the first list, the comma of the new text would make two items. The second has an escape.
     for mount in ["[/data:/kaiwudb/certs]", r#"["/d\x61ta:/kaiwudb/certs"]"#] {
+        // Replace the whole list of volumes, which begins at line 18 and ends with `:/dev`.
         let (before, rest) = INSTALLERS.split_once("volumes:").unwrap();
         let compose =
             Compose::parse(&format!("{before}volumes: {mount}{}", rest.split_once(":/dev").unwrap().1));
@@ -197,6 +204,7 @@ struct Spelling {
 }
 
 impl Spelling {
+    /// Writes `node` as YAML in this spelling. The start command is the only scalar that contains a space.
     fn write(&self, node: &Node, depth: usize) -> String {
         let new_line = format!("\n{}", " ".repeat(depth * self.indent));
         let quote = self.quote;
@@ -258,7 +266,7 @@ proptest! {
     #[test]
     fn every_spelling_gives_the_same_start_command(text in spellings()) {
         // A script on the host drops the last line feed.
-        prop_assert_eq!(on_machine(text.trim_end_matches('\n')), on_machine(INSTALLERS));
+        prop_assert_eq!(command_on_machine(text.trim_end_matches('\n')), command_on_machine(INSTALLERS));
         prop_assert_eq!(Compose::parse(&text).settings(), Compose::parse(INSTALLERS).settings());
     }
 }
@@ -294,6 +302,7 @@ fn settings_differ_in_everything_but_the_hosts_own_values() {
     assert_eq!(differing_keys(&INSTALLERS.replace("/data/kw", "/disk").replace("26258", "26300")), "");
 
     assert_eq!(differing_keys(&extended()), "logging mem_limit volumes");
+    // Change the restart policy, a variable, and the limit of CPUs below `deploy`.
     let other =
         INSTALLERS.replace("on-failure", "always").replace("/kaiwudb/lib", "/lib").replace("1.500", "2");
     assert_eq!(differing_keys(&other), "deploy environment restart");

@@ -54,6 +54,7 @@ impl Field {
         self.key.len() <= 64 && self.key.chars().all(|c| c.is_ascii_alphanumeric() || "_-<".contains(c))
     }
 
+    /// Returns the fault for an unknown key, which it names only if that cannot be part of a secret.
     pub(super) fn unknown_key(&self) -> Fault {
         Fault::new(self.line, format!("the key '{}'", if self.has_plain_key() { &self.key } else { "" }))
     }
@@ -132,12 +133,14 @@ impl Node {
     pub(super) fn place_in(&self, source: &str) -> Option<Range<usize>> {
         let Value::Scalar(text, style) = &self.value else { return None };
 
+        // Go to the scalar's line and column.
         let mut rest = source.trim_start_matches(BYTE_ORDER_MARK);
         for _ in 1..self.start.line() {
             rest = rest.split_once('\n')?.1;
         }
         rest = rest.get(rest.char_indices().nth(self.start.col())?.0..)?;
 
+        // Skip an opening quote, or the header line of a block.
         match style {
             ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted => rest = rest.get(1..)?,
             _ if rest.starts_with(['|', '>']) => rest = rest.split_once('\n')?.1,
@@ -157,7 +160,7 @@ pub(super) fn parse(source: &str) -> Result<Node, Fault> {
     if source.len() > LARGEST_FILE {
         return Err(Fault::new(1, "the start of more than 1 MiB of text"));
     }
-    // A shell has removed the line feed that followed the last carriage return.
+    // A last carriage return is fine: the script that read the file has removed the line feed after it.
     if let Some(index) = source.trim_end_matches('\r').lines().position(|line| line.contains(ODD_LINE_BREAKS))
     {
         return Err(Fault::new(index + 1, "an unusual line break, such as U+0085 or U+2028"));
@@ -174,6 +177,8 @@ pub(super) fn parse(source: &str) -> Result<Node, Fault> {
 struct Reader<'a>(Parser<'a, StrInput<'a>>);
 
 impl<'a> Reader<'a> {
+    /// Returns the parser's next event and its position. Skips the start of the stream and the bounds of
+    /// documents.
     fn event(&mut self) -> Result<(Event<'a>, Marker), Fault> {
         loop {
             match self.0.next() {
@@ -208,6 +213,8 @@ impl<'a> Reader<'a> {
         std::iter::from_fn(|| self.node(depth).transpose()).collect()
     }
 
+    /// Reads the entries of a map up to its end. The value of a repeated key or of a merge is marked as
+    /// unclear.
     fn fields(&mut self, depth: usize) -> Result<Vec<Field>, Fault> {
         let mut fields = Vec::new();
         let mut keys = BTreeSet::new();

@@ -5,11 +5,12 @@ use crate::hosts::kwbase::{Authority, Kwbase};
 use crate::ports::{CertificateControl as _, CertifyHost};
 use crate::request::Certificates;
 
-fn kwbase(machine: &Machine, transport: Here) -> Kwbase<Here> {
+fn kwbase(machine: &Machine, transport: LocalShell) -> Kwbase<LocalShell> {
     let kwbase = Kwbase::new(Arc::new(transport), [machine.host.clone()]).unwrap();
     kwbase.with_authority(Authority::new(Arc::new(machine.issuer())))
 }
 
+/// Returns a job for host n5 at 10.0.0.5. `fresh` is `true` if the host had no certificates before.
 fn job(method: Certificates, fresh: bool) -> CertifyHost {
     let order = order(&["10.0.0.5"]);
     CertifyHost {
@@ -36,7 +37,7 @@ impl CertificateIssuer for Vault {
     }
 
     async fn authority(&self, _: Duration) -> Result<IssuingAuthority, PortError> {
-        let certificate = Certificate::from_pem(&data("ca.crt")).unwrap();
+        let certificate = Certificate::from_pem(&sample_file("ca.crt")).unwrap();
         Ok(IssuingAuthority {
             certificate,
             can_sign: Fact::Known(true),
@@ -47,38 +48,38 @@ impl CertificateIssuer for Vault {
     }
 
     async fn issue(&self, order: &IssueOrder) -> Result<CertificateSet, PortError> {
-        assert!(order.names.contains(&"10.0.0.5".to_owned()) && order.authority == authority());
+        assert!(order.names.contains(&"10.0.0.5".to_owned()) && order.authority == ca_fingerprint());
         let pair = |stem: &str| Pair {
-            certificate: data(&format!("{stem}.crt")),
-            key: Secret::new(data(&format!("{stem}.key"))),
+            certificate: sample_file(&format!("{stem}.crt")),
+            key: Secret::new(sample_file(&format!("{stem}.key"))),
         };
-        Ok(CertificateSet { ca: data("ca.crt"), node: pair("node"), root: pair("client.root") })
+        Ok(CertificateSet { ca: sample_file("ca.crt"), node: pair("node"), root: pair("client.root") })
     }
 }
 
 #[tokio::test]
 async fn a_custom_issuer_provides_the_certificates_of_a_host() {
     let machine = Machine::new("vault");
-    machine.with_old();
-    let kwbase = Kwbase::new(Arc::new(Here::default()), [machine.host.clone()]).unwrap();
+    machine.install_old_set();
+    let kwbase = Kwbase::new(Arc::new(LocalShell::default()), [machine.host.clone()]).unwrap();
     let kwbase = kwbase.with_authority(Authority::new(Arc::new(Vault)));
 
     // This issuer cannot provide an archive, so the old certificates stay.
     let error = kwbase.install(&job(Certificates::Archive, HAS_OLD_SET)).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unsupported);
     assert!(error.to_string().contains("the vault does not export its private key"), "{error}");
-    machine.is_old();
+    machine.assert_has_old_set();
 
     // It can issue certificates.
     kwbase.install(&job(Certificates::Issue, HAS_OLD_SET)).await.unwrap();
-    machine.is_new();
+    machine.assert_has_new_set();
     assert_eq!(
         kwbase.look(&job(Certificates::Issue, HAS_OLD_SET)).await.unwrap().faults,
         Vec::<String>::new()
     );
 
     kwbase.restore(&job(Certificates::Issue, HAS_OLD_SET)).await.unwrap();
-    machine.is_old();
+    machine.assert_has_old_set();
 }
 
 /// kwbase does not start with a key that is invalid or belongs to another certificate. Such a set is not
@@ -93,23 +94,24 @@ async fn a_key_that_does_not_match_its_certificate_is_a_fault() {
     }
 
     for (method, what) in [(Certificates::Issue, "issue"), (Certificates::Archive, "archive")] {
-        for (bad_key, words) in
-            [(data("client.root.key"), "is not the key of"), (KEY.to_owned(), "not a PEM private key")]
-        {
+        for (bad_key, words) in [
+            (sample_file("client.root.key"), "is not the key of"),
+            (FAKE_KEY.to_owned(), "not a PEM private key"),
+        ] {
             let machine = Machine::new(&format!("key {what} {words}"));
-            let kwbase = kwbase(&machine, Here::default());
+            let kwbase = kwbase(&machine, LocalShell::default());
             let names_the_fault =
                 |lines: &[String]| lines.iter().any(|l| l.contains("node.key") && l.contains(words));
-            machine.with_old();
+            machine.install_old_set();
 
             // A bad key from the issuer is not installed.
             fs::write(machine.root.join("node.key"), &bad_key).unwrap();
             let error = kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap_err();
             assert!(names_the_fault(&[error.to_string()]), "{error}");
-            machine.is_old();
+            machine.assert_has_old_set();
 
             // A key that goes bad after the installation is found on the host.
-            fs::write(machine.root.join("node.key"), data("node.key")).unwrap();
+            fs::write(machine.root.join("node.key"), sample_file("node.key")).unwrap();
             kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap();
             assert_eq!(kwbase.look(&job(method, HAS_OLD_SET)).await.unwrap().faults, Vec::<String>::new());
             fs::write(machine.dir().join("node.key"), &bad_key).unwrap();
@@ -132,8 +134,9 @@ async fn a_failed_installation_removes_the_staged_files() {
         }
     };
 
-    let install = async |machine: &Machine, fails: Here| {
-        let kwbase = kwbase(machine, fails);
+    // Returns the error of an installation, and the state in which it leaves the host.
+    let install = async |machine: &Machine, transport: LocalShell| {
+        let kwbase = kwbase(machine, transport);
         let job = job(Certificates::Issue, NO_OLD_SET);
         let error = kwbase.install(&job).await.unwrap_err();
         (error, kwbase.look(&job).await.unwrap())
@@ -143,7 +146,7 @@ async fn a_failed_installation_removes_the_staged_files() {
         let machine = Machine::new(&format!("in the way {link}"));
         block_directory(&machine, link);
 
-        let (error, look) = install(&machine, Here::default()).await;
+        let (error, look) = install(&machine, LocalShell::default()).await;
 
         assert!(error.to_string().starts_with("kwbase installation of certificates on n5"), "{error}");
         assert!(!error.kind().may_have_been_done(), "{error:?}");
@@ -162,7 +165,7 @@ async fn a_failed_installation_removes_the_staged_files() {
         block_directory(&machine, false);
 
         let (error, look) =
-            install(&machine, Here { fails: Some(("restore", kind)), ..Here::default() }).await;
+            install(&machine, LocalShell { fails: Some(("restore", kind)), ..LocalShell::default() }).await;
 
         assert_eq!(error.kind(), expected_kind);
         let text = error.to_string();
@@ -193,18 +196,24 @@ async fn a_lost_connection_leaves_no_temporary_keys() {
         let archive = machine.issuer().archive(&order).await.unwrap();
 
         for verb in ["issue", "archive", "stage"] {
-            machine.transport = Arc::new(Here { unread: Some(verb), ..Here::default() });
+            // A closed output is how the script sees a lost connection.
+            machine.transport =
+                Arc::new(LocalShell { closes_output_of: Some(verb), ..LocalShell::default() });
             let has_succeeded = match verb {
                 "issue" => machine.issuer().issue(&order).await.is_ok(),
                 "archive" => machine.issuer().archive(&order).await.is_ok(),
                 _ => {
-                    machine.there().stage(&set, "").await.is_ok()
-                        || machine.there().stage_archive(&archive, &order, "", true).await.is_ok()
+                    machine.directory().stage(&set, DEFAULT_OWNER).await.is_ok()
+                        || machine
+                            .directory()
+                            .stage_archive(&archive, &order, DEFAULT_OWNER, WITH_CA_KEY)
+                            .await
+                            .is_ok()
                 }
             };
 
             assert!(!has_succeeded, "{shell} {verb}: nobody read what it said");
-            assert_eq!(machine.temporary(), Vec::<PathBuf>::new(), "{shell} {verb}");
+            assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new(), "{shell} {verb}");
             assert!(!machine.beside("new").exists(), "{shell} {verb}");
         }
     }

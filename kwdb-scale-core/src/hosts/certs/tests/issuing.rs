@@ -7,21 +7,21 @@ async fn issuing_certificates_leaves_no_temporary_files() {
     let machine = Machine::new("issue");
     let issuer = machine.issuer();
     let found = issuer.authority(Duration::from_secs(20)).await.unwrap();
-    assert_eq!((found.certificate.fingerprint, found.can_sign), (authority(), Fact::Known(true)));
+    assert_eq!((found.certificate.fingerprint, found.can_sign), (ca_fingerprint(), Fact::Known(true)));
     assert_eq!(found.build, Some(Fact::Known("V3.2.1".to_owned())));
 
     let set = issuer.issue(&order(&["10.0.0.5", "n5.example.com"])).await.unwrap();
     assert_eq!(set.faults(&order(&["10.0.0.5"])), Vec::<String>::new());
     assert!(set.faults(&order(&["10.0.0.6"]))[0].contains("10.0.0.6"));
     assert!(!format!("{set:?}").contains("PRIVATE KEY"));
-    assert_eq!(machine.temporary(), Vec::<PathBuf>::new());
+    assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
     let log = fs::read_to_string(machine.root.join("log")).unwrap();
     assert!(log.contains("-- 10.0.0.5 n5.example.com") && log.contains("-- root"), "{log}");
 
-    // A failure leaves nothing either.
+    // A failure leaves nothing either. The file `broken` makes the fake kwbase fail.
     fs::write(machine.root.join("broken"), "").unwrap();
     assert!(issuer.issue(&order(&["10.0.0.5"])).await.is_err());
-    assert_eq!(machine.temporary(), Vec::<PathBuf>::new());
+    assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
 
     // Files that an interruption left are found and removed by their tag.
     let left = machine.root.join(format!("tmp/kwdb-scale-{TAG}.aaaaaa"));
@@ -30,14 +30,14 @@ async fn issuing_certificates_leaves_no_temporary_files() {
     let found = issuer.leftovers(TAG, Duration::from_secs(20)).await.unwrap();
     assert!(found.len() == 1 && found[0].contains("aaaaaa"), "{found:?}");
     issuer.clean(TAG, Duration::from_secs(20)).await.unwrap();
-    assert_eq!(machine.temporary().len(), 1, "the directory with another tag stays");
+    assert_eq!(machine.temporary_files().len(), 1, "the directory with another tag stays");
 }
 
 #[tokio::test]
 async fn issuing_fails_for_an_unexpected_ca_or_an_unsafe_name() {
     let machine = Machine::new("refuse");
 
-    let other_ca = Certificate::from_pem(&data("../other-ca.crt")).unwrap().fingerprint;
+    let other_ca = Certificate::from_pem(&sample_file("../other-ca.crt")).unwrap().fingerprint;
     let for_other_ca = IssueOrder { authority: other_ca, ..order(&["10.0.0.5"]) };
     assert!(machine.issuer().issue(&for_other_ca).await.unwrap_err().to_string().contains("different CA"));
 

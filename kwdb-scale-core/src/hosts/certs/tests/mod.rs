@@ -27,44 +27,47 @@ const HAS_OLD_SET: bool = false;
 const SAME_CA: bool = false;
 /// A value of `keep_ca_key`: the installation did not leave the CA's key on the host.
 const WITHOUT_CA_KEY: bool = false;
+const WITH_CA_KEY: bool = true;
+/// A value of `owner`: the files get the owner of their directory.
+const DEFAULT_OWNER: &str = "";
 
 mod failing;
 mod issuing;
 
-const KEY: &str = "-----BEGIN RSA PRIVATE KEY-----\nc2VjcmV0\n-----END RSA PRIVATE KEY-----\n";
+const FAKE_KEY: &str = "-----BEGIN RSA PRIVATE KEY-----\nc2VjcmV0\n-----END RSA PRIVATE KEY-----\n";
 const TAG: &str = "20260101T000000Z-1a2b3c4d-1";
 
 /// Reads a file of a set that kwbase V3.2.1 created. The set has all keys except the CA's.
-fn data(name: &str) -> String {
+fn sample_file(name: &str) -> String {
     fs::read_to_string(format!("{}/tests/data/certs/pairs/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-fn authority() -> String {
-    Certificate::from_pem(&data("ca.crt")).unwrap().fingerprint
+fn ca_fingerprint() -> String {
+    Certificate::from_pem(&sample_file("ca.crt")).unwrap().fingerprint
 }
 
 fn order(names: &[&str]) -> IssueOrder {
     IssueOrder {
         names: names.iter().map(|n| (*n).to_owned()).collect(),
-        authority: authority(),
+        authority: ca_fingerprint(),
         tag: TAG.to_owned(),
-        now: Certificate::from_pem(&data("node.crt")).unwrap().not_before,
+        now: Certificate::from_pem(&sample_file("node.crt")).unwrap().not_before,
         deadline: Duration::from_secs(20),
     }
 }
 
 /// Runs commands on this machine.
 #[derive(Debug, Default)]
-struct Here {
+struct LocalShell {
     /// The action that fails instead of running: with this transport error, or with exit code 1 if there is
     /// none.
     fails: Option<(&'static str, Option<PortErrorKind>)>,
     /// The action whose standard output is closed before it prints anything.
-    unread: Option<&'static str>,
+    closes_output_of: Option<&'static str>,
 }
 
 #[async_trait]
-impl HostTransport for Here {
+impl HostTransport for LocalShell {
     async fn run(&self, _: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
         let no_room = Command::new(["sh", "-c", "echo no room >&2; exit 1"]);
         let command = match self.fails {
@@ -84,7 +87,7 @@ impl HostTransport for Here {
             .spawn()
             .unwrap();
 
-        if self.unread.is_some_and(|verb| command.argv.iter().any(|word| word == verb)) {
+        if self.closes_output_of.is_some_and(|verb| command.argv.iter().any(|word| word == verb)) {
             drop(child.stdout.take());
         }
         let _ = child.stdin.take().unwrap().write_all(command.stdin.as_deref().unwrap_or_default());
@@ -123,21 +126,24 @@ impl HostTransport for Here {
 /// A fake machine, in a directory whose name needs quoting in a shell.
 struct Machine {
     root: PathBuf,
-    transport: Arc<Here>,
+    transport: Arc<LocalShell>,
     host: KwbaseHost,
 }
 
 impl Machine {
+    /// Creates a CA in `ca/`, and a fake `kwbase` that logs its arguments to `log` and issues copies of the
+    /// sample files. The fake fails while a file `broken` exists. If a file `slow` exists, it removes that
+    /// and sleeps for 2 s.
     fn new(name: &str) -> Self {
         let root = std::env::temp_dir().join(format!("it's $(a) \"{name}\" {}", std::process::id()));
         let _ = fs::remove_dir_all(&root);
         fs::create_dir_all(root.join("tmp")).unwrap();
         fs::create_dir(root.join("ca")).unwrap();
-        for (file, text) in [("ca.crt", data("ca.crt")), ("ca.key", KEY.to_owned())] {
+        for (file, text) in [("ca.crt", sample_file("ca.crt")), ("ca.key", FAKE_KEY.to_owned())] {
             fs::write(root.join("ca").join(file), text).unwrap();
         }
         for file in ["node.crt", "node.key", "client.root.crt", "client.root.key"] {
-            fs::write(root.join(file), data(file)).unwrap();
+            fs::write(root.join(file), sample_file(file)).unwrap();
         }
         let program = root.join("kwbase");
         let text = "#!/bin/sh\n[ \"$1\" != version ] || { echo 'KaiwuDB Version: V3.2.1'; exit 0; }\nhere=${0%/*}\ndir=${3#--certs-dir=}\necho \"$@\" >> \"$here/log\"\n[ ! -e \"$here/slow\" ] || { rm \"$here/slow\"; sleep 2; }\n[ ! -e \"$here/broken\" ] || exit 1\n\
@@ -148,10 +154,10 @@ impl Machine {
         let mut host = KwbaseHost::new("n5", Security::Certs { certs_dir });
         host.program = program.display().to_string();
         host.env.insert("TMPDIR".to_owned(), root.join("tmp").display().to_string());
-        Self { root, transport: Arc::new(Here::default()), host }
+        Self { root, transport: Arc::new(LocalShell::default()), host }
     }
 
-    fn issuer(&self) -> IssueOnHost<Here> {
+    fn issuer(&self) -> IssueOnHost<LocalShell> {
         let ca = |name: &str| self.root.join("ca").join(name).display().to_string();
         IssueOnHost::new(self.transport.clone(), self.host.clone(), ca("ca.key"), ca("ca.crt")).unwrap()
     }
@@ -160,7 +166,7 @@ impl Machine {
         self.root.join("etc/my certs")
     }
 
-    fn there(&self) -> CertificateDirectory<'_, Here> {
+    fn directory(&self) -> CertificateDirectory<'_, LocalShell> {
         let Security::Certs { certs_dir } = &self.host.security else { unreachable!() };
         CertificateDirectory {
             transport: &self.transport,
@@ -171,12 +177,14 @@ impl Machine {
         }
     }
 
+    /// Returns a working directory of the script: `new` has the staged set, `old` the backup, and `gone` a
+    /// backup that is being removed.
     fn beside(&self, what: &str) -> PathBuf {
         self.root.join(format!("etc/my certs.{what}-{TAG}"))
     }
 
     /// Installs an older set, from another CA.
-    fn with_old(&self) {
+    fn install_old_set(&self) {
         fs::create_dir_all(self.dir()).unwrap();
         for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
             fs::write(self.dir().join(file), format!("old {file}")).unwrap();
@@ -184,7 +192,7 @@ impl Machine {
         fs::write(self.dir().join("sm4.key"), "kept").unwrap();
     }
 
-    fn is_old(&self) {
+    fn assert_has_old_set(&self) {
         for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
             assert_eq!(self.read(file), format!("old {file}"));
         }
@@ -194,11 +202,11 @@ impl Machine {
         );
     }
 
-    fn is_new(&self) {
-        assert_eq!(self.read("ca.crt").trim(), data("ca.crt").trim());
-        assert_eq!(self.read("node.crt").trim(), data("node.crt").trim());
+    fn assert_has_new_set(&self) {
+        assert_eq!(self.read("ca.crt").trim(), sample_file("ca.crt").trim());
+        assert_eq!(self.read("node.crt").trim(), sample_file("node.crt").trim());
         for file in ["node.key", "client.root.key"] {
-            assert_eq!(self.read(file).trim(), data(file).trim());
+            assert_eq!(self.read(file).trim(), sample_file(file).trim());
             let mode = fs::metadata(self.dir().join(file)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
         }
@@ -209,7 +217,7 @@ impl Machine {
         fs::read_to_string(self.dir().join(file)).unwrap_or_else(|e| format!("{file}: {e}"))
     }
 
-    fn temporary(&self) -> Vec<PathBuf> {
+    fn temporary_files(&self) -> Vec<PathBuf> {
         fs::read_dir(self.root.join("tmp")).unwrap().map(|e| e.unwrap().path()).collect()
     }
 }
@@ -225,18 +233,20 @@ async fn certificates_are_installed_and_restored() {
     for has_old_set in [false, true] {
         let machine = Machine::new(&format!("install {has_old_set}"));
         if has_old_set {
-            machine.with_old();
+            machine.install_old_set();
         }
         let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
-        let there = machine.there();
+        let directory = machine.directory();
 
-        let ca = there.stage(&set, "").await.unwrap().ca;
-        assert_eq!(Certificate::from_pem(&ca).unwrap().fingerprint, authority());
-        assert_eq!(there.inspect(None).await.unwrap().leftovers.len(), 1, "staged, nothing replaced");
+        let ca = directory.stage(&set, DEFAULT_OWNER).await.unwrap().ca;
+        assert_eq!(Certificate::from_pem(&ca).unwrap().fingerprint, ca_fingerprint());
+        assert_eq!(directory.inspect(None).await.unwrap().leftovers.len(), 1, "staged, nothing replaced");
 
-        there.commit(has_old_set, !has_old_set).await.unwrap();
-        machine.is_new();
-        let look = there.inspect(None).await.unwrap();
+        // The old set is from another CA, whose key must go with it.
+        let drop_ca_key = has_old_set;
+        directory.commit(drop_ca_key, !has_old_set).await.unwrap();
+        machine.assert_has_new_set();
+        let look = directory.inspect(None).await.unwrap();
         assert_eq!(look.key_faults(), Vec::<String>::new());
         assert!(look.leftovers.is_empty() && look.has("node.crt"));
 
@@ -251,17 +261,17 @@ async fn certificates_are_installed_and_restored() {
         }
 
         // Installing again is harmless, and keeps the backup of the oldest set.
-        there.stage(&set, "").await.unwrap();
-        there.commit(SAME_CA, !has_old_set).await.unwrap();
-        machine.is_new();
+        directory.stage(&set, DEFAULT_OWNER).await.unwrap();
+        directory.commit(SAME_CA, !has_old_set).await.unwrap();
+        machine.assert_has_new_set();
 
         // A restore may be repeated.
         for _ in 0..2 {
-            there.restore(!has_old_set, false, None).await.unwrap();
+            directory.restore(!has_old_set, WITHOUT_CA_KEY, None).await.unwrap();
             if has_old_set {
-                machine.is_old()
+                machine.assert_has_old_set()
             } else {
-                assert!(!there.inspect(None).await.unwrap().has("node.crt"))
+                assert!(!directory.inspect(None).await.unwrap().has("node.crt"))
             }
         }
     }
@@ -282,10 +292,10 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
         crate::testing::programs::write_program(&bin.join("sync"), &fake_sync).unwrap();
 
         let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
-        machine.there().stage(&set, "").await.unwrap();
-        machine.there().commit(SAME_CA, NO_OLD_SET).await.unwrap();
+        machine.directory().stage(&set, DEFAULT_OWNER).await.unwrap();
+        machine.directory().commit(SAME_CA, NO_OLD_SET).await.unwrap();
 
-        machine.is_new();
+        machine.assert_has_new_set();
         let log = fs::read_to_string(bin.join("sync.log")).unwrap();
         assert_eq!(log.split_whitespace().collect::<Vec<_>>().join(" "), expected);
         fs::remove_file(bin.join("sync.log")).unwrap();
@@ -296,9 +306,10 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
 #[tokio::test]
 async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
     let machine = Machine::new("unseen");
-    machine.with_old();
-    let there = machine.there();
+    machine.install_old_set();
+    let directory = machine.directory();
     let new = machine.beside("new");
+    // Leaves a staging directory that a process of another namespace claimed `age` seconds ago.
     let leave_staging_of_age = |age: u64| {
         fs::create_dir(&new).unwrap();
         fs::write(new.join("pid"), "1 pid:[4026539999]\n").unwrap();
@@ -310,7 +321,7 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
         leave_staging_of_age(age);
 
         let begun = std::time::Instant::now();
-        there.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
+        directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
 
         // Only the wait for the recent run is asserted, because the script itself may be slow.
         assert!(
@@ -319,7 +330,7 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
             begun.elapsed()
         );
         assert!(!new.exists());
-        machine.is_old();
+        machine.assert_has_old_set();
     }
 }
 
@@ -329,10 +340,10 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
     for interrupted_at in ["staged", "committed", "aside moved", "half moved"] {
         for restores in [false, true] {
             let machine = Machine::new(&format!("{interrupted_at} {restores}"));
-            machine.with_old();
+            machine.install_old_set();
             let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
-            let there = machine.there();
-            there.stage(&set, "").await.unwrap();
+            let directory = machine.directory();
+            directory.stage(&set, DEFAULT_OWNER).await.unwrap();
 
             let new = machine.beside("new");
             if interrupted_at != "staged" {
@@ -352,19 +363,19 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
                 fs::rename(new.join("node.crt"), machine.dir().join("node.crt")).unwrap();
             }
 
-            let look = there.inspect(None).await.unwrap();
+            let look = directory.inspect(None).await.unwrap();
             let is_half_done = interrupted_at != "staged";
             assert_eq!(look.state == CertificateState::Half, is_half_done, "{interrupted_at}");
             assert!(!look.leftovers.is_empty(), "{interrupted_at}");
 
             if restores {
-                there.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
-                machine.is_old();
+                directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
+                machine.assert_has_old_set();
             } else {
-                there.clean().await.unwrap();
-                if is_half_done { machine.is_new() } else { machine.is_old() }
+                directory.clean().await.unwrap();
+                if is_half_done { machine.assert_has_new_set() } else { machine.assert_has_old_set() }
             }
-            assert!(there.inspect(None).await.unwrap().leftovers.is_empty(), "{interrupted_at}");
+            assert!(directory.inspect(None).await.unwrap().leftovers.is_empty(), "{interrupted_at}");
         }
     }
 }
@@ -374,6 +385,8 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
 #[tokio::test]
 async fn a_restore_removes_only_the_directories_that_the_installation_created() {
     for interrupted_at in ["staged", "committed", "half moved", "done", "half undone"] {
+        // Before the installation there is nothing, only the parent `etc`, or the certificate directory
+        // itself.
         for before in ["nothing", "above", "directory"] {
             let machine = Machine::new(&format!("made {interrupted_at} {before}"));
             let etc = machine.root.join("etc");
@@ -383,8 +396,8 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
                 _ => {}
             }
 
-            let there = machine.there();
-            let created = there.inspect(None).await.unwrap().missing;
+            let directory = machine.directory();
+            let created = directory.inspect(None).await.unwrap().missing;
             let topmost = match before {
                 "nothing" => Some(&etc),
                 "above" => Some(&machine.dir()),
@@ -394,11 +407,11 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
             let created = created.as_deref();
 
             let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
-            there.stage(&set, "").await.unwrap();
+            directory.stage(&set, DEFAULT_OWNER).await.unwrap();
             let new = machine.beside("new");
             match interrupted_at {
                 "staged" => {}
-                "done" => there.commit(SAME_CA, NO_OLD_SET).await.unwrap(),
+                "done" => directory.commit(SAME_CA, NO_OLD_SET).await.unwrap(),
                 // Reproduces the state in which an interrupted `commit` leaves the directory.
                 _ => fs::rename(new.join("owner"), new.join("commit")).unwrap(),
             }
@@ -408,20 +421,20 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
             }
             if interrupted_at == "half undone" {
                 let _ = fs::create_dir(machine.dir());
-                there.restore(NO_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
+                directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
                 assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
                 if created.is_some() && before == "nothing" {
                     let _ = fs::remove_dir(machine.dir());
                 }
 
                 // The empty directory is reported as a leftover, or no later run would remove it.
-                let left = there.inspect(created).await.unwrap().leftovers;
+                let left = directory.inspect(created).await.unwrap().leftovers;
                 assert_eq!(left.len(), usize::from(created.is_some()), "{left:?}");
             }
 
             // A restore may be repeated.
             for _ in 0..2 {
-                there.restore(NO_OLD_SET, WITHOUT_CA_KEY, created).await.unwrap();
+                directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, created).await.unwrap();
                 assert_eq!(
                     (etc.exists(), machine.dir().exists()),
                     (before != "nothing", before == "directory"),
@@ -429,24 +442,26 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
                 );
             }
             assert_eq!(
-                there.inspect(created).await.unwrap().leftovers,
+                directory.inspect(created).await.unwrap().leftovers,
                 Vec::<String>::new(),
                 "{interrupted_at} {before}"
             );
         }
     }
+}
 
-    // A directory that holds someone else's file stays.
+#[tokio::test]
+async fn a_restore_keeps_a_directory_that_holds_another_file() {
     let machine = Machine::new("made, and used by others");
-    let there = machine.there();
-    let created = there.inspect(None).await.unwrap().missing;
+    let directory = machine.directory();
+    let created = directory.inspect(None).await.unwrap().missing;
     let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
-    there.stage(&set, "").await.unwrap();
-    there.commit(SAME_CA, NO_OLD_SET).await.unwrap();
+    directory.stage(&set, DEFAULT_OWNER).await.unwrap();
+    directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
     fs::write(machine.dir().join("sm4.key"), "kept").unwrap();
-    there.restore(NO_OLD_SET, WITHOUT_CA_KEY, created.as_deref()).await.unwrap();
+    directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, created.as_deref()).await.unwrap();
     assert_eq!(machine.read("sm4.key"), "kept");
-    let look = there.inspect(created.as_deref()).await.unwrap();
+    let look = directory.inspect(created.as_deref()).await.unwrap();
     assert!(look.leftovers.is_empty() && look.files.is_empty(), "{look:?}");
 }
 
@@ -456,13 +471,17 @@ async fn a_second_staging_waits_for_the_first() {
     let machine = Machine::new("alone");
     let order = order(&["10.0.0.5"]);
     let archive = machine.issuer().archive(&order).await.unwrap();
+
+    // The fake kwbase of the first staging removes this file, and then sleeps for 2 s.
     let slow = machine.root.join("slow");
     fs::write(&slow, "").unwrap();
 
     std::thread::scope(|scope| {
         let stage = || {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            runtime.block_on(machine.there().stage_archive(&archive, &order, "", false)).unwrap();
+            runtime
+                .block_on(machine.directory().stage_archive(&archive, &order, DEFAULT_OWNER, WITHOUT_CA_KEY))
+                .unwrap();
         };
         let first = scope.spawn(stage);
         while slow.exists() {
@@ -478,8 +497,8 @@ async fn a_second_staging_waits_for_the_first() {
     let subcommands: Vec<&str> = log.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     assert_eq!(subcommands, ["create-node", "create-client", "create-node", "create-client"]);
 
-    machine.there().commit(SAME_CA, NO_OLD_SET).await.unwrap();
-    assert!(machine.there().inspect(None).await.unwrap().leftovers.is_empty());
+    machine.directory().commit(SAME_CA, NO_OLD_SET).await.unwrap();
+    assert!(machine.directory().inspect(None).await.unwrap().leftovers.is_empty());
 }
 
 #[tokio::test]
@@ -490,16 +509,16 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         let archive = machine.issuer().archive(&order).await.unwrap();
         assert_eq!(archive.names().collect::<Vec<_>>(), ["ca.crt", "ca.key"]);
         assert!(!format!("{archive:?}").contains("PRIVATE KEY"));
-        assert_eq!(machine.temporary(), Vec::<PathBuf>::new());
+        assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
 
-        let there = machine.there();
-        there.stage_archive(&archive, &order, "", keep_ca_key).await.unwrap();
-        there.commit(SAME_CA, NO_OLD_SET).await.unwrap();
+        let directory = machine.directory();
+        directory.stage_archive(&archive, &order, DEFAULT_OWNER, keep_ca_key).await.unwrap();
+        directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
         assert_eq!(machine.dir().join("ca.key").exists(), keep_ca_key);
         assert!(!machine.dir().join(archive::NAME).exists());
-        assert_eq!(there.inspect(None).await.unwrap().key_faults(), Vec::<String>::new());
+        assert_eq!(directory.inspect(None).await.unwrap().key_faults(), Vec::<String>::new());
 
-        there.restore(NO_OLD_SET, keep_ca_key, None).await.unwrap();
+        directory.restore(NO_OLD_SET, keep_ca_key, None).await.unwrap();
         assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
 
         // Upload the archive as the file that `deploy.sh join` reads.
@@ -545,7 +564,7 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         for _ in 0..2 {
             remove_archive(&machine.transport, &machine.host, &dir, TAG, deadline).await.unwrap();
         }
-        assert_eq!(machine.temporary(), Vec::<PathBuf>::new());
+        assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
         let (exists, _) = inspect_archive(&dir, &archive.authority().fingerprint).await;
         assert!(!exists);
 
@@ -586,9 +605,9 @@ fn packed(entries: &[(&str, tar::EntryType, &[u8])]) -> Vec<u8> {
 fn archives_with_unsafe_entries_or_sizes_are_rejected() {
     use tar::EntryType as Kind;
 
-    let ca = data("ca.crt");
+    let ca = sample_file("ca.crt");
     let good: [(&str, Kind, &[u8]); 2] =
-        [("./ca.crt", Kind::Regular, ca.as_bytes()), ("ca.key", Kind::Regular, KEY.as_bytes())];
+        [("./ca.crt", Kind::Regular, ca.as_bytes()), ("ca.key", Kind::Regular, FAKE_KEY.as_bytes())];
     assert!(Archive::open(&packed(&good)).is_ok());
 
     let long = vec![b'a'; archive::FILE_MAX + 1];
@@ -612,6 +631,7 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
         ("ca.crt", Kind::Regular, b"x"),
         ("node.crt", Kind::Regular, &long),
     ];
+    // One such entry among good ones refuses the whole archive.
     for entry in bad {
         let refused = Archive::open(&packed(&[good[0], good[1], *entry])).unwrap_err();
         assert!(matches!(refused, ArchiveError::Refused { .. }), "{}: {refused:?}", entry.0);
@@ -646,26 +666,26 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
 #[test]
 fn the_installers_full_archive_is_read_and_repacked_with_only_the_ca() {
     use tar::EntryType as Kind;
-    let ca = data("ca.crt");
-    let node = data("node.crt");
+    let ca = sample_file("ca.crt");
+    let node = sample_file("node.crt");
     // As an installer from V3.1.0 packs it.
     let full = packed(&[
         ("./", Kind::Directory, b""),
         ("./ca.crt", Kind::Regular, ca.as_bytes()),
-        ("./ca.key", Kind::Regular, KEY.as_bytes()),
+        ("./ca.key", Kind::Regular, FAKE_KEY.as_bytes()),
         ("./node.crt", Kind::Regular, node.as_bytes()),
-        ("./node.key", Kind::Regular, KEY.as_bytes()),
+        ("./node.key", Kind::Regular, FAKE_KEY.as_bytes()),
         ("./client.root.crt", Kind::Regular, b"x"),
         ("./sm4.key", Kind::Regular, &[0, 255, 1]),
     ]);
 
     let archive = Archive::open(&full).unwrap();
-    assert_eq!(archive.authority().fingerprint, authority());
+    assert_eq!(archive.authority().fingerprint, ca_fingerprint());
     assert_eq!(archive.file("sm4.key"), Some([0, 255, 1].as_slice()));
 
     // The repacked archive has only the two files that deploy.sh and create-node accept.
     let repacked = Archive::open(&archive.pack().unwrap()).unwrap();
-    assert_eq!(repacked, Archive::of_authority(&ca, KEY).unwrap());
+    assert_eq!(repacked, Archive::of_authority(&ca, FAKE_KEY).unwrap());
 
     assert!(Archive::of_authority(&node, "no key").is_err());
 }
@@ -679,7 +699,7 @@ fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
     assert_eq!(names, ["n5.example.com", "::1", "10.0.0.5", "127.0.0.1", "localhost", "0.0.0.0"]);
 
     // The lifetime is shortened only near the end of the CA, to end an hour before it.
-    let ca = Certificate::from_pem(&data("ca.crt")).unwrap();
+    let ca = Certificate::from_pem(&sample_file("ca.crt")).unwrap();
     assert_eq!(shortened_lifetime(&ca, ca.not_before), None);
     let late = ca.not_after - jiff::SignedDuration::from_hours(100);
     assert_eq!(shortened_lifetime(&ca, late).as_deref(), Some("99h"));
@@ -688,12 +708,14 @@ fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
 #[test]
 fn a_certificate_may_expire_soon_only_together_with_its_ca() {
     let days = |count: i64| jiff::SignedDuration::from_hours(24 * count);
-    let node = Certificate::from_pem(&data("node.crt")).unwrap();
-    let mut ca = Certificate::from_pem(&data("ca.crt")).unwrap();
+    let node = Certificate::from_pem(&sample_file("node.crt")).unwrap();
+    let mut ca = Certificate::from_pem(&sample_file("ca.crt")).unwrap();
 
+    // The CA could issue a certificate that lasts longer, so ten days are too few.
     ca.not_after = node.not_after + days(100);
     assert!(expires_too_soon(&node, Some(&ca), node.not_after - days(10)));
 
+    // The CA ends an hour after the certificate, which is therefore accepted until it expires.
     ca.not_after = node.not_after + jiff::SignedDuration::from_hours(1);
     assert!(!expires_too_soon(&node, Some(&ca), node.not_after - days(10)));
     assert!(expires_too_soon(&node, Some(&ca), node.not_after + days(1)));

@@ -60,7 +60,8 @@ pub(super) fn inspection_script(host: &DeployHost, kwbase: &KwbaseHost) -> Extra
     ExtraScript { script: format!("{}{SCRIPT}", found::shell_function()), arguments: paths.into() }
 }
 
-/// Parses the items of the reply. Returns `None` if it is truncated.
+/// Parses the reply of `look.sh`, whose head lists the tags. A value of `+` means yes, and `-` no. Returns
+/// `None` if the reply lacks its last item, `E`.
 pub(super) fn parse_installation<'a>(items: impl Iterator<Item = &'a str> + Clone) -> Option<Installation> {
     if items.clone().last() != Some("E") {
         return None;

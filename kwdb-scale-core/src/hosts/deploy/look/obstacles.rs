@@ -163,6 +163,7 @@ impl Installation {
     }
 }
 
+/// Describes the fault if the installation's security mode is not the cluster's, or is not supported.
 fn security_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
     let (installed, cluster) = match (mode.security, kwbase.secure()) {
         (InstallSecurity::Insecure, false) | (InstallSecurity::Tls, true) => return None,
@@ -173,7 +174,7 @@ fn security_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
         (InstallSecurity::Tls, false) => ("secure", "insecure"),
     };
 
-    // The script's start would wait for more than an hour.
+    // Without this refusal, the script would wait for the node for more than an hour.
     Some(format!(
         "it is installed {installed} and the cluster is {cluster}, which join does not change: install it \
          again"
@@ -196,7 +197,8 @@ fn install_method_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
     }
 }
 
-/// The check for old data must have covered the directory that the node will use.
+/// Describes the fault if the installation's data directory is not a configured one. Only those are checked
+/// for old data.
 fn store_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
     let configured = kwbase.data_directories();
     if configured.contains(&mode.data_root.as_str()) {

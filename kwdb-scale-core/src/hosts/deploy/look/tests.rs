@@ -13,7 +13,9 @@ const EXEC: &str = "/k/kwbase start $KAIWUDB_START_ARG --insecure --listen-addr=
                         --advertise-addr=10.0.0.4:26257 --http-addr=0.0.0.0:8080 --store=/var/lib/kaiwudb  \
                         --join 10.0.0.4:26257";
 
-fn answer(change: impl Fn(String) -> String) -> Installation {
+/// Parses the reply of a [`sound_installation`] after `change` has edited it. The head of `look.sh` lists the
+/// tags.
+fn installation_with(change: impl Fn(String) -> String) -> Installation {
     let unit = format!(
         "L{EXEC}\0VKAIWUDB_START_ARG=\"\"\0N{{ path=/k/kwbase ; argv[]={EXEC} ; ignore_errors=no ; pid=0 }}"
     );
@@ -21,8 +23,13 @@ fn answer(change: impl Fn(String) -> String) -> Installation {
     parse_installation(change(text.join("\0")).split('\0')).unwrap()
 }
 
+/// Returns an insecure bare-metal installation at 10.0.0.4 that is ready to join.
+fn sound_installation() -> Installation {
+    installation_with(|reply| reply)
+}
+
 /// Adds an archive of the test CA to a reply.
-fn archived(text: String) -> String {
+fn add_archive(text: String) -> String {
     let pem = std::fs::read_to_string(format!("{}/tests/data/certs/ca.crt", env!("CARGO_MANIFEST_DIR")));
     text.replace("Aabsent", &format!("A- ca.key\n- ca.crt\n0\0C{}", pem.unwrap()))
 }
@@ -38,50 +45,68 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
     let insecure = kwbase(Security::Insecure);
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
 
-    assert!(answer(|t| t).check_can_join(&host, &insecure, &multi).is_ok());
-    let tls =
-        |t: String| t.replace("\ninsecure", "\ntls").replace("--insecure", "--certs-dir=/etc/kaiwudb/certs");
-    assert!(answer(|t| archived(tls(t))).check_can_join(&host, &secure, &multi).is_ok());
+    assert!(sound_installation().check_can_join(&host, &insecure, &multi).is_ok());
+    let tls = |reply: String| {
+        reply.replace("\ninsecure", "\ntls").replace("--insecure", "--certs-dir=/etc/kaiwudb/certs")
+    };
+    assert!(
+        installation_with(|reply| add_archive(tls(reply))).check_can_join(&host, &secure, &multi).is_ok()
+    );
 
+    // Each case has an edit of the reply, the host's configuration, and a part of the refusal. The tags are
+    // `D` deploy.sh, `H` the user, `I` the unit, `S` sudo, `O` write access, `P` the main pid, `M` the MODE
+    // file, `W` the certificate directory, `K` the store's key, and `A` the archive.
     type Case<'a> = (&'a dyn Fn(String) -> String, &'a KwbaseHost, &'a str);
     let cases: [Case<'_>; 18] = [
-        (&|t| t.replace("/var/lib/kaiwudb", "/data"), &insecure, "data in /data"),
-        (&|t| t.replace("D+", "D-"), &insecure, "install_dir"),
-        (&|t| t.replace("H+", "H-"), &insecure, "user 'kaiwudb', who does not exist on the host"),
-        (&|t| t.replace("I+", "I-"), &insecure, "deploy.sh install"),
-        (&|t| t.replace("S+", "S-"), &insecure, "without a password"),
-        (&|t| t.replace("S+", "S0"), &insecure, "sudo is not installed"),
-        (&|t| t.replace("D+", "D+\0O-"), &insecure, "cannot create a file in /opt/k, where the script's"),
-        (&|t| t.replace("P0", "P"), &insecure, "systemd"),
-        (&|t| t.replace("P0", "P17"), &insecure, "runs there already"),
-        (&|t| t.replace("multi-", "single-"), &insecure, "start-single-replica"),
-        (&|t| t.replace("Mbare", "Mvm"), &insecure, "line 1"),
-        (&|t| t.replace("10.0.0.4", "10.0.0.9"), &insecure, "10.0.0.9:26257"),
+        (&|reply| reply.replace("/var/lib/kaiwudb", "/data"), &insecure, "data in /data"),
+        (&|reply| reply.replace("D+", "D-"), &insecure, "install_dir"),
+        (&|reply| reply.replace("H+", "H-"), &insecure, "user 'kaiwudb', who does not exist on the host"),
+        (&|reply| reply.replace("I+", "I-"), &insecure, "deploy.sh install"),
+        (&|reply| reply.replace("S+", "S-"), &insecure, "without a password"),
+        (&|reply| reply.replace("S+", "S0"), &insecure, "sudo is not installed"),
+        (
+            &|reply| reply.replace("D+", "D+\0O-"),
+            &insecure,
+            "cannot create a file in /opt/k, where the script's",
+        ),
+        (&|reply| reply.replace("P0", "P"), &insecure, "systemd"),
+        (&|reply| reply.replace("P0", "P17"), &insecure, "runs there already"),
+        (&|reply| reply.replace("multi-", "single-"), &insecure, "start-single-replica"),
+        (&|reply| reply.replace("Mbare", "Mvm"), &insecure, "line 1"),
+        (&|reply| reply.replace("10.0.0.4", "10.0.0.9"), &insecure, "10.0.0.9:26257"),
         (&tls, &insecure, "installed secure"),
-        (&|t| t, &secure, "installed insecure"),
+        (&|reply| reply, &secure, "installed insecure"),
         (&tls, &secure, "exactly this name"),
         (
-            &|t| archived(tls(t)).replace("W+", "W-"),
+            &|reply| add_archive(tls(reply)).replace("W+", "W-"),
             &secure,
             "install -d -o kaiwudb -g kaiwudb /etc/kaiwudb/certs",
         ),
-        (&|t| archived(tls(t)).replace("K-", "K+"), &secure, "sm4.key"),
-        (&|t| tls(t).replace("Aabsent", "A2"), &secure, "/opt/k/kaiwudb_certs.tar.gz is not an archive"),
+        (&|reply| add_archive(tls(reply)).replace("K-", "K+"), &secure, "sm4.key"),
+        (
+            &|reply| tls(reply).replace("Aabsent", "A2"),
+            &secure,
+            "/opt/k/kaiwudb_certs.tar.gz is not an archive",
+        ),
     ];
     for (change, kwbase, words) in cases {
-        let error = answer(change).check_can_join(&host, kwbase, &multi).unwrap_err();
+        let error = installation_with(change).check_can_join(&host, kwbase, &multi).unwrap_err();
         assert!(error.to_string().contains(words), "{words}: {error}");
     }
 
-    let container = |t: String| t.replace("Mbare", "Mcontainer");
+    // A container also needs an answer from docker (`G`), and script(1) (`T+`).
+    let container = |reply: String| reply.replace("Mbare", "Mcontainer");
     for (more, kind) in [("T+", PortErrorKind::Denied), ("T-\0G", PortErrorKind::Unsupported)] {
-        let error = answer(|t| container(t).replace("T+", more)).check_can_join(&host, &insecure, &multi);
+        let error = installation_with(|reply| container(reply).replace("T+", more))
+            .check_can_join(&host, &insecure, &multi);
         assert_eq!(error.unwrap_err().kind(), kind);
     }
 }
 
 #[test]
 fn a_container_installation_is_checked_by_its_compose_file() {
+    // The further items of a container: `G` its status (empty if it does not run), `R` its release, and `F`
+    // its compose file.
     const FILE: &str = "\0G\0RKaiwuDB Version: V3.2.1\0Fservices:\n  db:\n    ports:\n      - 26257:26257\n    volumes:\n      \
                             - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container\n    command: /kaiwudb/bin/kwbase  start \
                             $KAIWUDB_START_ARG --insecure --listen-addr=0.0.0.0:26257 --advertise-addr=10.0.0.4:26257 \
@@ -93,37 +118,42 @@ fn a_container_installation_is_checked_by_its_compose_file() {
     let inside = KwbaseHost { exec_prefix: prefix, ..bare.clone() };
 
     // The installer makes no user for a container.
-    let container = |t: String| {
+    let container = |reply: String| {
         let unit = "/usr/bin/docker-compose --compatibility up";
-        let t = t.replace("Mbare", "Mcontainer").replace("H+", "H-").replace(EXEC, unit);
-        t.replace("\0T+", &format!("\0T+{FILE}"))
+        let reply = reply.replace("Mbare", "Mcontainer").replace("H+", "H-").replace(EXEC, unit);
+        reply.replace("\0T+", &format!("\0T+{FILE}"))
     };
 
-    let good = answer(container);
+    let good = installation_with(container);
     assert!(good.check_can_join(&host, &inside, &StartMode::MultiReplica).is_ok());
     assert_eq!(good.image_release(), Fact::Known("V3.2.1".to_owned()));
 
-    let told = answer(|t| container(t).replace("KaiwuDB Version: V3.2.1", "docker: x\nno such image"));
-    assert!(told.image_release().why_unknown().unwrap().contains("reports 'no such image'"));
+    let found = installation_with(|reply| {
+        container(reply).replace("KaiwuDB Version: V3.2.1", "docker: x\nno such image")
+    });
+    assert!(found.image_release().why_unknown().unwrap().contains("reports 'no such image'"));
 
     let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
-        answer(|t| change(container(t))).facts(&host, kwbase).unfit.join("; ")
+        installation_with(|reply| change(container(reply))).facts(&host, kwbase).unfit.join("; ")
     };
-    assert!(unfit(&|t| t, &bare).contains("give it exec_prefix = [\"docker\", \"exec\""));
-    assert!(answer(|t| t).facts(&host, &inside).unfit.join("").contains("it is a bare-metal installation"));
+    assert!(unfit(&|reply| reply, &bare).contains("give it exec_prefix = [\"docker\", \"exec\""));
+    assert!(
+        sound_installation().facts(&host, &inside).unfit.join("").contains("it is a bare-metal installation")
+    );
 
+    // Each case edits the reply, and names a part of the fault. The unknown tag `Y` drops an item.
     for (from, to, words) in [
         ("\n/var/lib/kaiwudb", "\n/data", "its data in /data and the host is configured"),
         ("- /var/lib/kaiwudb", "- /data", "its docker-compose.yml mounts /data as its store"),
         ("\0F", "\0Y", "its docker-compose.yml cannot be read"),
         ("argv[]=/usr/bin/docker-compose", "argv[]=/opt/node.sh", "does not run docker-compose"),
     ] {
-        let told = unfit(&|t| t.replace(from, to), &inside);
-        assert!(told.contains(words), "{words}: {told}");
+        let found = unfit(&|reply| reply.replace(from, to), &inside);
+        assert!(found.contains(words), "{words}: {found}");
     }
 
     // The container runs without its unit, as after a manual `docker-compose up`.
-    let error = answer(|t| container(t).replace("\0G", "\0GUp 3 days"));
+    let error = installation_with(|reply| container(reply).replace("\0G", "\0GUp 3 days"));
     let error = error.check_can_join(&host, &inside, &StartMode::MultiReplica).unwrap_err();
     assert!(error.to_string().contains("runs there already"), "{error}");
 }
@@ -134,17 +164,19 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
     let mut insecure = kwbase(Security::Insecure);
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
     let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
-        answer(change).facts(&host, kwbase).unfit.join("; ")
+        installation_with(change).facts(&host, kwbase).unfit.join("; ")
     };
     let unset = "VKAIWUDB_START_ARG=\"\"";
 
     // A unit is accepted with any `--join` or none, and with more flags in its environment file.
     for good in [" --join 10.0.0.1:26257 ", ""] {
-        let joined = |t: String| t.replace("  --join 10.0.0.4:26257", good);
+        let joined = |reply: String| reply.replace("  --join 10.0.0.4:26257", good);
         assert_eq!(unfit(&joined, &insecure), "");
     }
-    assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--cache=1GiB\""), &insecure), "");
+    assert_eq!(unfit(&|reply| reply.replace(unset, "VKAIWUDB_START_ARG=\"--cache=1GiB\""), &insecure), "");
 
+    // Each case edits the reply, and names a part of the fault. `L` is the `ExecStart` in the unit's file,
+    // and `V` its environment file. The unknown tag `Y` drops an item.
     for (from, to, words) in [
         ("--store=/var/lib/kaiwudb", "--store=/data/other", "has --store=/data/other, but"),
         ("--store=/var/lib/kaiwudb", "", "has no --store"),
@@ -162,23 +194,30 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         // Extra flags in the unit's environment file.
         (unset, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, but"),
     ] {
-        let faults = unfit(&|t| t.replace(from, to), &insecure);
+        let faults = unfit(&|reply| reply.replace(from, to), &insecure);
         assert!(faults.starts_with("its unit kaiwudb ") && faults.contains(words), "{words}: {faults}");
 
         // The inspection just before the join refuses it too.
-        let last = answer(|t| t.replace(from, to)).check_can_join(&host, &insecure, &StartMode::MultiReplica);
+        let last = installation_with(|reply| reply.replace(from, to)).check_can_join(
+            &host,
+            &insecure,
+            &StartMode::MultiReplica,
+        );
         assert!(last.unwrap_err().to_string().contains(words), "{words}");
     }
 
-    let tls = |t: String| t.replace("\ninsecure", "\ntls");
+    let tls = |reply: String| reply.replace("\ninsecure", "\ntls");
     assert!(unfit(&tls, &secure).contains("with --insecure, but the host is configured as secure"));
 
     insecure.locality = Some("region=a".into());
-    assert!(unfit(&|t| t, &insecure).contains("has no --locality"));
-    assert_eq!(unfit(&|t| t.replace(unset, "VKAIWUDB_START_ARG=\"--locality=region=a\""), &insecure), "");
+    assert!(unfit(&|reply| reply, &insecure).contains("has no --locality"));
+    assert_eq!(
+        unfit(&|reply| reply.replace(unset, "VKAIWUDB_START_ARG=\"--locality=region=a\""), &insecure),
+        ""
+    );
 
     // If the environment file is unreadable, its variable may contain the flag.
-    assert_eq!(unfit(&|t| t.replace(unset, "Y"), &insecure), "");
+    assert_eq!(unfit(&|reply| reply.replace(unset, "Y"), &insecure), "");
 }
 
 #[test]
@@ -186,7 +225,7 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     let host = DeployHost::new("n4", "/opt/k");
     let insecure = kwbase(Security::Insecure);
 
-    let good = answer(|t| t).facts(&host, &insecure);
+    let good = sound_installation().facts(&host, &insecure);
     let address = Some("10.0.0.4".to_owned());
     let faultless = ScriptFacts {
         unusable: vec![],
@@ -198,31 +237,38 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     };
     assert_eq!(good, faultless);
 
-    let bad = answer(|t| t.replace("D+", "D-").replace("S+", "S-").replace("10.0.0.4", "10.0.0.9"));
+    // Without deploy.sh (`D-`) and sudo (`S-`), the script is unusable. Another address makes the host unfit.
+    let bad = installation_with(|reply| {
+        reply.replace("D+", "D-").replace("S+", "S-").replace("10.0.0.4", "10.0.0.9")
+    });
     let bad = bad.facts(&host, &insecure);
     assert_eq!((bad.unusable.len(), bad.unfit.len()), (2, 1), "{bad:?}");
 
     // A running node and the start mode are reported by other facts.
-    let single = |t: String| t.replace("multi-", "single-").replace(" start ", " start-single-replica ");
-    let others = answer(|t| single(t).replace("P0", "P17"));
+    let single =
+        |reply: String| reply.replace("multi-", "single-").replace(" start ", " start-single-replica ");
+    let others = installation_with(|reply| single(reply).replace("P0", "P17"));
     assert_eq!(others.facts(&host, &insecure).unfit, [""; 0]);
 
     // Only a secure host needs the archive.
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
-    assert_eq!(answer(|t| t).facts(&host, &secure).archive, Some(false));
-    let good = answer(archived).facts(&host, &secure);
+    assert_eq!(sound_installation().facts(&host, &secure).archive, Some(false));
+    let good = installation_with(add_archive).facts(&host, &secure);
     assert!(good.archive == Some(true) && good.archive_fault.is_none(), "{good:?}");
     assert_eq!(good.archive_authority.unwrap().known().unwrap().len(), 64);
 
-    let damaged = answer(|t| archived(t).replace("\n0\0C", "\n2\0C")).facts(&host, &secure);
+    // tar exits with 2 instead of 0.
+    let damaged =
+        installation_with(|reply| add_archive(reply).replace("\n0\0C", "\n2\0C")).facts(&host, &secure);
     assert!(damaged.archive_fault.unwrap().contains("it is damaged"));
     assert_eq!((damaged.archive, damaged.archive_authority), (Some(true), None));
 
-    let unseen = answer(|t| t.replace("Aabsent", "Adenied")).facts(&host, &secure);
+    let unseen = installation_with(|reply| reply.replace("Aabsent", "Adenied")).facts(&host, &secure);
     assert_eq!((unseen.archive, unseen.archive_fault), (Some(true), None));
     assert_eq!(unseen.archive_authority, Some(Fact::unknown("it is not readable")));
 
-    assert!(answer(|t| t.replace("Mbare", "M")).facts(&host, &secure).address.is_none());
+    // A damaged MODE file gives no address.
+    assert!(installation_with(|reply| reply.replace("Mbare", "M")).facts(&host, &secure).address.is_none());
 }
 
 /// Only its owner can read the certificate directory, and the script would delete a key that the
@@ -252,7 +298,7 @@ fn unwritable_directories_are_reported() {
     let writable = dir.path().to_str().unwrap();
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
 
-    // Not even root can create a file in /proc.
+    // Not even root can create a file in /proc. `expected` counts the faults of `install_dir` and `ca_dir`.
     for (install_dir, ca_dir, expected) in [
         (writable, None, [0, 0]),
         (writable, Some(writable), [0, 0]),

@@ -10,6 +10,7 @@ fn a_process_is_reported_with_its_unit_or_container() {
     let id = "0123456789abcdef".repeat(4);
     let node =
         |pid: u32, store: &str| format!("==> /proc/{pid}/cmdline <==\nkwbase\nstart\n--store={store}\n");
+    // Process 7 belongs to a unit, 8 to a container, and 9 to neither. `|` stands for the NUL after an item.
     let text = format!(
         "Knodes {}\n{}\n{}\n==> /dev/null <==|Kproc-looked yes|Kof-unit 7 kw.service|Kin-container 8 {id}|",
         node(7, "/a"),
@@ -17,8 +18,8 @@ fn a_process_is_reported_with_its_unit_or_container() {
         node(9, "/c")
     );
 
-    let reply = INSTALLED.replace("Kproc-looked yes|", &text).replace('|', "\0");
-    let machine = read(&question(), &reply, "", None).machine;
+    let reply = SAMPLE_REPLY.replace("Kproc-looked yes|", &text).replace('|', "\0");
+    let machine = parse_reply(&question(), &reply).machine;
 
     let processes: Vec<_> = machine
         .processes
@@ -37,7 +38,7 @@ fn a_process_is_reported_with_its_unit_or_container() {
 }
 
 /// The reply of a host that KWDB's installer has set up, with `|` for NUL.
-pub(super) const INSTALLED: &str = "Kclock 100.25|Kos-ID debian|Kos-VERSION_ID 12|Kkernel 6.1|Karch x86_64|Kuser ops|Ksudo no|\
+pub(super) const SAMPLE_REPLY: &str = "Kclock 100.25|Kos-ID debian|Kos-VERSION_ID 12|Kkernel 6.1|Karch x86_64|Kuser ops|Ksudo no|\
     Kmode-state there|Kmode bare|Kmode multi-replication|Kmode /usr/local/kaiwudb|Kmode /data|Kmode 26257|Kmode 8080|Kmode kaiwudb|\
     Kmode tls|Kmode false|Kmode 10.0.0.4|Knode-state there|Knode 10.0.0.1 10.0.0.2|Knode 22|Knode root|Kdeploy-looked yes|\
     Kunit-state denied|Kcontainer-absent none|Kmaps 65530|Kleft-looked yes|Sabsent|Kversion-state 0|\
@@ -64,7 +65,8 @@ pub(super) fn question() -> Question {
 
 #[test]
 fn space_that_is_neither_used_nor_available_is_reserved() {
-    let setup = read(&question(), &INSTALLED.replace('|', "\0"), "", None).setup;
+    let setup = parse_reply(&question(), &SAMPLE_REPLY.replace('|', "\0")).setup;
+    // The file system in the reply has 1000 KiB, of which 10 are used and 500 available.
     assert_eq!(setup.reserved_bytes.get("/data x"), Some(&(490 * 1024)));
 }
 
@@ -73,7 +75,7 @@ fn a_complete_reply_is_parsed() {
     let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
     let trip = RoundTrip { sent: second(90), answered: second(92) };
 
-    let machine = read(&question(), &INSTALLED.replace('|', "\0"), "", Some(trip)).machine;
+    let machine = read(&question(), &SAMPLE_REPLY.replace('|', "\0"), "", Some(trip)).machine;
 
     assert_eq!(machine.system.known().unwrap().to_string(), "debian 12 x86_64 kernel 6.1");
     assert_eq!(machine.installed.known().unwrap().as_ref().unwrap().start_mode, StartMode::MultiReplica);
@@ -91,19 +93,19 @@ fn a_complete_reply_is_parsed() {
     assert_eq!(machine.limits.open_files, Fact::Known(Limit { soft: Some(1024), hard: None }));
     assert!(machine.limits.locked_memory.known().is_none());
 
-    // Two readings 0.5 s apart in a round trip of 2 s leave an uncertainty of 0.75 s.
+    // The host read 100.25 and 100.75 during a round trip from 90 to 92, so it is 8.75 to 10.25 s ahead.
     let clock = machine.clock.known().unwrap();
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(750));
     assert_eq!(clock.offset, SignedDuration::from_millis(9_500));
     assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::from_millis(8_750));
 
     // A reading without a fraction adds a second to the range.
-    let coarse = INSTALLED.replace("100.25", "100.%N").replace("100.75", "100.").replace('|', "\0");
+    let coarse = SAMPLE_REPLY.replace("100.25", "100.%N").replace("100.75", "100.").replace('|', "\0");
     let clock = *read(&question(), &coarse, "", Some(trip)).machine.clock.known().unwrap();
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(1_500));
 
     // If the clock jumped between the readings, the offset is unknown.
-    let back = INSTALLED.replace("100.25", "50.0").replace('|', "\0");
+    let back = SAMPLE_REPLY.replace("100.25", "50.0").replace('|', "\0");
     assert!(read(&question(), &back, "", Some(trip)).machine.clock.known().is_none());
 }
 
@@ -116,8 +118,8 @@ fn listen_addresses_that_the_machine_lacks_are_found() {
     let binds = ["10.0.0.7:26257", "10.0.0.8:8080", "127.0.0.5:1", "[::1]:1", "[::ffff:10.0.0.8]:1", "[::2]"];
     question.binds = binds.map(Address::new).to_vec();
     let read = |items: &str| {
-        let answer = INSTALLED.replace("T|L", &format!("{items}T|L")).replace('|', "\0");
-        read(&question, &answer, "", None).machine
+        let answer = SAMPLE_REPLY.replace("T|L", &format!("{items}T|L")).replace('|', "\0");
+        parse_reply(&question, &answer).machine
     };
 
     let machine = read(&format!("{ipv4}{ipv6}"));
@@ -136,21 +138,22 @@ fn listen_addresses_that_the_machine_lacks_are_found() {
 
 #[test]
 fn a_truncated_reply_leaves_every_fact_unknown() {
-    let whole = INSTALLED.replace('|', "\0");
+    let whole = SAMPLE_REPLY.replace('|', "\0");
 
     for end in 0..whole.len() {
-        let found = read(&question(), &whole[..end], "", None);
+        let found = parse_reply(&question(), &whole[..end]);
         assert!(found.build.known().is_none() && found.stores[0].content.known().is_none(), "{end}");
         assert!(found.machine.user.known().is_none() && found.machine.ports.known().is_none(), "{end}");
         assert_eq!(found.machine.processes.why_unknown(), Some("the answer of the host was cut off"));
         assert_eq!(found.also.why_unknown(), Some("the answer of the host was cut off"));
     }
 
-    assert!(read(&question(), &whole, "", None).machine.user.known().is_some());
+    assert!(parse_reply(&question(), &whole).machine.user.known().is_some());
 }
 
+/// Draws replies that mix real items with random ones of a similar form.
 fn mangled() -> impl Strategy<Value = String> {
-    let items: Vec<String> = INSTALLED.split_terminator('|').map(str::to_owned).collect();
+    let items: Vec<String> = SAMPLE_REPLY.split_terminator('|').map(str::to_owned).collect();
     let item = prop_oneof![
         4 => proptest::sample::select(items),
         1 => "[KSNCTLEXZ][a-z-]{0,12} ?[^\0]{0,12}",
@@ -192,7 +195,7 @@ proptest! {
 
 #[test]
 fn mutated_replies_cause_no_panic() {
-    let running = INSTALLED
+    let running = SAMPLE_REPLY
         .replace("Kunit-state denied", "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=active|Kunit MainPID=7|\
             Kunit ExecStart={ argv[]=/k/kwbase start $A ; pid=7 }|Kunit LimitNOFILE=1024|Kenvironment-file A=-s d")
         .replace("Kcontainer-absent none", r#"Kcontainer docker running kwdb "sh" ["-c","kwbase start $A"] ["A=-s d"]"#)
@@ -200,7 +203,7 @@ fn mutated_replies_cause_no_panic() {
     let trip = RoundTrip { sent: jiff::Timestamp::UNIX_EPOCH, answered: jiff::Timestamp::UNIX_EPOCH };
     let question = Question { certs_dir: Some("/certs".into()), ..question() };
 
-    crate::testing::mutation::survives(&[INSTALLED, &running], |text| {
+    crate::testing::mutation::survives(&[SAMPLE_REPLY, &running], |text| {
         read(&question, &text.replace('|', "\0"), text, Some(trip));
     });
 }
@@ -210,15 +213,16 @@ fn paths_of_a_unit_are_resolved_against_its_working_directory() {
     for (command, stores, certs) in [
         ("/k/kwbase start --certs-dir=certs", "/srv/db/kwbase-data", "/srv/db/certs"),
         ("/k/kwbase start -s ../data --certs-dir=/certs", "/srv/data", "/certs"),
+        // A shell may change the directory, so nothing is resolved.
         ("/bin/sh -c cd /other && /k/kwbase start --certs-dir=certs", "", "certs"),
     ] {
         let unit = format!(
             "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=inactive|Kunit WorkingDirectory=/srv/db|\
              Kunit MainPID=0|Kunit ExecStart={{ argv[]={command} ; pid=0 }}"
         );
-        let reply = INSTALLED.replace("Kunit-state denied", &unit).replace('|', "\0");
+        let reply = SAMPLE_REPLY.replace("Kunit-state denied", &unit).replace('|', "\0");
 
-        let unit = read(&question(), &reply, "", None).machine.unit;
+        let unit = parse_reply(&question(), &reply).machine.unit;
         let Fact::Known(Some(unit)) = unit else { panic!("{unit:?}") };
         let line = unit.starts.unwrap();
         assert_eq!((&*line.stores.concat(), line.certs_dir.as_deref()), (stores, Some(certs)));

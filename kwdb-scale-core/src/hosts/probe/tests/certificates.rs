@@ -18,10 +18,10 @@ fn certificates_are_read_and_keys_are_not() {
     question.certs_dir = Some(scratch.path("certs"));
 
     for shell in shells() {
-        let (stdout, _) = answer(&shell, &question, &scratch.0);
+        let (stdout, _) = probe_output(&shell, &question, &scratch.0);
         assert!(!stdout.contains(secret), "{shell:?}");
 
-        let found = look(&shell, &question, &scratch.0);
+        let found = probe(&shell, &question, &scratch.0);
         assert_eq!(found.can_authenticate, Fact::Known(false), "client.root.key is missing");
         let dir = found.machine.certificates.known().unwrap().clone().unwrap();
         assert_eq!(dir.files.len(), 6, "{shell:?}: {dir:?}");
@@ -49,21 +49,21 @@ fn certificates_are_read_and_keys_are_not() {
     } else {
         scratch.file("certs/client.root.key", cut_off, 0o600);
     }
-    let found = look(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, &scratch.0);
     assert_eq!(found.can_authenticate, Fact::Known(true), "{:?}", found.machine.certificates);
 
     if key_pair(&scratch, "certs/client.root", "alice") {
-        let found = look(&["sh"], &question, &scratch.0);
+        let found = probe(&["sh"], &question, &scratch.0);
         assert_eq!(found.can_authenticate, Fact::Known(false), "the certificate of another user");
         let damage = found.machine.certificates.known().unwrap().clone().unwrap().damage(&["client.root"]);
         assert!(damage.iter().any(|line| line.contains("is for 'alice', not for 'root'")), "{damage:?}");
     }
 
     scratch.file("certs/client.root.crt", "garbage", 0o644);
-    assert_eq!(look(&["sh"], &question, &scratch.0).can_authenticate, Fact::Known(false));
+    assert_eq!(probe(&["sh"], &question, &scratch.0).can_authenticate, Fact::Known(false));
 
     question.certs_dir = Some(scratch.path("none"));
-    let found = look(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, &scratch.0);
     assert_eq!(found.machine.certificates, Fact::Known(None));
     assert_eq!(found.can_authenticate, Fact::Known(false));
 }
@@ -93,8 +93,9 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
     let mut question = scratch.question(&["store"]);
     question.certs_dir = Some(scratch.path("certs"));
     question.authority_key = Some(scratch.path("certs/ca.key"));
+    // Returns the facts of the certificate directory, and those of the CA's key.
     let inspect = |shell: &[&str], question: &Question| {
-        let machine = look(shell, question, &scratch.0).machine;
+        let machine = probe(shell, question, &scratch.0).machine;
         (machine.certificates.known().unwrap().clone().unwrap(), machine.authority_key.unwrap())
     };
 
@@ -113,6 +114,7 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
         assert_eq!(dir.file("node.key").unwrap().sha256, None, "{shell:?}");
     }
 
+    // Each case overwrites one file, and names a part of the damage that is reported.
     for (name, text, words) in [
         ("node.key", fs::read_to_string(scratch.path("certs/ca.key")).unwrap(), "is not the key of node.crt"),
         ("node.key", "garbage".to_owned(), "not a PEM private key"),
@@ -152,7 +154,7 @@ fn temporary_files_of_certificates_are_leftovers() {
     let leftovers = |question: &Question, shell: &[&str]| {
         let temp = format!("TMPDIR={}", scratch.dir("temp"));
         let wrapped: Vec<&str> = ["env", &temp].into_iter().chain(shell.iter().copied()).collect();
-        let machine = look(&wrapped, question, &scratch.0).machine;
+        let machine = probe(&wrapped, question, &scratch.0).machine;
         let is_in_scratch = |l: &&Leftover| l.path.starts_with(scratch.0.to_str().unwrap());
         let found = machine.leftovers.known().unwrap().iter().filter(is_in_scratch).cloned();
         found
@@ -196,9 +198,9 @@ fn temporary_files_of_certificates_are_leftovers() {
     assert_eq!(leftovers(&question, &["sh"]), expected);
 
     // If the inner part is missing, the outer part's leftovers are reported, but an empty list is unknown.
-    let (stdout, _) = answer(&["sh"], &question, &scratch.0);
+    let (stdout, _) = probe_output(&["sh"], &question, &scratch.0);
     let outer = stdout.split_once("Sabsent").unwrap().0;
-    let outside = |more: &str| read(&question, &format!("{outer}{more}Z1\0"), "", None).machine.leftovers;
+    let outside = |more: &str| parse_reply(&question, &format!("{outer}{more}Z1\0")).machine.leftovers;
     let archive = "Kleft 644 root /tmp/kaiwudb_certs.tar.gz\0";
     assert!(outside(archive).known().unwrap().iter().any(|l| l.path == "/tmp/kaiwudb_certs.tar.gz"));
     if !outer.contains("Kleft ") {

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use jiff::SignedDuration;
 
-use self::answers::{INSTALLED, question};
+use self::answers::{SAMPLE_REPLY, question};
 use super::read::{Report, RoundTrip, read};
 use super::*;
 use crate::fact::Fact;
@@ -21,7 +21,7 @@ mod answers;
 mod certificates;
 mod processes;
 
-const VERSION: &str =
+const FAKE_KWBASE: &str =
     "#!/bin/sh\nif [ \"$1\" = version ]; then echo 'KaiwuDB Version:  V3.2.1'; else exit 1; fi\n";
 
 /// A temporary directory that is removed on drop.
@@ -51,9 +51,11 @@ impl Scratch {
         path
     }
 
+    /// Writes a fake kwbase V3.2.1, and returns the probe's input for it, with these stores in the scratch
+    /// directory.
     fn question(&self, stores: &[&str]) -> Question {
         Question {
-            program: self.file("kw/bin/kwbase", VERSION, 0o755),
+            program: self.file("kw/bin/kwbase", FAKE_KWBASE, 0o755),
             directories: stores.iter().map(|s| (self.path(s), DirectoryUse::Store)).collect(),
             ..question()
         }
@@ -100,7 +102,7 @@ pub(super) fn shells() -> Vec<Vec<&'static str>> {
 
 /// Runs the probe, and returns its standard output and error. `home` becomes `HOME`, and its `bin` is first
 /// in `PATH`.
-fn answer(shell: &[&str], question: &Question, home: &Path) -> (String, String) {
+fn probe_output(shell: &[&str], question: &Question, home: &Path) -> (String, String) {
     let argv = question.argv();
     let mut words = argv.iter().map(String::as_str).collect::<Vec<_>>();
     // Run the probe's inner script with the same shell as the outer one.
@@ -120,12 +122,18 @@ fn answer(shell: &[&str], question: &Question, home: &Path) -> (String, String) 
     (String::from_utf8_lossy(&output.stdout).into_owned(), stderr)
 }
 
-fn look(shell: &[&str], question: &Question, home: &Path) -> Report {
+/// Runs the probe on this machine in `shell`, and parses its reply.
+fn probe(shell: &[&str], question: &Question, home: &Path) -> Report {
     let sent = jiff::Timestamp::now();
-    let (stdout, stderr) = answer(shell, question, home);
+    let (stdout, stderr) = probe_output(shell, question, home);
     let trip = RoundTrip { sent, answered: jiff::Timestamp::now() };
     assert_eq!(stderr, "", "{shell:?}");
     read(question, &stdout, &stderr, Some(trip))
+}
+
+/// Parses a reply that comes without errors, and without a clock to compare with.
+fn parse_reply(question: &Question, stdout: &str) -> Report {
+    read(question, stdout, "", None)
 }
 
 #[test]
@@ -133,13 +141,14 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
     let scratch = Scratch::new("plain");
     let question = scratch.question(&["no/such", "empty"]);
     scratch.dir("empty");
+    // Only names of the form `STORE.node-ID` count as old data that was moved aside.
     scratch.dir("empty.node-4");
     scratch.dir("empty.other");
     symlink("nowhere", scratch.path("empty.node-5")).unwrap();
     let before = scratch.all();
 
     for shell in shells() {
-        let found = look(&shell, &question, &scratch.0);
+        let found = probe(&shell, &question, &scratch.0);
 
         assert_eq!(found.build, Fact::Known("V3.2.1".into()), "{shell:?}");
         let content: Vec<_> = found.stores.iter().map(|s| s.content.known().unwrap()).collect();
@@ -187,6 +196,7 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
                 }
             }
 
+            // These addresses are reserved for documentation, so a machine normally lacks them.
             for documented in ["203.0.113.77", "2001:db8::77"] {
                 let can_bind = std::net::TcpListener::bind((documented, 0)).is_ok();
                 assert_eq!(holds(documented), can_bind, "{shell:?}: {own:?}");
@@ -212,7 +222,7 @@ fn the_contents_of_stores_are_listed_in_every_shell() {
     let before = scratch.all();
 
     for shell in shells() {
-        let stores = look(&shell, &question, &scratch.0).stores;
+        let stores = probe(&shell, &question, &scratch.0).stores;
 
         assert_eq!(stores[0].content, Fact::Known(StoreContent::Empty), "{shell:?}");
         let Fact::Known(StoreContent::InUse(names)) = &stores[1].content else { panic!("{:?}", stores[1]) };
@@ -270,6 +280,7 @@ fn mount_points_in_stores_are_found_in_every_shell() {
     let question = scratch.question(&["whole", "used", "link", "plain", "no/such"]);
 
     for shell in shells() {
+        // Mounts a tmpfs at each argument before `--`, and runs the rest.
         let mount =
             "for at do [ \"$at\" = -- ] && break; shift; mount -t tmpfs none \"$at\"; done; shift; \"$@\"";
         let mounts =
@@ -329,7 +340,7 @@ fn a_directory_that_may_not_be_read_is_unknown() {
 
     fs::set_permissions(&locked, Permissions::from_mode(0o000)).unwrap();
     let is_root = fs::read_dir(&locked).is_ok();
-    let found = look(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, &scratch.0);
     fs::set_permissions(&locked, Permissions::from_mode(0o700)).unwrap();
 
     if is_root {
@@ -349,7 +360,7 @@ fn a_missing_or_failing_program_has_an_unknown_build() {
     let mut question = scratch.question(&["store"]);
 
     for (program, mode, reason) in [
-        (VERSION, 0o644, "not an executable file"),
+        (FAKE_KWBASE, 0o644, "not an executable file"),
         (
             "#!/bin/sh\necho 'libkwdbts2.so: cannot open shared object file' >&2; exit 127\n",
             0o755,
@@ -358,12 +369,12 @@ fn a_missing_or_failing_program_has_an_unknown_build() {
         ("#!/bin/sh\necho hello\n", 0o755, "KaiwuDB Version"),
     ] {
         question.program = scratch.file("kwbase", program, mode);
-        let found = look(&["sh"], &question, &scratch.0);
+        let found = probe(&["sh"], &question, &scratch.0);
         assert!(found.build.why_unknown().unwrap().contains(reason), "{:?}", found.build);
     }
 
     question.program = scratch.path("nowhere");
-    let found = look(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, &scratch.0);
     assert!(found.build.why_unknown().unwrap().contains("the program is not there"), "{:?}", found.build);
 }
 
@@ -372,9 +383,10 @@ fn a_missing_or_failing_program_has_an_unknown_build() {
 fn a_program_that_loads_slowly_has_a_known_build() {
     let scratch = Scratch::new("slow-program");
     let mut question = scratch.question(&["store"]);
-    question.program = scratch.file("kwbase", &format!("{VERSION}sleep 6\n"), 0o755);
+    // Most commands of the probe get only 5 seconds.
+    question.program = scratch.file("kwbase", &format!("{FAKE_KWBASE}sleep 6\n"), 0o755);
 
-    assert_eq!(look(&["sh"], &question, &scratch.0).build, Fact::Known("V3.2.1".to_owned()));
+    assert_eq!(probe(&["sh"], &question, &scratch.0).build, Fact::Known("V3.2.1".to_owned()));
 }
 
 #[test]
@@ -388,7 +400,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     let fake_systemctl =
         |text: &str| scratch.file("home/bin/systemctl", &format!("#!/bin/sh\n{text}\n"), 0o755);
     let fake_docker = |text: &str| scratch.file("home/bin/docker", &format!("#!/bin/sh\n{text}\n"), 0o755);
-    let inspect = || look(&["sh"], &question, Path::new(&home)).machine;
+    let inspect = || probe(&["sh"], &question, Path::new(&home)).machine;
 
     // The unit and the container both run.
     fake_systemctl(
@@ -442,7 +454,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     );
     let mut question = scratch.question(&["store"]);
     question.owner = owner("docker");
-    let machine = look(&["sh"], &question, Path::new(&home)).machine;
+    let machine = probe(&["sh"], &question, Path::new(&home)).machine;
     assert_eq!(machine.container_name(), "kw7");
     let container = machine.container.known().unwrap().as_ref().unwrap();
     assert_eq!(container.state, "exited");
@@ -452,7 +464,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     );
 
     fake_systemctl("printf 'LoadState=not-found\\n'");
-    let machine = look(&["sh"], &question, Path::new(&home)).machine;
+    let machine = probe(&["sh"], &question, Path::new(&home)).machine;
     assert_eq!(
         machine.container.known().unwrap().as_ref().unwrap().returns,
         None,
@@ -462,11 +474,11 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     fake_docker(
         "echo 'Cannot connect to the Docker daemon at unix:///x. Is the docker daemon running?' >&2; exit 1",
     );
-    let machine = look(&["sh"], &question, Path::new(&home)).machine;
+    let machine = probe(&["sh"], &question, Path::new(&home)).machine;
     assert!(machine.container.why_unknown().unwrap().contains("Cannot connect"), "{:?}", machine.container);
 
     question.owner = owner("no-such-engine");
-    let machine = look(&["sh"], &question, Path::new(&home)).machine;
+    let machine = probe(&["sh"], &question, Path::new(&home)).machine;
     assert!(machine.container.why_unknown().unwrap().contains("there is no program no-such-engine"));
 }
 
@@ -482,7 +494,7 @@ fn every_restart_policy_that_can_start_a_container_is_reported() {
             format!("*Status*) echo exited kwdb:1 ;; *Policy*) echo {policy} ;; update*) echo --restart ;;");
         scratch.file("home/bin/docker", &format!("#!/bin/sh\ncase \"$*\" in {answers} esac\n"), 0o755);
 
-        let setup = look(&["sh"], &question, Path::new(&home)).setup;
+        let setup = probe(&["sh"], &question, Path::new(&home)).setup;
         assert_eq!(setup.has_restart_policy, policy != "no", "{policy}");
     }
 }
@@ -506,7 +518,7 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
         .unwrap();
 
     for shell in shells() {
-        let found = look(&shell, &question, &scratch.0);
+        let found = probe(&shell, &question, &scratch.0);
         let all = found.machine.processes.known().unwrap();
         let own: Vec<_> = all.iter().filter(|p| p.pid == child.id()).collect();
         assert_eq!(own.len(), 1, "{shell:?}: {all:?}");
@@ -529,6 +541,8 @@ fn hidden_processes_are_unknown_rather_than_absent() {
     let hide = "mount -t proc -o hidepid=2 none /proc";
     let without = "setpriv --inh-caps=-sys_ptrace --bounding-set=-sys_ptrace";
     for shell in shells() {
+        // Each case has the mount of /proc, a wrapper that may drop the capability, and whether all processes
+        // are visible.
         for (prepare, through, sees) in [
             ("mount -t proc none /proc", "", true),
             ("mount -t proc none /proc", without, true),
@@ -555,11 +569,15 @@ fn hidden_processes_are_unknown_rather_than_absent() {
             assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{shell:?} {text}");
         }
     }
+}
 
-    // The reply of such a host is read as unknown, unless it shows a node.
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "needs root"]
+fn a_reply_with_hidden_processes_is_unknown_unless_it_shows_a_node() {
     let processes_in = |items: &str| {
-        let answer = INSTALLED.replace("Kproc-looked yes|", items).replace('|', "\0");
-        read(&question(), &answer, "", None).machine.processes
+        let answer = SAMPLE_REPLY.replace("Kproc-looked yes|", items).replace('|', "\0");
+        parse_reply(&question(), &answer).machine.processes
     };
     assert!(processes_in("Kproc-looked hidden|").why_unknown().unwrap().contains("hides"));
     let one = processes_in("Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n\n|Kproc-looked hidden|");
@@ -575,7 +593,7 @@ fn a_listening_port_is_reported() {
     let at = listener.local_addr().unwrap();
 
     for shell in shells() {
-        let found = look(&shell, &question, &scratch.0);
+        let found = probe(&shell, &question, &scratch.0);
         let ports = found.machine.ports.known().unwrap();
         assert!(ports.contains(&Listener { ip: at.ip(), port: at.port() }), "{shell:?}: {at} in {ports:?}");
     }
@@ -587,7 +605,7 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     let mut question = scratch.question(&["store"]);
     question.prefix = vec!["env".into(), "THROUGH=it".into()];
 
-    let found = look(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, &scratch.0);
     assert!(found.machine.inside && found.build.known().is_some());
 
     // If the prefix fails, the facts about the machine itself are still known.
@@ -614,20 +632,20 @@ fn a_missing_or_unwritable_output_directory_is_a_fault() {
     for shell in shells() {
         for (dir, faulty_dir) in [(&here, None), (&missing, Some(&missing)), (&file, Some(&file))] {
             question.output_dir = Some(dir.clone());
-            let fault = look(&shell, &question, &scratch.0).machine.output_fault;
+            let fault = probe(&shell, &question, &scratch.0).machine.output_fault;
             assert_eq!(fault, faulty_dir.map(|dir| format!("the directory {dir} is not there")), "{shell:?}");
         }
     }
 
     // A missing directory is no fault if it will be created.
     question.creates_output_dir = true;
-    let reply = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput absent|").replace('|', "\0");
-    assert_eq!(read(&question, &reply, "", None).machine.output_fault, None);
+    let reply = SAMPLE_REPLY.replace("Ksudo no|", "Ksudo no|Koutput absent|").replace('|', "\0");
+    assert_eq!(parse_reply(&question, &reply).machine.output_fault, None);
 
     // Root can write everywhere, so this case uses a prepared reply.
-    let reply = INSTALLED.replace("Ksudo no|", "Ksudo no|Koutput denied|").replace('|', "\0");
+    let reply = SAMPLE_REPLY.replace("Ksudo no|", "Ksudo no|Koutput denied|").replace('|', "\0");
     let output = Question { output_dir: Some("/var/log".into()), ..question };
-    let fault = read(&output, &reply, "", None).machine.output_fault;
+    let fault = parse_reply(&output, &reply).machine.output_fault;
     assert_eq!(fault.as_deref(), Some("cannot create a file in /var/log"));
 }
 
@@ -644,8 +662,8 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
     let question = Question { also: Some(also.clone()), ..plain.clone() };
 
     for shell in shells() {
-        let found = look(&shell, &question, &scratch.0);
-        let other = look(&shell, &plain, &scratch.0);
+        let found = probe(&shell, &question, &scratch.0);
+        let other = probe(&shell, &plain, &scratch.0);
 
         let items = found.also.known().unwrap();
         assert_eq!(items[0], "Aa  b");

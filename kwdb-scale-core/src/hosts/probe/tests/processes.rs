@@ -6,6 +6,7 @@ use super::*;
 fn control_groups_name_the_unit_or_the_container() {
     let scratch = Scratch::new("groups");
     let id = "0123456789abcdef".repeat(4);
+    // The files `/proc/PID/cgroup` of the processes 1 to 7. The two logins, 2 and 3, get no owner.
     let groups = [
         "0::/system.slice/kaiwudb.service\n".to_owned(),
         // A process in a service's control group that is not its main process, such as a login.
@@ -32,7 +33,7 @@ fn control_groups_name_the_unit_or_the_container() {
     );
 
     for shell in shells() {
-        let script = format!("PATH=$0:$PATH nodes=$*\n{COMMON}{KEPT}");
+        let script = format!("PATH=$0:$PATH nodes=$*\n{COMMON}{PROCESS_DETAILS}");
         let mut command = Command::new(shell[0]);
         command.args(&shell[1..]).args(["-c", &script, &scratch.path("bin")]).args(&nodes);
         let reply = String::from_utf8(command.output().unwrap().stdout).unwrap();
