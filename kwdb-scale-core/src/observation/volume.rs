@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn rows_in_memory_are_not_taken_as_no_data() {
-        // No block is written yet, so the compression is unknown, and the uncompressed size is the upper bound.
+        // No block is written yet, so the compression is unknown, and the uncompressed size is the upper
+        // bound.
         let node = 2;
         let uncompressed_bytes = 500.0;
 

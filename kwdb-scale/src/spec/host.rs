@@ -308,7 +308,8 @@ impl HostSpec {
         self.resolve_kwbase(HostName::new(self.display_name()), Path::new("/"), None)
     }
 
-    /// Returns the name for messages. Every host has a name once it is [validated](super::Resolved::from_spec).
+    /// Returns the name for messages. Every host has a name once it is
+    /// [validated](super::Resolved::from_spec).
     fn display_name(&self) -> &str {
         self.name.as_ref().map_or("?", HostName::as_str)
     }

@@ -28,7 +28,8 @@ use crate::ports::{CertificateState, HostTransport, PortError, PortErrorKind};
 /// * `P<mode> <name>` for each file that exists;
 /// * `D` if the directory is not readable;
 /// * `M<path>` for the topmost directory that is missing;
-/// * `Q<stem>`, before the result of comparing that certificate with its key (see [`KEY_AND_VERSION_CHECKS`]).
+/// * `Q<stem>`, before the result of comparing that certificate with its key (see
+///   [`KEY_AND_VERSION_CHECKS`]).
 const SCRIPT: &[&str] = &[COMMON, KEY_AND_VERSION_CHECKS, include_str!("install.sh")];
 
 /// Returns the action `seek`, which inspects an archive and reports a partial upload. It prints items like

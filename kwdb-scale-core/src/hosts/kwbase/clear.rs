@@ -134,8 +134,8 @@ mod tests {
         }
     }
 
-    /// Like `clear`, but first runs the shell command `before` in a new mount namespace. `None` if no namespace
-    /// can be created.
+    /// Like `clear`, but first runs the shell command `before` in a new mount namespace. `None` if no
+    /// namespace can be created.
     fn clear_after_mounting(
         before: &str,
         host: &KwbaseHost,

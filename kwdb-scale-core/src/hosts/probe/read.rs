@@ -402,8 +402,8 @@ fn listening_sockets(items: &[&str], why_missing: &str) -> Fact<Vec<Listener>> {
     Fact::Known(sockets)
 }
 
-/// Parses the items of `probe::KEY_AND_VERSION_CHECKS`: the program's release, and the comparison of the key with the
-/// certificate if there is a key.
+/// Parses the items of `probe::KEY_AND_VERSION_CHECKS`: the program's release, and the comparison of the key
+/// with the certificate if there is a key.
 pub(crate) fn parse_release_and_key_match(
     program: &str,
     items: &[&str],
