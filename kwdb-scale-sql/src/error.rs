@@ -83,7 +83,7 @@ impl Peer<'_> {
         self.explain_server_error(db)
     }
 
-    /// Returns `None` unless TLS failed or a password is missing.
+    /// Returns the kind and the message if TLS failed or a password is missing, and otherwise `None`.
     fn explain_security_failure(&self, error: &tokio_postgres::Error) -> Option<(PortErrorKind, String)> {
         if let Some(tls) = find_cause::<rustls::Error>(error) {
             return Some(kwdb_scale_tls::explain(tls));
@@ -225,7 +225,7 @@ pub(crate) fn find_cause<T: Error + 'static>(error: &dyn Error) -> Option<&T> {
     None
 }
 
-/// Formats the error and its causes on one line.
+/// Formats the error and its causes on one line. Skips a cause whose text is already included.
 pub(crate) fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

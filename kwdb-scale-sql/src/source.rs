@@ -73,6 +73,7 @@ async fn close_when_idle(slot: Weak<Slot>) {
     loop {
         tokio::time::sleep(IDLE_TIMEOUT).await;
         let Some(slot) = slot.upgrade() else { return };
+        // A locked slot is in use. Otherwise set the flag, and close if it was still set from the last check.
         if let Ok(mut state) = slot.try_lock()
             && std::mem::replace(&mut state.is_idle, true)
         {
@@ -144,7 +145,8 @@ impl SqlSource {
     /// Runs a statement within the deadline. `what` names it in logs and errors.
     async fn query_text(&self, gateway: &Address, what: &str, sql: &str) -> Result<TextRows, PortError> {
         let began = Instant::now();
-        // This query need not wait for a silent seed if another one responds.
+        // An observation begins with `Query::Cluster`. It need not wait for a silent seed if another one
+        // responds.
         let is_first_query = what == statement::name(&Query::Cluster);
 
         // On timeout, dropping the future also drops and closes the connection that awaits the response.
@@ -183,8 +185,9 @@ impl SqlSource {
         Ok(Answer { gateway: gateway.clone(), server_time, rows: Rows::Leases(leases) })
     }
 
-    /// Connects to a node. If it is a slow seed, also connects to the other seeds. With `is_first_query`,
-    /// gives up early if one of those responds.
+    /// Connects to a node. If it is one of the configured addresses (a seed) and is slow, also connects to
+    /// the other seeds. The first query of an observation then gives up after `FIRST_QUERY_WAIT` if one of
+    /// them responds.
     async fn connect(&self, gateway: &Address, is_first_query: bool) -> Result<Connection, PortError> {
         let connector = &self.inner.connector;
         let mut connecting = std::pin::pin!(connector.connect(gateway));
@@ -195,11 +198,13 @@ impl SqlSource {
             return connecting.await;
         }
 
-        let mut answers = self.connect_to_others(gateway);
+        let mut connected_seeds = self.connect_to_others(gateway);
         // Completes only if the first query should move on to another seed.
-        let other_answers = async {
-            let (answer, ()) =
-                tokio::join!(answers.recv(), tokio::time::sleep(FIRST_QUERY_WAIT - CONNECT_OTHERS_AFTER));
+        let give_up_for_another_seed = async {
+            let (answer, ()) = tokio::join!(
+                connected_seeds.recv(),
+                tokio::time::sleep(FIRST_QUERY_WAIT - CONNECT_OTHERS_AFTER)
+            );
             if answer.is_none() || !is_first_query {
                 std::future::pending::<()>().await;
             }
@@ -207,7 +212,7 @@ impl SqlSource {
 
         tokio::select! {
             connected = &mut connecting => connected,
-            () = other_answers => {
+            () = give_up_for_another_seed => {
                 let text = format!("no answer within {} s, and another node answers", FIRST_QUERY_WAIT.as_secs());
                 Err(connector.peer(gateway).error(PortErrorKind::Deadline, text))
             }
@@ -316,7 +321,8 @@ impl FactSource for SqlSource {
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         let what = statement::name(query);
-        // Only `Query::Touch` takes several statements.
+        // Only `Query::Touch` has such a statement. It lists the ranges, whose leaseholders are then asked
+        // for one by one.
         if let Some(keys_sql) = statement::touch::keys_sql(query) {
             return self.within_deadline(gateway, what, self.touch(gateway, what, &keys_sql)).await;
         }
@@ -332,6 +338,7 @@ impl FactSource for SqlSource {
 
 #[async_trait]
 impl SettingsControl for SqlSource {
+    /// Returns the value of a cluster setting, or `None` if this release does not have it.
     async fn get(&self, gateway: &Address, name: &str) -> Result<Option<String>, PortError> {
         let name = setting_name(name)?;
         if name == "version" {

@@ -18,7 +18,8 @@ const MOST_CONNECTIONS: usize = 8;
 /// Number of ranges for which it is worth opening a connection.
 const FEWEST_PER_CONNECTION: usize = 4;
 
-/// Returns the lease holder of each range in `keys`, or none if the range does not answer at once.
+/// Returns the leaseholder of each range, or none if the range does not answer at once. Each row of `keys`
+/// has a range's id and start key. The ranges are divided among several connections.
 pub(crate) async fn touch_ranges(
     connector: &Connector,
     gateway: &Address,

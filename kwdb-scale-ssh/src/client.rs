@@ -142,6 +142,7 @@ impl client::Handler for Client {
         Ok(())
     }
 
+    /// Refuses the channel by dropping its `ChannelOpenHandle`.
     async fn server_channel_open_forwarded_tcpip(
         &mut self,
         _: Channel<Msg>,
@@ -174,6 +175,7 @@ impl client::Handler for Client {
         Ok(())
     }
 
+    /// Refuses the channel by dropping its `ChannelOpenHandle`.
     async fn server_channel_open_direct_tcpip(
         &mut self,
         _: Channel<Msg>,
@@ -197,6 +199,7 @@ impl client::Handler for Client {
         Ok(())
     }
 
+    /// Refuses the channel by dropping its `ChannelOpenHandle`.
     async fn server_channel_open_x11(
         &mut self,
         _: Channel<Msg>,

@@ -153,13 +153,13 @@ impl HandshakeError {
         }
     }
 
-    /// Converts this into a connection error. Nothing was done on the host. `first_bytes` is the start of
-    /// what the server sent.
+    /// Converts a failed handshake into `TurnedAway` if a retry may succeed, and otherwise into `Failed`.
+    /// `first_bytes` is the start of what the server sent.
     pub(crate) fn into_not_connected(self, host: &str, first_bytes: &[u8]) -> NotConnected {
         let text = String::from_utf8_lossy(first_bytes);
         let first_line = sanitize(text.lines().next().unwrap_or_default(), 80);
         let is_temporary = TEMPORARY_REJECTIONS.contains(&first_line.as_str());
-        // A server may send other lines before its version.
+        // The version line, `SSH-…`, may have been cut short, or may follow other lines.
         let may_be_ssh =
             b"SSH-".starts_with(first_bytes) || text.lines().any(|line| line.starts_with("SSH-"));
         if matches!(self, Self::Ssh(_)) && !may_be_ssh && !is_temporary {

@@ -58,6 +58,7 @@ mod tests {
             (Path::new("/dev/zero"), "more than 64 MiB"),
         ] {
             let error = read(path).unwrap_err().to_string();
+            // The advice follows the reason, as in ": name a regular file".
             assert!(error.contains(why) && error.contains(": name "), "{error}");
         }
 
@@ -72,6 +73,7 @@ mod tests {
         std::fs::write(&text, "a\n").unwrap();
         assert_eq!(read_text(&text).unwrap(), "a\n");
 
+        // This is not UTF-8. A plain `FromUtf8Error` would list the bytes as decimal numbers.
         std::fs::write(&text, b"secret\xff").unwrap();
         let error = format!("{:?}", read_text(&text).unwrap_err());
         let first_byte_in_decimal = b's'.to_string();

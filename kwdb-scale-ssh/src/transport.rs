@@ -243,11 +243,12 @@ mod tests {
         assert_eq!(error.kind(), PortErrorKind::Config);
         assert!(error.to_string().contains("'Password:' contains a line break"), "{error}");
 
-        // sudo accepts control characters such as a tab in a password, but a terminal does not.
+        // sudo accepts a control character such as Ctrl-C (U+0003) in a password, but a terminal does not.
         let password = |text: &str| Privilege::SudoPassword { user: None, password: Secret::new(text) };
         assert_eq!(run(password("hunter2"), "x").await.kind(), PortErrorKind::Unreachable);
         assert_eq!(run(password("hunter\u{3}"), "x").await.kind(), PortErrorKind::Config);
 
+        // A line break is never valid in sudo's password, so the transport cannot even be built.
         let error = transport(password("hunter2\n")).unwrap_err().chain();
         assert!(error.starts_with("host 'n1' cannot be used") && error.contains("a line break"), "{error}");
     }

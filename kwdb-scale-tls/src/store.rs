@@ -113,6 +113,7 @@ fn check_dates(fields: &TbsCertificate, time: UnixTime) -> Result<(), Certificat
 
 /// Fails if the certificate restricts its purposes, and a server's authentication is not among them.
 fn check_purpose(fields: &TbsCertificate) -> Result<(), CertificateError> {
+    // The patterns make `get` look up the extension `ExtendedKeyUsage`. Without it, every purpose is allowed.
     match fields.get() {
         Ok(None) => Ok(()),
         Ok(Some((_is_critical, ExtendedKeyUsage(purposes)))) if purposes.contains(&ID_KP_SERVER_AUTH) => {

@@ -133,6 +133,7 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
     world.advance(Duration::from_secs(4 * 3600));
     let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
     let second = forecast(&observation, &plan, Some(&Measured::by(vec![former.clone()])));
+    // The basis names the earlier removal by its date, whose year begins with "20".
     assert!(second.basis.starts_with("the removal of 20"), "{}", second.basis);
 
     // An earlier removal is ignored if it moved far fewer replicas or used another pace.
@@ -189,6 +190,7 @@ async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
     let world = settled_world(Config::default(), Size { nodes: 6, ranges: 40, bytes_per_range: 1000 });
     let (_, first_plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
     let (_, mut former) = run_and_measure(&world, first_plan).await;
+    // Give the first removal the real duration. `samples` is the part of it that confirmed the empty node.
     former.took = SignedDuration::from_secs(34);
     former.samples = SignedDuration::from_secs(4);
     world.advance(Duration::from_secs(3600));
@@ -274,6 +276,7 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
         Some("n4 reports 0 bytes, as it does if its store is a symbolic link")
     );
 
+    // Node 4 now seems to have started at the moment of its last report.
     edit_stores(&mut observation, 4, |row| row.started_at = row.updated_at);
     let young = forecast(&observation, &plan, None);
     for why in [young.bytes.why_unknown(), young.duration.why_unknown(), young.fullest.why_unknown()] {
@@ -292,7 +295,9 @@ async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
     world.advance(Duration::from_secs(4 * 3600));
 
     let (observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
-    let estimate = forecast(&observation, &plan, None);
+    let no_disk_measurements = None;
+    let estimate = forecast(&observation, &plan, no_disk_measurements);
+    // The total is known, but not how it divides into relational and time-series data.
     assert!(estimate.bytes.known().is_some() && estimate.relational_bytes.known().is_none(), "{estimate:?}");
     assert!(
         estimate.to_string().contains("time-series: unknown, because the disks of host n4 were not"),
@@ -356,6 +361,7 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
 
         let plan = plan(&world.ports(), &observation, &request, &Policy::default()).await.unwrap();
         let bytes = *forecast(&observation, &plan, Some(&measured)).bytes.known().unwrap();
+        // A forecast from the disk usage would be three times the logical bytes.
         assert!((logical..=logical * 3 / 2).contains(&bytes), "{bytes} of {logical}");
     }
 }

@@ -140,12 +140,14 @@ async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
         let world = cluster_of(Nodes { total: nodes, dead: 1 });
 
         let began = world.now();
+        // The dead node has the highest id, and the new host gets the next number.
         let goal = replace_with_new_host(&world, u32::from(nodes), nodes + 1);
         let report = expect_done(plan_and_run(&world, world.ports(), goal).await);
 
         assert_repaired(&world, u32::from(nodes));
         assert!(report.contains(&format!("never start node {nodes} again")), "{report}");
         assert!(report.contains(&format!("take {} out of the --join lists", address(nodes))), "{report}");
+        // Left alone, KWDB would consider the node dead only after 30 minutes.
         let took = world.now().duration_since(began);
         assert!(
             took < SignedDuration::from_mins(30),
@@ -158,6 +160,7 @@ async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
 #[ignore = "slow"]
 async fn removes_a_dead_node_from_clusters_of_four_and_five() {
     for nodes in 4..=5 {
+        // The dead node has the highest id, which is `nodes`.
         let world = cluster_of(Nodes { total: nodes, dead: 1 });
 
         let began = world.now();
@@ -165,6 +168,7 @@ async fn removes_a_dead_node_from_clusters_of_four_and_five() {
             expect_done(plan_and_run(&world, world.ports(), scale_in_gone(&[u32::from(nodes)])).await);
 
         assert_repaired(&world, u32::from(nodes));
+        // Left alone, KWDB would consider the node dead only after 30 minutes.
         let took = world.now().duration_since(began);
         assert!(
             took < SignedDuration::from_mins(30),
@@ -231,6 +235,7 @@ async fn a_new_machine_takes_the_address_of_the_dead_one() {
 
     assert_repaired(&world, 3);
     assert_eq!(world.node_on("n3"), Some(NodeId(4)));
+    // The report usually advises taking the dead node's address out of the `--join` lists.
     assert!(!report.contains("--join"), "its address is in use: {report}");
 
     // The members still listed the dead node at that address, so KWDB did not write the start mode file.
@@ -243,6 +248,7 @@ async fn a_new_machine_takes_the_address_of_the_dead_one() {
 
 #[tokio::test]
 async fn removes_two_dead_nodes_together_if_every_range_has_a_quorum() {
+    // With two dead nodes, `cluster_of` gives the ranges five replicas, so at least three survive.
     let world = cluster_of(Nodes { total: 6, dead: 2 });
 
     let ports = world.ports();
@@ -280,7 +286,7 @@ async fn unsafe_dead_node_requests_are_refused_with_a_reason() {
         "{text}"
     );
 
-    // The node is still running.
+    // The request is to replace node 2 with host 4, but node 2 is still running.
     let text = refusal_text(&world, replace_with_new_host(&world, 2, 4)).await;
     assert!(
         text.contains(
@@ -293,6 +299,7 @@ async fn unsafe_dead_node_requests_are_refused_with_a_reason() {
 #[tokio::test]
 async fn removal_is_refused_if_ranges_have_lost_two_of_three_replicas() {
     let world = World::started(5);
+    // Each range has three replicas on five nodes, so some of the 60 are on both node 4 and node 5.
     world.cluster().create_table(TableSpec::new("app", "kv", 60)).unwrap();
     world.advance(Duration::from_secs(3600));
     world.cluster().kill_node(&address(4));
@@ -370,6 +377,7 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     let records = journal.records().await.unwrap();
     let mark = |r: &&JournalRecord| matches!(r.record, Record::Intent { act: Act::MarkGone { .. }, .. });
     let marked = records.iter().find(mark).unwrap().at.duration_since(started);
+    // The repair lowers `server.time_until_store_dead` to two minutes, which node 2 counts from its restart.
     assert!(marked >= SignedDuration::from_mins(2), "marked {marked:#} after the start");
     assert!(marked <= SignedDuration::from_mins(3), "marked {marked:#} after the start");
 }
@@ -385,6 +393,7 @@ fn restart_event(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
 #[tokio::test]
 async fn dead_node_that_returns_midway_is_emptied_but_not_stopped() {
     let world = cluster_of(Nodes { total: 4, dead: 1 });
+    // Host 5 replaces the dead node 4, which restarts as soon as it is marked.
     let goal = replace_with_new_host(&world, 4, 5);
     let is_marked = |cluster: &Cluster| {
         use MembershipStatus::{Decommissioned, Decommissioning};
@@ -412,6 +421,7 @@ async fn dead_node_that_returns_midway_is_emptied_but_not_stopped() {
 async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
     let world = cluster_of(Nodes { total: 4, dead: 1 });
     let mut operation = plan_and_begin(&world, world.ports(), scale_in_gone(&[4])).await;
+    // Node 4 restarts after the plan was made, but before it runs.
     restart_event(4)(&mut world.cluster());
     world.advance(Duration::from_secs(10));
     let stop = expect_stopped(operation.run().await);
@@ -458,6 +468,7 @@ async fn mark_is_not_repeated_after_its_answer_is_lost() {
     for kind in [PortErrorKind::ConnectionLost, PortErrorKind::UnknownNode] {
         let world = cluster_of(Nodes { total: 4, dead: 1 });
         let ports = world.ports();
+        // The first mark takes effect, but its caller gets an error of this kind.
         let control = Faulty::new(&world, ports.control.clone()).with(
             Call::Mark,
             Which::Nth(1),
@@ -479,9 +490,11 @@ async fn mark_is_not_repeated_after_its_answer_is_lost() {
 #[tokio::test]
 async fn undo_recommissions_the_dead_node_and_reports_it() {
     let world = cluster_of(Nodes { total: 5, dead: 1 });
+    // The repair switches this setting on, so the undo must switch it off again.
     world.cluster().set_setting(REPAIR_SETTING, "false").unwrap();
     let mut operation = plan_and_begin(&world, world.ports(), scale_in_gone(&[5])).await;
     let canceller = operation.canceller();
+    // Ask for the undo when the dead node 5 has lost half of its replicas.
     let half = world.cluster().replica_count(NodeId(5)) / 2;
     world.when(
         move |cluster| cluster.replica_count(NodeId(5)) < half,
@@ -519,17 +532,18 @@ impl Journal for FailingJournal {
 #[tokio::test]
 #[ignore = "slow"]
 async fn resume_after_a_crash_at_any_record() {
-    let before = cluster_of(Nodes { total: 4, dead: 1 });
+    let initial_world = cluster_of(Nodes { total: 4, dead: 1 });
     // With this setting off, the repair must also change and restore it.
-    before.cluster().set_setting(REPAIR_SETTING, "false").unwrap();
-    before.advance(Duration::from_secs(15));
+    initial_world.cluster().set_setting(REPAIR_SETTING, "false").unwrap();
+    initial_world.advance(Duration::from_secs(15));
 
     for replaces in [false, true] {
+        // Node 4 is the dead one. It is either replaced by host 5, or only removed.
         let goal =
             |world: &World| if replaces { replace_with_new_host(world, 4, 5) } else { scale_in_gone(&[4]) };
 
         // A run without a crash counts the records.
-        let world = before.fork();
+        let world = initial_world.fork();
         let journal = MemJournal::default();
         let ports = Ports { journal: Arc::new(journal.clone()), ..world.ports() };
         let goal_now = goal(&world);
@@ -537,10 +551,12 @@ async fn resume_after_a_crash_at_any_record() {
         let records = journal.records().await.unwrap().len();
 
         for crash in 1..records {
-            let world = before.fork();
+            let world = initial_world.fork();
             let journal = MemJournal::default();
-            let limited = Arc::new(FailingJournal { inner: journal.clone(), after: crash });
-            let ports = Ports { journal: limited, lock: Arc::new(MemLock::default()), ..world.ports() };
+            // The journal fails after `crash` records, which ends the first run as a crash would.
+            let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: crash });
+            let ports =
+                Ports { journal: failing_journal, lock: Arc::new(MemLock::default()), ..world.ports() };
             let goal = goal(&world);
             let plan = try_plan(&world, &ports, goal).await.unwrap();
             if let Ok(mut operation) = Operation::begin(plan, ports).await {

@@ -124,6 +124,7 @@ async fn commands_pass_the_configured_or_discovered_cluster_name() {
             }
             Kwbase::new(Arc::new(world.transport()), hosts).unwrap()
         } else {
+            // With a source of facts, the adapter learns the name from the cluster.
             kwbase(&world).with_facts(world.ports().facts)
         };
         assert!(kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].decommissioning);
@@ -139,6 +140,7 @@ async fn inspection_reports_build_store_content_and_open_ports() {
     world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(4) });
     let kwbase = kwbase(&world);
 
+    // No node has ever run on n4, whereas n1 runs a member.
     let facts = kwbase.inspect(&HostName::new("n4")).await.unwrap();
     assert_eq!(facts.build, Fact::Known("V3.1.0".to_owned()));
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
@@ -155,7 +157,7 @@ async fn command_errors_map_to_the_right_error_kinds() {
     let world = World::started(4);
     let kwbase = kwbase(&world);
     let via = gateway(&world, 1);
-    // There is no node 99.
+    // There is no node 99. KWDB marks node 4 before it fails, so that mark is taken back.
     let unknown = kwbase.mark(&via, &[NodeId(4), NodeId(99)], MINUTE).await.unwrap_err();
     assert_eq!(unknown.kind(), PortErrorKind::UnknownNode, "{}", unknown.chain());
     let back = kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap();
@@ -164,6 +166,7 @@ async fn command_errors_map_to_the_right_error_kinds() {
     // A start in the wrong mode fails.
     let mode = StartMode::SingleReplica;
     world.add_host(SimHost::numbered(5));
+    // An adapter knows only the hosts that existed when it was made.
     let kwbase = self::kwbase(&world);
     let join = vec![via.address.clone()];
     let start = StartNode { host: HostName::new("n5"), mode, join, deadline: MINUTE };
@@ -177,10 +180,11 @@ async fn command_errors_map_to_the_right_error_kinds() {
     while kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].replicas > 0 {
         world.advance(MINUTE);
     }
-    // Stopping a node that is already down succeeds.
     kwbase.drain(&stop).await.unwrap();
     kwbase.stop(&stop).await.unwrap();
     assert_eq!(kwbase.process(&stop).await.unwrap(), ProcessState::Stopped);
+
+    // Stopping a node that is already down succeeds.
     kwbase.stop(&stop).await.unwrap();
 }
 
@@ -298,15 +302,18 @@ async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> E
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 
+/// `RPC` and `BRPC` are the addresses of two ports of the new node, which a member probes.
 #[tokio::test]
 async fn scale_out_stops_unless_a_blocked_port_of_the_new_node_is_seen_open() {
     let untested = Fact::unknown("the host does not answer");
-    // Each list has the results of successive probes. An untested port keeps its earlier result.
+    // Each list has the results of successive probes. A port that was seen blocked still counts as blocked if
+    // it cannot be tested later.
     for (port, state) in [(BRPC, PortState::NoAnswer), (RPC, PortState::NoAnswer), (RPC, PortState::Closed)] {
         let end = scale_out_behind_firewall(port, &[Fact::Known(state), untested.clone()]).await;
         assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(port)), "{end:?}");
     }
 
+    // The scale-out finishes if the port opens in the end, or was never seen blocked.
     let opened = [Fact::Known(PortState::Closed), untested.clone(), Fact::Known(PortState::Open)];
     assert!(matches!(scale_out_behind_firewall(RPC, &opened).await, End::Done(_)));
     assert!(matches!(scale_out_behind_firewall(RPC, &[untested]).await, End::Done(_)));

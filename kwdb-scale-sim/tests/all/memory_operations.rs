@@ -117,6 +117,7 @@ async fn adds_and_removes_the_same_host_twice() {
     let began = world.now();
     world.add_host(SimHost::numbered(5));
 
+    // Each time that the host joins, it gets the next free node id.
     for id in [5, 6] {
         run_to_done(&world, scale_out(&["n5"])).await;
         assert_eq!(world.node_on("n5"), Some(NodeId(id)));
@@ -144,6 +145,7 @@ async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
     let options = ObserveOptions::default();
     let observation = observe(&*ports.facts, None, &options).await.unwrap();
     let node = &observation.nodes[&NodeId(4)];
+    // The SQL address comes from gossip, whereas `address` is also in the status row.
     assert!(node.sql_address.known().is_none(), "the gossip remembers it: this shows nothing");
     assert_eq!(node.address.known(), Some(&address(4)));
     assert!(safe_to_wipe_with(&observation, &Details::default(), &[NodeId(4)]).is_yes());
@@ -235,8 +237,8 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
     world
 }
 
-/// Copying one range takes longer than the stall timeout, as with time-series ranges that are no longer
-/// split.
+/// Copying one range takes over 20 minutes, as with time-series ranges that are no longer split. The
+/// operation must finish, although it lasts longer than the stall timeout of 25 minutes.
 #[tokio::test]
 #[ignore = "slow"]
 async fn long_running_copy_is_not_a_stall() {
@@ -263,6 +265,7 @@ async fn repeatedly_failing_copy_is_a_stall() {
     let ranges = 2;
     let seconds_per_copy = 200;
     let world = with_large_ranges(RangeKind::TimeSeries, ranges, seconds_per_copy);
+    // Node 5 will leave, and every copy of a time-series range to one of the others fails.
     for node in 1..=4 {
         world.cluster().refuse_series(NodeId(node), true);
     }
@@ -317,15 +320,18 @@ async fn scale_out_reports_the_new_nodes_time_series_ranges() {
     }
 }
 
-/// When the fifth node joins, ranges with a factor of five grow from three replicas to five.
+/// When the fifth node joins, ranges with a factor of five grow from three replicas to five. Copying them
+/// takes longer than the join's deadline of 15 minutes, which must therefore be extended.
 #[tokio::test]
 #[ignore = "slow"]
 async fn join_waits_as_long_as_ranges_are_being_copied() {
     let world = World::started(4);
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;
-    let table = TableSpec { bytes_per_range: rate * 200, ..TableSpec::new("app", "large", 12) };
+    let seconds_per_copy = 200;
+    let table = TableSpec { bytes_per_range: rate * seconds_per_copy, ..TableSpec::new("app", "large", 12) };
     world.cluster().create_table(table).unwrap();
-    world.cluster().configure_zone(ZoneTarget::Database("app".into()), Some(5), None).unwrap();
+    let num_replicas = Some(5);
+    world.cluster().configure_zone(ZoneTarget::Database("app".into()), num_replicas, None).unwrap();
     world.advance(Duration::from_secs(4 * 3600));
     world.add_host(SimHost::numbered(5));
 
@@ -339,6 +345,7 @@ async fn join_waits_as_long_as_ranges_are_being_copied() {
     assert_eq!(world.cluster().under_replicated(), 0);
 }
 
+/// Ranges have three replicas, so at least three members must stay.
 #[tokio::test]
 async fn scale_in_of_a_three_node_cluster_is_refused() {
     let world = World::started(3);
@@ -393,6 +400,7 @@ async fn leaving_node_is_not_stopped_if_a_remaining_node_dies() {
 #[tokio::test]
 async fn leaving_node_is_not_stopped_if_another_user_recommissions_it() {
     let world = settled_cluster(4);
+    // Someone takes the mark back through node 2 while the last replicas leave node 4.
     world.when(
         |cluster| cluster.replica_count(NodeId(4)) < 20,
         |cluster| drop(cluster.recommission(&address(2), &[NodeId(4)])),
@@ -410,12 +418,14 @@ async fn scale_in_finishes_if_the_answer_to_mark_or_stop_is_lost() {
     for call in [Call::Mark, Call::Stop] {
         let world = settled_cluster(4);
         let ports = world.ports();
+        // The first such call takes effect, but returns an error. `control` marks, and `lifecycle` stops.
         let lost = Fault::LoseAnswer(PortErrorKind::ConnectionLost);
         let control = Faulty::new(&world, ports.control.clone()).with(call, Which::Nth(1), lost.clone());
         let lifecycle = Faulty::new(&world, ports.lifecycle.clone()).with(call, Which::Nth(1), lost);
         let ports = Ports { control: Arc::new(control), lifecycle: Arc::new(lifecycle), ..ports };
 
         let journal = ports.journal.clone();
+        // The operation may either carry on by itself or need one resume.
         let end = match plan_and_run(&world, ports, scale_in(&[4])).await {
             End::Stopped(_) => {
                 let ports = Ports { journal, ..world.ports() };
@@ -436,14 +446,18 @@ async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     let world = settled_cluster(4);
     let ports = world.ports();
     // One gateway answers every count with zero.
-    let lie: kwdb_scale_sim::memory::Edit = Arc::new(|_, answer| {
+    let report_no_replicas: kwdb_scale_sim::memory::Edit = Arc::new(|_, answer| {
         if answer.gateway == address(1)
             && let Rows::ReplicaCounts(rows) = &mut answer.rows
         {
             rows.iter_mut().for_each(|r| r.replicas = 0);
         }
     });
-    let facts = Faulty::new(&world, ports.facts.clone()).with(Call::Fetch, Which::All, Fault::Falsify(lie));
+    let facts = Faulty::new(&world, ports.facts.clone()).with(
+        Call::Fetch,
+        Which::All,
+        Fault::Falsify(report_no_replicas),
+    );
 
     // Freeze one of the three remaining nodes, so that the leaving node cannot be emptied.
     world.when(
@@ -555,7 +569,8 @@ impl DecommissionControl for RecordingControl {
 #[tokio::test]
 #[ignore = "slow"]
 async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
-    // Either both members count correctly, or one of them reports a replica on the empty node.
+    // The operation asks nodes 1 and 2. `miscount` names one that reports too many replicas on the empty
+    // node, and how many.
     for miscount in [None, Some((NodeId(1), 1)), Some((NodeId(2), 1))] {
         let world = settled_cluster(4);
         let ports = world.ports();
@@ -571,6 +586,7 @@ async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
         assert_eq!(control.marks.load(Ordering::SeqCst), 1);
         assert_eq!(*control.asked.lock().unwrap(), BTreeSet::from([NodeId(1), NodeId(2)]));
         assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
+        // Node 4 is stopped only if both agree that it is empty.
         assert_eq!(world.cluster().listening(&address(4)), miscount.is_some(), "{end:?}");
         match (end, miscount) {
             (End::Done(_), None) => {}
@@ -586,20 +602,21 @@ async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
 /// After a crash at any journal record, a resume finishes the operation.
 #[tokio::test]
 async fn resume_after_a_crash_at_any_record() {
-    let before = settled_cluster(4);
+    let initial_world = settled_cluster(4);
 
     // A run without a crash counts the records.
-    let world = before.fork();
+    let world = initial_world.fork();
     let journal = MemJournal::default();
     let ports = Ports { journal: Arc::new(journal.clone()), ..world.ports() };
     assert!(matches!(plan_and_run(&world, ports, scale_in(&[4])).await, End::Done(_)));
     let records = journal.records().await.unwrap().len();
 
     for crash in 1..records {
-        let world = before.fork();
+        let world = initial_world.fork();
         let journal = MemJournal::default();
-        let limited = Arc::new(FailingJournal { inner: journal.clone(), after: crash });
-        let ports = Ports { journal: limited, lock: Arc::new(MemLock::default()), ..world.ports() };
+        // The journal fails after `crash` records, which ends the first run as a crash would.
+        let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: crash });
+        let ports = Ports { journal: failing_journal, lock: Arc::new(MemLock::default()), ..world.ports() };
         let plan = try_plan(&world, &ports, scale_in(&[4])).await.unwrap();
         if let Ok(mut operation) = Operation::begin(plan, ports).await {
             let _ = operation.run().await;

@@ -65,12 +65,14 @@ async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timelin
     }
 }
 
-/// The time consists of ten seconds for three samples, the stop, and the wait until the node's liveness has
-/// expired and it has stayed down.
+/// After the node is empty, three samples confirm that in 10 s. The rest is the stop, and the wait until the
+/// node has stayed down and its liveness has expired, 15 s after its last heartbeat.
 #[tokio::test]
 async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
+    let nodes = 5;
+    let leaving = [5];
     for seed in 1..=6 {
-        let took = timeline_of_scale_in(seed, 5, &[5]).await.seconds_after_empty();
+        let took = timeline_of_scale_in(seed, nodes, &leaving).await.seconds_after_empty();
         println!("seed {seed}: {took:.1} s");
         assert!((23.5..=29.0).contains(&took), "seed {seed}: {took:.1} s");
     }
@@ -80,8 +82,10 @@ async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
 /// 55 s.
 #[tokio::test]
 async fn nodes_that_leave_together_are_stopped_concurrently() {
+    let nodes = 6;
+    let leaving = [5, 6];
     for seed in 1..=3 {
-        let timeline = timeline_of_scale_in(seed, 6, &[5, 6]).await;
+        let timeline = timeline_of_scale_in(seed, nodes, &leaving).await;
 
         let took = timeline.seconds_after_empty();
         println!("seed {seed}: {took:.1} s");
@@ -98,7 +102,9 @@ async fn nodes_that_leave_together_are_stopped_concurrently() {
 #[tokio::test]
 async fn unchanged_replica_count_is_not_reported_again() {
     let seed = 1;
-    let timeline = timeline_of_scale_in(seed, 5, &[5]).await;
+    let nodes = 5;
+    let leaving = [5];
+    let timeline = timeline_of_scale_in(seed, nodes, &leaving).await;
 
     let counts = timeline.events.iter().filter_map(|(_, event)| match event {
         Progress::Replicas { left, .. } => Some(*left),

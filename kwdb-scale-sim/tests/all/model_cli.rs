@@ -24,6 +24,7 @@ fn older_releases_print_time_zones_and_reject_the_brpc_flag() {
     let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     let status = kwbase(&mut cluster, "node status --insecure --host=127.0.0.1:26257 --format=csv");
     let row = status.stdout.lines().nth(1).unwrap();
+    // Both timestamps of the row have a zone. Its fourth column is the build.
     assert_eq!(row.matches("+00:00").count(), 2, "{row}");
     assert_eq!(row.split(',').nth(3), Some("V3.1.0"));
 
@@ -32,6 +33,7 @@ fn older_releases_print_time_zones_and_reject_the_brpc_flag() {
     assert!(start.stderr.contains("unknown flag: --brpc-addr") && start.exit == Some(1), "{start:?}");
 }
 
+/// The `kwbase` client itself refuses, so its release counts and not that of the cluster.
 #[test]
 fn release_2_2_0_needs_a_licence_to_decommission() {
     let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
@@ -40,11 +42,13 @@ fn release_2_2_0_needs_a_licence_to_decommission() {
     assert!(refused.stderr.contains("enterprise license"), "{refused:?}");
 }
 
+/// Before V3.2.1, a liveness record lasts 9 s after a heartbeat instead of 15 s.
 #[test]
 fn liveness_of_an_older_release_expires_within_ten_seconds() {
     let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     cluster.kill_node(&address(3));
     cluster.advance(seconds(10));
+    // Read the third row, that of node 3, through node 1.
     assert!(liveness_via(&cluster, 1)[2].expiration.unwrap() < cluster.now(), "nine seconds before V3.2.1");
 }
 
@@ -59,9 +63,11 @@ fn without_a_quorum_status_times_out_and_decommission_hangs() {
     assert_eq!(status.exit, Some(1));
     assert!(status.stderr.starts_with("ERROR: cannot dial server."), "{}", status.stderr);
     assert!(status.stderr.contains("i/o timeout"), "{}", status.stderr);
-    assert_eq!(cluster.now().duration_since(began).as_secs(), 15);
+    let connect_timeout_seconds = 15;
+    assert_eq!(cluster.now().duration_since(began).as_secs(), connect_timeout_seconds);
 
     let mark = kwbase(&mut cluster, "node decommission 3 --insecure --host=127.0.0.1:26257 --wait=none");
+    // There is no exit code, because the command still runs after two minutes.
     assert_eq!((mark.exit, mark.stdout.as_str()), (None, ""));
 }
 
@@ -85,9 +91,11 @@ fn init_waits_for_the_node_to_listen() {
     let argv: Vec<String> =
         ["kwbase", "init", "--insecure", "--host=127.0.0.1:26257"].map(str::to_owned).to_vec();
 
-    let reply = run(&mut cluster, &argv, &ClientEnv::default(), seconds(5));
+    let time_limit = seconds(5);
+    let reply = run(&mut cluster, &argv, &ClientEnv::default(), time_limit);
 
     assert_eq!(reply.exit, None, "the command still runs");
+    // It tries once a second, and warns each time.
     assert!(reply.stderr.lines().count() >= 4, "{}", reply.stderr);
     for line in reply.stderr.lines() {
         assert!(line.starts_with("warning: node not ready") && line.ends_with("(retrying)"), "{line}");
@@ -104,6 +112,8 @@ fn wrong_or_missing_certificates_give_kwbase_errors() {
     cluster.advance(seconds(3));
 
     let root_certs_of = |ca: &str| Certs { ca: Some(ca.to_owned()), clients: vec!["root".to_owned()] };
+    // These are the client's certificate directories. `/ca` lacks root's certificate, and `/none` does not
+    // exist.
     let env = ClientEnv {
         certs: BTreeMap::from([
             ("/right".to_owned(), root_certs_of("lab")),
@@ -137,6 +147,7 @@ fn wrong_or_missing_certificates_give_kwbase_errors() {
 
 #[test]
 fn start_with_the_wrong_mode_fails_with_a_message_on_stdout() {
+    // The cluster is multi-replica, and the fourth node tries to join it as single-replica.
     let mut cluster = settled_cluster(3);
     let line = "start-single-replica --insecure --store=/data/n4 --listen-addr=127.0.0.1:26260 --brpc-addr=:27260 --http-addr=:8083 --join=127.0.0.1:26257 --background";
 
@@ -148,7 +159,7 @@ fn start_with_the_wrong_mode_fails_with_a_message_on_stdout() {
     );
     assert!(matches!(cluster.process(&address(4)).unwrap().phase, Phase::Exited { code: 1, .. }));
 
-    // If the port is in use, the error names the flag to change, as the real one does.
+    // With the right mode but the port of node 1, the error names the flag to change, as the real one does.
     let again = kwbase(&mut cluster, &line.replace("26260", "26257").replace("-single-replica", ""));
     assert!(again.stderr.contains("--listen-addr") && again.exit == Some(1), "{again:?}");
 }

@@ -61,37 +61,48 @@ fn assert_replies_as_recorded(
     compared
 }
 
+/// Each line of the recording has the seconds since node 1 was cut off, the node that was asked, the query
+/// and the real reply.
 #[test]
 fn node_that_is_cut_off_answers_like_a_real_one() {
-    // Until the cluster has noticed the cut, replies depend on which leases the node held.
-    let is_settled =
-        |after, gateway, query: &Query| after != 6 && (after, gateway, query) != (1, 2, &Query::Ranges);
+    // Until the cluster has noticed the cut, replies depend on which leases node 1 held. So skip all replies
+    // at 6 s, and node 2's list of ranges at 1 s.
+    let is_compared =
+        |second, gateway, query: &Query| second != 6 && (second, gateway, query) != (1, 2, &Query::Ranges);
     let cut = |cluster: &mut Cluster| cluster.cut(Link::Peers(address(1)));
 
-    let replies_compared = assert_replies_as_recorded(include_str!("../data/cut-off.csv"), cut, is_settled);
+    let replies_compared = assert_replies_as_recorded(include_str!("../data/cut-off.csv"), cut, is_compared);
+    // This many lines of the recording pass the filter and have a query that the model knows.
     assert_eq!(replies_compared, 35);
 }
 
+/// Each line of the recording has the seconds since nodes 1 and 2 were split from the other three, the node
+/// that was asked, the query and the real reply.
 #[test]
 fn both_sides_of_a_split_answer_like_real_ones() {
-    // The larger side needs half a minute to find other gossip peers, and to take the leases over.
-    let is_settled = |after, gateway, _: &Query| after >= 30 || (after, gateway) == (20, 1);
+    // The larger side needs half a minute to find other gossip peers, and to take the leases over. Node 1, on
+    // the smaller side, has settled at 20 s.
+    let is_compared = |second, gateway, _: &Query| second >= 30 || (second, gateway) == (20, 1);
     let split = |cluster: &mut Cluster| cluster.cut(Link::Split(vec![address(1), address(2)]));
 
-    let replies_compared = assert_replies_as_recorded(include_str!("../data/split.csv"), split, is_settled);
+    let replies_compared = assert_replies_as_recorded(include_str!("../data/split.csv"), split, is_compared);
+    // This many lines of the recording pass the filter and have a query that the model knows.
     assert_eq!(replies_compared, 25);
 }
 
 /// Real nodes with a stalled disk were recorded in two states. One still gossips, and the other is as silent
-/// as a frozen process.
+/// as a frozen process. The expected counts are those of the recorded lines that are selected for the
+/// comparison.
 #[test]
 fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
+    // For the first state, compare only which nodes are live in the gossip of node 2.
     let is_gossip_of_n2 = |_, gateway, query: &Query| (gateway, query) == (2, &Query::Nodes);
     let stall = |cluster: &mut Cluster| assert!(cluster.stall_disk(&address(3)));
     let replies_compared =
         assert_replies_as_recorded(include_str!("../data/stalled-disk-gossips.csv"), stall, is_gossip_of_n2);
     assert_eq!(replies_compared, 3);
 
+    // For the second state, compare every reply with the model of a frozen node.
     let freeze = |cluster: &mut Cluster| assert!(cluster.freeze_node(&address(3), true));
     let replies_compared =
         assert_replies_as_recorded(include_str!("../data/stalled-disk-silent.csv"), freeze, |_, _, _| true);

@@ -38,18 +38,20 @@ fn seconds_until(cluster: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> b
 #[test]
 fn fourth_node_gets_its_replicas_in_about_a_minute() {
     let mut cluster = settled_cluster(3);
+    // With the 57 system ranges, this makes the 78 that were observed.
     cluster.create_table(TableSpec::new("app", "kv", 21)).unwrap();
     cluster.advance(Duration::from_secs(12));
 
     cluster.start_node(NodeStart::new(address(4), vec![address(1)])).unwrap();
     let startup_seconds = 3;
     cluster.advance(Duration::from_secs(startup_seconds));
-    let took =
-        seconds_until(&mut cluster, 300, |cluster| replicas_on(cluster, 4) >= 45).unwrap() + startup_seconds;
+    let limit_seconds = 300;
+    let took = seconds_until(&mut cluster, limit_seconds, |cluster| replicas_on(cluster, 4) >= 45).unwrap()
+        + startup_seconds;
     assert!((20..=120).contains(&took), "{took} s");
 }
 
-/// Observed: 40 to 55 small replicas leave in 60 to 140 s.
+/// Observed: 40 to 55 small replicas leave in 60 to 140 s. The model is random, so its bounds are wider.
 #[test]
 fn decommission_of_a_small_node_takes_one_or_two_minutes() {
     let mut cluster = settled_cluster(4);
@@ -59,6 +61,7 @@ fn decommission_of_a_small_node_takes_one_or_two_minutes() {
     assert!((40..=65).contains(&held), "{held}");
 
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
-    let took = seconds_until(&mut cluster, 600, |cluster| replicas_on(cluster, 4) == 0).unwrap();
+    let limit_seconds = 600;
+    let took = seconds_until(&mut cluster, limit_seconds, |cluster| replicas_on(cluster, 4) == 0).unwrap();
     assert!((40..=200).contains(&took), "{took} s");
 }

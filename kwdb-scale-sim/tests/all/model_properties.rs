@@ -136,6 +136,7 @@ proptest! {
             cluster.create_table(TableSpec::new("app", "kv", 5)).unwrap();
         }
 
+        // Both get the same operations, but the second splits every advance of time into seven steps.
         for (turn, op) in ops.iter().enumerate() {
             perform(&mut in_one_step, op, 1, turn);
             perform(&mut in_seven_steps, op, 7, turn);
@@ -153,8 +154,11 @@ proptest! {
         let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, 5);
         cluster.create_table(TableSpec::new("app", "kv", 5)).unwrap();
 
+        let steps_per_advance = 1;
         for (turn, op) in ops.iter().enumerate() {
-            perform(&mut cluster, op, 1, turn);
+            perform(&mut cluster, op, steps_per_advance, turn);
+            // This panics if a range has no replica or two on one node, or if the counts disagree. It returns
+            // `None` if no node answers, which random failures may cause.
             let _ = check_descriptors(&cluster);
         }
     }
@@ -174,11 +178,11 @@ proptest! {
         cluster.advance(seconds(30));
 
         cluster.decommission(&address(1), &leaving).unwrap();
-        let mut took = 0;
+        let mut seconds_waited = 0;
         while leaving.iter().any(|n| cluster.replica_count(*n) > 0) {
-            took += 1;
+            seconds_waited += 1;
             let left: u64 = leaving.iter().map(|n| cluster.replica_count(*n)).sum();
-            prop_assert!(took < 1200, "{} left", left);
+            prop_assert!(seconds_waited < 1200, "{} left", left);
             cluster.advance(seconds(1));
             for range in ranges_via(&cluster, 1) {
                 prop_assert!(range.replicas.len() >= 3, "{:?}", range);
@@ -187,6 +191,7 @@ proptest! {
         }
 
         cluster.advance(seconds(600));
+        // This asserts that the ranges are consistent. `Some` shows that a node has answered.
         prop_assert!(check_descriptors(&cluster).is_some());
     }
 }

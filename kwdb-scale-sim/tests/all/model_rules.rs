@@ -55,6 +55,7 @@ fn restart_and_wait(cluster: &mut Cluster, node: u32) {
     cluster.advance(seconds(30));
 }
 
+/// Each range has a replica on all three nodes, so those of node 3 have nowhere to go.
 #[test]
 fn decommission_on_three_nodes_hangs_silently_until_a_fourth_joins() {
     let mut cluster = settled_cluster(3);
@@ -118,7 +119,7 @@ fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
 
     let took = advance_until(&mut unmarked, seconds(1200), |cluster| replicas_on(cluster, 4) == 0).unwrap()
         + dead_for;
-    assert!((1800..2400).contains(&took), "{took}");
+    assert!((30 * 60..40 * 60).contains(&took), "{took}");
 
     // The 30 minutes are a setting.
     let mut quick = settled_cluster(4);
@@ -127,6 +128,7 @@ fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
     assert!(empties_within(&mut quick, NodeId(4), seconds(400)));
 }
 
+/// System ranges want five replicas, but KWDB gives them only three on fewer than five nodes.
 #[test]
 fn five_replicas_shrink_to_three_when_the_fifth_node_leaves() {
     let mut cluster = settled_cluster(5);
@@ -145,6 +147,7 @@ fn five_replicas_shrink_to_three_when_the_fifth_node_leaves() {
 #[test]
 fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded() {
     let mut cluster = settled_cluster(4);
+    // The table has three ranges. By default, node 3 has the locality `region=NODE3`.
     let spec = TableSpec { partitions: vec!["a".to_owned()], ..TableSpec::new("app", "pt", 3) };
     cluster.create_table(spec).unwrap();
     let target = ZoneTarget::Partition {
@@ -156,7 +159,8 @@ fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded(
     // KWDB does not accept the constraint on the table, only on its partition.
     let table = ZoneTarget::Table { database: "app".to_owned(), table: "pt".to_owned() };
     let refused = cluster.configure_zone(table, None, Some("[-region=NODE3]")).unwrap_err();
-    assert_eq!(refused.code, "0A000");
+    let feature_not_supported = "0A000";
+    assert_eq!(refused.code, feature_not_supported);
     cluster.configure_zone(target.clone(), None, Some("[-region=NODE3]")).unwrap();
 
     // Replicas leave node 3, so that 1, 2 and 4 have one each.
@@ -164,6 +168,7 @@ fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded(
     assert_eq!(table_replicas_on(&cluster, "pt", 3), 0);
     assert_eq!(table_replicas_on(&cluster, "pt", 4), 3);
 
+    // Only node 3 could take these three replicas, and the constraint forbids that.
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     cluster.advance(seconds(1200));
     assert_eq!(table_replicas_on(&cluster, "pt", 4), 3);
@@ -177,6 +182,7 @@ fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded(
 #[test]
 fn single_replica_cluster_neither_rebalances_nor_decommissions() {
     let mut cluster = settled_cluster_with(Config::default(), StartMode::SingleReplica, 3);
+    // All system ranges stay on node 1.
     let held: Vec<u64> = (1..=3).map(|n| replicas_on(&cluster, n)).collect();
     assert_eq!(held[1..], [0, 0]);
 
@@ -189,12 +195,14 @@ fn single_replica_cluster_neither_rebalances_nor_decommissions() {
     );
 
     assert_eq!(cluster.decommission(&address(1), &[NodeId(3)]), Err(RpcError::SingleReplica));
+    // The mode is checked first, so the unknown id makes no difference.
     assert_eq!(cluster.recommission(&address(1), &[NodeId(99)]), Err(RpcError::SingleReplica));
 
     let mode = StartMode::SingleReplica;
     join_node(&mut cluster, NodeStart { mode, ..start_joining(4, &[1]) });
     cluster.advance(seconds(600));
     assert_eq!(replicas_on(&cluster, 4), 0);
+    // The mode leaves this setting at its default.
     assert_eq!(cluster.setting("server.time_until_store_dead"), Some("30m0s"));
 }
 
@@ -208,6 +216,7 @@ fn two_stores_of_a_node_never_hold_the_same_range() {
 
     let own: Vec<_> = stores_via(&cluster, 1).into_iter().filter(|s| s.node_id == NodeId(4)).collect();
     assert_eq!(own.len(), 2);
+    // Both stores are in use, so the check below means something.
     assert!(own.iter().all(|s| s.range_count.unwrap() > 5), "{own:?}");
     for r in ranges_via(&cluster, 1) {
         assert!(own.iter().filter(|s| r.replicas.contains(&s.store_id)).count() < 2, "{r:?}");
@@ -219,6 +228,7 @@ fn two_stores_of_a_node_never_hold_the_same_range() {
 
 #[test]
 fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
+    // The cluster is multi-replica.
     let mut cluster = settled_cluster(3);
     let wrong = || NodeStart { mode: StartMode::SingleReplica, ..start_joining(4, &[1]) };
     cluster.start_node(wrong()).unwrap();
@@ -229,18 +239,20 @@ fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
         message,
         "ERROR: Check start mode failed! Node start mode is start-single-replica, should be start\n"
     );
+    // The failed attempt has left its mode in the store.
     assert!(cluster.store_files(&wrong().stores[0]).contains(&"kwbase.start_mode"));
 
-    // A second attempt on the same directory is not checked.
+    // KWDB does not compare the mode with the cluster's on a second attempt in the same directory.
     assert_eq!(join_node(&mut cluster, wrong()), NodeId(4));
 
-    // A store with data is checked against its own file.
+    // A member that restarts in another mode than its `kwbase.start_mode` names is refused at once.
     cluster.kill_node(&address(3));
     let refused = cluster.start_node(NodeStart { mode: StartMode::SingleReplica, ..start_joining(3, &[1]) });
     assert!(matches!(refused, Err(StartError::StartMode { .. })), "{refused:?}");
 }
 
-/// The node's leases end with its old epoch.
+/// Every node starts in epoch 1. After all have died, the first to restart finds no quorum, but it must reach
+/// epoch 2 like the others. A node's leases end with its old epoch.
 #[test]
 fn a_restart_begins_a_new_liveness_epoch_even_before_there_is_a_quorum() {
     let mut cluster = settled_cluster(4);
@@ -286,6 +298,7 @@ fn node_with_wrong_or_no_certificates_never_joins() {
     cluster.advance(seconds(2));
     cluster.init(&address(1)).unwrap();
 
+    // Node 2 has certificates of another CA, and node 3 has none.
     cluster.start_node(secure(2, "other")).unwrap();
     cluster.start_node(start_joining(3, &[1])).unwrap();
     cluster.advance(seconds(600));
@@ -330,19 +343,23 @@ fn gossip_and_liveness_of_a_dead_node_expire_as_on_real_kwdb() {
         gossip_of(cluster, 4).unwrap().is_live == Some(false)
     })
     .unwrap();
+    // Gossip calls a node live for 4 s after its last refresh.
     assert!((3..=5).contains(&not_live_at), "{not_live_at}");
 
     let waited = advance_until(&mut cluster, seconds(60), |cluster| {
         liveness_of(cluster, 4).expiration.unwrap() <= cluster.now()
     });
     let expired_at = not_live_at + waited.unwrap();
+    // The record lasts 15 s after a heartbeat, and there is one every 7.5 s.
     assert!((7..=16).contains(&expired_at), "{expired_at}");
 
     let waited =
         advance_until(&mut cluster, seconds(200), |cluster| gossip_of(cluster, 4).unwrap().ranges == Some(0));
     let no_ranges_at = expired_at + waited.unwrap();
+    // A store's counts last 120 s, and it gossips them at least once a minute.
     assert!((50..=121).contains(&no_ranges_at), "{no_ranges_at}");
 
+    // Gossip keeps an address for two hours.
     cluster.advance(seconds(7300));
     assert_eq!(gossip_of(&cluster, 4), None, "the address is forgotten");
     assert_eq!(liveness_via(&cluster, 1).len(), 4, "the record is not");
@@ -376,6 +393,7 @@ fn full_restart_drops_a_removed_node_from_gossip_but_keeps_its_status() {
 #[test]
 fn queries_and_shutdown_hang_until_the_quorum_is_restored() {
     let mut cluster = settled_cluster(3);
+    // With two of three nodes dead, there is no quorum.
     cluster.kill_node(&address(2));
     cluster.kill_node(&address(3));
     cluster.advance(seconds(60));
@@ -389,8 +407,9 @@ fn queries_and_shutdown_hang_until_the_quorum_is_restored() {
 
     let mut healed = cluster.clone();
     healed.start_node(start_joining(2, &[1])).unwrap();
-    // The drain now has a quorum, and ends.
+    // In this copy node 2 restores the quorum, so the pending stop of node 1 ends.
     assert!(advance_until(&mut healed, seconds(60), |cluster| !cluster.listening(&address(1))).is_some());
+    // In the original cluster, node 2 is still down.
     assert_eq!(cluster.gateway(&address(2)), Err(QueryError::Unreachable));
 }
 
@@ -408,8 +427,8 @@ fn drained_nodes_refuse_clients_and_stay_members() {
     cluster.advance(seconds(300));
     let row = liveness_of(&cluster, 4);
     assert!(row.draining == Some(true) && row.expiration.unwrap() > cluster.now());
-    let own = stores_via(&cluster, 1).into_iter().find(|s| s.node_id.0 == 4).unwrap();
-    assert_eq!(own.lease_count, Some(0));
+    let store_of_4 = stores_via(&cluster, 1).into_iter().find(|s| s.node_id.0 == 4).unwrap();
+    assert_eq!(store_of_4.lease_count, Some(0));
 
     cluster.shutdown(&address(4)).unwrap();
     cluster.advance(seconds(1));
@@ -438,6 +457,8 @@ fn decommission_fails_at_an_unknown_id_but_marks_earlier_ids() {
     let wrong = cluster.decommission(&address(1), &[NodeId(4), NodeId(99), NodeId(3)]).unwrap_err();
     assert_eq!(wrong, RpcError::UnknownNode { id: NodeId(99), mark: true });
     cluster.advance(seconds(1));
+    // The rows are those of nodes 1 to 4. Node 4 came before the unknown id in the request, and node 3 after
+    // it.
     let marked: Vec<bool> = liveness_via(&cluster, 1).iter().map(|l| l.decommissioning.unwrap()).collect();
     assert_eq!(marked, [false, false, false, true]);
 }
@@ -452,6 +473,7 @@ fn decommission_fails_while_a_node_is_upgrading() {
 #[test]
 fn replicas_spread_over_localities() {
     let mut cluster = settled_cluster(3);
+    // Nodes 1 to 3 each have a locality of their own, whereas nodes 4 and 5 share one.
     for n in [4, 5] {
         let locality = Some(Locality::from("zone=a".to_owned()));
         join_node(&mut cluster, NodeStart { locality, ..start_joining(n, &[1]) });
@@ -480,6 +502,7 @@ fn init_on_a_joining_node_keeps_it_out_of_the_cluster() {
     cluster.start_node(start_joining(9, &[1])).unwrap();
     cluster.advance(seconds(600));
 
+    // The fourth host never gets an id in this cluster, so the ninth gets the next free one.
     assert_eq!(cluster.process(&address(4)).unwrap().node, None);
     assert_eq!(cluster.process(&address(9)).unwrap().node, Some(NodeId(4)));
 }

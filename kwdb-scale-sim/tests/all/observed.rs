@@ -16,11 +16,14 @@ use observed_support::{INDEX, Replay, covered, uncovered};
 /// Number of recordings that the simulator does not support. Lower it when the list gets shorter.
 const UNCOVERED: usize = 110;
 
+/// `INDEX` names every recorded command of a real KWDB. Those that the simulator does not support are
+/// "uncovered", and `UNCOVERED` is their expected number.
 #[test]
 fn every_recording_is_reproduced_or_listed_as_unsupported() {
     let uncovered = uncovered();
     assert!(uncovered.iter().all(|(_, reason)| reason.len() > 5), "each needs a reason");
-    let covered: BTreeSet<String> = covered("").into_iter().map(str::to_owned).collect();
+    let any_prefix = "";
+    let covered: BTreeSet<String> = covered(any_prefix).into_iter().map(str::to_owned).collect();
     assert_eq!(
         covered.len() + uncovered.len(),
         INDEX.lines().count(),
@@ -28,6 +31,7 @@ fn every_recording_is_reproduced_or_listed_as_unsupported() {
     );
     assert_eq!(uncovered.len(), UNCOVERED, "the list changed: it may only shrink");
 
+    // Each replay asserts that the simulator's output matches, and returns the names that it has checked.
     let mut reproduced = replay_insecure_cluster();
     reproduced.extend(replay_secure_cluster());
     reproduced.extend(replay_single_replica_cluster());

@@ -84,6 +84,8 @@ async fn open_socket(host: &str, port: u16) -> io::Result<TcpStream> {
 }
 
 impl Database {
+    /// Creates a pool without connections. `tls` has the connector, and the name that the server's
+    /// certificate must have.
     pub(super) fn new(
         address: Address,
         config: Config,
@@ -205,6 +207,7 @@ impl Database {
         Ok(connection)
     }
 
+    /// Opens a socket and logs in, with TLS if that is configured.
     async fn log_in(&self, password: Option<&Secret>) -> Result<Connection, PortError> {
         let mut config = self.config.clone();
         if let Some(password) = password {
@@ -231,6 +234,7 @@ impl Database {
         connection.map_err(|error| self.explain(&error))
     }
 
+    /// Fails if the server is not PostgreSQL, or is a standby.
     async fn require_postgres_primary(&self, connection: &mut Connection) -> Result<(), PortError> {
         match self.query_value(connection, "SELECT version()").await {
             Ok(version) if version.starts_with("PostgreSQL ") => {}
@@ -238,6 +242,7 @@ impl Database {
             _ => return Err(self.error(PortErrorKind::Config, super::NOT_POSTGRESQL)),
         }
 
+        // A primary answers `f`, for false.
         if self.query_value(connection, "SELECT pg_is_in_recovery()").await? != "f" {
             return Err(
                 self.error(self.failover_or_config(), "it is a standby; use the address of the primary")
@@ -248,6 +253,7 @@ impl Database {
 
     /// Creates the tables if they are missing, and checks their version.
     async fn ensure_tables(&self, connection: &mut Connection) -> Result<(), PortError> {
+        // `to_regclass` gives NULL for a missing table, which arrives here as an empty text.
         if self.query_value(connection, "SELECT to_regclass('kwscale_schema')").await?.is_empty() {
             self.query_value(connection, include_str!("schema.sql")).await?;
         }
@@ -291,6 +297,7 @@ impl Database {
                 self.error(PortErrorKind::Authentication, "it asks for a password, and none is configured")
             }
             None if !text.contains("TLS") => self.error(PortErrorKind::Other, text),
+            // TLS has failed, by an error of rustls or by the driver's own message.
             _ => {
                 let cure = "configure the server's CA and a name in its certificate, or switch TLS off";
                 self.error(PortErrorKind::Tls, format!("{text}; {cure}"))
@@ -301,7 +308,7 @@ impl Database {
     /// Classifies a server's error by its SQLSTATE, whose first two characters are its class, and adds
     /// advice.
     fn explain_server_error(&self, db: &DbError) -> PortError {
-        // KWDB's code for errors without a category, such as a refused login.
+        // This is KWDB's code for errors without a category. It shows that the store's address leads to KWDB.
         if db.code().code() == "XXUUU" {
             return self.error(PortErrorKind::Config, super::NOT_POSTGRESQL);
         }
@@ -322,6 +329,7 @@ impl Database {
             ),
             // The classes are: connection, rollback, resources, and shutdown or timeout.
             (_, "08" | "40" | "53" | "57") => (PortErrorKind::ShuttingDown, ""),
+            // Class 28 is an invalid authorization.
             (_, "28") => (PortErrorKind::Authentication, "; check the role, its password and pg_hba.conf"),
             (&SqlState::INSUFFICIENT_PRIVILEGE | &SqlState::INVALID_SCHEMA_NAME, _) => (
                 PortErrorKind::Authentication,

@@ -113,6 +113,7 @@ impl StoredJournal {
         ];
 
         let db = self.store.db();
+        // The statement returns exactly one row.
         for row in db.query(APPEND, &parameters).await? {
             let holds_lock: bool = db.column(&row, 0)?;
             if !holds_lock {

@@ -95,8 +95,8 @@ impl PostgresStore {
         self.db().error(PortErrorKind::Denied, "another process has taken over the lock")
     }
 
-    /// Takes the lock if it is free or has expired, and starts to renew it. A repair need not wait for the
-    /// extension of a holder that has died.
+    /// Takes the lock if it is free or has expired, and starts to renew it. A holder that died during an
+    /// action has extended the lock to cover that action. Only a repair need not wait for this extension.
     async fn take_lock(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
         if let Some(warning) = self.encoding_warning().await? {
             tracing::warn!("{warning}");
@@ -104,19 +104,21 @@ impl PostgresStore {
 
         let label = self.storable(&label.replace(char::is_control, " ")).await?;
         let token = self.random_token()?;
-        let _taking = self.inner.taking.lock().await;
+        let _one_attempt_at_a_time = self.inner.taking.lock().await;
+        // The server may still have the token of our previous attempt. That must not keep us out.
         let earlier_token = self.replace_token(&token)?;
 
         let asked_at = Instant::now();
-        let seconds = LEASE.as_secs_f64();
+        let lease_seconds = LEASE.as_secs_f64();
         let parameters = [
             self.name_parameter(),
             (&token, Type::TEXT),
             (&earlier_token, Type::TEXT),
             (&label, Type::TEXT),
-            (&seconds, Type::FLOAT8),
+            (&lease_seconds, Type::FLOAT8),
             (&is_repair, Type::BOOL),
         ];
+        // The statement returns a row only if it has taken the lock.
         if self.db().query_or_fail_fast(ACQUIRE, &parameters).await?.is_empty() {
             return Err(match self.read_holder().await? {
                 Some(holder) => busy_error(&holder.describe()),
@@ -148,17 +150,19 @@ impl PostgresStore {
         Ok(format!("{:032x}", u128::from_le_bytes(random)))
     }
 
-    /// Records the token of a new attempt, and returns that of the previous one.
+    /// Records the random token that identifies a new attempt to take the lock, and returns that of the
+    /// previous attempt.
     fn replace_token(&self, token: &str) -> Result<String, PortError> {
         let mut claim = locked(&self.inner.claim);
-        // Refuse while a guard of this handle exists, even if it has lost the lock. Its operation would
-        // otherwise append to its journal with the new token.
+        // The label is set while a guard of this store exists. Refuse even if that guard has lost the lock,
+        // because its operation would otherwise append to its journal with the new token.
         if let Some(holder) = &claim.label {
             return Err(busy_error(&format!("{holder}, in this process")));
         }
         Ok(std::mem::replace(&mut claim.token, token.to_owned()))
     }
 
+    /// Asks the server who has the lock. Returns `None` if it was released or never taken.
     async fn read_holder(&self) -> Result<Option<Holder>, PortError> {
         let db = self.db();
         let Some(row) = db.query_or_fail_fast(HOLDER, &[self.name_parameter()]).await?.pop() else {
@@ -181,6 +185,7 @@ struct Holder {
 }
 
 impl Holder {
+    /// Names the holder of the lock, and says how long it can keep others out.
     fn describe(&self) -> String {
         let Self { label, seconds_left, .. } = self;
         if self.is_renewing {
@@ -235,11 +240,11 @@ impl Lease {
         }
     }
 
-    /// Renews the lease and its extension on the server. Fails with `Denied` if another process has taken the
-    /// lock.
+    /// Renews the lease on the server. Also sends what is left of its extension, the time for which the lock
+    /// stays taken even if this process dies. Fails with `Denied` if another process has taken the lock.
     async fn renew(&self) -> Result<(), PortError> {
         let asked_at = Instant::now();
-        let seconds = LEASE.as_secs_f64();
+        let lease_seconds = LEASE.as_secs_f64();
         // Renewals are numbered, so that one that arrives late does not overwrite a newer extension.
         let (extension, number) = {
             let mut state = locked(&self.state);
@@ -250,7 +255,7 @@ impl Lease {
         let parameters = [
             self.store.name_parameter(),
             (&self.token, Type::TEXT),
-            (&seconds, Type::FLOAT8),
+            (&lease_seconds, Type::FLOAT8),
             (&extension, Type::FLOAT8),
             (&number, Type::INT8),
         ];
@@ -258,6 +263,7 @@ impl Lease {
 
         let mut state = locked(&self.state);
         state.last_error = renewed.as_ref().err().cloned();
+        // The statement returns no row if the lock no longer has our token.
         if renewed?.is_empty() {
             state.is_lost = true;
             return Err(self.store.takeover_error());
@@ -273,11 +279,13 @@ impl Lease {
     /// Notes in this process that the lease is no longer held. Returns `false` if that was done already.
     fn end_claim(&self) -> bool {
         let mut claim = locked(&self.store.inner.claim);
+        // A later attempt to take the lock has replaced this claim.
         if claim.token != self.token {
             return false;
         }
 
         self.store.db().set_holds_lock(false);
+        // The label is set only while the lease is held.
         claim.label.take().is_some()
     }
 

@@ -23,8 +23,8 @@ impl Password {
         Self { file, latest: Mutex::new(given) }
     }
 
-    /// Reads the file again. Keeps the last password if that fails, as it can while the file is being
-    /// replaced.
+    /// Returns the current password, and reads it again if it comes from a file. Keeps the last password if
+    /// that fails, as it can while the file is being replaced.
     pub(super) async fn read(&self) -> Option<Secret> {
         let rotated = match self.file.clone() {
             Some(file) => spawn_blocking(move || read_first_line(&file)).await.ok().flatten(),

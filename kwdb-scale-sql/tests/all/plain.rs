@@ -71,6 +71,7 @@ async fn consecutive_queries_reuse_one_connection() {
 
     let answer = source.fetch(&node.address, &Query::Cluster).await.unwrap();
     assert_eq!(answer.gateway, node.address);
+    // The fake node puts this fixed time into its answers.
     assert_eq!(answer.server_time.to_string(), "2026-11-23T13:44:29.277952469Z");
     assert_eq!(answer.rows, canned_rows(&Query::Cluster));
 
@@ -79,6 +80,7 @@ async fn consecutive_queries_reuse_one_connection() {
     assert_eq!(source.fetch(&node.address, &Query::Zones).await.unwrap().rows, Rows::Zones(vec![]));
     assert_eq!(source.seeds(), std::slice::from_ref(&node.address));
     assert_eq!(node.connections(), 1);
+    // These are the default user, database, application name and timeout. `Q` marks a query.
     assert!(node.heard().contains(&"root system kwdb-scale".to_owned()), "{:?}", node.heard());
     assert!(node.heard().contains(&"Q SET statement_timeout = 15000".to_owned()), "{:?}", node.heard());
 
@@ -177,6 +179,8 @@ async fn node_that_rejects_logins(code: &'static str, text: &'static str) -> Fak
 
 #[tokio::test]
 async fn login_errors_map_to_the_right_error_kind() {
+    // Each case has the node's SQLSTATE and message. `XXUUU` is KWDB's code for errors without a category, so
+    // there the message decides.
     for (code, text, kind) in [
         ("XXUUU", "password authentication failed for user root", PortErrorKind::Authentication),
         ("57P01", "server is not accepting clients", PortErrorKind::ShuttingDown),
@@ -198,20 +202,22 @@ async fn login_errors_map_to_the_right_error_kind() {
     }
 }
 
-/// A touch asks for the leaseholder of many ranges. For these it would like eight connections.
+/// `Query::Touch` asks for the leaseholders of many ranges. For 32 ranges it tries to open eight more
+/// connections, and must still answer if the node refuses most of them.
 #[tokio::test]
 async fn touches_make_do_with_the_connections_that_a_node_accepts() {
     const RANGES: u32 = 32;
     const FREE_CONNECTIONS: usize = 3;
 
-    let node = Fake::start(|number, stream, heard| async move {
+    let node = Fake::start(|connection_number, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
-        if number > FREE_CONNECTIONS {
+        if connection_number > FREE_CONNECTIONS {
             talk.startup().await?;
             return talk.send(&error("XXUUU", "too many clients already")).await;
         }
 
         talk.log_in().await?;
+        // `Q` is a query. The client first lists the ranges, and then asks for the leaseholder of each.
         while let Some(('Q', text)) = talk.message().await? {
             if text.starts_with("SET ") {
                 talk.send(&fake::done("SET")).await?;
@@ -360,12 +366,12 @@ async fn a_truncated_response_is_reported_as_a_lost_connection() {
 async fn reconnects_and_retries_when_a_reused_connection_has_died() {
     // The node closes its first connection either silently or with an error.
     for farewell in [vec![], error("57P01", "server is shutting down")] {
-        let node = Fake::start(move |number, stream, heard| {
+        let node = Fake::start(move |connection_number, stream, heard| {
             let farewell = farewell.clone();
             async move {
                 let mut talk = Talk::new(stream, heard);
                 talk.log_in().await?;
-                if number == 1 {
+                if connection_number == 1 {
                     let (_, text) = talk.message().await?.unwrap();
                     talk.answer(&text, &canned_rows).await?;
                     // Close only when the next query arrives, so that the client cannot notice earlier.
@@ -411,6 +417,7 @@ async fn a_parse_error_names_the_column_and_the_value() {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
         talk.message().await?;
+        // The last column must be a number, but holds "many".
         let row = ["2026-11-23 13:44:29+00:00", "t", "4", "many"].map(|c| Some(c.to_owned())).to_vec();
         talk.send(&cells(&["server_time", "present", "store_id", "replicas"], &[row])).await?;
         talk.message().await.map(drop)
@@ -439,6 +446,7 @@ async fn no_password_is_sent_over_plaintext() {
     assert_eq!(error.kind(), PortErrorKind::Tls);
     assert!(error.to_string().contains("the node runs in secure mode"), "{error}");
     node.wait_for_disconnect().await;
+    // The node got nothing between the startup message and the end of the connection.
     assert_eq!(node.heard(), ["startup", "end"]);
 }
 
@@ -489,6 +497,7 @@ async fn invalid_addresses_are_rejected_before_connecting() {
     }
 
     let source = source(&Address::new("127.0.0.1:26257"));
+    // A gateway is checked too. This one has no port.
     let error = source.fetch(&Address::new("h"), &Query::Cluster).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
     assert!(error.to_string().contains("'h' is not an SQL address"), "{error}");
@@ -511,7 +520,7 @@ async fn the_next_gateway_is_tried_only_after_a_transient_error() {
     let e = source.fetch_any(&gateways, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Authentication);
 
-    // If all gateways fail, the error names each of them.
+    // If all gateways fail, the error names each of them, and has the kind of the first that was reached.
     let e = source.fetch_any(&[dead.clone(), draining.address.clone()], &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::ShuttingDown);
     let message = e.to_string();
@@ -549,6 +558,7 @@ async fn node_with_settings() -> Fake {
 
 #[tokio::test]
 async fn settings_are_read_and_set() {
+    // The node has the two values that are read below, and rejects settings named `unknown.*`.
     let node = node_with_settings().await;
     let source = source(&node.address);
     let gateway = &node.address;
@@ -569,5 +579,6 @@ async fn settings_are_read_and_set() {
     let e = source.set(gateway, "a = 1; DROP DATABASE app; --", "1").await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Config);
     assert_eq!(node.heard().len(), before);
+    // The first read above has used the ordinary query for settings. `Q` marks a query.
     assert!(node.heard().contains(&format!("Q {}", statement::sql(&Query::Settings(vec![name.to_owned()])))));
 }

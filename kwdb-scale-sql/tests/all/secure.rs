@@ -168,6 +168,7 @@ async fn login_works_with_pkcs1_pkcs8_and_sec1_keys() {
     write(dir.path(), "client.alice.key", pkcs1_pem);
     query_as_alice(&node.address, Secure::certs_dir(dir.path(), "alice")).await.unwrap();
 
+    // The same EC key is given as PKCS#8 and as SEC1.
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = ca.sign("alice", &[], &key);
     for key in [key.serialize_pem(), sec1(&key)] {
@@ -181,6 +182,7 @@ async fn login_works_with_pkcs1_pkcs8_and_sec1_keys() {
 #[tokio::test]
 async fn password_login_over_tls_accepts_only_the_right_password() {
     let ca = Ca::new();
+    // The node accepts only the password `Alice_12345`, and answers with an empty list of zones.
     let node = tls_node(&ca, &["127.0.0.1"]).await;
     let right = Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
     assert_eq!(query_as_alice(&node.address, right).await.unwrap(), Rows::Zones(vec![]));
@@ -210,6 +212,7 @@ async fn a_wrong_ca_is_reported_and_no_password_is_sent() {
 #[tokio::test]
 async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
     let ca = Ca::new();
+    // The certificate is for `n1.example`, but the client connects to an IP address.
     let node = tls_node(&ca, &["n1.example"]).await;
     let secure = || Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
 

@@ -36,13 +36,17 @@ async fn store_passes_the_contract_suites() {
     let suite = async |name| contract::shared_store(&server.store(name), &server.store(name)).await;
     tokio::join!(suite("north"), suite("it's 南"));
 
-    // An unfinished operation counts as recent, however old it is. The suite has written `1-B`.
+    // The suite leaves only finished journals. In the order of their ids, `1-B` is the first, and `12` and
+    // `2` are the last two. An unfinished one counts as recent, however old it is.
     assert_eq!(server.store("north").recent(2).await.unwrap().len(), 2);
     server.sql("UPDATE kwscale_operations SET is_final = false WHERE id = '1-B'");
     assert_eq!(server.store("north").recent(2).await.unwrap(), ["1-B", "12", "2"]);
 
-    // Old events of both clusters have been deleted.
-    assert!(server.sql("SELECT count(*) FROM kwscale_events").parse::<u32>().unwrap() <= 2 * 1400);
+    // The suite appends 2400 events for each cluster. The store keeps 1000, and the last batch of 400.
+    let most_per_cluster = 1000 + 400;
+    assert!(
+        server.sql("SELECT count(*) FROM kwscale_events").parse::<u32>().unwrap() <= 2 * most_per_cluster
+    );
 }
 
 #[tokio::test]
@@ -52,6 +56,7 @@ async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
     let first = server.store("north");
     let second = server.store("north");
     let held = first.acquire("scale-in").await.unwrap();
+    // A holder extends its lock before an action. The extension outlasts its death.
     held.extend(Duration::from_secs(600)).await.unwrap();
 
     // Let the lease expire as if its holder had died. The next renewal is seconds away.
@@ -79,6 +84,7 @@ async fn append_and_lease_outlast_an_outage() {
 
     server.down();
     assert!(store.list().await.unwrap_err().kind().is_transient());
+    // Wait until the lease has expired for lack of renewals, which the guard reports as a transient error.
     wait_for_lapses(&*held, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;
 
     let appending = tokio::spawn(async move { journal.append(&record(1)).await });
@@ -87,7 +93,7 @@ async fn append_and_lease_outlast_an_outage() {
     // The lease has expired once, and is renewed again.
     wait_for_lapses(&*held, |lapses| lapses == Ok(1)).await;
 
-    // A failover to an asynchronous standby has lost the last record.
+    // A failover to an asynchronous standby has lost record 1, so record 2 would leave a gap.
     server.sql("DELETE FROM kwscale_records");
     let error = store.open("1").await.unwrap().append(&record(2)).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
@@ -113,6 +119,7 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
     // TLS is the default, and the server has none yet.
     assert_refused(server.builder("north"), "switch TLS off").await;
     assert_refused(without_tls().password(Secret::new("wrong")), "check the role, its password").await;
+    // Unlike `server.builder`, this builder has no password.
     assert_refused(PostgresStore::builder("north", server.address()).without_tls(), "none is configured")
         .await;
     assert_refused(without_tls().database("missing"), "create it").await;
@@ -137,10 +144,12 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
     .await;
     assert_refused(trusting(Secure::ca_pem(own.cert.pem()).server_name("other")), "not valid for name").await;
 
+    // This release knows only version 1 of the tables.
     server.sql("UPDATE kwscale_schema SET version = 2");
     assert_refused(without_tls(), "use a newer release").await;
 
     server.down();
+    // This file makes PostgreSQL start as a standby.
     server.put("standby.signal", "");
     server.up();
     assert_refused(without_tls(), "standby").await;
@@ -160,7 +169,8 @@ async fn call_on_a_connection_that_hangs_is_repeated_on_a_new_one() {
     let builder = PostgresStore::builder("north", proxy.local_addr().unwrap().to_string());
     let store = builder.password(Secret::new(PASSWORD)).without_tls().build().unwrap();
 
-    // The proxy serves each connection for one call, and then leaves it open.
+    // The proxy serves each connection for one call, and then leaves it open but silent. The second call
+    // reuses the first connection, so it can succeed only by opening another.
     let mut clients = Vec::new();
     for _ in 0..2 {
         let forward = async {
@@ -175,6 +185,8 @@ async fn call_on_a_connection_that_hangs_is_repeated_on_a_new_one() {
     }
 }
 
+/// A read-only session, a locked table and a standby can each mean a wrong setup or a failover. The holder
+/// has already written to the store, so its setup is right.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
@@ -192,6 +204,7 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
         assert!(error.kind().is_transient() && error.to_string().contains(advice), "{error:?}");
     };
 
+    // The second case needs this setting, which takes effect with the first restart.
     server.configure("max_prepared_transactions = 1");
     server.sql("ALTER ROLE kwscale SET default_transaction_read_only = on");
     restart_and_expect("default_transaction_read_only off").await;
@@ -201,6 +214,7 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     server.sql("BEGIN; LOCK kwscale_lock; PREPARE TRANSACTION 'maintenance'");
     restart_and_expect("lock_timeout = 0").await;
 
+    // This file makes PostgreSQL start as a standby.
     server.put("standby.signal", "");
     restart_and_expect("address of the primary").await;
 
@@ -209,6 +223,8 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     assert_eq!(holder.list().await.unwrap_err().kind(), PortErrorKind::Config);
 }
 
+/// PgBouncer sends the code 08P01 for all its errors, so the message decides. Only the last case is an
+/// outage.
 #[tokio::test]
 async fn login_that_a_pooler_refuses_is_not_an_outage() {
     for (message, kind) in [
@@ -246,10 +262,12 @@ async fn description_names_the_schema_that_holds_the_lock() {
     server.sql("CREATE SCHEMA AUTHORIZATION kwscale");
     assert_eq!(location("north").await, public);
 
+    // Without the old tables, the store creates new ones in the role's schema. The name keeps its case.
     server.sql("DROP SCHEMA public CASCADE");
     assert!(location("North").await.ends_with("schema kwscale, name \"North\""));
 }
 
+/// The store warns about an encoding that lacks characters, and writes those outside ASCII as JSON escapes.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn database_in_another_encoding_holds_every_character() {
@@ -265,6 +283,7 @@ async fn database_in_another_encoding_holds_every_character() {
         let _held = store.acquire(TEXT).await.unwrap();
 
         let journal = store.open("1").await.unwrap();
+        // The backslash must not merge with the escape that follows it.
         let done =
             JournalRecord { record: Record::StepDone { step: 0, note: format!("\\{TEXT}") }, ..record(1) };
         journal.append(&done).await.unwrap();
@@ -272,6 +291,7 @@ async fn database_in_another_encoding_holds_every_character() {
         assert_eq!(journal.records().await.unwrap(), [done]);
 
         store.append_events(&[format!("\"{TEXT}\"")]).await.unwrap();
+        // An event is a number and a line. The line comes back as it was stored, with the escapes.
         assert_eq!(store.events(0).await.unwrap()[0].1, r#""\u00e9\u6570\ud83e\udd80""#);
     }
 }

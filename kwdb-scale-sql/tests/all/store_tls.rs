@@ -80,6 +80,7 @@ async fn trusted_certificate_is_accepted_only_with_its_own_key() {
     let wrong_key = KeyPair::generate().unwrap();
     let own = self_signed(&key, |_| {});
 
+    // The server presents `own`, which the client trusts, and signs the handshake with the given key.
     for version in [&TLS12, &TLS13] {
         handshake(&own, &key, version, Secure::ca_pem(&own)).await.unwrap();
         let error = handshake(&own, &wrong_key, version, Secure::ca_pem(&own)).await.unwrap_err();
@@ -93,6 +94,8 @@ async fn other_certificate_or_other_name_is_refused() {
     let own = self_signed(&key, |_| {});
     let other = self_signed(&KeyPair::generate().unwrap(), |_| {});
 
+    // The server presents `own`, which is for 127.0.0.1. The client trusts another one, or expects another
+    // name.
     for (secure, words) in [
         (Secure::ca_pem(other), "not among the trusted"),
         (Secure::ca_pem(&own).server_name("other"), "not valid for name"),

@@ -109,6 +109,8 @@ pub(crate) async fn spawn(
     }
 }
 
+/// Builds the error for a command that the wrapper script on the host did not start, from the `status` that
+/// it printed.
 fn not_started_error(status: &WrapperStatus, host: &str, program: &str, output_file: &str) -> PortError {
     match status {
         WrapperStatus::NoProgram => no_program_error(host, program),

@@ -91,8 +91,9 @@ impl Exchange {
     /// Sends the command line. An error means that the connection is lost; the host may still have received
     /// the line.
     pub(crate) async fn start(session: Session, request: ExecRequest) -> Result<Self, russh::Error> {
-        // A host counts an unanswered prompt as a failed attempt.
         let sudo = SudoDialogue::new(request.sudo_offer);
+        // If the password is held back after a rejection, sudo must not ask for it. The host would count the
+        // unanswered prompt as a failed attempt.
         let line = match sudo {
             SudoDialogue::HeldBack(_) => without_prompt(&request.line, &request.mark),
             _ => request.line,
@@ -159,6 +160,8 @@ impl Exchange {
             }
             Some(ChannelMsg::ExtendedData { data, ext: STDERR_STREAM }) => {
                 self.err.push(&data);
+                // The command's prompts are searched only in standard output, so none of these bytes are
+                // passed on.
                 self.scan_output(&[], data.len());
             }
             Some(ChannelMsg::ExitStatus { exit_status }) => {
@@ -204,8 +207,8 @@ impl Exchange {
         }
     }
 
-    /// Scans the last `received` bytes for the mark and for prompts. `output` is the command's own part of
-    /// them.
+    /// Reacts to `received` new bytes on either stream. Before the command has started, looks for the wrapper
+    /// script's marker line. Afterwards, answers the prompts in `output`, the new bytes of standard output.
     fn scan_output(&mut self, output: &[u8], received: usize) {
         if self.wrapper_status.is_none() {
             self.scan_login_output(received);
@@ -213,19 +216,22 @@ impl Exchange {
             self.answer_prompts(output);
         }
 
+        // Standard error has a marker line of its own, which ends the login's output there.
         let (offset, tail) = self.err.noise_tail(received);
         if self.err.awaits_mark
-            && let Some(at) = find_stderr_mark(tail, &self.mark)
+            && let Some(line_end) = find_stderr_mark(tail, &self.mark)
         {
-            self.err.start_output_at(offset + at);
+            self.err.start_output_at(offset + line_end);
         }
     }
 
-    /// Looks for the marker line, and until it appears, for an expired password and for sudo's prompt.
+    /// Searches the last `received` bytes for the marker line, which the wrapper script prints just before it
+    /// starts the command. Until then, searches the login's output (the noise) for an expired password and
+    /// for sudo's prompt.
     fn scan_login_output(&mut self, received: usize) {
         let (offset, tail) = self.out.noise_tail(received);
-        if let Some((status, at)) = find_status(tail, &self.mark) {
-            let output = self.out.start_output_at(offset + at);
+        if let Some((status, line_end)) = find_status(tail, &self.mark) {
+            let output = self.out.start_output_at(offset + line_end);
             self.wrapper_status = Some(status);
             self.sudo.note_start();
             self.send_stdin();
@@ -298,8 +304,8 @@ impl Exchange {
                 .any(|noise| ends_in_partial_start_line(noise, &self.mark))
     }
 
-    /// Returns an error if the output ended before the marker line was complete. The command may still have
-    /// run.
+    /// Returns an error if the wrapper script has started on the host, but the output ended before its marker
+    /// line was complete. That line precedes the command, which may therefore have run.
     fn cut_short_error(&self, host: &str, program: &str) -> Option<PortError> {
         if self.wrapper_status.is_some() || self.was_refused() || !self.wrapper_has_started() {
             return None;
@@ -361,7 +367,7 @@ impl Drop for Exchange {
 }
 
 /// Explains why a command with sudo did not start. `printed` is the host's own explanation, and may be the
-/// login shell's.
+/// login shell's. `end` is the exit status as text, such as ` (exit code 1)`, or is empty.
 fn explain_failure_with_sudo(printed: Option<&str>, end: &str, privilege: &Privilege) -> String {
     let Some(line) = printed else {
         return format!("the login shell or sudo did not run it{end}, and the host gave no reason");
@@ -405,6 +411,7 @@ async fn write_input(mut writer: InputPipe, mut fed: mpsc::UnboundedReceiver<Fee
             Some(Feed::Bytes(bytes)) => bytes,
             Some(Feed::Eof) => break,
             Some(Feed::DelayedEof) => {
+                // Close after the delay, or sooner if any further item arrives.
                 let _ = tokio::time::timeout(EOF_DELAY, fed.recv()).await;
                 break;
             }
@@ -431,6 +438,8 @@ pub(crate) struct Capture {
 }
 
 impl Capture {
+    /// Creates a capture that keeps at most `cap` bytes of the command's output. Until the marker line
+    /// announces the command, all output is noise from login scripts or sudo.
     fn new(cap: usize) -> Self {
         Self {
             noise: Vec::new(),
@@ -442,11 +451,12 @@ impl Capture {
         }
     }
 
-    /// Stores output up to the cap and discards the rest, so that the command never blocks. Returns `bytes`
-    /// if they are the command's output, or nothing if they precede the mark.
+    /// Stores the command's output up to the cap, and returns all of `bytes`. Before the marker line that
+    /// announces the command, stores them as the login's noise instead, and returns nothing.
     fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
         if self.awaits_mark {
             self.noise.extend_from_slice(bytes);
+            // Keep all new bytes, which have not been searched yet, and at most `MAX_NOISE` older ones.
             self.noise.drain(..self.noise.len().saturating_sub(MAX_NOISE + bytes.len()));
             return Vec::new();
         }
@@ -520,6 +530,7 @@ fn signal_number(signal: &Sig) -> i32 {
         Sig::ALRM => 14,
         Sig::TERM => 15,
         Sig::USR1 => 10,
+        // SSH allows names of the form `NAME@domain` for signals outside its standard list.
         Sig::Custom(name) => match name.split('@').next().unwrap_or_default() {
             "TRAP" => 5,
             "BUS" => 7,
@@ -552,6 +563,7 @@ mod tests {
 
     #[test]
     fn a_sudo_error_is_reduced_to_one_line_without_password_or_command() {
+        // sudo's prompt is `mark-password:`, and the password is `hunter2`.
         let explain =
             |noise: &str| explanation_line(noise.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")));
         let line = |text: &str| Some(text.to_owned());
@@ -565,11 +577,12 @@ mod tests {
             line("sudo: a password is required")
         );
 
+        // Only the text after the prompt counts.
         let lecture = "We trust you have received the lecture.\n\nmark-password:ops is not in the sudoers file.\nIt was told.\n";
         assert_eq!(explain(lecture), line("ops is not in the sudoers file."));
 
-        let server_refused = "Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret\nsudo -n true' as root on db1.\n";
-        assert_eq!(explain(server_refused), line("Sorry, user ops is not allowed to execute"));
+        let quotes_the_command = "Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret\nsudo -n true' as root on db1.\n";
+        assert_eq!(explain(quotes_the_command), line("Sorry, user ops is not allowed to execute"));
 
         // A warning about the host's name counts only if there is nothing else.
         let host = "sudo: unable to resolve host db1: Name or service not known\n";
@@ -580,7 +593,8 @@ mod tests {
             explain("\u{1b}[31mThis account\u{7} is not available.\n"),
             line("[31mThis account is not available.")
         );
-        assert_eq!(explain(&"é".repeat(300)).unwrap().chars().count(), 200);
+        let max_quoted_chars = 200;
+        assert_eq!(explain(&"é".repeat(300)).unwrap().chars().count(), max_quoted_chars);
 
         for nothing in ["", "\n \r\n", "mark-password:", "sudo: hunter2 is wrong\n", "sh -c x"] {
             assert_eq!(explain(nothing), None, "{nothing}");

@@ -52,7 +52,8 @@ impl From<Finished> for CommandOutput {
     }
 }
 
-/// Runs a command, on a terminal if `terminal` is set.
+/// Runs a command. If `terminal` is set, the command gets a terminal and these answers to its prompts. A
+/// watcher process on the host enforces the deadline even if the connection is lost.
 pub(crate) async fn run(
     pool: &Arc<Pool>,
     host: &SshHost,
@@ -163,6 +164,7 @@ impl Supervisor {
             // pipes open forever.
             StopReason::Exited => drop(timeout(PIPE_GRACE, read_until_closed(&mut exchange)).await),
             StopReason::Deadline | StopReason::CallerGone => {
+                // Without a status from the wrapper script, the command's process id is not known yet.
                 if why == StopReason::CallerGone && exchange.wrapper_status.is_none() {
                     // The host runs the line even if we close the channel, so wait for the process id and
                     // then terminate it.
@@ -205,7 +207,8 @@ impl Supervisor {
     async fn terminate(&self, exchange: &mut Exchange) -> bool {
         let Some(process) = exchange.process() else { return false };
 
-        // Keep reading meanwhile, so that the command's writes after SIGTERM do not fail.
+        // Keep reading meanwhile, so that the command's writes after SIGTERM do not fail. This future never
+        // completes, so `signal_group` alone gives the result.
         let reading = async {
             read_until_closed(exchange).await;
             pending::<()>().await;
@@ -215,6 +218,7 @@ impl Supervisor {
             () = reading => false,
         };
 
+        // Give the channel a moment to close.
         if ended {
             drop(timeout(KILL_GRACE, read_until_closed(exchange)).await);
         }
@@ -250,7 +254,7 @@ impl Supervisor {
     }
 
     /// Builds the error for a command that was cancelled or timed out. Records a cancelled one that may still
-    /// run.
+    /// run. `ended` is `true` if the host has confirmed that the command was terminated.
     fn report_interruption(&self, why: StopReason, ended: bool, exchange: &Exchange) -> PortError {
         let Self { program, what, deadline, .. } = self;
 
@@ -280,6 +284,7 @@ impl Supervisor {
 
     /// Terminates the process group through a second session. Returns `false` if that could not be confirmed.
     async fn signal_group(&self, process: Process) -> bool {
+        // `script::end` builds a shell line that sends SIGTERM and then SIGKILL. Its output is not kept.
         let mark = script::mark();
         let Ok(line) = script::end(&mark, &self.host.privilege, process) else { return false };
         let until = Instant::now() + TERMINATE_TIMEOUT;
@@ -325,6 +330,7 @@ pub(crate) fn no_program_error(host: &str, program: &str) -> PortError {
 }
 
 /// Runs the file transfer script `text` and returns its result. `what` describes the transfer in messages.
+/// `cap` limits the bytes of output that are kept. Only an upload has `stdin`.
 #[expect(clippy::too_many_arguments, reason = "one caller for each direction")]
 pub(crate) async fn run_transfer(
     pool: &Arc<Pool>,

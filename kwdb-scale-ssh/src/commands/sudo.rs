@@ -39,22 +39,26 @@ impl SudoDialogue {
                 offer.record(Verdict::Rejected);
                 Self::Refused("sudo did not accept the password: correct it".to_owned())
             }
+            // The password was rejected earlier, so sudo ran without a prompt, and now says that it needs
+            // one.
             Self::HeldBack(why) if output.contains("password is required") => Self::without_password(&why),
             unchanged => unchanged,
         };
     }
 
-    /// Returns the password once, when sudo has asked and it is this host's turn. Cancel safe.
+    /// Returns the password once, after sudo has asked for it. May wait while another host tries the same
+    /// password. If it is held back after a rejection, returns `None` and marks the command as refused.
+    /// Cancel safe.
     pub(crate) async fn answer(&mut self) -> Option<Secret> {
         let Self::Asked(offer) = self else { return None };
-        let turn = offer.await_turn().await;
+        let password_or_reason = offer.await_turn().await;
 
-        *self = match (std::mem::take(self), &turn) {
+        *self = match (std::mem::take(self), &password_or_reason) {
             (_, Err(why)) => Self::without_password(why),
             (Self::Asked(offer), Ok(_)) => Self::Answered(offer),
             (unchanged, Ok(_)) => unchanged,
         };
-        turn.ok()
+        password_or_reason.ok()
     }
 
     fn without_password(why: &str) -> Self {

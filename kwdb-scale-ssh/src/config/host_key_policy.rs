@@ -101,6 +101,7 @@ mod tests {
             return;
         }
 
+        // Without `HOME`, the directory comes from the system's user database.
         let files = HostKeyPolicy::default_files().files();
         let of_user = std::env::home_dir().map(|home| home.join(".ssh/known_hosts"));
         assert_eq!(files.iter().find(|file| file.ends_with(".ssh/known_hosts")), of_user.as_ref());

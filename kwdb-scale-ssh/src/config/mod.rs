@@ -454,6 +454,7 @@ impl Privilege {
     /// Returns the arguments to put before the command. `prompt` is the password prompt that sudo should
     /// print.
     pub(crate) fn sudo_prefix(&self, prompt: &str) -> Vec<String> {
+        // With `-n` sudo never asks. With `-S` it reads the password from standard input.
         let mut argv = match self {
             Self::AsIs => return Vec::new(),
             Self::Sudo { .. } => vec!["sudo".to_owned(), "-n".to_owned()],
@@ -557,6 +558,7 @@ mod tests {
         {
             let error = check_password(password).unwrap_err();
             assert_eq!(error.kind(), PortErrorKind::Config);
+            // The error names the character and the host, but neither half of the password.
             let text = error.to_string();
             assert!(
                 text.contains(name) && text.contains("n1.example.com") && !text.contains("ter2"),

@@ -75,6 +75,7 @@ impl Messages {
         line: String,
         on_terminal: bool,
     ) -> Result<(Self, InputPipe), russh::Error> {
+        // A session on this machine runs the line in a local shell.
         let Session::Ssh { channel, permit } = session else { return Ok(start_shell(&line)?) };
         let (read, write) = channel.split();
         let input = Box::pin(write.make_writer());
@@ -162,7 +163,8 @@ async fn forward_outputs(stdout: ChildStdout, stderr: ChildStderr, sender: mpsc:
     }
 }
 
-/// Returns `true` if the pipe was read to its end.
+/// Sends what it reads from `pipe` as messages. Returns `true` at the pipe's end, and `false` if reading
+/// fails or the receiver is gone.
 async fn forward(
     mut pipe: impl AsyncRead + Unpin,
     sender: &mpsc::Sender<ChannelMsg>,

@@ -287,6 +287,7 @@ impl PendingChannel {
 }
 
 impl Drop for PendingChannel {
+    /// If the caller has stopped waiting, closes the channel in the background as soon as it opens.
     fn drop(&mut self) {
         if let Some(opening) = self.task.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()

@@ -133,6 +133,8 @@ impl Pool {
         }
 
         *state = State::default();
+        // `last_rejection` tells callers that time out why the server turns us away. It is valid only during
+        // the retries of one attempt.
         *slot.last_rejection() = None;
         match self.connect_with_timeout(host, &slot).await {
             Ok(connection) => {
@@ -199,6 +201,7 @@ impl Pool {
             permit = self.handshake_permit().await?;
         }
 
+        // The last attempt is final, whatever its error.
         self.connect_once(host, via, permit).await.map_err(NotConnected::into_error)
     }
 
@@ -236,6 +239,7 @@ impl Pool {
     }
 
     /// Opens a session on the host, or fails at `until`. A failure means that nothing was done on the host.
+    /// On a timeout, reports the server's last rejection if there was one.
     pub(crate) async fn session(&self, host: &SshHost, until: Instant) -> Result<(Link, Session), PortError> {
         timeout_at(until, self.open_session(host)).await.unwrap_or_else(|_| {
             Err(self.slot(host).last_rejection().clone().unwrap_or_else(|| {
@@ -247,8 +251,9 @@ impl Pool {
         })
     }
 
-    /// Waits until sudo may ask for its password on the host, or fails at `until`. Returns `None` without a
-    /// password.
+    /// Returns the right to answer sudo's password prompt on the host, or `None` if no password is
+    /// configured. Only one command on a host has that right at a time, so this waits for earlier ones, and
+    /// fails at `until`.
     pub(crate) async fn sudo_offer(
         &self,
         host: &SshHost,

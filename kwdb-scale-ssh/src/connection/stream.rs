@@ -112,12 +112,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
 /// Connects to the first address that responds. Attempts overlap, so that a silent address (such as
 /// unroutable IPv6) does not use up the timeout.
 async fn connect(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+    // This error remains only if there is no address to try.
     let mut last_error =
         io::Error::new(io::ErrorKind::NotFound, "it has no address of that kind (AddressFamily)");
     let mut attempts = JoinSet::new();
 
     for address in addresses {
         attempts.spawn(TcpStream::connect(address));
+        // From the outside in, the layers are the timeout, the set of tasks, the task and the connection.
         match timeout(HEAD_START, attempts.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
             Ok(Some(Ok(Err(e)))) => last_error = e,
@@ -159,6 +161,8 @@ impl QuickAckStream {
 }
 
 impl AsyncRead for QuickAckStream {
+    /// Reads, and has TCP acknowledge the data at once, because sshd holds its next small packet back until
+    /// then.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -46,6 +46,7 @@ const ALGORITHMS: [Algorithm; 6] = [
 impl HostCheck {
     /// Reads the known_hosts and revocation files. Blocks the thread.
     pub(crate) fn load(host: &SshHost) -> Result<Self, PortError> {
+        // `principal` is the host's name in certificates, and `name` the one in known_hosts files.
         let principal = host.known_as.as_ref().unwrap_or(&host.address).to_ascii_lowercase();
         let name = match &host.known_as {
             Some(name) => name.to_ascii_lowercase(),
@@ -230,6 +231,7 @@ impl HostCheck {
     }
 }
 
+/// Returns the entries for `name`, from the text or the files that the host's policy gives.
 fn read_known_hosts(host: &SshHost, name: &str) -> Result<KnownKeys, PortError> {
     if let HostKeyPolicy::Known { text } = &host.host_keys {
         let mut known = KnownKeys::default();

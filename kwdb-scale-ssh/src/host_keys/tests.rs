@@ -51,10 +51,13 @@ fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
     let (file, policy) = strict(&format!("node.example.com {}\n", public_text(&key)));
     node_verifier(&policy).check(&bare_key(&key)).unwrap();
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
+    // The error for an unknown key lists every file. `strict` adds the missing one to each policy.
     let named = ["'[node.example.com]:2222'", file.path().to_str().unwrap(), "/nonexistent/known_hosts"];
     assert!(named.iter().all(|n| error.to_string().contains(n)), "{error}");
 }
 
+/// The first file of a policy is the user's own, to which a new key would be added. If that is `/dev/null`,
+/// keys in other files still work, and the error for an unknown key advises a real file.
 #[test]
 fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
     let key = random_key();
@@ -88,6 +91,7 @@ fn revoked_keys_are_never_accepted() {
     let pinned = HostKeyPolicy::Pinned { fingerprints: vec![key.fingerprint(HashAlg::Sha256).to_string()] };
 
     let file = tempfile::NamedTempFile::new().unwrap();
+    // `content` becomes the host's file of revoked keys. Both policies would otherwise trust `key`.
     let load = |policy: &HostKeyPolicy, content: &str| {
         std::fs::write(file.path(), content).unwrap();
         let host = SshHost::new("Node.Example.com", "root", policy.clone()).port(2222);
@@ -104,7 +108,8 @@ fn revoked_keys_are_never_accepted() {
         assert!(error.to_string().contains(&format!("{}:2 revokes", file.path().display())), "{error}");
     }
 
-    // A list that cannot be read is an error.
+    // A list that is missing or cannot be parsed is an error. `SSHKRL` begins OpenSSH's binary format, which
+    // is not supported.
     let error = load(&policy, &format!("{}\nSSHKRL\n", public_text(&other))).unwrap_err();
     assert!(error.to_string().starts_with("line 2 of the file of revoked host keys"), "{error}");
     let gone = SshHost::new("h", "root", policy).revoked_keys("/nonexistent/revoked");
@@ -146,6 +151,7 @@ fn a_pinned_policy_needs_valid_fingerprints() {
     assert!(HostKeyPolicy::Pinned { fingerprints: vec![] }.check().is_err());
 }
 
+/// `node_verifier` checks the host `node.example.com` on port 2222.
 #[test]
 fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
     let key = random_key();
@@ -184,6 +190,8 @@ fn accept_new_respects_the_keys_of_read_only_files() {
     let policy =
         HostKeyPolicy::AcceptNew { file: file.clone(), also: vec![dir.path().join("also")], hashed: false };
 
+    // The files in `also` are only read. This one lists `other` for the host, so `key` is not new but
+    // changed, and nothing is recorded.
     std::fs::write(dir.path().join("also"), format!("[node.example.com]:2222 {}", public_text(&other)))
         .unwrap();
     assert!(node_verifier(&policy).check(&bare_key(&key)).is_err());
@@ -196,6 +204,7 @@ fn accept_new_rejects_a_key_that_it_cannot_record() {
     let key = random_key();
     let dir = tempfile::tempdir().unwrap();
 
+    // The file cannot be created, because its directory does not exist.
     let policy =
         HostKeyPolicy::AcceptNew { file: dir.path().join("absent/known_hosts"), also: vec![], hashed: false };
     let error = node_verifier(&policy).check(&bare_key(&key)).unwrap_err();
@@ -316,6 +325,7 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
     let check = node_verifier(&policy);
     assert!(check.has_known_ca());
 
+    // The default is a host certificate for `node.example.com`, valid from yesterday until tomorrow.
     check.check(&Cert::default().sign(&authority, &key)).unwrap();
     check
         .check(&Cert { principals: vec!["x", "node.example.com"], ..Cert::default() }.sign(&authority, &key))

@@ -31,6 +31,7 @@ pub(crate) struct AgentSigner {
 impl russh::Signer for AgentSigner {
     type Error = AgentAuthError;
 
+    /// Asks the agent to sign `data`. Sets `timed_out` if it does not answer in time.
     async fn auth_sign(
         &mut self,
         key: &AgentIdentity,
@@ -80,7 +81,8 @@ pub(crate) async fn connect_agent(
     Ok((AgentSigner { client, shown_path, time_limit, timed_out: false, certificates }, identities))
 }
 
-/// Does the work of [`connect_agent`] without the timeout. Also returns the certificates read from files.
+/// Connects to the agent. Returns the client, the identities in the order in which to offer them, and the
+/// certificates that came from files. Fails if there is no identity to offer.
 async fn list_identities(
     agent: &Agent,
     socket: &Path,
@@ -99,6 +101,7 @@ async fn list_identities(
         PortError::new(PortErrorKind::Authentication, format!("the SSH agent at '{shown_path}' {why}"))
     };
 
+    // `only` restricts the keys, so its files must be readable. `first` merely puts keys at the front.
     let files = agent.clone();
     let (only, first, mut certificates) = blocking(move || {
         let only = files.only.iter().map(|path| public_key(path)).collect::<Result<Vec<_>, _>>()?;

@@ -15,8 +15,8 @@ const MAGIC: &[u8] = b"openssh-key-v1\0";
 const CURVE: &str = "ecdsa-sha2-nistp256";
 const SCALAR_BYTES: usize = 32;
 
-/// Parses a key file that has a short scalar. Returns `None` for any other file, or if the passphrase is
-/// wrong or missing.
+/// Parses an OpenSSH ECDSA key file whose private scalar lacks its leading zero bytes, which russh rejects.
+/// Returns `None` for any other file, or if the passphrase is wrong or missing.
 pub(crate) fn parse_short_scalar_key(text: &str, passphrase: Option<&str>) -> Option<PrivateKey> {
     let (_, body) = text.split_once(PEM_BEGIN)?;
     let (body, _) = body.split_once(PEM_END)?;
@@ -74,6 +74,8 @@ mod tests {
 
     const SHORT: &str = include_str!("../../tests/data/ecdsa-short");
 
+    /// `SHORT` is a key file whose scalar starts with a zero byte, which OpenSSH omits. russh rejects such a
+    /// file.
     #[test]
     fn a_short_private_scalar_is_padded_with_zeros() {
         assert!(

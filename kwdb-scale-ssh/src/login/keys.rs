@@ -40,7 +40,8 @@ struct DecryptedKey {
 }
 
 impl KeyCache {
-    /// Returns the key, and the result of loading its certificate if one is configured.
+    /// Returns the key, and the result of loading its certificate if one is configured. Reads the file each
+    /// time, but decrypts it again only if it has changed.
     pub(crate) async fn open(
         &self,
         file: &KeyFile,
@@ -76,6 +77,7 @@ fn read_key(file: KeyFile, cached: Option<DecryptedKey>) -> Result<DecryptedKey,
     }
 
     let passphrase = file.passphrase.as_ref().map(Secret::expose);
+    // russh rejects ECDSA keys whose scalar lacks its leading zeros, so those have a parser of their own.
     let key = russh::keys::decode_secret_key(text.expose(), passphrase)
         .or_else(|e| parse_short_scalar_key(text.expose(), passphrase).ok_or(e))
         .map_err(|e| undecodable_key_error(&file, &text, e))?;

@@ -79,7 +79,8 @@ impl Lockout {
         Arc::new(Self { hosts: hosts.collect(), trial: Arc::default() })
     }
 
-    /// Returns the right to give `password` to `host`. Waits until no other caller has that right.
+    /// Returns the right to give `password` to `host`. Each host has only one password prompt at a time, so
+    /// this waits until its previous offer is dropped.
     pub(crate) async fn offer(
         self: &Arc<Self>,
         host: &SshHost,
@@ -87,13 +88,14 @@ impl Lockout {
         password: &Secret,
     ) -> Offer {
         let account = Account::on(host);
-        let queue = self.hosts.get(&account).cloned().unwrap_or_default();
+        let host_lock = self.hosts.get(&account).cloned().unwrap_or_default();
         Offer {
             lockout: self.clone(),
             account,
+            // Acceptances and rejections are remembered under this digest.
             id: Sha256::digest(format!("{purpose:?} {}", password.expose())).into(),
             password: password.clone(),
-            _host: queue.lock_owned().await,
+            _host: host_lock.lock_owned().await,
             trial: None,
         }
     }
@@ -112,7 +114,8 @@ pub(crate) struct Offer {
 impl Offer {
     /// Waits until the password may be sent, or returns the reason why it is held back. Cancel safe.
     pub(crate) async fn await_turn(&mut self) -> Result<Secret, String> {
-        // A password that is not known to work goes to one host at a time.
+        // A password that no host has accepted lately goes to one host at a time: the one with the `trial`
+        // lock. That host may have died, so proceed without the lock after `LONGEST_TRIAL`.
         if self.needs_trial() {
             let trial = timeout(LONGEST_TRIAL, self.lockout.trial.clone().lock_owned()).await;
             // Another host may have given its verdict during the wait.
@@ -131,6 +134,7 @@ impl Offer {
 
     /// Returns why the password must not be sent to this host now, or `None` if it may be.
     pub(crate) fn why_held_back(&self) -> Option<String> {
+        // A rejection counts for `SUSPENSION`, which is 15 minutes. An acceptance counts however old it is.
         let rejecting = self.accounts_with(Verdict::Rejected, SUSPENSION);
         let accepting = self.accounts_with(Verdict::Accepted, Duration::MAX);
 
@@ -153,13 +157,15 @@ impl Offer {
         verdicts.into_keys().filter(|account| self.lockout.hosts.contains_key(account)).collect()
     }
 
-    /// Stores whether the host accepted the password, and lets the next offer proceed.
+    /// Stores whether the host accepted the password. Consuming the offer releases its locks, so that the
+    /// next one can proceed.
     pub(crate) fn record(self, verdict: Verdict) {
         let mut all = all_verdicts();
         let verdicts = all.entry(self.id).or_default();
         let earlier = verdicts.insert(self.account, (verdict, Instant::now()));
 
-        // The password was changed, probably on the other hosts too.
+        // This host used to accept the password, so it was changed, probably on the other hosts too. Forget
+        // that they accepted it.
         if verdict == Verdict::Rejected && matches!(earlier, Some((Verdict::Accepted, _))) {
             verdicts.retain(|_, (verdict, _)| *verdict == Verdict::Rejected);
         }
@@ -200,6 +206,8 @@ mod tests {
         attempts.join_all().await.into_iter().flatten().count()
     }
 
+    /// Each call tries a password twice on each of five hosts, of which the listed ones accept it. It returns
+    /// how many of these ten attempts were really sent.
     #[tokio::test(start_paused = true)]
     async fn two_rejections_suspend_only_that_password_and_only_for_a_while() {
         assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 2);
@@ -212,20 +220,23 @@ mod tests {
         assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 2);
     }
 
+    /// Each call tries the password twice on each of five hosts. Rejections are remembered between calls.
     #[tokio::test(start_paused = true)]
     async fn hosts_that_accept_a_password_keep_getting_it() {
-        let accepting = [1, 4];
-        let accepted_attempts = 2 * accepting.len();
+        let accepting_hosts = [1, 4];
+        let accepted_attempts = 2 * accepting_hosts.len();
         let rejecting_hosts = 3;
 
         // Each of the other hosts rejects the password once, and is not asked again.
         assert_eq!(
-            passwords_sent_in_two_rounds("local", &accepting).await,
+            passwords_sent_in_two_rounds("local", &accepting_hosts).await,
             rejecting_hosts + accepted_attempts
         );
-        assert_eq!(passwords_sent_in_two_rounds("local", &accepting).await, accepted_attempts);
+        assert_eq!(passwords_sent_in_two_rounds("local", &accepting_hosts).await, accepted_attempts);
     }
 
+    /// All five hosts first accept the password, and later reject it. Once their acceptance is older than
+    /// `TRUSTED_FOR`, they get it one at a time, and two rejections hold it back from the rest.
     #[tokio::test(start_paused = true)]
     async fn password_that_is_changed_later_fails_only_twice() {
         let all_hosts = [0, 1, 2, 3, 4];

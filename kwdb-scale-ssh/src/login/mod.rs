@@ -38,7 +38,8 @@ const PASSWORD_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the connection's task to finish after a disconnect. No network is involved.
 const TASK_END_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Logs in. If this fails, nothing was done on the host.
+/// Logs in. If this fails, nothing was done on the host. A server may require several logins in a row, each
+/// of which is a *stage*.
 pub(crate) async fn log_in(
     handle: &mut Handle<Client>,
     lost: &SharedLoss,
@@ -175,7 +176,8 @@ impl Attempts<'_> {
         Ok(outcome)
     }
 
-    /// Builds the error for a rejected login: what was tried, what the server offers, `more`, and advice.
+    /// Builds the error for a rejected login: what was tried, what the server offers, and advice. `more` is
+    /// an optional further clause before the advice.
     fn rejection_error(&self, more: &str) -> PortError {
         let mut reason = if self.rejected.is_empty() {
             "none of the given login methods applies".to_owned()
@@ -216,6 +218,8 @@ impl Attempts<'_> {
             return "give a user, and a key or password, that it accepts".to_owned();
         }
 
+        // Only keys are configured. If the server takes passwords, `KEY_FOR_PASSWORD` says how to install a
+        // key with one.
         let takes_password =
             self.offers(MethodKind::Password) || self.offers(MethodKind::KeyboardInteractive);
         if !takes_password {
@@ -278,6 +282,8 @@ impl Attempts<'_> {
     /// Builds the error for a connection that closed during the attempt that `what` describes.
     async fn disconnect_error(&mut self, what: String) -> PortError {
         let reason = self.disconnect_reason().await;
+        // The server has neither listed its login methods nor given a reason, so nothing points to a
+        // rejection.
         if self.offered.is_none() && reason.is_none() {
             return unreachable_error(format!(
                 "'{}' closed the connection during the login",
@@ -304,7 +310,7 @@ impl Attempts<'_> {
         }
     }
 
-    /// Like [`Self::record_reply`], and remembers the key so that it is not offered again.
+    /// Records the server's reply to a login with `key`, so that the key is not offered again.
     async fn record_key_reply(
         &mut self,
         what: impl Into<String>,
@@ -320,8 +326,8 @@ impl Attempts<'_> {
         Ok(outcome)
     }
 
-    /// Like [`Self::record_reply`], and remembers the certificate. If it is rejected, its bare key may still
-    /// be tried.
+    /// Records the server's reply to a login with `certificate`, so that it is not offered again. If it is
+    /// rejected, its bare key may still be tried.
     async fn record_certificate_reply(
         &mut self,
         what: impl Into<String>,
@@ -371,11 +377,13 @@ impl Attempts<'_> {
         let shown = self.host.endpoint();
         let user = &self.host.user;
         match result {
-            // The reply to the `none` request is still pending, so no other method can be tried on this
-            // connection.
+            // A slow server has accepted the password, and wants a further login. The reply to the `none`
+            // request is still pending, so no other method can be tried on this connection.
             Ok(AuthResult::Failure { partial_success: true, .. }) => Err(unreachable_error(format!(
                 "'{shown}' took too long to check the password of '{user}': try again"
             ))),
+            // This is either a slow rejection of the password, or the reply to `none` after a request to
+            // change it.
             Ok(AuthResult::Failure { .. }) if !self.handle.is_closed() => Err(PortError::new(
                 PortErrorKind::Authentication,
                 format!(
@@ -441,6 +449,7 @@ impl Attempts<'_> {
     ) -> Result<Outcome, PortError> {
         let mut shown = format!("the key {}", file.source);
         let public = key.public_key().key_data().clone();
+        // A server that requires several logins accepts no key twice.
         if self.accepted_keys.contains(&public) {
             return Ok(Outcome::Declined);
         }
@@ -534,6 +543,8 @@ impl Attempts<'_> {
         Ok(Outcome::Declined)
     }
 
+    /// Returns `true` if the server has already accepted or rejected this identity, so that offering it would
+    /// waste an attempt.
     fn has_offered_identity(&self, identity: &AgentIdentity) -> bool {
         match identity {
             AgentIdentity::PublicKey { key, .. } => self.has_offered_key(key.key_data()),
@@ -562,6 +573,7 @@ impl Attempts<'_> {
         }
     }
 
+    /// Records the server's reply to a key or certificate of the agent. `what` names the key in errors.
     async fn record_identity_reply(
         &mut self,
         what: String,

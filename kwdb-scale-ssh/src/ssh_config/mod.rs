@@ -145,9 +145,10 @@ impl SshConfig {
         target.user = target.user.or_else(|| self.user.clone());
         target.port = target.port.or(self.port);
 
-        let host = self.resolve(&target, 0).await?;
+        let depth = 0;
+        let host = self.resolve(&target, depth).await?;
         match &self.jump_host {
-            Some(jump) => Ok(host.via(self.resolve(&Target::parse(jump)?, 1).await?)),
+            Some(jump) => Ok(host.via(self.resolve(&Target::parse(jump)?, depth + 1).await?)),
             None => Ok(host),
         }
     }
@@ -444,6 +445,8 @@ impl Settings {
         }
 
         for identity in &key_files {
+            // A single key file gets the first CertificateFile. With several, each gets the one that matches
+            // its key.
             let configured = certificates
                 .iter()
                 .find(|certificate| key_files.len() == 1 || is_certificate_for(certificate, identity));
@@ -465,6 +468,7 @@ impl Settings {
         agent.certificates.extend_from_slice(certificates);
         agent.certificates.extend(identities.iter().filter_map(|path| certificate_beside(path)));
 
+        // The agent offers the keys of the IdentityFiles first or, with IdentitiesOnly, no others.
         if self.value("identitiesonly") != Some("yes") {
             agent.first.extend(public_keys);
         } else if public_keys.is_empty() {
@@ -475,9 +479,11 @@ impl Settings {
         Some(agent)
     }
 
-    /// Returns the values of the percent tokens for paths.
+    /// Returns the values of the tokens that a path in an ssh_config may contain, such as `%h` for the
+    /// address and `%r` for the user.
     fn tokens(&self, address: &str, user: &str, alias: Option<&str>) -> BTreeMap<char, String> {
-        // `run_ssh_g` has made `ssh` print the values of `TOKENS` here.
+        // Only `ssh` knows the values of `TOKENS`. `run_ssh_g` has made it print them as its ControlPath: a
+        // `/`, and then each value after a `SEPARATOR`.
         let printed = self.value("controlpath").unwrap_or_default().split(SEPARATOR).skip(1);
         let printed = TOKENS.into_iter().zip(printed.map(str::to_owned));
         // A release of `ssh` that does not know a token leaves it unexpanded. Skip those.
@@ -583,9 +589,12 @@ mod tests {
 
     #[test]
     fn tilde_tokens_and_variables_in_paths_are_expanded() {
-        // `ssh -G` reports the values of the tokens in `controlpath`. This one does not know `%l`.
+        // `ssh -G` reports the values of `%C %i %L %l %n %p %u` in `controlpath`, in that order and separated
+        // by U+001F. This `ssh` does not know `%l`.
         let printed = "hostname h\ncontrolpath /\u{1f}c0\u{1f}1000\u{1f}box\u{1f}%l\u{1f}N\u{1f}22\u{1f}me";
         let expand = |path: &str, alias| {
+            // The address (`%h`) is "h", and the user (`%r`) is "r". Without an alias, `%k` is the same as
+            // `%n`.
             let tokens = Settings::parse(printed).tokens("h", "r", alias);
             expand(path, Some(Path::new("/home/u%")), &tokens).map(|p| p.display().to_string())
         };
@@ -611,6 +620,7 @@ mod tests {
         std::fs::write(&id, "").unwrap();
         let host = |text, current_user| {
             let text = default_settings_text(&Target::parse(text).unwrap(), current_user);
+            // "h" is the name by which errors refer to the host.
             Settings::parse(&text).host("h", Some(home.path()))
         };
 
@@ -626,18 +636,24 @@ mod tests {
         assert!(error.contains("write USER@h"), "{error}");
     }
 
+    /// If `ssh` cannot be found, built-in defaults take its place, but only if `is_absent` holds.
     #[test]
     fn defaults_do_not_replace_a_config_file_or_a_chosen_ssh() {
         let home = tempfile::tempdir().unwrap();
         let existing = home.path().join("config");
         std::fs::write(&existing, "").unwrap();
 
-        // The defaults apply only if there is no configuration file, and no `ssh` was named.
+        let allows_defaults = |config: SshConfig| config.is_absent();
         let with_system_file = |system: PathBuf| SshConfig { system, ..SshConfig::of_user() };
-        assert!(!with_system_file(existing.clone()).is_absent(), "there is something that only ssh reads");
-        let absent = with_system_file(home.path().join("absent"));
-        assert!(!absent.clone().program("/usr/bin/ssh").is_absent(), "it was asked for");
-        assert!(!SshConfig { file: Some(existing), ..absent }.is_absent());
+
+        // Each of these rules the defaults out: a system-wide ssh_config, a chosen `ssh`, and a chosen file.
+        assert!(
+            !allows_defaults(with_system_file(existing.clone())),
+            "there is something that only ssh reads"
+        );
+        let no_system_file = with_system_file(home.path().join("absent"));
+        assert!(!allows_defaults(no_system_file.clone().program("/usr/bin/ssh")), "it was asked for");
+        assert!(!allows_defaults(SshConfig { file: Some(existing), ..no_system_file }));
     }
 
     #[test]
@@ -679,6 +695,7 @@ mod tests {
         {
             let host = |value: &str| Settings::parse(&format!("user u\n{keyword} {value}\n")).host("h", None);
 
+            // The error must not show the command's arguments, which may be secret.
             let error = host("nc secret %h").unwrap_err();
             assert_eq!(error.kind(), PortErrorKind::Unsupported);
             assert!(error.to_string().contains(name) && !error.to_string().contains("secret"), "{error}");

@@ -34,7 +34,8 @@ fn end_of_first_path(line: &str, is_file: &dyn Fn(&str) -> bool) -> usize {
         return *end;
     }
 
-    // No such file exists. A rooted path then ends before the next rooted one, and any other after one word.
+    // No such file exists. A rooted path, one that starts with `/` or `~`, then ends before the next rooted
+    // one. Any other path ends after one word.
     for end in word_ends {
         let next = line.get(end..).unwrap_or_default().trim_start();
         if is_rooted(next) || !is_rooted(line) {
@@ -82,6 +83,7 @@ pub(crate) fn expand(
             rest = rest.get(token.len_utf8()..).unwrap_or_default();
             match token {
                 '%' => text.push('%'),
+                // `%d` is the home directory.
                 'd' => text += &split_home("~", home)?.0,
                 _ => {
                     text += tokens.get(&token).ok_or_else(|| {

@@ -155,6 +155,7 @@ async fn a_command_cancelled_during_the_login_script_is_terminated() {
     let sshd = Sshd::start(&program, login_waits_for_go);
     let ssh = sshd.transport();
 
+    // The call is cancelled as soon as `pid` exists. Only then does `go` let the command start.
     let pid = run_and_cancel(&ssh, "exec sleep 300", &sshd.path("pid")).await;
     std::fs::write(sshd.path("go"), "").unwrap();
     ssh.wait_idle().await.unwrap();
@@ -185,6 +186,7 @@ async fn a_cancelled_command_that_cannot_be_terminated_is_reported_once() {
     ssh.wait_idle().await.unwrap();
 }
 
+/// Each command has a watcher process in its group, which enforces the deadline.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_finished_command_leaves_no_process_behind() {
@@ -222,6 +224,7 @@ async fn a_login_that_may_not_run_commands_is_reported_as_denied() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "ForceCommand echo 'This account is not available.'; exit 1");
 
+    // `hunter2` stands for a secret argument, which the error must not show.
     let error = sshd.transport().run(&n1(), &command("true; : hunter2")).await.unwrap_err();
 
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
@@ -428,13 +431,16 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     }
 }
 
+/// The fake sudo accepts the password `hunter2`, and appends wrong ones to `sudo.failures`. The arguments of
+/// `sudo` are the target user and the password.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn failures_under_sudo_are_reported_without_the_password() {
     let Some(program) = installed() else { return };
     let sshd = sshd_with_fake_sudo(&program);
 
-    // A directory in which no file can be created.
+    // No file can be created in `/proc`. The error must give that cause, and not just the script's exit
+    // status.
     let error = through_sudo(&sshd, sudo(None, None))
         .put(&n1(), "/proc/kwdb-scale-file", b"content", 0o600)
         .await
@@ -457,7 +463,7 @@ async fn failures_under_sudo_are_reported_without_the_password() {
         .await
         .unwrap();
 
-    // sudo does not allow this user.
+    // The fake sudo refuses this user and quotes the command, whose secret argument must not be shown.
     let ssh = through_sudo(&sshd, sudo(Some("forbidden"), None));
     let error = ssh.run(&n1(), &command(": hunter2")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
@@ -493,7 +499,8 @@ async fn commands_run_and_are_terminated_through_the_real_sudo() {
         }
     }
 
-    // A command runs as root in a clean environment, and its signal is reported.
+    // A command runs as user 0, in the C locale, and without the `KWBASE_LEFT_OVER` that the test server
+    // sets. Its signal is reported.
     let ssh = transport(sshd.host().privilege(sudo(None, None)));
     assert_eq!(sh(&ssh, "id -u; echo $LC_ALL; env | grep -c ^KWBASE_LEFT || true").await, "0\nC\n0\n");
     let output = ssh.run(&n1(), &command("kill -9 $$")).await.unwrap();
@@ -525,6 +532,7 @@ async fn put_owned_succeeds_for_a_valid_owner_and_else_keeps_the_old_file() {
     let error = ssh.put_owned(&n1(), path, b"y", 0o640, "no-such-user-here").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert_eq!(ssh.get(&n1(), path, 10).await.unwrap(), b"x", "the old file stays");
+    // The temporary file of an upload has `kwdb-scale` in its name.
     let left = sh(&ssh, &format!("ls -A '{}' | grep -c kwdb-scale || true", sshd.dir.path().display())).await;
     assert_eq!(left, "0\n", "nothing is left behind");
 }
@@ -579,6 +587,7 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
+    // The parent of a command is the sshd process of its connection.
     let connection_pid = sh(&ssh, "ps -o ppid= -p $$").await;
     let dir = sshd.path("uploads");
     std::fs::create_dir(&dir).unwrap();
@@ -586,7 +595,9 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     let path = dir.join("file").to_str().unwrap().to_owned();
     let content = vec![7; 64 << 20];
 
-    // Freeze the connection in the middle of the upload, and then terminate the watched group.
+    // Freeze the connection in the middle of the upload, and see that the watchdog on the host counts towards
+    // the deadline. That is five minutes away, so send its SIGTERM by hand. The upload must then remove its
+    // temporary file.
     let hang = async {
         until("it has begun", async || (count_files(&dir) > 0).then_some(())).await;
         send_signal("-STOP", connection_pid.trim());
@@ -606,7 +617,8 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
 #[ignore = "needs sshd"]
 async fn a_failed_write_keeps_the_old_file() {
     let Some(program) = installed() else { return };
-    // Limit the size of files, and let programs in `~/bin` replace those of the system.
+    // Make large writes fail instead of raising SIGXFSZ, and let programs in `~/bin` replace those of the
+    // system.
     let limit_file_size =
         "ForceCommand trap '' XFSZ; ulimit -f 64; PATH=$HOME/bin:$PATH; eval \"$SSH_ORIGINAL_COMMAND\"";
     let sshd = Sshd::start(&program, limit_file_size);
@@ -662,6 +674,7 @@ async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
     std::fs::write(dir.join("file"), "x").unwrap();
     std::os::unix::fs::symlink(dir.join("file"), sshd.path("link")).unwrap();
     std::os::unix::fs::symlink("nowhere", sshd.path("dangling-link")).unwrap();
+    // Without its execute bit, the directory cannot be entered.
     set_permissions(&sshd.path("closed"), 0o600);
 
     // Root may enter any directory.
@@ -740,6 +753,7 @@ async fn without_tcp_forwarding_probes_use_bash_and_jumps_fail() {
     let (_taken, address) = refusing_address().unwrap();
     assert_eq!(probe(address.to_string()).await.unwrap(), PortState::Closed);
 
+    // With neither forwarding nor bash on the `PATH`, the host cannot probe at all.
     let without_bash = Sshd::start(
         &program,
         "AllowTcpForwarding no\nForceCommand PATH=/nonexistent; eval \"$SSH_ORIGINAL_COMMAND\"",
@@ -765,6 +779,7 @@ async fn concurrent_probes_each_get_their_own_result() {
     let ssh = sshd.transport();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let open = listener.local_addr().unwrap().to_string();
+    // The probes go in turn to an open port, a closed port and a name that does not resolve.
     let addresses = [open.as_str(), "127.0.0.1:1", "no-such-host.invalid:1"];
 
     let mut at_once = tokio::task::JoinSet::new();
@@ -776,8 +791,8 @@ async fn concurrent_probes_each_get_their_own_result() {
         });
     }
 
-    for (kind, state) in at_once.join_all().await {
-        match kind {
+    for (address_index, state) in at_once.join_all().await {
+        match address_index {
             0 => assert_eq!(state, Ok(PortState::Open)),
             1 => assert_eq!(state, Ok(PortState::Closed)),
             _ => assert!(state.unwrap_err().contains("no-such-host.invalid")),
@@ -804,15 +819,15 @@ async fn a_jump_host_is_shared_verified_and_reconnected() {
     let closed = ssh.probe(&n1(), &"127.0.0.1:1".into(), PATIENCE).await.unwrap();
     assert_eq!(closed, PortState::Closed);
 
-    // The jump host's key is verified too, and an unreachable target gives a different error from a failing
-    // jump host.
+    // The jump host's key is verified too. This file lists only the key of `first`.
     let known = first.known_hosts();
-    let stranger = SshHost::new("127.0.0.1", user(), HostKeyPolicy::Strict { files: vec![known] })
+    let unknown_bastion = SshHost::new("127.0.0.1", user(), HostKeyPolicy::Strict { files: vec![known] })
         .port(bastion.port)
         .login(KeyFile::new(bastion.path("id")));
-    let error = transport(first.host().via(stranger)).run(&n1(), &command("true")).await.unwrap_err();
+    let error = transport(first.host().via(unknown_bastion)).run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
 
+    // Here the jump host works, but nothing listens on the target's port.
     let nowhere = first.host().port(1).via(bastion.host());
     let error = transport(nowhere).run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{}", error.chain());
@@ -838,6 +853,7 @@ async fn invalid_hosts_and_limits_are_rejected() {
 
     assert_eq!(rejection_of(host().port(0)), PortErrorKind::Config);
     assert_eq!(rejection_of(host().via(host().port(0))), PortErrorKind::Config);
+    // sudo would take this user name for an option.
     assert_eq!(rejection_of(host().privilege(sudo(Some("-i"), None))), PortErrorKind::Config);
 
     let mut limits = SshLimits::default();

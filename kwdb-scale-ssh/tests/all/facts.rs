@@ -43,6 +43,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     let mut host = KwbaseHost::new(n1(), Security::Certs { certs_dir: certs.to_str().unwrap().into() });
     host.program = kwbase.to_str().unwrap().into();
     host.listen_addr = Some(Address::new(format!("127.0.0.1:{}", sshd.port)));
+    // This directory does not exist, and its name needs quoting.
     host.stores = vec![StoreSpec::new(sshd.path("it's a $(store)").to_str().unwrap())];
     let hosts = Kwbase::new(Arc::new(sshd.transport()), [host])
         .unwrap()
@@ -57,7 +58,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.can_authenticate, Fact::Known(true));
-    // The only listener is the sshd itself.
+    // The node's `listen_addr` is the port of the sshd, so that one port is in use.
     assert_eq!(facts.listening.known().unwrap().len(), 1);
 
     let machine = facts.machine.unwrap();
@@ -86,7 +87,8 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     assert!(left.iter().all(|name| !name.to_str().unwrap().starts_with(".kwdb-scale")), "{left:?}");
 }
 
-/// Concurrent requests share one connection attempt.
+/// One inspection and eight probes share one connection attempt of 2 s. With an attempt each, they would take
+/// 18 s.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
@@ -116,8 +118,8 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     assert_eq!(port_states, [Fact::Known(PortState::Open)]);
 }
 
-/// The operator's clock advances by a day while the server does not answer, so the result does not depend on
-/// the speed of the machine.
+/// Connecting seems to take a day, because the operator's clock jumps while the server hangs. If that time
+/// counted as uncertainty, it would hide the host's offset of one hour.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn the_time_to_connect_does_not_blur_the_clock_offset() {
@@ -141,6 +143,7 @@ async fn the_time_to_connect_does_not_blur_the_clock_offset() {
 
         let measured = *facts.unwrap().machine.unwrap().clock.known().unwrap();
         assert!((measured.offset - offset).abs() <= measured.uncertainty, "{measured:?} for {offset:?}");
+        // Even after subtracting the uncertainty, the host's clock differs from the operator's.
         assert!(measured.surely_from(ClockOffset::OPERATOR).is_positive(), "{measured:?} for {offset:?}");
     }
 }

@@ -439,12 +439,15 @@ async fn expect_failure(transport: &SshTransport, kind: PortErrorKind) -> String
     text
 }
 
+/// The fake server answers every command with the text "output".
 #[tokio::test]
 async fn a_command_succeeds_on_a_well_behaved_server() {
     let server = Server::start(Host::new(Behaviour::Normal)).await;
     assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
 }
 
+/// The start line is what the wrapper script prints just before the command. Each case is tried with an
+/// ordinary command, named `prog`, and with a detached one.
 #[tokio::test]
 async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
     for behaviour in [
@@ -481,6 +484,7 @@ async fn a_command_is_not_resent_after_a_lost_connection() {
 
 #[tokio::test]
 async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
+    // This server accepts the command and never reports its process, so there is nothing to terminate.
     let stalled = Server::start(Host::new(Behaviour::Stall)).await;
     let text = expect_failure(&stalled.transport(), PortErrorKind::Deadline).await;
     assert!(text.contains("could not be terminated"), "{text}");
@@ -531,6 +535,7 @@ async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
 
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{behaviour:?}: {}", error.chain());
         assert!(error.to_string().contains("its process group was terminated"), "{error}");
+        // The server is slow only with its first command. The next one works, on the same connection.
         assert_eq!(run_prog(&ssh).await.unwrap(), "output", "{behaviour:?}");
         assert_eq!(server.connections.load(Ordering::SeqCst), 1, "{behaviour:?}: it is as good as before");
     };
@@ -568,7 +573,8 @@ async fn a_stalled_upload_does_not_block_other_commands() {
     assert!(error.to_string().contains("the transfer of '/tmp/file'"), "{error}");
 }
 
-/// This must also work when so much data is queued that no keepalive can be sent.
+/// Unanswered keepalives reveal a server that has stopped reading. The loss must also be noticed when so much
+/// input is queued that no keepalive can be sent.
 #[tokio::test]
 async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
     let mut limits = SshLimits::default();
@@ -617,6 +623,8 @@ async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
 
 #[tokio::test]
 async fn channels_that_the_server_opens_are_refused() {
+    // This server tries to open five types of channel to the client. The command prints "output", followed by
+    // the result of each attempt.
     let server = Server::start(Host::new(Behaviour::OpenChannels)).await;
 
     let said = run_prog(&server.transport()).await.unwrap();
@@ -666,6 +674,7 @@ async fn a_server_without_the_private_host_key_is_rejected() {
 
 #[tokio::test]
 async fn a_valid_key_is_rejected_for_the_wrong_user() {
+    // The server accepts only the user `me`, which `server.transport()` uses.
     let server = Server::start(Host::new(Behaviour::Normal)).await;
     let policy = HostKeyPolicy::Strict { files: vec![server.path("known_hosts")] };
     let wrong_user = SshHost::new("127.0.0.1", "you", policy).port(server.port);
@@ -685,6 +694,7 @@ fn interactive_login(answers: [(&str, &str); 2]) -> Login {
     )
 }
 
+/// The server accepts the password `hunter2`. In a dialogue, it then asks for the code `123456`.
 #[tokio::test]
 async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
     let mut host = Host::new(Behaviour::Normal);
@@ -705,8 +715,9 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
         assert!(text.contains("held back"), "{text}");
     }
 
-    let none = Login::KeyboardInteractive(vec![Answer::new("Passcode", Secret::new("hunter2"))]);
-    let text = expect_failure(&connect_with(none), PortErrorKind::Authentication).await;
+    let for_another_prompt =
+        Login::KeyboardInteractive(vec![Answer::new("Passcode", Secret::new("hunter2"))]);
+    let text = expect_failure(&connect_with(for_another_prompt), PortErrorKind::Authentication).await;
     assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");
 
     // The error lists the follow-up prompts, both answered and unanswered.
@@ -723,7 +734,7 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
     let text = expect_failure(&connect_with(answered), PortErrorKind::Authentication).await;
     let named = format!(
         "to 'Password for me:', 'Current password:' (none is given to 'New [2Jpassword:{}…')",
-        " ".repeat(44)
+        " ".repeat(60 - "New [2Jpassword:".len())
     );
     assert!(text.contains(&named), "{text}");
 
@@ -748,10 +759,11 @@ async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
         assert_eq!(run_prog(&transport(host)).await.unwrap(), "output");
     }
 
+    // This transport has only the key.
     let text = expect_failure(&server.transport(), PortErrorKind::Authentication).await;
     assert!(text.contains("it accepted the key") && text.contains("it offers password; "), "{text}");
 
-    // A server that keeps asking for another login.
+    // The server answers this special password by asking for yet another login, every time.
     let host = server.host().login(Login::Password(Secret::new("hunter2 and more")));
     let text = expect_failure(&transport(host), PortErrorKind::Authentication).await;
     assert!(text.contains(", then the password, then the password"), "{text}");
@@ -770,7 +782,8 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
     };
 
     let start = Instant::now();
-    // The server takes 7 s for each of these passwords, and accepts only the first.
+    // The server takes 7 s for each of these passwords, and accepts only the first. After 5 s without a
+    // reply, the client suspects an expired password.
     let (right, wrong) = tokio::join!(login("hunter2 slow"), login("slow hunter2"));
     assert!(start.elapsed() < Duration::from_secs(18), "{:?}", start.elapsed());
 
@@ -784,13 +797,13 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_handshakes_are_limited_across_hosts() {
     let mut host = Host::new(Behaviour::Normal);
+    // Each login waits at this closed gate. `logins` counts those in progress, and their maximum.
     host.gate = Arc::new(Semaphore::new(0));
     let gate = Arc::clone(&host.gate);
     let logins = Arc::clone(&host.logins);
     let server = Server::start(host).await;
 
-    // Six hosts lead to the one server, and two handshakes may run at once.
-
+    // Six hosts lead to the one server. Each has its own name in known_hosts, and so its own connection.
     let known = std::fs::read_to_string(server.path("known_hosts")).unwrap();
     let key = known.split_once(' ').unwrap().1;
     let names: Vec<String> = (0..6).map(|i| format!("host{i}")).collect();
@@ -825,6 +838,7 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
 #[tokio::test]
 async fn connecting_is_retried_when_the_server_has_too_many_logins() {
     let mut host = Host::new(Behaviour::Normal);
+    // The server closes the first three connections before the handshake, as a busy sshd does.
     host.turns_away = 3;
     let server = Server::start(host).await;
     assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
@@ -867,6 +881,7 @@ where
 
 #[tokio::test]
 async fn a_non_ssh_server_is_reported_without_retries() {
+    // The error quotes the server's first line without its control characters.
     for (text, shown) in [
         ("HTTP/1.1 400 Bad \u{1b}[2JRequest\r\nConnection: close\r\n\r\n", "'HTTP/1.1 400 Bad [2JRequest'"),
         ("\0\u{1}", "''"),

@@ -79,6 +79,7 @@ async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
 
     log_in(sshd.bare_host().login(KeyFile::new(&short))).await.unwrap();
 
+    // Encrypt the key with each cipher in turn, under the passphrase `hunter2`.
     for (old_passphrase, cipher) in [("", "aes256-ctr"), ("hunter2", "aes256-gcm@openssh.com")] {
         keygen(&["-p", "-P", old_passphrase, "-N", "hunter2", "-Z", cipher, "-f", path]);
         let error = login_error(sshd.bare_host().login(KeyFile::new(&short))).await;
@@ -88,6 +89,7 @@ async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
     }
 }
 
+/// The server authorizes only the key in the file `id`.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
@@ -154,6 +156,7 @@ async fn login_uses_a_user_certificate_and_falls_back_to_the_key() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let authority = key(sshd.dir.path(), "authority", "ed25519", "");
+    // The server trusts only the CA, so a key without its certificate is rejected.
     std::fs::write(sshd.path("authorized_keys"), format!("cert-authority {}", public(&authority))).unwrap();
 
     for kind in ["ed25519", "ecdsa", "rsa"] {
@@ -258,6 +261,7 @@ async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
             .await
             .unwrap_or_else(|e| panic!("{kind}: {}", e.chain()));
         log_in(sshd.bare_host().login(login.clone().only(&id))).await.unwrap();
+        // Without the certificate file, only the bare key is offered, which is not authorized.
         let text = login_error(sshd.bare_host().login(Agent::at(&agent.socket).only(&id))).await.to_string();
         assert!(!text.contains("certificate"), "{text}");
 
@@ -269,6 +273,7 @@ async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
         assert_eq!(text.matches("with its certificate").count(), 1, "{text}");
         assert_eq!(text.matches("the agent's").count(), 2, "{text}");
 
+        // Once the bare key is authorized, it works after the rejected certificate.
         authorize(&sshd, &[&id]);
         log_in(sshd.bare_host().login(login)).await.unwrap();
     }
@@ -349,6 +354,7 @@ async fn a_server_with_only_outdated_algorithms_is_unsupported() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
     keygen(&["-t", "rsa", "-b", "2048", "-N", "", "-f", dir.path().join("host").to_str().unwrap()]);
+    // `ssh-rsa` signs with SHA-1.
     let rsa = Sshd::start_in(dir, &program, "HostKeyAlgorithms ssh-rsa");
     let others = [
         "KexAlgorithms diffie-hellman-group14-sha1",
@@ -424,7 +430,8 @@ async fn a_closed_port_is_reported_as_unreachable() {
     assert!(error.to_string().contains(&format!("127.0.0.1:{closed_port}")), "{error}");
 }
 
-/// The server allows only two attempts.
+/// The server allows only two attempts. It authorizes only the key `id`. `Agent::first` names a preferred
+/// key, and ignores a missing file.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn preferred_keys_are_offered_first_and_no_key_twice() {
@@ -532,7 +539,8 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
     let agent = SshAgent::start(sshd.dir.path());
     agent.add(&sshd.path("id"));
 
-    // The agent stalls at once, or after one answer. It gets only a share of the connect timeout.
+    // The agent stalls when it lists its keys or, after that one answer, when it signs. Listing gets a third
+    // of the connect timeout of 6 s, and signing gets half.
     for (questions, expected_timeout) in [(0, "within 2s"), (1, "within 3s")] {
         let socket = sshd.path(&format!("stalling{questions}"));
         stalling_agent(&socket, agent.socket.clone(), questions);
@@ -557,12 +565,14 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
 async fn a_server_can_require_two_logins_in_sequence() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "PasswordAuthentication yes\nAuthenticationMethods publickey,password");
+    // `sshd.host()` has only the authorized key `id`.
     let error = login_error(sshd.host()).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let id = format!("it accepted the key '{}', and requires a further login", sshd.path("id").display());
     let text = error.to_string();
     assert!(text.contains(&id) && text.contains("it offers password; "), "{text}");
 
+    // With a wrong password, the result is the same whether it is configured after the key or before it.
     let wrong = kwdb_scale_ssh::Login::Password(Secret::new("hunter2"));
     for host in
         [sshd.host().login(wrong.clone()), sshd.bare_host().login(wrong).login(KeyFile::new(sshd.path("id")))]
@@ -594,6 +604,8 @@ async fn a_host_that_wants_a_password_leads_to_ssh_copy_id_and_ssh_add() {
             &program,
             &format!("PasswordAuthentication {passwords}\nPubkeyAuthentication {keys}"),
         );
+        // No key is authorized, so the login always fails. The advice depends on the methods that the server
+        // offers.
         std::fs::write(sshd.path("authorized_keys"), "").unwrap();
 
         let text = sshd.transport().connect(&n1()).await.unwrap_err().to_string();

@@ -82,6 +82,8 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
 
     sh(&transport(config.host("node").await.unwrap()), "true").await;
     assert_eq!((bastion.logins(), node.logins()), (1, 2), "through the jump host");
+    // The bastion has `accept-new` and `HashKnownHosts yes`, so its key is recorded under a hash, which
+    // begins with `|1|`.
     let recorded = std::fs::read_to_string(&new_known_hosts).unwrap();
     assert_eq!(recorded.lines().count(), 1, "recorded");
     assert!(recorded.starts_with("|1|"), "as the ssh_config wants it: {recorded}");
@@ -245,6 +247,7 @@ Host *
         id = id.display(),
         dir = sshd.dir.path().display(),
     );
+    // `link` names the same key, but has no certificate beside it.
     std::fs::copy(public, sshd.path("link.pub")).unwrap();
     let file = sshd.path("config");
     std::fs::write(&file, text).unwrap();
@@ -268,7 +271,9 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
 
-    // Give the files the names to which the tokens below expand.
+    // Give the key the name to which IdentityFile expands below. Its tokens are a percent sign, the local
+    // user, the host as given, the port, the user id, the alias, the remote user, and this machine's full and
+    // short name.
     let node = output_of("uname", &["-n"]);
     let short = node.split('.').next().unwrap();
     let name = format!(
@@ -320,6 +325,7 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     assert!(by_ssh.status.success(), "{by_ssh:?}");
     sh(&transport(SshConfig::in_file(&file).host("Node").await.unwrap()), "true").await;
 
+    // The same configuration is refused once it has a KnownHostsCommand.
     std::fs::write(&file, format!("{text}  KnownHostsCommand /bin/cat secret\n")).unwrap();
     let error = SshConfig::in_file(&file).host("Node").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unsupported);

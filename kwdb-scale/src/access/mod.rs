@@ -124,10 +124,12 @@ impl Access {
     }
 
     /// Returns a warning if a run must do without the admin RPC, although the configuration and the
-    /// credentials allow it.
+    /// credentials allow it. `means` says which interface the run uses, if that is known.
     pub(crate) fn fallback_warning(&self, means: Option<&Means>) -> Option<Warning> {
         let Means::CommandLine { why, .. } = means? else { return None };
         let real = self.real()?;
+        // The command line is no surprise if the user chose it, or if the RPC's certificates are unusable. An
+        // insecure cluster needs none.
         if real.resolved.control != Control::Auto
             || !real.rpc_credentials().as_ref().is_none_or(can_configure_tls)
         {
@@ -267,6 +269,7 @@ impl Real {
         let prefer = Prefer::new(builder.build(), self.commands.clone())
             .with_marks_on_hosts(!self.resolved.deploy.is_empty());
 
+        // The texts below tell the user why an interface was chosen.
         let origin = match &self.resolved.file {
             Some(_) => "in the configuration file",
             None => "in the configuration",
@@ -300,7 +303,8 @@ impl Real {
     }
 
     /// Returns the credentials for the admin RPC, which needs root's client certificate regardless of the SQL
-    /// user. The configured directory may exist only on the hosts.
+    /// user. Prefers the configured directory. That may exist only on the hosts, so if it is unusable here,
+    /// takes the SQL credentials, provided that they are root's.
     fn rpc_credentials(&self) -> Option<Secure> {
         let Some(dir) = &self.resolved.certs else { return self.credentials.clone() };
         let in_directory = Secure::certs_dir(dir, "root");
@@ -317,6 +321,8 @@ impl Real {
         })
     }
 
+    /// Fails if new certificates for one of `hosts` would replace those of another host, or if the CA's key
+    /// is needed and cannot be read.
     fn check_can_certify<'a>(&self, hosts: impl IntoIterator<Item = &'a HostName>) -> Result<(), Error> {
         let mut hosts = hosts.into_iter().peekable();
         if hosts.peek().is_none() {
@@ -333,6 +339,7 @@ impl Real {
             }
         }
 
+        // The configured key is needed only if the caller has supplied no issuer of its own.
         let (Some(certificates), None) = (&self.resolved.certificates, &self.supplied.issuer) else {
             return Ok(());
         };
@@ -368,8 +375,8 @@ fn build_sql_source(
     let mut builder = SqlSource::builder(seeds)
         .user(resolved.sql.user.clone())
         .connect_timeout(resolved.sql.connect_timeout)
-        // Without a quorum, nodes accept connections but never answer. With the default connect timeout,
-        // such a node is skipped after at most 8 s.
+        // Without a quorum, nodes accept connections but never answer the login. This short timeout lets the
+        // next seed be tried.
         .startup_timeout(STARTUP_TIMEOUT)
         .statement_timeout(resolved.sql.statement_timeout)
         .deadline(resolved.sql.deadline);
@@ -399,11 +406,14 @@ fn build_authority(
         authority.keep_ca_key = certificates.keep_ca_key;
     }
     if let Some(credentials) = credentials {
+        // Record which CA this program itself trusts. The key of the map is a name for messages.
         authority.trusted.insert("this program by its ca.crt".to_owned(), credentials.read_ca()?);
     }
     Ok(Some(authority))
 }
 
+/// Creates the adapter that acts on hosts: with `deploy.sh` where that is configured, and otherwise with
+/// `kwbase`.
 fn build_commands(
     resolved: &Resolved,
     transport: Arc<dyn HostTransport>,

@@ -56,6 +56,8 @@ impl Hosts {
         })
     }
 
+    /// Returns the transport that runs the host's commands. The SSH crate also serves local hosts that use
+    /// sudo.
     fn transport_for(&self, host: &HostName) -> Result<&dyn HostTransport, PortError> {
         match (self.reach.get(host), &self.custom) {
             #[cfg(feature = "ssh")]
@@ -123,6 +125,7 @@ impl HostTransport for Hosts {
         self.network_of(host)?.probe(host, address, deadline).await
     }
 
+    /// Waits until no command runs on any transport, even if one of them fails. Returns the first error.
     async fn wait_idle(&self) -> Result<(), PortError> {
         let mut idle = self.local.wait_idle().await;
         #[cfg(feature = "ssh")]
@@ -236,6 +239,7 @@ mod ssh {
     ) -> Result<SshHost, PortError> {
         let host = match reach {
             Reach::Ssh { destination, .. } => config.host(destination).await?,
+            // A local host comes here only if it uses sudo, which the SSH crate implements.
             _ => SshHost::this_machine(),
         };
         let host = host.privilege(privilege);

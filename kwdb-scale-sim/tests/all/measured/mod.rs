@@ -150,6 +150,8 @@ fn saved(together: f64, in_turn: f64) -> f64 {
     1.0 - together / in_turn
 }
 
+/// `TWO_IN_TURN` and `TWO_TOGETHER` describe real removals, with their replica moves and durations. The model
+/// repeats both, and must come within a factor of 1.5.
 #[test]
 #[ignore = "slow"]
 fn removing_two_of_six_nodes_matches_measurements() {
@@ -167,12 +169,15 @@ fn removing_two_of_six_nodes_matches_measurements() {
     );
 }
 
-/// In these runs the machine was the bottleneck, not the scanner. Seven queues shared it: three of one
-/// cluster and, on average, four of the other.
+/// The two real runs shared one machine, whose speed limited them more than KWDB's scanner did.
 #[test]
 #[ignore = "slow"]
 fn removing_three_of_six_nodes_matches_measurements() {
-    let change = Duration::from_secs_f64(7.0 / MACHINE_MOVES_PER_SECOND);
+    // Three replicate queues of one cluster and, on average, four of the other shared the machine's rate.
+    // That gives the time for one change of a replica.
+    let busy_queues = 7.0;
+    let change = Duration::from_secs_f64(busy_queues / MACHINE_MOVES_PER_SECOND);
+    // The real nodes ran with `KWBASE_SCAN_MAX_IDLE_TIME=50ms`.
     let timings =
         Timings { scan_idle: Duration::from_millis(50), change: (change, change), ..Timings::default() };
 
@@ -184,34 +189,37 @@ fn removing_three_of_six_nodes_matches_measurements() {
     assert_near("moves saved, %", saved(together.moves, in_turn.moves) * 100.0, measured * 100.0);
 }
 
+/// Nothing hurries the ranges, so each waits for KWDB's periodic scan. Dividing by `RUNS` averages over the
+/// seeds.
 #[test]
 #[ignore = "slow"]
 fn removal_at_the_scanners_pace_matches_measurements() {
     let run = &ONE_OF_FOUR;
+    // This removal has only one step, which lists the node that leaves.
     let leaving = run.steps[0];
-    let mut left = [0.0; REPLICAS_LEFT_OVER_TIME.len()];
+    let mut mean_left = [0.0; REPLICAS_LEFT_OVER_TIME.len()];
     let mut mean = Cost::default();
 
     for seed in SEEDS {
         let mut cluster =
             restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes);
         let began = cluster.now();
-        let before = cluster.replicas_added();
+        let moves_before = cluster.replicas_added();
 
         mark(&mut cluster, leaving);
-        for ((at, _), left) in REPLICAS_LEFT_OVER_TIME.iter().zip(&mut left) {
+        for ((at, _), mean_left) in REPLICAS_LEFT_OVER_TIME.iter().zip(&mut mean_left) {
             cluster.advance_to(began + seconds(*at));
-            *left += replicas_on(&cluster, leaving) as f64 / RUNS;
+            *mean_left += replicas_on(&cluster, leaving) as f64 / RUNS;
         }
 
         advance_until(&mut cluster, |cluster| replicas_on(cluster, leaving) == 0);
-        mean.moves += (cluster.replicas_added() - before) as f64 / RUNS;
+        mean.moves += (cluster.replicas_added() - moves_before) as f64 / RUNS;
         mean.seconds += cluster.now().duration_since(began).as_secs_f64() / RUNS;
     }
 
     assert_cost_near("one of four", mean, run);
-    for ((at, measured), left) in REPLICAS_LEFT_OVER_TIME.iter().zip(left) {
-        assert_near(&format!("left after {at} s"), left, *measured as f64);
+    for ((at, measured), mean_left) in REPLICAS_LEFT_OVER_TIME.iter().zip(mean_left) {
+        assert_near(&format!("left after {at} s"), mean_left, *measured as f64);
     }
 }
 
@@ -248,18 +256,22 @@ fn enqueue_three_at_a_time(cluster: &mut Cluster, stores: &[StoreId]) {
     }
 }
 
+/// In the measured run, every range of the leaving node was sent to KWDB's replicate queue, instead of
+/// waiting for its scanner. The model's time is averaged over the seeds.
 #[test]
 #[ignore = "slow"]
 fn removal_with_enqueued_ranges_matches_measurements() {
     let run = &ONE_OF_FOUR;
+    // This removal has only one step, which lists the node that leaves.
     let leaving = run.steps[0];
-    let mut time = 0.0;
+    let mut mean_seconds = 0.0;
     for seed in SEEDS {
         let mut cluster =
             restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes);
         let Rows::Stores(stores) = cluster.rows(&address(1), &Query::Stores).unwrap().rows else { panic!() };
-        let gone = |node: NodeId| leaving.contains(&node.0);
-        let stores: Vec<StoreId> = stores.iter().filter(|s| gone(s.node_id)).map(|s| s.store_id).collect();
+        let is_leaving = |node: NodeId| leaving.contains(&node.0);
+        let stores: Vec<StoreId> =
+            stores.iter().filter(|s| is_leaving(s.node_id)).map(|s| s.store_id).collect();
 
         let began = cluster.now();
         mark(&mut cluster, leaving);
@@ -268,10 +280,10 @@ fn removal_with_enqueued_ranges_matches_measurements() {
             enqueue_three_at_a_time(&mut cluster, &stores);
             cluster.advance(Duration::from_millis(10));
         }
-        time += cluster.now().duration_since(began).as_secs_f64() / RUNS;
+        mean_seconds += cluster.now().duration_since(began).as_secs_f64() / RUNS;
     }
 
-    assert_near("all ranges sent, seconds", time, SECONDS_TO_EMPTY_IF_ENQUEUED);
+    assert_near("all ranges sent, seconds", mean_seconds, SECONDS_TO_EMPTY_IF_ENQUEUED);
 }
 
 /// Returns `true` if no node's replica count differs from the mean by more than the fraction `tolerance`.
@@ -280,6 +292,8 @@ fn is_balanced(cluster: &Cluster, nodes: &[u32], tolerance: f64) -> bool {
     nodes.iter().all(|node| (replicas_on(cluster, &[*node]) as f64 - mean).abs() <= mean * tolerance)
 }
 
+/// `NEW_NODE_BALANCE` has the seconds after which all real nodes were within a shrinking fraction of the mean
+/// replica count. The model's times are averaged over the seeds.
 #[test]
 #[ignore = "slow"]
 fn rebalancing_onto_a_new_node_matches_measurements() {

@@ -57,11 +57,13 @@ pub(crate) async fn put(
     let mode = format!("{:o}", mode & 0o7777);
     let size = content.len().to_string();
     let sum = sha256_hex(content);
+    // A mark is a random word, so concurrent uploads do not collide.
     let temporary_name = mark();
     let args = [path, &mode, owner.unwrap_or_default(), &size, &sum, &temporary_name];
     let what = format!("the transfer of '{path}'");
+    let output_cap = MAX_HEADER;
     let finished =
-        run_transfer(pool, host, what, &script, &args, Some(content.to_vec()), MAX_HEADER, DEADLINE).await?;
+        run_transfer(pool, host, what, &script, &args, Some(content.to_vec()), output_cap, DEADLINE).await?;
     put_result(&finished, host, path)
 }
 
@@ -123,6 +125,7 @@ pub(crate) async fn get(
         let cap = max.saturating_add(MAX_HEADER);
         let finished = run_transfer(pool, host, what, &script, &[path, &limit], None, cap, DEADLINE).await?;
 
+        // The script prints one line with its result, and then the file's content.
         let (header, content) = split_first_line(&finished.outputs.out);
         let header = String::from_utf8_lossy(header);
         match header.split(' ').collect::<Vec<_>>().as_slice() {

@@ -123,8 +123,9 @@ pub(crate) enum Backstop {
     ExitsOnDisconnect,
 }
 
-/// Builds the line that runs a command. The flag is `true` if its watcher waits for EOF on the session's
-/// input.
+/// Builds the shell line that runs a command inside the wrapper script. The script starts a *watcher*, a
+/// subshell that terminates the command at its deadline. The returned flag is `true` if the watcher starts
+/// counting only when the session's input is closed.
 pub(crate) fn run(
     mark: &str,
     privilege: &Privilege,
@@ -133,13 +134,14 @@ pub(crate) fn run(
     input: Input,
     backstop: Backstop,
 ) -> Result<(String, bool), PortError> {
+    // Fail if the program's name is invalid.
     program(argv)?;
     let inlined = inlinable_script(argv, env);
 
     let seconds = watcher_seconds(backstop);
+    // Zero seconds mean no watcher. It can wait on the input only if neither the command nor sudo reads that.
     let watcher_awaits_eof = seconds > 0 && input == Input::Empty && privilege.password().is_none();
-    // The watcher is a subshell that enforces the deadline. `HELD` and `WATCH` are placeholders in the script
-    // files.
+    // In the script files, `HELD` is the placeholder for that wait, and `WATCH` for the whole watcher.
     let watcher = if seconds == 0 {
         String::new()
     } else if watcher_awaits_eof {
@@ -163,6 +165,7 @@ pub(crate) fn run(
     // The wrapper gets the mark, the login shell's id and the seconds as `$1` to `$3`. The command or its
     // script starts at `$4`.
     let (name, args) = match inlined {
+        // The wrapper's own shell runs an `sh -c` script. As with `sh -c`, the next argument becomes `$0`.
         Some((script, rest)) => {
             text += &format!("exec{redirect}\nunset _kwdb_g; eval \"shift 4\n$4\"");
             let (name, args) = rest.split_first().map_or(("sh", rest), |(name, args)| (name.as_str(), args));
@@ -207,7 +210,8 @@ pub(crate) fn spawn(
     env: &BTreeMap<String, String>,
     output_file: &str,
 ) -> Result<String, PortError> {
-    // A detached command has no deadline, so the placeholder for its watcher stays empty.
+    // The script finds its process group and cleans the environment. `WATCH` is the placeholder for the
+    // subshell that enforces a deadline, which a detached command does not have.
     let mut text = format!("{FIND_GROUP}{}", ENVIRONMENT.replace("WATCH", ""));
     let path_export = append_exports(env, &mut text)?;
     text += &program_check(env);
@@ -222,6 +226,7 @@ pub(crate) fn spawn(
     text += r#"exec </dev/null >>"$3" 2>&1
 shift 3; exec "$@""#;
 
+    // Fail if the program's name is invalid.
     program(argv)?;
     let args = std::iter::once(output_file).chain(argv.iter().map(String::as_str));
     login_shell_line(WRAPPER_NAME, mark, privilege, &text, args)
@@ -285,7 +290,7 @@ fn program_check(env: &BTreeMap<String, String>) -> String {
 }
 
 /// Builds the line for the login shell. It runs the script `text`, through sudo if needed, with `name` as
-/// `$0`.
+/// `$0`. The script gets `mark` as `$1`, the login shell's process id as `$2`, and then `args`.
 fn login_shell_line(
     name: &str,
     mark: &str,
@@ -334,8 +339,9 @@ pub(crate) enum WrapperStatus {
     Invalid,
 }
 
-/// Parses the marker line and returns it with its end offset, or `None` if it is not complete yet. Skips
-/// sudo's [`prompt`], which also contains the mark and precedes the line on a terminal.
+/// Parses the line `<mark> <status>` that the wrapper script prints. Returns the status and the offset after
+/// the line, or `None` if it is not complete yet. Skips sudo's [`prompt`], in which no space follows the
+/// mark.
 pub(crate) fn find_status(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
     let begin = format!("{mark} ");
     let at = bytes.windows(begin.len()).position(|w| w == begin.as_bytes())?;
@@ -346,7 +352,8 @@ pub(crate) fn find_status(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, us
     let words: Vec<&str> = line.split_whitespace().collect();
     let status = match words.as_slice() {
         ["start", pid, group] => match (pid.parse(), group.parse()) {
-            // Passed to `kill`, 0 or -1 would signal unrelated processes.
+            // `kill` would hit unrelated processes with process 0 or 1, or with group 1, which it gets as -1.
+            // Group 0 means that the command has no group of its own.
             (Ok(pid), Ok(group)) if pid > 1 && group != 1 => WrapperStatus::Start(Process { pid, group }),
             _ => WrapperStatus::Invalid,
         },
@@ -365,6 +372,7 @@ pub(crate) fn ends_in_partial_start_line(bytes: &[u8], mark: &str) -> bool {
     let tail = tail.get(tail.len().saturating_sub(mark.len() + START_LENGTH)..).unwrap_or_default();
     let tail = String::from_utf8_lossy(tail);
 
+    // `MARK` is the fixed prefix of every mark, and `mark` is this command's whole random one.
     let Some(at) = tail.rfind(MARK) else { return false };
     let candidate = tail.get(at..).unwrap_or_default();
     // A start line is `<mark> start <pid> <group>`. It may be cut after the mark, or inside it.

@@ -91,6 +91,8 @@ fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
         let output = run_in_login_shell(shell, &line);
         assert_eq!(output.status.code(), Some(7), "{shell}");
         let (_, out, err) = split_output(&output);
+        // The output is `$0`, the number of arguments and both arguments. The variables and the input are
+        // empty.
         assert_eq!((out.as_str(), err.as_str()), ("name 2 a b -n::\n", ""), "{shell}");
 
         // `set -e` ends the script.
@@ -116,6 +118,7 @@ fn on_each_sh(try_it: impl Fn(&str, &str)) {
 
 #[test]
 fn the_process_group_is_reported_and_terminated_on_every_shell() {
+    // `select_sh` is a prefix for the line that makes `shell` the `sh` on the `PATH`.
     on_each_sh(|shell, select_sh| {
         let backstop = Backstop::Watcher(Duration::from_secs(60));
         let argv = words(&["sh", "-c", "sleep 50 & echo $!; kill -0 $! && echo lives; wait"]);
@@ -144,6 +147,7 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
         let sleeper: u32 = line().trim().parse().unwrap();
         assert_eq!(line(), "lives\n", "{shell}");
 
+        // `end` builds the line that terminates the group.
         let ended = run_in_login_shell(
             "sh",
             &format!("{select_sh}{}", end("MARK", &Privilege::AsIs, process).unwrap()),
@@ -163,6 +167,7 @@ fn the_wrapper_reports_no_process_group_unless_it_leads_its_own() {
         Command::new("sh").args(["-c", &format!("( {} )", wrapped_line(&["true"]))]).output().unwrap();
 
     let (status, ..) = split_output(&output);
+    // Group 0 stands for "no group of its own".
     assert!(matches!(status, WrapperStatus::Start(Process { group: 0, .. })), "{status:?}");
 }
 
@@ -195,6 +200,7 @@ fn a_process_group_created_by_sudo_is_reported() {
 #[test]
 fn missing_programs_and_invalid_program_names_are_reported() {
     for shell in shells() {
+        // Each of these is missing or is no executable file.
         for program in ["kwdb-scale-no-such-program", "/nonexistent/x", "/", "/etc/passwd", "a*"] {
             let output = run_in_login_shell(shell, &wrapped_line(&[program, "x"]));
             assert_eq!(split_output(&output).0, WrapperStatus::NoProgram, "{shell} {program}");
@@ -227,7 +233,7 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
         let (_, out, _) = split_output(&run_in_login_shell(shell, &line));
 
         let has = |line: &str| out.lines().any(|l| l == line);
-        // The value of `A` has two lines.
+        // The value of `A` has two lines. The wrapper itself sets `LC_ALL`.
         assert!(has("A=it's") && has("$x") && has("KWBASE_B=b") && has("LC_ALL=C"), "{shell}: {out}");
         // `run_in_login_shell` sets this variable. The command must not inherit it.
         assert!(!out.contains("KWBASE_LEFT_OVER"), "{shell}: {out}");
@@ -261,6 +267,8 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         let spawn_line = |argv: &[&str], env: &BTreeMap<String, String>| {
             spawn("MARK", &Privilege::AsIs, &words(argv), env, log).unwrap()
         };
+        // Runs a line in a login that has set all `names`. Returns its output, or the log of a detached
+        // command.
         let output_of = |line: &str| {
             let mut login = Command::new("bash");
             login.args(["-c", &format!("{select_sh}{line}")]).envs(names.map(|name| (name, "the login's")));
@@ -272,7 +280,7 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
             let _ = std::fs::remove_file(&file);
             out + &written
         };
-        let has = |out: &str, name: &str, value: &str| {
+        let assert_has_variable = |out: &str, name: &str, value: &str| {
             let wanted = format!("{name}={value}");
             assert!(out.lines().any(|line| line == wanted), "{shell}: {wanted} in {out}");
         };
@@ -283,7 +291,7 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
             [run_line(&["env"], &none), run_line(&["sh", "-c", "env"], &none), spawn_line(&["env"], &none)];
         for line in lines {
             let out = output_of(&line);
-            names.iter().for_each(|name| has(&out, name, "the login's"));
+            names.iter().for_each(|name| assert_has_variable(&out, name, "the login's"));
             assert!(!out.contains("_kwdb_"), "{shell}: {out}");
         }
 
@@ -310,12 +318,12 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         ];
         for (env, line) in cases {
             let out = output_of(&line);
-            env.iter().for_each(|(name, value)| has(&out, name, value));
+            env.iter().for_each(|(name, value)| assert_has_variable(&out, name, value));
         }
 
         // The program is looked up on the command's `PATH`.
         std::os::unix::fs::symlink(env_program, empty.path().join("only-there")).unwrap();
-        has(&output_of(&run_line(&["only-there"], &special)), "n", "5");
+        assert_has_variable(&output_of(&run_line(&["only-there"], &special)), "n", "5");
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
             let output = run_in_login_shell("sh", &format!("{select_sh}{}", run_line(argv, &special)));
             assert_eq!(split_output(&output).0, WrapperStatus::NoProgram, "{shell}");
@@ -374,6 +382,8 @@ fn output_markers_are_unique_and_need_no_quoting() {
 #[test]
 fn a_truncated_start_line_is_distinguished_from_other_output() {
     let mark = mark();
+    // A start line has the mark, a process id and a group id. It is recognized wherever it is cut after
+    // `MARK`, the fixed prefix of all marks.
     let start = format!("{mark} start 4194304 4194304");
     for length in MARK.len()..=start.len() {
         let cut = &start[..length];
@@ -397,7 +407,8 @@ fn a_truncated_start_line_is_distinguished_from_other_output() {
         assert!(!ends_in_partial_start_line(output.as_bytes(), &mark), "{output}");
     }
 
-    // The mark is random, so it may already end in 1.
+    // Another command's mark does not count. Ours is random, so changing its last digit to 1 may leave it the
+    // same.
     let other_mark = format!("{}1", &mark[..mark.len() - 1]);
     assert!(
         mark == other_mark || !ends_in_partial_start_line(other_mark.as_bytes(), &mark),

@@ -148,6 +148,7 @@ impl KnownKeys {
         if let Some(place) = self.revocation_of(key) {
             return KeyStatus::Revoked(place.clone());
         }
+        // Unmarked entries are the host's ordinary keys, without `@revoked` or `@cert-authority`.
         if self.unmarked_entries().any(|entry| entry.key.is_bare_key(key)) {
             return KeyStatus::Trusted;
         }
@@ -288,6 +289,7 @@ fn matches_patterns(hosts: &str, name: &str) -> bool {
             Some(rest) => (true, rest),
             None => (false, pattern),
         };
+        // As in OpenSSH, one overlong pattern makes the whole list fail.
         if pattern.len() > LONGEST_PATTERN {
             return false;
         }

@@ -84,6 +84,8 @@ fn a_listed_certificate_can_name_a_ca_but_never_matches_a_host_key() {
     assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Unknown);
 
     let text = format!("h {CERT_OF_KEY}\n");
+    // The host now has an entry that does not match, so its key counts as changed. The entry names no key
+    // type to ask for.
     assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Changed(at_line(1)));
     assert_eq!(entries_for(&text, "h").algorithms().count(), 0);
 }
@@ -93,6 +95,7 @@ fn a_revoked_line_with_an_invalid_key_is_flagged() {
     let base64 = KEY.split_once(' ').unwrap().1;
     let cases = ["", "ssh-ed25519", "ssh-ed25519 AAAA", "ssh-ed25519 !", "1024 65537 1"].map(str::to_owned);
 
+    // Two more cases are an Ed25519 key that is labelled as RSA, and a corrupted certificate.
     for invalid_key in
         cases.into_iter().chain([format!("ssh-rsa {base64}"), CERT_OF_KEY.replace("AAAA", "AAAB")])
     {
@@ -284,6 +287,7 @@ fn names_hashed_by_ssh_keygen_are_found() {
     let hashed = Command::new("ssh-keygen").arg("-H").arg("-f").arg(&file).output().unwrap();
     assert!(hashed.status.success(), "{hashed:?}");
     let text = std::fs::read_to_string(&file).unwrap();
+    // Every hashed name begins with `|1|`.
     assert_eq!(text.matches("|1|").count(), NAMES.len(), "{text}");
 
     let unlisted = ["n3", "[n1]:22"];
