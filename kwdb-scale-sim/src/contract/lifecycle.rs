@@ -75,6 +75,7 @@ pub async fn node_lifecycle(fixture: &LifecycleFixture<'_>) {
         deadline: DEADLINE,
     };
     assert_eq!(process_state(fixture, &stop).await, ProcessState::Running);
+    // The fixture has a `control` if the implementation stops only nodes that are marked and empty.
     if let Some(control) = fixture.control {
         unmarked_node_is_not_stopped(fixture, &stop).await;
         mark_and_wait_until_empty(fixture, control, node).await;
@@ -100,6 +101,7 @@ async fn member_host_is_in_use(fixture: &LifecycleFixture<'_>) -> HostFacts {
     let host = fixture.via.host.as_ref().expect("the fixture's gateway names its host");
     let member_host = expect_ok("looking at a member's host", fixture.lifecycle.inspect(host).await);
     assert_eq!(&member_host.host, host);
+    // A build tag looks like `V3.2.1`.
     assert!(expect_known("its build", &member_host.build).starts_with('V'), "{member_host:?}");
 
     assert!(!member_host.stores.is_empty(), "{member_host:?}");

@@ -195,6 +195,7 @@ pub async fn deadline_ends_descendants(fixture: &TransportFixture) {
     let deaf_child = format!("(trap '' TERM; {}) & wait", fixture.heartbeat_script("first"));
     let deaf = format!("trap '' TERM; ({}) & wait; sleep 300", fixture.heartbeat_script("second"));
     tokio::join!(ends_at_the_deadline(fixture, &deaf_child), ends_at_the_deadline(fixture, &deaf));
+    // Each child appends to its file for as long as it lives.
     tokio::join!(fixture.wait_until_heartbeat_stops("first"), fixture.wait_until_heartbeat_stops("second"));
 }
 
@@ -216,8 +217,10 @@ async fn ends_at_the_deadline(fixture: &TransportFixture, script: &str) {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn dropped_run_ends_the_command(fixture: &TransportFixture) {
+    // A child of the command keeps appending to the file `beat` for as long as it lives.
     let script = format!("({}) & wait", fixture.heartbeat_script("beat"));
     let command = Command::new(["sh", "-c", &script]).deadline(Duration::from_secs(300));
+    // Once that file exists, `select!` drops the future of `run`.
     tokio::select! {
         ended = fixture.transport.run(&fixture.host, &command) => panic!("it does not end by itself: {ended:?}"),
         _ = wait_until("it runs", async || fixture.get("beat").await) => {}
@@ -231,6 +234,7 @@ pub async fn dropped_run_ends_the_command(fixture: &TransportFixture) {
 /// Panics if the implementation breaks the contract.
 pub async fn descendant_that_holds_the_pipes(fixture: &TransportFixture) {
     let start = Instant::now();
+    // The `sleep` inherits the pipes, so waiting for them to close would take 25 s.
     let output = fixture.run(&Command::new(["sh", "-c", "sleep 25 & echo said; exit 6"])).await;
     assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
     assert_eq!((output.end, output.stdout.as_str()), (CommandEnd::Exit(6), "said\n"));
@@ -290,13 +294,14 @@ pub async fn put_replaces_atomically(fixture: &TransportFixture) {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn put_and_get_failures(fixture: &TransportFixture) {
+    let max_bytes = 10;
     let absent = fixture.path("absent/file");
     let write = fixture.transport.put(&fixture.host, &absent, b"x", 0o600).await;
     assert_eq!(write.map_err(|error| error.kind()), Err(PortErrorKind::NotFound));
-    let read = fixture.transport.get(&fixture.host, &absent, 10).await;
+    let read = fixture.transport.get(&fixture.host, &absent, max_bytes).await;
     assert_eq!(read.map_err(|error| error.kind()), Err(PortErrorKind::NotFound));
 
-    let directory = fixture.transport.get(&fixture.host, &fixture.scratch, 10).await;
+    let directory = fixture.transport.get(&fixture.host, &fixture.scratch, max_bytes).await;
     assert_eq!(
         directory.map_err(|error| error.kind()),
         Err(PortErrorKind::Malformed),
@@ -345,6 +350,7 @@ async fn put_replaces_a_link_and_not_its_target(fixture: &TransportFixture) {
     for name in ["to-target", "to-nothing"] {
         fixture.put(name, b"new", 0o600).await;
         let listed = fixture.run_ok(&["ls", "-l", &fixture.path(name)]).await;
+        // `ls -l` begins the line of a regular file with `-`, and that of a link with `l`.
         assert!(listed.starts_with('-'), "the link is replaced: {listed}");
     }
     assert_eq!(fixture.get("target").await.unwrap(), b"target", "what it led to is not written");
@@ -419,10 +425,12 @@ pub async fn dropped_spawn_leaves_it(fixture: &TransportFixture) {
         "log",
         Duration::from_secs(300),
     );
+    // Once the script has written its first line, `select!` drops the future of `spawn`.
     tokio::select! {
         ended = fixture.transport.spawn(&fixture.host, &detached) => panic!("it does not end by itself: {ended:?}"),
         _ = wait_until("it runs", async || { fixture.get("log").await.filter(|log| !log.is_empty()) }) => {}
     }
+    // This waits for the script's last line, which it prints only if it has survived.
     stop_script_and_wait(fixture).await;
 }
 

@@ -47,8 +47,8 @@ async fn appended_records_are_read_back(journal: &dyn Journal, seqs: std::ops::R
     }
 }
 
-/// Checks that an empty store keeps journals apart, lists them in order, and keeps those that a status needs
-/// in `recent`. If the store has a lock, hold it.
+/// Checks that a store keeps journals apart, lists them in order, and includes the unfinished ones and the
+/// last written one in `recent`. The store must be empty. If it has a lock, the caller must hold that.
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.
@@ -79,7 +79,8 @@ async fn journals_are_kept_apart_and_listed_in_order(store: &dyn Journals) {
     assert_eq!(expect_ok("listing the store", store.list().await), IDS);
 }
 
-/// Expects an unfinished journal with records 1 to 8 for each of `IDS`.
+/// Checks that `recent(n)` lists more than the last `n` ids: also unfinished journals, and the one that was
+/// written last. The store must have an unfinished journal with records 1 to 8 for each of `IDS`.
 async fn unfinished_and_last_written_journals_are_recent(store: &dyn Journals) {
     // An early id, so that its place in the list cannot be what makes this journal recent.
     let ends_last = IDS[1].to_owned();
@@ -91,7 +92,7 @@ async fn unfinished_and_last_written_journals_are_recent(store: &dyn Journals) {
         }
     }
     assert!(list_recent(store, 1).await.contains(&ends_last), "an unfinished journal is recent");
-    assert_eq!(list_recent(store, 6).await, IDS, "the newest journals are recent");
+    assert_eq!(list_recent(store, IDS.len()).await, IDS, "the newest journals are recent");
 
     let later_end = JournalRecord { at: end.at + Duration::from_secs(1), ..end };
     end_journal(store, &ends_last, &later_end).await;
@@ -146,7 +147,7 @@ pub async fn operation_lock(first: &dyn OperationLock, second: &dyn OperationLoc
     }
 }
 
-/// Expects that `first` holds the lock under `label`.
+/// Checks that nobody can take a held lock, not even for a repair. `first` must hold it under `label`.
 async fn held_lock_is_denied_to_everyone(first: &dyn OperationLock, second: &dyn OperationLock, label: &str) {
     for (who, handle) in [("another handle", second), ("the same handle", first)] {
         let error = expect_error(&format!("a second lock by {who}"), handle.acquire("somebody else").await);
@@ -167,6 +168,7 @@ async fn extended_lease_ends_later(held: &dyn LockGuard) {
         Err(error) => assert_eq!(error.kind(), PortErrorKind::Unsupported, "{error}"),
         Ok(()) => assert!(before.is_none() || held.held_until() > before, "an extended lease ends later"),
     }
+    // `lapses` counts how often the lease has expired.
     assert_eq!(expect_ok("checking a new lease", held.lapses()), 0);
 }
 

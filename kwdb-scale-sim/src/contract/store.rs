@@ -24,10 +24,12 @@ pub async fn shared_store(first: &dyn SharedStore, second: &dyn SharedStore) {
 }
 
 async fn only_the_lock_holder_appends_records(first: &dyn SharedStore, second: &dyn SharedStore) {
+    // Both handles open the same journal, whose id is "2".
     let ours = expect_ok("opening a journal", first.open("2").await);
     let theirs = expect_ok("opening a journal", second.open("2").await);
 
     let held = expect_ok("taking the lock", first.acquire("fencing").await);
+    // This leaves record 1 in the journal, so record 2 comes next.
     append_can_be_repeated_but_not_replace_or_skip(&*ours).await;
     let error = expect_error("appending without the lock", theirs.append(&sample_record(2)).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");

@@ -164,6 +164,7 @@ pub async fn unknown_host(fixture: &TransportFixture) {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn command_ends(fixture: &TransportFixture) {
+    // The command `says` always succeeds, and prints more than three characters.
     for _ in 0..2 {
         let output = fixture.run(&Command::new(fixture.says.clone())).await;
         assert_eq!(output.end, CommandEnd::Exit(0), "{output:?}");
@@ -179,6 +180,7 @@ pub async fn command_ends(fixture: &TransportFixture) {
 /// # Panics
 /// Panics if the implementation breaks the contract.
 pub async fn output_is_cut(fixture: &TransportFixture) {
+    // The command `says` always prints the same text, of more than three characters.
     let mut command = Command::new(fixture.says.clone());
     let whole = fixture.run(&command).await;
 
@@ -247,6 +249,7 @@ pub async fn detached_ends(fixture: &TransportFixture) {
 pub async fn files(fixture: &TransportFixture) {
     let every_byte: Vec<u8> = (0..=255).cycle().take(1 << 16).collect();
     for content in [&every_byte[..], b"", b"1234"] {
+        // Writing the same content again must succeed too.
         for _ in 0..2 {
             fixture.put("it's a $(file)", content, 0o600).await;
             assert!(fixture.get("it's a $(file)").await.as_deref() == Some(content), "it comes back");

@@ -47,7 +47,8 @@ pub(super) fn validate(options: &LabOptions, flags: &[String]) -> Result<(), Lab
     Ok(())
 }
 
-/// Adds the flags to a host. `dir` is its own directory, and `sql` a free address, if there is one.
+/// Adds start flags to a host, and updates its SQL address and its stores to match. `dir` replaces the
+/// placeholder `{dir}`. `sql` is the address for `--sql-addr`, or `None` if the lab has no port left.
 pub(super) fn apply(
     flags: &[String],
     host: &mut LabHost,

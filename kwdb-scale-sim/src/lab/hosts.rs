@@ -167,7 +167,8 @@ impl Lab {
                 .map(str::to_owned)
                 .to_vec(),
         };
-        super::flags::apply(&self.info.flags, &mut host, Path::new(STORE), Some(with_port(26258)))?;
+        let spare_sql_port = 26258;
+        super::flags::apply(&self.info.flags, &mut host, Path::new(STORE), Some(with_port(spare_sql_port)))?;
         Ok(host)
     }
 
@@ -195,6 +196,7 @@ impl Lab {
             self.prepare_installation(machine, address, role)
                 .map_err(io_error(format!("installation of {name}")))?;
         }
+        // All hosts resolve each other's names through this file.
         open_for_append(&self.info.dir.join("hub/hosts"))
             .and_then(|mut file| writeln!(file, "{address} {name}"))
             .map_err(io_error("hub/hosts"))?;
@@ -376,6 +378,8 @@ impl Lab {
     pub fn cut(&self, name: &str) -> Result<(), LabError> {
         let (_, net, tools) = self.machine(name)?;
         net.disconnect(&tools, name)?;
+        // Simulated nodes talk inside the model, so only a freeze isolates one. It does not affect a real
+        // node.
         self.freeze(name, true)
     }
 

@@ -51,6 +51,7 @@ impl Block {
         let path = lock_file(first);
         // Any user can write to this directory, so never truncate an existing file.
         let lock = File::options().write(true).create(true).truncate(false).open(&path).ok();
+        // Another user's lock file cannot be opened. Then only the test of the ports decides.
         if let Some(file) = &lock {
             file.try_lock().ok()?;
             // A lock on a file that has been unlinked since it was opened protects nothing.
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn port_block_fits_21_nodes_and_is_reserved_until_dropped() {
-        let held = find_block(6).unwrap();
+        let nodes = 6;
+        let held = find_block(nodes).unwrap();
         let block = held.first;
 
         // A block has 64 ports: the first for the lab, and then three for each node.
@@ -133,10 +135,11 @@ mod tests {
         assert_eq!(of_node(block, 21), None);
         assert!(find_block(22).is_err());
 
+        let needed_ports = 1;
         // Nothing listens yet, so only the lock file reserves the block.
-        assert!(Block::take(block, 1).is_none());
+        assert!(Block::take(block, needed_ports).is_none());
         drop(held);
         assert!(!lock_file(block).exists());
-        assert!(Block::take(block, 1).is_some());
+        assert!(Block::take(block, needed_ports).is_some());
     }
 }

@@ -78,6 +78,7 @@ impl Lab {
         if options.nodes < least {
             return Err(LabError::TooFewNodes(options.nodes));
         }
+        // `options.kwbase` names a real kwbase. Without one, the nodes are simulated.
         let release = match &options.kwbase {
             Some(program) => read_release(program)?,
             None => None,
@@ -184,6 +185,7 @@ impl Lab {
 
         let dir = &self.info.dir;
         let log = open_for_append(&dir.join("twin.log")).map_err(io_error("lab"))?;
+        // The marker in its command line identifies the process when the lab is stopped.
         let mut child = Command::new(&self.info.executable)
             .arg(lab_marker(dir))
             .env(ROLE, ROLE_LAB)
@@ -211,6 +213,7 @@ impl Lab {
         let ca =
             self.info.certs_dir.as_ref().map(|certs| fs::read_to_string(certs.join("ca.crt"))).transpose();
         let config = LabConfig {
+            // `block` is the first of the lab's ports, which is reserved for the simulator.
             port: self.info.block,
             token: format!("{:016x}{:016x}", random(), random()),
             speed: options.speed,
@@ -235,6 +238,7 @@ impl Lab {
 
             let ended = child.try_wait().map_err(io_error("lab"))?;
             if ended.is_some() || Instant::now() > deadline {
+                // `twin.log` has the output of the simulator's process.
                 let words = fs::read_to_string(dir.join("twin.log")).unwrap_or_default();
                 return Err(LabError::Command {
                     command: format!("{} {}", self.info.executable.display(), lab_marker(dir)),
@@ -381,7 +385,8 @@ impl Lab {
 
     /// Returns `true` if no range of a real cluster has too few replicas, or a learner.
     fn descriptors_show_all_replicas(&self, deadline: Instant) -> Result<bool, LabError> {
-        let least = self.info.hosts.len().min(3);
+        const DEFAULT_REPLICATION_FACTOR: usize = 3;
+        let least = self.info.hosts.len().min(DEFAULT_REPLICATION_FACTOR);
         let incomplete_ranges = self.run_sql(
             &format!(
                 "SELECT count(*) FROM kwdb_internal.ranges_no_leases WHERE array_length(replicas, 1) < {least} OR \
@@ -407,6 +412,8 @@ impl Lab {
             deadline,
         )?;
 
+        // The last line is the CSV row: stores with fresh gauges, under-replicated ranges, unavailable
+        // ranges.
         let stores: usize = self.info.hosts.iter().map(|host| host.stores.len()).sum();
         Ok(gauges.lines().last() == Some(format!("{stores},0,0").as_str()))
     }

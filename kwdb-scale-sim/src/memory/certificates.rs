@@ -35,11 +35,12 @@ pub(crate) struct Installed {
 }
 
 impl Installed {
-    /// Begins an installation on a host that has `held`, and remembers those for a restore unless an earlier
-    /// attempt has. Fails, half done, if a test has asked for an interruption.
+    /// Begins an installation. The first attempt saves `held`, the host's present certificates, for a
+    /// restore. Fails half done if a test has asked for an interruption.
     fn begin(&mut self, held: HeldCertificates) -> Result<(), PortError> {
         if self.original.is_none() {
             self.original = Some(held);
+            // A host without certificates has no directory for them either, so one is created.
             self.has_new_directory |= held.is_empty();
         }
 
@@ -52,8 +53,8 @@ impl Installed {
         Ok(())
     }
 
-    /// Returns how far the installation has replaced older certificates. A host that had none counts as
-    /// untouched once the installation is complete.
+    /// Tells whether the host's old certificates were replaced. `original` has them once an installation has
+    /// begun. If there were none, nothing was replaced, so the state stays `Untouched`.
     fn state(&self) -> CertificateState {
         if self.is_half_done {
             CertificateState::Half
@@ -171,9 +172,10 @@ impl CertificateControl for SimCertificates {
 
         let mut leftovers = Vec::new();
         if installed.has_leftovers {
+            // Certificates are made on the CA's host, which is always n1 here.
             leftovers.push(format!("/tmp/kwdb-scale-{} on host n1", job.tag));
         }
-        // An empty directory is a leftover only if the job names it as one that did not exist before.
+        // `job.made` names a directory that did not exist before. Only then is an empty one a leftover.
         if installed.has_new_directory && held.is_empty() && job.made.is_some() {
             leftovers.push(host.certs_dir.clone());
         }
@@ -187,6 +189,7 @@ impl CertificateControl for SimCertificates {
             present: if held.is_empty() { Vec::new() } else { FILES.map(str::to_owned).to_vec() },
             faults: held.faults(),
             leftovers,
+            // This is the path for the backup of the old certificates.
             kept: format!("{}.old-{}", host.certs_dir, job.tag),
         })
     }

@@ -199,6 +199,7 @@ impl<T: FactSource + ?Sized> FactSource for Faulty<T> {
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         let pending = self.begin_call(Call::Fetch)?;
         let mut answer = self.inner.fetch(gateway, query).await;
+        // Each `Fault::Falsify` of this call edits the true answer.
         if let Ok(answer) = &mut answer {
             for edit in &pending.falsify {
                 edit(query, answer);

@@ -119,7 +119,8 @@ impl Clock for SimClock {
             self.world().let_time_pass(STEP).await;
         }
 
-        // Advance in small steps, since a pending request may finish and wake the caller.
+        // While an `EnqueueRange` request is pending, advance in small steps and let it run in between, since
+        // its end may wake the caller.
         while self.world().pending_enqueues().load(Ordering::Relaxed) > 0 && self.world().now() + STEP < until
         {
             self.world().advance(STEP);
@@ -273,6 +274,7 @@ impl DecommissionControl for SimControl {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
+        // `None` means that this port does not offer the call. See `without_status`.
         if !self.has_status {
             return Ok(None);
         }
@@ -290,6 +292,7 @@ impl DecommissionControl for SimControl {
         ranges: &[RangeId],
         deadline: Duration,
     ) -> Result<Option<Vec<RaftProgress>>, PortError> {
+        // `None` means that this port does not offer the call. See `without_status`.
         if !self.has_status {
             return Ok(None);
         }
@@ -458,6 +461,7 @@ impl NodeLifecycle for SimLifecycle {
         self.world().advance(CALL_DURATION);
 
         for directory in &job.directories {
+            // The wipe fails only if a process uses the store.
             if !self.world().cluster().wipe_store(&host.store_key(&directory.path)) {
                 let message = format!("a process runs on {}; end it first", directory.path);
                 return Err(PortError::new(PortErrorKind::CommandFailed, message));
@@ -475,6 +479,7 @@ impl NodeLifecycle for SimLifecycle {
         let host = self.world().connect_to_host(host).await?;
         self.world().advance(CALL_DURATION);
 
+        // A node reads its start mode from its first store.
         let first_store = host.stores.first().map(|path| host.store_key(path)).unwrap_or_default();
         self.world().cluster().write_start_mode(&first_store, mode);
         Ok(())
@@ -549,6 +554,7 @@ fn await_start(world: &World, address: &Address, ready_at: Timestamp, deadline: 
             match view.phase {
                 Phase::Exited { message, .. } => return StartOutcome::Failed(message),
                 Phase::Serving => return StartOutcome::Started,
+                // `kwbase start --background` reports success by then, even if the node has not joined.
                 _ if world.now() >= ready_at => return StartOutcome::Started,
                 _ if world.now() >= until => return StartOutcome::StillStarting(pid(view.process)),
                 _ => {}
@@ -565,6 +571,7 @@ async fn drain(world: &World, node: &StopNode) -> Result<(), PortError> {
         let begun = world.cluster().refuse_clients(&node.address);
         finish_call(world, &node.address, begun, node.deadline).await?;
 
+        // A call waits for the clients, if it must, and then takes another second.
         let clients_gone_at = world.cluster().drain_waits_until(&node.address);
         let call_ends_at = clients_gone_at.unwrap_or_else(|| world.now()) + Duration::from_secs(1);
         world.advance_to(call_ends_at.min(until));

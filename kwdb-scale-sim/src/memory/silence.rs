@@ -31,6 +31,7 @@ impl World {
     /// Waits for an answer from `address` that never comes, and returns the error.
     pub(super) async fn time_out(&self, address: &Address, deadline: Duration) -> PortError {
         let until = self.now() + deadline;
+        // The clock advances in small steps while this count is above zero. Dropping `_call` lowers it.
         self.silent_calls().fetch_add(1, Ordering::Relaxed);
         let _call = SilentCall(self);
 

@@ -120,6 +120,7 @@ impl MemStore {
         let now = self.world.now();
         let mut data = self.reachable_data()?;
 
+        // A machine has a claim for as long as it has a guard, even one that has lost the lock.
         if let Some((_, label)) = data.claims.get(&self.machine) {
             return Err(lock_held_error(label));
         }
@@ -133,6 +134,7 @@ impl MemStore {
         // A new token makes the guards of all earlier holders invalid.
         data.last_token += 1;
         let token = data.last_token;
+        // The label appears in error messages, which must be a single line.
         let label = label.replace(char::is_control, " ");
         data.claims.insert(self.machine, (token, label.clone()));
         data.holder = Some(Holder {
@@ -158,6 +160,7 @@ impl Data {
     /// Returns the times at which a machine cannot reach the store. Those that overlap are merged.
     fn outages_of(&self, machine: Machine) -> Vec<Range<Timestamp>> {
         let mut merged: Vec<Range<Timestamp>> = Vec::new();
+        // The outages are sorted by their start. One that names no machine affects them all.
         for (_, time) in self.outages.iter().filter(|(only, _)| only.is_none_or(|only| only == machine)) {
             match merged.last_mut() {
                 Some(last) if time.start <= last.end => last.end = last.end.max(time.end),
@@ -244,10 +247,12 @@ impl Guard {
     fn give_up(&self) {
         let now = self.store.world.now();
         let mut data = self.store.data();
+        // A claim records that a machine has a guard. Without it, this machine may take the lock again.
         data.claims.retain(|_, (token, _)| *token != self.token);
 
         let cut_off_since = data.cut_off_since(self.store.machine, now);
         match data.require_token(self.token) {
+            // The store keeps the holder, whose lease has not been renewed since the cut.
             Ok(holder) if cut_off_since.is_some() => holder.abandoned_at = cut_off_since,
             Ok(_) => data.holder = None,
             // Already released, or taken over by another machine.

@@ -81,15 +81,17 @@ impl SimTransport {
         }
     }
 
-    /// Simulates core's quit script: the safety checks, then `kwbase quit`. `words` are its arguments,
-    /// starting with the node id.
+    /// Simulates core's `quit.sh`, which asks a remaining member about a node and then runs `kwbase quit`.
     fn quit(&self, host: &SimHost, words: &[String], until: Timestamp) -> Result<Output, PortError> {
+        const COUNT_COMMAND_AT: usize = 3;
+        // The arguments are `ID ADDRESS STATUS_COMMAND COUNT_COMMAND QUIT_COMMAND`. Only the real script
+        // checks the address.
         let node = word_at(words, 0);
         let status_command = word_at(words, 2);
-        let count_command = word_at(words, 3);
+        let count_command = word_at(words, COUNT_COMMAND_AT);
         let quit_command = word_at(words, 4);
         // Without a command that counts replicas, this is a dry run of the script.
-        let is_dry_run = words.get(3).is_some_and(String::is_empty);
+        let is_dry_run = words.get(COUNT_COMMAND_AT).is_some_and(String::is_empty);
 
         // The node may quit only if it is marked and has no replicas.
         let checks = [(status_command, "is_decommissioning", "true"), (count_command, "replicas", "0")];
@@ -98,9 +100,11 @@ impl SimTransport {
             // Without an exit code, the command has run out of time.
             let Some(exit_code) = output.exit_code else { return Ok(output) };
             if exit_code != 0 {
+                // The keyword `unasked` tells core that the remaining member could not be asked.
                 return Ok(Output::declined_quit(&format!("unasked {}", output.stderr.replace('\n', " "))));
             }
             if is_dry_run {
+                // This line closes the script's reply. On its own, it means that nothing was wrong.
                 return Ok(Output::success("kwdb-scale end\n".to_owned()));
             }
 
@@ -122,8 +126,8 @@ impl SimTransport {
         let time = self.world().now();
         let cluster = self.world().cluster();
 
-        // The outer script is given the command line of the inner one:
-        // `… sh -c SCRIPT sh PROGRAM CERTS CA_KEY NAME N DIR…`.
+        // `words` hold the command line of the script that inspects the stores: `… sh -c SCRIPT sh PROGRAM
+        // CERTS CA_KEY NAME N DIR…`. Its arguments begin at `PROGRAM`.
         let arguments =
             words.iter().position(|word| word == "-c").and_then(|at| words.get(at + 3..)).unwrap_or_default();
         let certs_dir = word_at(arguments, 1);
@@ -132,6 +136,7 @@ impl SimTransport {
 
         let clock = format!("Kclock {}.{:09}", time.as_second(), time.subsec_nanosecond());
         let mut items = vec![clock.clone()];
+        // The host has none of the installer's files: MODE, NODE and the systemd unit.
         items.extend(
             ["Kuser sim", "Ksudo no", "Kmode-state absent", "Knode-state absent", "Kunit-state absent"]
                 .map(str::to_owned),
@@ -144,6 +149,7 @@ impl SimTransport {
         }
 
         let build = host.build.as_ref().unwrap_or(&cluster.config().version);
+        // These are the exit code and the output of `kwbase version`.
         items.push("Kversion-state 0".to_owned());
         items.push(format!("Kversion KaiwuDB Version:  {build}"));
         if !certs_dir.is_empty() {
@@ -155,6 +161,7 @@ impl SimTransport {
         // The address 0.0.0.0 and the port, in hex as in `/proc/net/tcp`.
         items.extend(ports.map(|port| format!("L00000000:{port:04X}")));
 
+        // The script reads the clock again at its end, and `Z` carries the exit code.
         items.extend(["E".to_owned(), clock, "Z0".to_owned()]);
         items.iter().map(|item| format!("{item}\0")).collect()
     }
@@ -213,7 +220,9 @@ fn recognise_program(argv: &[String]) -> Result<Program<'_>, PortError> {
         [_shell, dash_c, _script, script_name, rest @ ..] if dash_c == "-c" && script_name == "sh" => {
             Ok(Program::Inspect(rest))
         }
-        [_shell, _dash_c, _script, script_name, quit, _, _, rest @ ..]
+        // Scripts named `kwdb-scale` begin with three arguments about what runs the node. For the quit
+        // script, these are `quit` and two empty words.
+        [_shell, _dash_c, _script, script_name, quit, _owner_name, _engine, rest @ ..]
             if script_name == "kwdb-scale" && quit == "quit" =>
         {
             Ok(Program::Quit(rest))
@@ -270,6 +279,7 @@ impl HostTransport for SimTransport {
 
         match exit_code {
             Some(code) => Ok(Spawned::Ended(CommandEnd::Exit(code))),
+            // The command has outlasted the wait. Report the process of the host's node as its own.
             None => {
                 let number = self.world().cluster().process(&machine.address).map_or(0, |view| view.process);
                 Ok(Spawned::Running(pid(number)))

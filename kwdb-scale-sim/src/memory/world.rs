@@ -256,8 +256,9 @@ impl World {
             }
         }
 
+        const MAX_WAIT_SECONDS: u32 = 600;
         let replicates = matches!(mode, StartMode::MultiReplica);
-        for _ in 0..600 {
+        for _ in 0..MAX_WAIT_SECONDS {
             self.advance(Duration::from_secs(1));
             if !replicates || self.cluster().under_replicated() == 0 {
                 break;

@@ -85,6 +85,7 @@ const FULL_FOR_REBALANCE: f64 = 0.925;
 impl Cluster {
     /// Gives `store` the lease of a range whose leaseholder is no longer live.
     pub(crate) fn take_lease_if_expired(&mut self, range_index: usize, store: StoreId) {
+        // Any contact makes an idle range that has lost its leader start an election.
         self.wake_range(range_index);
 
         let Some(range) = self.ranges.get(range_index) else { return };
@@ -101,13 +102,15 @@ impl Cluster {
     pub(crate) fn should_queue(&self, range_index: usize, store: StoreId) -> bool {
         let Some(range) = self.ranges.get(range_index) else { return false };
         match self.next_action_seen_by(range_index, store) {
-            // The queue takes the learner of an `EnqueueRange` request for abandoned, and wants to remove it.
+            // A range has no action while it is copied. But if an `EnqueueRange` request began the copy, the
+            // queue takes its learner for abandoned, and wants to remove it.
             Action::None => self.is_copied_by_request(range_index),
             Action::Replace(old) | Action::Remove(old)
                 if self.status_seen_by(store, old) == StoreStatus::Dead =>
             {
                 !self.is_held_back_by(range, "kv.allocator.ts_store_dead_rebalance.enabled")
             }
+            // The range is healthy, so only a better balance is a reason to queue it.
             Action::Consider => {
                 !self.is_held_back_by(range, "kv.allocator.ts_consider_rebalance.enabled")
                     && (self.rebalance_targets(range_index).is_some()
@@ -223,6 +226,7 @@ impl Cluster {
         if old != holder {
             self.remove_voter(range, old);
             self.note_if_weakened(range, old);
+            // The range may need a further change.
             self.enqueue(range, holder, ROUTINE_PRIORITY);
         } else if let Some(new_holder) = self.lease_target(range, holder) {
             self.set_lease(range, Some(new_holder));
@@ -239,6 +243,7 @@ impl Cluster {
         let total_load: usize = candidates.iter().map(|store| self.load_of(*store)).sum();
         let mean_load = total_load / candidates.len().max(1);
 
+        // Worths are compared field by field, in this order.
         let worth_of = |store: StoreId| {
             let others = range.voters_except(store);
             ReplicaWorth {
@@ -336,6 +341,7 @@ impl Cluster {
 
         let available = self.voters_seen_as(range, viewer, StoreStatus::Available).count();
         let leaving: Vec<StoreId> = self.voters_seen_as(range, viewer, StoreStatus::Leaving).collect();
+        // The allocator also does nothing if the range only seems to the viewer to have no quorum.
         if available + leaving.len() < quorum(have) {
             return Action::None;
         }
@@ -375,6 +381,7 @@ impl Cluster {
             .into_iter()
             .filter_map(|(_, store)| self.node_of(store))
             .collect();
+        // It takes one node for this replica, and a second to make the count odd again.
         free_nodes.len() < 2
     }
 
@@ -420,7 +427,8 @@ impl Cluster {
         stores.into_iter().take(2).min_by_key(|store| (self.load_of(*store), *store))
     }
 
-    /// Returns the candidate stores that tie for the best diversity.
+    /// Returns the stores for a new replica whose localities differ most from those of the range's other
+    /// replicas. `old` is the replica that it replaces, if any.
     pub(crate) fn best_targets(&self, range: usize, old: Option<StoreId>) -> Vec<StoreId> {
         let candidates = self.candidate_targets(range, old);
         let best = candidates.iter().map(|(diversity, _)| *diversity).max();
@@ -461,6 +469,7 @@ impl Cluster {
                 continue;
             }
 
+            // A constraint with a count applies to that many replicas, and one without to all of them.
             if let Some(wanted) = constraint.replicas {
                 let placed = staying.iter().filter(|other| self.satisfies(**other, constraint)).count();
                 if placed < wanted as usize {
@@ -529,6 +538,8 @@ impl Cluster {
 
     /// Finds a move to one of the `open` stores that improves the diversity, or else one that evens out the
     /// load (`rebalanceCandidates`, allocator_scorer.go). Returns the source and the possible targets.
+    /// Diversity scores how much a store's locality differs from those of the other replicas, and load is its
+    /// number of replicas.
     fn spreading_move(&self, range_index: usize, open: &[StoreId]) -> Option<(StoreId, Vec<StoreId>)> {
         let range = self.ranges.get(range_index)?;
         let mut fullest_first = range.voters.clone();
@@ -540,13 +551,13 @@ impl Cluster {
             let staying = range.voters_except(from);
             let diversity_at = |store: &StoreId| self.diversity_from_other_nodes(*store, &staying);
             let mut targets = self.allowed_targets(range_index, open, &staying);
-            let current = self.diversity(from, &staying);
-            let best = targets.iter().map(diversity_at).fold(current, u64::max);
+            let current_diversity = self.diversity(from, &staying);
+            let best_diversity = targets.iter().map(diversity_at).fold(current_diversity, u64::max);
 
             let mut peers: Vec<StoreId> =
-                open.iter().copied().filter(|store| diversity_at(store) == best).collect();
+                open.iter().copied().filter(|store| diversity_at(store) == best_diversity).collect();
             targets.retain(|store| peers.contains(store));
-            if best > current {
+            if best_diversity > current_diversity {
                 return Some((from, targets));
             }
 
@@ -570,6 +581,7 @@ impl Cluster {
     }
 
     /// Returns the `open` stores that meet the range's constraints, and whose node has no replica of it.
+    /// `open` are the stores that accept replicas, and `staying` the voters that the range keeps.
     fn allowed_targets(&self, range_index: usize, open: &[StoreId], staying: &[StoreId]) -> Vec<StoreId> {
         let Some(range) = self.ranges.get(range_index) else { return Vec::new() };
         let taken_nodes: Vec<NodeId> = range.replicas().filter_map(|store| self.node_of(store)).collect();
@@ -583,7 +595,8 @@ impl Cluster {
 
     /// Returns `true` if moving a replica relieves an overfull store, or fills an underfull one.
     fn evens_out_load(&self, from: StoreId, to: StoreId, mean_load: f64) -> bool {
-        // The limits are whole numbers (`shouldRebalance`, allocator_scorer.go).
+        // A store may differ from the mean by the threshold's fraction, and at least by two replicas. The
+        // limits are whole numbers (`shouldRebalance`, allocator_scorer.go).
         let slack = (mean_load * self.rebalance_threshold()).max(2.0);
         let overfull_above = (mean_load + slack).ceil();
         let underfull_below = (mean_load - slack).floor();
@@ -620,9 +633,10 @@ impl Cluster {
     /// Returns the store to which a lease should move to balance lease counts
     /// (`shouldTransferLeaseWithoutStats` and `TransferLeaseTarget`, allocator.go).
     fn lease_rebalance_target(&self, range: usize, holder: StoreId) -> Option<StoreId> {
-        let whole_disk = 1.0;
+        // A lease takes no space, so a store counts until its disk is completely full.
+        let max_disk_usage = 1.0;
         let open: Vec<&Store> =
-            self.stores.iter().filter(|store| self.accepts_replicas(store.id, whole_disk)).collect();
+            self.stores.iter().filter(|store| self.accepts_replicas(store.id, max_disk_usage)).collect();
         let mean = open.iter().map(|store| store.leases).sum::<u32>() as f64 / open.len().max(1) as f64;
         // A store may differ from the mean by 5 %, and at least by five leases.
         let slack = (mean * 0.05).max(5.0);
@@ -633,6 +647,7 @@ impl Cluster {
 
         let is_holder_overfull = holder_leases > (mean + slack).ceil();
         let is_target_underfull = holder_leases > mean && target_leases < (mean - slack).ceil();
+        // One more lease must bring the target closer to the mean.
         let target_has_room = target_leases < mean - 0.5;
         ((is_holder_overfull || is_target_underfull) && target_has_room).then_some(target)
     }

@@ -109,6 +109,7 @@ pub struct Cluster {
 impl Cluster {
     /// Creates a model without any process. Its clock starts at the configuration's base time.
     pub fn new(config: Config) -> Self {
+        const FIRST_USER_TABLE_ID: u64 = 78;
         let cluster_id = config.cluster_id.clone().unwrap_or_else(|| uuid(config.seed));
         let mut cluster = Self {
             now: 0,
@@ -123,7 +124,7 @@ impl Cluster {
             stores: Vec::new(),
             ranges: Vec::new(),
             tables: Vec::new(),
-            next_table: 78,
+            next_table: FIRST_USER_TABLE_ID,
             next_change: 0,
             zones: super::zones::defaults(),
             policies: Vec::new(),
@@ -352,6 +353,7 @@ impl Cluster {
         member.previous_liveness = member.liveness.clone();
         member.liveness.expiration = expiration;
         member.liveness.updated_at = written_at;
+        // A restart or an expired record begins a new epoch.
         if is_first || !was_live {
             member.liveness.epoch += 1;
         }
@@ -380,8 +382,9 @@ impl Cluster {
 
         let leased = self.ranges_leased_by(member);
         if !leased.is_empty() && self.system_available() {
+            let write_delay = 140 * MILLISECOND;
             // Before taking over a lease, a node invalidates it by incrementing the old holder's epoch.
-            let written_at = self.now + 140 * MILLISECOND;
+            let written_at = self.now + write_delay;
             if let Some(member) = self.member_mut(node) {
                 member.previous_liveness = member.liveness.clone();
                 member.liveness.epoch += 1;
@@ -439,6 +442,7 @@ impl Cluster {
             capacity: Some(capacity),
             available: Some(capacity.saturating_sub(self.config.store_foreign).saturating_sub(used)),
             used: Some(if has_measured_disk { used } else { 0 }),
+            // Leftovers are replicas that have moved away, but whose data is not yet deleted.
             range_count: Some(store.replicas.len() as u64 + u64::from(store.leftovers)),
             lease_count: gauge(store.leases),
             ranges_unavailable: gauge(store.unavailable),

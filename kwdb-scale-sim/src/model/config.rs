@@ -96,8 +96,11 @@ impl Default for Config {
             cluster_id: None,
             version: "V3.2.1".to_owned(),
             security: Security::Insecure,
+            // This is 2026-11-23 12:54:00 UTC.
             base_time: Timestamp::UNIX_EPOCH + Duration::from_secs(1_795_438_440),
+            // Store ids differ from node ids, so that tests catch code that confuses them.
             first_store_id: 11,
+            // The disk has about 270 GB, of which other programs use 40 GB.
             store_capacity: 270_553_174_016,
             store_foreign: 40_000_000_000,
             timings: Timings::default(),
@@ -160,6 +163,7 @@ impl Default for Timings {
             liveness_expiry: seconds(15),
             heartbeat: millis(7_500),
             client_gossip_ttl: seconds(4),
+            // A pair is the shortest and the longest value of a random delay.
             boot: (millis(300), millis(900)),
             join_retry: seconds(1),
             descriptor_lag: (millis(200), millis(900)),

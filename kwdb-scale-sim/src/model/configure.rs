@@ -181,12 +181,13 @@ impl Cluster {
 
     /// Takes each part of a policy from the most specific zone configuration that sets it.
     fn effective_policy(&self, target: &ZoneTarget, table: Option<&Table>) -> Policy {
+        const DEFAULT_REPLICAS: u32 = 3;
         let zones = self.zone_chain(target);
         let constraints = zones.iter().find_map(|zone| zone.constraints.clone()).unwrap_or_default();
         let is_partition = matches!(target, ZoneTarget::Partition { .. });
 
         Policy {
-            num_replicas: zones.iter().find_map(|zone| zone.num_replicas).unwrap_or(3),
+            num_replicas: zones.iter().find_map(|zone| zone.num_replicas).unwrap_or(DEFAULT_REPLICAS),
             constraints: parse_constraints(&constraints).unwrap_or_default(),
             has_hash_points: is_partition && table.is_some_and(|table| table.hash_points),
         }
@@ -221,6 +222,7 @@ impl Cluster {
                 let position = self
                     .table_named(database, table)
                     .and_then(|table| table.partitions.iter().position(|name| name == partition));
+                // Partitions count from 1, since subzone 0 is the table itself.
                 row.subzone_id = 1 + position.unwrap_or(0) as u64;
                 row.database = Some(database.clone());
                 row.table = Some(table.clone());

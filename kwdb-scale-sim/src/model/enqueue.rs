@@ -71,7 +71,8 @@ enum ChangeOwner {
 }
 
 impl Cluster {
-    /// Starts a run on each requested node, through the gateway at this RPC address.
+    /// Starts an `EnqueueRange` request through the gateway at this RPC address. Returns a run for each
+    /// requested node, which tracks the range's passage through that node's queue.
     ///
     /// # Errors
     /// Fails if the gateway is down, waits for `init` or has no quorum, or if the requested node is unknown
@@ -79,6 +80,7 @@ impl Cluster {
     pub fn enqueue_range(&mut self, via: &Address, job: &Enqueue) -> Result<Vec<EnqueueRun>, RpcError> {
         self.serving_process(via)?;
         let nodes: Vec<NodeId> = match job.node {
+            // A request that names no node goes to all, except the removed ones.
             None => self
                 .members
                 .iter()
@@ -120,7 +122,8 @@ impl Cluster {
         let is_queue_copying =
             range.change.is_some_and(|change| change.queue.is_some() && self.now < change.arrives);
         if is_queue_copying && run.retries < MAX_RETRIES {
-            // The run's snapshot failed. It retries, and treats the queue's learner as abandoned.
+            // The store's queue has replaced the run's copy with its own. The run retries, and in turn treats
+            // the queue's learner as abandoned.
             run.retries += 1;
             self.process_run(run);
         } else if self.has_more_work(run) {
@@ -148,7 +151,7 @@ impl Cluster {
         format!("change replicas of r{} failed: {reason}", range.id)
     }
 
-    /// Cancels a run, as when its caller stops waiting. Any copy that it started is aborted.
+    /// Cancels a run of an `EnqueueRange` request whose caller has left. Any copy that it started is aborted.
     pub fn enqueue_left(&mut self, run: &EnqueueRun) {
         let Some(change) = self.ranges.get(run.range).and_then(|range| range.change) else { return };
         let is_own_change = run.change_owner == ChangeOwner::ThisRun && change.number == run.change;
@@ -241,8 +244,8 @@ impl Cluster {
 
     /// Works on the run's range, until the run ends or has to wait for a change.
     fn process_run(&mut self, run: &mut EnqueueRun) {
-        // A run first removes any learner, even one that is still receiving data
-        // (`AllocatorRemoveLearner`, allocator.go).
+        // A run first removes any learner, even one that is still receiving data (`AllocatorRemoveLearner`,
+        // allocator.go). The model does so once the change has lasted longer than one without data can.
         let (_, longest_change) = self.config.timings.change;
         if let Some(change) = self.ranges.get(run.range).and_then(|range| range.change)
             && self.now.saturating_sub(change.began) > nanos(longest_change)
@@ -251,7 +254,8 @@ impl Cluster {
             self.abandon_learner(run.range);
         }
 
-        // A change that has only just begun wins the race with this run.
+        // A younger change wins the race. This run waits for it and then fails, with a message that depends
+        // on the replica that the run would have removed.
         let Some(range) = self.ranges.get(run.range) else { return };
         if let Some(change) = range.change {
             let planned_removal =
@@ -279,6 +283,7 @@ impl Cluster {
             Action::Replace(old) if old != run.store => Some(old),
             _ => return None,
         };
+        // KWDB also refuses an addition that would leave the range stuck at an even number of replicas.
         let is_fragile = replaced.is_none() && self.would_be_fragile(run.range);
         if !is_fragile && !self.best_targets(run.range, replaced).is_empty() {
             return None;
@@ -299,7 +304,8 @@ impl Cluster {
         ))
     }
 
-    /// Removes surplus replicas one at a time. Then starts a copy for which the run waits, or ends the run.
+    /// Performs the range's next actions for an `EnqueueRange` request. A removal takes no time, so the next
+    /// action follows at once. A copy leaves the run waiting, and anything else ends it.
     fn change_replicas(&mut self, run: &mut EnqueueRun) {
         loop {
             let voters_before = self.ranges.get(run.range).map_or(0, |range| range.voters.len());
@@ -408,10 +414,13 @@ mod tests {
 
     #[test]
     fn request_fails_when_another_change_finishes_first() {
+        // `job` asks the leaseholder to process `range`, which has a replica on every store but `free`.
         let Scene { world, via, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
+        let replaced_store = None;
+        let waiting_queue = None;
         // Another request has just begun to add a replica on the one store that has none.
-        cluster.begin_change(range, free, None, None);
+        cluster.begin_change(range, free, replaced_store, waiting_queue);
 
         let runs = run_to_end(&mut cluster, &via, &job);
 
@@ -426,6 +435,7 @@ mod tests {
 
     #[test]
     fn request_moves_a_replica_off_a_leaving_node_without_the_scanner() {
+        // `job` asks the leaseholder to process `range`, which has a replica on every store but `free`.
         let Scene { world, via, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
         let holder = cluster.ranges[range].leaseholder;
@@ -443,7 +453,7 @@ mod tests {
         assert!(voters.contains(&free) && !voters.contains(&old), "{voters:?}");
     }
 
-    /// Otherwise the store that began the change would wait for it for ever.
+    /// The end of a change must free the queue that began it, even if another store has the lease by then.
     #[test]
     fn queue_is_unblocked_when_the_lease_moves_during_its_change() {
         let Scene { world, range, free, .. } = four_nodes();
@@ -455,6 +465,7 @@ mod tests {
         assert!(cluster.store(holder).unwrap().awaited_change.is_some());
 
         cluster.set_lease(range, other);
+        // The change finishes within this second.
         cluster.advance(Duration::from_secs(1));
 
         assert_eq!(cluster.store(holder).unwrap().awaited_change, None);

@@ -38,6 +38,7 @@ impl Cluster {
         // The first node has nobody to disagree with.
         let mut is_connected = receivers.is_empty();
         for (number, own) in receivers {
+            // An offset of zero on either side turns the comparison off.
             if own.max_offset != sent.max_offset && !own.max_offset.is_zero() && !sent.max_offset.is_zero() {
                 let message = format!(
                     "panic: locally configured maximum clock offset ({:#}) does not match that of node {address} ({:#})",

@@ -48,6 +48,7 @@ impl Cluster {
         });
         self.schedule_after(self.config.timings.boot, Event::Join { process: number });
 
+        // `start --background` returns after two seconds at most, even if the node has not joined.
         let ready_at = self.timestamp(self.now + nanos(Duration::from_secs(2)));
         Ok(StartReply { process: number as u64, ready_at })
     }
@@ -186,6 +187,7 @@ impl Cluster {
                 Event::Stopping { process },
             );
         } else {
+            // A process that has not joined, or that hangs, exits at once without a drain.
             self.exit(process, 0, String::new());
         }
         true
@@ -228,6 +230,7 @@ impl Cluster {
             member.process = process as u64;
         }
 
+        // After a thaw, a node resumes its periodic work, and a process that has not joined tries again.
         if frozen {
             self.abandon_queues(&stores);
         } else if self.is_working_node(process) {
@@ -282,6 +285,7 @@ impl Cluster {
     pub fn store_files(&self, store: &str) -> Vec<&'static str> {
         let Some(disk) = self.disks.get(store) else { return Vec::new() };
         let mut files = Vec::new();
+        // A store has an identity, and the files of its engines, once its node has joined.
         if disk.identity.is_some() {
             files.extend(["CURRENT", "STORAGE_VERSION", "auxiliary", "tsdb"]);
         }
@@ -419,6 +423,7 @@ impl Cluster {
     fn add_member(&mut self, process: usize) -> NodeId {
         let id = NodeId(self.members.len() as u32 + 1);
         let Some(joiner) = self.processes.get(process).cloned() else { return id };
+        // A node without `--locality` gets a region of its own.
         let locality =
             joiner.start.locality.clone().unwrap_or_else(|| Locality::from(format!("region=NODE{}", id.0)));
 
@@ -501,6 +506,7 @@ impl Cluster {
         self.events.push(now + 30 * MILLISECOND, Event::Status { process });
 
         for &store in stores {
+            // Forget the counts that the store gossiped before, so that its next gossip counts as its first.
             if let Some(store) = self.store_mut(store) {
                 store.gossiped = None;
             }
@@ -537,6 +543,7 @@ impl Cluster {
         process.silent_since.get_or_insert(now);
 
         self.abandon_queues(&stores);
+        // Idle ranges that these stores have led stay without a leader until something contacts them.
         self.orphan_idle_ranges(&stores);
     }
 

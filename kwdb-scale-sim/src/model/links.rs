@@ -199,6 +199,7 @@ impl Cluster {
             // These are the operator's links, which the nodes do not use.
             Link::Node(_) | Link::Host(_) => Vec::new(),
             // A heartbeat needs both directions, because its answer has to return.
+            // Heartbeats go to the holder of the liveness range, so only a link to or from it matters.
             Link::OneWay { from, to } => match self.holder_of_liveness_range() {
                 Some(holder) if holder == from => vec![to.clone()],
                 Some(holder) if holder == to => vec![from.clone()],

@@ -202,6 +202,7 @@ impl Cluster {
         if self.is_single_replica() {
             return Err(RpcError::SingleReplica);
         }
+        // KWDB refuses both calls while a node is being upgraded.
         if self.bars_marks() {
             return Err(RpcError::Upgrading);
         }
@@ -253,6 +254,7 @@ impl Cluster {
     }
 
     fn status_row(&self, id: NodeId) -> Result<DecommissionStatus, RpcError> {
+        // `mark` is the flag that a failed update tried to write. A read has none, and passes `false`.
         let member = self.member(id).ok_or(RpcError::UnknownNode { id, mark: false })?;
         Ok(DecommissionStatus {
             node: id,

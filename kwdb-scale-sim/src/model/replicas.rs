@@ -57,6 +57,7 @@ impl Cluster {
             range.voters.iter().partition(|store| self.store_up(**store));
 
         if self.store_up(dropped) && live.len() < self.replicas_needed_by(range_index) as usize {
+            // Remember the nodes that are down, whose replicas the range has kept instead.
             let kept = down.into_iter().filter_map(|store| self.node_of(store)).collect();
             self.weakened.insert(RangeId(range.id), kept);
         }
@@ -428,7 +429,8 @@ impl Cluster {
         }
     }
 
-    /// Returns what a range adds to the gauges now. It counts on one store that has a live replica.
+    /// Returns whether a range counts as under-replicated or unavailable, and which store reports that: its
+    /// leaseholder if that is live, or else its first live voter. Returns `None` if there is neither.
     fn gauge_entry(&self, range_index: usize) -> Option<GaugeEntry> {
         let range = self.ranges.get(range_index)?;
         let live_voters = range.voters.iter().filter(|store| self.store_live(**store)).count();

@@ -89,6 +89,7 @@ impl Cluster {
 
     /// Returns the ranges whose lease holders a query asks for.
     pub(crate) fn contacted_ranges(&self, query: &Query) -> Vec<&Range> {
+        // The two lease queries leave out time-series ranges, and ranges that are being copied.
         let queueable = self.ranges.iter().filter(|range| range.may_be_queued());
         match query {
             Query::LeasesOn { stores, limit } => {
@@ -114,7 +115,8 @@ impl Cluster {
                 || stores.iter().any(|store| range.voters.contains(store))
         });
 
-        // Copies under way come first, and ranges of dropped databases last. Among equals, a named one wins.
+        // `false` sorts first. So copies under way come first, and ranges of dropped databases last. Among
+        // equals, a named one wins.
         first_by_key(listed, limit, |range| {
             (range.learners.is_empty(), self.dropped_after(range).is_some(), !is_named(range))
         })
@@ -192,6 +194,7 @@ impl Cluster {
         for member in &self.members {
             let Some(process) = self.processes.get(member.process as usize) else { continue };
             let mut row = StartFlagsRow::new(member.id, Fact::Known(process.flags.clone()));
+            // All stores of a simulated node have the same attributes, so one entry stands for them.
             row.attributes = vec![self.attributes.get(&member.address).cloned().unwrap_or_default()];
             rows.push(row);
         }
@@ -246,6 +249,7 @@ impl Cluster {
         } else {
             &member.liveness
         };
+        // The first heartbeat raises the epoch from 0 to 1.
         if seen.epoch <= 0 {
             return None;
         }
@@ -270,6 +274,7 @@ impl Cluster {
         salt: u64,
         (shortest, longest): (Duration, Duration),
     ) -> Nanos {
+        // The shift keeps the salt clear of the node id's bits.
         let salted_node = u64::from(node.0) | (salt << 40);
         let random = hash(self.config.seed, u64::from(gateway.0), salted_node);
         spread(random, shortest, longest)
@@ -319,6 +324,7 @@ impl Cluster {
         let lag = if gateway == member.id {
             0
         } else {
+            // The process number is the salt, so that each restart has a lag of its own.
             self.gossip_lag(gateway, member.id, member.process, timings.descriptor_lag)
         };
         if self.now < process.joined_at + lag {
@@ -350,6 +356,7 @@ impl Cluster {
     /// gone).
     pub(crate) fn gossip_lived_on(&self, since: Nanos) -> bool {
         let mut covered_until = since;
+        // Follow a chain of processes, each of which was gossiping when the one before fell silent.
         while let Some(carrier) = self.longest_gossiping_from(covered_until) {
             match carrier.silent_since {
                 Some(silent_since) => covered_until = silent_since,
@@ -401,7 +408,7 @@ fn lease_row(range: &Range) -> LeaseRow {
     LeaseRow { range_id: RangeId(range.id), lease_store }
 }
 
-/// Returns the first `limit` ranges by `key`, in the order of their ids.
+/// Picks the `limit` ranges with the smallest `key`, and returns them sorted by id.
 fn first_by_key<'a, K: Ord>(
     ranges: impl Iterator<Item = &'a Range>,
     limit: u32,

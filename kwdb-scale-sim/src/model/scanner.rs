@@ -65,6 +65,7 @@ impl Cluster {
             return;
         }
 
+        // A lease is also vacant if its holder is live, but has restarted since it took the lease.
         self.claim_lapsed_lease(range, store);
         if self.leaseholder_of(range) == Some(store) && self.should_queue(range, store) {
             let priority = self.next_action(range).priority();

@@ -120,6 +120,8 @@ impl Cluster {
 
     /// Adds the ranges of each partition of a new table, whose index is `table`.
     fn add_table_ranges(&mut self, table: usize, table_id: u64, spec: &TableSpec) {
+        // New ranges stay on the stores of their neighbour, as after a split. Only a single-replica cluster
+        // spreads those of a time-series table over its nodes.
         let is_spread = self.is_single_replica() && spec.kind == RangeKind::TimeSeries;
 
         // A table without partitions counts as one partition without a name.
@@ -262,7 +264,8 @@ impl Cluster {
             31 => "/NamespaceTable/Max".to_owned(),
             _ => format!("/Table/{id}"),
         };
-        let mut range = NewRange::system(start_key, SYSTEM_DATABASE, 2_000);
+        let bytes = 2_000;
+        let mut range = NewRange::system(start_key, SYSTEM_DATABASE, bytes);
 
         if !name.is_empty() {
             range.table = Some(self.tables.len());
@@ -363,6 +366,7 @@ impl Cluster {
 
 /// Returns the start key of the range at `position` in a table, or in one of its partitions.
 fn table_range_key(table_id: u64, partition: Option<&str>, position: u32) -> String {
+    // Each range spans 1000 rows. The `/1` in a key is the id of the primary index.
     let first_row = position * 1000;
     match (partition, position) {
         (None, 0) => format!("/Table/{table_id}"),

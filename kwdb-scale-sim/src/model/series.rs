@@ -44,6 +44,7 @@ impl Cluster {
         for table in self.tables.iter_mut().filter(|table| table.database == database) {
             // KWDB reports an empty name for a dropped database.
             table.database.clear();
+            // Nodes with a higher id than this never get the table.
             table.dropped_after = newest;
         }
     }
@@ -68,6 +69,7 @@ impl Cluster {
 
     /// Answers `SHOW DISTRIBUTION FROM DATABASE`, as if the nodes had just been vacuumed.
     pub(super) fn blocks_rows(&self, database: &str) -> Result<Vec<BlocksRow>, QueryError> {
+        // Older releases do not have this statement.
         if Version::parse(&self.config.version).is_ok_and(|version| version < Version::new(3, 1, 0)) {
             return Err(QueryError::Syntax);
         }

@@ -134,6 +134,7 @@ fn parse_counted_constraint(entry: &str) -> Option<Constraint> {
 fn parse_constraint(rule: &str) -> Option<Constraint> {
     let rule = rule.trim_matches(['"', '\'']);
     let unsigned = rule.strip_prefix(['+', '-'])?;
+    // A rule without `=` names an attribute, and gets an empty key.
     let (key, value) = unsigned.split_once('=').unwrap_or(("", unsigned));
     Some(Constraint {
         prohibited: rule.starts_with('-'),

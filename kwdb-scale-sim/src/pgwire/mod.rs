@@ -168,6 +168,7 @@ impl<S: Stream, H: Handler> Session<S, H> {
         }
 
         let handler = Arc::clone(&self.handler);
+        // Looking up a user needs a quorum. The client waits for that, unless a shutdown cuts the connection.
         tokio::select! {
             () = handler.admitted() => {}
             _ = wait_for_phase(&mut phase, Phase::Cut) => return Ok(()),

@@ -48,7 +48,7 @@ impl Reply {
     }
 }
 
-/// Runs the command without printing anything.
+/// Runs `kwbase cert …`, and returns its output instead of printing it. `args` begin with `cert`.
 fn run_command(args: &[String]) -> Reply {
     let sub_command = args.get(1).map(String::as_str).unwrap_or_default();
     let Some(help) = help_text(sub_command) else {
@@ -129,6 +129,7 @@ impl CertCommand {
                     .map_err(|error| format!("failed to generate client certificate and key: {error}")),
                 other => Err(format!("accepts 1 arg(s), received {}", other.len())),
             },
+            // The caller has rejected unknown sub-commands, so this is `list`.
             _ => self.list(),
         }
     }
@@ -497,8 +498,8 @@ mod tests {
         ("bogus", 1, "unknown sub-command: \"bogus\""),
     ];
 
-    /// With `KWDB_SCALE_KWBASE` set, this also runs on a real kwbase, which keeps the simulator and the table
-    /// accurate.
+    /// Replays the commands of `RECORDED`, and compares their exit codes and errors. With `KWDB_SCALE_KWBASE`
+    /// set, a real kwbase must give the same results.
     #[test]
     fn cert_commands_match_the_recorded_output_of_kwbase() {
         let tmp = tempfile::tempdir().unwrap();
@@ -506,7 +507,7 @@ mod tests {
         replay_recording(&root, run_command);
         assert_created_files(&root);
 
-        // A single key that others can read makes the command fail.
+        // The replay has left certificates in `c`. A single key that the group can read makes `list` fail.
         fs::set_permissions(format!("{root}/c/node.key"), fs::Permissions::from_mode(0o640)).unwrap();
         let refused = run_command(&args_in(&root, "list --certs-dir=c"));
         assert!(refused.stderr.contains("node.key has permissions -rw-r-----, exceeds -rwx------"));
@@ -592,7 +593,8 @@ mod tests {
         let run = |line: &str| run_command(&args_in(&root, line));
         assert_eq!(run("create-ca --certs-dir=c --ca-key=c/ca.key --lifetime=100h").code, 0);
 
-        // By default, a node's certificate lasts five years.
+        // The certificate for the host `a` would last five years by default. The CA has just under 100 hours
+        // left, so the error suggests 99.
         let outlives_ca = run("create-node --certs-dir=c --ca-key=c/ca.key a");
         assert_eq!(outlives_ca.code, 1);
         assert!(outlives_ca.stderr.contains("CA lifetime is 99.99"), "{}", outlives_ca.stderr);

@@ -35,6 +35,7 @@ pub(crate) fn main(args: &[String]) -> i32 {
     };
 
     loop {
+        // A command that needs no server takes the same path as one whose server is down.
         let answer = if needs_connection(args) {
             runtime.block_on(run_on_node(args))
         } else {
@@ -42,7 +43,8 @@ pub(crate) fn main(args: &[String]) -> i32 {
         };
         match answer {
             Ok(code) => return code,
-            // An empty model prints help and usage errors, and the message for a server that is down.
+            // Without a server, run the command against an empty model. That prints the help, the usage
+            // error, or the message for a server that is down.
             Err(Failure::Unreachable) => {
                 let reply = command::run_locally(args);
                 print(&reply.stdout, &reply.stderr);

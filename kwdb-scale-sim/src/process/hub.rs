@@ -321,6 +321,8 @@ impl NodeServer {
 
         let phase = match view.as_ref().map(|view| &view.phase) {
             Some(ProcessPhase::Booting | ProcessPhase::Waiting | ProcessPhase::Serving) => Phase::Open,
+            // A drain first closes idle sessions (`Closing`). Once it has set the flag in the liveness
+            // record, it also ends those in a transaction (`Cut`).
             Some(ProcessPhase::Draining) if drained => Phase::Cut,
             Some(ProcessPhase::Draining) => Phase::Closing,
             Some(ProcessPhase::Exited { .. }) | None => Phase::Closed,
@@ -359,6 +361,7 @@ impl NodeServer {
                 stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await?;
                 close_gracefully(stream).await
             }
+            // An insecure node treats every caller as root.
             (KWBASE_COMMAND, None) => self.serve_command(stream, Some("root".to_owned()), port).await,
             (GRPC_PREFACE, None) => self.serve_rpc(stream, Caller::Root).await,
             (SQL_STARTUP, tls) => pgwire::serve(stream, tls.map(|tls| tls.sql), Arc::clone(&self)).await,

@@ -74,7 +74,7 @@ impl LabAddress {
         Ok(serde_json::from_slice(&fs::read(dir.join(ADDRESS))?)?)
     }
 
-    /// Opens a connection and sends its first line.
+    /// Connects to the lab's process, and sends the token and `ask`, which says what the connection is for.
     pub(crate) async fn ask(&self, ask: Ask) -> io::Result<Box<dyn Stream>> {
         let mut stream: Box<dyn Stream> = if self.address.starts_with('/') {
             Box::new(UnixStream::connect(&self.address).await?)
@@ -142,6 +142,7 @@ fn foreign_bytes_as_on_disk_of(dir: &Path) -> u64 {
 async fn run(dir: &Path) -> io::Result<()> {
     let config: LabConfig = serde_json::from_slice(&fs::read(dir.join(CONFIG))?)?;
     let listener = TcpListener::bind(("127.0.0.1", config.port)).await?;
+    // Hosts with their own network namespace cannot reach that port, and use a Unix socket.
     let socket = config.hub.as_ref().map(|hub| bind_public_socket(&hub.dir)).transpose()?;
 
     let model = Config {
@@ -308,8 +309,8 @@ impl Lab {
         self.servers.write().await.insert(server.process(), Arc::clone(&server));
         let ended = self.report_to_node(stream, &server, ready_at, &store).await;
 
-        // The OS process is gone, so kill the node in the model too.
-        // Spare a later process that has started at the same address.
+        // The OS process is gone, so kill the node in the model too. `publish_phase` returns `None` if a
+        // later process has started at the same address, and that one must be spared.
         if server.publish_phase().is_some() {
             self.hub.cluster().kill_node(server.address());
         }
@@ -386,6 +387,7 @@ impl Lab {
                 sent_waiting = true;
                 send(&mut stream, &NodeEvent::Waiting).await?;
             }
+            // `Ready` lets `start --background` return. That happens at `ready_at` even without a join.
             if !sent_ready && (sent_joined || now >= ready_at) {
                 sent_ready = true;
                 send(&mut stream, &NodeEvent::Ready).await?;

@@ -148,6 +148,7 @@ async fn run(
     write_address_and_pid_files(start, stores).map_err(|error| error.to_string())?;
 
     let mut ports = Ports::new(lab);
+    // `Ask::Sql` stands for the main port, which also serves RPC.
     ports.serve(listen, move || Ask::Sql(process));
     if let Some(sql) = sql {
         ports.serve(sql, move || Ask::SqlOnly(process));
@@ -260,6 +261,7 @@ fn reported_command(args: &[String]) -> ReportedCommand {
     let args = args.iter().filter(|arg| *arg != "--background" && !arg.starts_with("--background="));
     let command_line = std::iter::once(program).chain(args.cloned()).collect();
 
+    // `READY_ADDRESS_VARIABLE` is set only for a node in the background.
     let background = env::var_os(READY_ADDRESS_VARIABLE).map(|_| format!("{BACKGROUND}=1"));
     let kwbase_variables = env::vars_os().filter_map(|(name, value)| {
         let name = name.to_str().filter(|name| name.starts_with("KWBASE_"))?;
@@ -288,6 +290,7 @@ impl Ports {
     /// of each connection, which tells the lab the node and the port.
     fn serve(&mut self, listener: TcpListener, ask: impl Fn() -> Ask + Send + 'static) {
         let lab = self.lab.clone();
+        // Each connection holds a clone of this, so that closing the ports can wait for it.
         let guard = self.connection_guard.clone();
         self.listeners.spawn(async move {
             loop {
@@ -416,6 +419,7 @@ fn announce_startup(start: &StartArgs, stores: &[Store], status: &str, cluster: 
     );
 
     log(stores, &format!("node startup completed:\n{summary}"));
+    // This variable is set only for a node in the background.
     if env::var_os(READY_ADDRESS_VARIABLE).is_none() {
         print(&format!("{summary}\n"), "");
     }

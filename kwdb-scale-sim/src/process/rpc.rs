@@ -151,6 +151,7 @@ impl Admin {
 
     /// Answers `Drain` with one message. The request says whether to drain, to shut down, both or neither.
     async fn drain(self, request: DrainRequest) -> Result<DrainResponses, Status> {
+        // This is the amount of drain work left, which the client polls until it is zero.
         let remaining = if request.do_drain {
             self.drain_once().await?
         } else {
@@ -183,10 +184,11 @@ impl Admin {
         self.call_model("Drain", |cluster, address| cluster.drain(address)).await
     }
 
-    /// Words the work of a drain as KWDB does. One piece of `remaining` is the liveness record, and the rest
-    /// are leases.
+    /// Builds KWDB's reply to `Drain`. `remaining` counts one for the update of the liveness record, and one
+    /// for each lease.
     fn drain_response(&self, remaining: u64) -> DrainResponse {
-        let health = self.server.hub().cluster().health(self.server.address(), true);
+        let asks_readiness = true;
+        let health = self.server.hub().cluster().health(self.server.address(), asks_readiness);
         let is_draining = health == Some(Health::NotReady("node is shutting down"));
         let description = match remaining {
             0 => String::new(),
@@ -195,7 +197,7 @@ impl Admin {
         };
 
         DrainResponse {
-            // The older form of `is_draining`, which old clients read.
+            // Old clients read this field instead of `is_draining`, and take `[0, 1]` to mean true.
             deprecated_drain_status: if is_draining { vec![0, 1] } else { Vec::new() },
             is_draining,
             drain_remaining_indicator: remaining,
@@ -203,10 +205,12 @@ impl Admin {
         }
     }
 
+    /// Answers `EnqueueRange`: runs a range through a queue on each requested node, and waits for all runs.
     async fn enqueue_range(self, request: EnqueueRangeRequest) -> Result<EnqueueRangeResponse, Status> {
         let job = validate_enqueue(request)?;
         let begun = self.call_model("EnqueueRange", |cluster, via| cluster.enqueue_range(via, &job)).await?;
 
+        // If the client goes away, dropping `call` cancels the runs.
         let mut call = Runs { server: &self.server, runs: begun };
         while call.runs.iter().any(|run| run.ended.is_none()) {
             self.server.hub().tick().await;
@@ -320,6 +324,7 @@ fn enqueue_details(run: EnqueueRun) -> EnqueueDetails {
     EnqueueDetails {
         node_id: i32::try_from(run.node.0).unwrap_or(i32::MAX),
         events: events.collect(),
+        // A run ends with its error message, which is empty after a success.
         error: run.ended.unwrap_or_default(),
     }
 }

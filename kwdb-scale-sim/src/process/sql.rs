@@ -89,6 +89,7 @@ impl NodeServer {
             return Answered::Now(self.lease_holder(key));
         }
         if sql == start_command::SQL {
+            // This query only tests whether the node can answer.
             return match self.query_model(&Query::Cluster) {
                 Err(QueryError::Hang) => Answered::Hang,
                 Err(error) => Answered::Now(Err(to_sql_error(error))),
@@ -164,6 +165,7 @@ impl NodeServer {
 
     /// Contacts the range with this key and returns its lease holder. Times out if the range has none.
     fn lease_holder(&self, key: &str) -> Result<Reply, SqlError> {
+        // The simulator gives clients the id of a range as its start key.
         let range = RangeId(key.parse().map_err(|_| SqlError::new("22023", "no range has this key"))?);
         let query = Query::Touch { stores: Vec::new(), ranges: vec![range], limit: u32::MAX };
 
@@ -188,6 +190,7 @@ impl NodeServer {
         Err(SqlError::new("42501", format!("only users with the admin role are allowed to {action}")))
     }
 
+    /// Applies a statement to the model, and returns KWDB's reply or its error with the SQLSTATE code.
     fn execute(&self, user: &str, statement: Statement) -> Result<Reply, SqlError> {
         let mut cluster = self.hub().cluster();
         match statement {
@@ -342,6 +345,7 @@ fn session_variable(name: &str) -> Option<&'static str> {
     })
 }
 
+/// Returns the SQLSTATE code and the message with which KWDB reports an error.
 fn to_sql_error(error: QueryError) -> SqlError {
     match error {
         QueryError::NoSuchFunction => SqlError::new("42883", error.to_string()),

@@ -165,7 +165,8 @@ fn parse_alter_stream(name: &str, rest: &[&str]) -> Option<Statement> {
     Some(Statement::AlterStream { name: unquoted(name), is_enabled })
 }
 
-/// Parses `target CONFIGURE ZONE …`.
+/// Parses `target CONFIGURE ZONE …`. `lower` has these tokens in lower case, and `original` those of the
+/// whole statement as they were written.
 fn parse_configure_zone(lower: &[&str], original: &[String]) -> Option<Statement> {
     let (target, rest) = match lower {
         ["range", name, rest @ ..] => (ZoneTarget::Range(unquoted(name)), rest),
@@ -188,7 +189,8 @@ fn parse_configure_zone(lower: &[&str], original: &[String]) -> Option<Statement
     }
 }
 
-/// Parses the fields that follow `CONFIGURE ZONE USING`.
+/// Parses the fields that follow `CONFIGURE ZONE USING`. They are in lower case; `original` has the
+/// statement's tokens as they were written.
 fn parse_zone_fields(target: ZoneTarget, fields: &[&str], original: &[String]) -> Option<Statement> {
     let num_replicas = match field_value("num_replicas", fields, original) {
         Some(text) => Some(text.parse::<u32>().ok()?),
@@ -371,11 +373,12 @@ mod tests {
 
     #[test]
     fn accepts_the_documented_health_query_and_rejects_other_statements() {
-        let page = "SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,\n   \
+        // This is the health query from KWDB's page on scaling.
+        let query = "SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,\n   \
                     sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated\n\
                     FROM kwdb_internal.kv_store_status;";
-        assert_eq!(Statement::parse(page), Some(Statement::Health));
-        assert_eq!(Statement::parse(&page.replace(';', " WHERE node_id < 4")), None);
+        assert_eq!(Statement::parse(query), Some(Statement::Health));
+        assert_eq!(Statement::parse(&query.replace(';', " WHERE node_id < 4")), None);
         for unknown in
             ["SELECT 2", "DROP TABLE app.kv", "ALTER TABLE app.kv CONFIGURE ZONE USING gc.ttlseconds = 9"]
         {

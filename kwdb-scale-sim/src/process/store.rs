@@ -105,6 +105,7 @@ impl Store {
         let written = fs::create_dir_all(&logs)
             .and_then(|()| OpenOptions::new().create(true).append(true).open(logs.join("kwbase.log")))
             .and_then(|mut file| {
+                // As in KWDB's log, the leading `I` is the severity "info".
                 writeln!(file, "I{} {text}", jiff::Timestamp::now().strftime("%y%m%d %H:%M:%S.%6f"))
             });
         if let Err(error) = written {
@@ -173,7 +174,8 @@ mod tests {
         // An open store is locked.
         assert!(Store::open(&path).unwrap_err().contains("Resource temporarily unavailable"));
 
-        store.record_join("cluster-id", Some("start")).unwrap();
+        let start_mode = Some("start");
+        store.record_join("cluster-id", start_mode).unwrap();
         let name = store.name();
         drop(store);
         assert_eq!(fs::read_to_string(path.join(START_MODE)).unwrap(), "start");

@@ -76,6 +76,8 @@ impl Standin {
         kwbase: impl Into<PathBuf>,
         address: impl Into<String>,
     ) -> Self {
+        let seconds_after_start = 3.0;
+        let seconds_between_checks = 2.0;
         Self {
             root: root.into(),
             install_dir: install_dir.into(),
@@ -92,7 +94,7 @@ impl Standin {
             user: "kaiwudb".to_owned(),
             password: None,
             start_arg: String::new(),
-            waits: (3.0, 2.0),
+            waits: (seconds_after_start, seconds_between_checks),
             service: Vec::new(),
         }
     }
@@ -187,6 +189,7 @@ impl Standin {
     fn fill_in_script(&self, template: &str) -> String {
         let yes_or_no = |condition: bool| if condition { "yes" } else { "no" };
         let root = self.root.display().to_string();
+        // An empty root means a host with a file system of its own. Only there does a script switch users.
         let as_user = if root.is_empty() { format!("sudo -u {} ", self.user) } else { String::new() };
         let (wait_after_start, wait_between_checks) = self.waits;
 
@@ -232,7 +235,8 @@ impl Standin {
             if self.secure { "tls" } else { "insecure" }.to_owned(),
         ];
         if self.release >= Version::new(2, 2, 0) {
-            lines.push("false".to_owned());
+            let is_store_encrypted = "false";
+            lines.push(is_store_encrypted.to_owned());
         }
         lines.push(self.address.clone());
         lines.join("\n") + "\n"

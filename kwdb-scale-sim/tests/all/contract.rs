@@ -129,6 +129,7 @@ async fn in_memory_decommission_control_meets_its_contract() {
     check_control_contract(&world, &*world.ports().control).await;
 
     let world = World::started(5);
+    // The status call is optional. A port without it answers `None`, and must still meet the contract.
     let without_status = world.control().without_status();
     assert_eq!(
         without_status.status(&gateway(&world, 1), &nodes_4_and_5(&world), DEADLINE).await.unwrap(),
@@ -153,7 +154,9 @@ async fn kwbase_decommission_control_meets_its_contract() {
 async fn in_memory_lifecycle_meets_its_contract() {
     let world = World::started(4);
     let added_hosts = add_fresh_and_broken_hosts(&world);
-    check_lifecycle_contract(&world, &*world.ports().lifecycle, None, added_hosts).await;
+    // This port also stops unmarked nodes, so the suite needs nothing to mark them with.
+    let control = None;
+    check_lifecycle_contract(&world, &*world.ports().lifecycle, control, added_hosts).await;
 }
 
 #[tokio::test]
@@ -161,6 +164,7 @@ async fn kwbase_lifecycle_meets_its_contract() {
     let world = World::started(4);
     let added_hosts = add_fresh_and_broken_hosts(&world);
     let kwbase = kwbase(&world);
+    // This adapter stops only marked and empty nodes, so the suite also uses it to mark them.
     check_lifecycle_contract(&world, &kwbase, Some(&kwbase), added_hosts).await;
 }
 

@@ -154,6 +154,7 @@ async fn unknown_user_cannot_log_in() {
     let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
     let config = format!("host=127.0.0.1 port={} user=nosuchuser", nodes.addresses[0].port().unwrap());
     let Err(error) = tokio_postgres::connect(&config, NoTls).await else { panic!() };
+    // Even an insecure node reports an unknown user as a failed password, with its generic error code.
     assert_eq!(
         code_and_message(&error),
         ("XXUUU".into(), "password authentication failed for user nosuchuser".into())
@@ -221,6 +222,7 @@ async fn drained_node_refuses_clients_and_killed_node_closes_its_port() {
     let error = connect(&nodes.addresses[2]).await.unwrap_err();
     assert_eq!(code_and_message(&error), ("57P01".into(), "server is not accepting clients".into()));
 
+    // The second phase also cuts off the transaction. New clients are still refused.
     nodes.model().drain(&nodes.addresses[2]).unwrap();
     wait_until_closed(&transaction).await;
     let error = connect(&nodes.addresses[2]).await.unwrap_err();
@@ -245,6 +247,7 @@ async fn clients_stall_until_the_quorum_is_restored() {
     let mut nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
     let client = connect(&nodes.addresses[0]).await.unwrap();
 
+    // With two of three nodes dead, no range has a quorum.
     for address in &nodes.addresses[1..] {
         assert!(nodes.model().kill_node(address));
     }
@@ -302,6 +305,7 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     };
 
     // Root's certificate authenticates root and no other user.
+    // `connector` takes the directory of the CA to trust, and that of root's certificate to present.
     let (client, connection) =
         tokio_postgres::connect(&as_user("root", ""), connector(&ours, Some(&ours))).await.unwrap();
     tokio::spawn(connection);

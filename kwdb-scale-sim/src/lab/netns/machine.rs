@@ -170,7 +170,7 @@ impl<'a> Machine<'a> {
             "sh",
         ]);
 
-        // These are the script's positional arguments.
+        // These are the script's positional arguments, in the order in which `setup.sh` reads them.
         command.arg(self.marker()).arg(self.name).arg(self.home());
         command.arg(self.dir.join("hub")).arg(self.dir.join("files")).arg(executable);
         command

@@ -177,6 +177,7 @@ impl LabNet {
     /// Creates a host's namespace and its interface.
     pub(super) fn create_host(&self, tools: &Tools, host: &str, address: Ipv4Addr) -> Result<(), LabError> {
         let namespace = self.namespace(host);
+        // A veth pair links the host's `eth0` to the bridge, which is in the lab's namespace `self.id`.
         tools.run_ip(None, &format!("netns add {namespace}\n"))?;
         tools.run_ip(
             Some(&self.id),
@@ -285,7 +286,8 @@ mod tests {
         let text = "2: eth0    inet 192.0.2.2/24 brd 192.0.2.255 scope global eth0\n\
                     default via 192.0.2.1 dev eth0\n10.0.0.0/9 via 192.0.2.1 dev eth0\n10.200.7.0/24 dev x";
         let taken = parse_prefixes(text);
-        // The low two bytes of a random number are the second and third octet. Only the last pair is free.
+        // The fake random numbers propose 10.1.1 and 10.127.255, which lie in 10.0.0.0/9, then 10.200.7,
+        // which has a route, and then 10.200.8. Their low two bytes are the second and third octet.
         let mut octets = [[1_u8, 1], [127, 255], [200, 7], [200, 8]].into_iter();
         let draw = || octets.next().map_or(0, |pair| u64::from(u16::from_le_bytes(pair)));
         assert_eq!(free_subnet(&taken, draw), Some([10, 200, 8]));

@@ -100,7 +100,7 @@ async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() 
         assert_survives_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
     }
 
-    // Inspections alternate between the two plain failures.
+    // Inspections alternate between the first two faults, which fail with `Unreachable` and `CommandFailed`.
     for n in 1..=calls[&Call::Inspect] {
         let fault = every_fault()[n as usize % 2].clone();
         assert_survives_fault(&scene, Call::Inspect, Which::Nth(n), fault).await;
@@ -110,6 +110,9 @@ async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() 
 #[tokio::test]
 #[ignore = "slow"]
 async fn replace_survives_a_failed_or_delayed_read() {
+    const SAMPLES: u32 = 7;
+    // The last of the six faults, which repeats the call, is left out.
+    const FAULTS_USED: usize = 5;
     let scene = Scene::replace_with_setting_and_drain().await;
     let mut clean = scene.new_trial();
     clean.run(&TestJournal::default()).await.unwrap();
@@ -117,13 +120,12 @@ async fn replace_survives_a_failed_or_delayed_read() {
     // The reads are too many to try all. About seven of each kind get two faults each, in rotation.
     for call in [Call::Fetch, Call::Inspect] {
         let count = clean.calls[&call];
-        let step = (count / 7).max(1) as usize;
-        for (i, n) in (1..=count).step_by(step).enumerate() {
-            // The sixth fault, which repeats the call, is left out.
-            let fault = every_fault()[i % 5].clone();
-            assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
-            let fault = every_fault()[(i + 2) % 5].clone();
-            assert_survives_fault(&scene, call, Which::Nth(n), fault).await;
+        let step = (count / SAMPLES).max(1) as usize;
+        for (sample, call_number) in (1..=count).step_by(step).enumerate() {
+            let fault = every_fault()[sample % FAULTS_USED].clone();
+            assert_survives_fault(&scene, call, Which::Nth(call_number), fault).await;
+            let fault = every_fault()[(sample + 2) % FAULTS_USED].clone();
+            assert_survives_fault(&scene, call, Which::Nth(call_number), fault).await;
         }
     }
 }
@@ -184,6 +186,7 @@ async fn host_is_not_inspected_again_once_members_list_its_node() {
     let with_short_wait = inspections_if_live_after(&scene, 80).await;
     let with_long_wait = inspections_if_live_after(&scene, 110).await;
 
+    // If inspections went on until the node is live, the longer wait would have more of them.
     assert_eq!(with_short_wait, with_long_wait);
 }
 

@@ -142,6 +142,8 @@ async fn failed_undo_lists_the_temporary_files_left_behind() {
     assert!(lists_temporary_files(&stopped), "{stopped:?}");
 }
 
+/// An undo cannot restore the certificates of the unreachable new host n5, and stops. Once the user states
+/// that the host is gone, the resumed undo skips it.
 #[tokio::test]
 async fn undo_ends_without_a_new_host_once_that_is_stated_to_be_gone() {
     let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
@@ -163,12 +165,13 @@ async fn undo_after_a_failed_start_reports_that_certificates_remain() {
     let scene = Scene::scale_out_issuing_certificates(OldCertificates::None).await;
     let rule = (Call::Start, Which::All, Fault::Fail(PortErrorKind::Other));
 
-    // A first run finds the number of the record with the start's outcome. Records count from one.
+    // A first run finds the number of the record with the start's outcome.
     let journal = TestJournal::default();
     let end = scene.new_trial().run_with_faults(&journal, std::slice::from_ref(&rule)).await.unwrap();
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
-    let begun = |r: &Record| matches!(r, Record::Intent { act: Act::Start { .. }, .. });
-    let start_outcome = journal.all_records().await.iter().position(begun).unwrap() + 2;
+    let is_start_intent = |r: &Record| matches!(r, Record::Intent { act: Act::Start { .. }, .. });
+    // Add one because records count from one, and one because the outcome follows the intent.
+    let start_outcome = journal.all_records().await.iter().position(is_start_intent).unwrap() + 2;
 
     let journal = TestJournal::cancelling_at(&[(Moment::Record(start_outcome), Cancel::Undo)]);
     let mut trial = scene.new_trial();
@@ -183,6 +186,7 @@ async fn undo_after_a_failed_start_reports_that_certificates_remain() {
 async fn valid_existing_certificates_are_not_replaced() {
     let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
     let mut trial = scene.new_trial();
+    // The host had only root's certificate when the plan was made. Now it gets the node's too.
     let mut host = trial.world.host(&HostName::new("n5")).unwrap();
     host.node_certificate = true;
     trial.world.add_host(host);
@@ -213,6 +217,7 @@ async fn stops_if_a_node_was_started_on_the_host_after_planning() {
 
     trial.assert_no_rule_broken("somebody else's node");
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
+    // Either the first checks notice the node (`Refused`), or those of a later step (`GateClosed`).
     assert!(matches!(stopped.reason, StopReason::GateClosed | StopReason::Refused), "{stopped:?}");
 }
 
@@ -270,6 +275,7 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     // An operation that installed no certificates has nothing to clean.
     assert!(clean_certificates(&ledger, &AbandonedHost::default(), now).await.is_empty());
 
+    // Record that the operation has put certificates on n5. The tag is in the names of its temporary files.
     let certification = Certification {
         host: n5.clone(),
         method: Certificates::Archive,
@@ -282,9 +288,10 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
 
     let path = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1 on host n5".to_owned();
     let temporary = CertificateFacts { leftovers: vec![path.clone()], ..CertificateFacts::default() };
-    let half = CertificateFacts { state: CertificateState::Half, ..temporary.clone() };
+    let half_installed = CertificateFacts { state: CertificateState::Half, ..temporary.clone() };
     let archive =
         CertificateFacts { present: vec!["kaiwudb_certs.tar.gz".to_owned()], ..CertificateFacts::default() };
+    // The expected report has the files that are left, and a part of the reason.
     let left = |what: &[&str], why: &str| Remains::Left {
         what: what.iter().map(|w| (*w).to_owned()).collect(),
         why: why.to_owned(),
@@ -294,10 +301,12 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     let host_with =
         |facts: &CertificateFacts| AbandonedHost { facts: facts.clone(), ..AbandonedHost::default() };
 
-    for (control, expected_clean_calls, want) in [
+    for (control, successful_cleans, want) in [
         (AbandonedHost::default(), 0, Remains::Nothing),
         (host_with(&temporary), 1, Remains::Removed(vec![path.clone()])),
-        (host_with(&half), 0, left(&[&path], "being installed")),
+        // A resume or an undo still needs the files of an interrupted installation.
+        (host_with(&half_installed), 0, left(&[&path], "being installed")),
+        // The archive is kept for the host's join.
         (host_with(&archive), 0, left(&["kaiwudb_certs.tar.gz on host n5"], "join")),
         (
             AbandonedHost { look_error: lost, ..host_with(&temporary) },
@@ -309,12 +318,13 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
             0,
             left(&[&path], "could not be removed: "),
         ),
+        // The removal reports success, but a second look still finds the file.
         (AbandonedHost { stays: true, ..host_with(&temporary) }, 1, left(&[&path], "still exists")),
     ] {
         let mut found = clean_certificates(&ledger, &control, now).await;
         let got = found.remove(&n5).unwrap();
 
-        assert_eq!(control.cleaned.lock().unwrap().len(), expected_clean_calls, "{control:?}");
+        assert_eq!(control.cleaned.lock().unwrap().len(), successful_cleans, "{control:?}");
         match (&got, &want) {
             (Remains::Left { what, why }, Remains::Left { what: wanted, why: word }) => {
                 assert!(what == wanted && why.contains(word), "{got:?}");

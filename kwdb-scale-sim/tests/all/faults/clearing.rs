@@ -23,12 +23,14 @@ fn show_new_node_at_the_address(_: &Query, answer: &mut Answer) {
     rows.push(NodeRow { node_id: NodeId(9), address: Some(SimHost::numbered(5).address), ..member });
 }
 
+/// The plan clears the data of the removed node 5. After the checks, the members' replies show that node as
+/// recommissioned, or another node at its address.
 #[tokio::test]
 async fn data_is_not_cleared_once_a_node_may_need_it() {
     const ADMISSION_RECORD: usize = 2;
     let scene = Scene::rejoin_over_old_data().await;
 
-    for (change, words) in [
+    for (change, expected_reason) in [
         (Fault::Falsify(Arc::new(show_recommission)), "is no longer removed"),
         (Fault::Falsify(Arc::new(show_new_node_at_the_address)), "is live at the address"),
     ] {
@@ -39,7 +41,7 @@ async fn data_is_not_cleared_once_a_node_may_need_it() {
 
         let end =
             trial.run_with_faults(&journal.reopened(), &[(Call::Fetch, Which::All, change)]).await.unwrap();
-        assert!(end.to_string().contains(words), "{end}");
+        assert!(end.to_string().contains(expected_reason), "{end}");
         assert_eq!(trial.calls[&Call::ClearData], 0);
     }
 }

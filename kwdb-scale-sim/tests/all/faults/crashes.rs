@@ -83,6 +83,7 @@ async fn undo_resumes_after_any_crash() {
     let end = trial.run(&journal).await.unwrap();
     trial.assert_undone(&end, "without a crash");
     let records = journal.all_records().await.len();
+    // The undo must write several records of its own, or the loop would test nothing.
     assert!(records > 15, "{:#?}", journal.all_records().await);
 
     for n in UNDO_REQUEST..=records {
@@ -92,6 +93,7 @@ async fn undo_resumes_after_any_crash() {
             let journal = TestJournal::cancelling_at(&cancel).and_crashing(n, how);
             let end = trial.run(&journal).await.unwrap();
             let End::Stopped(stopped) = end else { panic!("{case}: {end:?}") };
+            // A crash is simulated by a journal that fails.
             assert_eq!(stopped.reason, StopReason::Journal, "{case}");
 
             let end = trial.resume(&journal).await;

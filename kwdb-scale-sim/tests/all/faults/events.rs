@@ -71,6 +71,7 @@ async fn scale_in_finishes_if_a_remaining_node_restarts() {
             let journal = TestJournal::default();
             let end = trial.run(&journal).await.unwrap();
 
+            // If the node dies before the first action, the checks refuse the operation.
             if stop_reason(&end) == Some(StopReason::Refused) {
                 assert!(!journal.has_any_intent().await, "{case}");
                 continue;
@@ -81,6 +82,7 @@ async fn scale_in_finishes_if_a_remaining_node_restarts() {
 }
 
 /// While a gateway is down, the leaving node is not stopped. Once the gateway is back, a resume finishes.
+/// Node 1 is a gateway: a member through which the operation makes its calls.
 #[tokio::test]
 #[ignore = "slow"]
 async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
@@ -95,6 +97,7 @@ async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
 
         trial.assert_no_rule_broken(&case);
         match stop_reason(&end) {
+            // The gateway died before the first action.
             Some(StopReason::Refused) => assert!(!journal.has_any_intent().await, "{case}"),
             Some(StopReason::GateClosed | StopReason::Deadline) => {
                 trial.restart_now(1);
@@ -102,12 +105,15 @@ async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
                 let end = trial.resume(&journal).await;
                 trial.assert_done(&end, &case);
             }
+            // The gateway died too late to matter.
             None => assert!(matches!(end, End::Done(_)), "{case}"),
             Some(other) => panic!("{case}: {other:?} {end:?}"),
         }
     }
 }
 
+/// Node 5 is being removed, and another user recommissions it through node 2, at a different time in each
+/// run.
 #[tokio::test]
 #[ignore = "slow"]
 async fn node_recommissioned_by_another_user_is_not_marked_again() {
@@ -129,6 +135,7 @@ async fn node_recommissioned_by_another_user_is_not_marked_again() {
             assert!(!is_marked(&cluster, NodeId(5)), "{case}: it was marked again");
         }
     }
+    // A recommission before the mark or after the end goes unnoticed. Several must have fallen in between.
     assert!(runs_that_noticed > 3, "{runs_that_noticed}");
 }
 
@@ -145,6 +152,7 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
 
         let mut start = SimHost::numbered(5)
             .node_start(kwdb_scale_core::topology::StartMode::MultiReplica, vec![address(1), address(2)]);
+        // An empty store makes this a new node, although it has the address of node 5.
         start.stores = vec!["n5:/data/fresh".to_owned()];
         schedule_after(&trial, second + gap, move |cluster| {
             cluster.start_node(start).unwrap();
@@ -209,6 +217,7 @@ async fn stall_caused_by_a_new_constraint_lists_the_blocked_ranges() {
         |cluster| is_marked(cluster, NodeId(4)),
         move |cluster| {
             for target in blocked {
+                // Node 3 is in the region NODE3. Without it and node 4, two nodes remain for three replicas.
                 cluster.configure_zone(target, None, Some("[-region=NODE3]")).unwrap();
             }
         },
@@ -219,9 +228,9 @@ async fn stall_caused_by_a_new_constraint_lists_the_blocked_ranges() {
 
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Stalled, "{end:?}");
-    let left = trial.world.cluster().replica_count(NodeId(4));
+    let stuck_replicas = trial.world.cluster().replica_count(NodeId(4));
     let ranges = stopped.evidence.iter().filter(|line| line.contains("app.parts"));
-    assert_eq!(ranges.count() as u64, left, "{:?}", stopped.evidence);
+    assert_eq!(ranges.count() as u64, stuck_replicas, "{:?}", stopped.evidence);
 
     for target in &targets {
         assert!(trial.world.cluster().discard_zone(target));
@@ -245,6 +254,7 @@ async fn node_that_restarts_after_its_stop_is_not_reported_as_removed() {
     trial.assert_no_rule_broken("came back");
     assert_eq!(stop_reason(&end), Some(StopReason::GateClosed), "{end:?}");
 
+    // The restart happens only once, so the node stays down when the resumed operation stops it.
     let end = trial.resume(&journal).await;
     trial.assert_done(&end, "came back once");
 }

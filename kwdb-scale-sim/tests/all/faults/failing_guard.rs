@@ -65,6 +65,8 @@ fn is_shrinking(trial: &Trial) -> bool {
     is_marked(&cluster, NodeId(5)) && ranges.iter().any(|range| range.replicas.len() == 5)
 }
 
+/// A member stays down, so the guard must recommission the leaving node, but every such call fails. It gives
+/// up after the policy's `stall_after`, or at once if repeating a login could lock the user out.
 #[tokio::test]
 async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() {
     for (kind, reason, expected_minutes) in [
@@ -78,18 +80,22 @@ async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() 
 
         assert_eq!((stopped.reason, minutes_taken), (reason, expected_minutes), "{stopped:?}");
         assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
-        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ROUND * 15, "the pauses grow");
+        // A round asks each remaining member once. Growing pauses keep the rounds few.
+        let round_limit = 15;
+        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ROUND * round_limit, "the pauses grow");
     }
 }
 
+/// The guard tries its recommission in rounds, through each remaining member. It gives up after a round in
+/// which all members that answered have rejected its credentials.
 #[tokio::test]
 async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() {
-    // If the first member is unreachable, all that answer reject the credentials, so one round is enough.
-    for (other, rounds) in [(Unreachable, 1), (CommandFailed, 2)] {
-        // Any other error of the first member takes a second round.
+    // An unreachable member has not answered, so the first round decides. `CommandFailed` is an answer other
+    // than a rejection, so it takes a second round.
+    for (first_error, rounds) in [(Unreachable, 1), (CommandFailed, 2)] {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let faults = [
-            (Call::Recommission, Which::Nth(1), Fault::Fail(other)),
+            (Call::Recommission, Which::Nth(1), Fault::Fail(first_error)),
             (Call::Recommission, Which::From(2), Fault::Fail(Authentication)),
         ];
         run_to_stop(&mut trial, &TestJournal::default(), &faults).await;
@@ -98,12 +104,15 @@ async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() 
     }
 }
 
+/// While a member is down, the guard must recommission the leaving node, and so must an undo. Both keep
+/// trying after `Denied`, although that error is not transient.
 #[tokio::test]
 async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
-    // The first nine recommissions are denied.
+    // The first nine recommissions are denied, which is more than two rounds of the four remaining members.
     let faults =
         Vec::from_iter((1..=9).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))));
 
+    // The member returns after 90 s, so the scale-in can finish.
     let mut trial = scale_in_with_member_down(Duration::from_secs(90)).await;
     let end = trial.run_with_faults(&TestJournal::default(), &faults).await.unwrap();
     trial.assert_done(&end, "the guard");
@@ -128,6 +137,8 @@ async fn pending_stop_bounds_the_attempts_to_two_minutes() {
     assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
+/// The user cancels while a member is down and the guard cannot clear the mark. The member is back after 15
+/// s, so the ranges can shrink safely. The operation waits for that, and has nothing to warn of.
 #[tokio::test]
 async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommission() {
     let mut trial = scale_in_with_member_down(Duration::from_secs(15)).await;
@@ -143,6 +154,7 @@ async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommis
 #[tokio::test]
 async fn second_stop_names_the_danger() {
     let mut trial = Scene::remove_one_of_five().await.new_trial();
+    // Cancel at the two records after the intent to mark, when ranges have just begun to drop replicas.
     let first_stop = (Moment::Record(MARK_INTENT + 1), Cancel::Leave);
     let second_stop = (Moment::Record(MARK_INTENT + 2), Cancel::Leave);
     let journal = TestJournal::cancelling_at(&[first_stop, second_stop]);
@@ -151,6 +163,7 @@ async fn second_stop_names_the_danger() {
     assert!(is_shrinking(&trial) && warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
+/// A denied mark has not taken effect. No range drops replicas, so the report must not warn of that.
 #[tokio::test]
 async fn rejected_mark_is_no_danger() {
     let mut trial = Scene::remove_one_of_five().await.new_trial();
@@ -165,6 +178,7 @@ async fn rejected_mark_is_no_danger() {
 async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     let fault = (Call::Recommission, Which::All, Fault::LoseAnswer(Deadline));
+    // The dead member never returns, so cancel to get the report.
     let journal = TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Leave)]);
     let (stopped, _) = run_to_stop(&mut trial, &journal, &[fault]).await;
 
@@ -175,7 +189,7 @@ async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
 }
 
 /// The guard clears the first mark while the member is down. Every later mark takes effect, but reports an
-/// error.
+/// error. The operation gives up, and must not leave node 5 marked with nobody to guard its ranges.
 #[tokio::test]
 async fn mark_that_fails_after_its_effect_is_taken_back_before_the_stop() {
     let mut trial = scale_in_with_member_down(Duration::from_secs(15)).await;
@@ -189,17 +203,20 @@ async fn mark_that_fails_after_its_effect_is_taken_back_before_the_stop() {
 #[tokio::test]
 async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
     let mut trial = Scene::new(&cluster_of(5), scale_in(&[4, 5]), Options::default()).await.new_trial();
-    // The process dies during the mark, which reaches only one of the two nodes.
+    // The process dies after it has recorded its intent to mark nodes 4 and 5.
     let journal = TestJournal::crashing_at(MARK_INTENT, Crash::After);
     trial.run(&journal).await.unwrap();
+    // Mark node 5 by hand, as if the interrupted call had reached only that node.
     trial.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
     trial.world.advance(Duration::from_secs(2));
 
     let end = trial.run(&journal.reopened()).await.unwrap();
     trial.assert_done(&end, "resumed");
+    // The resumed run has cleared that mark before it marked both nodes.
     assert_eq!(trial.calls[&Call::Recommission], 1);
 }
 
+/// A call that has failed may still have taken effect, so the final report says "may" about it.
 #[tokio::test]
 async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
     let scene = Scene::replace_with_setting_and_drain().await;
@@ -225,6 +242,7 @@ async fn recommissioned_node_that_dies_is_named_unless_a_repair_has_marked_it() 
         let died = trial.world.now() + Duration::from_secs(60);
         trial.world.at(died, |cluster| assert!(cluster.kill_node(&SimHost::numbered(5).address)));
         if is_repaired {
+            // This mark stands for another user's repair.
             trial.world.at(died + Duration::from_secs(30), |cluster| {
                 cluster.decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
             });

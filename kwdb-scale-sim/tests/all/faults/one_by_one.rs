@@ -64,7 +64,9 @@ fn track_peak_of_running_nodes(world: &World) -> Arc<Mutex<usize>> {
 #[tokio::test]
 async fn replaces_all_three_nodes_with_at_most_four_running() {
     let scene = replacing_all_of_three().await;
+    // `+n11` is the join of a spare host, and `-1` the stop of a node.
     assert_eq!(joins_and_stops(&scene.plan), ["+n11", "-1", "+n12", "-2", "+n13", "-3"]);
+    // The independent plan checker finds no violation.
     assert_eq!(check(&scene.plan, None), []);
 
     let mut trial = scene.new_trial();
@@ -84,6 +86,7 @@ async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
     let goal = one_by_one(&[1, 2, 3, 4, 5], &[11, 12, 13, 14, 15]);
     let scene = Scene::new(&cluster_with_spares(5, 5), goal, options).await;
+    // `+n11` is the join of a spare host, and `-1` the stop of a node.
     let expected = ["+n11", "+n12", "-1", "-2", "+n13", "+n14", "-3", "-4", "+n15", "-5"];
     assert_eq!(joins_and_stops(&scene.plan), expected);
 
@@ -95,14 +98,15 @@ async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
 async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
     let goal = Goal::ReachOneByOne { members: host_names(&[1, 11, 12, 13, 14]) };
     let scene = Scene::new(&cluster_with_spares(3, 4), goal, Options::default()).await;
+    // Nodes 1 to 3 are the members. `+n11` is the join of a spare host, and `-2` the stop of a node.
     assert_eq!(joins_and_stops(&scene.plan), ["+n11", "-2", "+n12", "-3", "+n13", "+n14"]);
 
     let mut trial = scene.new_trial();
     trial.assert_runs_to_done("reach").await;
 }
 
-/// Each join raises the number of replicas that ranges with a factor of five need, and each mark lowers it
-/// again.
+/// Ranges with a factor of five need three replicas on four nodes, and five on five. So they grow when one of
+/// the spare hosts 11 and 12 joins, and shrink again when node 1 or 2 is marked.
 #[tokio::test]
 async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
     let world = cluster_with_spares(4, 2);

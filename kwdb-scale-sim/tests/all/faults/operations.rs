@@ -53,10 +53,12 @@ async fn reach_adds_and_removes_nodes_to_match_the_member_list() {
     world.add_host(SimHost::numbered(6));
     let reach = |hosts: &[u16]| Goal::Reach { members: host_names(hosts) };
 
+    // Hosts 5 and 6 join, and node 4 leaves. After that, the same goal needs no step.
     let trial = run_to_done(&world, reach(&[1, 2, 3, 5, 6]), Options::default()).await;
     let again = try_plan(&trial.world, reach(&[1, 2, 3, 5, 6]), Options::default()).await.unwrap();
     assert!(again.is_empty());
 
+    // Now only the node of host 6 leaves. Node 4 stays empty, and is not removed a second time.
     let trial = run_to_done(&trial.world, reach(&[1, 2, 3, 5]), Options::default()).await;
     assert_eq!(trial.world.cluster().replica_count(NodeId(4)), 0);
     assert_eq!(trial.plan.leaving.len(), 1);
@@ -99,6 +101,7 @@ async fn wiped_machine_rejoins_at_its_old_address_with_a_new_id() {
     let trial = run_to_done(&trial.world, scale_out(&[5]), Options::default()).await;
     assert_eq!(trial.world.node_on("n5"), Some(NodeId(6)));
 
+    // The new node can be removed in turn, although it shares its address with the removed node 5.
     let trial = run_to_done(&trial.world, scale_in(&[6]), Options::default()).await;
     assert_eq!(trial.world.cluster().membership_status(NodeId(1)), Some(MembershipStatus::Live));
 }
@@ -111,6 +114,7 @@ async fn scale_in_below_replication_factor_five_succeeds_with_a_finding() {
     world.advance(Duration::from_secs(600));
     assert_eq!(world.cluster().under_replicated(), 0);
 
+    // Four nodes cannot hold five replicas, so the table's ranges shrink to three.
     let trial = run_to_done(&world, scale_in(&[5]), Options::default()).await;
     assert!(trial.plan.findings.iter().any(|f| f.check == "factor-shrinks"));
 }
@@ -189,10 +193,12 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
 #[tokio::test]
 async fn data_of_a_member_or_an_unknown_owner_is_not_cleared() {
     let world = cluster_of(5);
+    // `moved_aside` asks to clear old data. Host 5 runs a member, so nothing is planned for it.
     let is_plan_empty = try_plan(&world, scale_out(&[5]), moved_aside()).await.map(|plan| plan.is_empty());
     assert_eq!(is_plan_empty, Ok(true), "a member is there already");
 
-    // Move the store to another address, which no removed node had.
+    // Remove node 5, and give its host another address in a copy of the world. No removed node had that
+    // address, so nothing shows whose data the host holds.
     let trial = run_to_done(&world, scale_in(&[5]), Options::default()).await;
     let moved = SimHost { address: "10.0.0.77:26257".into(), ..SimHost::numbered(5) };
     let other = World::over(std::sync::Arc::new(std::sync::Mutex::new(trial.world.cluster().clone())));
@@ -208,6 +214,7 @@ async fn data_of_a_member_or_an_unknown_owner_is_not_cleared() {
 /// A removed node that was restarted after planning keeps running, and keeps its data.
 #[tokio::test]
 async fn data_of_a_removed_node_that_runs_again_is_not_cleared() {
+    // Node 5 was removed. The plan is to clear its data and add its host again.
     let scene = Scene::rejoin_over_old_data().await;
     let mut trial = scene.new_trial();
     trial.restart_now(5);

@@ -156,23 +156,27 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
     assert!(runs_with_recommission > 0, "the mark was never taken back: this shows nothing");
 }
 
+/// Removing one of five nodes shrinks the system ranges from five replicas to three. Each run kills one
+/// remaining member, a second later than the run before. The operation can use the replicate queue.
 #[tokio::test]
 async fn ranges_keep_three_live_replicas_if_a_member_dies_while_they_shrink() {
-    let kill_every_seconds = 1;
-    assert_ranges_survive_any_death(Queue::Available, kill_every_seconds).await;
+    let seconds_between_cases = 1;
+    assert_ranges_survive_any_death(Queue::Available, seconds_between_cases).await;
 }
 
-/// Without requests to the replicate queue, the servers' scanner sets the pace, so this takes longer.
+/// Each run kills one remaining member while ranges shrink from five replicas to three. Without requests to
+/// the replicate queue, they wait for the servers' slow scanner, so the times of death are further apart.
 #[tokio::test]
 #[ignore = "slow"]
 async fn ranges_keep_three_live_replicas_if_a_member_dies_at_the_scanners_pace() {
-    let kill_every_seconds = 9;
-    assert_ranges_survive_any_death(Queue::Missing, kill_every_seconds).await;
+    let seconds_between_cases = 9;
+    assert_ranges_survive_any_death(Queue::Missing, seconds_between_cases).await;
 }
 
 /// If ranges keep their replica count, KWDB only swaps replicas, so a restart is no reason to recommission.
 #[tokio::test]
 async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
+    // Six nodes remain, which is enough for the five replicas of the system ranges.
     let scene = Scene::new(&cluster_of(7), scale_in(&[7]), Options::default()).await;
     for second in [0, 2, 10, 30] {
         let case = format!("restarted {second} s after the mark");
@@ -198,8 +202,10 @@ async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn quorum_guard_resumes_after_a_crash_at_any_record() {
+    const MARK_INTENT: usize = 3;
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     let (marked, _) = time_undisturbed_run(&scene, Queue::Available).await;
+    // Node 4 is down for 70 s after the mark, so the guard recommissions node 5 until it is back.
     let trial_with_outage = || {
         let trial = scene.new_trial();
         let back = trial.restart_event(4);
@@ -215,12 +221,11 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     let all = timed_records(&journal).await;
     assert!(has_recommission(&all), "{all:#?}");
 
-    // Skip crashes before the mark's intent: there is nothing to guard yet, and the plan would be out of
-    // date.
-    // That intent is record 3.
-    for n in 3..=all.len() {
+    // Skip crashes before the record of the mark's intent: there is nothing to guard yet, and the plan would
+    // be out of date.
+    for n in MARK_INTENT..=all.len() {
         for how in [Crash::Before, Crash::After] {
-            if n == 3 && how == Crash::Before {
+            if n == MARK_INTENT && how == Crash::Before {
                 continue;
             }
 
@@ -231,11 +236,12 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
             let end = trial.run(&journal).await.unwrap();
             assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Journal), "{case}: {end:?}");
 
+            // Half of the cases resume soon, and the others only when the outage is over.
             trial.world.advance(Duration::from_secs(if how == Crash::After { 5 } else { 90 }));
             let end = trial.resume(&journal).await;
             trial.assert_done(&end, &case);
-            let now = live_and_total_voters(&trial.world);
-            assert!(had_five.iter().all(|r| now.get(r).is_some_and(|(live, _)| *live >= 3)), "{case}");
+            let voters = live_and_total_voters(&trial.world);
+            assert!(had_five.iter().all(|r| voters.get(r).is_some_and(|(live, _)| *live >= 3)), "{case}");
         }
     }
 }
@@ -245,6 +251,7 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
 #[tokio::test]
 async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    // A rehearsal gives the time of the mark. Node 2 dies just after it, while ranges drop replicas.
     let (marked, _) = time_undisturbed_run(&scene, Queue::Available).await;
     let mut trial = scene.new_trial();
     trial.world.at(marked + Duration::from_millis(300), |cluster| kill(cluster, 2));
@@ -271,6 +278,7 @@ async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
 #[tokio::test]
 async fn dead_leaving_node_is_not_recommissioned() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    // A rehearsal gives the time of the mark. Without the queue, ranges still shrink at both deaths.
     let (marked, _) = time_undisturbed_run(&scene, Queue::Missing).await;
     let trial = scene.new_trial();
     trial.world.at(marked + Duration::from_secs(1), |cluster| kill(cluster, 5));
@@ -311,12 +319,13 @@ async fn cancel_after_mark(scene: &Scene, queue: Queue, times: u32) -> (Trial, T
 #[tokio::test]
 async fn first_cancel_waits_for_shrinking_ranges_and_second_exits_immediately() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    // With the admin RPC, the ranges shrink before a second cancel could arrive.
+    // With the replicate queue, the ranges shrink before a second cancel could arrive.
     for (queue, cancels) in [(Queue::Available, 1), (Queue::Missing, 1), (Queue::Missing, 2)] {
         let case = format!("queue {queue:?}, asked {cancels} times");
         let (mut trial, journal, end) = cancel_after_mark(&scene, queue, cancels).await;
 
         assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{case}: {end:?}");
+        // With four nodes left, the system ranges go from five voters to three.
         let shrinking = live_and_total_voters(&trial.world).values().filter(|(_, all)| *all > 3).count();
         assert_eq!(shrinking == 0, cancels == 1, "{case}: {shrinking} ranges are left alone");
 

@@ -142,7 +142,8 @@ async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
     }
 }
 
-/// The same operation wins, whichever of the two is killed right after its mark and resumed later.
+/// Operator 0 removes node 5, and operator 1 node 6. The lower node id wins, whichever operator is killed
+/// right after its mark and resumed later. The loser clears its mark.
 #[tokio::test]
 async fn same_operation_wins_if_either_crashes_and_resumes() {
     for killed in [0, 1] {
@@ -172,7 +173,8 @@ async fn same_operation_wins_if_either_crashes_and_resumes() {
     }
 }
 
-/// The two operations have one node in common, which is still removed.
+/// The two operations have one node in common. The first has the lower node ids, and wins. The second yields
+/// and clears the mark of node 6, but the common node is still removed.
 #[tokio::test]
 async fn node_in_both_concurrent_scale_ins_is_still_removed() {
     for (one, other) in [(&[4, 5][..], &[5, 6][..]), (&[4, 5], &[4, 6])] {
@@ -204,7 +206,8 @@ fn mark_node_6_after_node_5(world: &World, delay: i64) {
     world.when(is_due, move |cluster| drop(cluster.decommission(&via, &[NodeId(6)])));
 }
 
-/// A node marked by hand never yields. The operation stops and names that node.
+/// Another user marks node 6 by hand while node 5 is being removed. Unlike a rival operation, that user never
+/// takes the mark back, so the operation stops and names node 6.
 #[tokio::test]
 async fn stops_and_names_a_node_that_another_user_decommissions() {
     // Mark it at the same time as ours, or in the middle of the operation.
@@ -235,7 +238,8 @@ async fn stops_and_names_a_node_that_another_user_decommissions() {
 #[tokio::test]
 async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
     let mut both_marked = 0;
-    // Depending on timing, the second operation sees the first mark early enough to be refused.
+    // Each run starts 1.3 s later, to vary the timing. In some, the second operation may see the first one's
+    // mark early enough to be refused.
     for delay in 0..8 {
         let world = cluster_with_slow_gossip(5);
         world.advance(Duration::from_millis(delay * 1300));
