@@ -241,6 +241,8 @@ impl Cluster {
                 }
             }
 
+            // Record whether an operation would decommission by RPC or by command line, through the members
+            // that stay.
             let leaving = resolve(&observation, request).0.remove.into_iter().collect();
             let gateways = gateways(&observation, request, &leaving);
             // If there is no gateway, the checks report why.
@@ -251,6 +253,8 @@ impl Cluster {
         })
     }
 
+    /// Observes the cluster through its seeds, within the configured deadline. `awaited` tracks the hosts
+    /// that have not answered, so that a timeout can name them.
     async fn observe_before_deadline(
         &self,
         request: Option<&Request>,

@@ -79,8 +79,9 @@ impl Cure {
         Self::of_remedies(assessment.remedies(finding), finding, observation, request)
     }
 
-    /// Converts the remedies of a finding to cures. A wait replaces them if the finding passes by itself, and
-    /// the detour of removing dead nodes instead comes last.
+    /// Converts the remedies of a finding to cures. If the finding passes by itself, a wait replaces them. A
+    /// detour, which removes the dead nodes without the new hosts that the finding concerns, is always kept,
+    /// and comes last.
     fn of_remedies(
         remedies: &[Remedy],
         finding: &Finding,
@@ -137,6 +138,7 @@ impl Cure {
             Remedy::StopEmpty(nodes) => {
                 Self::Plan(Change::remove(nodes.clone()).extra_options(goal.extra_options()))
             }
+            // A short node is one whose time-series replicas lack rows.
             Remedy::RemoveShort(node) => {
                 Self::Plan(Change::remove([*node]).streams(goal.extra_options().streams))
             }
@@ -153,7 +155,8 @@ impl Cure {
         })
     }
 
-    /// Suggests the request's joining hosts if there is one for each dead node, and otherwise free hosts.
+    /// Returns the cure that replaces the `dead` nodes: with the request's joining hosts if there is one for
+    /// each, or else with free hosts. Without enough of those, the caller has to choose the hosts.
     fn replace_dead(dead: Vec<NodeRef>, map: &HostMap<'_>, request: &Request) -> Self {
         let joining = request.operation.joining();
         let hosts =

@@ -153,6 +153,7 @@ impl Cluster {
             Err(error) => error,
         };
 
+        // The cluster does not answer, so trust a journal that is local, or that names a configured address.
         let is_trusted =
             self.configured_addresses().trusts_journal(self.0.extras.store.as_ref(), past.id(), plan).await;
         if is_trusted { Ok(()) } else { Err(error) }

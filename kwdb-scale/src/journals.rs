@@ -56,8 +56,8 @@ impl Cluster {
         Ok(self.with_running(self.read_recent_history().await?).await)
     }
 
-    /// Like [`recent_history`](Self::recent_history), for a caller that holds the lock, so that no operation
-    /// runs.
+    /// Reads the recent journals, and caches the finished operations. It does not mark a running operation,
+    /// so it suits a caller that holds the lock.
     pub(crate) fn read_recent_history(&self) -> BoxFuture<'_, Result<History, Error>> {
         Box::pin(async move {
             let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);

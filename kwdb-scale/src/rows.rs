@@ -56,6 +56,8 @@ impl Cluster {
         self.compare_all_rows(&mut on_progress).await
     }
 
+    /// Compares the rows of all time-series replicas without a time limit, and adds the finding that a plan
+    /// would have for the result.
     fn compare_all_rows<'a>(
         &'a self,
         on_progress: OnProgress<'a>,
@@ -64,6 +66,7 @@ impl Cluster {
             let observation = self.observe().await?;
             let comparison = self.compare_rows_within(&observation, None, on_progress).await;
 
+            // That finding comes from one of the checks of the configuration, so run those and pick it out.
             let mut details = Details::default();
             details.rows = Some(comparison.clone());
             let findings = check_configuration(&observation, &details, &self.empty_request());
@@ -78,6 +81,7 @@ impl Cluster {
         budget: Option<SignedDuration>,
         on_progress: OnProgress<'_>,
     ) -> Comparison {
+        // This future sets the control port up only if the comparison awaits it.
         let control = Box::pin(async {
             let inventory = self.inventory();
             let members = observation.of_class(NodeClass::Member);

@@ -217,7 +217,7 @@ impl Cluster {
             self.add_operations(&mut status, observation).await;
             status.findings.extend(self.compare_configuration(observation, None).await);
 
-            // An outage was already reported with the journals.
+            // An error of the store is ignored here, because `add_operations` has reported it.
             if let Some(store) = self.store()
                 && let Ok(description) = store.describe().await
             {
@@ -258,10 +258,11 @@ impl Cluster {
             return Some(mismatch);
         }
 
+        // A node that the cluster takes for dead is cut off if its process still runs.
         if node.class == NodeClass::Dead {
             node.is_cut_off = whether_process_runs(clue);
         }
-        // The disks may show why it has ended. KWDB's own figures are older than that.
+        // The host's disks may show why the process has ended. KWDB's own figures are from before its end.
         if clue == Some(Clue::ProcessEnded) {
             clue = facts.as_ref().map(Clue::of_ended_process).or(clue);
         }
@@ -279,6 +280,7 @@ impl Cluster {
         let question = pin!(self.ask_host(observation, node.id));
         let inspection = pin!(self.inspect_host(node));
 
+        // `Left` means that the question was answered first, and `Right` that the inspection ended first.
         match select(question, inspection).await {
             Either::Left((clue, inspection)) if whether_process_runs(clue).is_some() => {
                 (clue, inspection.await)
@@ -346,6 +348,7 @@ impl Cluster {
         }
 
         let unfinished = history.unfinished();
+        // An unfinished repair may have left `server.time_until_store_dead` lowered.
         let lowered = unfinished.iter().find_map(|past| past.ledger().lowered_dead_time(observation));
         status.findings.extend(lowered.as_ref().map(low_dead_time_finding));
 
@@ -495,7 +498,9 @@ fn whether_process_runs(clue: Option<Clue>) -> Option<bool> {
     }
 }
 
-/// Describes a node for a question about its process. Returns `None` if another node may answer in its place.
+/// Returns the argument with which the lifecycle port is asked whether a node's process runs. That has the
+/// same type as for a stop. Returns `None` if an address is unknown, or if a newer node has the same address
+/// and may answer in its place.
 fn probe_target(observation: &Observation, hosts: &HostMap<'_>, id: NodeId) -> Option<StopNode> {
     let node = observation.nodes.get(&id)?;
     let address = node.address.known()?;
@@ -577,6 +582,8 @@ fn sum_over_stores(node: &Node, figure: fn(&StoreRow) -> Option<u64>) -> Fact<u6
 }
 
 fn range_status(health: &RangeHealth, obs: &Observation) -> RangeStatus {
+    const MOST_EXAMPLES: usize = 10;
+
     let bad = health.unavailable.iter().copied().chain(health.under_replicated.iter().map(|u| u.range));
     RangeStatus {
         total: health.total,
@@ -586,7 +593,7 @@ fn range_status(health: &RangeHealth, obs: &Observation) -> RangeStatus {
         with_learners: health.with_learners,
         unmapped: health.unmapped.len(),
         good: health.is_good(),
-        examples: bad.take(10).collect(),
+        examples: bad.take(MOST_EXAMPLES).collect(),
         has_time_series: obs.has_series(),
         unavailable_tables: health.unavailable_tables(obs),
     }

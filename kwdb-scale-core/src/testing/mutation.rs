@@ -67,8 +67,8 @@ pub(crate) fn survives(samples: &[&str], parse: impl Fn(&str)) {
 fn split_into_pieces(mut text: &str) -> Vec<&str> {
     let mut pieces = Vec::new();
     while let Some(first) = text.chars().next() {
-        let word = text.find(|c: char| !c.is_alphanumeric()).unwrap_or(text.len());
-        let (piece, rest) = text.split_at(word.max(first.len_utf8()));
+        let word_length = text.find(|c: char| !c.is_alphanumeric()).unwrap_or(text.len());
+        let (piece, rest) = text.split_at(word_length.max(first.len_utf8()));
         pieces.push(piece);
         text = rest;
     }

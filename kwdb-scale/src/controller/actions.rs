@@ -64,15 +64,16 @@ impl Controller {
         let plan = &past.ledger().plan;
         let hosts = HostMap::new(&appraisal.observation, &plan.request.inventory);
 
-        let mut left = Vec::new();
+        let mut to_give_up = Vec::new();
         for host in plan.change.add.iter().filter(|host| hosts.nodes_on(host).is_empty()) {
             let facts = inspect(&self.cluster, host).await;
+            // An idle host answers, and nothing listens on the addresses of its node.
             let is_idle = facts.is_some_and(|facts| facts.listening.known().is_some_and(Vec::is_empty));
             if !is_idle {
-                left.push(host.clone());
+                to_give_up.push(host.clone());
             }
         }
-        left
+        to_give_up
     }
 
     /// Plans and starts a change that needs no fence, unless the journals have changed since the decision.
@@ -86,6 +87,8 @@ impl Controller {
         let plan = self.unless_outdated(appraisal, plan).await?;
         self.reporter.report_warnings(&plan);
 
+        // A removal of dead nodes that is signed `CONTROLLER` counts as proof of a fence, so this one is
+        // signed otherwise.
         let role = if plan.marks_dead_nodes() { CONTROLLER_WITHOUT_FENCE } else { CONTROLLER };
         cluster
             .start_after(plan.by(initiator(role)), |_| cluster.must_have_revision(&appraisal.revision))
@@ -110,8 +113,9 @@ impl Controller {
             self.fence_under_lock(&*lock, appraisal, node, host, route).await?;
             self.memory.last_fence = only_death(&appraisal.observation).map(|death| (death, self.now()));
 
-            // Fail before the journal is written, because all controllers take that as proof that the
-            // machine is off. The other checks are repeated by the preflight.
+            // A node that has outlived its fence must fail the repair before the journal is written, because
+            // all controllers take that as proof that the machine is off. The preflight repeats the other
+            // checks.
             if still_runs && self.cluster.is_running(&appraisal.observation, node).await == Some(true) {
                 return Err(repair::ineffective_fence_error(host));
             }
@@ -128,6 +132,7 @@ impl Controller {
         node: NodeId,
         host: &HostName,
     ) -> Result<Operation, Error> {
+        // `Route::Trusted` says that the host's configured login is taken to lead to its own machine.
         let fence = |lock: Arc<HeldLock>| {
             async move { self.fence_under_lock(&*lock, appraisal, node, host, Route::Trusted).await }.boxed()
         };

@@ -45,6 +45,7 @@ impl Controller {
                 return Ok(appraisal);
             }
 
+            // The second decision needs the zones of the spares to choose among them.
             if let Decision::Repair { spares, .. } = &appraisal.conclusion.decision
                 && spares.len() > 1
             {
@@ -60,7 +61,8 @@ impl Controller {
     async fn appraise_once(&mut self) -> Result<Appraisal, Error> {
         self.cluster = self.handle.switch_to_newest();
 
-        // The journals are read first, so that they change if an operation outdates any later answer.
+        // The journals are read first. If an operation then outdates any later reading, their revision
+        // differs, which is checked before an action.
         let history = self.reader.read_history(&self.cluster).await;
         let observation = self.reader.read_nodes(&self.cluster, self.now()).await;
 
@@ -84,6 +86,7 @@ impl Controller {
         let (desired, unknown) = match desired {
             Ok(desired) => (desired, None),
             Err(error) => {
+                // The current members stand in for the unknown list.
                 (Desired::members(overview.hosts()).maintenance(self.memory.maintenance.clone()), Some(error))
             }
         };
@@ -119,7 +122,8 @@ impl Controller {
 
         nodes.retain(|node| node.class != NodeClass::Removed && !removed_running.contains(&node.id));
 
-        // A service that lists the first new host then moves on to the next.
+        // Hosts whose node fails to start come last, so that a service that picks the first new host moves on
+        // to the next.
         let bad = bad_hosts(history, self.wall_time());
         new_hosts.sort_by_key(|host| bad.contains(&host));
 

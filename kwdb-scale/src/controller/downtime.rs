@@ -26,8 +26,10 @@ struct Spell {
 }
 
 impl Downtime {
-    /// Counts a reading that shows the node down. It stands for the `gap` since the one before.
+    /// Counts a reading that shows the node down. `expired` is when its liveness record ran out, and `gap` is
+    /// the time since the previous reading.
     pub(super) fn add(&mut self, expired: Timestamp, now: Timestamp, gap: Duration) {
+        // The total begins with the first reading that has shown the node down.
         if !self.spells.is_empty() {
             self.total += gap;
         }

@@ -18,7 +18,7 @@ pub(super) enum Route {
     Wrong,
 }
 
-/// Returns an objection if the machine also runs another node, or this process.
+/// Returns an objection to a fence if the machine of the `lost` node also runs another node, or this process.
 pub(super) async fn find_other_user(
     cluster: &Cluster,
     observation: &Observation,
@@ -28,11 +28,13 @@ pub(super) async fn find_other_user(
     let inventory = cluster.inventory();
     let hosts = HostMap::new(observation, &inventory);
     let mut machine = MachineSigns::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
+    // A login that is known to lead to another machine does not identify this one.
     if route == Route::Wrong {
         machine = MachineSigns { login: None, is_local: false, ..machine };
     }
 
-    // In a lab or a simulation, each host stands for a machine.
+    // Nodes with loopback addresses belong to a lab or a simulation, where each host stands for a machine of
+    // its own.
     if machine.is_of_a_lab() {
         return None;
     }
@@ -58,6 +60,8 @@ struct MachineSigns {
 }
 
 impl MachineSigns {
+    /// Collects what identifies the machine of a node: the host name that it advertises, the IP addresses of
+    /// that name, and how the configuration reaches it.
     async fn of(cluster: &Cluster, hosts: &HostMap<'_>, node: &Node) -> Self {
         let name = node.address.known().map(|address| address.host().trim_matches(['[', ']']).to_owned());
         let addresses = match &name {
@@ -105,12 +109,16 @@ mod tests {
         }
     }
 
+    /// Each machine has an advertised name, and the address to which that resolves. A lab advertises loopback
+    /// addresses, whereas Debian resolves the name of a real machine to 127.0.1.1.
     #[test]
     fn name_that_resolves_to_loopback_is_a_real_machine() {
         assert!(machine("127.0.1.1", [127, 0, 1, 1]).is_of_a_lab());
         assert!(!machine("db1", [127, 0, 1, 1]).is_of_a_lab());
     }
 
+    /// "Ours" is the machine that runs this process. It has 127.0.0.1, but not 203.0.113.9, which is reserved
+    /// for documentation.
     #[test]
     fn machine_is_ours_by_its_address_or_its_transport() {
         let foreign = machine("db2", [203, 0, 113, 9]);

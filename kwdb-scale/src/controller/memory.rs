@@ -15,7 +15,7 @@ use super::{Alert, Decision, Limits};
 use crate::error::Error;
 
 /// The longest pause between two readings that counts as watched, in intervals.
-const LONGEST_GAP: u32 = 4;
+const MOST_INTERVALS_PER_GAP: u32 = 4;
 
 /// The longest run of failed readings that only pauses the count of a node that is down.
 const LONGEST_BLINDNESS: Duration = Duration::from_secs(300);
@@ -90,11 +90,13 @@ struct Watch {
 }
 
 impl Memory {
-    /// Counts the time since the last reading if both show the same node down alone. `observation` is `None`
-    /// if the cluster could not be read.
+    /// Adds the time since the last reading to three counts: the downtime of each node, the time for which
+    /// exactly one node was down, and the length of the current outage, after which its node counts as lost.
+    /// `observation` is `None` if the cluster could not be read.
     pub(super) fn watch(&mut self, observation: Option<&Observation>, now: Timestamp, limits: &Limits) {
+        // Nobody has watched the cluster during a long pause, so only a part of that counts.
         let gap = Duration::try_from(now.duration_since(self.now)).unwrap_or_default();
-        let gap = gap.min(limits.interval.saturating_mul(LONGEST_GAP));
+        let gap = gap.min(limits.interval.saturating_mul(MOST_INTERVALS_PER_GAP));
         self.now = now;
 
         let Some(observation) = observation else { return self.note_blindness() };
@@ -105,6 +107,7 @@ impl Memory {
         let Some(death) = only_death(observation) else { return };
         self.lone_outages.add(death.node, now, gap);
 
+        // The count of the current outage pauses while readings fail, and restarts for another outage.
         let watched = match earlier.filter(|earlier| earlier.death == death) {
             Some(earlier) if was_blind => earlier.watched,
             Some(earlier) => earlier.watched + gap,
@@ -113,6 +116,8 @@ impl Memory {
         self.watch = Some(Watch { death, watched });
     }
 
+    /// Forgets the outages that are no longer recent, and adds `gap`, the time since the last reading, to the
+    /// downtime of each node that is down.
     fn count_downtimes(&mut self, observation: &Observation, gap: Duration, limits: &Limits) {
         for downtime in self.downtimes.values_mut() {
             downtime.keep_last(limits.longest_silence(), self.now);
@@ -182,7 +187,7 @@ impl Memory {
         self.failures.retain(|failure| failure.action.as_ref() != action);
     }
 
-    /// Counts a failure, and returns its alert if that is due.
+    /// Counts a failure of `action`, or of reading if that is `None`. Returns its alert if that is due.
     pub(super) fn note_failure(
         &mut self,
         action: Option<&Decision>,
@@ -190,22 +195,24 @@ impl Memory {
         now: Timestamp,
         limits: &Limits,
     ) -> Option<Alert> {
-        let (since, mut earlier) = self.failure_of(action).map_or((now, 0), |last| (last.since, last.count));
-        // The lock of an instance that has died expires soon, and its operation should then be resumed at
-        // once.
+        let (since, mut earlier_failures) =
+            self.failure_of(action).map_or((now, 0), |last| (last.since, last.count));
+        // A busy lock does not lengthen the delay. If its holder has died, it expires soon, and the operation
+        // should then be resumed at once.
         if matches!(error, Error::Busy(_)) {
-            earlier = 0;
+            earlier_failures = 0;
         }
 
-        // Only a failure that recurs has lasted. Another instance may have done the work since the last one.
+        // The alert is judged only here, when the failure recurs, and not as time passes: another instance
+        // may have done the work meanwhile.
         let was_alert = self.failure_of(action).is_some_and(|last| last.alert.is_some());
         let has_lasted = now >= later(since, limits.alert_after);
         let is_alert = was_alert || has_lasted || !error.is_transient();
         let failure = FailureStreak {
             action: action.cloned(),
             since,
-            count: earlier + 1,
-            retry_at: later(now, limits.retry_delay(earlier)),
+            count: earlier_failures + 1,
+            retry_at: later(now, limits.retry_delay(earlier_failures)),
             error: error.to_string(),
             alert: is_alert.then(|| Alert::of_failure(action, error)),
         };

@@ -37,7 +37,8 @@ impl Reader {
         cluster.check_store().await?;
         let history = cluster.with_running(cluster.read_history(&self.finished).await?).await;
 
-        // An operation changes how many replicas its nodes have.
+        // An operation that has finished meanwhile has moved replicas, so the cached scan of the ranges is
+        // outdated.
         let revision = history.revision();
         if revision.finished.len() != self.finished.len() {
             self.forget_scan();
@@ -51,17 +52,17 @@ impl Reader {
         self.last_scan = None;
     }
 
-    /// Reads the nodes. Only the ranges tell a removed node from a dead one that is leaving, so that comes
-    /// from the last scan as long as no node has joined, been marked, gone down or come back.
+    /// Reads the nodes. Only a scan of all ranges tells a removed node from a dead one that is leaving. A
+    /// recent scan is reused as long as no node has joined, been marked, gone down or come back.
     pub(super) async fn read_nodes(
         &mut self,
         cluster: &Cluster,
         now: Timestamp,
     ) -> Result<Observation, Error> {
         if let Some(scan) = self.last_scan.as_ref().filter(|scan| now < later(scan.at, SCAN_AFTER)) {
-            let light = cluster.observe_nodes().await?;
-            must_show_all_nodes(&light)?;
-            if let Some(completed) = complete_from_scan(light, &scan.observation) {
+            let nodes_only = cluster.observe_nodes().await?;
+            must_show_all_nodes(&nodes_only)?;
+            if let Some(completed) = complete_from_scan(nodes_only, &scan.observation) {
                 return Ok(completed);
             }
         }
@@ -100,7 +101,8 @@ fn must_show_all_nodes(observation: &Observation) -> Result<(), Error> {
         return Err(unknown_fact_error("the list of nodes", why));
     }
 
-    // Such a node answers only if no other does, and its old gossip shows every node as down.
+    // A gateway that shows itself as down is cut off. It is asked only if no other node answers, and its old
+    // gossip shows every node as down.
     if deaths(observation).iter().any(|death| observation.gateway_node == Fact::Known(death.node)) {
         let why = format!("{} is cut off from its peers, and no other node answers", observation.gateway);
         return Err(unknown_fact_error("the list of live nodes", &why));
@@ -118,7 +120,8 @@ fn unknown_fact_error(what: &str, why: &str) -> Error {
     Error::unreadable(PortErrorKind::Unreachable, format!("{what} is unknown: {why}"))
 }
 
-/// Copies what only a complete observation shows. Returns `None` if the nodes have changed since the scan.
+/// Completes `light`, an observation of the nodes alone, with the zones, classes and replica counts of
+/// `scan`, an earlier full one. Returns `None` if the nodes have changed since.
 fn complete_from_scan(mut light: Observation, scan: &Observation) -> Option<Observation> {
     if light.cluster_id != scan.cluster_id || light.nodes.len() != scan.nodes.len() {
         return None;
@@ -134,7 +137,8 @@ fn complete_from_scan(mut light: Observation, scan: &Observation) -> Option<Obse
         node.replicas = scanned.replicas.clone();
     }
 
-    // A node that is being upgraded is unavailable whether or not it runs.
+    // A node that is being upgraded is unavailable whether or not it runs, so the loop above misses its death
+    // or its return.
     let down = |observation| Vec::from_iter(deaths(observation).iter().map(|death| death.node));
     (down(&light) == down(scan)).then_some(light)
 }

@@ -42,6 +42,7 @@ impl Loss<'_> {
         desired: &Desired,
         spares: &[HostName],
     ) -> Result<Repair, Error> {
+        // The attempts share one comparison of the replicas' rows.
         let rows = SharedRows::default();
         let planning = plan_with_any(spares, |spare| {
             let change = if spare.is_some() {
@@ -65,6 +66,8 @@ impl Loss<'_> {
         let request = cluster.request_for(change)?;
         let mut review = cluster.review_once(&request, rows).await?;
 
+        // The configured login of the lost host may lead to another machine, which says nothing about the
+        // lost node.
         let mismatch = Mismatch::find_all(&review.observation, &request.inventory).remove(self.host);
         let is_other_machine = mismatch.as_ref().is_some_and(|mismatch| mismatch.is_other_node());
         let route = if is_other_machine { Route::Wrong } else { Route::Trusted };
@@ -84,6 +87,7 @@ impl Loss<'_> {
             review.into_plan()?
         };
 
+        // This machine has been fenced before, and its node has outlived that.
         if still_runs && self.fences.include_own {
             return Err(ineffective_fence_error(self.host));
         }
@@ -95,8 +99,8 @@ impl Loss<'_> {
     }
 }
 
-/// Returns the plan with the first host that has one, or else the error for the first host. Without hosts, it
-/// plans with `None`.
+/// Calls `plan` with each host in turn, and returns the first success, or else the error for the first host.
+/// The others are tried only if that error may depend on the host. Without hosts, it plans with `None`.
 pub(super) async fn plan_with_any<T, F>(
     hosts: &[HostName],
     plan: impl Fn(Option<HostName>) -> F,
@@ -129,7 +133,8 @@ fn objection_error(host: &HostName, objection: Objection, diagnosis: Option<Diag
     Alert::NotFenced { host: host.clone(), objection, diagnosis }.into_error(ErrorReason::FenceRefused)
 }
 
-/// Reads the cluster again, and switches the machine off. The caller holds `lock`.
+/// Switches the machine of `node` off, if the same nodes are down as in the `earlier` observation, nothing
+/// else needs the machine, and the members confirm the loss. The caller holds `lock`.
 pub(super) async fn fence(
     cluster: &Cluster,
     fence: &dyn Fence,
@@ -171,6 +176,7 @@ pub(super) async fn fence(
     // This fails if the lock was lost during the checks above.
     lock.lapses().map_err(|error| Error::port(what, error))?;
     service::switch_off(fence, host).await?;
+    // The fence is complete, so the lock no longer needs its extension.
     lock.shorten();
     Ok(())
 }

@@ -59,6 +59,8 @@ impl Controller {
 
         let memory = &mut self.memory;
         memory.members_alert.clone_from(&conclusion.members_alert);
+        // A failure without an action is one of reading. It lasts while `unknown` has the error that hides
+        // the journals or the desired members.
         memory.failures.retain(|failure| match &failure.action {
             Some(action) => conclusion.still_failing.contains(action),
             None => appraisal.unknown.is_some(),
@@ -72,7 +74,8 @@ impl Controller {
             }
         }
 
-        // An operation may wait for a member for hours, and it holds the lock meanwhile.
+        // Another operation may hold the lock for hours while it waits for the lost member, so it is shut
+        // down for the repair.
         if conclusion.is_repair_due
             && let Some(running) = self.handle.running_here()
             && !running.ledger().plan.request.operation.is_repair()
@@ -127,7 +130,8 @@ impl Controller {
             Err(error) => Err(error),
         };
 
-        // The next round may be unable to read anything, so this alert cannot wait for it.
+        // If the machine was switched off but its repair has failed, say so now. The next round may be unable
+        // to read anything.
         if let (Err(error), Decision::Repair { host, .. }) = (&result, decision)
             && error.reason() != Some(ErrorReason::FenceFailed)
             && only_death(&appraisal.observation).is_some_and(|death| self.memory.has_fenced(death))
@@ -153,10 +157,11 @@ impl Controller {
             }
 
             if self.now() >= next_appraisal && operation.snapshot().end.is_none() {
+                // Once the preflight has passed, earlier failures to start this action are over.
                 if operation.ledger().admitted {
                     self.memory.forget_failure(Some(action));
                 }
-                // The failure is already reported, and does not concern the operation.
+                // This reports its own failure, which does not concern the operation.
                 let _ = self.appraise_and_alert().await;
                 next_appraisal = later(self.now(), interval);
             }

@@ -47,7 +47,8 @@ enum ProcessKeeper {
     Nothing,
 }
 
-/// Returns the owner of a node's process.
+/// Returns what keeps a node's process running: the unit of KWDB's installer, another unit, a container or
+/// nothing. Returns `None` if the inspection has no facts about the machine.
 fn find_keeper(facts: &HostFacts, process: &NodeProcess) -> Option<ProcessKeeper> {
     let machine = facts.machine.as_deref()?;
     let installer_unit = machine.unit.known().and_then(Option::as_ref);
@@ -105,6 +106,7 @@ impl HostDraft {
         draft.note_problems(node, facts);
 
         let facts = facts.and_then(Fact::known);
+        // The keeper is what keeps the process running, such as a unit or a container.
         let mut keeper = None;
         if let Some(facts) = facts
             && let Some(process) = facts.process_at(address)
@@ -189,10 +191,12 @@ impl HostDraft {
         self.host.locality = locality.cloned();
     }
 
-    /// Adds the results of the host's inspection, other than the node's owner.
+    /// Adds what the host's inspection shows about sudo, the CA's key and `deploy.sh`. `is_own_process` is
+    /// `false` if another user, a unit or a container runs the node.
     fn apply_inspection(&mut self, facts: &HostFacts, is_own_process: bool) {
         let Some(machine) = facts.machine.as_deref() else { return };
         if self.host.transport == Some(Transport::Ssh) || !is_own_process {
+            // A login other than root gets sudo if that works without a password, and otherwise a note.
             if needs_sudo(facts) {
                 self.host.sudo = Some(Sudo::Root(true));
             } else if machine.user != Fact::Known("root".to_owned()) {
@@ -230,6 +234,7 @@ impl HostDraft {
     }
 
     /// Copies the program, flags and environment of the start command, and sets or suggests the owner.
+    /// `keeper` is what keeps the process running, or `None` if no inspection shows that.
     fn apply_start_command(&mut self, command: &StartCommand, keeper: Option<ProcessKeeper>) {
         let program = command.program().unwrap_or_default();
         self.is_in_container = match keeper {
@@ -242,6 +247,7 @@ impl HostDraft {
             self.note_container_settings();
         }
 
+        // The default program is not written out.
         if program != PROGRAM {
             self.apply_program(program);
         }
@@ -278,6 +284,8 @@ impl HostDraft {
         }
     }
 
+    /// Copies the environment of the start command, except for secrets and for the variable that marks a
+    /// start in the background.
     fn apply_environment(&mut self, command: &StartCommand) {
         for (name, value) in command.env.iter().filter_map(|variable| variable.split_once('=')) {
             if name == BACKGROUND {
@@ -293,6 +301,7 @@ impl HostDraft {
         }
     }
 
+    /// Turns each flag of the start command into its key of the host, or else into an extra flag.
     fn apply_flags(&mut self, command: &StartCommand) {
         let mut stores = Vec::new();
         let mut ts_stores = Vec::new();
@@ -331,6 +340,8 @@ impl HostDraft {
         }
     }
 
+    /// Sets the stores, with absolute paths. If those cannot be used, the stores are only suggested in a
+    /// comment.
     fn set_stores(&mut self, mut stores: Vec<StoreSpec>) {
         if stores.is_empty() {
             stores.push(StoreSpec::new(DEFAULT_STORE));
@@ -388,9 +399,9 @@ impl HostDraft {
 
     /// Sets the advertised addresses, unless they follow from the other flags.
     fn set_advertised_addresses(&mut self, address: &Address, sql: Option<&Address>) {
-        let without = HostSpec { advertise_addr: None, ..self.host.clone() };
-        if without.as_kwbase().rpc_address().as_ref() == Some(address) {
-            self.host = without;
+        let without_advertise_addr = HostSpec { advertise_addr: None, ..self.host.clone() };
+        if without_advertise_addr.as_kwbase().rpc_address().as_ref() == Some(address) {
+            self.host = without_advertise_addr;
         } else if self.host.as_kwbase().rpc_address().as_ref() != Some(address) {
             self.host.advertise_addr = Some(address.clone());
         }

@@ -116,8 +116,9 @@ async fn addresses_of_this_machine(observation: &Observation) -> BTreeSet<Addres
     addresses
 }
 
-/// Keeps the hosts whose inspection succeeded. They get the names and SSH destinations of the first draft
-/// back, because the observation knows them by those names.
+/// Keeps those hosts of the second draft whose inspection succeeded. That draft may have renamed them after
+/// their machines, so they get the names and SSH destinations of the first draft back, under which they were
+/// inspected. Both drafts list the hosts in the same order.
 fn keep_inspected_hosts(hosts: &mut Vec<HostSpec>, first_draft: Vec<HostSpec>, observation: &Observation) {
     for (host, first) in hosts.iter_mut().zip(first_draft) {
         host.name = first.name;
@@ -313,6 +314,7 @@ fn head_comments(observation: &Observation, left_out: &[NodeId]) -> Vec<String> 
 
 /// Removes and returns the notes that all hosts have. A single host keeps its notes.
 fn take_shared_notes(drafts: &mut [HostDraft]) -> Vec<String> {
+    // This pattern needs at least two hosts.
     let [first, _, ..] = &*drafts else { return Vec::new() };
     let mut shared = first.notes.clone();
     shared.retain(|note| drafts.iter().all(|draft| draft.notes.contains(note)));
@@ -327,8 +329,8 @@ fn name_from_id(id: NodeId) -> HostName {
     HostName::new(format!("n{}", id.0))
 }
 
-/// Returns the names that the machines give themselves. A host keeps its name in `names` if its machine's is
-/// unknown or taken.
+/// Returns the name that each node's machine gives itself, or its provisional name in `names` if that is
+/// unknown. Omits a node if another host has or wants the same name.
 fn machine_names(
     names: &BTreeMap<NodeId, HostName>,
     observation: &Observation,

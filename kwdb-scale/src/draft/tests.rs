@@ -72,16 +72,20 @@ fn draft(nodes: &[(u32, &str)], commands: &[StartCommand], is_here: bool) -> Dra
     draft
 }
 
-/// The row that a real V3.2.1 wrote.
+/// The file has the row that a real V3.2.1 wrote, from which the host's flags come. The cluster's id, label
+/// and time are those that `draft` makes up.
 #[test]
 fn the_recorded_start_command_of_a_real_node_becomes_a_host() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/observed/13b-kv_node_status-raw.txt");
     let text = std::fs::read_to_string(file).unwrap();
     let cell = |begin: &str| text.lines().find(|line| line.starts_with(begin)).map(str::to_owned);
+    // The columns are the node's id, its arguments and its environment.
     let row = vec![Some("1".to_owned()), cell("[\"kwbase\""), cell("[\"KWBASE")];
     let commands = start_command::parse(&COLUMNS, &[row]).unwrap();
+
+    let is_local = true;
     assert_eq!(
-        draft(&[(1, "127.0.0.1:26257")], &commands, true).to_string(),
+        draft(&[(1, "127.0.0.1:26257")], &commands, is_local).to_string(),
         "# Cluster 3f2c, as its nodes reported it on 2026-12-22 12:00 UTC.\n\
          # Review the lines that begin with #: those values could not be determined.\n\
          \n[cluster]\nid = \"3f2c\"\nlabel = \"orders\"\nsecure = false\n\
@@ -104,7 +108,8 @@ fn settings_that_most_hosts_share_become_defaults() {
         })
         .collect();
 
-    let draft = draft(&nodes, &commands, false);
+    let is_local = false;
+    let draft = draft(&nodes, &commands, is_local);
     let text = draft.to_string();
 
     let host_section = |i: u32, more: &str| {
@@ -137,7 +142,8 @@ fn values_that_cannot_be_determined_become_comments() {
         ),
     ];
 
-    let draft = draft(&nodes, &commands, false);
+    let is_local = false;
+    let draft = draft(&nodes, &commands, is_local);
 
     let names: Vec<&str> =
         draft.spec.host.iter().filter_map(|host| Some(host.name.as_ref()?.as_str())).collect();
@@ -211,6 +217,7 @@ fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
     let unit = draft_with_owner(json!({"unit": "kw.service"}));
     assert!(unit.contains("\nowner = \"systemd\"\n") && unit.contains("\nunit = \"kw.service\"\n"), "{unit}");
 
+    // The unit of KWDB's installer is the default, so it is not written out.
     let installers = draft_with_owner(json!({"unit": "kaiwudb.service"}));
     assert!(installers.contains("\nowner = \"systemd\"\n") && !installers.contains("unit ="), "{installers}");
 
@@ -229,23 +236,28 @@ fn hosts_are_named_by_their_dns_labels_or_else_by_node_id() {
         names.into_values().map(|name| name.to_string()).collect::<Vec<_>>()
     };
     assert_eq!(names(["db-1.a.com:1", "DB-2.a.com:1"]), ["db-1", "db-2"]);
-    for alike in [
+    // The labels are not used if two are equal, or if one host has only an IP address.
+    for addresses in [
         ["db.a.com:1", "db.b.com:1"],
         ["10.0.0.1:1", "10.0.0.2:1"],
         ["db1:1", "10.0.0.2:1"],
         ["localhost:1", "localhost:2"],
     ] {
-        assert_eq!(names(alike), ["n1", "n5"], "{alike:?}");
+        assert_eq!(names(addresses), ["n1", "n5"], "{addresses:?}");
     }
 }
 
 #[test]
 fn locality_is_a_default_only_if_all_hosts_agree() {
+    let is_local = false;
     let default_for = |zones: [&str; 3]| {
         let commands = (1..)
             .zip(zones)
             .map(|(id, zone)| command(id, &format!("kwbase start --store=/data --locality={zone}")));
-        draft(&[(1, "a:1"), (2, "b:1"), (3, "c:1")], &Vec::from_iter(commands), false).spec.defaults.locality
+        draft(&[(1, "a:1"), (2, "b:1"), (3, "c:1")], &Vec::from_iter(commands), is_local)
+            .spec
+            .defaults
+            .locality
     };
 
     assert_eq!(default_for(["zone=a", "zone=a", "zone=b"]), None);
@@ -269,7 +281,8 @@ fn host_describes_the_live_node_at_its_address() {
 #[test]
 fn old_flags_for_addresses_become_the_current_keys() {
     let old = command(1, "kwbase start --store=/data --host=db1 --port 26300 --http-port=8081");
-    let text = draft(&[(1, "db1:26300")], &[old], false).to_string();
+    let is_local = false;
+    let text = draft(&[(1, "db1:26300")], &[old], is_local).to_string();
 
     assert!(text.ends_with("listen_addr = \"db1:26300\"\nhttp_addr = \":8081\"\n"), "{text}");
 }

@@ -5,11 +5,12 @@ use kwdb_scale_core::execute::{Cancel, End, JournalRecord, Ledger, Purpose, Reco
 use super::Why;
 use super::initiator::is_controller;
 
-/// Returns a token if a person has paused, stopped or undone the operation. It includes the number of such
-/// interventions, so that releasing one does not release the next.
+/// Returns a token if a person has paused, stopped or undone the operation. A controller leaves the operation
+/// alone until its service releases that token. The token includes the number of such interventions, so that
+/// releasing one does not release the next.
 pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -> Option<String> {
-    // The undo with which an operation gives way to a repair or to another host is nobody's wish, and does
-    // not end a person's pause.
+    // An operation is also undone automatically, to give way to a repair or to another host. That neither
+    // begins nor ends a person's hold, so only the records before it count.
     let before_giving_way = records.split(|entry| gives_way(&entry.record)).next()?;
     let is_held = if before_giving_way.len() == records.len() {
         is_halted_by_person(ledger)

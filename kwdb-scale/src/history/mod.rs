@@ -160,6 +160,7 @@ impl History {
     pub(crate) fn not_ended(&self) -> Vec<&Past> {
         let mut superseded = false;
         let mut list = Vec::new();
+        // The newest come first. An admitted operation is one that has passed its preflight.
         for past in self.operations() {
             match past.completion() {
                 Completion::Over => superseded = true,

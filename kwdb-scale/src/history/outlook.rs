@@ -68,13 +68,16 @@ impl History {
     ) -> Outlook {
         let mut outlook = Outlook { why, ..Outlook::default() };
         match (why, &ledger.ended) {
+            // Another process has taken the lock, so this ledger cannot tell whether a resume or an undo is
+            // possible.
             _ if ledger.is_outdated => {
                 outlook.cures.extend(manual_cures(ledger));
                 outlook.marked = marked_nodes(ledger, observation);
             }
             (Some(Why::Running), _) => outlook.cures.push(Cure::WAIT_FOR_RUNNING),
             (Some(why), _) => return self.outlook_of_unfinished(id, ledger, why, observation),
-            // It cannot be resumed, and a new plan would be refused while another operation is unfinished.
+            // It was refused or has yielded, so it cannot be resumed. A new plan would be refused while
+            // another operation is unfinished.
             (None, Some(End::Stopped(_))) if matches!(self.newest_unfinished(), Ok(Some(_))) => {
                 outlook.cures.push(Cure::Person("resume or undo the unfinished operation first".to_owned()));
             }
@@ -109,6 +112,8 @@ impl History {
             let can_resume = obstacle.is_none() && why != Why::Stopped(StopReason::Recommissioned);
             obstacles.extend(obstacle);
 
+            // An undo is pointless if the nodes have left for good and nothing needs restoring, unless it is
+            // the only way to end the operation.
             let is_undo_useful =
                 !can_resume || !is_removal_final(ledger, &removed) || has_something_to_restore(ledger);
             Choices { can_resume, can_undo: is_undo_safe && is_undo_useful }
@@ -192,6 +197,7 @@ fn list_cures(
         ));
     }
 
+    // If the run has stopped for machines that do not answer, the caller may state that they are gone.
     let machines = ledger.awaited_machines(&nodes_of_class(observation, NodeClass::Removed));
     if can_resume && has_looked_for_machines(ledger, why) && !machines.is_empty() {
         cures.push(Cure::ResumeIfGone { id: id.to_owned(), machines });
@@ -230,6 +236,7 @@ fn default_manual_cure(
     dead: &BTreeSet<NodeId>,
     observation: Option<&Observation>,
 ) -> Option<Cure> {
+    // Dead nodes with the same diagnosis share one piece of advice.
     let diagnosed = |node: &NodeId| Some((diagnose(observation?, *node, None)?, ledger.plan.name_of(*node)));
     let groups = group(dead.iter().filter_map(diagnosed));
     if !groups.is_empty() {
@@ -288,6 +295,7 @@ fn recommissioned_by_others(ledger: &Ledger, observation: Option<&Observation>) 
         Step::Mark { nodes } | Step::MarkGone { nodes } => nodes.as_slice(),
         _ => &[],
     });
+    // `withdrawn` has the nodes that the operation itself has recommissioned for a while.
     marked.copied().find(|node| is_clear(node) && !ledger.withdrawn.contains(node))
 }
 

@@ -40,6 +40,8 @@ pub enum Why {
 impl Why {
     /// Returns why an operation that is not running has not ended. `None` if it has ended or was refused.
     pub(crate) fn from_ledger(ledger: &Ledger) -> Option<Self> {
+        // `Suspended` means that a request to move no more data is complete. `Paused` follows a plain request
+        // to stop, which is `Cancel::Leave`.
         let is_suspended =
             ledger.suspended.is_some() && !ledger.is_suspending() && ledger.cancel != Some(Cancel::Undo);
 

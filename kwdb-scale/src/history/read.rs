@@ -45,6 +45,7 @@ impl History {
     }
 
     /// Reads the [recent](Journals::recent) journals, and those that may have superseded an unfinished one.
+    /// The operations in `known` are not read again.
     pub(crate) async fn read_recent(
         journals: &dyn Journals,
         count: usize,
@@ -103,17 +104,17 @@ impl History {
         self
     }
 
-    /// Reads the journals again that have no end although their operation does not run. It may have ended
-    /// just after the first read.
+    /// Rereads the journal of each operation that seems interrupted, because it may have ended normally just
+    /// after the first read.
     pub(crate) async fn with_late_ends(mut self, journals: &dyn Journals) -> Self {
         for entry in &mut self.0 {
             if let Entry::Operation(past) = entry
                 && past.ledger.ended.is_none()
                 && !past.is_running
-                && let Ok(Some(now)) = Past::read(journals, &past.id).await
-                && now.ledger.ended.is_some()
+                && let Ok(Some(reread)) = Past::read(journals, &past.id).await
+                && reread.ledger.ended.is_some()
             {
-                *past = Arc::new(now);
+                *past = Arc::new(reread);
             }
         }
         self

@@ -108,7 +108,7 @@ impl Operation {
             }
         };
 
-        // A task that was aborted has reported no end.
+        // A task that was aborted has reported no end, but has dropped its sender, so `has_changed` fails.
         let has_task = self.0.shared.ended.has_changed().is_ok();
         if live.snapshot.end.is_none() && has_task {
             live.listeners.push(sender);

@@ -32,8 +32,9 @@ impl Cluster {
             return Ok(Vec::new());
         }
 
-        // The text labels the lock for other processes. This is no repair.
-        let lock = self.lock("what older operations have left", false).await?;
+        // The text labels the lock for other processes.
+        let is_repair = false;
+        let lock = self.lock("what older operations have left", is_repair).await?;
         // Read the history again under the lock, because another process may have run an operation meanwhile.
         let history = lock.unlock_on_error(async { self.history_of(&self.id().await?).await }).await?;
         let leftovers = self.remove_leftovers(&history).await;
@@ -80,6 +81,7 @@ pub struct Leftover {
 impl Leftover {
     /// Returns a warning if the files remain.
     pub(super) fn warning(&self) -> Option<Warning> {
+        // There is a reason only if the files could not be removed.
         let why = self.why.as_ref()?;
         let text = format!(
             "of the certificates that plan {} made for host {}, {} is left, with private keys: {why}",

@@ -77,7 +77,8 @@ impl LockGuard for HeldLock {
 }
 
 impl Cluster {
-    /// Takes the lock. A repair does not wait for the action of a holder that has died.
+    /// Takes the operation lock, which other processes see under `label`. If the last holder has died, a
+    /// repair does not wait until that holder's last action must have ended.
     pub(crate) async fn lock(&self, label: &str, is_repair: bool) -> Result<Arc<HeldLock>, Error> {
         if is_repair {
             // A repair must neither wait for the lock of another cluster, nor take it.
@@ -92,7 +93,9 @@ impl Cluster {
         Ok(Arc::new(HeldLock(guard.into())))
     }
 
-    /// Keeps trying to hold the store's lock for a repair that bypasses the store, and reports each change.
+    /// Keeps trying to take the shared store's lock for a repair that runs on a local journal, so that no
+    /// other machine starts an operation. Publishes each change of the result. It never returns, and does
+    /// nothing for other operations.
     pub(super) async fn keep_others_out(&self, publish: impl Fn(Progress)) -> Infallible {
         let Some(claim) = self.0.extras.store.as_ref().and_then(Store::claim) else {
             return pending().await;
@@ -100,7 +103,8 @@ impl Cluster {
 
         let mut reported = None;
         loop {
-            // The store could not be identified while it was down.
+            // Once the store answers, it may turn out to belong to another cluster. `store` then returns
+            // `None`.
             self.identify_store().await;
             let Some(store) = self.store() else {
                 return pending().await;

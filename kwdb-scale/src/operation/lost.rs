@@ -32,6 +32,7 @@ pub(super) fn check_gone(
             return Err(still_live(machine));
         }
 
+        // The plan cannot be finished without a new host, or without a leaving node that is not marked yet.
         let is_marked = leaving.is_some_and(|node| node.decommissioning == Fact::Known(true));
         if !is_marked && !is_undo {
             return Err(needs_an_undo(machine, past));

@@ -87,10 +87,11 @@ impl Cluster {
             // Ask before reading the journal, so that the last records of an operation are not missed.
             let is_running = self.handle_if_running_here(past).is_some()
                 || matches!(self.progress().await, Ok(Some(running)) if running.id == past.id());
-            let now =
+            let current =
                 Past::read(&*self.0.journals, past.id()).await.map_err(|e| Error::port("the journals", e))?;
-            let has_ended = |now: &Past| now.ledger().ended.is_some() && now.why() != Some(Why::Interrupted);
-            if now.is_some_and(|now| now.ledger().is_suspending() || has_ended(&now)) {
+            let has_ended =
+                |current: &Past| current.ledger().ended.is_some() && current.why() != Some(Why::Interrupted);
+            if current.is_some_and(|current| current.ledger().is_suspending() || has_ended(&current)) {
                 return Ok(());
             }
 
@@ -114,7 +115,8 @@ impl Cluster {
         Ok(self.recent_history().await?.get(past.id()).is_some_and(|now| now.why() == Some(Why::Running)))
     }
 
-    /// Asks another process on this machine to pause, by creating a file. That confirms by removing it.
+    /// Asks another process on this machine to pause, by creating a file. That process confirms the request
+    /// by removing the file.
     async fn ask_other_process(&self) -> Result<(), Error> {
         let directory = self
             .journal_directory()

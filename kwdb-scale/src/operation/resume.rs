@@ -161,8 +161,8 @@ impl Cluster {
         self.run_again_after(past, purpose, options, Box::new(|_| Box::pin(async { Ok(()) })))
     }
 
-    /// Like [`run_again`](Self::run_again), but does `work` under the lock first. If that fails, nothing is
-    /// recorded.
+    /// Takes the lock, does `work`, and runs an unfinished operation again as a task: for `purpose`, or else
+    /// to continue it. If `work` fails, nothing is recorded.
     pub(crate) fn run_again_after<'a>(
         &'a self,
         past: &'a Past,
@@ -180,13 +180,15 @@ impl Cluster {
                 check_gone(&options.gone, past, is_undo, &self.observe().await?)?;
             }
 
+            // Much may have changed during a pause, so the checks are repeated before nodes are marked again.
             let ends_pause = past.why() == Some(Why::Suspended) && purpose.is_none();
             if ends_pause && let Some(request) = ledger.next_removal() {
                 let compares_configuration = true;
                 self.check_again(&request, &[], compares_configuration).await?;
             }
 
-            // A recommission during an outage of the store undoes the operation that set the mark.
+            // An undo that bypasses the store locks like a repair, because a recommission needs that undo
+            // even while the store is down.
             let is_repair = ledger.plan.request.operation.is_repair()
                 || (self.bypasses_store() && purpose == Some(Purpose::Undo));
             let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
@@ -239,13 +241,13 @@ impl Cluster {
         })
     }
 
-    /// Fails if the operation was halted after it was listed. The caller holds the lock, so that cannot
-    /// change.
+    /// Fails if the operation was paused, stopped or undone after the caller read `listed`. The caller holds
+    /// the lock, so that cannot change.
     async fn must_be_as_listed(&self, listed: &Past) -> Result<(), Error> {
-        let now =
+        let current =
             Past::read(&*self.0.journals, listed.id()).await.map_err(|e| Error::port("the journals", e))?;
-        // The executor reports an operation that has ended.
-        if !now.is_some_and(|now| now.why().is_some() && now.was_halted_since(listed)) {
+        // An operation that has ended has no `why`. It passes here, because the executor refuses it.
+        if !current.is_some_and(|current| current.why().is_some() && current.was_halted_since(listed)) {
             return Ok(());
         }
 
@@ -273,7 +275,8 @@ impl Cluster {
         Err(cannot_undo(past, ErrorReason::UndoRefused, why))
     }
 
-    /// Records that an operation is resumed, and creates its executor.
+    /// Records that an operation is resumed, and creates its executor. `purpose` is `None` if it is to
+    /// continue, and not to be undone or suspended.
     pub(crate) async fn reopen(
         &self,
         past: &Past,
@@ -295,12 +298,13 @@ impl Cluster {
         let members = current_gateways(ledger, observation.as_ref());
         let ports = self.acting_ports(&members, journal).await?;
 
-        let held = Ports { lock, ..ports.clone() };
+        let ports_with_lock = Ports { lock, ..ports.clone() };
         let by = history::truncate_name(by);
+        // The event log may show that the last run went on after its last record in the journal.
         let seen = (past.last_seen() > past.last_record()).then_some(past.last_seen());
         let operation = match purpose {
-            Some(purpose) => CoreOperation::resume_to(purpose, held, by, seen).await,
-            None => CoreOperation::resume_by(held, by, seen).await,
+            Some(purpose) => CoreOperation::resume_to(purpose, ports_with_lock, by, seen).await,
+            None => CoreOperation::resume_by(ports_with_lock, by, seen).await,
         };
         let mut operation = operation.map_err(|e| self.execution_error(e))?;
 

@@ -82,7 +82,8 @@ impl Cluster {
         Ok(Operation::spawn(run, self))
     }
 
-    /// Removes the files that older operations left, and creates the executor.
+    /// Prepares a new operation under its lock: removes the files that older ones left, opens its journal,
+    /// creates its executor, and collects the notes to publish when it starts.
     async fn create_run(&self, order: Start, history: &History, lock: Arc<HeldLock>) -> Result<Run, Error> {
         let mut notes = Vec::new();
         for leftover in self.remove_leftovers(history).await {
@@ -108,6 +109,7 @@ impl Cluster {
         let Start { plan, consent, by } = order;
         let began = self.ports().clock.now();
         let by = by.unwrap_or_else(operator);
+        // The new id must sort after the newest one, even if the clock has stepped back.
         let older = self.0.journals.recent(1).await.map_err(|e| Error::port("the journals", e))?;
         let id = history::new_journal_id(&plan, began, &by, &older);
         let journal = self.open_journal(&id).await?;
@@ -126,6 +128,7 @@ impl Cluster {
         }
         operation.set_caller(Arc::new(CheckInputs {
             cluster: self.clone(),
+            // The caller's checks have just run, before the lock was taken.
             runs_checks: false,
             joining: operation.ledger().plan.change.add.clone(),
             awaited: Awaited::default(),
@@ -220,8 +223,9 @@ impl Cluster {
         Some(format!("the plan's hooks ({planned}) differ from the configured ones ({configured})"))
     }
 
-    /// Repeats the caller's checks and, if `compares_configuration` is `true`, the checks of the
-    /// configuration. Their refusals are returned as an error, before the operation and its preflight start.
+    /// Repeats the caller's checks and those of the configuration, and returns their refusals as an error.
+    /// `planned` are the plan's findings, whose warnings the caller may have declared refusals. If the caller
+    /// has no such rules, the configuration is checked only with `compares_configuration`.
     pub(super) async fn check_again(
         &self,
         request: &Request,
@@ -240,7 +244,7 @@ impl Cluster {
         {
             (observation, Vec::new())
         } else {
-            // The preflight refuses a cluster that cannot be read.
+            // There is nothing to check, or the cluster cannot be read, which the preflight refuses.
             return Ok(());
         };
 

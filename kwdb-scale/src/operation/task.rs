@@ -55,6 +55,8 @@ impl Task {
             &shared.canceller,
         );
 
+        // Listening for pause requests and holding the store's lock never finish. They last as long as the
+        // run.
         let end = tokio::select! {
             biased;
             never = listening => match never {},
@@ -83,12 +85,14 @@ impl Task {
                 }
             };
 
-            // A simulated clock outruns tokio's timers, and sleeping on it never yields.
+            // The store is polled on a timer of tokio, which a simulated clock outruns, so ask by that clock
+            // too.
             if self.clock.now().duration_since(store_asked_at) >= LATEST_STORE_POLL {
                 store_asked_at = self.clock.now();
                 ask_store_now.notify_one();
 
-                // Our own events have woken this task, so one yield does not let the other replicas run.
+                // Sleeping on a simulated clock never yields, and our own events have woken this task. So it
+                // takes two yields to let other instances of the service run.
                 if self.cluster.store().is_some() {
                     tokio::task::yield_now().await;
                 }
@@ -110,6 +114,7 @@ impl Task {
             }
         };
 
+        // Publish the events that are still queued, without waiting for more.
         while let Some(Some(progress)) = events.next().now_or_never() {
             self.publish(progress);
         }

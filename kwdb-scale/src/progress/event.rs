@@ -364,6 +364,7 @@ mod tests {
         }
     }
 
+    /// The snapshot is at step 2 of a scale-in that began at the Unix epoch.
     #[test]
     fn snapshot_displays_remaining_replicas_and_unusual_waits() {
         let mut snapshot = snapshot();
@@ -393,6 +394,7 @@ mod tests {
         for event in [Event::Snapshot(snapshot()), Event::Progress { at: Timestamp::UNIX_EPOCH, progress }] {
             assert_eq!(Event::from_json(event.to_json()).unwrap(), event);
         }
+        // An event other than a snapshot needs its time, `at`.
         assert!(Event::from_json(json!({ "event": "note", "text": "no time" })).is_err());
     }
 }

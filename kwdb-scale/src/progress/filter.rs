@@ -45,9 +45,12 @@ impl EventFilter {
 
     /// Returns `true` if the event should be shown. Call it once for each event, in order.
     pub fn admits(&mut self, event: &Event) -> bool {
+        const WAIT_SUBJECT_CHARS: usize = 24;
+
         let Event::Progress { at, progress } = event else { return false };
         let text = progress.to_string();
 
+        // Events that recur have a subject, and each subject is shown at a limited rate.
         let subject = match progress {
             Progress::StepStarted { .. } => {
                 self.last.clear();
@@ -71,7 +74,9 @@ impl EventFilter {
             Progress::TimeSeriesBytes { .. } => "time-series bytes".to_owned(),
             Progress::Spread { .. } => "spread".to_owned(),
             // Waits have the same subject if their texts begin alike, apart from numbers.
-            Progress::Waiting { .. } => text.chars().filter(|c| !c.is_ascii_digit()).take(24).collect(),
+            Progress::Waiting { .. } => {
+                text.chars().filter(|c| !c.is_ascii_digit()).take(WAIT_SUBJECT_CHARS).collect()
+            }
             _ => return true,
         };
 

@@ -226,6 +226,8 @@ mod tests {
         lines
     }
 
+    /// `beginning()` is a scale-in of n5 before the first of its four steps, and `step(2)` starts the step
+    /// "do 2". `progress_line` is what another process sees of a running operation.
     #[tokio::test]
     async fn operation_appears_running_only_while_its_writer_is_alive() {
         let dir = tempfile::tempdir().unwrap();
@@ -252,6 +254,7 @@ mod tests {
         drop(writer);
         let mut next = Writer::create(dir.path(), beginning()).unwrap();
         next.write(&step(1));
+        // The follower stops at the end of the first operation, while a new reader sees the next one.
         assert_eq!(remaining_lines(events).await.last().unwrap(), "done");
         assert!(progress_line(dir.path()).unwrap().contains("step 1"));
     }
@@ -262,13 +265,14 @@ mod tests {
         let mut writer = Writer::create(dir.path(), beginning()).unwrap();
         writer.write(&step(3));
         let long = "x".repeat(9_000);
-        let mut most = 0;
+        let mut largest_size = 0;
         // This writes more than twice the limit.
         for _ in 0..300 {
             writer.write(&note(&long));
-            most = most.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
+            largest_size = largest_size.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
         }
-        assert!((LONGEST_LOG..LONGEST_LOG + 20_000).contains(&most), "{most}");
+        // The log is restarted only once it has reached the limit, so its last note goes beyond that.
+        assert!((LONGEST_LOG..LONGEST_LOG + 20_000).contains(&largest_size), "{largest_size}");
         // The step's own event is gone, but readers and followers still learn of it from the snapshot.
         assert!(progress_line(dir.path()).unwrap().contains("step 3 of 4, do 3"));
         let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
@@ -286,6 +290,8 @@ mod tests {
         sender.send(step(2)).unwrap();
         drop(sender);
         record(directory.clone(), beginning(), events).await;
-        assert_eq!(Reader::last_seen(&directory).unwrap().unwrap().0.step, 2);
+
+        let (snapshot, _) = Reader::last_seen(&directory).unwrap().unwrap();
+        assert_eq!(snapshot.step, 2);
     }
 }

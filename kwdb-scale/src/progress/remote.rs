@@ -22,8 +22,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Number of pauses for which a follower waits for the first event of a holder.
 const FIRST_EVENT_POLLS: usize = 3;
 
-/// Writes an operation's events to the store until the channel closes. Events that the store does not take
-/// are written later, except for the oldest.
+/// Writes an operation's events to the store until the channel closes, with a snapshot at intervals. Events
+/// that the store does not take are written later, but the oldest are dropped if too many wait.
 pub(crate) async fn record(
     store: Arc<dyn SharedStore>,
     mut snapshot: Snapshot,
@@ -48,10 +48,11 @@ pub(crate) async fn record(
             }
         }
 
-        // Lines that were not taken do not wait for new ones.
+        // If lines await a retry, receive only events that are already queued, so as not to block. Receiving
+        // none means that the channel has closed.
         let mut new = Vec::new();
-        let may_wait = lines.is_empty() || !events.is_empty();
-        if may_wait && events.recv_many(&mut new, 2 * BETWEEN_SNAPSHOTS).await == 0 {
+        let should_receive = lines.is_empty() || !events.is_empty();
+        if should_receive && events.recv_many(&mut new, 2 * BETWEEN_SNAPSHOTS).await == 0 {
             return;
         }
 
@@ -129,7 +130,8 @@ impl Reader {
         Ok(replay::follow(self.read_if_running().await?, self))
     }
 
-    /// Gives a new holder of the lock time to write, so that its operation is not taken for none.
+    /// Waits briefly while the lock has a holder that has written no event yet. It would otherwise seem that
+    /// no operation runs.
     async fn await_first_event(&self) -> Result<(), PortError> {
         for _ in 0..FIRST_EVENT_POLLS {
             if self.store.is_running().await? || self.store.holder().await?.is_none() {

@@ -42,7 +42,8 @@ pub(super) fn running_snapshot(events: Vec<Event>) -> Option<Snapshot> {
     latest_snapshot(events).map(|(snapshot, _)| snapshot).filter(|snapshot| snapshot.end.is_none())
 }
 
-/// Spawns a task that forwards the last run in `events`, and then those of `source` until that run ends.
+/// Spawns a task that forwards the events of the last run in `events`, and then new ones from `source` until
+/// that run ends. A run begins with a snapshot, so this returns `None` if there is none.
 pub(super) fn follow(events: Vec<Event>, source: impl Source) -> Option<Events> {
     let run = events.iter().rev().find_map(run_id);
     let mut events = events.into_iter().skip_while(|event| run_id(event) != run);

@@ -44,7 +44,8 @@ impl Cluster {
         Request { operation, inventory: self.inventory(), options: Options::default() }
     }
 
-    /// Returns the configuration with its names resolved. Empty for a simulation.
+    /// Returns the configuration in the form that the checks use, with its DNS names resolved. It is empty
+    /// for a simulation.
     pub(crate) async fn configuration(&self, observation: &Observation) -> Configuration {
         let mut config = Configuration::default();
         let Some(real) = self.0.access.real() else { return config };
@@ -79,6 +80,8 @@ impl Cluster {
     }
 }
 
+/// Returns what the checks need to know of a host's configuration. That includes the start command only if
+/// the configuration says explicitly that no service manager starts the node.
 fn configured_host(host: &KwbaseHost, spec: &Resolved, observation: &Observation) -> ConfiguredHost {
     let mut configured = ConfiguredHost::default();
     configured.is_local = spec.is_local(&host.name);
@@ -158,6 +161,8 @@ mod tests {
         found.iter().map(|f| format!("{} [{}] {}", f.severity, f.check, f.message)).collect()
     }
 
+    /// Each call has the TOML keys of the new host n4, and the locality of the members. With `None` they have
+    /// the one that KWDB makes up, such as `region=NODE1`.
     #[tokio::test]
     async fn warns_if_locality_tiers_or_their_order_differ_from_the_members() {
         let members = Some("region=a,zone=b");
@@ -178,13 +183,14 @@ mod tests {
 
     #[tokio::test]
     async fn refuses_ts_store_count_that_differs_from_store_count() {
-        let with = async |series: &str| {
+        let findings_with_ts_stores = async |series: &str| {
             findings_for_new_host(&format!("stores = [\"/a\", \"/b\"]\nts_store = [{series}]"), None).await
         };
-        assert_eq!(with("").await, NO_FINDINGS);
-        assert_eq!(with("\"/c\", \"/d\"").await, NO_FINDINGS);
+        // The new host n4 has two stores, so it needs two time-series directories, or none.
+        assert_eq!(findings_with_ts_stores("").await, NO_FINDINGS);
+        assert_eq!(findings_with_ts_stores("\"/c\", \"/d\"").await, NO_FINDINGS);
         for wrong in ["\"/c\"", "\"/c\", \"/d\", \"/e\""] {
-            let message = with(wrong).await.concat();
+            let message = findings_with_ts_stores(wrong).await.concat();
             assert!(message.starts_with("refused [host-ts-store] host n4 has "), "{wrong}: {message}");
         }
     }

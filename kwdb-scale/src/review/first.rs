@@ -27,8 +27,9 @@ impl Cluster {
                 refusal.cures.retain(|cure| !is_recommission(cure));
                 refusal.cures.push(wait);
             }
-            Some((first @ (Cure::Resume(_) | Cure::Undo(_)), starting)) => {
-                let adds_same_host = starting.iter().any(|host| request.operation.joining().contains(host));
+            Some((first @ (Cure::Resume(_) | Cure::Undo(_)), hosts_being_joined)) => {
+                let adds_same_host =
+                    hosts_being_joined.iter().any(|host| request.operation.joining().contains(host));
                 if adds_same_host {
                     // Do not advise removing the host's files or process: they belong to the unfinished
                     // operation.
@@ -43,8 +44,9 @@ impl Cluster {
         Error::Refused(refusal)
     }
 
-    /// Returns [`Review::first`](super::Review::first), and the hosts on which that operation may have
-    /// started a node that has not joined.
+    /// Returns what must be done about another operation before a new change: to wait for a running one, or
+    /// to resume or undo one that has left a node joining or leaving. Also returns the hosts on which the
+    /// unfinished one may have started a node that has not joined.
     pub(crate) async fn first_cure(&self, observation: &Observation) -> Option<(Cure, Vec<HostName>)> {
         if matches!(self.progress().await, Ok(Some(_))) {
             return Some((Cure::WAIT_FOR_RUNNING, Vec::new()));

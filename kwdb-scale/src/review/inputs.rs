@@ -40,12 +40,13 @@ pub(crate) struct CheckInputs {
 
 #[async_trait]
 impl Caller for CheckInputs {
+    /// Adds the inputs of the checks that the cluster itself cannot report.
     async fn add_details(&self, observation: &Observation, details: &mut Details) {
         self.cluster.add_own_details(observation, details).await;
         details.transient_errors.extend(self.awaited.transient_errors());
 
-        // This reads all journals. Checks ask how a removed node ended only to decide whether its data may be
-        // deleted.
+        // Finding the stopped nodes reads all journals. The checks need them only to decide whether old data
+        // on a joining host may be deleted.
         if self.joining.iter().any(|host| has_old_data(observation, host)) {
             self.cluster.add_stopped_nodes(observation, details).await;
         }
@@ -114,7 +115,7 @@ impl Cluster {
         details.paused_by = self.paused_by(observation).await;
     }
 
-    /// Adds the nodes that any operation in the whole history has stopped.
+    /// Adds to `details` the nodes whose process is known to have exited because an operation stopped it.
     pub(crate) async fn add_stopped_nodes(&self, observation: &Observation, details: &mut Details) {
         let has_removed = observation.of_class(NodeClass::Removed).next().is_some();
         // If the journals cannot be read, assume that a removed node died and was not stopped by an
@@ -129,6 +130,7 @@ impl Cluster {
 
     /// Returns the id of the operation whose pause has switched balancing off.
     pub(super) async fn paused_by(&self, observation: &Observation) -> Option<String> {
+        // A pause switches balancing off by changing this setting, which it must restore later.
         let threshold = observation.setting(REBALANCE_THRESHOLD).known().copied().flatten()?;
         if is_default(REBALANCE_THRESHOLD, threshold, None) {
             return None;

@@ -167,6 +167,7 @@ impl Cluster {
         extra.hooks = self.configured_hooks();
         let request = Request { operation: goal.with(extra), inventory: self.inventory(), options };
 
+        // Unless the certificates are already installed, we must be able to issue them.
         if !request.options.certificates.is_present() {
             self.0.access.check_can_certify(request.operation.joining())?;
         }
@@ -189,7 +190,8 @@ impl Cluster {
         self.observe_with(Some(&request), awaited).await
     }
 
-    /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need.
+    /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need. Reviews
+    /// with the same `rows` share one comparison of the replicas' rows.
     pub(crate) fn review_once<'a>(
         &'a self,
         request: &'a Request,

@@ -137,6 +137,7 @@ struct LiveStores<'a> {
 }
 
 impl<'a> LiveStores<'a> {
+    /// Maps each store to its node, except for nodes whose liveness record has expired.
     fn new(observation: &'a Observation, stopping: &[NodeId]) -> Self {
         let mut nodes = BTreeMap::new();
         for node in observation.nodes.values() {
@@ -170,7 +171,7 @@ struct PendingRange<'a> {
 
 impl PendingRange<'_> {
     /// Records a report of the leader. Returns `true` if a quorum of remaining replicas has reached the
-    /// target.
+    /// target, which is the commit index of the first report.
     fn record(&mut self, progress: &RaftProgress, stores: &LiveStores<'_>) -> bool {
         let target = *self.target.get_or_insert(progress.commit);
 
@@ -227,12 +228,13 @@ impl LagSurvey<'_> {
     async fn test_batch(&mut self, ranges: &[&RangeRow]) -> Result<(), ReadFailure> {
         let mut pending: Vec<PendingRange<'_>> =
             ranges.iter().map(|range| PendingRange { range, target: None, behind: Vec::new() }).collect();
-        // Once the answer is no, long pauses would only refine its numbers.
+        // If an earlier batch lags, the stop is refused anyway, so one short pause is enough.
         let rereads = if self.lag.is_empty() { REREAD_PAUSES_MS.len() } else { 1 };
         let mut pauses = REREAD_PAUSES_MS.into_iter().take(rereads);
 
         loop {
             let leaders = self.read_leaders(&pending).await?;
+            // A range stays pending until its leader's report shows a quorum.
             pending.retain_mut(|range| match leaders.get(&range.range.range_id) {
                 Some(progress) => !range.record(progress, self.stores),
                 None => true,
@@ -252,7 +254,8 @@ impl LagSurvey<'_> {
         Ok(())
     }
 
-    /// Asks every live holder of the ranges, because any of them may be the leader.
+    /// Returns the leader's report for each range that has one. Asks every live holder of the ranges, because
+    /// any of them may be the leader.
     async fn read_leaders(
         &mut self,
         pending: &[PendingRange<'_>],
@@ -266,8 +269,8 @@ impl LagSurvey<'_> {
         }
         let replies = join_all(holders.values().map(|(node, ranges)| self.read_progress(node, ranges))).await;
 
-        // The source is absent only if it is so for all nodes. Otherwise one denial would hide what others
-        // report.
+        // `NoSource` means that the call is unsupported or denied, and makes the caller skip the test. That
+        // is allowed only if all nodes say so, or one denial would hide what the others report.
         self.has_source |= replies.iter().any(|reply| !matches!(reply, Err(ReadFailure::NoSource(_))));
         let mut reports = Vec::new();
         for reply in replies {
@@ -282,6 +285,8 @@ impl LagSurvey<'_> {
         Ok(reports.into_iter().map(|report| (report.range, report)).collect())
     }
 
+    /// Asks a node for the Raft progress of `ranges`. Fails with `NoSource` if the port does not support that
+    /// call, or if the call is denied.
     async fn read_progress(&self, node: &Node, ranges: &[RangeId]) -> Result<Vec<RaftProgress>, ReadFailure> {
         let Some(address) = node.address.known() else {
             return Err(ReadFailure::Failed(format!("the address of {} is unknown", node.id)));
@@ -316,6 +321,8 @@ impl Lag {
 
     /// Counts a range without a proven quorum by its cause: no leader, moved replicas, or lagging nodes.
     fn add(&mut self, range: PendingRange<'_>) {
+        // The target comes from the leader's first report. If a quorum is missing although no replica is
+        // behind, one of the listed replicas has moved away.
         if range.target.is_none() {
             self.leaderless.insert(range.range.range_id);
         } else if range.behind.is_empty() {
@@ -363,16 +370,20 @@ mod tests {
     #[tokio::test]
     async fn replica_that_has_moved_away_neither_counts_nor_lags() {
         let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
-        let stores = LiveStores::new(&observation, &[NodeId(1)]);
+        let stopping = [NodeId(1)];
+        let stores = LiveStores::new(&observation, &stopping);
         let range = observation.ranges.known().unwrap().first().unwrap();
 
-        // Node 1 is to stop. The range was listed on stores 1 to 3, but has moved from store 3 to store 4.
+        // The range was listed on stores 1 to 3, but its leader reports that it has moved from store 3 to
+        // store 4. All three replicas have caught up.
         let term = 1;
         let commit = 9;
         let matched = [1, 2, 4].map(|store| (StoreId(store), commit));
         let mut pending = PendingRange { range, target: None, behind: Vec::new() };
         let report = RaftProgress::new(range.range_id, term, commit, matched.into());
         let has_quorum = pending.record(&report, &stores);
+        // A quorum needs two of the listed replicas. Node 1 is to stop and store 3 has none, so only store 2
+        // counts.
         assert!(!has_quorum);
 
         let mut lag = Lag::default();

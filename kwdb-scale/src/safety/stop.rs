@@ -168,6 +168,7 @@ impl Cluster {
                 answer.objections.push(missing_proof());
             }
 
+            // If other nodes share a machine with these, that is the first line of the evidence.
             let shared_machine = SharedMachine::find(&observation, &nodes, answer.is_yes());
             answer.evidence.splice(..0, shared_machine.as_ref().map(SharedMachine::to_string));
             Ok(Answer { shared_machine, ..Answer::new(answer, untested, observation) })
@@ -185,7 +186,8 @@ impl Cluster {
 
     /// Objects while `VACUUM TS DATABASES` is known to run. A node that shuts down cannot read a table's
     /// descriptor, so its vacuum takes the table for dropped, and erases the rows (kwdb_resolve.go,
-    /// ts_vgroup.cpp). Returns `Some` if the query fails, unless the source of facts does not support it.
+    /// ts_vgroup.cpp). Returns `Untested::Vacuum` if the query fails, unless the source of facts does not
+    /// support it.
     async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) -> Option<Untested> {
         let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
         let has_series =

@@ -40,6 +40,8 @@ impl Cluster {
         self.safe_to_wipe_now(&names).await
     }
 
+    /// Answers whether the nodes' disks may be wiped: first by the cluster, then by their hosts, and last by
+    /// the journals, which show whether a disk may have rows that the cluster has lost.
     fn safe_to_wipe_now<'a>(&'a self, names: &'a [NodeRef]) -> BoxFuture<'a, Result<Answer, Error>> {
         Box::pin(async move {
             let observation = self.observe().await?;
@@ -130,8 +132,8 @@ impl Cluster {
                 answer = answer.with_directories(observation, &facts);
             }
 
-            // A node that runs there was already reported with the directories. It may be another node, so do
-            // not advise stopping it.
+            // `users` are the processes that use the directories, and `with_directories` has reported any
+            // node among them. It may be another node, so do not advise stopping it.
             let has_node = facts.users.known().is_some_and(|users| users.iter().any(DirectoryUser::is_node));
             if has_node || !hosts.nodes_on(host).is_empty() {
                 continue;
@@ -172,6 +174,7 @@ fn with_failure(answer: CoreAnswer, node: NodeId, host: &HostName, error: &PortE
     answer
 }
 
+/// Objects to a wipe because the machine that has answered for a host may not be the node's.
 fn other_machine_objection(mismatch: &Mismatch) -> Finding {
     let mut cure = mismatch.cure();
     if !mismatch.is_other_node() {

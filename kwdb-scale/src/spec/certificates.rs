@@ -145,7 +145,8 @@ impl Certificates {
         let crt = self.ca_crt.display().to_string();
         let issuer: Arc<dyn CertificateIssuer> = match &self.ca_host {
             Some(name) => {
-                // Its table is deleted after its node is removed. The transport then fails each call to it.
+                // The `[[host]]` table of `ca_host` may have been deleted after its node was removed. A
+                // placeholder stands in for it then, and the transport fails each call to that.
                 let configured = hosts.iter().find(|host| host.name == *name).cloned();
                 let mut host =
                     configured.unwrap_or_else(|| KwbaseHost::new(name.clone(), Security::Insecure));
@@ -153,6 +154,8 @@ impl Certificates {
                 Arc::new(IssueOnHost::new(transport.clone(), host, key, crt)?)
             }
             None => {
+                // This placeholder stands for the local machine, and reads "host of this program" in
+                // messages.
                 let mut host = KwbaseHost::new("of this program", Security::Insecure);
                 host.program = self.program.clone().unwrap_or_else(|| PROGRAM.to_owned());
                 Arc::new(IssueOnHost::new(Arc::new(LocalTransport::any_host()), host, key, crt)?)

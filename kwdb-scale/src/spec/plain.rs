@@ -41,6 +41,7 @@ pub(super) fn explain_parse_error(message: &str, line: &str) -> String {
 
 /// Explains characters that are invalid outside quotes.
 fn explain_stray_characters(line: &str) -> Option<String> {
+    // Every second piece between quotation marks is inside a string, and is skipped.
     let unquoted: String = line.split(['"', '\'']).step_by(2).collect();
 
     // Text from web pages and Chinese input methods often contains invisible characters and non-ASCII spaces.
@@ -82,6 +83,7 @@ fn explain_wrong_name(message: &str, line: &str) -> Option<String> {
                 "`{unknown}` is outside any table: put it below its table, such as `[cluster]`"
             ));
         }
+        // If `sudo` is expected, the key is among the settings of a host.
         if known.contains(&"sudo") && ["user", "port", "ssh_user", "ssh_port"].contains(unknown) {
             return Some(
                 "write the login as `ssh = \"ops@HOST:PORT\"`, or `user` and `port` below `[ssh]`".to_owned(),
@@ -245,7 +247,7 @@ fn suggest_strings(message: &str, key: &str, value: &str) -> String {
             .to_owned();
     }
 
-    // A list has an item that is not a string.
+    // The key takes a list, unless the parser has asked for a single string.
     let is_list = value.starts_with('[') || key == "stores";
     if is_list && !contains_any(message, &EXPECTED_STRING) {
         return format!("write `{key} = [{}]`", quoted_list(items));

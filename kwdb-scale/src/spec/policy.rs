@@ -66,10 +66,12 @@ fn known_keys() -> Vec<String> {
     fields.as_object().into_iter().flatten().map(|(key, _)| key.clone()).collect()
 }
 
-/// Validates one entry by applying it alone to the default policy. The error continues `key = value`.
+/// Validates one entry by applying it alone to the default policy. The error is the rest of a sentence that
+/// the caller begins with `key = value`.
 fn check_value(key: &str, value: &toml::Value) -> Result<(), String> {
     let alone = toml::Table::from_iter([(key.to_owned(), normalize(value))]);
     let policy: Policy = alone.try_into().map_err(|error| explain_unusable_value(key, &error))?;
+    // This can fail only for the key `samples`, because all other fields have their defaults.
     if !(2..=1000).contains(&policy.samples) {
         return Err("is out of range; expected 2 to 1000".to_owned());
     }

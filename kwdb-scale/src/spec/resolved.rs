@@ -225,13 +225,14 @@ impl Resolved {
         Inventory {
             hosts: self.hosts.iter().filter_map(KwbaseHost::inventory_entry).collect(),
             control: self.control_host.clone(),
+            // This is the host with the CA's key, if it is among the configured hosts.
             authority: self
                 .certificates
                 .as_ref()
                 .and_then(|c| c.ca_host.clone())
                 .filter(|host| self.reach.contains_key(host)),
-            // An insecure cluster has no CA key. In a secure one, the checks verify where the key is, even if
-            // `[certificates]` names its location.
+            // `true` tells the checks that no host has the CA's key. That is certain only for an insecure
+            // cluster, which has none. Otherwise they verify it, even if `[certificates]` names the location.
             authority_elsewhere: !self.secure,
         }
     }
@@ -286,7 +287,8 @@ fn hosts_with_explicit_owner(spec: &ClusterSpec) -> Vec<HostName> {
         .collect()
 }
 
-/// Returns the directory with `ca.crt` and the client certificates, if the configuration names one.
+/// Returns the directory with `ca.crt` and the client certificates, if the configuration names one. With
+/// `has_credentials`, the caller supplies them in memory, so a secure cluster needs none.
 fn certs_directory(
     access: &AccessSpec,
     base: &Path,

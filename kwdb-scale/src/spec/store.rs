@@ -94,6 +94,8 @@ impl StoreSpec {
         if let Some(password) = password {
             builder = builder.password(password);
         }
+        // The store also gets the file, which it reads for each new connection, so the password can be
+        // rotated.
         if let Some(file) = &self.password_file {
             builder = builder.password_file(path_to_read(base, file));
         }
@@ -144,6 +146,7 @@ mod tests {
         spec.tls_credentials(Path::new("/site"))
     }
 
+    /// `credentials` parses these keys of `[store]`, and resolves their paths against `/site`.
     #[test]
     fn client_certificate_and_server_name_are_used_or_refused() {
         let all = "ca = 'ca'\nclient_cert = 'cert'\nclient_key = 'key'\nserver_name = 'primary'";

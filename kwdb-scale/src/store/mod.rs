@@ -103,6 +103,8 @@ impl Journals for Store {
         self.merge_ids(local, shared.recent(count).await)
     }
 
+    /// Opens a journal on this machine if it is there, and otherwise in the shared store. `Tagged` marks the
+    /// errors that come from the store.
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
         let Some(shared) = self.shared() else { return self.local.open(id).await };
         if self.is_local(id).await {
@@ -158,6 +160,7 @@ impl OperationLock for Lock {
             }
         };
 
+        // Through the claim, the running repair keeps trying to take or hold the store's lock.
         let claim = Arc::new(Claim::new(label, shared));
         *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&claim);
         Ok(Box::new(RepairGuard { local, claim }))

@@ -29,6 +29,7 @@ async fn balance_step(cluster: &Cluster) -> PastStep {
 async fn copies_that_fail_are_named_and_are_no_progress() {
     let range_mib = 512;
     let (world, cluster, operation) = add_n4_until_it_balances(range_mib).await;
+    // From now on, each copy of a time-series range to n4 fails, as with a full disk.
     world.cluster().refuse_series(NodeId(4), true);
     operation.wait().await.unwrap();
 
@@ -55,6 +56,7 @@ async fn wait_names_a_member_that_died_and_continues_when_it_is_back() {
         world.restart(host);
         world.advance(Duration::from_secs(10));
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+        // The resumed wait has lasted until the new node had its share of the replicas.
         assert!(world.cluster().replica_count(NodeId(4)) > 100);
     }
 }

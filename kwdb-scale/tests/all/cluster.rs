@@ -110,12 +110,14 @@ async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     let resumed = paused.resume().await.unwrap();
     resumed.wait().await.unwrap();
     let snapshot = resumed.snapshot();
+    // `began` is the start of the operation, and `since` that of this run.
     assert!(snapshot.since > snapshot.began && snapshot.began == before.began());
 
     let history = cluster.history().await.unwrap();
     let after = history.operations().next().unwrap();
     let [resumption] = after.resumed() else { panic!("{:?}", after.resumed()) };
     assert!(resumption.at > before.last_record() && before.resumed().is_empty());
+    // The default name is `user@machine`.
     assert!(resumption.by.as_ref().is_some_and(|by| by.contains('@')), "{resumption:?}");
     // The ten hours between the stop and the resume are not part of the duration.
     assert!(after.duration() > before.duration() && after.duration().as_secs() < 36_000);
@@ -142,6 +144,7 @@ fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
         assert_eq!(interrupted.why(), Why::Interrupted);
 
         let undone = interrupted.undo().await.unwrap().wait().await.unwrap();
+        // The report names node 5, which the undo has recommissioned.
         assert!(undone.to_string().starts_with("undone:\n") && undone.to_string().contains("5"), "{undone}");
         assert!(cluster.unfinished().await.unwrap().is_empty());
         let observation = cluster.observe().await.unwrap();
@@ -289,7 +292,7 @@ async fn refused_replacement_of_a_dead_node_has_a_cure_that_runs_and_no_journal(
     world.cluster().kill_node(&SimHost::numbered(4).address);
     world.advance(Duration::from_secs(60));
 
-    // The change does not state that n4 is gone.
+    // The change is refused because it does not state that n4 is gone. Its cure is a change that does.
     let refused = cluster.plan(Change::replace(["n4"], ["n6"])).await.unwrap_err();
     let cures = refused.cures();
     let cure = cures
@@ -469,12 +472,15 @@ async fn planning_a_replacement_waits_until_the_node_counts_as_dead() {
     world.add_host(SimHost::numbered(4));
     assert!(world.kill("n3"));
 
+    // n3 has only just died, and still counts as live for some seconds, so the plan needs patience.
     let repair = Change::replace(["n3"], ["n4"]).gone();
     let plan = Cluster::simulated(&world).plan_within(repair, Duration::from_secs(120)).await.unwrap();
 
     assert_eq!(plan.gone(), [NodeId(3)]);
 }
 
+/// A node that starts after a death learns of it only after `server.time_until_store_dead`. The finding
+/// `gone-known` names that delay, which a removal without a new node does not have.
 #[tokio::test]
 async fn plan_says_that_only_the_new_node_can_delay_a_repair() {
     let world = five_members_and_empty_n6();

@@ -110,6 +110,7 @@ async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() 
     scene.world.advance(HOUR);
     assert_eq!(scene.decide(members()).await, Decision::CallPerson(Alert::TooManyRepairs("n2".into())));
 
+    // A day after that fence the budget is free again, and n6 is the spare that is left.
     scene.world.advance(23 * HOUR);
     let repair = Decision::Repair { node: NodeId(2), host: "n2".into(), spares: vec!["n6".into()] };
     assert_eq!(scene.decide(members()).await, repair);
@@ -134,7 +135,8 @@ async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
     assert_eq!(scene.decide(with_n5()).await, Decision::Add("n5".into()));
 }
 
-/// In the recorded journals, an older release began to remove n4, and a person undid that.
+/// In the recorded journals, an older release began to remove n4, and a person undid that. `RELEASE_TOKEN` is
+/// what that release offered for ending the hold.
 #[tokio::test]
 async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
     let scene = Scene::after("60d1aeaa/controller/undone-removal", four_nodes_and_three_free_hosts()).await;
@@ -145,7 +147,7 @@ async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
     let Decision::CallPerson(Alert::Held { operation, token, .. }) = &decision else { panic!("{decision}") };
     assert_eq!((operation.as_str(), token.as_str()), (scene.operation.id(), RELEASE_TOKEN));
 
-    // The undo has given the day's only removal back.
+    // An undone removal does not count against the budget of one a day, so the token allows a new one.
     let removal = Decision::Remove { node: NodeId(4), host: "n4".into() };
     assert_eq!(scene.decide(without_n4().released([RELEASE_TOKEN])).await, removal);
 }

@@ -68,9 +68,11 @@ async fn described_reports_a_leaving_node_without_a_host() {
 async fn stopped_removal_comes_first_and_gives_way_to_a_repair() {
     let world = four_members();
     let cluster = Cluster::simulated(&world);
+    // The removal of n4 is stopped while its replicas move, so it must be resumed before any other change.
     let stopped = stopped_removal(&cluster).await;
     assert!(matches!(cluster.comes_first(&cluster.observe().await.unwrap()).await, Some(Cure::Resume(_))));
 
+    // Once n3 counts as down, its repair would undo that removal.
     world.kill("n3");
     world.advance(Duration::from_secs(15));
     let giving_way = cluster.gives_way_to_repair(&cluster.observe().await.unwrap()).await;

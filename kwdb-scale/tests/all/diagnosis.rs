@@ -104,6 +104,8 @@ async fn diagnoses(cluster: &Cluster) -> Vec<(u32, Diagnosis)> {
     status.nodes.iter().filter_map(|node| Some((node.id.0, node.diagnosis?))).collect()
 }
 
+/// Each condition has a way to make n2 fail, the words of its diagnosis when the host is asked, and an action
+/// that cures it. Without such an action, the cure is to remove the node.
 #[tokio::test(start_paused = true)]
 async fn status_and_plan_name_the_cause_and_its_cure_works() {
     for Condition { cause, words_with_host, cure, .. } in FAILURES_OF_N2 {
@@ -132,6 +134,8 @@ async fn status_and_plan_name_the_cause_and_its_cure_works() {
     }
 }
 
+/// For each failure of n2, the refusal to stop two other nodes names the diagnosis, and the refusal to wipe
+/// n2 names its cure.
 #[tokio::test(start_paused = true)]
 async fn answers_on_stops_and_wipes_give_the_same_account() {
     for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
@@ -148,11 +152,13 @@ async fn answers_on_stops_and_wipes_give_the_same_account() {
     }
 }
 
-/// A real node is in this state for some seconds of its shutdown.
+/// For some seconds of its shutdown, a real node is missing from gossip although its liveness record is
+/// valid.
 #[tokio::test(start_paused = true)]
 async fn removal_of_an_empty_node_that_gossip_misses_is_refused_only_for_a_while() {
     let world = settled_members(4);
     let cluster = Cluster::simulated(&world);
+    // The first removal empties n4, but leaves it running.
     let plan = cluster.plan(Change::remove(["n4"]).finish(Finish::LeaveDrained)).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 
@@ -196,6 +202,8 @@ async fn lines_of_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
     lines
 }
 
+/// n2 fails in each way during a scale-in of four members. At least two of its messages (notes, waits and the
+/// final error) have the diagnosis that is possible without asking the host.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn operation_names_the_same_cause() {
@@ -217,6 +225,8 @@ impl Platform for NoList {
     fn report(&self, _: &Report) {}
 }
 
+/// For each failure of n2, the controller's alert has the words of the diagnosis that is possible without
+/// asking the host. With `NoList` the controller only reports, and repairs nothing.
 #[tokio::test(start_paused = true)]
 async fn controller_names_the_same_cause() {
     for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
@@ -226,6 +236,7 @@ async fn controller_names_the_same_cause() {
         let mut controller = Controller::new(Cluster::simulated(&world), Arc::new(NoList)).limits(limits);
 
         cause(&world);
+        // The alert is due after twice `lost_after`, which these 40 minutes exceed.
         for _ in 0..20 {
             world.advance(2 * MINUTE);
             let _ = controller.round().await;
@@ -273,6 +284,8 @@ async fn split_is_named_from_either_side() {
     assert_eq!(diagnoses(&cluster).await, []);
 }
 
+/// n1 and n2 are split off during a scale-in. Its messages must name those two, and none of the nodes 3 to 6
+/// on the larger side.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn operation_blames_no_healthy_member_for_a_split() {
@@ -307,6 +320,7 @@ async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
     world.add_host(SimHost::numbered(5));
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(Change::replace(["n4"], ["n5"])).await.unwrap();
+    // Once n5 has joined, it restarts every 20 s, until 80 minutes from now.
     keep_restarting_n5_while(&world, |model| {
         model.process(&address(5)).is_some_and(|process| process.node.is_some())
     });
@@ -334,6 +348,7 @@ async fn old_node_keeps_serving_if_the_new_one_begins_to_restart_after_the_mark(
         let cluster = Cluster::simulated(&world);
         let change = Change::replace(["n2"], ["n5"]).drain(drains).pace(kwdb_scale::Pace::Server);
         let plan = cluster.plan(change).await.unwrap();
+        // n5 joins as node 4, and begins to restart once n2 is marked as decommissioning.
         keep_restarting_n5_while(&world, |model| {
             model.membership_status(NodeId(2)) != Some(MembershipStatus::Live)
         });
@@ -347,6 +362,8 @@ async fn old_node_keeps_serving_if_the_new_one_begins_to_restart_after_the_mark(
 
 #[tokio::test(start_paused = true)]
 async fn tables_without_a_quorum_are_named_first() {
+    // The cluster has the table `app.rows`. Those of its ranges that have replicas on both n4 and n5 lose
+    // their quorum.
     let world = settled_members(5);
     let cluster = Cluster::simulated(&world);
     world.kill("n4");
@@ -373,9 +390,12 @@ async fn corrupt_store_is_cured_by_moving_it_aside() {
     let refusal = cluster.plan(change()).await.unwrap_err().to_string();
     assert!(refusal.contains("move it aside"), "{refusal}");
 
+    // Wiping the store stands for moving it aside.
     let host = SimHost::numbered(3);
     world.cluster().wipe_store(&host.store_key(host.stores.first().unwrap()));
     let plan = cluster.plan(change()).await.unwrap();
+    // This advice keeps a dead node from starting again. It must not disable the service, which the new node
+    // on that host needs.
     let advice = plan.never_again().join("\n");
     assert!(advice.contains("another node has the address") && !advice.contains("disable"), "{advice}");
     cluster.start(plan).await.unwrap().wait().await.unwrap();

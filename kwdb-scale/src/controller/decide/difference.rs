@@ -28,7 +28,8 @@ impl Situation<'_> {
     /// Matches each desired host with a node, and returns the hosts and the nodes that are left over.
     pub(super) fn compare_members(&self) -> Difference {
         let mut hosts = Vec::from_iter(BTreeSet::from_iter(&self.desired.members));
-        // If entries compete for a node, the host that had a node last gets it.
+        // An entry is a listed host with the nodes that may stand for it: its own, or their replacements. If
+        // entries compete for a node, the host that had a node last gets it.
         hosts.sort_by_cached_key(|host| Reverse(self.nodes_ever_on(host).first().map(|node| node.id)));
         let mut entries = Vec::from_iter(hosts.into_iter().map(|host| self.entry_for(host)));
         entries.extend(self.repeated_entries());
@@ -100,8 +101,9 @@ impl Situation<'_> {
     }
 }
 
-/// Gives an entry its first node that is free, or whose entry can take another. Returns `false` if there is
-/// none.
+/// Matches an entry of the list with the first of its nodes that is free, or whose current entry can move to
+/// another node. Returns `false` if there is none. This is the augmenting step of a bipartite matching, and
+/// `tried` keeps it from visiting a node twice.
 fn assign<'a>(
     entry: &'a Entry<'a>,
     assigned: &mut BTreeMap<NodeId, &'a Entry<'a>>,

@@ -51,7 +51,8 @@ impl Fences {
 }
 
 impl Situation<'_> {
-    /// Returns the earlier fences that matter for the one node that is down. Empty without such a node.
+    /// Returns whether the one node that is down has been fenced already, and which other node was fenced in
+    /// the last seven days. Both are unset without such a node.
     pub(super) fn earlier_fences(&self) -> Fences {
         let Some(death) = only_death(self.observation) else { return Fences::default() };
 

@@ -42,6 +42,7 @@ pub(super) fn fenced_nodes(past: &Past) -> Vec<NodeId> {
         return Vec::new();
     }
 
+    // These are the dead nodes of a repair, and the emptied nodes that were stated to be gone at a resume.
     let mut nodes = past.ledger().plan.gone();
     nodes.extend(&past.ledger().lost);
     nodes
@@ -57,12 +58,14 @@ pub(super) fn came_to_nothing(past: &Past) -> bool {
 }
 
 impl Situation<'_> {
-    /// Returns an alert if a person holds the newest operation that has tried the task.
+    /// Returns an alert if a person has paused, stopped or undone the newest operation that has tried the
+    /// task, and has not released it.
     pub(super) fn hold_on(&self, task: Task<'_>) -> Option<Alert> {
         let mut attempts = self.history.operations().filter(|past| task.is_part_of(&past.ledger().plan));
         let newest = attempts.find(|past| !came_to_nothing(past))?;
 
-        // The person has decided about an earlier death.
+        // If the node has run since, the person has held the repair of an earlier outage, and not of this
+        // one.
         if matches!(task, Task::Repair(node) if self.has_run_since(node, newest)) {
             return None;
         }
@@ -132,7 +135,8 @@ fn replacement_in(past: &Past, node: NodeId) -> Option<NodeId> {
         return past.ledger().joined.get(spare).copied();
     }
 
-    // Its machine may have returned with an empty disk, and joined by itself.
+    // The operation added no host for it. Its machine may have returned with an empty disk, and joined by
+    // itself as a newer node at the same address.
     let address = &plan.leaving(node)?.address;
     plan.gateways
         .iter()

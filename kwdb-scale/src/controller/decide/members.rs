@@ -44,6 +44,8 @@ impl Situation<'_> {
             return Ok(self.additions(&missing));
         }
 
+        // Remove the first node whose removal no person has paused, stopped or undone. If all are held like
+        // that, the first hold is the alert.
         let mut first_hold = None;
         for (node, host) in surplus {
             let Some(hold) = self.hold_on(Task::Remove(node)) else {
@@ -67,7 +69,7 @@ impl Situation<'_> {
             return vec![Decision::Wait(Wait::Budget)];
         }
 
-        // A host keeps its place in the order until its failures have become an alert.
+        // Try the hosts in order, up to and including the first whose failures have not become an alert.
         let mut additions = Vec::from_iter(usable.into_iter().map(Decision::Add));
         let keeps_failing = |addition: &&Decision| {
             self.memory.failure_of(Some(addition)).is_some_and(|failure| failure.alert().is_some())
@@ -106,6 +108,7 @@ impl Situation<'_> {
             }
         }
 
+        // The delay runs from the newest attempt in vain, and grows with the number of those before it.
         let mut in_vain =
             self.history.operations().take_while(|past| is_by_controller(past) && came_to_nothing(past));
         let due = later(in_vain.next()?.last_record(), self.limits.retry_delay(in_vain.count()));

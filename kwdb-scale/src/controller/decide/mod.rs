@@ -103,6 +103,7 @@ pub(super) fn decide_in_part(situation: &Situation<'_>) -> Conclusion {
         _ => Decision::Nothing,
     };
 
+    // The alerts about nodes that are down need neither the list nor the journals, so they are judged anew.
     let mut alerts = memory.raised.clone();
     alerts.retain(|alert| {
         !matches!(alert, Alert::SeveralDown(_) | Alert::LongMaintenance(_) | Alert::Down { .. })
@@ -145,11 +146,13 @@ impl Situation<'_> {
         let on_nodes = self.decide_on_nodes();
         let operations = self.decide_on_operations();
 
+        // Members are added or removed only while no node and no operation needs attention.
         let is_at_rest =
             on_nodes == Decision::Nothing && !is_running && !self.is_operation_in_the_way(&operations);
         let members = if is_at_rest { self.decide_on_members() } else { Vec::new() };
         let on_members = members.last().cloned();
 
+        // The most urgent come first. A way out is a fence or a withdrawal that ends a stuck operation.
         let mut decisions = vec![on_nodes.clone()];
         decisions.extend(self.decide_on_way_out());
         decisions.extend(operations);
@@ -192,11 +195,13 @@ impl Situation<'_> {
 
     /// Returns the actions that have failed and may still be needed, so that their failures are remembered.
     fn still_failing(&self, needs: &Needs) -> Vec<Decision> {
-        let does_list_wait = needs.on_members.is_none();
+        // If this round has not decided on the list of members, a change that the list asks for is still
+        // needed, although it is not among the decisions.
+        let is_list_postponed = needs.on_members.is_none();
         let may_be_needed = |action: &&Decision| match action {
             _ if needs.is_running || needs.decisions.contains(action) => true,
-            Decision::Add(host) => does_list_wait && needs.difference.missing.contains(host),
-            Decision::Remove { node, .. } => does_list_wait && needs.difference.unlisted.contains(node),
+            Decision::Add(host) => is_list_postponed && needs.difference.missing.contains(host),
+            Decision::Remove { node, .. } => is_list_postponed && needs.difference.unlisted.contains(node),
             _ => false,
         };
 

@@ -21,13 +21,14 @@ impl Situation<'_> {
     /// Decides about the nodes that are down. Only a node that is down alone can be repaired.
     pub(super) fn decide_on_nodes(&self) -> Decision {
         let down = deaths(self.observation);
+        // Healthy nodes can seem down for some seconds after another has died, so a brief lapse is no alert.
         let lasting = down.iter().filter(|death| self.has_lasted(death, LONGEST_LAPSE));
         let lasting = Vec::from_iter(lasting.map(|death| death.node));
         if lasting.len() > 1 {
             return Decision::CallPerson(Alert::SeveralDown(lasting));
         }
 
-        // A node in maintenance comes first only if no other is down.
+        // Take the node that has been down longest, but one in maintenance only if no other is down.
         let Some(first) =
             down.iter().min_by_key(|death| (self.host_in_maintenance(death.node).is_some(), death.expired))
         else {
@@ -40,6 +41,8 @@ impl Situation<'_> {
             return self.decide_on_death(death).unwrap_or_else(Decision::CallPerson);
         }
 
+        // It is not down alone among a live majority, so its time until it counts as lost has not begun to
+        // run.
         Decision::Wait(Wait::NodeDown { node: first.node, left: self.limits.lost_after })
     }
 
@@ -68,10 +71,12 @@ impl Situation<'_> {
             return Err(hold);
         }
 
+        // A successor is a new node at the same address. Its machine is on, and needs no fence.
         let is_fenced = death.successor.is_none() && self.is_fenced(death);
-        let left = self.limits.lost_after.saturating_sub(self.memory.watched(death).unwrap_or_default());
-        if !is_fenced && !left.is_zero() {
-            return Ok(Decision::Wait(Wait::NodeDown { node: node.id, left }));
+        let time_until_lost =
+            self.limits.lost_after.saturating_sub(self.memory.watched(death).unwrap_or_default());
+        if !is_fenced && !time_until_lost.is_zero() {
+            return Ok(Decision::Wait(Wait::NodeDown { node: node.id, left: time_until_lost }));
         }
 
         if self.is_upgrade_unfinished(node) {

@@ -41,7 +41,8 @@ impl Situation<'_> {
     fn why_left_to_a_person(&self, past: &Past) -> Option<Alert> {
         let why = past.why().filter(|why| *why != Why::Running)?;
 
-        // An undo or a pause that was interrupted, or has stopped by itself, is completed by a resume.
+        // A person's hold applies only once the operation has come to rest. An undo or a pause that is half
+        // done needs a resume to complete it.
         let is_at_a_halt = matches!(why, Why::Paused | Why::Suspended);
         if is_at_a_halt && let Some(hold) = self.hold_of(past) {
             return Some(hold);
@@ -59,6 +60,8 @@ impl Situation<'_> {
             cures.retain(|cure| matches!(cure, Cure::Undo(_)));
         }
 
+        // The guard gives up if members keep failing during a removal. Each further attempt can cost live
+        // replicas, so a person decides.
         let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
         if can_resume
             && !ledger.has_guard_given_up()
@@ -69,10 +72,11 @@ impl Situation<'_> {
         Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })
     }
 
-    /// Returns `true` if a node has run since its repair began, and is not marked. That repair would remove
-    /// it at its next reboot.
+    /// Returns `true` if a node that the repair `past` takes for lost has run since that began, and is not
+    /// marked. If the repair were resumed, it would remove the node at its next reboot.
     pub(super) fn has_lost_node_returned(&self, past: &Past) -> bool {
-        // The cluster's clock may be ahead of ours. A lag is ignored, because a slow reading looks the same.
+        // Convert the start to the cluster's clock, which may be ahead of ours. A lag is ignored, because a
+        // slow reading looks the same.
         let lead = self.observation.server_time.known().map(|time| time.duration_since(self.now));
         let began = later(past.began(), lead.and_then(|lead| lead.try_into().ok()).unwrap_or_default());
 
@@ -96,8 +100,8 @@ impl Situation<'_> {
         }
     }
 
-    /// Returns the fence that would end a controller's removal, if that lacks only the proof that its empty
-    /// node has exited.
+    /// Returns a node, and the decision to switch its machine off, if a controller's removal has emptied that
+    /// node and lacks only the proof that its process has exited.
     pub(super) fn fence_for_silent_node(&self) -> Option<(NodeId, Decision)> {
         let past = self.history.unfinished().into_iter().next().filter(|past| is_by_controller(past))?;
         let ledger = past.ledger();

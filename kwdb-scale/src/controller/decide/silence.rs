@@ -13,12 +13,14 @@ use crate::controller::memory::{Death, deaths};
 use crate::controller::{Alert, Decision};
 
 impl Situation<'_> {
-    /// Returns the alerts to add to `others`. `on_nodes` is the decision about the nodes that are down.
+    /// Returns the alerts for nodes that have been down too long. `on_nodes` is this round's decision about
+    /// the nodes that are down, and `others` are its alerts so far.
     pub(super) fn alerts_for_silence(&self, on_nodes: &Decision, others: &[Alert]) -> Vec<Alert> {
         let deaths = deaths(self.observation);
-        // That decision concerns every node that is down.
+        // An action or a call for a person covers every node that is down, so those need no further alert.
         let is_dealt_with = on_nodes.is_action() || matches!(on_nodes, Decision::CallPerson(_));
 
+        // One alert for members that fail in turn replaces the alerts for each of them.
         let in_turn = self.alert_for_turns(is_dealt_with);
         let mut alerts = Vec::from_iter(in_turn.clone());
         for node in self.observation.nodes.values() {
@@ -35,7 +37,7 @@ impl Situation<'_> {
     }
 
     /// Returns the one alert for members that fail in turn. It stands until they have all stayed up for a
-    /// while.
+    /// while. With `is_dealt_with`, an action or another alert covers the outage, so no new alert is raised.
     fn alert_for_turns(&self, is_dealt_with: bool) -> Option<Alert> {
         let mut time_down_alone = self.memory.lone_outages.by_node();
         time_down_alone
@@ -48,12 +50,15 @@ impl Situation<'_> {
             return None;
         }
 
-        // The node is part of the alert's key, so keep the one that a standing alert names.
+        // The node is part of the alert's key, so keep the one that a standing alert names. Only an alert for
+        // failures in turn has `others`.
         let (node, was_raised) =
             match self.memory.raised.iter().find(|alert| matches!(alert, Alert::Down { .. })) {
                 Some(Alert::Down { node, others, .. }) => (*node, !others.is_empty()),
                 _ => (last_node, false),
             };
+        // The outages are kept for `longest_silence`. The alert is due if they fill three quarters of that
+        // time.
         let is_due = !is_dealt_with
             && time_down_alone.values().sum::<Duration>() >= self.limits.longest_silence() / 4 * 3;
         if time_down_alone.len() < 2 || !(is_due || was_raised) {

@@ -15,20 +15,24 @@ impl Situation<'_> {
             return Some(Vec::new());
         }
 
-        // A list from which too many members have vanished is not believed.
+        // A node that is still listed needs a spare. So does an unlisted one if too many members have
+        // vanished from the list, which is then not believed.
         let difference = self.compare_members();
         let is_unlisted = difference.unlisted.contains(&lost.id);
         if !is_unlisted || difference.unlisted.len() > self.removals_left().max(1) {
             return Some(self.free_spares(lost)).filter(|spares| !spares.is_empty());
         }
 
-        // A missing host may be a lost machine, if the journal of its repair was deleted.
+        // The list no longer wants the lost node, so a listed host without a node takes its place. If the
+        // list shrinks the cluster, it is fine to have none.
         let mut hosts = self.sorted_by_zone(self.usable_hosts(&difference.missing), lost);
         let would_be_too_few = difference.missing.len() >= difference.unlisted.len();
         if !would_be_too_few {
             return Some(hosts);
         }
 
+        // Spares follow, because a missing host may itself be a lost machine, if the journal of its repair
+        // was deleted.
         hosts.extend(self.free_spares(lost).into_iter().filter(|spare| !difference.missing.contains(spare)));
         (!hosts.is_empty()).then_some(hosts)
     }
@@ -47,14 +51,13 @@ impl Situation<'_> {
     /// Puts the hosts of the lost node's zone first, or those of the smallest zone if gossip has forgotten
     /// the node.
     fn sorted_by_zone(&self, mut hosts: Vec<HostName>, lost: &Node) -> Vec<HostName> {
-        let none = Locality::from("");
-        let locality_of = |host: &HostName| self.memory.localities.get(host).unwrap_or(&none);
+        let no_locality = Locality::from("");
+        let locality_of = |host: &HostName| self.memory.localities.get(host).unwrap_or(&no_locality);
 
         match lost.locality.known() {
             Some(zone) => hosts.sort_by_key(|host| Reverse(count_common_tiers(zone, locality_of(host)))),
-            None => {
-                hosts.sort_by_key(|host| (*locality_of(host) == none, self.zone_sizes(locality_of(host))))
-            }
+            None => hosts
+                .sort_by_key(|host| (*locality_of(host) == no_locality, self.zone_sizes(locality_of(host)))),
         }
         hosts
     }

@@ -24,6 +24,7 @@ fn failing_host(past: &Past) -> Option<&HostName> {
         return None;
     };
 
+    // It has passed its preflight, and nobody has paused, stopped or undone it.
     let goes_on = ledger.admitted && ledger.cancel.is_none() && past.hold_token().is_none();
     (is_by_controller(past) && goes_on && past.failures >= MIN_FAILED_RUNS).then_some(host)
 }
@@ -40,11 +41,14 @@ pub(in crate::controller) fn bad_hosts(history: &History, now: Timestamp) -> Vec
 }
 
 impl Situation<'_> {
-    /// Returns a decision if the newest unfinished operation should give way to another host.
+    /// Returns the decision to undo the newest unfinished operation, if its new node keeps failing to start
+    /// and another host can be tried.
     pub(super) fn decide_on_withdrawal(&self) -> Option<Decision> {
         let past = self.history.unfinished().into_iter().next()?;
         let host = failing_host(past)?;
 
+        // `failing_host` has required `MIN_FAILED_RUNS`. Failures that follow each other quickly need one
+        // more.
         let has_lasted = past.failures > MIN_FAILED_RUNS
             || self.now >= later(past.last_progress(), self.limits.alert_after);
         let has_budget = hosts_left_out(self.history, self.now).count() < WITHDRAWALS_PER_DAY;
@@ -67,7 +71,8 @@ impl Situation<'_> {
         })
     }
 
-    /// Returns the hosts with which the controller would begin the operation anew.
+    /// Returns the hosts with which the controller would begin the operation anew. Returns `None` if it would
+    /// not begin it now.
     fn candidates_for(&self, past: &Past) -> Option<Vec<HostName>> {
         let Some(lost) = past.ledger().plan.gone().pop() else {
             let difference = self.compare_members();
@@ -91,7 +96,8 @@ impl Situation<'_> {
         newest.is_some_and(|past| self.now < later(past.last_record(), self.limits.alert_after))
     }
 
-    /// Returns an alert for each node that has joined after its operation was withdrawn.
+    /// Returns an alert for each node that has joined after the controller had given its host up. The service
+    /// clears the alert by releasing the operation's id as a token.
     pub(super) fn late_joins(&self) -> Vec<Alert> {
         let mut alerts = Vec::new();
         for host in self.inventory.hosts.keys() {

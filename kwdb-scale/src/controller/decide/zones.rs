@@ -14,9 +14,11 @@ const ZONE_WARNINGS: [&str; 2] = ["locality-majority", "locality-restored"];
 impl Situation<'_> {
     /// Returns an alert if a repair has left a cluster that would not survive the loss of one zone.
     pub(super) fn zone_majority(&self) -> Option<Alert> {
-        // Any other change is what the site has asked for.
+        // Find the last operation that has given one zone a majority. Unless it is a repair, the service has
+        // asked for that.
         let repair =
             self.history.operations().find(|past| has_given_majority(past)).filter(|past| is_repair(past))?;
+        // The service accepts the risk by releasing the repair's id as a token.
         if self.desired.released.contains(repair.id()) {
             return None;
         }

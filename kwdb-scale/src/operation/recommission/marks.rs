@@ -40,9 +40,10 @@ impl Cluster {
     /// decommissioning at the policy's deadline for actions. It also returns that if the hook fails or cannot
     /// be run, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
-        // A broken lock must not prevent a recommission. A running operation stops when it sees the cleared
-        // mark.
-        let lock = match self.lock("recommission", true).await {
+        // The lock is taken as for a repair, and a broken one must not prevent a recommission. A running
+        // operation stops when it sees the cleared mark.
+        let is_repair = true;
+        let lock = match self.lock("recommission", is_repair).await {
             Err(busy @ Error::Busy(_)) => return Err(busy),
             Err(error) => {
                 tracing::warn!(%error, "recommissioning without the lock");
@@ -82,7 +83,8 @@ impl Cluster {
 
             match self.await_cleared_marks(nodes, &*ports.clock).await {
                 Ok(after) => self.run_joined_hooks(nodes, &after).await,
-                // A later look finds no mark, so nothing else would show that the hook is missing.
+                // A second attempt would find no mark to clear, so only this error can say that the hook has
+                // not run.
                 Err(error @ Error::Unreadable(_)) if self.configured_hooks().contains(&Hook::Joined) => {
                     let what = "the nodes are recommissioned, but the joined hook has not run, so do its work by hand";
                     let error = PortError::new(PortErrorKind::Unreachable, error.to_string());
@@ -125,8 +127,9 @@ impl Cluster {
         }
     }
 
-    /// Stops each unfinished operation that has no outcome for its mark of one of `nodes`. Once the mark is
-    /// cleared, a resume could not tell that it had been set.
+    /// Records a stop in the journal of each unfinished operation that has asked to decommission one of
+    /// `nodes`, and has had no answer. Once the mark is cleared, a resume could not tell that it had been
+    /// set, and would set it again.
     async fn stop_unanswered_marks(&self, observation: &Observation, nodes: &[NodeId]) -> Result<(), Error> {
         let Some(cluster) = observation.cluster_id.known() else { return Ok(()) };
         let history = self.read_recent_history().await?.only(cluster);
@@ -204,7 +207,7 @@ async fn record_recommission(
         next: vec!["undo this operation, then make a new plan if the node should still leave".to_owned()],
     };
 
-    // Only a resume can follow an end.
+    // In a journal only a resume can follow an end, so one is inserted before a second end.
     let resume = ledger.ended.is_some().then_some(Record::Resumed);
     let records = resume.into_iter().chain([Record::Ended { end: End::Stopped(stopped) }]);
 
@@ -225,6 +228,8 @@ fn refuse_as_unknown(message: &str) -> Error {
     Error::refused("recommission", message, advice, vec![Cure::Person(advice.to_owned())])
 }
 
+/// Refuses to recommission a node that is already removed, or of which it is unknown whether it is marked as
+/// decommissioning.
 fn refuse_removed_or_unknown(
     observation: &Observation,
     inventory: &Inventory,
@@ -270,7 +275,8 @@ pub(super) fn list_ids<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
     ids.map(|id| id.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// Runs the hook if it matches the node's state. Fails if the hook does, or if that state is unknown.
+/// Runs the `joined` hook if the node is a member again, and no newer node has its address. Fails if the hook
+/// does, or if the node's state is unknown.
 async fn run_joined_hook_if_owed(
     hooks: &dyn HookRunner,
     node: &Node,

@@ -103,8 +103,8 @@ impl Recommission {
         Ok(planned)
     }
 
-    /// Chooses to undo the operation that has marked the named nodes. If it has marked others too, it is only
-    /// recorded as stranded, with a warning.
+    /// Chooses to undo the operation that has marked the named nodes. If it has marked others too, it is not
+    /// undone, although it cannot continue: it goes into `strands`, with a warning.
     fn choose_undo(&mut self, history: &History, observation: &Observation) -> Result<(), Error> {
         let named = &self.marked | &self.not_marked;
         let Some(past) = find_operation(history, &named)? else { return Ok(()) };
@@ -114,6 +114,7 @@ impl Recommission {
         }
 
         if its_nodes.is_subset(&named) {
+            // The undo clears these marks itself.
             self.to_clear.retain(|id| !its_nodes.contains(id));
             self.undoes = Some(past.clone());
         } else {
@@ -148,7 +149,8 @@ impl Recommission {
         if let Some(past) = &self.undoes
             && self.undo.is_none()
         {
-            // An undo keeps the marks that its operation has taken over.
+            // An undo keeps the marks that were set before its operation took the nodes over, so those are
+            // cleared here.
             let ledger = past.ledger();
             let is_adopted = |id: &NodeId| ledger.plan.adopts(*id) && !ledger.stopped.contains(id);
             let adopted = Vec::from_iter(self.marked.iter().copied().filter(is_adopted));
@@ -206,7 +208,8 @@ fn find_warning(observation: &Observation, id: NodeId) -> Option<Warning> {
     let node = observation.nodes.get(&id)?;
     let expiration = node.expiration.known().zip(observation.server_time.known());
 
-    // Test this first, because a node that was drained before it went down keeps its draining flag.
+    // An expired liveness record means that the node is down. Test this first, because a node that was
+    // drained before it went down keeps its draining flag.
     if expiration.is_some_and(|(end, now)| end <= now) {
         return Some(ended_repair_warning(id));
     }

@@ -27,7 +27,8 @@ fn detects_hosts_that_share_a_certificate_directory() {
 #[test]
 fn local_ca_key_is_resolved_against_the_file_but_not_assumed_to_be_there() {
     let config = parse(&format!("{SECURE}[certificates]\nca_key = \"safe/ca.key\"\n")).unwrap();
-    // The configured location of the CA's key is verified by the checks, not assumed.
+    // The inventory neither names a host with the CA's key (`authority`), nor claims that no host has it
+    // (`authority_elsewhere`). It claims that only for an insecure cluster, such as `MINIMAL`.
     let inventory = config.inventory();
     assert_eq!((inventory.authority, inventory.authority_elsewhere), (None, false));
     assert!(parse(MINIMAL).unwrap().inventory().authority_elsewhere, "it has no authority");
@@ -56,6 +57,7 @@ fn minimal_file_gets_defaults() {
     assert_eq!(inventory.hosts[&HostName::new("n1")].address, Address::new("10.0.0.1:26257"));
 }
 
+/// The five lines of `MINIMAL` are `[cluster]`, `secure`, `[[host]]`, `name` and `listen_addr`.
 #[test]
 fn toml_errors_have_readable_messages() {
     for (text, words) in [
@@ -102,6 +104,8 @@ fn unknown_key_is_reported_with_its_line() {
     }
 }
 
+/// Each case is a file, parsed as `/c/cluster.toml`, and words of its error. `MINIMAL` is an insecure cluster
+/// in five lines, and `SECURE` a secure one. Both end with the `[[host]]` table of n1.
 #[test]
 fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
     let host = "[[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n";
@@ -161,12 +165,13 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
     }
 }
 
+/// `MINIMAL` has the local host n1, and is parsed as `/c/cluster.toml`.
 #[test]
 fn resolves_transport_destination_and_sudo_of_each_host() {
-    let far = "[ssh]\nconfig = \"ssh_config\"\n[[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\n\
-               transport = \"ssh\"\nssh = \"ops@db2\"\nsudo = \"kaiwudb\"\n[[host]]\nname = \"n3\"\n\
-               listen_addr = \"10.0.0.3:26257\"\ntransport = \"ssh\"\n";
-    let config = parse(&format!("{MINIMAL}{far}")).unwrap();
+    let ssh_hosts = "[ssh]\nconfig = \"ssh_config\"\n[[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\n\
+                     transport = \"ssh\"\nssh = \"ops@db2\"\nsudo = \"kaiwudb\"\n[[host]]\nname = \"n3\"\n\
+                     listen_addr = \"10.0.0.3:26257\"\ntransport = \"ssh\"\n";
+    let config = parse(&format!("{MINIMAL}{ssh_hosts}")).unwrap();
     assert_eq!(config.ssh.config.as_deref(), Some(Path::new("/c/ssh_config")));
     assert_eq!(config.reach[&HostName::new("n1")], Reach::Local { sudo: None });
     let ssh = |destination: &str, sudo| Reach::Ssh { destination: destination.to_owned(), sudo };
@@ -175,6 +180,8 @@ fn resolves_transport_destination_and_sudo_of_each_host() {
     assert_eq!(config.reach[&HostName::new("n3")], ssh("n3", None));
 }
 
+/// The keys are appended to the one `[[host]]` of `MINIMAL`. The default unit is `kaiwudb`, and the default
+/// engine is `docker`.
 #[test]
 fn validates_method_and_owner_of_hosts() {
     let script = "method = \"deploy.sh\"\ninstall_dir = \"/opt/kwdb_install\"\n";

@@ -85,6 +85,7 @@ async fn hour_of_a_host_in_maintenance_begins_when_that_ends() {
     assert_eq!(scene.run_for(3 * HOUR).await, Decision::Wait(Wait::Maintenance("n3".into())));
     assert_eq!(scene.alert_log(), "");
 
+    // The maintenance of n3 ends. Only now begins the hour after which it is fenced and replaced.
     scene.site.state().maintenance = vec!["n5"];
     scene.run_for(58 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
@@ -95,6 +96,7 @@ async fn hour_of_a_host_in_maintenance_begins_when_that_ends() {
 #[tokio::test]
 async fn maintenance_that_begins_after_the_decision_prevents_the_fence() {
     let mut scene = Scene::four_members_and_two_spares().await;
+    // The maintenance begins just when the controller has decided on the repair, an hour after the death.
     scene.site.state().before_repair = Some(|state| state.maintenance.push("n3"));
     scene.world.kill("n3");
 
@@ -134,16 +136,18 @@ async fn spells_add_up_to_one_alert_and_never_to_a_fence() {
     assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.alert_log(), "+down");
 
-    // The alert clears once n3 has stayed up for a while.
+    // The alert clears once n3 has stayed up for 15 minutes.
     scene.run_for(16 * MINUTE).await;
     assert_eq!(scene.alert_log(), "+down -down");
 }
 
 #[tokio::test]
 async fn death_is_an_alert_without_the_list_or_the_journals() {
-    for has_store in [true, false] {
+    for is_list_broken in [true, false] {
         let mut scene = Scene::four_members_and_two_spares().await;
-        if has_store {
+        // Either the list of members or the store of the journals cannot be read, which is the alert
+        // `failing`.
+        if is_list_broken {
             scene.site.state().broken = Some("inventory");
         } else {
             scene.store.fail_during(scene.world.now()..Timestamp::MAX);
@@ -191,9 +195,12 @@ async fn alert_for_a_failing_addition_clears_while_a_node_is_down() {
 
 #[tokio::test(start_paused = true)]
 async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
-    // n5 is not listed, so the controller removes it. The guard gives up after three recommissions.
+    // n5 is not listed, so the controller removes it.
     let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
+    // Without move requests, the removal lasts long enough to meet each failure.
     scene.wrap_ports(|ports| Ports { queue: None, ..ports }).await;
+    // Whenever n5 is marked, n3 fails, and the guard recommissions n5. It gives up after the third time, and
+    // the controller must not resume the removal, so the fourth mark never comes.
     let failures = 4;
     let marks = crate::network::cut_off_n3_at_each_mark_of_n5(&scene.world, failures);
 
@@ -216,6 +223,7 @@ async fn two_hosts_in_maintenance_count_as_several_down() {
 #[tokio::test(start_paused = true)]
 async fn members_that_fail_in_turn_page_once_and_are_not_fenced() {
     let mut scene = Scene::four_members_and_two_spares().await;
+    // One member is nearly always down, but none for the hour that a fence needs.
     for host in ["n1", "n2", "n1", "n2", "n3", "n4"] {
         scene.world.kill(host);
         scene.run_for(28 * MINUTE).await;
@@ -224,6 +232,7 @@ async fn members_that_fail_in_turn_page_once_and_are_not_fenced() {
     }
     assert_eq!(scene.alert_log(), "+down");
 
+    // The alert clears once all have stayed up for 15 minutes.
     scene.run_for(20 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.alert_log(), "+down -down");

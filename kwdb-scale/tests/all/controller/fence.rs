@@ -19,7 +19,7 @@ impl Scene {
 
 #[tokio::test(start_paused = true)]
 async fn fence_needs_a_majority_of_witnesses() {
-    // Only two of the four members can confirm that n3 is down.
+    // The controller cannot reach n4, so only two of the four members can confirm that n3 is down.
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.world.cluster().cut(Link::Node(SimHost::numbered(4).address));
@@ -40,6 +40,7 @@ fn alert_for_several_nodes_advises_no_restart_because_one_may_be_fenced() {
 #[tokio::test]
 async fn machine_that_the_plan_needs_is_not_fenced() {
     let mut scene = Scene::four_members_and_two_spares().await;
+    // A custom check imitates `gone-needed`, the warning that a step of the repair runs on the lost machine.
     let warning = kwdb_scale::Finding::new("gone-needed", kwdb_scale::Severity::Warn, "keep n3 on");
     let builder = ClusterBuilder::simulated(&scene.world).check(move |_, _| vec![warning.clone()]);
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
@@ -62,6 +63,7 @@ impl Scene {
 #[ignore = "slow"]
 async fn running_node_is_fenced_but_only_one_in_seven_days() {
     let mut scene = Scene::four_members_and_two_spares().await;
+    // n3 is cut off, but runs until its fence ends it after an hour. The spare n5 replaces it.
     scene.wire_fence_to("n3");
     scene.world.cut_off("n3");
     scene.run_for(70 * MINUTE).await;
@@ -76,6 +78,7 @@ async fn running_node_is_fenced_but_only_one_in_seven_days() {
     scene.run_for(70 * MINUTE).await;
     assert_eq!(*scene.objection(), Objection::RecentFence(NodeId(3)));
 
+    // Once the seven days are over, n2 is fenced too, and n6 replaces it.
     scene.run_for(2 * HOUR).await;
     assert_eq!(scene.alert_log(), "+not-fenced -not-fenced");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n4 n5 n6");
@@ -83,16 +86,17 @@ async fn running_node_is_fenced_but_only_one_in_seven_days() {
 
 #[tokio::test(start_paused = true)]
 async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
-    // Either no spare is in the zone of n3, or n3 may have the only copy of recent rows.
-    for (spares, sync_period, check) in [("ab", "0s", "locality-kept"), ("c", "10s", "gone-last-copy")] {
-        let mut scene = Scene::with_spares_in_zones(spares).await;
+    // n3 is in zone c, and each letter is the zone of a spare. Either no spare is in zone c, or the sync
+    // period means that n3 may have the only copy of recent rows.
+    for (spare_zones, sync_period, check) in [("ab", "0s", "locality-kept"), ("c", "10s", "gone-last-copy")] {
+        let mut scene = Scene::with_spares_in_zones(spare_zones).await;
         scene.world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
         scene.world.cut_off("n3");
         scene.run_for(65 * MINUTE).await;
         assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == check));
         assert_eq!(scene.fenced_hosts(), "");
 
-        // A person follows the advice.
+        // A person ends the node, as the alert advises. The first spare then replaces it.
         scene.world.kill("n3");
         scene.run_for(20 * MINUTE).await;
         assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
@@ -109,6 +113,7 @@ async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
     assert_eq!(scene.alert_log(), "+fence-failed");
     assert_eq!(scene.count_operations().await, 0);
 
+    // A person ends the node, so the repair goes ahead.
     scene.world.kill("n3");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!(scene.alert_log(), "+fence-failed -fence-failed");
@@ -129,6 +134,7 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
         },
     );
 
+    // The removal begins only after ten minutes off the list, so the hour of silence is not over yet.
     scene.run_for(65 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
@@ -139,15 +145,18 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
 #[tokio::test(start_paused = true)]
 async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_one_comparison() {
     let mut scene = Scene::four_members_and_two_spares().await;
+    // The cluster gets a time-series table, and `source` records each query that counts its rows.
     create_meters(&scene.world);
     let source = Source::new(&scene.world);
     let facts = source.clone();
     scene.wrap_ports(move |ports| Ports { facts: facts.clone(), ..ports }).await;
 
+    // No rows are counted before the repair is planned, which is after an hour.
     scene.world.cut_off("n3");
     scene.run_for(50 * MINUTE).await;
     assert_eq!(source.take_counts().len(), 0);
 
+    // The replicas on n2 become short of rows, so those on the running n3 may be needed.
     scene.world.cluster().lose_rows(NodeId(2));
     assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
@@ -161,10 +170,11 @@ async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_
 #[tokio::test(start_paused = true)]
 async fn controller_cannot_ignore_short_replicas() {
     let mut scene = Scene::four_members_and_two_spares().await;
+    // The replicas of a time-series table on n2 become short of rows.
     create_meters(&scene.world);
     scene.world.cluster().lose_rows(NodeId(2));
 
-    // The site's options always ask to ignore short replicas.
+    // The test's site always asks to ignore short replicas. The addition of n7 is refused all the same.
     scene.site.state().members.push("n7");
     scene.next_failure().await;
     assert_eq!(scene.count_operations().await, 0);
@@ -221,6 +231,8 @@ async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
         scene
             .wrap_ports(|ports| Ports { lifecycle: Arc::new(N2AnswersForN3(ports.lifecycle)), ..ports })
             .await;
+        // n3 is dead, but its inspection reaches the machine of n2, so the controller must assume that it
+        // still runs.
         scene.world.kill("n3");
         scene.run_for(70 * MINUTE).await;
         assert_eq!(scene.fenced_hosts(), fenced);
@@ -230,6 +242,7 @@ async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
+    // The cluster and its list have n1 to n3, and n5 is the spare.
     let world = World::started(3);
     world.add_host(SimHost::numbered(5));
     let mut scene = Scene::listing_n1_to_n4(world).await;
@@ -242,9 +255,11 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
         .world
         .when(|model| model.listening(&SimHost::numbered(5).address), |model| drop(model.start_node(boot)));
     scene.run_for(70 * MINUTE).await;
+    // The repair must not remove a node that has returned, so the alert advises an undo.
     assert!(matches!(scene.controller.alerts(), [alert] if alert.to_string().contains("--undo")));
 
     scene.world.kill("n3");
+    // The second outage has not lasted an hour yet, so there is still only the first fence.
     scene.run_for(50 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "n3");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n5");
@@ -260,10 +275,12 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
 async fn fence_without_a_repair_counts_as_a_recent_one() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
-    // The fence leaves n3 running, so no repair follows and no journal records it.
+    // The test's fence ends no process. So n3 keeps running, no repair follows, and no journal records the
+    // fence.
     scene.world.cut_off("n3");
     assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceFailed));
 
+    // n2 also keeps running, and such a node is not fenced within seven days of another fence.
     scene.world.heal();
     scene.world.advance(2 * HOUR);
     scene.world.cut_off("n2");

@@ -267,6 +267,7 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
     // That n6 stands for n3 is known from the journals, and ends when n3 is no longer listed.
     scene.restart_controller();
     assert_eq!(scene.controller.decide().await.unwrap(), Decision::Nothing);
+    // One decision starts the count of `remove_after`. Then n6, which has joined as node 5, is due to go.
     scene.unlist("n3");
     scene.controller.decide().await.unwrap();
     scene.world.advance(limits().remove_after);
@@ -285,9 +286,11 @@ async fn outage_of_the_site_does_not_count_towards_a_loss() {
     scene.run_for(2 * HOUR).await;
     assert!(["n1", "n2", "n3"].iter().all(|host| scene.world.restart(host)));
 
-    // n4 stays down. That is an alert, but the controller has seen it for less than an hour.
+    // The alert `failing` stood while the cluster could not be read. n4 stays down, which is an alert once
+    // the controller has seen it for 15 minutes.
     scene.run_for(14 * MINUTE).await;
     assert_eq!(scene.alert_log(), "+failing -failing");
+    // A fence needs an hour, and only these 50 minutes since the outage count.
     scene.run_for(36 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.alert_log(), "+failing -failing +down");
@@ -301,7 +304,8 @@ async fn two_dead_nodes_are_left_to_a_person_but_a_brief_lapse_is_no_alert() {
     scene.world.kill("n3");
     scene.run_for(30 * MINUTE).await;
 
-    // Half a minute after the second death the controller still waits. Later it calls a person.
+    // A second node that is down for less than a minute is only a lapse, so the controller still waits. Later
+    // it calls a person.
     scene.world.kill("n4");
     scene.world.advance(MINUTE / 2);
     assert!(matches!(scene.controller.round().await.unwrap(), Decision::Wait(Wait::NodeDown { .. })));
@@ -318,7 +322,8 @@ async fn time_that_this_controller_has_not_watched_does_not_count() {
     scene.world.kill("n3");
     scene.run_for(50 * MINUTE).await;
 
-    // Neither the 50 minutes before the restart count, nor the two hours without a round.
+    // A fence needs an hour down. Neither the 50 minutes before the restart count, nor the two hours without
+    // a round.
     scene.restart_controller();
     scene.run_for(10 * MINUTE).await;
     scene.world.advance(2 * HOUR);
@@ -329,6 +334,7 @@ async fn time_that_this_controller_has_not_watched_does_not_count() {
 #[tokio::test]
 async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
     let mut scene = Scene::four_members_and_two_spares().await;
+    // n2 runs another release of KWDB than the others, as during an upgrade. n3 counts as lost after an hour.
     scene.world.cluster().set_build(NodeId(2), "V3.1.0");
     scene.world.kill("n3");
     assert_eq!(scene.run_for(70 * MINUTE).await, Decision::CallPerson(Alert::LostInUpgrade(NodeId(3))));
@@ -394,11 +400,12 @@ async fn second_loss_in_a_day_waits_for_the_budget_even_after_a_restart() {
     scene.world.kill("n3");
     scene.run_for(2 * HOUR).await;
 
-    // n5 has replaced n3, and dies too.
+    // The spare n5 has replaced n3, which has used up the budget of one repair a day. Now n5 dies too.
     scene.world.kill("n5");
     scene.restart_controller();
     assert_eq!(scene.run_for(2 * HOUR).await, Decision::CallPerson(Alert::TooManyRepairs("n5".into())));
 
+    // A day after the first repair, the spare n6 replaces n5.
     scene.world.advance(21 * HOUR);
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
@@ -408,7 +415,8 @@ async fn second_loss_in_a_day_waits_for_the_budget_even_after_a_restart() {
 async fn swap_adds_first_and_waits_before_it_removes() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
-    // n7 takes the place of n4 in the list.
+    // n7 takes the place of n4 in the list. It is added at once, and the removal must wait for 30 minutes
+    // after that.
     scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
     assert!(matches!(scene.run_for(25 * MINUTE).await, Decision::Wait(Wait::BetweenChanges(_))));
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n7");
@@ -417,7 +425,8 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     );
     assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
 
-    // The platform's options ask to delete old data. A controller never does, so n4 cannot return.
+    // n4 is listed again, but still has its old data. The test's site always asks to delete such data, but a
+    // controller never does, so the addition fails.
     scene.site.state().members.push("n4");
     scene.run_for(HOUR).await;
     assert_eq!(scene.alert_log(), "+failing");
@@ -426,6 +435,7 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     assert_eq!(action.as_deref(), Some(&Decision::Add("n4".into())));
 }
 
+/// A removal needs ten minutes off the list without a break, so three times eight minutes do not suffice.
 #[tokio::test]
 async fn member_that_is_only_briefly_unlisted_stays() {
     let mut scene = Scene::four_members_and_two_spares().await;
@@ -448,7 +458,7 @@ async fn mistyped_spare_is_an_alert_before_it_is_needed() {
 
 #[tokio::test]
 async fn half_a_list_removes_nothing() {
-    // The list has only n1 to n4.
+    // The list lacks two of the six members, and the budget is one removal a day.
     let mut scene = Scene::listing_n1_to_n4(World::started(6)).await;
     let hosts = ["n5", "n6"].map(HostName::from).into();
     assert_eq!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::TooManyRemovals { hosts, allowed: 1 }));
@@ -461,7 +471,7 @@ async fn half_a_list_removes_nothing() {
 
 #[tokio::test]
 async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
-    // The list has only n1 to n4.
+    // The list lacks two of the six members, and the budget is one removal a day.
     let mut scene = Scene::listing_n1_to_n4(World::started(6)).await;
     scene.run_for(HOUR).await;
     scene.world.kill("n2");
@@ -477,6 +487,7 @@ async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
 async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
     for is_undone in [false, true] {
         let mut scene = Scene::four_members_and_two_spares().await;
+        // The list asks for the removal of n4. A person begins it, and then stops or undoes it.
         scene.unlist("n4");
         let operation =
             scene.cluster.start(scene.cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
@@ -486,6 +497,7 @@ async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
         assert_eq!(scene.alert_log(), "+held");
         assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4");
 
+        // The site releases the token of the alert, so the controller may remove n4.
         scene.release();
         assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
         assert_eq!(scene.alert_log(), "+held -held");
@@ -546,6 +558,7 @@ async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
     scene.site.state().broken = Some("hook");
     scene.run_for(10 * MINUTE).await;
 
+    // The hook works again, but the resumed addition now waits for n2. The spare n5 still replaces n2.
     scene.site.state().broken = None;
     scene.world.kill("n2");
     assert_eq!(scene.run_for(3 * HOUR).await, Decision::Nothing);
@@ -558,6 +571,7 @@ async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.site.state().members.push("n7");
 
+    // The first loop exits as soon as it has begun to add n7.
     let cluster = scene.cluster.clone();
     let has_begun = async move {
         while cluster.history().await.unwrap().last().is_none() && cluster.progress().await.unwrap().is_none()
@@ -574,6 +588,7 @@ async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
     let began = scene.world.now();
     scene.controller.run_until(tokio::time::sleep(HOUR)).await;
+    // The simulated clock has followed tokio's hour, to within one interval of two minutes.
     assert!(scene.world.now() >= began + 58 * MINUTE);
     assert_eq!(scene.cluster.status().await.unwrap().members, 5);
 }

@@ -5,6 +5,7 @@ use super::*;
 #[tokio::test]
 async fn panic_of_the_service_is_a_failure_with_a_reason() {
     let mut scene = Scene::four_members_and_two_spares().await;
+    // Whichever part of the service is `broken` panics, instead of returning an error.
     scene.site.state().panics = true;
     scene.world.kill("n3");
 
@@ -23,13 +24,14 @@ async fn panic_of_the_service_is_a_failure_with_a_reason() {
 async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     let mut scene = Scene::four_members_and_two_spares().await;
     let handle = scene.controller.handle();
+    // n3 counts as lost after an hour, but there is no spare to replace it.
     scene.site.state().spares.clear();
     scene.world.kill("n3");
     scene.run_for(65 * MINUTE).await;
     assert_eq!(handle.alerts(), [Alert::NoSpare("n3".into())]);
     assert_eq!(handle.last_round(), Some(scene.world.now()));
 
-    // A handle of another cluster is rejected.
+    // Another seed gives another cluster id, and a handle of that cluster is rejected.
     let other = World::started_with(Config { seed: 99, ..Config::default() }, StartMode::MultiReplica, 3);
     assert_eq!(handle.set_cluster(Cluster::simulated(&other)).await.unwrap_err().kind(), "other-cluster");
 

@@ -2,10 +2,12 @@
 
 use super::*;
 
+/// Gossip forgets a dead node and its zone after two hours. The controller then prefers the smallest zone,
+/// which is also that of n3.
 #[tokio::test]
 async fn spare_of_the_same_zone_comes_first_even_if_gossip_has_forgotten_the_node() {
     for unwatched in [Duration::ZERO, 3 * HOUR] {
-        // n3 is in zone c, and so is the second spare, n6.
+        // n3 is the only member of zone c. The spare n5 is in zone b, and n6 in zone c.
         let mut scene = Scene::with_spares_in_zones("bc").await;
         scene.world.kill("n3");
         scene.world.advance(unwatched);
@@ -17,11 +19,13 @@ async fn spare_of_the_same_zone_comes_first_even_if_gossip_has_forgotten_the_nod
 
 #[tokio::test]
 async fn spare_of_another_zone_replaces_a_dead_node_after_a_warning() {
-    // n3 is in zone c, which has no spare.
+    // n3 is the only member of zone c, and the spares n5 and n6 are in the zones a and b.
     let mut scene = Scene::with_spares_in_zones("ab").await;
     scene.world.kill("n3");
     scene.run_for(65 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
+    // These checks warn that the spare is in another zone, and that ranges no longer survive the failure of a
+    // zone.
     assert_eq!(scene.site.state().warnings, ["locality-kept", "locality-restored"]);
 }
 
@@ -39,11 +43,13 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.run_for(30 * MINUTE).await;
+    // The machine joins as a new node at the same address. Its old node is removed an hour after that.
     scene.return_with_empty_disk("n3");
     assert!(matches!(scene.run_for(58 * MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
 
-    // An older release (60d1aeaa) takes a repair that is signed "controller:" as proof of a fence.
+    // An older release (60d1aeaa) takes a repair that is signed "controller:" as proof of a fence, so this
+    // removal must be signed otherwise.
     let history = scene.cluster.history().await.unwrap();
     assert!(!history.last().unwrap().by().unwrap().starts_with("controller:"));
 
@@ -52,7 +58,8 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
     scene.run_for(70 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n2 n4 n3 n5");
 
-    // The new node of a spare still stands for the host that the spare has replaced.
+    // The spare n5 has replaced n1, and now returns as a new node too. That still stands for the listed n1,
+    // so no further fence or alert follows.
     scene.return_with_empty_disk("n5");
     assert_eq!(scene.run_for(2 * HOUR).await, Decision::Nothing);
     assert_eq!(scene.fenced_hosts(), "n1");
@@ -65,7 +72,7 @@ async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
 
-    // A new store has no record that n5 stands for n3.
+    // The spare n5 has replaced n3. The controller restarts on a new store, which has no record of that.
     scene.store = MemStore::new(&scene.world);
     scene.wrap_ports(|ports| ports).await;
     scene.world.kill("n5");
@@ -77,10 +84,12 @@ async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
 async fn undone_repair_is_held_until_its_node_has_run_again() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
+    // A person begins the repair and undoes it. So the controller does not repair n3 after the usual hour.
     let plan = scene.cluster.plan_within(Change::replace(["n3"], ["n5"]).gone(), HOUR).await.unwrap();
     drop(scene.cluster.start(plan).await.unwrap().undo().await);
     assert!(matches!(scene.run_for(70 * MINUTE).await, Decision::CallPerson(Alert::Held { .. })));
 
+    // That hold does not cover a new outage, so the spare n5 replaces n3 this time.
     scene.world.restart("n3");
     scene.run_for(10 * MINUTE).await;
     scene.world.kill("n3");
@@ -104,7 +113,8 @@ async fn lost_node_of_a_swap_waits_for_a_host() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_release() {
-    // n3 is the only member of zone c, and the only spare is in zone b.
+    // n1 to n4 are in the zones a, b, c and a, and the only spare is in zone b. So the repair of n3 leaves
+    // only two zones.
     let mut scene = Scene::with_spares_in_zones("b").await;
     scene.world.kill("n3");
     scene.run_for(70 * MINUTE).await;
@@ -131,6 +141,7 @@ async fn host_that_is_listed_twice_also_stands_for_its_earlier_spare() {
     scene.site.state().members = vec!["n1", "n2", "n3", "n4", "n3"];
     scene.run_for(2 * HOUR).await;
 
+    // One entry of n3 stands for its new node and the other for n5, which is therefore not removed.
     assert!(scene.hosts_with_nodes().await.contains("n5"));
     assert_eq!(scene.cluster.status().await.unwrap().members, 5);
 }

@@ -63,6 +63,8 @@ impl Scene {
     }
 }
 
+/// The repair of n3 cannot start a node on the first spare, n5. The controller gives that host up, and takes
+/// n6.
 #[tokio::test(start_paused = true)]
 async fn next_spare_is_taken_without_an_alert() {
     for at_start in [AtStart::NodeFails, AtStart::MachineIsLost] {
@@ -92,11 +94,13 @@ async fn only_two_operations_are_withdrawn_in_a_day() {
 async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_named() {
     let mut scene = Scene::with_bad_hosts(&["n5"], AtStart::NodeFails).await;
 
-    // n8 does not exist yet, so the controller keeps trying n5.
+    // The node of n5 fails to start. n8 does not exist yet and so fails the checks, which keeps the
+    // controller trying n5.
     scene.site.state().members.extend(["n5", "n8"]);
     scene.run_for(20 * MINUTE).await;
     assert_eq!(scene.cluster.unfinished().await.unwrap().len(), 1);
 
+    // Once n8 passes the checks, the addition of n5 is undone, and n8 is added.
     scene.world.add_host(SimHost::numbered(8));
     assert_eq!(scene.run_for(90 * MINUTE).await, Decision::CallPerson(Alert::DoesNotStart("n5".into())));
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n8");
@@ -107,6 +111,7 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
     scene.run_for(MINUTE).await;
     let [Alert::LateJoin { token, .. }] = scene.controller.alerts() else { panic!("{}", scene.alert_log()) };
 
+    // Releasing its token clears the alert.
     scene.site.state().released.push(token.clone());
     scene.run_for(MINUTE).await;
     assert_eq!(scene.controller.alerts(), []);
