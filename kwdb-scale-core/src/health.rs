@@ -133,6 +133,8 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
             Fact::Unknown(why) => return Fact::unknown(format!("zones: {why}")),
         };
 
+        // Several zones may apply to the range. Between the needs of their lowest and highest factor, its
+        // health is unclear.
         let have = u32::try_from(possibly_live).unwrap_or(u32::MAX);
         let least = needed(zone.min, member_count);
         let most = needed(zone.max, member_count);
@@ -272,6 +274,8 @@ pub(crate) fn live_nodes(obs: &Observation) -> impl Iterator<Item = &Node> {
 mod tests {
     use super::needed;
 
+    /// A range needs its zone's factor. With fewer members than that, it needs the largest odd number that
+    /// they can hold, but at least 3, and never more than the factor.
     #[test]
     fn required_replicas_match_the_allocators_rule() {
         // (replication factor of the zone, members, required replicas)

@@ -140,6 +140,8 @@ impl Amount {
         let in_stores = match logical {
             // The files of a store include logs and preallocated space, which are not copied.
             Some(logical) if outside_stores == 0 => Fact::Known(logical),
+            // The logical size includes the time-series data on the separate disk. Subtract that, but assume
+            // no less than the stores' files.
             Some(logical) => {
                 Fact::Known(logical.saturating_sub(outside_stores).max(on_disk.known().copied().unwrap_or(0)))
             }
@@ -149,13 +151,15 @@ impl Amount {
             bytes: in_stores.clone().map(|bytes| bytes.saturating_add(outside_stores)),
             // If the time-series part is unknown, so is the relational part, for the same reason.
             relational: if separate_series.known().is_some() { in_stores } else { separate_series.clone() },
+            // A logical size counts time-series rows at their declared width, without compression.
             is_upper_bound: logical.is_some() && separate_series != Fact::Known(0),
             series: separate_series,
         }
     }
 }
 
-/// Returns the volume of a node's replicas, from the ranges that were measured.
+/// Returns the bytes that copies of a node's replicas would send. Each measured range stands for as many
+/// ranges as `weights` says, so a weight above 1 means that only a sample was measured.
 fn measured_volume(node: &Node, measured: &Measured, weights: SampleWeights) -> Option<Volume> {
     let mut logical = Logical::sum(&measured.ranges, |range| match range.kind {
         _ if !node.holds(range) => 0.0,

@@ -150,6 +150,7 @@ impl ReplicaCounts {
                 *gained += needed_with(members + 1).saturating_sub(needed_with(members)) as f64;
             }
 
+            // System ranges hold few bytes, so they count as data only in a cluster without tables.
             if !has_tables || Data::of_range(range) != Data::System {
                 let needed_after_joins = needed_with(plan.members_before + joins);
                 data.before += voters as f64;
@@ -191,13 +192,15 @@ impl Moves {
         moves.simulate_steps(obs, plan, &leaving, &gained_by_join);
 
         if !plan.may_request_series() || !balances_series(obs, &plan.request) {
-            // The scanners fill the share that is left for time-series ranges with any range that a new node
-            // still lacks.
+            // Time-series ranges are not requested, so KWDB's scanners fill their share, with any range that
+            // a new node still lacks. `unrequested` is the fraction of the scanners' time that this takes.
             let all = ranges.len() as f64;
             let lacking = (all - series) * (1.0 - ratio(moves.spread.replicas_per_node, all)).max(0.0);
             moves.unrequested = ratio(series, series + lacking);
         }
 
+        // `times` is how often the same data moves, which is more than once if nodes leave in batches.
+        // `added` and `evened` are the fractions of all data that get another copy, and that balancing moves.
         moves.times = ratio(moves.emptied.iter().map(|m| m.replicas).sum(), leaving.placed);
         moves.added = ratio(data.added, data.before);
         moves.evened = ratio(moves.replicas_from_balancing(plan, &data), data.before);
@@ -294,12 +297,14 @@ impl Moves {
     /// Returns the move that brings the new nodes from their replica counts in `nodes` to their shares.
     fn balancing_move(&self, nodes: &[(Member, f64)]) -> Move {
         let all: f64 = nodes.iter().map(|(_, count)| count).sum();
+        // A new node has no id yet, so it is a `Member::Host`.
         let lacking = nodes
             .iter()
             .filter(|(member, _)| matches!(member, Member::Host(_)))
             .map(|(member, count)| (all * self.shares_of(member).of_replicas - count).max(0.0));
 
         let replicas = lacking.clone().sum();
+        // The node that lacks the most sets the duration, so the others count as fractions of a receiver.
         let receivers = ratio(replicas, lacking.fold(0.0, f64::max)).max(1.0);
         Move { replicas, series: 0.0, receivers, replicas_per_node: mean_replicas(nodes) }
     }
@@ -340,13 +345,15 @@ fn shares_by_member(
     let flow = Flow::new(ranges, zones, Members { leaving: &leaving, staying: &staying, layout, counted });
 
     // Only the proportions matter. A node of unknown size counts as small.
+    const SMALL_NODE_BYTES: u64 = 1 << 20;
     let loads = leaving.iter().map(|node| {
         let in_stores = used_bytes(plan, node).known().copied().unwrap_or(0);
         let bytes = in_stores.saturating_add(holdings.separate_series_bytes(node));
-        Load { node: node.id, bytes: bytes.max(1 << 20), data: &[Data::Relational, Data::Series] }
+        Load { node: node.id, bytes: bytes.max(SMALL_NODE_BYTES), data: &[Data::Relational, Data::Series] }
     });
     let inflow = flow.inflow(loads);
 
+    // These are the replicas of each member in the balanced cluster: first those of tables, then all.
     let data = flow.layout().settled(&table_factors(ranges, zones), counted);
     let replicas = flow.layout().settled(&count_factors(ranges, zones), counted);
     let all_data = data.values().sum();

@@ -83,6 +83,7 @@ pub(super) fn fullest(disks: &Fact<Vec<DiskUse>>) -> Fact<Fullest> {
     Fact::from_option(fullest, "no remaining member has reported its disks")
 }
 
+/// Returns the usage of each node's fullest disk before and after the plan. It is unknown if the moves are.
 pub(super) fn estimate(
     obs: &Observation,
     plan: &Plan,
@@ -110,6 +111,8 @@ fn disk_uses(
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
 
+    // `kept` is the fraction of the leaving data that moves, and `added` that of all data which gets another
+    // copy.
     let arriving = DataBytes::on_nodes(&leaving, plan, holdings)?.times(moves.kept);
     // With new nodes, KWDB balances all the data.
     let held = if plan.change.add.is_empty() {
@@ -189,6 +192,8 @@ impl Estimator<'_> {
     fn store_uses(&self, node: &Node, role: Role) -> Result<Vec<DiskUse>, String> {
         let Self { hosts, plan, holdings, .. } = *self;
         let freed = freed_fraction(plan, node, holdings);
+        // Some bytes of a store, such as its write-ahead logs, never move. A leaving node gives up all of
+        // them.
         let movable_fraction = match (data_in_stores(plan, node, holdings), used_bytes(plan, node)) {
             (Fact::Known(data), Fact::Known(used @ 1..)) if role == Role::Stays => data as f64 / used as f64,
             _ => 1.0,
@@ -227,6 +232,7 @@ impl Estimator<'_> {
         let freed = 0.0;
         let gain = self.bytes_gained(node, role, held, arriving, balanced, freed);
 
+        // Several nodes may share this disk. Each is assumed to gain as much as this one.
         let nodes_on_disk = disks.sharing(node, self.staying.iter().copied()) as f64;
         let disk = without_reserved_blocks(self.hosts.observation, series.host, series.space);
         let (now, after) = percent_before_and_after(disk, nodes_on_disk * gain);
@@ -284,9 +290,10 @@ fn data_in_stores(plan: &Plan, node: &Node, holdings: &Holdings) -> Fact<u64> {
     used_bytes(plan, node).map(|used| data.known().map_or(used, |data| used.min(*data)))
 }
 
-/// Returns the fraction of the data that leaves a node's stores whose space is freed. Time-series files stay
-/// until a vacuum, so nothing is promised if their share is unknown.
+/// Returns the fraction of the bytes that leave a node's stores which becomes free space. Only relational
+/// data does, because time-series files stay until a vacuum. Returns 0 if the split is unknown.
 fn freed_fraction(plan: &Plan, node: &Node, holdings: &Holdings) -> f64 {
+    // With time-series data on a disk of its own, the stores hold only relational data.
     if holdings.separate_series_bytes(node) > 0 {
         return 1.0;
     }

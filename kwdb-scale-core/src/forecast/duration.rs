@@ -87,27 +87,29 @@ impl Speed {
     /// Returns the seconds that a move takes. The slowest of three limits applies: the pace at which ranges
     /// get their turn, the scanners for time-series ranges that cannot be requested, and the rate of copies.
     fn seconds(&self, step: &Move) -> f64 {
-        let round = (step.replicas_per_node * SCAN_IDLE).min(SCAN_ROUND);
-        let scanned = |replicas: f64| {
+        let scanner_round = (step.replicas_per_node * SCAN_IDLE).min(SCAN_ROUND);
+        let seconds_by_scanner = |replicas: f64| {
             // With only a few ranges, the scanner reaches the last one sooner.
-            SCAN_ROUNDS * round * replicas / (replicas + 2.0)
+            SCAN_ROUNDS * scanner_round * replicas / (replicas + 2.0)
         };
 
-        let moved = match self.pace {
-            Pace::Server => scanned(step.replicas),
+        let seconds_at_pace = match self.pace {
+            Pace::Server => seconds_by_scanner(step.replicas),
             Pace::Tail => {
-                // The last ranges are requested even if the scanners have not slowed down.
+                // The scanners work alone until they slow down (`hurry_after`), or only the last ranges are
+                // left. Requests move the rest.
                 let before_the_last =
-                    round * (step.replicas - TAIL_REPLICAS).max(0.0) / step.replicas.max(1.0);
-                scanned(step.replicas)
+                    scanner_round * (step.replicas - TAIL_REPLICAS).max(0.0) / step.replicas.max(1.0);
+                seconds_by_scanner(step.replicas)
                     .min(self.hurry_after.min(before_the_last) + step.replicas / MOVES_PER_SECOND)
             }
             Pace::Full => step.replicas / MOVES_PER_SECOND,
         };
 
         let idle = if self.pace == Pace::Server { IDLE_FACTOR } else { IDLE_FACTOR_WITH_REQUESTS };
-        let copied = step.replicas * self.bytes_per_replica / (self.rate * step.receivers.max(1.0)) * idle;
-        moved.max(scanned(step.series)).max(copied)
+        let seconds_of_copying =
+            step.replicas * self.bytes_per_replica / (self.rate * step.receivers.max(1.0)) * idle;
+        seconds_at_pace.max(seconds_by_scanner(step.series)).max(seconds_of_copying)
     }
 }
 
@@ -232,6 +234,7 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
                 // average the last heartbeat was a quarter of the expiry ago.
                 if !follows_stop {
                     server_seconds += expiry * 0.75;
+                    // Add the part of the time for which the node must stay down that exceeds that quarter.
                     caller_seconds += (policy.stays_down.as_secs_f64() - expiry * 0.25 / clock).max(0.0);
                 }
             }
@@ -240,6 +243,7 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
         follows_stop = matches!(step, Step::Stop { .. });
     }
 
+    // `clock` is the speed of the servers' clocks relative to the caller's. It is 1, except in a simulation.
     caller_seconds + server_seconds / clock
 }
 
@@ -267,6 +271,7 @@ fn seconds_until_repair(obs: &Observation, plan: &Plan) -> Fact<f64> {
     }
 
     match (all_aware_from(obs, &plan.gone()), &obs.server_time) {
+        // No member has to wait before it counts the stores as dead.
         (Fact::Known(None), _) => Fact::Known(0.0),
         (Fact::Known(Some(aware_from)), Fact::Known(now)) => {
             let saved_by_lower_setting = current - planned;
@@ -299,25 +304,26 @@ fn correction_from_history(
     })?;
 
     // Predict the earlier removal by scaling the moves of this one to its size.
-    let size = former.replicas as f64 / moves.leaving;
+    let size_ratio = former.replicas as f64 / moves.leaving;
     // If the earlier removal dropped no replicas, it copied all of them, even if this one drops some.
-    let times = if former.drops { size } else { former.replicas as f64 / copied };
+    let copies_ratio = if former.drops { size_ratio } else { former.replicas as f64 / copied };
     let speed = Speed { hurry_after: hurry_after(former.drops, measured), ..*speed };
     let expected: f64 = moves
         .emptied
         .iter()
         .map(|step| {
-            let replicas = step.replicas * times;
-            let series = step.series * times;
+            let replicas = step.replicas * copies_ratio;
+            let series = step.series * copies_ratio;
             speed.seconds(&Move {
                 replicas,
                 series,
-                replicas_per_node: step.replicas_per_node * size,
+                replicas_per_node: step.replicas_per_node * size_ratio,
                 ..*step
             })
         })
         .sum();
 
+    // Convert the duration to the servers' clocks, and leave out the samples that confirmed the empty nodes.
     let took = former.took.as_secs_f64() * measured.clock - former.samples.as_secs_f64();
     let factor = (took.max(1.0) / expected.max(1.0)).clamp(0.1, 10.0);
     let basis = format!(

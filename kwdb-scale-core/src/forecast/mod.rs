@@ -94,6 +94,7 @@ pub fn forecast(observation: &Observation, plan: &Plan, measured: Option<&Measur
     let requested_rate = plan.request.operation.extra_options().rate;
     let (duration, basis) = duration_at(requested_rate);
 
+    // For a long plan, also estimate what four times the snapshot rate would save.
     let rate = requested_rate.map_or_else(|| observation.rate(RECOVERY_RATE), Rate::bytes_per_second);
     let is_long = duration.known().is_some_and(|duration| *duration > SUGGEST_RATE_ABOVE);
     let faster = if is_long
@@ -182,6 +183,7 @@ impl Forecast {
                 }
                 writeln!(f, "; time-series data is not affected by the rate")
             }
+            // That reason has already been printed for the amount of data.
             Fact::Unknown(why) if self.bytes.why_unknown() == Some(why) => {
                 writeln!(f, "takes an unknown time")
             }

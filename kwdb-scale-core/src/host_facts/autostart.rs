@@ -34,6 +34,7 @@ impl HostFacts {
     /// applies the policy at boot, whatever has started the container before.
     fn autostart_of_installers_container(&self) -> Option<Autostart> {
         let container = self.machine.as_deref()?.container.known()?.as_ref()?;
+        // There is a mapping only if this host's unit runs the installer's compose file.
         let runs_other_node = container.state == "running" && self.setup.mapping.is_none();
         if !self.setup.has_restart_policy || runs_other_node {
             return None;

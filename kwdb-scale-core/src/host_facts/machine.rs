@@ -98,6 +98,7 @@ impl Machine {
     /// Returns the user as whom the unit runs the node. `None` for a numeric id, because the owners of files
     /// are reported by name.
     pub(crate) fn service_user(&self) -> Option<&str> {
+        // The unit's user does not apply to a node in a container. `inside` means that commands enter one.
         if self.inside || matches!(self.owner, Owner::Container { .. }) {
             return None;
         }

@@ -32,7 +32,9 @@ impl Signs {
             return true;
         }
 
-        // A machine may resolve its own name to a loopback address. Its nodes differ only in their ports.
+        // The machine has the host's IP address or one that the host listens on, or a node here advertises
+        // its name. A loopback address counts, because a machine may resolve its own name to one. Ports are
+        // ignored, because several nodes can share a machine.
         ips.iter().any(|ip| ip.is_loopback() || self.has_ip(*ip))
             || self.binds.iter().filter_map(Address::ip).any(|ip| self.has_ip(ip))
             || self.advertised.iter().any(|other| with_port(other).0 == name)
@@ -58,7 +60,8 @@ impl HostFacts {
         let of_stores = self.stores.iter().filter_map(|store| store.advertised.known()?.clone());
         let mut advertised = Vec::from_iter(of_stores);
 
-        // Only some directories of a node have its address.
+        // Only some directories of a node record its address. So files are of an unknown node only if no
+        // store has one.
         let has_unknown_store = advertised.is_empty() && !self.stores.iter().all(is_empty);
         advertised.extend(self.setup.processes.values().filter_map(|process| process.advertised.clone()));
 

@@ -353,8 +353,8 @@ mod tests {
     fn unsafe_unit_and_container_names_are_rejected() {
         assert_eq!(Owner::Systemd { unit: "kaiwudb".into() }.check(), Ok(()));
         for bad in ["", "-x", "a b", "a;b", "$(id)", "a\nb"] {
-            let error = Owner::Systemd { unit: bad.to_owned() }.check().unwrap_err();
-            assert_eq!(error[0], "owner.systemd.unit");
+            let [field, _reason, _cure] = Owner::Systemd { unit: bad.to_owned() }.check().unwrap_err();
+            assert_eq!(field, "owner.systemd.unit");
             assert!(Owner::Container { engine: "docker".into(), name: bad.to_owned() }.check().is_err());
         }
     }

@@ -76,7 +76,8 @@ impl Transition<'_> {
         self.state.ending.course = Course::Pause { since: Some(self.at) };
     }
 
-    /// Ends the run. The first request waits while ranges drop replicas.
+    /// Ends the run on the caller's request. While ranges drop replicas, a first request is only noted, so
+    /// that the guard keeps watching. A second one ends the run at once.
     fn halt(&mut self, halt: Halt) {
         let is_first = self.state.ending.halt.replace(halt).is_none();
         if is_first && !exit::may_leave(self.state, &Verdict::Again, self.at) {
@@ -129,6 +130,7 @@ impl Transition<'_> {
         self.state.enter(stage, self.at);
 
         if stage == Stage::Step && self.state.current_step().is_some() {
+            // A repair first journals the setting that it takes over from a repair that it has displaced.
             for record in self.state.others.take_inheritance() {
                 self.record(record);
             }
@@ -143,8 +145,8 @@ impl Transition<'_> {
         self.poll();
     }
 
-    /// Ends a sleep with a poll. During a rest that is only a roll call, unless something has ended the sleep
-    /// early.
+    /// Ends a sleep with a poll. In a long pause between two polls of the step, only asks the members who is
+    /// live (a roll call), unless something has ended the sleep early.
     fn wake(&mut self) {
         if !self.state.schedule.is_only_roll_call_due(self.at) {
             return self.poll();
@@ -170,7 +172,8 @@ impl Transition<'_> {
             return self.finish_plan();
         }
 
-        // With no effect queued, the machine asks for the comparison. Its end leads back here.
+        // With no effect queued, the machine has the rows of time-series replicas compared, and then polls
+        // again.
         if state.is_comparison_due() {
             return;
         }
@@ -189,8 +192,9 @@ impl Transition<'_> {
             state.sleepers.add_to(&mut look, self.at, via);
         }
 
-        // A failed query skips the later queries to its gateway. So the roll call comes first, the optional
-        // queries come last, and a touch comes before the lists that it helps.
+        // A failed query skips the later queries to its gateway. So the roll call comes first, and the
+        // optional queries last. `Touch` wakes idle ranges, so it precedes the queries for their lease
+        // holders.
         look.asks.sort_by_key(|(_, query)| match query {
             Query::Cluster | Query::Liveness | Query::Nodes => 0,
             Query::StoredSettings(_) => 2,
@@ -211,7 +215,8 @@ impl Transition<'_> {
             self.note(text);
         }
 
-        // A poll during a rest is only a roll call. The step polls early if that shows a change.
+        // In a long pause between the step's polls, only the members' liveness is read. A change in it, or an
+        // answer to a move request, ends the pause.
         if let Some(rest) = self.state.schedule.end_rest() {
             let has_news =
                 self.state.witnesses.roll_call().has_changed_since(&earlier) || !looked.nudged.is_empty();
@@ -229,6 +234,7 @@ impl Transition<'_> {
             _ => {}
         }
 
+        // If the driver has run checks for this poll, it has built the observation too.
         let (obs, assessment) = match self.state.checked.take() {
             Some(checked) => (checked.0, Some(checked.1)),
             None => (sight::observation(self.state, looked), None),
@@ -239,12 +245,14 @@ impl Transition<'_> {
         self.state.sleepers.record_answers(self.at, looked);
         self.state.sleepers.add_ranges_of_gone(&self.state.ledger.plan, &obs);
 
+        // The step does not see the answers of members that are cut off from the others.
         let believed = sight::believed(self.state, self.state.witnesses.roll_call(), looked);
         let verdict = self.ask_step(&believed, &obs, assessment);
         if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {
             self.state.requests.cancel_unsent();
         }
 
+        // The run may leave its step only while no range needs the guard.
         let may_leave = exit::may_leave(self.state, &verdict, self.at);
         let is_stop = matches!(verdict, Verdict::Stop(_));
 
@@ -294,9 +302,11 @@ impl Transition<'_> {
             records: &mut records,
         };
         steps::new_nodes::restarts::watch(&mut ctx);
+        // The guard comes first, then the wait for interrupted actions, and only then the step.
         let verdict = guarding::recommission_if_due(&mut ctx, &mut work)
             .or_else(|| steps::waits::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
+        // A run that must leave its step while ranges need the guard may have to recommission first.
         let verdict = exit::clear_the_way(&mut ctx, verdict);
 
         self.state.work = work;
@@ -360,6 +370,7 @@ impl Transition<'_> {
 
     /// Waits for the next poll, or stops the operation if the stage has reached its time limit.
     fn wait(&mut self, waiting_for: String) {
+        // This starts the stage's timer only if it is not running yet.
         let entered = self.state.timers.enter(self.at);
         let deadline = later(entered, waits::time_limit(self.state));
 
@@ -412,7 +423,8 @@ impl Transition<'_> {
             return self.stop(Stopped::new(StopReason::GateClosed, message));
         };
 
-        // Marks and recommissions take turns within one step, and each has its own patience.
+        // Marks and recommissions take turns within one step. At each turn, the count of failed attempts
+        // restarts.
         let last = self.state.ledger.last.as_ref().map(|(last, _)| last);
         if matches!(
             (last, &act),
@@ -424,6 +436,7 @@ impl Transition<'_> {
 
         self.state.interrupted.note_running(&act);
         self.record(Record::Intent { step: self.state.ledger.cursor, act: act.clone() });
+        // A record that the ledger rejects ends the operation.
         if self.state.has_ended() {
             return;
         }
@@ -443,11 +456,13 @@ impl Transition<'_> {
             Order { act, via: gateways.next()?, also: None, target: None, certify: None, deadline };
 
         match &order.act {
+            // The final count of replicas goes through a second member too.
             Act::Confirm { .. } => order.also = gateways.next(),
             Act::Drain { node } | Act::Stop { node } => order.target = state.stop_target(*node, self.at),
             Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
                 order.certify = Some(steps::certify::job(state, self.at, job));
             }
+            // Checks that were repeated for the earlier mark do not count for the next one.
             Act::Recommission { .. } => state.clearance.expire_recheck(),
             _ => {}
         }
@@ -481,6 +496,7 @@ impl Transition<'_> {
 
         if let Some(gateway) = via {
             state.witnesses.back_off(gateway.sql_address, self.at);
+            // A mark or a recommission without an answer may still reach that gateway.
             if kind.may_arrive_late()
                 && let Some(call) = Call::of(&act)
             {
@@ -524,13 +540,16 @@ impl Transition<'_> {
         }
     }
 
+    /// Records the result of comparing the rows of time-series replicas. A short replica is one that lacks
+    /// rows.
     pub(super) fn finish_comparison(&mut self, comparison: Comparison) {
         for record in self.state.ledger.short_replica_records(&comparison) {
             self.record(record);
         }
         self.notify(Progress::Detail { text: comparison.to_string() });
 
-        // The checks report at the start, and the result does at the end.
+        // Warn only in mid-operation. At the start the checks report short replicas, and at the end the
+        // result does.
         if self.state.comparisons.wanted() == Some(Occasion::Midway) {
             for warning in self.state.ledger.short_replica_warnings() {
                 self.warn(warning);
@@ -549,6 +568,8 @@ impl Transition<'_> {
         lines
     }
 
+    /// Records that the current stage or step has succeeded, with `note` as its evidence, and begins what
+    /// follows.
     fn finish_stage(&mut self, note: String) {
         match self.state.stage {
             Stage::Preflight => {
@@ -579,6 +600,7 @@ impl Transition<'_> {
         self.poll();
     }
 
+    /// Ends an undo once no hook runs. `note` says what has become of the marks.
     fn finish_undo(&mut self, note: String) {
         if self.state.hooks.current().is_some() {
             return self.await_hook();
@@ -591,6 +613,8 @@ impl Transition<'_> {
         notes.extend(self.state.ledger.stream_gaps.iter().map(ToString::to_string));
         notes.extend(self.report_rows());
 
+        // An operation that undid itself in favor of a concurrent one ends as stopped: its caller wanted no
+        // undo.
         if self.state.ledger.yielded_to.is_empty() {
             self.end(End::Undone(notes));
         } else {
@@ -598,6 +622,8 @@ impl Transition<'_> {
         }
     }
 
+    /// Ends the operation as done once no hook runs. The result has the evidence of the steps, and the tasks
+    /// that are left to the operator.
     fn finish_plan(&mut self) {
         if self.state.hooks.current().is_some() {
             return self.await_hook();

@@ -19,6 +19,7 @@ const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_millis(20);
 pub(super) fn time_limit(state: &State) -> SignedDuration {
     let mut limit = match state.stage {
         Stage::Step => limits::deadline(state),
+        // The other stages have no deadline of their own in the policy, and borrow this one.
         _ => state.policy().join_deadline,
     };
     if state.timers.has_awaited_late_call() {
@@ -44,6 +45,8 @@ pub(super) fn timed_out(state: &State, waiting_for: &str) -> Stopped {
     stopped
 }
 
+/// Returns the time after the usual interval, or an earlier one if the step has asked for that or a pause is
+/// due.
 pub(super) fn time_of_next_poll(state: &State, at: Timestamp) -> Timestamp {
     let mut interval = usual_interval(state);
     if let Some(wake) = state.schedule.wake() {
@@ -57,11 +60,12 @@ pub(super) fn time_of_next_poll(state: &State, at: Timestamp) -> Timestamp {
     }
 }
 
-/// Scans of the meta ranges may take at most a tenth of the time. The steps that empty nodes space their own
-/// scans, so they poll more often with cheap queries.
+/// Returns the interval between polls. It grows with `scan_pause`, so that scans of all ranges take at most a
+/// tenth of the time. The steps that empty nodes space their own scans, so they need no such pause.
 fn usual_interval(state: &State) -> SignedDuration {
     let poll = state.policy().poll;
     match &state.work {
+        // The guard must notice a failed member quickly, so it gets the short interval too.
         _ if state.stage == Stage::Step && state.is_guarding() => poll.min(NEAR_THE_END),
         Work::Empty(_) if state.guard.is_recommissioned() => poll.max(scan_pause(state)),
         Work::Empty(work) => interval_of_removal(&work.removal, poll),

@@ -187,6 +187,7 @@ fn read_view(member: NodeId, replies: &[&Reply]) -> Option<View> {
 
     let (rows, now) = liveness?;
     let mut view = View::from_iter(rows.iter().map(|row| (row.node_id, read_record(row, now))));
+    // Gossip misses a node sooner than its liveness expires, so gossip overrides the record.
     for missed in gossip.iter().filter(|row| row.is_live == Some(false) && row.node_id != member) {
         view.entry(missed.node_id).and_modify(|seen| seen.is_live = Some(false));
     }
@@ -252,10 +253,12 @@ mod tests {
 
     #[test]
     fn member_that_has_lost_touch_with_a_live_one_is_no_witness() {
-        // Each entry is a member, and the nodes that it sees live. Member 1 misses member 2.
+        // Each entry is a member, and the nodes that it sees live. Member 1 misses member 2, although 2 and 3
+        // see each other, so only those two are believed.
         assert_eq!(witnesses(&[(1, &[1, 3]), (2, &[1, 2, 3]), (3, &[1, 2, 3])]), [2, 3]);
     }
 
+    /// A witness must see every connected member live. Member 1 is not connected, so 2 and 3 need not see it.
     #[test]
     fn member_that_the_others_see_expired_is_no_witness_and_discredits_none() {
         // Each entry is a member, and the nodes that it sees live. No other member sees member 1.
@@ -264,7 +267,8 @@ mod tests {
 
     #[test]
     fn two_members_that_contradict_each_other_need_a_third() {
-        // Member 1 sees only itself live, and member 2 sees both.
+        // Member 1 sees only itself live, and member 2 sees both. A member is believed only if it and another
+        // see each other live, so neither is.
         assert!(witnesses(&[(1, &[1]), (2, &[1, 2])]).is_empty());
     }
 }

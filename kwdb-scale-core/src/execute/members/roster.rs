@@ -43,6 +43,7 @@ impl Roster {
         }
     }
 
+    /// Records which nodes are marked, whether each of those is up, and whose decommission is over.
     fn update_marks(&mut self, ledger: &Ledger, obs: &Observation) {
         // While we empty our nodes, another live node that becomes empty may belong to a concurrent operation
         // that is in the same step, so its decommission is not over yet.

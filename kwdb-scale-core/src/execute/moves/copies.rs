@@ -170,6 +170,8 @@ mod tests {
         assert_eq!(copies.under_way(), Some((RangeId(7), StoreId(3))));
     }
 
+    /// Range 7 keeps its replicas on stores 1, 2 and 5, so every learner that disappears is a failed copy.
+    /// After three failures, its copies no longer count as progress (`last_good`).
     #[test]
     fn repeatedly_replaced_learners_count_as_failed_copies() {
         // The store that has the learner, second by second.
@@ -198,13 +200,15 @@ mod tests {
     fn failed_copies_of_different_ranges_add_up() {
         let mut copies = Copies::default();
         let no_range = 0;
+        // Returns ranges 1 to 10, of which only `copied` has a learner, on store 3.
         let ranges_while_copying = |copied: u64| -> Vec<RangeRow> {
             let row =
                 |id| RangeRow { range_id: RangeId(id), ..range(&[1, 2, 5], (id == copied).then_some(3)) };
             (1..=10).map(row).collect()
         };
 
-        // The copies of ranges 1 and 2 end without a new replica. Two failures are tolerated.
+        // The copies of ranges 1 and 2 end without a new replica. Two failures are tolerated, so the copy at
+        // second 2 still counts as the last progress.
         for (at, copied) in (0..).zip([1, no_range, 2, no_range]) {
             copies.update(at_second(at), &ranges_while_copying(copied));
         }
@@ -229,7 +233,9 @@ mod tests {
         copies.update(at_second(0), [&range(&[1, 2, 5], Some(3))]);
         copies.update(at_second(1), [&range(&[1, 2, 5, 3], Some(4))]);
         copies.update(at_second(2), [&range(&[1, 2, 5, 3, 4], None)]);
+        // The last copy was seen at second 1.
         assert_eq!((copies.last_good(), copies.failing().count()), (Some(at_second(1)), 0));
+        // The range is a time-series range without a learner now, so it waits for KWDB's scanner.
         assert!(copies.are_left_to_scanner());
 
         // No range is left to watch.

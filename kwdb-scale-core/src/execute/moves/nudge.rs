@@ -179,11 +179,11 @@ impl Nudges {
         self.schedule_list(sender, is_held, has_moved);
     }
 
-    /// Sets the time of the next list, and asks for a poll at that time if requests depend on it. `is_held`
-    /// means that no request may be sent now, and `has_moved` that the count has changed or a request was
-    /// answered.
+    /// Sets the time at which the ranges to move are listed again, and asks for a poll then if requests
+    /// depend on it. `is_held` means that no request may be sent now, and `has_moved` that the count has
+    /// changed or a request was answered.
     fn schedule_list(&mut self, sender: &mut Sender<'_>, is_held: bool, has_moved: bool) {
-        let Some((listed, took)) = self.listed else { return };
+        let Some((listed_at, listing_took)) = self.listed else { return };
         let is_needed = !is_held && (self.requests_small || self.has_large);
 
         // Lists take at most a tenth of the time if they only show progress, a quarter for large ranges, and
@@ -195,7 +195,7 @@ impl Nudges {
         } else {
             1
         };
-        let soonest = later(listed, took.saturating_mul(pause_factor));
+        let soonest = later(listed_at, listing_took.saturating_mul(pause_factor));
 
         if has_asked_for_list(sender.looked) {
             let interval = if is_needed { sender.poll } else { sender.poll.saturating_mul(5) };
@@ -226,6 +226,7 @@ impl Nudges {
         if sender.gone.is_empty() {
             self.back_off_if_queues_grow(at, obs, leaving);
         }
+        // Back off while more ranges lack replicas than at the first poll, whose number `self.short` keeps.
         if let Some(short) = short_of_replicas(obs, leaving)
             && short > *self.short.get_or_insert(short)
         {
@@ -246,8 +247,8 @@ impl Nudges {
         }
     }
 
-    /// Processes a new list. Large ranges are requested immediately, because a stale list might miss a copy
-    /// that the request would interrupt.
+    /// Takes a new list of the ranges to move, and queues the small ones. Large ranges are requested
+    /// immediately, because a stale list might miss a copy that the request would interrupt.
     fn take_list(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>, rows: &[MoveRow]) {
         let obs = sender.obs;
         let speed = Speed::from_settings(obs, moving.filling);
@@ -260,6 +261,7 @@ impl Nudges {
 
         let idle = wanted.filter(|row| !is_being_copied(obs, &sender.gone, &row.range));
         let ready = idle.filter(|row| sender.requests.is_free(row.range.range_id));
+        // A relational range that only drops a replica copies nothing, so it counts as small.
         let (mut large, small): (Vec<&MoveRow>, Vec<&MoveRow>) =
             ready.partition(|row| speed.is_large(row) && (row.range.is_series() || !moving.only_drops));
 
@@ -272,9 +274,10 @@ impl Nudges {
         large.retain(|row| !self.large.contains_key(&row.range.range_id));
         large.retain(|row| self.has_settled_lease(sender.at, row.range.range_id));
 
+        let copies_to_wait_for = 20;
         for choice in receivers::choose(large, rows, &self.large, obs, moving.filling) {
             self.large.insert(choice.range, choice);
-            let deadline = DEADLINE.saturating_add(choice.copy.saturating_mul(20));
+            let deadline = DEADLINE.saturating_add(choice.copy.saturating_mul(copies_to_wait_for));
             sender.request(choice.range, choice.node, deadline);
         }
     }
@@ -354,8 +357,9 @@ impl Nudges {
         }
     }
 
-    /// Forgets the large copies that have ended. A request that closed without an answer counts as a
-    /// collision, and is kept for the time of one more copy.
+    /// Forgets the large copies that have ended. If a request has closed without an answer, the store's own
+    /// queue is assumed to have begun the copy again (a collision), so it is kept for the duration of one
+    /// more copy.
     fn forget_ended_copies(&mut self, sender: &Sender<'_>) {
         self.large.retain(|range, choice| {
             if sender.requests.is_open(*range) {
@@ -389,6 +393,7 @@ impl Nudges {
     fn back_off_if_queues_grow(&mut self, at: Timestamp, obs: &Observation, leaving: &[NodeId]) {
         let gauges = staying_stores(obs, leaving).filter_map(|s| s.status.replicate_pending);
         let Some(pending) = gauges.reduce(u64::saturating_add) else { return };
+        // `self.pending` keeps the shortest total length so far, as the baseline.
         let least = self.pending.map_or(pending, |least| least.min(pending));
         self.pending = Some(least);
 

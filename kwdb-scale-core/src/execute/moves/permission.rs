@@ -45,7 +45,8 @@ pub(in crate::execute) fn is_balancing_series(obs: &Observation) -> bool {
     obs.setting(TS_REBALANCE) == Fact::Known(Some("true"))
 }
 
-/// Returns `true` if no switch keeps KWDB's own scanner from queueing a time-series range.
+/// Returns `true` if the cluster settings let KWDB's own scanner move this time-series range. A request
+/// bypasses these switches, so they are tested here. The dead nodes in `gone` count as decommissioning.
 fn switches_allow(obs: &Observation, gone: &[NodeId], row: &MoveRow) -> bool {
     let holders: Option<Vec<_>> = row.range.replicas.iter().map(|store| obs.node_of_store(*store)).collect();
     let Some(holders) = holders else { return false };

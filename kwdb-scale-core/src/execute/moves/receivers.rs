@@ -153,6 +153,8 @@ fn stores_with_busy_queue(rows: &[MoveRow], ours: &BTreeMap<RangeId, Choice>) ->
 }
 
 /// Returns the idle candidate with the fewest ranges, and the number of copies to the busiest candidate.
+///
+/// Returns `None` if every candidate is receiving a copy, or one is receiving several.
 fn idle_receiver<'a>(
     candidates: impl Iterator<Item = &'a Store>,
     copies: &BTreeMap<StoreId, u32>,

@@ -96,6 +96,7 @@ impl Urgent {
         let leases = requestable_leases(sender);
         if !self.to_list.is_empty() {
             self.listed = Some(at);
+            // Pause for as long as the lookup took, so that lookups take at most half of the time.
             self.list_next = Some(later(at, sender.looked.leases_took));
         }
 
@@ -107,12 +108,15 @@ impl Urgent {
             match nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false)) {
                 Some(node) => self.to_ask.push_back((range, node.id)),
                 None if kind == RangeKind::Relational => sender.requests.rest(range, later(at, LOOKUP_PAUSE)),
-                // It may be left to KWDB for good, and must not keep the others from being listed.
+                // A time-series range may never become requestable. It waits longer, so that others get
+                // listed.
                 None => sender.requests.rest(range, later(at, LIST_LASTS)),
             }
         }
     }
 
+    /// Requests the ranges of the last lookup that are still wanted, as many as there is room for. Discards a
+    /// stale lookup.
     fn send_requests(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
         let is_fresh = self.listed.is_some_and(|listed| sender.at.duration_since(listed) <= LIST_LASTS);
         self.to_ask.retain(|(range, _)| is_fresh && wanted.contains_key(range));

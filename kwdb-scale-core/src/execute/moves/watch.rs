@@ -193,7 +193,8 @@ impl DrainWatch {
         let seconds = end.duration_since(*start).as_secs_f64().max(1.0);
         let measured = before.saturating_sub(*left) as f64 / seconds;
 
-        // Assume a minimum rate, because almost no progress is measured until the first large copy ends.
+        // Almost no progress is measured until the first large copy ends. So assume at least KWDB's rate
+        // limit, up to what any disk and network can copy.
         let rate = measured.max(self.limit.clamp(1, SURE_RATE) as f64);
         SignedDuration::try_from_secs_f64(*left as f64 / rate).ok()
     }
@@ -255,14 +256,17 @@ mod tests {
         }
     }
 
+    /// `add` returns the number of samples so far. It ignores one that comes less than `spacing` after the
+    /// last.
     #[test]
     fn samples_are_spaced_by_the_servers_clock() {
+        let spacing = SignedDuration::from_secs(5);
         let mut samples = Samples::default();
-        assert_eq!(samples.add(t(0), SignedDuration::from_secs(5)), 1);
-        assert_eq!(samples.add(t(4), SignedDuration::from_secs(5)), 1);
-        assert_eq!(samples.add(t(5), SignedDuration::from_secs(5)), 2);
+        assert_eq!(samples.add(t(0), spacing), 1);
+        assert_eq!(samples.add(t(4), spacing), 1);
+        assert_eq!(samples.add(t(5), spacing), 2);
         samples.reset();
-        assert_eq!(samples.add(t(6), SignedDuration::from_secs(5)), 1);
+        assert_eq!(samples.add(t(6), spacing), 1);
     }
 
     #[test]
@@ -306,14 +310,15 @@ mod tests {
             left -= 2;
         }
 
-        // Then they stop. Six seconds later, the rate over `FADING_WINDOW` is below half of its peak.
+        // Then they stop. Six seconds later, the rate over the last 10 s (`FADING_WINDOW`) is below half of
+        // its peak.
         let fading_since = (30..45).find(|second| {
             watch.record_count(t(*second), left);
             watch.is_fading(t(*second))
         });
         assert_eq!(fading_since, Some(36));
 
-        // If nothing ever moves, the mark gets two such windows to reach the stores.
+        // If nothing ever moves, that is detected after two such windows.
         let mut stuck = DrainWatch::default();
         let stuck_since = (0..60).find(|second| {
             stuck.record_count(t(*second), 5);
@@ -322,6 +327,8 @@ mod tests {
         assert_eq!(stuck_since, Some(20));
     }
 
+    /// The end is soon if the rate between the last two counts moves the rest within two pauses, which is 4 s
+    /// here.
     #[test]
     fn ends_soon_when_few_replicas_are_left_or_they_move_fast() {
         let pause = SignedDuration::from_secs(2);

@@ -15,6 +15,7 @@ impl Ledger {
     ///
     /// The [evidence](Stopped::evidence) of a stop includes these lines.
     pub fn standing(&self, reason: StopReason) -> Vec<String> {
+        // Another process has taken the operation over, and may have changed any of this.
         if self.is_outdated {
             return Vec::new();
         }
@@ -71,10 +72,13 @@ impl Ledger {
     fn describe_marked_node(&self, node: NodeId, reason: StopReason) -> String {
         let name = name(self, node);
         let step = self.plan.steps.get(self.cursor);
+        // A node is `withdrawn` from the request for its recommission on, and cleared once that has
+        // succeeded.
         let is_recommissioned = self.withdrawn.contains(&node);
         let is_cleared = self.cleared_marks.contains(&node);
 
         if self.stopped.contains(&node) {
+            // `ended_there` has the nodes whose stop command has succeeded.
             let is_in_doubt = step == Some(&Step::Stop { node }) && !self.ended_there.contains(&node);
             format!("{name} was told to stop{}", if is_in_doubt { ", but may still run" } else { "" })
         } else if reason == StopReason::Recommissioned {
@@ -170,11 +174,13 @@ fn describe_danger(state: &State, ledger: &Ledger) -> Option<String> {
     Some(text)
 }
 
-/// Returns the nodes in doubt that the last poll has shown without a mark. No record says that.
+/// Returns the nodes whose mark the journal leaves in doubt, but which enough members saw unmarked at the
+/// last poll.
 fn seen_cleared(state: &State, reason: StopReason) -> Vec<NodeId> {
     let ledger = &state.ledger;
     let is_undone_by_others = reason == StopReason::Recommissioned;
     let may_mark_arrive = ledger.has_just_marked() || ledger.begun.iter().any(Act::marks);
+    // That poll proves nothing while a mark of ours may still take effect.
     if may_mark_arrive && !is_undone_by_others {
         return Vec::new();
     }
@@ -199,6 +205,7 @@ fn describe_certificates(state: &State) -> Vec<String> {
 
     let mut lines = Vec::new();
     for Certification { host, .. } in state.ledger.restorable_certificates() {
+        // `describe_new_hosts` reports the hosts that may have an archive.
         if state.ledger.left_archives().any(|left| left.host == *host) {
             continue;
         }

@@ -12,6 +12,7 @@ impl Ledger {
     pub fn warnings(&self) -> Vec<Warning> {
         let mut warnings = Vec::from_iter(hook::failures(self));
         warnings.extend(self.not_enabled.iter().map(|host| enable::warning(self, host)));
+        // These two count only if the operation has passed its preflight.
         if self.admitted {
             warnings.extend(stream_gaps(self));
             warnings.extend(self.short_replica_warnings());

@@ -65,6 +65,8 @@ impl Ledger {
             Step::Stop { node } => Some(*node),
             _ => None,
         });
+        // A node needs its machine until its stop command has succeeded, or the machine was stated to be
+        // gone.
         let unproven = to_stop.filter(|node| !self.ended_there.contains(node) && !self.lost.contains(node));
         unproven.filter(|node| removed.contains(node)).map(|node| self.machine_of(node)).collect()
     }

@@ -141,6 +141,8 @@ impl State {
 
         let continues_repair = stage == Stage::Step && ledger.plan.request.operation.is_repair();
         let mut clearance = Clearance::default();
+        // An earlier run has passed the preflight. After this interruption, the checks run again before a
+        // mark.
         if ledger.admitted {
             clearance.note_gap();
         }
@@ -204,10 +206,9 @@ impl State {
         }
     }
 
-    /// Returns `true` if rows are to be compared before the next poll.
-    ///
-    /// That never delays the guard, a request of the caller, or the mark of a repair, whose plan has compared
-    /// them.
+    /// Returns `true` if the rows of time-series replicas are to be compared before the next poll. A
+    /// comparison must not delay the guard, an undo, a stop or a pause, or a mark that ranges are waiting
+    /// for.
     pub(super) fn is_comparison_due(&self) -> bool {
         let follows_plan =
             matches!(self.ending.course, Course::Finish | Course::PauseAt(_)) && self.ending.halt.is_none();
@@ -231,7 +232,8 @@ impl State {
         }
     }
 
-    /// Returns a roll call as the guard sees it. It acts only during a step.
+    /// Returns the guard's input from a roll call. It is empty outside the plan's steps, where the guard does
+    /// not act.
     pub(super) fn sighting(&self, call: &RollCall, at: Timestamp) -> Sighting {
         if self.stage != Stage::Step {
             return Sighting::default();

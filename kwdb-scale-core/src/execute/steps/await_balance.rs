@@ -42,6 +42,8 @@ const LEASE_TOLERANCE: f64 = 5.0;
 /// are watched from then on.
 const SETTLES_AFTER: SignedDuration = STATUS_INTERVAL.saturating_mul(2);
 
+/// Returns a poll of the stores' counts. It also lists all ranges if the step has asked for that, watches
+/// copies after a stall, or is due for a new round of move requests.
 pub(super) fn build_poll(state: &State, work: &Balancing, at: Timestamp) -> Look {
     let setting = Query::Settings(vec![REBALANCE_THRESHOLD.to_owned()]);
     let mut queries = vec![Query::Liveness, Query::Nodes, setting];
@@ -73,11 +75,13 @@ struct Count {
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let has_ranges = std::mem::take(&mut work.lists_ranges)
         || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
-    let is_brief = work.rounds.is_on && !has_ranges;
+    // While move requests are being sent, only the polls that list the ranges read the stores' counts.
+    let lacks_counts = work.rounds.is_on && !has_ranges;
     spread::request_moves(ctx, work);
 
-    // A poll between two rounds of requests has not read the counts of the stores.
-    if is_brief {
+    // Without the counts, keep waiting. Ask for a full poll if the requests have ended or the deadline has
+    // passed.
+    if lacks_counts {
         work.lists_ranges = ctx.at.duration_since(ctx.entered()) >= ctx.state.policy().balance_deadline;
         if work.rounds.is_on && !work.lists_ranges {
             return Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() });
@@ -126,7 +130,8 @@ fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdi
     Some(verdict::await_preconditions(ctx, causes))
 }
 
-/// Takes the replication factors and the copies from a poll that has asked for the ranges.
+/// Takes the replication factors from a poll that has asked for the ranges. While the spread has stalled,
+/// also updates the copies to new nodes, which `work.stalled` holds.
 fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
     if work.stalled.is_some() {
         work.moves.watch.record_scan(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
@@ -139,7 +144,7 @@ fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
     work.factors = count_by_factor(ranges);
     let Some(copies) = &mut work.stalled else { return };
 
-    // In a busy cluster, copies between old members never stop.
+    // Watch only the copies to new nodes. In a busy cluster, those between old members never stop.
     let new_nodes = ctx.state.ledger.joined.values().filter_map(|id| ctx.obs.nodes.get(id));
     let new_stores: Vec<StoreId> = new_nodes.flat_map(|node| node.stores.keys().copied()).collect();
     let watched = ranges.iter().filter(|range| range.learners.iter().all(|store| new_stores.contains(store)));
@@ -159,6 +164,7 @@ fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> Si
     }
 
     let idle = ctx.at.duration_since(*since);
+    // Begin to watch the copies to new nodes, which `stalled` holds until the next progress.
     if idle >= SETTLES_AFTER.min(ctx.state.policy().settled_after) {
         work.stalled.get_or_insert_default();
     }
@@ -232,17 +238,19 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
 
     let configured = Threshold::read(ctx.obs).unwrap_or_default();
     let is_off = configured.is_off();
+    // If the setting switches balancing off, judge the spread by KWDB's default threshold.
     let Threshold(threshold) = if is_off { Threshold::default() } else { configured };
     let figures = describe_counts(&counts);
 
     let targets = target_range_counts(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
     // Shift each count by its store's target, so that all counts can be compared with the mean.
     let average = mean(counts.iter().map(|c| c.ranges));
-    let levels =
+    let adjusted_counts =
         counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
     let are_leases_even =
         are_near_mean(counts.iter().map(|c| c.leases), LEASE_THRESHOLD, LEASE_TOLERANCE, f64::ceil);
-    let even = are_leases_even && are_near_mean(levels.clone(), threshold, RANGE_TOLERANCE, f64::floor);
+    let even =
+        are_leases_even && are_near_mean(adjusted_counts.clone(), threshold, RANGE_TOLERANCE, f64::floor);
 
     if !even {
         work.samples.reset();
@@ -258,9 +266,9 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     }
 
     let policy = ctx.state.policy();
-    let idle = time_without_progress(ctx, work, unevenness(levels.clone()));
+    let idle = time_without_progress(ctx, work, unevenness(adjusted_counts.clone()));
     let failure = failed_copies(ctx, work);
-    let is_near = is_near(levels, threshold);
+    let is_near = is_near(adjusted_counts, threshold);
     let patience = if is_near { policy.settled_after.min(SETTLES_AFTER) } else { policy.settled_after };
     let is_late = ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline;
 
@@ -446,7 +454,9 @@ mod tests {
         let even = |values: [u64; 3]| {
             super::are_near_mean(values.into_iter(), threshold, super::RANGE_TOLERANCE, f64::floor)
         };
+        // Around a mean of 11, two ranges are tolerated. Around 1020, 5 % are, which is 51.
         assert!(even([10, 12, 11]) && even([1000, 1040, 1020]));
+        // 16 is more than two ranges above the mean of 12.3.
         assert!(!even([10, 16, 11]));
     }
 
@@ -458,12 +468,12 @@ mod tests {
         let ranges = |values: [u64; 4]| {
             super::are_near_mean(values.into_iter(), threshold, super::RANGE_TOLERANCE, f64::floor)
         };
-        // With a mean of 9.25, the allocator accepts 7 to 12 ranges.
+        // The mean is 9.25 and the tolerance 2. Rounded outwards, that accepts 7 to 12 ranges.
         assert!(ranges([10, 10, 10, 7]) && !ranges([11, 10, 10, 6]));
         let leases = |values: [u64; 4]| {
             super::are_near_mean(values.into_iter(), threshold, super::LEASE_TOLERANCE, f64::ceil)
         };
-        // With a mean of 15.25, it accepts 11 to 21 leases.
+        // The mean is 15.25 and the tolerance 5. Rounded up, that accepts 11 to 21 leases.
         assert!(leases([21, 15, 14, 11]) && !leases([17, 17, 17, 10]));
     }
 
@@ -471,6 +481,7 @@ mod tests {
     #[test]
     fn counts_at_which_kwdb_stops_are_nearly_balanced() {
         let is_near = |values: [u64; 4]| super::is_near(values.into_iter(), 0.05);
+        // "Nearly" allows twice the threshold of 5 %. Around a mean of 69, that is 62 to 76 ranges.
         assert!(is_near([71, 71, 71, 63]) && !is_near([75, 75, 75, 51]));
     }
 

@@ -31,13 +31,14 @@ pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &
     look
 }
 
+/// Returns a poll that counts the replicas on the leaving `nodes`, and lists their ranges for move requests.
 fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
     let stores: Vec<StoreId> = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
-    let mut first = vec![Query::Liveness, Query::Nodes];
+    let mut for_first_gateway = vec![Query::Liveness, Query::Nodes];
     if work.removal.moves.watch.scan_due(at) && work.lists_ranges {
-        first.push(Query::RangesOn { stores: stores.clone(), limit: MAX_LISTED });
+        for_first_gateway.push(Query::RangesOn { stores: stores.clone(), limit: MAX_LISTED });
     }
-    let mut look = emptiness::build_poll(state, &work.removal, at, nodes, first);
+    let mut look = emptiness::build_poll(state, &work.removal, at, nodes, for_first_gateway);
 
     // While ranges drop replicas, only those are requested. While a member is down, listing ranges could hang
     // on one that has no quorum.
@@ -124,6 +125,7 @@ fn wait_unless_stalled(ctx: &mut Ctx<'_>, work: &mut Emptying, left: u64, nodes:
     let moves = &mut work.removal.moves;
     let listed = gateway_views(ctx.looked).iter().find_map(|v| v.ranges_left().map(<[RangeRow]>::to_vec));
     if let Some(ranges) = &listed {
+        // A list that has reached the limit may be incomplete.
         if ranges.len() < MAX_LISTED as usize {
             moves.watch.record_copies(ctx.at, ranges);
         } else {

@@ -38,7 +38,8 @@ const SCANNER_ROUND: SignedDuration = SignedDuration::from_mins(20);
 /// Time without progress after which the wait names the member that may be delaying the repair.
 const EXPLAIN_IDLE_AFTER: SignedDuration = SignedDuration::from_mins(1);
 
-/// Tells the caller how to shorten a wait for unaware members, which this operation has not done itself.
+/// Advises the caller to lower `server.time_until_store_dead`. A member that started after `nodes` died
+/// counts their stores as dead only after that time.
 pub(super) fn warn_of_high_dead_time(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let Fact::Known(Some(value)) = ctx.obs.setting(TIME_UNTIL_DEAD) else { return };
     let text = format!(
@@ -92,15 +93,17 @@ fn list_first_ranges(ctx: &Ctx<'_>, ranges: &[RangeId]) -> String {
     ranges.iter().take(limit).map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
+/// Returns a poll that counts the replicas on the dead `nodes`, and reads the health of all ranges if a scan
+/// is due.
 pub(super) fn build_poll(state: &State, work: &Removal, at: Timestamp, nodes: &[NodeId]) -> Look {
-    let mut first = if work.moves.watch.scan_due(at) {
+    let mut for_first_gateway = if work.moves.watch.scan_due(at) {
         health_queries().to_vec()
     } else {
         vec![Query::Liveness, Query::Nodes, Query::Stores]
     };
-    first.push(Query::Settings(vec![TIME_UNTIL_DEAD.to_owned()]));
+    for_first_gateway.push(Query::Settings(vec![TIME_UNTIL_DEAD.to_owned()]));
 
-    let mut look = emptiness::build_poll(state, work, at, nodes, first);
+    let mut look = emptiness::build_poll(state, work, at, nodes, for_first_gateway);
     let stores = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     work.moves.query_lease_holders(at, &state.gateways(at), &state.sleepers, stores, &mut look);
     look
@@ -214,6 +217,7 @@ impl Ranges {
     fn without_dead_learners(&self) -> Vec<RangeRow> {
         let mut ranges = self.on_dead.clone();
         for range in &mut ranges {
+            // If a range has learners but is not being copied, they are all on dead nodes.
             if !self.being_copied.contains(&range.range_id) {
                 range.learners.clear();
             }
@@ -221,19 +225,21 @@ impl Ranges {
         ranges
     }
 
-    /// Returns the ranges to offer for requests, which are not being copied. Relational ranges with surplus
-    /// voters go before all others, unless they may have to wait for a member. Time-series ranges hold no
-    /// other range up, because they may be left to KWDB.
+    /// Returns the ranges to request, without those that are being copied. `are_all_aware` says that every
+    /// member counts the dead nodes' stores as dead.
     fn to_send(&self, rows: &[RangeRow], are_all_aware: bool) -> Vec<RangeId> {
         let is_idle = |range: &&RangeRow| !self.being_copied.contains(&range.range_id);
         let surplus = rows.iter().filter(|range| self.surplus.contains(&range.range_id));
         let mut ready: Vec<&RangeRow> = surplus.filter(is_idle).collect();
 
+        // Relational ranges with surplus voters hold all others back, unless they may have to wait for an
+        // unaware member. Time-series ranges never do, because they may be left to KWDB.
         if !are_all_aware || !ready.iter().any(|range| range.kind == RangeKind::Relational) {
             let others = self.on_dead.iter().filter(|range| !self.surplus.contains(&range.range_id));
             let others = others.filter(|range| !self.without_receiver.contains(&range.range_id));
             ready.extend(others.filter(is_idle));
         }
+        // Relational ranges come first, and those of dropped time-series databases last.
         ready.sort_by_key(|range| (range.kind != RangeKind::Relational, range.is_dropped_series()));
         ready.iter().map(|range| range.range_id).collect()
     }
@@ -273,6 +279,8 @@ fn request_repairs(
         filling: &[],
         only_drops: moves.only_drops,
         wanted: &|row| {
+            // A lease holder that does not count the dead store as dead yet would drop a live replica from a
+            // range with a surplus voter.
             let is_holder_aware = row.lease_store.is_some_and(|store| !unaware_stores.contains(&store));
             let range = &row.range.range_id;
             moves.to_request.contains(range) && (is_holder_aware || !moves.need_aware_holder.contains(range))
@@ -348,6 +356,9 @@ fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
 
 /// Waits while the remaining replicas are being replaced. If they stall, stops the operation with an
 /// explanation.
+///
+/// `hindered` describes a problem of the other members that holds the repair up. An unaware member is one
+/// that does not count the dead nodes' stores as dead yet.
 fn wait_unless_stalled(
     ctx: &mut Ctx<'_>,
     moves: &mut Moves,
@@ -379,6 +390,7 @@ fn wait_unless_stalled(
         (Fact::Known(dead), Fact::Known(now)) => later(dead, SCANNER_ROUND) > *now,
         _ => idle < limit.saturating_mul(2),
     };
+    // Copies that keep failing show that the repair has begun.
     let has_begun = moves.watch.copies().keep_failing();
     if idle < limit || (may_begin_later && !has_begun && hindered.is_none()) {
         return waiting;
@@ -399,8 +411,8 @@ fn wait_unless_stalled(
 /// it.
 pub(super) fn block_if_running_again(ctx: &Ctx<'_>) -> Option<Verdict> {
     let gone = ctx.state.ledger.plan.gone();
-    let by = seen_alive(ctx.obs, &gone);
-    let (id, _) = by.first()?;
+    let sightings = seen_alive(ctx.obs, &gone);
+    let (id, _) = sightings.first()?;
     let name = name(&ctx.state.ledger, *id);
     let waiting = format!("{name} to stop: it is empty and marked, but running again");
 
@@ -411,7 +423,7 @@ pub(super) fn block_if_running_again(ctx: &Ctx<'_>) -> Option<Verdict> {
     Some(Verdict::stop_with(
         StopReason::GateClosed,
         format!("{name} is removed, but running again; stop it yourself"),
-        by.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect(),
+        sightings.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect(),
         vec!["stop its process and disable what starts it, then resume the operation".to_owned()],
     ))
 }

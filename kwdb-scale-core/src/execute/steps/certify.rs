@@ -66,6 +66,7 @@ fn recorded_or_new_certification(
         return begun.clone();
     }
 
+    // The tag names the temporary files. It has the time, the start of the plan's id, and the step's number.
     let plan: String = state.ledger.plan.id.chars().take(8).collect();
     let tag = format!("{}-{plan}-{}", at.strftime("%Y%m%dT%H%M%SZ"), state.ledger.cursor + 1);
     Certification {
@@ -73,6 +74,7 @@ fn recorded_or_new_certification(
         method,
         authority: authority.to_owned(),
         tag,
+        // `decide` sets these two from its inspection of the host.
         fresh: false,
         made: None,
     }
@@ -148,6 +150,8 @@ pub(super) fn decide(
         return verdict;
     }
 
+    // The first attempt records for an undo whether the host had no certificates, and which directory is
+    // created.
     if !ctx.state.ledger.certified.contains_key(host) {
         certification.fresh = facts.present.is_empty();
         certification.made = facts.missing;
@@ -300,6 +304,7 @@ fn restore_on_host(ctx: &Ctx<'_>, certification: &Certification) -> Option<Verdi
     {
         return Some(waiting);
     }
+    // `remains` are files of an interrupted `deploy.sh join`, and `leftovers` are our own temporary files.
     if !has_files_to_undo(ctx.state, certification, facts) && facts.remains.is_empty() {
         return None;
     }
@@ -315,6 +320,8 @@ fn restore_on_host(ctx: &Ctx<'_>, certification: &Certification) -> Option<Verdi
     Some(with_leftovers(verdict, &facts.leftovers))
 }
 
+/// Returns `true` if an undo has files to restore or remove on the host, according to its inspection in
+/// `facts`.
 fn has_files_to_undo(state: &State, certification: &Certification, facts: &CertificateFacts) -> bool {
     let host = &certification.host;
 

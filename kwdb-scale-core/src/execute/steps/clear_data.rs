@@ -34,6 +34,7 @@ pub(super) fn build_poll(state: &State, at: Timestamp, host: &HostName, stores: 
     look
 }
 
+/// Clears the `directories` that the removed `nodes` have left on `host`, once nothing can need or use them.
 pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     host: &HostName,
@@ -155,9 +156,11 @@ fn block_unless_removed(
     let views = gateway_views(ctx.looked);
     for node in nodes {
         let mut rows = views.iter().filter_map(|v| v.liveness_of(*node));
-        let up = rows.any(|(row, _)| row.expiration.is_none()) || !seen_alive(ctx.obs, &[*node]).is_empty();
+        // A node whose expiration is unknown may be up.
+        let may_be_up =
+            rows.any(|(row, _)| row.expiration.is_none()) || !seen_alive(ctx.obs, &[*node]).is_empty();
         match mark_state(ctx.looked, *node, needed) {
-            MarkState::Set if !up => {}
+            MarkState::Set if !may_be_up => {}
             MarkState::Unclear => {
                 return Some(verdict::wait_or_time_out(
                     ctx,

@@ -70,6 +70,8 @@ fn start_or_skip(ctx: &mut Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
         Ok(Owed::Hook(_)) => "it has been decommissioned; if you recommission it with kwbase, do the hook's \
                               work by hand"
             .to_owned(),
+        // A new node has taken the address. The old node's hook may still run if the new one's `joined`
+        // follows it.
         Ok(Owed::Nothing { successor }) if hook != Hook::Joined && announces_later(ledger, successor) => {
             return Verdict::StartHook(hook, node);
         }
@@ -90,6 +92,8 @@ fn announces_later(ledger: &Ledger, node: NodeId) -> bool {
     ledger.plan.steps.iter().any(is_its_hook) && !has_succeeded(ledger, Hook::Joined, node)
 }
 
+/// Returns a poll of the node's state. A `leaving` hook needs an empty node, so its replicas are counted too,
+/// except in a repair.
 pub(super) fn build_poll(state: &State, at: Timestamp, hook: Hook, node: &NodeRef) -> Look {
     let mut look = Look::default();
     if hook == Hook::Leaving
@@ -136,7 +140,8 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     }
 }
 
-/// Restarts the hooks of a repair that an earlier run did not finish. Their steps are already done.
+/// Restarts the next hook that an earlier run of a repair did not finish. No step would, because a repair's
+/// step is done once its hook has started. Returns `None` if the current step may go on.
 pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let (hook, node) = ctx.state.hooks.next_interrupted()?;
     let verdict = start_or_skip(ctx, hook, node);
@@ -146,6 +151,7 @@ pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     }
 
     ctx.state.hooks.note_repeated();
+    // `Done` means that the hook was skipped. It must not finish the current step.
     let Verdict::Done(skipped) = verdict else { return Some(verdict) };
     ctx.note(skipped);
     Some(Verdict::Again)
@@ -159,6 +165,7 @@ pub(super) fn start_undo_hook(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Opti
     let state = &*ctx.state;
     let ledger = &state.ledger;
     let left = &(&ledger.stopped | &ledger.removed_gone()) | emptied;
+    // A node that has had `leaving` or `removed` needs `joined` if it is a member again.
     let announced = ledger.hooks.iter().filter(|run| run.hook != Hook::Joined).map(|run| run.node);
     // If we took over a node's mark, the operation that set it may have run `leaving`.
     let adopted = ledger.marked.iter().copied().filter(|node| ledger.plan.adopts(*node));
@@ -171,6 +178,8 @@ pub(super) fn start_undo_hook(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Opti
         candidates.filter(|(hook, node)| asked.contains(hook) && has_yet_to_start(state, *hook, *node));
 
     let may_wait = ctx.at.duration_since(ctx.entered()) < state.policy().act_deadline;
+    // Start a hook only if the node's present state calls for it. `Leaving` means that it is not seen down
+    // yet.
     due.find_map(|(hook, node)| match owed_hook(ctx, node) {
         Err(waiting) => Some(waiting),
         Ok(Owed::Hook(owed)) if owed == hook => Some(Verdict::StartHook(hook, node)),

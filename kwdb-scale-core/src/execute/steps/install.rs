@@ -37,6 +37,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, host: &HostName, installation: &Installa
 
 /// Returns the checks for a host that the operation has installed, until its node is started.
 pub(super) fn checks(ledger: &Ledger, host: &HostName) -> Option<Checks> {
+    // The join step calls this, so `attempted` means that the node's start was begun.
     if ledger.plan.installation(host).is_none() || ledger.attempted {
         return None;
     }
@@ -62,6 +63,7 @@ pub(super) fn stop_if_refused(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verd
         }
     }
 
+    // Without a refusal, this returns `None`.
     let message = format!("{}; the node was not started", refusals.first()?.message);
     let cures = refusals.iter().filter_map(|finding| finding.cure.clone()).collect();
     Some(Verdict::stop_with(
@@ -81,6 +83,7 @@ pub(super) fn remove_unused(ctx: &Ctx<'_>) -> Option<Verdict> {
 /// Reports for each installation whether the undo removed or kept it.
 pub(super) fn summary(state: &State) -> impl Iterator<Item = String> {
     let ledger = &state.ledger;
+    // `removal` is the report of the removal, or `None` if the installation is still there.
     ledger.installed.iter().filter(|(host, _)| !state.is_host_gone(host)).map(|(host, removal)| {
         removal.clone().unwrap_or_else(|| {
             let listing = ledger.plan.installation(host).map(Installation::listing).unwrap_or_default();

@@ -38,23 +38,26 @@ use crate::topology::{Address, HostName, NodeId, RangeId, StartMode};
 const CLEAR_STORE_ADVICE: &str =
     "clear the new store if this start created its files and no process uses them";
 
+/// Returns a poll of the members. Before the start it also inspects the host (`inspects_host`). Once the node
+/// is live, it reads the health of the ranges and asks the node itself (`reads_health`).
 pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &HostName) -> Look {
-    let mut first = vec![Query::Cluster, Query::Liveness, Query::Nodes];
+    let mut for_first_gateway = vec![Query::Cluster, Query::Liveness, Query::Nodes];
     if work.reads_health {
-        first.extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
+        for_first_gateway
+            .extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
     }
 
     let checks = if work.inspects_host { install::checks(&state.ledger, host) } else { None };
     if work.inspects_host {
-        first.extend(Details::QUERIES);
+        for_first_gateway.extend(Details::QUERIES);
         if checks.is_some() {
             let mut survey = full_survey();
-            survey.retain(|query| !first.contains(query));
-            first.extend(survey);
+            survey.retain(|query| !for_first_gateway.contains(query));
+            for_first_gateway.extend(survey);
         }
     }
 
-    let mut look = poll_gateways(state, at, &first, &[Query::Liveness, Query::Nodes]);
+    let mut look = poll_gateways(state, at, &for_first_gateway, &[Query::Liveness, Query::Nodes]);
     look.checks = checks.map(Box::new);
     if work.reads_health
         && let Some(entry) = state.ledger.plan.request.inventory.hosts.get(host)
@@ -73,7 +76,7 @@ pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &Ho
     look
 }
 
-/// Records the number of under-replicated ranges as progress, and asks servers to process them.
+/// Records the number of under-replicated ranges (`short`) as progress, and asks servers to process them.
 fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
     // An empty list means that something else is wrong, or that the health is unknown. Do not record a count
     // of zero, because no later count would look like progress.
@@ -105,6 +108,8 @@ fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }
 
+/// Starts the node on `host` unless a member lists a new node at `address`, and then proves that it has
+/// joined.
 pub(super) fn decide(
     ctx: &mut Ctx<'_>,
     work: &mut Joining,
@@ -159,6 +164,7 @@ fn start_node(
         _ => {}
     }
 
+    // Poll again with an inspection of the host, which must be unused before a start.
     if !work.inspects_host {
         work.inspects_host = true;
         return Verdict::Again;
@@ -304,6 +310,7 @@ fn prove_membership(
     require_same_mode_and_build(ctx, row, mode, &name)?;
     let agreeing = require_seen_live(ctx, id, address, &name)?;
 
+    // The remaining conditions need a fuller poll, which this flag requests.
     if !work.reads_health {
         work.reads_health = true;
         return Err(Verdict::Again);
@@ -416,6 +423,7 @@ fn require_ready(ctx: &mut Ctx<'_>, address: &Address, name: &str) -> Result<&'s
             ctx.note(format!("{name} could not be asked if it is ready: {why}"));
             Ok("")
         }
+        // The port cannot ask for readiness, or this poll has not asked.
         Some(Fact::Known(None)) | None => Ok(""),
     }
 }

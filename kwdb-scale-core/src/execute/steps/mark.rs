@@ -23,8 +23,8 @@ pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
         return poll_gateways(state, at, &[Query::Liveness, Query::Nodes, Query::Stores], &[Query::Liveness]);
     }
 
-    // This also opens the connections that the guard needs. After a cut, a login can hang even on a healthy
-    // member.
+    // Ask every member, to open the connections that the guard needs later. Once a node is cut off, a login
+    // can hang even on a healthy member.
     let mut look = poll_gateways(state, at, &health_queries(), &[Query::Liveness]);
     for member in state.gateways_past_backoff(at) {
         look.add(&member.sql_address, Query::Liveness);
@@ -45,6 +45,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
             verb(nodes, "is", "are")
         ));
     }
+    // If a mark that this operation has taken over is gone, someone else has recommissioned the node.
     for (node, mark) in nodes.iter().zip(&marks) {
         if *mark == MarkState::Clear && ctx.state.ledger.adopted.contains(node) {
             return stop_for_recommission(ctx, *node);
@@ -66,6 +67,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
     if let Some(why) = changed_identity(ctx, nodes) {
         return Verdict::stop(StopReason::GateClosed, why);
     }
+    // Health needs a scan of all ranges, so only the poll just before the mark reads it.
     if !gate.reads_health {
         gate.reads_health = true;
         return Verdict::Again;
@@ -81,6 +83,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
     if !why.is_empty() {
         return verdict::await_preconditions(ctx, why);
     }
+    // An earlier recommission without an answer could still arrive, and clear the new mark.
     arrivals::await_arrival(ctx, Call::Recommission, nodes).unwrap_or_else(|| {
         verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &format!("marking {names}"))
     })

@@ -36,15 +36,17 @@ use crate::rows::Query;
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
 
+/// Returns a poll that follows the repair while the mark waits. Just before an action, it reads the cluster's
+/// health instead, and looks for signs of life of the dead `nodes`.
 pub(super) fn build_poll(state: &State, work: &Marking, at: Timestamp, nodes: &[NodeId]) -> Look {
     if !work.gate.reads_health {
         return await_repair::build_poll(state, &work.removal, at, nodes);
     }
 
-    let mut first = health_queries().to_vec();
-    first.extend(setting::queries(vec![TIME_UNTIL_DEAD.to_owned()]));
+    let mut for_first_gateway = health_queries().to_vec();
+    for_first_gateway.extend(setting::queries(vec![TIME_UNTIL_DEAD.to_owned()]));
 
-    let mut look = poll_gateways(state, at, &first, &[Query::Liveness]);
+    let mut look = poll_gateways(state, at, &for_first_gateway, &[Query::Liveness]);
     ask_every_member(state, &mut look);
     look.processes.extend(nodes.iter().filter_map(|node| state.stop_target(*node, at)));
     look
@@ -72,8 +74,9 @@ pub(super) fn decide_lowering(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[No
     }
 }
 
+/// Marks the dead `nodes` once nothing stands in the way, and finishes when the members see the mark.
 pub(super) fn decide_mark(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Verdict {
-    // The setting is lowered again if it was restored before this run.
+    // The previous step has lowered the dead time, but an earlier run may have restored it when it stopped.
     let obstacle = confirm_mark(ctx, nodes)
         .or_else(|| block_unless_gone(ctx, work, nodes))
         .or_else(|| lower_dead_time(ctx, work, nodes))
@@ -129,7 +132,8 @@ fn block_unless_gone(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) ->
         return Some(Verdict::Unfit(work.signs_of_life.clone()));
     }
 
-    // The poll after the restore counts the replicas.
+    // Restore the lowered setting before stopping. The full poll after that counts the replicas for the
+    // stop's evidence.
     work.gate.reads_health = true;
     let restoring = setting::unless_done(restore_setting::ensure_restored(ctx, TIME_UNTIL_DEAD));
     Some(restoring.unwrap_or_else(|| stop_for_return(ctx, work, nodes)))
@@ -137,10 +141,11 @@ fn block_unless_gone(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) ->
 
 /// Describes the members that see a node live, and the hosts that show its process.
 fn find_signs_of_life(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
-    let by = seen_alive(ctx.obs, nodes);
+    let sightings = seen_alive(ctx.obs, nodes);
     let mut lines: Vec<String> =
-        by.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect();
+        sightings.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect();
     for id in nodes {
+        // If a successor has the node's address, the process may be that node's.
         if ctx.looked.processes.get(id) == Some(&ProcessState::Running) && successor(ctx, *id).is_none() {
             lines.push(format!("{id} is running on its host, or its port is in use"));
         }
@@ -189,9 +194,11 @@ fn describe_moved_replicas(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> S
     format!("{TIME_UNTIL_DEAD} is restored; while it was low, {moved}")
 }
 
-/// Lowers the setting if the plan says so and the mark would wait for it. Returns `None` when there is
-/// nothing more to try, because a failure must not stop the repair.
+/// Lowers `server.time_until_store_dead` if the plan says so and the mark would wait for that time. Returns
+/// `None` when there is nothing more to try, because a failure must not stop the repair.
 fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
+    // The mark waits for members that do not count the stores as dead yet, and for nodes that died in an
+    // upgrade.
     let would_wait = !unaware(ctx.obs, nodes).is_empty() || !barring_marks(ctx.obs).is_empty();
     let is_needed = would_wait && is_dead_time_high(ctx.obs);
     if !is_needed || !ctx.state.ledger.plan.lowers_dead_time() || work.has_tried_lowering {
@@ -204,6 +211,7 @@ fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> O
     let was_set = matches!(ctx.state.ledger.last, Some((Act::SetSetting { .. }, ActResult::Done(_))));
     let failure = match set_setting::ensure_set(ctx, TIME_UNTIL_DEAD, LOW_TIME_UNTIL_DEAD_TEXT) {
         Verdict::Stop(stopped) => stopped.message,
+        // Our change has succeeded, and would show by now.
         Verdict::Wait(_) if was_set && !ctx.has_acted_within(ACT_SHOWS_WITHIN) => {
             format!("someone else has raised {TIME_UNTIL_DEAD}")
         }
@@ -219,11 +227,13 @@ fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> O
 
 /// Waits until every member counts the dead nodes' stores as dead, if the mark makes ranges drop replicas.
 fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
+    // `keeps_need` remembers that ranges need as many replicas after the mark as before, which makes it
+    // harmless.
     if ctx.obs.zones.known().is_some() {
         work.keeps_need = !mark_lowers_need(ctx.obs, nodes);
     }
-    let members = unaware(ctx.obs, nodes);
-    if members.is_empty() {
+    let unaware_members = unaware(ctx.obs, nodes);
+    if unaware_members.is_empty() {
         return None;
     }
 
@@ -231,7 +241,8 @@ fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) 
         if !work.keeps_need || ctx.state.ledger.plan.lowers_dead_time() {
             await_repair::warn_of_high_dead_time(ctx, nodes);
         }
-        // Nothing would be copied to a new node for half an hour.
+        // Do not wait if the plan adds a node: nothing would be copied to it for the whole dead time, by
+        // default half an hour.
         if !ctx.state.ledger.plan.change.add.is_empty() {
             return None;
         }
@@ -240,8 +251,11 @@ fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) 
         return None;
     }
 
+    // During the wait, the polls follow the repair instead of testing the health for the mark.
     work.gate.reads_health = false;
-    if let Some((node, why)) = members.iter().find_map(|(node, until)| Some((node, until.why_unknown()?))) {
+    if let Some((node, why)) =
+        unaware_members.iter().find_map(|(node, until)| Some((node, until.why_unknown()?)))
+    {
         let member = name(&ctx.state.ledger, *node);
         let dead = names(&ctx.state.ledger, nodes);
         let waiting = format!("{member} to report when it counts the stores of {dead} as dead ({why})");
@@ -271,6 +285,7 @@ fn await_dead_upgrading_nodes(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 
 /// Returns a verdict unless this poll shows healthy members, and a live majority for every range.
 fn block_unless_healthy(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Option<Verdict> {
+    // This poll has not read the health, so ask for one that does.
     if !gate.reads_health {
         gate.reads_health = true;
         return Some(Verdict::Again);

@@ -11,6 +11,8 @@ use crate::warning::{Warning, WarningKind};
 /// Changes a setting, and finishes when a member shows the value. First journals its stored row, for the
 /// restore.
 pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
+    // The outer `None` means that no member has answered, and the inner one that the answer lacks the
+    // setting.
     let Some(current) = current_value(ctx, name) else {
         return Verdict::Wait(format!("the value of {name}"));
     };
@@ -38,7 +40,8 @@ pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict 
     verdict
 }
 
-/// Warns if the value to restore may be the temporary one of another operation, which no plan has shown.
+/// Warns if a snapshot rate had its default when the plan was made, and has another value (`found`) now. That
+/// may be another operation's temporary value, which this one would restore at its end.
 fn warn_of_rate_raised_since_plan(ctx: &mut Ctx<'_>, name: &str, found: &str) {
     let plan = ctx.plan();
     let was_default = plan.findings.iter().all(|finding| finding.check != "rate-not-default");

@@ -54,12 +54,12 @@ pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
 pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
     let stores: Vec<StoreId> = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     let count = Query::ReplicaCounts(stores);
-    let mut first = vec![Query::Liveness, Query::Nodes, count.clone()];
+    let mut for_first_gateway = vec![Query::Liveness, Query::Nodes, count.clone()];
     if gate.reads_health {
-        first = health_queries().to_vec();
-        first.extend([count.clone(), Query::Streams, Query::Jobs]);
+        for_first_gateway = health_queries().to_vec();
+        for_first_gateway.extend([count.clone(), Query::Streams, Query::Jobs]);
     }
-    poll_gateways(state, at, &first, &[Query::Liveness, count])
+    poll_gateways(state, at, &for_first_gateway, &[Query::Liveness, count])
 }
 
 /// Stops `node`. While its liveness expires, begins to stop the next node of the batch.
@@ -134,15 +134,20 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         return verdict;
     }
 
+    // `expired_views` counts the members that see the node's liveness expired. A successor is another live
+    // node at its address.
     let expired_views = count_expired_views(ctx, node);
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);
     let successor = successor(ctx, node);
-    let ended_there = ctx.state.ledger.ended_there.contains(&node);
+    let has_stop_succeeded = ctx.state.ledger.ended_there.contains(&node);
     if successor.is_none() && down::is_back(ctx, node, expired_views) {
         return stop_for_restarted_node(ctx, node);
     }
 
-    if expired_views == 0 && ctx.looked.processes.get(&node) == Some(&ProcessState::Unknown) && !ended_there {
+    if expired_views == 0
+        && ctx.looked.processes.get(&node) == Some(&ProcessState::Unknown)
+        && !has_stop_succeeded
+    {
         ctx.note(format!("the host of {name} does not answer; check the network if this step is slow"));
     }
     if expired_views >= needed && process == ProcessState::Running && successor.is_none() {
@@ -162,7 +167,11 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         );
         return verdict::wait_or_time_out(ctx, waiting);
     }
-    if expired_views >= needed && process == ProcessState::Unknown && successor.is_none() && !ended_there {
+    if expired_views >= needed
+        && process == ProcessState::Unknown
+        && successor.is_none()
+        && !has_stop_succeeded
+    {
         return if ctx.state.is_node_gone(node) {
             accept_loss(ctx, node)
         } else {
@@ -171,7 +180,7 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
     }
 
     // A unit or a container may restart a node that is down, unless our stop command has disabled it.
-    let owner_is_told = ended_there || successor.is_some() || owner_host(ctx, node).is_none();
+    let owner_is_told = has_stop_succeeded || successor.is_some() || owner_host(ctx, node).is_none();
     if expired_views >= needed && owner_is_told {
         if successor.is_none()
             && let Some(waiting) = await_staying_down(ctx, node, &name)
@@ -308,6 +317,7 @@ fn accept_loss(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     let statement = "its machine is stated to be gone";
 
+    // Outside a repair, a `MarkGone` record marks nothing. It only keeps the statement for a resumed run.
     if !ctx.state.ledger.lost.contains(&node) {
         let step = ctx.state.ledger.cursor;
         ctx.records.push(Record::Intent { step, act: Act::MarkGone { nodes: vec![node] } });

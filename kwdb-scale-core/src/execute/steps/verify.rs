@@ -21,13 +21,15 @@ use crate::request::Finish;
 use crate::rows::Query;
 use crate::topology::{HostName, NodeClass, NodeId};
 
+/// Returns a poll of the cluster's health, of the processes of the nodes that have `left`, and of leftover
+/// certificate files.
 pub(super) fn build_poll(state: &State, work: &Verifying, at: Timestamp, left: &[NodeId]) -> Look {
-    let mut first = vec![Query::Cluster];
-    first.extend(health_queries());
-    first.push(Query::Streams);
-    first.extend(work.shares.clone());
+    let mut for_first_gateway = vec![Query::Cluster];
+    for_first_gateway.extend(health_queries());
+    for_first_gateway.push(Query::Streams);
+    for_first_gateway.extend(work.shares.clone());
 
-    let mut look = poll_gateways(state, at, &first, &[Query::Cluster, Query::Liveness]);
+    let mut look = poll_gateways(state, at, &for_first_gateway, &[Query::Cluster, Query::Liveness]);
     look.processes.extend(left.iter().filter_map(|n| state.stop_target(*n, at)));
     look.certificates = super::certify::inspections_at_end(state, at);
     look
@@ -43,6 +45,8 @@ pub(super) fn decide(
     left: &[NodeId],
     finish: Finish,
 ) -> Verdict {
+    // The previous poll has asked for the members' shares of time-series data (see below), and this one has
+    // them.
     if work.shares.take().is_some() {
         ctx.state.notes.say_at_end(shares::describe(ctx));
     }
@@ -86,6 +90,7 @@ pub(super) fn decide(
     if let Some(verdict) = super::certify::clean_up_after_joins(ctx) {
         return verdict;
     }
+    // After a scale-out, poll once more to report how the time-series data is spread.
     if ctx.state.notes.closing_lines().is_empty()
         && let Some(query) = shares::query(ctx)
     {
@@ -93,6 +98,7 @@ pub(super) fn decide(
         return Verdict::Again;
     }
 
+    // The rows of time-series replicas are compared before the next poll, if that is still due.
     ctx.state.comparisons.want(Occasion::End);
     if ctx.state.is_comparison_due() {
         return Verdict::Again;

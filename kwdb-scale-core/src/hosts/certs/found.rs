@@ -16,6 +16,8 @@ use crate::certificate::Certificate;
 ///   openssl is missing or too old.
 ///
 /// If the user cannot read the archive, the function tries sudo, because `deploy.sh` opens it as root.
+///
+/// The placeholders in the script get the size limits for the archive and for one of its files.
 pub(crate) fn shell_function() -> String {
     SCRIPT.replace("@PACKED@", &(PACKED_MAX + 1).to_string()).replace("@FILE@", &FILE_MAX.to_string())
 }
@@ -156,6 +158,7 @@ mod tests {
             eprintln!("not run, because openssl is not installed: whether a key fits its certificate");
             return;
         };
+        // Each call creates a new CA, so this key does not belong to `crt`.
         let [_, other] = authority(&dir).unwrap();
         let file = dir.join("kaiwudb_certs.tar.gz");
 
@@ -258,12 +261,12 @@ mod tests {
                 assert_eq!(*of, Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(), "{shell:?}");
             }
 
-            let cut = whole.len() - 40;
+            let truncated_length = whole.len() - 40;
             // Each case has a bad archive, and a part of the reason why it is unusable.
             for (bad, words) in [
                 (b"garbage".to_vec(), "tar finds nothing"),
                 (Vec::new(), "tar finds nothing"),
-                (whole[..cut].to_vec(), "only ca.crt and ca.key"),
+                (whole[..truncated_length].to_vec(), "only ca.crt and ca.key"),
                 (packed(&[("ca.crt", &ca)]), "it holds ca.crt"),
                 (packed(&[("ca.crt", &ca), ("ca.key", KEY), ("node.crt", &ca)]), "ca.crt, ca.key, node.crt"),
                 (packed(&[("../ca.crt", &ca), ("ca.key", KEY)]), "only ca.crt and ca.key"),
@@ -281,6 +284,8 @@ mod tests {
 
             // A tool is missing, or times out.
             fs::write(&file, &whole).unwrap();
+            // Shell functions hide gzip, or make the time limit `bound` end tar with the exit code of
+            // `timeout`.
             for (overrides, words) in [
                 ("command() { [ \"$2\" != gzip ]; }\n", "no tar or no gzip"),
                 (
@@ -314,6 +319,7 @@ mod tests {
             ArchiveState::read(["Adenied"].into_iter()),
             ArchiveState::Unknown("it is not readable".to_owned())
         );
-        assert_eq!(ArchiveState::read(["S+", "E"].into_iter()), ArchiveState::Absent);
+        let items_about_other_things = ["S+", "E"];
+        assert_eq!(ArchiveState::read(items_about_other_things.into_iter()), ArchiveState::Absent);
     }
 }

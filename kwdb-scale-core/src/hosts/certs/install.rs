@@ -55,14 +55,19 @@ pub(crate) struct DirectoryContents {
 }
 
 impl DirectoryContents {
-    /// Parses the reply to the action `look`. [`SCRIPT`] explains the tags of its items.
+    /// Parses the reply to the action `look` of `install.sh`. Each item begins with a letter that tags it.
     fn from_reply(host: &KwbaseHost, dir: &str, reply: &Reply<'_>) -> Result<Self, PortError> {
-        if reply.has("D") {
+        const UNREADABLE: &str = "D";
+        const STATE: char = 'J';
+        const MODE_AND_FILE: char = 'P';
+        const MISSING_DIRECTORY: char = 'M';
+
+        if reply.has(UNREADABLE) {
             let text = format!("{dir} on host {} is not readable by the user that runs kwbase", host.name);
             return Err(PortError::new(PortErrorKind::Denied, text));
         }
 
-        let state = match reply.first('J') {
+        let state = match reply.first(STATE) {
             Some("untouched") => CertificateState::Untouched,
             Some("installed") => CertificateState::Installed,
             Some("half") => CertificateState::Half,
@@ -73,7 +78,7 @@ impl DirectoryContents {
             }
         };
         let files = reply
-            .all('P')
+            .all(MODE_AND_FILE)
             .filter_map(|item| item.split_once(' '))
             .map(|(mode, name)| (name.to_owned(), mode.to_owned()))
             .collect();
@@ -86,7 +91,7 @@ impl DirectoryContents {
             node: file_in_reply(reply, "node.crt").map(str::to_owned),
             root: file_in_reply(reply, "client.root.crt").map(str::to_owned),
             mismatches: key_mismatches(reply),
-            missing: reply.first('M').map(str::to_owned),
+            missing: reply.first(MISSING_DIRECTORY).map(str::to_owned),
         })
     }
 
@@ -124,7 +129,7 @@ impl DirectoryContents {
 fn key_mismatches(reply: &Reply<'_>) -> Vec<String> {
     let mut mismatches = Vec::new();
     for neighbours in reply.items().windows(2) {
-        // The stem of the two file names precedes the result of their comparison.
+        // The script prints `Q<stem>`, and then `Kpair <result>` of comparing `<stem>.crt` with `<stem>.key`.
         if let [first, second] = neighbours
             && let Some(stem) = first.strip_prefix('Q')
             && let Some(comparison) = second.strip_prefix("Kpair ")
@@ -221,7 +226,8 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
             text.push_str(&format!("file {name}\n{}\n", pem.trim()));
         }
 
-        // The last four arguments apply only to an archive: see `stage_archive`.
+        // The last four arguments apply only to an archive: whether to keep the CA's key, the program, the
+        // lifetime, and the archive's name.
         let args = ["issue", owner, "no", "", "", ""];
         let stdout = self.run("stage", &args, Some(text.into_bytes())).await?;
         self.parse_staged(&stdout)
@@ -408,7 +414,8 @@ pub(crate) async fn remove_partial_upload<H: HostTransport + ?Sized>(
     tag: &str,
     deadline: Duration,
 ) -> Result<(), PortError> {
-    remove_uploads(&CertificateDirectory { transport, host, dir, tag, deadline }, "half").await
+    let only_partial = "half";
+    remove_uploads(&CertificateDirectory { transport, host, dir, tag, deadline }, only_partial).await
 }
 
 /// Removes a partial upload if `what` is `half`, and also the complete archive if it is `all`.

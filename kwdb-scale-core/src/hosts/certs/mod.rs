@@ -341,6 +341,7 @@ fn check_order(order: &IssueOrder) -> Result<(), PortError> {
     order.names.iter().try_for_each(|n| check_name(n)).map_err(config)
 }
 
+/// Checks that an order's tag is safe in the names of temporary files: 4 to 64 letters, digits and dashes.
 fn check_tag(tag: &str) -> Result<(), PortError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
     if tag.len() < 4 || tag.len() > 64 || !tag.chars().all(is_allowed) {

@@ -175,7 +175,8 @@ fn parse_ca_certificate(reply: &Reply<'_>) -> Result<Certificate, String> {
 
 /// Returns the archive in a reply, or the reason why it cannot be used.
 fn decode_archive(reply: &Reply<'_>, ca_fingerprint: &str) -> Result<Archive, String> {
-    let base64: String = reply.first('A').unwrap_or_default().split_whitespace().collect();
+    const ARCHIVE_TAG: char = 'A';
+    let base64: String = reply.first(ARCHIVE_TAG).unwrap_or_default().split_whitespace().collect();
     let packed = Base64::decode_vec(&base64).map_err(|e| e.to_string())?;
     let archive = Archive::open(&packed).map_err(|e| e.to_string())?;
     if archive.authority().fingerprint != ca_fingerprint {

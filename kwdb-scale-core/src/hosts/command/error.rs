@@ -191,12 +191,14 @@ const RULES: &[Rule] = &[
 
 /// Returns the error of a failed command. `command` is its name, such as `node decommission`.
 pub fn classify(host: &HostName, command: &str, output: &CommandOutput) -> PortError {
+    const QUOTED_LINES: usize = 40;
+
     let diagnostics = output::diagnostics(&output.stderr);
     let (kind, explanation) = explain_failure(output, &diagnostics);
 
     // NUL bytes mark the reply of one of our scripts, which may contain an environment file.
     let stdout = if output.stdout.contains('\0') { "" } else { &output.stdout };
-    let tail = output::last_lines(&format!("{stdout}\n{}", output.stderr), 40);
+    let tail = output::last_lines(&format!("{stdout}\n{}", output.stderr), QUOTED_LINES);
 
     // The explanations of these kinds are too general without kwbase's own message.
     let is_general =
@@ -269,6 +271,7 @@ mod tests {
 
     #[test]
     fn the_reply_of_a_killed_script_is_not_quoted() {
+        // The NUL byte marks this as the reply of one of our scripts, which may contain an environment file.
         let stdout = "Kcompose-environment TOKEN=secret\0".to_owned();
         let stderr = "Killed".to_owned();
         let output = CommandOutput { end: CommandEnd::Exit(137), stdout, stderr, truncated: false };
@@ -278,6 +281,8 @@ mod tests {
         assert!(text.contains("Killed") && !text.contains("secret"), "{text}");
     }
 
+    /// `Said` holds what kwbase printed. Without it, "connection refused" is about SSH, and says nothing of
+    /// the node.
     #[test]
     fn only_the_output_of_kwbase_shows_that_a_node_refused() {
         let error = || PortError::new(PortErrorKind::Unreachable, "ssh n1: connection refused");

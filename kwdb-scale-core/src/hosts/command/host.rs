@@ -347,6 +347,7 @@ impl KwbaseHost {
     pub fn listening_addresses(&self) -> Vec<Address> {
         let rpc = local_probe_address(self.listen_addr.as_ref(), "", PORT);
         let http = local_probe_address(self.http_addr.as_ref(), rpc.host(), HTTP_PORT);
+        // A valid brpc address always has a port, so the default of 0 is never used.
         let brpc = local_probe_address(Some(&self.brpc_addr_or_default()), rpc.host(), 0);
         let sql = self.sql_addr.as_ref().map(|sql| local_probe_address(Some(sql), rpc.host(), PORT));
 
@@ -398,6 +399,7 @@ impl KwbaseHost {
         }
         listeners.push(listener("--http-addr", self.http_addr.as_ref(), HTTP_PORT));
         if Capabilities::of(version).brpc_addr {
+            // A valid brpc address always has a port, so the default of 0 is never used.
             listeners.push(listener("--brpc-addr", Some(&self.brpc_addr_or_default()), 0));
         }
         listeners

@@ -367,7 +367,8 @@ impl KwbaseHost {
     /// Returns the command that runs kwbase with `args`. `name` is the subcommand, for messages.
     fn kwbase_command(&self, name: &'static str, args: impl IntoIterator<Item = String>) -> CommandLine {
         let mut argv = Vec::new();
-        // The machine itself has no kwbase then, so a shell function runs the one of the container's image.
+        // If kwbase exists only in a container image, `run_kwbase` runs it from there. The script `IMAGE`
+        // defines that shell function.
         if self.has_program_in_image() {
             let launcher = format!("{IMAGE}run_kwbase \"$@\"");
             argv.extend(["sh".to_owned(), "-c".to_owned(), launcher, "sh".to_owned()]);

@@ -201,8 +201,9 @@ impl KwbaseHost {
         Ok(())
     }
 
+    /// Checks the path of the file that receives the output of `kwbase start`.
     fn check_output_file(&self) -> Result<(), HostError> {
-        // The service manager has its own log.
+        // A node under a service manager needs no such file, because that has its own log.
         if self.output_file.is_none() && !self.owner.is_service() && !self.exec_prefix.is_empty() {
             return self.reject(
                 "output_file",

@@ -108,6 +108,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.install(job).await;
         };
+        // The commands below share the job's deadline. The two that transfer the archive get more of it.
         let command_limit = job.deadline / 8;
         let transfer_limit = job.deadline / 4;
         let transport = self.transport();

@@ -88,6 +88,7 @@ fn port_fault(file: &Compose, mode: &Mode, words: &[String]) -> Option<(String, 
     let arguments = Arguments::parse(words);
     let port_of = |flag| arguments.get(flag).and_then(|address| Address::new(address).port());
 
+    // `ADDRESS` is the node's address inside its container.
     let inside = Address::new(ADDRESS).port();
     let outside = inside.and_then(|port| published_port(file, port));
     if port_of("listen-addr") != inside || outside != Some(mode.port) {
@@ -179,29 +180,36 @@ services:
 --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.4:26258
 ";
 
+    /// The command in the compose file `FILE` has `$KAIWUDB_START_ARG`. docker-compose expands that to
+    /// nothing, and passes only `$$KAIWUDB_START_ARG` on to the container.
     #[test]
     fn start_flags_come_from_the_environment_file_only_if_the_dollar_is_doubled() {
-        let file = Some("KAIWUDB_START_ARG=\"--max-offset=1s\"");
-        let offset_millis =
-            |text: &str, file| shared_flags(text, file).known().map(|flags| flags.max_offset.as_millis());
+        let environment = Some("KAIWUDB_START_ARG=\"--max-offset=1s\"");
+        let offset_millis = |text: &str, environment| {
+            shared_flags(text, environment).known().map(|flags| flags.max_offset.as_millis())
+        };
 
-        // With a single dollar, the file is not read, and KWDB's default applies.
-        assert_eq!(offset_millis(FILE, file), Some(500));
+        // With a single dollar, the environment file is not read, and KWDB's default of 500 ms applies.
+        assert_eq!(offset_millis(FILE, environment), Some(500));
 
         let doubled = FILE.replace(" $KAI", " $$KAI");
-        assert_eq!(offset_millis(&doubled, file), Some(1000));
+        assert_eq!(offset_millis(&doubled, environment), Some(1000));
 
         // The offset is unknown without the file, or with an unknown variable.
         assert_eq!(offset_millis(&doubled, None), None);
-        assert_eq!(offset_millis(&FILE.replace(" $KAI", " $OTHER_"), file), None);
+        assert_eq!(offset_millis(&FILE.replace(" $KAI", " $OTHER_"), environment), None);
 
         // A flag in the command itself needs no variable.
-        assert_eq!(offset_millis(&FILE.replace("  --join", " --max-offset 2s --join"), file), Some(2000));
+        assert_eq!(
+            offset_millis(&FILE.replace("  --join", " --max-offset 2s --join"), environment),
+            Some(2000)
+        );
     }
 
     #[test]
     fn a_compose_file_that_differs_from_the_configuration_is_a_fault() {
-        // The installer's record and the host's configuration both agree with `FILE`.
+        // The installer's MODE file and the host's configuration both agree with the compose file `FILE`: a
+        // secure node at 10.0.0.4:26258, with its data in /data/kw.
         let mode = "container\nmulti-replication\nkwdb/kwdb:3.2.1\n/data/kw\n26258\n8080\nkaiwudb\ntls\nfalse\n10.0.0.4";
         let mode = installed::mode(mode).unwrap();
         let mut host = KwbaseHost::new("n4", Security::Certs { certs_dir: CERTS.into() });
@@ -234,8 +242,8 @@ services:
             assert!(fault.contains(words), "{words}: {fault}");
         }
 
-        // docker-compose expands `$NAME` to nothing. `$$NAME` reaches the container, and may contain the
-        // flag.
+        // The command has no `--locality`, and docker-compose expands its `$KAIWUDB_START_ARG` to nothing.
+        // With `$$`, the variable reaches the container, and may contain the flag.
         host.locality = Some("region=a".into());
         assert!(fault_of(FILE, &host).unwrap().0.contains("has no --locality"));
         assert_eq!(fault_of(&FILE.replace(" $KAI", " $$KAI"), &host), None);

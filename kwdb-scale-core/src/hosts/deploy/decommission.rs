@@ -33,6 +33,7 @@ impl<H: HostTransport + ?Sized> DecommissionControl for DeployScript<H> {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
+        // The inspection, the script and the count of replicas share the deadline equally.
         let time_limit = deadline / MARKING_PARTS;
         self.decommission(via, nodes, time_limit).await?;
         // The script only reports that it began. kwbase gets the counts from the server, and marks the nodes
@@ -182,6 +183,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         const WHAT: &str = "deploy.sh decommission";
         let host = self.kwbase.require_host(&deploy.name)?;
 
+        // First look for the kwbase command that the script runs, by groups of words in its command line.
         let mut groups = search::for_mark(begun);
         // Drop the third group, `--host`: the script connects to the node itself, by the loopback address.
         groups.truncate(2);
@@ -189,6 +191,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             return Ok(Some(found));
         }
 
+        // Then look for the script itself.
         let groups = script_search_words(deploy, ScriptCommand::Decommission);
         let Some(found) = self.kwbase.find_running_command(host, WHAT, &groups).await? else {
             return Ok(None);

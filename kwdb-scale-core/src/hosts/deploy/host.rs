@@ -122,7 +122,7 @@ mod tests {
             assert_eq!(host.validate().unwrap_err().field, "ca_dir", "{bad}");
         }
 
-        // The CA must not be in the directory that the script empties.
+        // The CA must not be in `<root>/etc/kaiwudb/certs`, which the script empties.
         let validate_ca_dir = |root: &str, dir: &str| {
             let ca_dir = Some(dir.to_owned());
             DeployHost { ca_dir, root: root.to_owned(), ..DeployHost::new("n4", "/opt/k") }.validate()

@@ -74,6 +74,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             let message = format!("the search for files left by a join on {} was cut off", host.name);
             return Err(PortError::new(PortErrorKind::Malformed, message));
         }
+        // The script prints `L` before each path that is left.
         Ok(reply.all('L').map(|path| format!("{} on host {}", path.escape_debug(), host.name)).collect())
     }
 
@@ -159,6 +160,8 @@ fn own_status_command(kwbase: &KwbaseHost, mode: &Mode) -> Result<CommandLine, C
 
 /// Explains why a join failed, in one or more lines.
 fn explain_failed_join(end: CommandEnd, text: &str) -> String {
+    const QUOTED_LOG_LINES: usize = 12;
+
     let join = JoinOutput::parse(text);
 
     let mut lines = Vec::new();
@@ -170,7 +173,7 @@ fn explain_failed_join(end: CommandEnd, text: &str) -> String {
     }
 
     if !join.log.is_empty() {
-        lines.push(last_lines(&join.log.join("\n"), 12));
+        lines.push(last_lines(&join.log.join("\n"), QUOTED_LOG_LINES));
     }
     lines.join("\n")
 }
@@ -265,9 +268,11 @@ mod tests {
     #[test]
     fn a_failed_join_distinguishes_a_dead_node_from_an_error_of_the_script() {
         let ended = "the unit was started and its process ended";
+        // Returns an error as `deploy.sh` prints it: in red, after blanking the line.
         let error_line =
             |text: &str| format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "");
 
+        // The node has died, and `deploy.sh` was killed, or has reported a failure itself.
         let killed = "Terminated\nkwdb-scale exit 143\nkwdb-scale died\nkwdb-scale log no such flag\n";
         let early = error_line("Join to cluster failed. For more information, check kwbase's log.");
         for text in [killed, &format!("{early}kwdb-scale exit 1\nkwdb-scale died\n")] {
@@ -291,6 +296,8 @@ mod tests {
         assert!(explain_failed_join(EXIT_1, &first).contains(ended));
     }
 
+    /// `join.sh` wraps `deploy.sh`. It prints `kwdb-scale exit` with the exit code of `deploy.sh`, and
+    /// `kwdb-scale failed` with a failure of its own.
     #[test]
     fn a_join_that_did_not_run_to_its_end_reports_why() {
         const KILLED: CommandEnd = CommandEnd::Signal(9);
@@ -356,10 +363,11 @@ mod tests {
         explain_failed_join(CommandEnd::Exit(ended.code().unwrap()), &fs::read_to_string(output).unwrap())
     }
 
+    /// `run_join` runs `join.sh`. It takes the body of a fake `deploy.sh`, and a function that damages the
+    /// installation first.
     #[test]
     fn the_join_script_reports_why_it_failed() {
         // The last line has no line break, as after a prompt on a terminal.
-        // The first argument is the body of a fake `deploy.sh`.
         let report = run_join("printf 'out of luck'; exit 3", |_| {});
         assert!(report.contains("out of luck") && report.contains("exit code 3"), "{report}");
 

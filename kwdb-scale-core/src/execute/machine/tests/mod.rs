@@ -112,6 +112,7 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         assert_world_matches_end(&world, &[4], &[], &end);
         let has_failed = |r: &&Record| matches!(r, Record::Outcome { result: ActResult::Failed { .. }, .. });
         let tries = records.iter().filter(has_failed).count();
+        // Three attempts come at once. The pauses between later ones double from 2 s.
         assert!((4..=10).contains(&tries), "tried again {tries} times in a minute");
 
         // If the host stays unreachable, the operation stops within minutes and reports the number of
@@ -125,6 +126,7 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
 
         let (world, end, _) = run.run(&[]);
 
+        // An action is retried for four times its deadline of 30 s. The unreachable host says "refused".
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
         assert!(stopped.message.contains("times in 2m: refused"), "{}", stopped.message);
@@ -178,6 +180,7 @@ fn a_stalled_decommission_lists_the_remaining_ranges() {
 
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Stalled);
+    // Every range of this world belongs to the table `app.kv`.
     let ranges = stopped.evidence.iter().filter(|line| line.contains("of app.kv"));
     assert_eq!(ranges.count() as u64, replicas_left, "{stopped:?}");
     assert!(stopped.evidence.iter().any(|line| line.contains("(node 4) stays marked")), "{stopped:?}");
@@ -195,6 +198,7 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
     (world.now.duration_since(began).as_secs(), world, end)
 }
 
+/// `Pace::Server` leaves all moves to KWDB. The other paces ask its replicate queues to process ranges.
 #[test]
 fn requests_to_process_ranges_speed_up_a_scale_in() {
     let (unaided, world, end) = scale_in_at(Pace::Server, Queue::Works);
@@ -209,7 +213,9 @@ fn requests_to_process_ranges_speed_up_a_scale_in() {
         assert!(world.details.iter().any(|line| line.contains(&reported)), "{:?}", world.details);
     }
 
-    // The scale-in succeeds whatever the replicate queues reply.
+    // The scale-in succeeds whatever the queues reply, and does not flood them. Only an absent queue is never
+    // asked.
+    let flood_of_requests = 400;
     for queue in [
         Queue::Absent,
         Queue::Silent,
@@ -219,7 +225,10 @@ fn requests_to_process_ranges_speed_up_a_scale_in() {
     ] {
         let (_, world, end) = scale_in_at(Pace::Full, queue.clone());
         let asked = world.asked.len();
-        assert!(matches!(end, End::Done(_)) && asked < 400, "{queue:?}: {asked} asked, {end:?}");
+        assert!(
+            matches!(end, End::Done(_)) && asked < flood_of_requests,
+            "{queue:?}: {asked} asked, {end:?}"
+        );
         assert_eq!(asked == 0, queue == Queue::Absent, "{queue:?}: {asked} asked");
     }
 }
@@ -239,6 +248,8 @@ fn join_waits_until_the_node_reports_ready() {
 
 #[test]
 fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
+    // Returns how long a scale-out takes if a copy to node `copy_target` runs for its first `copy_takes`
+    // seconds.
     let scale_out_seconds = |copy_target: u32, copy_takes: i64| {
         let mut world = World::new(3);
         let plan = make_plan(&world, Goal::ScaleOut { hosts: vec![host(7)] });
@@ -254,9 +265,11 @@ fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
     let old_member = 1;
     let without_copy = scale_out_seconds(new_node, 0);
 
+    // The operation ends soon after a copy to the new node.
     let with_copy = scale_out_seconds(new_node, 300);
     assert!((300..300 + without_copy).contains(&with_copy), "{with_copy} s");
 
+    // Even an endless copy to an old member does not delay it.
     assert_eq!(scale_out_seconds(old_member, 100_000), without_copy);
 }
 
@@ -269,6 +282,8 @@ fn an_outage_is_reported_at_once_with_each_error() {
     // Every node falls silent just as the new one is started.
     let (_, waits) = run_with_step(world, plan, |world| world.silent.extend(1..=4));
 
+    // The very first wait after the start says that no member answers, quotes their errors, and names the
+    // start as a possible cause.
     let waiting_for = &waits[0];
     for words in [
         "none has since",
@@ -288,6 +303,7 @@ fn sends_fewer_requests_while_the_replicate_queues_grow() {
         world.ranges = vec![world.ranges; 40].concat();
         let nodes = vec![NodeRef::Id(NodeId(4))];
         let plan = make_plan_at(Pace::Full, &world, Goal::ScaleIn { nodes });
+        // Requests are answered but move nothing, so they are repeated.
         world.queue = Queue::Says(Enqueued::Processed);
         world.do_queues_grow = queues_grow;
 
@@ -323,6 +339,7 @@ fn requests_to_process_ranges_speed_up_a_scale_out() {
         (world.now.duration_since(began).as_secs(), world.asked.len())
     };
 
+    // `Pace::Server` leaves all copies to the scanner.
     let (unaided, unaided_requests) = scale_out_at(Pace::Server, Queue::Works);
     assert_eq!(unaided_requests, 0);
 
@@ -331,7 +348,7 @@ fn requests_to_process_ranges_speed_up_a_scale_out() {
         assert!(quick < unaided && asked > 0, "{pace:?}: {quick} s of {unaided} s, {asked} asked");
     }
 
-    // The scale-out succeeds whatever the replicate queues reply.
+    // The scale-out succeeds whatever the queues reply. Only an absent queue is never asked.
     for queue in [Queue::Absent, Queue::Silent, Queue::Denies, Queue::Says(Enqueued::Processed)] {
         let (_, asked) = scale_out_at(Pace::Full, queue.clone());
         assert_eq!(asked == 0, queue == Queue::Absent, "{queue:?}: {asked} asked");
@@ -378,6 +395,7 @@ fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
     let world = World::new(5);
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
 
+    // One mishap comes at each poll. The first poll is the preflight, and node 1 dies at the second.
     let (after, end, records) = Run::new(world, plan).run(&[Mishap::Nothing, Mishap::KillStaying]);
 
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
@@ -388,7 +406,8 @@ fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
     assert!(!after.nodes[&5].is_marked, "node 5 must not be marked");
 }
 
-/// One mishap comes at each poll. The first poll is the preflight.
+/// One mishap comes at each poll. The first poll is the preflight. A member dies at the second, and is back
+/// at the fifth, before the eight failed polls after which the plan would be refused.
 #[test]
 fn proceeds_if_a_member_that_died_after_the_preflight_returns_in_time() {
     let world = World::new(5);
@@ -405,8 +424,9 @@ fn undo_recommissions_the_node() {
     let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
 
     // No replica moves, so the node is still decommissioning when the undo is requested.
+    let polls_until_marked = 8;
     let mut mishaps = vec![Mishap::Freeze];
-    mishaps.extend(vec![Mishap::Nothing; 8]);
+    mishaps.extend(vec![Mishap::Nothing; polls_until_marked]);
     mishaps.push(Mishap::CancelUndo);
 
     let (world, end, _) = Run::new(world, plan).run(&mishaps);
@@ -419,10 +439,12 @@ fn undo_recommissions_the_node() {
 /// it.
 #[test]
 fn undo_waits_for_a_decommission_command_in_flight() {
+    // Each mark lands within an action's deadline of 30 s.
     for seconds_in_flight in [1, 8, 29] {
         let world = World::new(4);
         let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
 
+        // The mishap kills the executor during the mark, resumes it, and requests the undo.
         let (world, end, records) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
 
         assert!(matches!(end, End::Undone(_)), "{end:?}");
@@ -433,7 +455,8 @@ fn undo_waits_for_a_decommission_command_in_flight() {
     }
 }
 
-/// If the mark does not finish in time, the undo stops without claiming success.
+/// The executor is killed during its mark, and an undo follows. The mark runs far beyond an action's deadline
+/// of 30 s, so the undo stops without claiming success.
 #[test]
 fn undo_times_out_if_the_decommission_command_keeps_running() {
     let world = World::new(4);
@@ -448,12 +471,13 @@ fn undo_times_out_if_the_decommission_command_keeps_running() {
     assert!(!world.orphans.is_empty(), "the command is still in flight");
 }
 
-/// If it cannot be checked whether the mark still runs, the undo first waits for the mark's full deadline.
-/// That wait does not count against the undo's own deadline.
+/// The executor is killed during its mark, and an undo follows. It cannot check whether the mark still runs,
+/// so it waits for the mark's full deadline. That wait does not count against its own deadline.
 #[test]
 fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     let mut world = World::new(4);
     let mut plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+    // `join_deadline` also limits an undo. It is now so short that the wait would use it up.
     plan.policy.join_deadline = plan.policy.act_deadline;
     world.hides_running_actions = true;
     let seconds_in_flight = 8;
@@ -464,6 +488,8 @@ fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "the mark is left");
 }
 
+/// A caller can drive an operation with the public function `step`, in place of the machine that `Run`
+/// drives.
 #[test]
 fn public_step_writes_the_same_records_and_fails_a_hook() {
     let world = World::new(4);
@@ -474,7 +500,7 @@ fn public_step_writes_the_same_records_and_fails_a_hook() {
     // Only the first record is missing: `step` does not write `Begun`.
     assert_eq!(run_with_step(world.clone(), plan, |_| {}).0, records[1..]);
 
-    // `step` has no effect that runs a hook.
+    // `step` has no effect that runs a hook, so a plan with hooks stops at the first one.
     let plan = make_plan(&world, with_hooks(goal));
     let (records, _) = run_with_step(world, plan, |_| {});
     let Some(Record::Ended { end }) = records.last() else { panic!("{records:?}") };

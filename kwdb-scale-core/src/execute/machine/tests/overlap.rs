@@ -16,6 +16,7 @@ fn overlaps(older: &Ledger, newer: &Ledger) -> Vec<String> {
     older.undo_overlap(newer).iter().map(ToString::to_string).collect()
 }
 
+/// `overlaps` lists the changes of the newer operation that an undo of the older one would revert.
 #[test]
 fn undo_conflicts_with_a_newer_operation_that_decommissions_the_same_node() {
     let mark = |nodes: &[u32]| Act::Mark { nodes: nodes.iter().map(|n| NodeId(*n)).collect() };
@@ -37,6 +38,7 @@ fn undo_conflicts_with_a_newer_operation_that_decommissions_the_same_node() {
     assert_eq!(overlaps(&older, &newer), no_conflict, "what was undone is nobody's work");
 }
 
+/// `overlaps` lists the changes of the newer operation that an undo of the older one would revert.
 #[test]
 fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
     const RATE: &str = "kv.snapshot_rebalance.max_rate";
@@ -47,7 +49,7 @@ fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
         Record::Intent { step: 0, act: Act::SetSetting { name, value, old } }
     };
 
-    // Both operations have raised the rate.
+    // Both operations have raised the rate. The older one plans to restore it, so its undo would too.
     let mut older = admitted_ledger(scale_in_of(&[4]));
     let restore = crate::plan::Step::RestoreSetting { name: RATE.to_owned() };
     std::sync::Arc::make_mut(&mut older.plan).steps.push(restore);

@@ -22,24 +22,31 @@ fn killed_in_stop(next: Event, leaving_host: Host) -> (World, End, Vec<Record>) 
     run.run(&[])
 }
 
+/// The executor is killed after node 4 has exited, but before its service is disabled.
 #[test]
 fn resume_and_undo_disable_the_service_after_a_crash_during_the_stop() {
+    // A resume finishes the removal. `assert_world_matches_end` checks that the service is disabled.
     let (world, end, _) = killed_in_stop(Event::Start, Host::Reachable);
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_world_matches_end(&world, &[4], &[], &end);
 
+    // An undo cannot bring a stopped node back, so it disables the service too.
     let (world, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Reachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(notes[0].ends_with("stays marked and leaves"), "{notes:?}");
     assert!(world.disabled.contains(&4), "it would be started again");
 }
 
+/// The executor is killed after node 4 has exited, but before its service is disabled. From then on, every
+/// stop command on its host h4 fails with "no answer in time".
 #[test]
 fn reports_a_service_that_cannot_be_disabled() {
+    // A resume repeats the stop command, and gives up.
     let (_, end, _) = killed_in_stop(Event::Start, Host::Unreachable);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert!(stopped.message.contains("stopping h4 (node 4)"), "{stopped:?}");
 
+    // An undo finishes, but warns of the service.
     let (_, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Unreachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(
@@ -49,6 +56,7 @@ fn reports_a_service_that_cannot_be_disabled() {
     );
 }
 
+/// The host's report is wrong or missing. The members see node 4 live, and that decides.
 #[test]
 fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
     for process in [ProcessState::Stopped, ProcessState::Unknown] {
@@ -59,13 +67,15 @@ fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
         let (world, end, _) = Run::new(world, plan).run(&[]);
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
+        // This asserts that node 4 is really down.
         assert_world_matches_end(&world, &[4], &[], &end);
     }
 }
 
 #[test]
 fn reports_a_node_that_is_restarted_after_its_stop() {
-    // The node restarts either immediately, or during the time in which it must stay down.
+    // The node restarts 1 s after its stop, which is at once, or 4 s after it, while it is watched to stay
+    // down.
     for seconds in [1, 4] {
         let mut world = World::new(4);
         world.restarts_after = Some(seconds);

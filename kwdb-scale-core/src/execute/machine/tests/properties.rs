@@ -97,6 +97,7 @@ fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
             run.store.trouble_at_record = Some((index, trouble));
             let (_, end, _) = run.run(&mishaps);
 
+            // A stolen lock and a permanent error are not waited for.
             if !matches!(trouble, Trouble::LockIsTaken | Trouble::JournalFails(PortErrorKind::Other)) {
                 assert_eq!(
                     stop_reason(&end),
@@ -109,19 +110,21 @@ fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
     }
 }
 
-/// A first run finds the record of the hook or the stop. In the second, the store fails at that record, and a
-/// pause is requested meanwhile.
+/// The journal's store fails just before node 4 would be stopped, or its hook run. A pause that is requested
+/// during this outage wins: the node stays up, and no hook runs.
 #[test]
 fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
     let removal = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
 
     for goal in [removal.clone(), with_hooks(removal)] {
         let start = || Run::new(World::new(4), make_plan(&World::new(4), goal.clone()));
+        // A first run finds the position of the hook or the stop in the journal.
         let (_, _, records) = start().run(&[]);
         let held = records.iter().position(|record| {
             matches!(record, Record::HookStarted { .. } | Record::Intent { act: Act::Stop { .. }, .. })
         });
 
+        // The second run has the outage there. It waits for the store, because that is shared.
         let mut run = start();
         run.store.is_shared = true;
         run.store.trouble_at_record = Some((held.unwrap(), Trouble::Outage));
@@ -134,7 +137,8 @@ fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
     }
 }
 
-/// Node 5 is leaving. The journal and the lock fail, and then a remaining member dies.
+/// Node 5 is leaving, and ranges are dropping replicas. The journal and the lock fail, and then a remaining
+/// member dies. KWDB could now drop live replicas, so the guard clears the mark anyway.
 #[test]
 fn guard_recommissions_without_a_record_and_a_lease() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
@@ -144,8 +148,8 @@ fn guard_recommissions_without_a_record_and_a_lease() {
     assert!(end.to_string().contains("were recommissioned") && !world.nodes[&5].is_marked, "{end}");
 }
 
-/// A member dies while the store is down, so the guard recommissions. Another process takes the lock
-/// meanwhile.
+/// A member dies while the journal's store is down, so the guard recommissions. Another process takes the
+/// lock meanwhile. The operation is now that process's, so the advice is to watch it.
 #[test]
 fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
@@ -162,8 +166,9 @@ fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
     assert!(!text.contains("undo"), "{text}");
 }
 
-/// Node 5 is leaving, and no replica moves. The request for an undo cannot be recorded, and then a member
-/// dies.
+/// Node 5 is leaving, and ranges have yet to drop replicas. The request for an undo cannot be recorded, so
+/// the undo does not begin. Then a member dies. The guard needs no record: it clears the mark, and the run
+/// stops because of the journal.
 #[test]
 fn guard_recommissions_while_an_undo_waits_for_the_store() {
     for trouble in [Trouble::SlowJournal, Trouble::Outage] {
@@ -176,16 +181,19 @@ fn guard_recommissions_while_an_undo_waits_for_the_store() {
     }
 }
 
-/// A first run finds the record of the undo's recommission of node 5. In the second, the journal fails there.
+/// Only the guard may recommission without a journal record. An undo may not, so the leaving node 5 stays
+/// marked.
 #[test]
 fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
     let mut mishaps = after_the_mark(Mishap::CancelUndo);
     mishaps.push(Mishap::KillStaying);
+    // A first run finds the position of the undo's recommission in the journal.
     let (_, _, records) = shrinking_run().run(&mishaps);
     let is_recommission =
         |record: &Record| matches!(record, Record::Intent { act: Act::Recommission { .. }, .. });
     let intent = records.iter().position(is_recommission).unwrap();
 
+    // In the second run, the journal fails at that record.
     let mut run = shrinking_run();
     run.store.trouble_at_record = Some((intent, Trouble::JournalFails(PortErrorKind::Other)));
     let (world, end, _) = run.run(&mishaps);
@@ -197,6 +205,7 @@ fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
 #[test]
 fn scale_in_stalls_whenever_the_allocator_stops() {
     let mut stalls_with_an_empty_node = 0;
+    // Six ranges drop two replicas each. The allocator freezes after a varying number of these 12 changes.
     for moves in 0..12 {
         let mut mishaps = after_the_mark(Mishap::Move(moves));
         mishaps.push(Mishap::Freeze);
@@ -207,12 +216,15 @@ fn scale_in_stalls_whenever_the_allocator_stops() {
             stalls_with_an_empty_node += usize::from(!world.ranges.concat().contains(&5));
         }
     }
+    // At least one run must have stalled with no replica left on node 5.
     assert_ne!(stalls_with_an_empty_node, 0);
 }
 
-/// A first run finds the record of the stop. In the second, the store fails there, so the stop never begins.
+/// The stop of the leaving node cannot be recorded, so it never begins. The result must describe the node as
+/// marked, and not as told to stop.
 #[test]
 fn action_whose_record_has_failed_is_not_reported() {
+    // A first run finds the position of the stop in the journal. In the second, the journal fails there.
     let (_, _, records) = replacement_run().run(&[]);
     let stop =
         records.iter().position(|record| matches!(record, Record::Intent { act: Act::Stop { .. }, .. }));
@@ -229,6 +241,7 @@ proptest! {
         ..property::config(150)
     })]
 
+    /// `Run` asserts the safety rules at every action. The last one to three of six nodes leave.
     #[test]
     fn scale_in_breaks_no_safety_rule_under_random_faults(
         mishaps in prop::collection::vec(mishap(), 0..60),
@@ -247,6 +260,8 @@ proptest! {
         assert_world_matches_end(&world, &leaving, &[], &end);
     }
 
+    /// Node 5 leaves, and the journal or the lock fails at a random record. `Run` itself asserts that every
+    /// action but the guard's recommission has its record and the lock.
     #[test]
     fn only_the_guard_acts_without_a_durable_record_and_the_lock(
         mishaps in prop::collection::vec(mishap(), 0..20),
@@ -260,6 +275,7 @@ proptest! {
         assert_world_matches_end(&world, &[5], &[], &end);
     }
 
+    /// `Run` asserts the safety rules at every action. Host 8 replaces node 4.
     #[test]
     #[ignore = "slow"]
     fn replacement_breaks_no_safety_rule_under_random_faults(mishaps in prop::collection::vec(mishap(), 0..60)) {

@@ -23,7 +23,8 @@ fn outcome(result: ActResult) -> Record {
     Record::Outcome { step: 0, result }
 }
 
-/// An operation that was being undone to make way for a repair is resumed for that, and not for a plain undo.
+/// `GaveWay` records that an operation is being undone to make way for a repair. After a replay its purpose
+/// is still that, and not a plain undo.
 #[test]
 fn undo_for_a_repair_stays_one() {
     assert_eq!(replay(&[Record::GaveWay]).purpose(), Some(Purpose::GiveWay));
@@ -45,6 +46,7 @@ fn request_for_a_recommission_puts_a_mark_in_doubt() {
     assert!(!ledger.confirmed_marks.contains(&NODE));
 }
 
+/// The server answers a mark with the node's number of replicas. A replay restores that as `held`.
 #[test]
 fn mark_of_a_dead_node_keeps_its_count() {
     let replicas = 7;
@@ -59,6 +61,7 @@ fn mark_of_a_dead_node_keeps_its_count() {
 /// the repetition finds that someone else has set a newer one.
 #[test]
 fn repeated_change_of_a_setting_saves_the_last_value_of_others() {
+    // Returns the record of a change to "ours" that has found the value `old`.
     let set = |old: &str| {
         intent(Act::SetSetting { name: "rate".into(), value: "ours".into(), old: Some(old.into()) })
     };
@@ -69,6 +72,7 @@ fn repeated_change_of_a_setting_saves_the_last_value_of_others() {
     }
 }
 
+/// A new state has seen no poll, so nothing shows that the leaving node is down.
 #[test]
 fn node_may_be_live_before_any_witness_has_answered() {
     let state = State::new(scale_in());

@@ -14,6 +14,8 @@ fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
     Run::new(world, plan).run(&[])
 }
 
+/// Node 4 leaves. The decommission status either shows it empty, or is not offered by the port, which is no
+/// obstacle.
 #[test]
 fn asks_two_members_before_a_node_counts_as_empty() {
     let no_replicas = Some(BTreeMap::new());
@@ -25,12 +27,14 @@ fn asks_two_members_before_a_node_counts_as_empty() {
         assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
         // Each poll for the status has asked both member 1 and member 2.
         assert_eq!(world.status_through, BTreeSet::from([vec![1, 2]]), "{case}");
+        // Reading the status must not mark the node again.
         let is_mark = |r: &&Record| matches!(r, Record::Intent { act: Act::Mark { .. }, .. });
         assert_eq!(records.iter().filter(is_mark).count(), 1, "{case}");
     }
 }
 
-/// No range descriptor lists the node, but one of the two members still reports replicas on it.
+/// Node 4 leaves. No range descriptor lists it any more, but the decommission status from one of the two
+/// members that are asked keeps reporting three replicas on it.
 #[test]
 fn node_is_not_stopped_while_one_member_still_counts_replicas_on_it() {
     for member in [1, 2] {

@@ -150,6 +150,8 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     if is_futile && !is_near_share(left, ranges, &new) {
         ctx.note("requests no longer move replicas to the new nodes: KWDB continues at its own pace");
     }
+    // KWDB balances only the number of ranges, so relational ones that arrive first would keep time-series
+    // ranges out.
     let kwdb_moves_series_first = awaits_series && !requests_series && pace == Pace::Tail;
     if rounds.is_over || kwdb_moves_series_first {
         return Some((left, Vec::new()));
@@ -158,6 +160,7 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     let shortfall = if requests_series { series } else { relational };
     let chosen = choose_ranges(ranges, &shortfall, rounds);
     rounds.filling = shortfall.nodes.iter().flat_map(|node| node.stores.keys().copied()).collect();
+    // Remember each range's replicas on the new nodes, so that the next round can tell whether it has moved.
     rounds.before.retain(|range, _| ctx.state.requests.is_open(*range));
     for range in &chosen {
         rounds.before.entry(range.range_id).or_insert(replicas_on(&new, range));
@@ -226,6 +229,7 @@ fn choose_ranges<'a>(
 
     // Request only half of the missing ranges, because KWDB moves others by itself meanwhile.
     wanted.truncate(usize::try_from(shortfall.replicas.div_ceil(2)).unwrap_or(usize::MAX));
+    // `futile` counts the consecutive rounds without a move, and is `None` before the first answer.
     if rounds.futile != Some(0) {
         wanted.truncate(TRIAL_RANGES);
     }
@@ -275,7 +279,9 @@ fn lacking_ranges_by_node(obs: &Observation, ranges: &[RangeRow], kind: RangeKin
     lacking
 }
 
-/// Returns the ranges of `offered` that may be requested now: those up to the first few large ones in `rows`.
+/// Returns the first ranges of `offered`, until `LARGE_AHEAD` large ones are chosen or arriving for each new
+/// store in `filling`. This keeps small ranges from overtaking the large ones. Ranges that `rows` lacks are
+/// skipped.
 fn requestable_now(
     offered: &[RangeId],
     rows: &[MoveRow],
@@ -283,21 +289,21 @@ fn requestable_now(
     filling: &[StoreId],
 ) -> BTreeSet<RangeId> {
     let speed = Speed::from_settings(obs, filling);
-    let sizes: BTreeMap<RangeId, bool> =
+    let is_large_by_range: BTreeMap<RangeId, bool> =
         rows.iter().map(|row| (row.range.range_id, speed.is_large(row))).collect();
     let is_arriving = |row: &&MoveRow| row.range.learners.iter().any(|store| filling.contains(store));
     let arriving = rows.iter().filter(is_arriving).filter(|row| speed.is_large(row)).count();
-    let mut room = (LARGE_AHEAD * filling.len()).saturating_sub(arriving);
+    let mut room_for_large = (LARGE_AHEAD * filling.len()).saturating_sub(arriving);
 
     let mut allowed = BTreeSet::new();
     for range in offered {
-        if room == 0 {
+        if room_for_large == 0 {
             break;
         }
-        let Some(&is_large) = sizes.get(range) else { continue };
+        let Some(&is_large) = is_large_by_range.get(range) else { continue };
         allowed.insert(*range);
         if is_large {
-            room -= 1;
+            room_for_large -= 1;
         }
     }
     allowed

@@ -249,6 +249,8 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
 
     // An upper bound would remain as the total, so wait for the measurements. A repair takes none.
     let are_dead = nodes.iter().any(|node| plan.gone().contains(node));
+    // Until its blocks are measured, the size of time-series data is only an upper bound, which would remain
+    // as the reported total. So wait for that, except for dead nodes, which are not measured.
     if work.sizes.next_query().is_some() && !are_dead {
         return;
     }
@@ -256,6 +258,7 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
     let left = work.sizes.left();
     let speed = mixed_speed(ctx.obs.rate(RECOVERY_RATE), left.series_share());
     let watch = &mut work.moves.watch;
+    // `of` is the highest size so far, which serves as the total. There is none if nothing has changed.
     let Some(of) = watch.record_bytes(ctx.at, left.total(), speed.round() as u64) else { return };
     ctx.notify.push(Progress::Bytes { left: left.total(), of, eta: watch.rate_and_eta().1 });
 
@@ -280,8 +283,8 @@ fn logical_bytes_left(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) 
         return Some(logical);
     }
 
-    // A store's own figures lag, and those of a dead store never change. Scale its size by the share of its
-    // replicas that are left.
+    // The list may be cut off, so use the stores' own sizes. Those lag, and never change for a dead store, so
+    // scale them by the share of the replicas that are left.
     let bytes: Option<u64> =
         sizes.iter().filter(|row| stores.contains(&row.store_id)).map(|row| row.logical_bytes).sum();
     let reported: Option<u64> =

@@ -188,7 +188,8 @@ fn pass_count_to_guard(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     let Fact::Known(found) = shrinking_from(ctx.obs, members_before) else { return };
     ctx.state.guard.advance(Input::Count(found, ctx.at));
 
-    // At first, counting may take half of the time, because this phase is short.
+    // Ranges mostly drop their replicas early in the step, so the pause is then only as long as the last
+    // scan.
     let is_young = ctx.at.duration_since(ctx.entered()) < FREQUENT_COUNTS_FOR;
     let pause = if is_young { ctx.state.schedule.last_scan() } else { scan_pause(ctx.state) };
     errands.next_count = Some(later(ctx.at, pause));
@@ -310,6 +311,7 @@ fn follow_recovery(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], rec
     }
 }
 
+/// Returns the stop for a mark that the guard has had to clear too often. `recommissioned` names its nodes.
 fn give_up(ctx: &Ctx<'_>, errands: &Errands, recommissioned: &str) -> Verdict {
     let ledger = &ctx.state.ledger;
     // The journal does not name the member, so a resumed run knows it only if it is still down.
@@ -341,6 +343,7 @@ fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
         Vec::from_iter(short.map(|r| Wanted { range: r.range_id, kind: r.kind, voters: r.replicas.clone() }));
     ctx.send(|sender| errands.urgent.send_due(sender, &wanted));
 
+    // A new lowest number of missing replicas is progress, and postpones the timeout.
     if ctx.obs.ranges.known().is_some() && errands.least_lacking.is_none_or(|least| lacking < least) {
         errands.least_lacking = Some(lacking);
         ctx.state.timers.note_progress();
@@ -362,6 +365,7 @@ fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems
         return Verdict::stop_with(StopReason::GateClosed, message, problems, next);
     }
 
+    // Ranges that must regain replicas wait for a lookup of their lease holders, so poll at once.
     if errands.urgent.has_work() {
         return Verdict::Again;
     }
@@ -417,6 +421,7 @@ fn describe_troubles(ctx: &Ctx<'_>) -> String {
     format!("{} {} draining", names(&ctx.state.ledger, &draining), verb(&draining, "is", "are"))
 }
 
+/// Tells the caller once why a requested stop has to wait for the ranges that are dropping replicas.
 fn explain_delayed_stop(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     if ctx.state.ending.halt.is_none() || !ctx.state.guard.is_dropping() || errands.is_explained {
         return;

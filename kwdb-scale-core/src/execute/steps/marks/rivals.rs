@@ -108,7 +108,8 @@ fn node_to_compare(ctx: &Ctx<'_>, since: Timestamp) -> Option<NodeId> {
     ours.iter().nth(usize::try_from(rounds).unwrap_or(usize::MAX)).copied()
 }
 
-/// Marks our nodes again if the other operation has just recommissioned one that both had marked.
+/// Marks our nodes again if one has lost its mark just after a concurrent operation was seen. Both had marked
+/// that node, and the other one has recommissioned it as it yielded.
 fn restore_shared_mark(ctx: &Ctx<'_>, rivals: &Rivals, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let is_cleared = nodes.iter().any(|node| mark_state(ctx.looked, *node, needed) == MarkState::Clear);

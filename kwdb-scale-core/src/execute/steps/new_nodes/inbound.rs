@@ -97,7 +97,8 @@ fn record_connections(ctx: &mut Ctx<'_>, work: &mut Joining, facts: &HostFacts) 
 
 /// Describes how a connection failed, if that proves that its port is blocked.
 fn symptom(facts: &HostFacts, connection: &Reach) -> Option<&'static str> {
-    // A live node listens on its RPC port, but the configured brpc address may just be wrong.
+    // A refusal proves a firewall only if the node listens there. A live node does on its RPC port, but the
+    // configured brpc address may just be wrong.
     let listens = connection.service == Service::Rpc || node_listens(facts, &connection.to);
     match connection.state.known()? {
         PortState::NoAnswer => Some("no answer"),
@@ -130,6 +131,8 @@ mod tests {
 
     #[test]
     fn a_port_that_docker_publishes_does_not_prove_that_the_node_listens() {
+        // Something listens on port 27257 of the host. `published` has the ports of the node's container, if
+        // it has one.
         let listens = |published: Option<Vec<(u16, u16)>>| {
             let mut facts = HostFacts::new("db4", false);
             facts.listening = Fact::Known(vec![Address::new("0.0.0.0:27257")]);

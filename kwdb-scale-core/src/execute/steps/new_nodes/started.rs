@@ -77,8 +77,9 @@ pub(in crate::execute) fn has_exited(
 /// Counts the consecutive inspections without a process or a listener, and keeps the end of the node's log.
 fn record_inspection(ctx: &Ctx<'_>, work: &mut Started, host: &HostName, start: &Act) {
     let facts = ctx.looked.hosts.get(host).and_then(Fact::known);
-    let has_no_process =
-        ctx.looked.begun.iter().any(|(act, found)| act == start && *found == Fact::Known(None));
+    // For each begun action, the poll describes the process that still runs, or has `None` if it found none.
+    let nothing_runs = Fact::Known(None);
+    let has_no_process = ctx.looked.begun.iter().any(|(act, found)| act == start && *found == nothing_runs);
     let is_silent = facts.and_then(|facts| facts.listening.known()).is_some_and(Vec::is_empty);
     work.absences = if has_no_process && is_silent { work.absences + 1 } else { 0 };
 

@@ -181,6 +181,7 @@ fn drift_from_restarts(plan: &Plan, obs: &Observation) -> Vec<Drift> {
 /// Describes old data that differs from what the user consented to clear. The clearing step checks this too,
 /// but only after earlier steps have changed things.
 fn changes_in_old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
+    let has_tried_to_clear = false;
     let mut lines = Vec::new();
     for step in &plan.steps {
         let Step::ClearData { host, directories, .. } = step else { continue };
@@ -188,10 +189,11 @@ fn changes_in_old_data(plan: &Plan, obs: &Observation) -> Vec<String> {
 
         for store in &facts.stores {
             let Fact::Known(StoreContent::InUse(names)) = &store.content else { continue };
-            let none = OldDirectory { path: store.path.clone(), aside: None, entries: Vec::new() };
-            let planned = directories.iter().find(|d| d.path == store.path).unwrap_or(&none);
+            let nothing_listed = OldDirectory { path: store.path.clone(), aside: None, entries: Vec::new() };
+            let planned = directories.iter().find(|d| d.path == store.path).unwrap_or(&nothing_listed);
             lines.extend(
-                difference_from_consent(planned, names, false).map(|why| format!("host {host}: {why}")),
+                difference_from_consent(planned, names, has_tried_to_clear)
+                    .map(|why| format!("host {host}: {why}")),
             );
         }
     }

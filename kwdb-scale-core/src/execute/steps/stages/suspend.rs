@@ -72,8 +72,10 @@ fn is_proving_empty(state: &State, at: Timestamp) -> bool {
     }
 
     let policy = state.policy();
-    let proof = policy.sample_spacing.saturating_mul(i32::try_from(policy.samples).unwrap_or(i32::MAX));
-    state.ending.pause_time().is_some_and(|due| at < later(due, proof.saturating_mul(2)))
+    let sampling_time =
+        policy.sample_spacing.saturating_mul(i32::try_from(policy.samples).unwrap_or(i32::MAX));
+    // The pause is put off by at most twice the time that the samples take.
+    state.ending.pause_time().is_some_and(|due| at < later(due, sampling_time.saturating_mul(2)))
 }
 
 pub(in crate::execute) fn build_poll(state: &State, at: Timestamp) -> Look {
@@ -134,6 +136,7 @@ fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         return None;
     }
 
+    // Tell the caller if data will keep moving during the pause.
     if let Some(note) = ledger.plan.regrowth() {
         ctx.note(note);
     }
@@ -202,6 +205,8 @@ pub(in crate::execute) fn decide_continuation(
 }
 
 /// Returns a wait while the checks refuse a new mark, and a stop if they keep refusing.
+///
+/// This precedes the end of a pause. `polls` counts the polls at which they have refused.
 fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> Option<Verdict> {
     let assessment = ctx.assess(checks);
     let first = assessment.refusals().next()?;

@@ -301,7 +301,7 @@ fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     };
     let row = find_new_node(ctx.state, rows, host, address)?;
     let node = row.node_id;
-    // Another operation has removed it since.
+    // If the node is marked, another operation has removed it since, and it is no member.
     if mark_state(ctx.looked, node, ctx.state.views_needed()) == MarkState::Set {
         return None;
     }
@@ -319,13 +319,15 @@ fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 /// remaining member again.
 fn repeat_stop_for_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option<Verdict> {
     for node in gone.iter().copied() {
-        let is_told = ctx.state.ledger.ended_there.contains(&node) || work.stop_failed.contains_key(&node);
-        if is_told || ctx.state.is_node_gone(node) || stop::owner_host(ctx, node).is_none() {
+        let has_succeeded_or_failed =
+            ctx.state.ledger.ended_there.contains(&node) || work.stop_failed.contains_key(&node);
+        if has_succeeded_or_failed || ctx.state.is_node_gone(node) || stop::owner_host(ctx, node).is_none() {
             continue;
         }
         if !gateway_views(ctx.looked).iter().any(|view| view.nodes().is_some()) {
             return Some(Verdict::Wait("a member to list the nodes".into()));
         }
+        // Another live node has the address now, and the command could stop that one.
         if successor(ctx, node).is_some() {
             continue;
         }
@@ -474,6 +476,7 @@ fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
         return;
     }
 
+    // A start has a reason here if its end could not be checked, and was only assumed after its deadline.
     let why_unseen = state.interrupted.over().iter().find_map(|(act, why)| match act {
         Act::Start { host: started, .. } if started == host => why.as_ref(),
         _ => None,
@@ -490,6 +493,8 @@ fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
     }
 }
 
+/// Adds a line for each host that says what the undo has done with its certificates, or with the CA's
+/// archive.
 fn report_certificates(state: &State, lines: &mut Vec<String>) {
     let archives: BTreeSet<&HostName> = state.ledger.left_archives().map(|c| &c.host).collect();
     let is_reachable = |job: &&Certification| !state.is_host_gone(&job.host);

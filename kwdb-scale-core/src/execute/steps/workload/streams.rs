@@ -64,6 +64,7 @@ pub(in crate::execute) fn record_gaps(ctx: &mut Ctx<'_>) {
 /// creation.
 fn gap_start(ctx: &Ctx<'_>, stream: &StreamRow) -> Option<Timestamp> {
     let ledger = &ctx.state.ledger;
+    // The preflight has recorded the streams that it saw, so this one counts as created during the operation.
     if ledger.admitted {
         return None;
     }

@@ -104,7 +104,7 @@ async fn a_key_that_does_not_match_its_certificate_is_a_fault() {
                 |lines: &[String]| lines.iter().any(|l| l.contains("node.key") && l.contains(words));
             machine.install_old_set();
 
-            // A bad key from the issuer is not installed.
+            // The fake kwbase issues a copy of this file. Such a bad key is not installed.
             fs::write(machine.root.join("node.key"), &bad_key).unwrap();
             let error = kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap_err();
             assert!(names_the_fault(&[error.to_string()]), "{error}");
@@ -156,7 +156,8 @@ async fn a_failed_installation_removes_the_staged_files() {
         assert!(machine.dir().is_symlink() == link && (link || machine.dir().is_file()));
     }
 
-    // If the rollback fails too, the error must not imply that the old set is in place, and the leftovers are
+    // The rollback fails too: its script exits with 1 (`None`), or the host is unreachable. The error must
+    // not imply that nothing was done, as `Unreachable` would, and the staging directory `.new-<tag>` is
     // reported.
     for (kind, expected_kind) in
         [(None, PortErrorKind::Other), (Some(PortErrorKind::Unreachable), PortErrorKind::ConnectionLost)]

@@ -2,6 +2,8 @@
 
 use super::*;
 
+/// The machine's fake kwbase reports V3.2.1, writes its arguments to `log`, and issues a sample certificate
+/// that covers 10.0.0.5.
 #[tokio::test]
 async fn issuing_certificates_leaves_no_temporary_files() {
     let machine = Machine::new("issue");
@@ -45,9 +47,11 @@ async fn issuing_fails_for_an_unexpected_ca_or_an_unsafe_name() {
         let refused = machine.issuer().issue(&order(&[name])).await.unwrap_err();
         assert_eq!(refused.kind(), PortErrorKind::Config, "{name}");
     }
+    // An order needs a name, and the tag of temporary files must not be a path.
     assert!(machine.issuer().issue(&order(&[])).await.is_err());
     assert!(machine.issuer().clean("../x", Duration::from_secs(5)).await.is_err());
 
+    // The fake kwbase creates this file when it issues a certificate.
     assert!(!machine.root.join("log").exists(), "kwbase must not have been asked to issue anything");
 }
 

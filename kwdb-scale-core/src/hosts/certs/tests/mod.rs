@@ -255,6 +255,7 @@ async fn certificates_are_installed_and_restored() {
             assert_eq!(fs::metadata(machine.beside("old")).unwrap().permissions().mode() & 0o777, 0o700);
             assert_eq!(fs::read_to_string(machine.beside("old").join("ca.key")).unwrap(), "old ca.key");
         } else {
+            // `Untouched` means that no old set was replaced.
             assert_eq!(look.state, CertificateState::Untouched);
             assert_eq!(fs::metadata(machine.dir()).unwrap().permissions().mode() & 0o777, 0o700);
             assert!(!machine.beside("old").exists());
@@ -286,7 +287,8 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     machine.host.env.insert("PATH".to_owned(), path);
 
-    // A fake `sync` logs its calls. Only if it rejects `-f` are all file systems flushed.
+    // A commit flushes twice. A fake `sync` logs `-f`, or `all` if it has no argument. Only if it rejects
+    // `-f` are all file systems flushed.
     for (supports_f, expected) in [("true", "-f -f"), ("false", "-f all -f all")] {
         let fake_sync = format!("#!/bin/sh\necho \"${{1:-all}}\" >>\"$0.log\"\n[ $# = 0 ] || {supports_f}\n");
         crate::testing::programs::write_program(&bin.join("sync"), &fake_sync).unwrap();
@@ -317,6 +319,7 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
         fs::File::options().write(true).open(new.join("pid")).unwrap().set_modified(written).unwrap();
     };
 
+    // A claim that is 57 s old has about 3 s left, and one that is 90 s old has expired.
     for (age, waits) in [(57, true), (90, false)] {
         leave_staging_of_age(age);
 
@@ -347,7 +350,8 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
 
             let new = machine.beside("new");
             if interrupted_at != "staged" {
-                // Reproduces the state in which an interrupted `commit` leaves the directory.
+                // A commit copies the old set to `old`, notes in `drop` that the old CA key must go, and
+                // renames `owner` to `commit`. Then it moves the backup aside, and the new files into place.
                 fs::create_dir(new.join("old")).unwrap();
                 for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
                     fs::copy(machine.dir().join(file), new.join("old").join(file)).unwrap();
@@ -372,6 +376,7 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
                 directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
                 machine.assert_has_old_set();
             } else {
+                // Cleaning completes a commit that has begun, and discards a set that was only staged.
                 directory.clean().await.unwrap();
                 if is_half_done { machine.assert_has_new_set() } else { machine.assert_has_old_set() }
             }
@@ -397,6 +402,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
             }
 
             let directory = machine.directory();
+            // The topmost directory that is missing now is the one that the installation creates.
             let created = directory.inspect(None).await.unwrap().missing;
             let topmost = match before {
                 "nothing" => Some(&etc),
@@ -412,13 +418,15 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
             match interrupted_at {
                 "staged" => {}
                 "done" => directory.commit(SAME_CA, NO_OLD_SET).await.unwrap(),
-                // Reproduces the state in which an interrupted `commit` leaves the directory.
+                // A commit renames the staged file `owner` to `commit`, and then moves the certificates into
+                // place.
                 _ => fs::rename(new.join("owner"), new.join("commit")).unwrap(),
             }
             if interrupted_at == "half moved" {
                 let _ = fs::create_dir(machine.dir());
                 fs::rename(new.join("ca.crt"), machine.dir().join("ca.crt")).unwrap();
             }
+            // An interrupted restore has removed the files, but not all the directories that were created.
             if interrupted_at == "half undone" {
                 let _ = fs::create_dir(machine.dir());
                 directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
@@ -458,14 +466,19 @@ async fn a_restore_keeps_a_directory_that_holds_another_file() {
     let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
     directory.stage(&set, DEFAULT_OWNER).await.unwrap();
     directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
+
+    // Someone adds a file to the directory that the installation has created.
     fs::write(machine.dir().join("sm4.key"), "kept").unwrap();
     directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, created.as_deref()).await.unwrap();
+
     assert_eq!(machine.read("sm4.key"), "kept");
+    // An inspection lists only the files of a certificate set, and those are gone.
     let look = directory.inspect(created.as_deref()).await.unwrap();
     assert!(look.leftovers.is_empty() && look.files.is_empty(), "{look:?}");
 }
 
-/// A script keeps running on the host when the operator's process is killed.
+/// A script keeps running on the host when the operator's process is killed, so a resumed run can start a
+/// second one.
 #[tokio::test]
 async fn a_second_staging_waits_for_the_first() {
     let machine = Machine::new("alone");
@@ -493,6 +506,8 @@ async fn a_second_staging_waits_for_the_first() {
         first.join().unwrap();
     });
 
+    // Each staging issues two certificates. Had they overlapped, the log would begin with `create-node`
+    // twice.
     let log = fs::read_to_string(machine.root.join("log")).unwrap();
     let subcommands: Vec<&str> = log.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     assert_eq!(subcommands, ["create-node", "create-client", "create-node", "create-client"]);
@@ -540,6 +555,7 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
             (found.exists, found.faults.join("\n"))
         };
         assert_eq!(inspect_archive(&dir, &archive.authority().fingerprint).await, (true, String::new()));
+        // Expect the fingerprint of some other CA.
         let (exists, faults) = inspect_archive(&dir, &"cd".repeat(32)).await;
         assert!(exists && faults.contains("different CA"), "{faults}");
         let listed = std::process::Command::new("tar").arg("-tvzf").arg(&file).output().unwrap().stdout;
@@ -568,6 +584,7 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         let (exists, _) = inspect_archive(&dir, &archive.authority().fingerprint).await;
         assert!(!exists);
 
+        // An upload does not create its directory.
         let missing_dir = machine.root.join("none").display().to_string();
         assert!(
             put_archive(
@@ -628,6 +645,7 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
         ("client.a/b.crt", Kind::Regular, b"x"),
         ("client.root.crt.sh", Kind::Regular, b"x"),
         ("-rf", Kind::Regular, b"x"),
+        // This repeats a name of the good entries.
         ("ca.crt", Kind::Regular, b"x"),
         ("node.crt", Kind::Regular, &long),
     ];
@@ -657,6 +675,7 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
     }
     assert!(Archive::open(&bomb.finish().unwrap()).is_err());
 
+    // An archive may have 64 files.
     let names: Vec<String> = (0..70).map(|n| format!("client.u{n}.crt")).collect();
     let many: Vec<(&str, Kind, &[u8])> =
         names.iter().map(|n| (n.as_str(), Kind::Regular, b"x".as_slice())).collect();
@@ -687,6 +706,7 @@ fn the_installers_full_archive_is_read_and_repacked_with_only_the_ca() {
     let repacked = Archive::open(&archive.pack().unwrap()).unwrap();
     assert_eq!(repacked, Archive::of_authority(&ca, FAKE_KEY).unwrap());
 
+    // An archive cannot be made without a private key.
     assert!(Archive::of_authority(&node, "no key").is_err());
 }
 
@@ -705,6 +725,7 @@ fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
     assert_eq!(shortened_lifetime(&ca, late).as_deref(), Some("99h"));
 }
 
+/// "Soon" is within 30 days. The last argument of `expires_too_soon` is the current time.
 #[test]
 fn a_certificate_may_expire_soon_only_together_with_its_ca() {
     let days = |count: i64| jiff::SignedDuration::from_hours(24 * count);

@@ -73,6 +73,7 @@ pub(super) fn parse_installation<'a>(items: impl Iterator<Item = &'a str> + Clon
         let tag = rest.next();
         let value = rest.as_str();
         match tag {
+            // Root rights are available unless this is `-`. With `0` they are, but sudo is not installed.
             Some('S') => {
                 found.privileged = value != "-";
                 found.no_sudo = value == "0";
@@ -80,6 +81,7 @@ pub(super) fn parse_installation<'a>(items: impl Iterator<Item = &'a str> + Clon
             Some('D') => found.has_deploy_sh = value == "+",
             Some('I') => found.has_unit = value == "+",
             Some('L') => found.exec_start_in_file = Some(value.to_owned()),
+            // The environment file is that of the unit, or that of the container.
             Some('V' | 'U') => found.environment = Some(value.to_owned()),
             Some('N') => found.exec_start_loaded = Some(value.to_owned()),
             Some('F') => found.compose_file = Some(value.to_owned()),
@@ -103,7 +105,8 @@ pub(super) fn parse_installation<'a>(items: impl Iterator<Item = &'a str> + Clon
 type Fault = (PortErrorKind, String);
 
 impl Installation {
-    /// Returns the facts for the checks.
+    /// Returns the facts for the checks: why `deploy.sh` cannot run at all (`unusable`), why it cannot join
+    /// the configured node (`unfit`), and the state of the CA's archive.
     pub(super) fn facts(&self, host: &DeployHost, kwbase: &KwbaseHost) -> ScriptFacts {
         let (mode, unusable) = self.mode_and_faults(host);
         let mut unfit = mode.as_ref().map_or_else(Vec::new, |mode| self.join_obstacles(mode, kwbase));
