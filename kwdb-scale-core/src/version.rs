@@ -135,6 +135,7 @@ mod tests {
         assert_eq!(Version::parse("3.1").unwrap(), Version::new(3, 1, 0));
         assert_eq!(Version::parse("V3.2.1-rc1").unwrap(), Version::new(3, 2, 1));
         assert!(Version::parse("unknown").is_err());
+        // The oldest supported release is V2.2.1.
         assert!(Version::new(2, 2, 0) < Version::OLDEST);
     }
 

@@ -35,6 +35,7 @@ pub fn parse_duration(text: &str) -> Option<SignedDuration> {
         return Some(duration);
     }
 
+    // `SignedDuration` does not parse days, so split them off.
     let (days, rest) = ["days", "day", "d"].into_iter().find_map(|unit| text.split_once(unit))?;
     let days = SignedDuration::from_hours(24 * i64::from(days.trim().parse::<u32>().ok()?));
     match rest.trim() {
@@ -55,7 +56,8 @@ fn format_two_units(large: i64, large_unit: &str, small: i64, small_unit: &str) 
 /// Formats a rounded estimate: `about 40 s`, `about 2 min`, `about 3 h 10 min`.
 pub fn about(estimate: SignedDuration) -> String {
     let seconds = estimate.as_secs();
-    // The longer the estimate, the coarser the number of seconds to which it is rounded.
+    // The longer the estimate, the coarser the number of seconds to which it is rounded. A value just below a
+    // minute, an hour or a day already takes the next step, and so becomes that whole unit.
     let step = match seconds {
         ..15 => 1,
         15..56 => 5,
@@ -133,7 +135,7 @@ mod tests {
     #[test]
     fn parses_and_formats_sizes_like_kwdb() {
         for (bytes, text) in
-            [(512, "512 B"), (16 << 20, "16 MiB"), (1 << 30, "1.0 GiB"), (3 << 29, "1.5 GiB")]
+            [(512, "512 B"), (16 << 20, "16 MiB"), (1 << 30, "1.0 GiB"), (1536 << 20, "1.5 GiB")]
         {
             assert_eq!((size(bytes).as_str(), parse_size(text)), (text, Some(bytes)));
         }

@@ -85,7 +85,7 @@ impl FileJournal {
         let path = path.into();
         blocking(move || {
             let failed = |e| file_error(format!("the journal '{}' cannot be opened", path.display()), e);
-            let (mut file, broken) = open_file(&path).map_err(failed)?;
+            let (mut file, why_read_only) = open_file(&path).map_err(failed)?;
             let content = read_all(&mut file).map_err(failed)?;
             let records = decode_bytes(&path, &content)?;
 
@@ -94,7 +94,7 @@ impl FileJournal {
                 length: content.len() as u64,
                 complete_length: length_of_complete_lines(&content) as u64,
                 next_seq: records.last().map_or(1, |last| last.seq.saturating_add(1)),
-                broken,
+                broken: why_read_only,
             };
             Ok(Self { path, state: Arc::new(Mutex::new(state)) })
         })

@@ -61,6 +61,8 @@ impl Journals for FileJournals {
         blocking(move || Ok(journals.ends.keep_recent(ids, count, |id| journals.path(id)))).await
     }
 
+    /// Opens the journal `id`. If it does not exist yet, its file is created only when the first record is
+    /// appended.
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
         let path = self.checked_path(id)?;
         match FileJournal::open(&path).await {
@@ -121,8 +123,8 @@ mod tests {
     async fn recent_omits_only_old_journals_that_have_ended() {
         let dir = tempfile::tempdir().unwrap();
         let journals = FileJournals::in_dir(dir.path());
-        // The suite leaves only journals that have ended. `12` has the highest id, and `1-a` was written
-        // last.
+        // The contract suite fills the directory with journals that have all ended, among them `1-a`, `10`
+        // and `12`. `recent(1)` keeps the one with the highest id, `12`, and the one that ended last, `1-a`.
         kwdb_scale_sim::contract::journals(&journals).await;
         assert_eq!(journals.recent(1).await.unwrap(), ["1-a", "12"]);
 

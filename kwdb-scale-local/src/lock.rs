@@ -124,6 +124,7 @@ impl Drop for FileGuard {
 /// lock for a moment.
 fn lock_and_label(path: PathBuf, label: &str) -> Result<FileGuard, PortError> {
     if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
+        // For a lock, `Denied` means that it is held, so a permission error needs another kind.
         make_directory(dir).map_err(denied_to_authentication)?;
     }
     let mut file = OpenOptions::new()

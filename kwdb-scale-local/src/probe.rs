@@ -24,6 +24,8 @@ pub(crate) async fn probe(address: &Address, deadline: Duration) -> Result<PortS
     timeout(deadline, probe_all_addresses(host, port)).await.unwrap_or(Ok(PortState::NoAnswer))
 }
 
+/// Probes all addresses of `host` in parallel. The port is open if any accepts, and closed only if all
+/// refuse.
 async fn probe_all_addresses(host: &str, port: u16) -> Result<PortState, PortError> {
     let found = lookup_host((host, port)).await.map_err(|e| {
         PortError::new(PortErrorKind::Unreachable, format!("the name '{host}' cannot be resolved"))

@@ -21,7 +21,8 @@ pub(crate) struct EndTimes {
 }
 
 impl EndTimes {
-    /// Keeps the `count` last ids, those of unfinished journals, and that of the one that ended last. Blocks.
+    /// Filters the ids of journals. Keeps the last `count` of them, those whose operation is unfinished, and
+    /// the one whose operation ended last. Reads files, so it blocks the thread.
     pub(crate) fn keep_recent(
         &self,
         mut ids: Vec<String>,
@@ -51,7 +52,8 @@ impl fmt::Debug for EndTimes {
     }
 }
 
-/// Returns the time of a journal's last record, if that can be read and is final.
+/// Returns the time at which a journal's operation ended. Returns `None` unless the last record can be read
+/// and is a final one.
 fn read_end_time(path: &Path) -> Option<Timestamp> {
     let file = File::open(path).ok()?;
     let length = file.metadata().ok()?.len();

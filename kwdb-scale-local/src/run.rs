@@ -42,6 +42,7 @@ pub(crate) struct Finished {
 pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Result<CommandOutput, PortError> {
     let Finished { end, stdout, stderr } =
         run_prepared(command, build_command(command)?, Keep::Start, Some(running)).await?;
+    // A command has no exit status if it was terminated at its deadline.
     let Some(end) = end else {
         let program = program(command)?;
         let deadline = command.deadline;
@@ -54,7 +55,8 @@ pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Resu
     Ok(CommandOutput { end, stdout: stdout.into_text(), stderr: stderr.into_text(), truncated })
 }
 
-/// Runs `prepared` with the input and the limits of `command`.
+/// Runs `prepared` with the input and the limits of `command`. `keep` says which end of an output is kept if
+/// it exceeds the cap. `running` is held until the command has ended, so that `wait_idle` waits for it.
 pub(crate) async fn run_prepared(
     command: &Command,
     prepared: StdCommand,
@@ -175,6 +177,7 @@ async fn run_until_stopped(
                 if !all_read {
                     read.await;
                 }
+                // This future never completes, so the `select!` below always waits for the termination.
                 pending::<()>().await;
             };
             tokio::select! {
@@ -262,6 +265,7 @@ impl Capture {
         }
     }
 
+    /// Appends `bytes`, and cuts the output down to the cap.
     fn push(&mut self, bytes: &[u8]) {
         self.kept.extend_from_slice(bytes);
 

@@ -63,6 +63,7 @@ mod tests {
         std::fs::write(&file, vec![b'x'; MIB]).unwrap();
         assert_eq!(read_text_up_to(file.path(), limit_in_mib).unwrap().len(), MIB);
 
+        // `read_text` has a limit of 256 MiB.
         file.as_file().set_len(4 * GIB).unwrap();
         let huge = read_text(file.path());
         let endless = read_text_up_to(Path::new("/dev/zero"), limit_in_mib);

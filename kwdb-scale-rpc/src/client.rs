@@ -286,12 +286,15 @@ impl AdminRpc {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let node_ids = self.wire_node_ids(via, nodes)?;
         let end = Instant::now() + deadline.min(MAX_DEADLINE);
+        // This request changes nothing, and fails if an id is unknown.
         self.fetch_statuses(via, &node_ids, deadline).await?;
         let left = end.saturating_duration_since(Instant::now());
-        self.set_decommissioning_flag(via, node_ids, true, left).await
+        let decommissioning = true;
+        self.set_decommissioning_flag(via, node_ids, decommissioning, left).await
     }
 
-    /// Sets or clears the decommissioning flag, and checks that the answer shows the new value.
+    /// Sets or clears the decommissioning flag, and checks that the answer shows the new value. `left` is the
+    /// time that remains for the call.
     async fn set_decommissioning_flag(
         &self,
         via: &Address,
@@ -458,9 +461,9 @@ impl DecommissionControl for AdminRpc {
         self.verify_and_mark(&via.address, nodes, deadline).await
     }
 
-    /// Skips the status request that verifies the ids. `DecommissionStatus` fails for a dead node that is
-    /// missing from the gateway's liveness cache, whereas setting the flag reads the stored record
-    /// (`GetLiveness` and `SetDecommissioning`, node_liveness.go).
+    /// Marks dead nodes without first verifying their ids by a status request. `DecommissionStatus` fails for
+    /// a dead node that is missing from the gateway's liveness cache, whereas setting the flag reads the
+    /// stored record (`GetLiveness` and `SetDecommissioning`, `node_liveness.go`).
     async fn mark_gone(
         &self,
         via: &Gateway,
@@ -468,7 +471,8 @@ impl DecommissionControl for AdminRpc {
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let ids = self.wire_node_ids(&via.address, nodes)?;
-        self.set_decommissioning_flag(&via.address, ids, true, deadline.min(MAX_DEADLINE)).await
+        let decommissioning = true;
+        self.set_decommissioning_flag(&via.address, ids, decommissioning, deadline.min(MAX_DEADLINE)).await
     }
 
     async fn recommission(
@@ -477,11 +481,13 @@ impl DecommissionControl for AdminRpc {
         nodes: &[NodeId],
         deadline: Duration,
     ) -> Result<Vec<DecommissionStatus>, PortError> {
-        // Verifying the ids would scan all ranges, and the guard must not wait for that. Ids are given out in
-        // order, so with the highest first, an unknown one fails the call before it has changed anything.
+        // The ids are not verified first: that would scan all ranges, and a recommission may be urgent to
+        // protect data. Ids are given out in order, so with the highest first, an unknown one fails the call
+        // before it has changed anything.
         let mut ids = self.wire_node_ids(&via.address, nodes)?;
         ids.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
-        self.set_decommissioning_flag(&via.address, ids, false, deadline).await
+        let decommissioning = false;
+        self.set_decommissioning_flag(&via.address, ids, decommissioning, deadline).await
     }
 
     async fn status(

@@ -427,6 +427,7 @@ mod tests {
 
     #[test]
     fn only_server_timeouts_count_as_retryable_overload() {
+        // Each row has a status of the server, and the kind of error that it must become.
         for (code, message, kind, _) in SERVER_ERRORS {
             assert_eq!(is_overload(&Status::new(*code, *message)), *kind == Kind::Deadline, "{message}");
         }
@@ -466,6 +467,7 @@ mod tests {
     #[test]
     fn server_messages_are_reduced_to_one_short_line() {
         assert_eq!(one_line("a\n\u{1b}[31mb\t c"), "a [31mb c");
+        // The text is cut after 1000 characters.
         assert!(one_line(&"x".repeat(5000)).chars().count() < 1100);
     }
 }

@@ -154,12 +154,13 @@ async fn first_accepting_gateway(
         return Err(PortError::new(PortErrorKind::Unreachable, text));
     };
 
-    let mut last_error = PortError::new(PortErrorKind::Deadline, "no member has answered");
+    let mut best_error = PortError::new(PortErrorKind::Deadline, "no member has answered");
     // Ask the first gateway alone. Ask the others only if it fails or is slow.
     let mut probes = FuturesUnordered::from_iter([probe(&rpc, first)]);
     match tokio::time::timeout(HEAD_START, probes.next()).await {
         Ok(Some(Ok(gateway))) => return Ok((rpc.clone(), gateway)),
-        Ok(Some(Err(error))) => last_error = error,
+        Ok(Some(Err(error))) => best_error = error,
+        // A slow first probe stays in `probes`, and may still succeed below.
         Ok(None) | Err(_) => {}
     }
 
@@ -168,11 +169,11 @@ async fn first_accepting_gateway(
     while let Some(answer) = probes.next().await {
         match answer {
             Ok(gateway) => return Ok((rpc.clone(), gateway)),
-            Err(error) if last_error.kind().is_transient() => last_error = error,
+            Err(error) if best_error.kind().is_transient() => best_error = error,
             Err(_) => {}
         }
     }
-    Err(last_error)
+    Err(best_error)
 }
 
 /// Returns the gateway if it answers a request for its own status.
@@ -222,7 +223,8 @@ impl<C: DecommissionControl + 'static> DecommissionControl for RoutedControl<C> 
         self.control_for_marks().mark(via, nodes, deadline).await
     }
 
-    /// Uses the RPC even if a script decommissions live nodes on their own hosts.
+    /// Marks nodes whose machines are lost. Uses the RPC if it was chosen, even where live nodes are marked
+    /// by a script on their hosts, because a lost machine can run no script.
     async fn mark_gone(
         &self,
         via: &Gateway,
@@ -256,8 +258,8 @@ impl<C: DecommissionControl + 'static> DecommissionControl for RoutedControl<C> 
         }
     }
 
-    /// Uses the RPC even if it failed when the choice was made. The caller must not take an outage for a
-    /// missing feature.
+    /// Uses the RPC client whenever there is one, even after a fallback to commands. Commands would answer
+    /// `None`, which means "not supported", and so would hide an outage of the RPC.
     async fn raft_progress(
         &self,
         node: &Address,

@@ -17,17 +17,20 @@ impl AdminRpc {
         deadline: Duration,
     ) -> Result<Vec<RaftProgress>, PortError> {
         let range_ids: Vec<i64> = ranges.iter().filter_map(|range| range.0.try_into().ok()).collect();
+        // The server would take an empty list to mean all ranges.
         if range_ids.is_empty() {
             return Ok(Vec::new());
         }
 
+        // `local` stands for the node that receives the request.
         let request = RangesRequest { node_id: "local".to_owned(), range_ids };
         let response: RangesResponse = self.call(node, RANGES, &request, deadline).await?;
         Ok(response.ranges.iter().filter_map(leader_progress).collect())
     }
 }
 
-/// Returns `None` unless the replica leads its range.
+/// Returns how far each replica of the range has acknowledged the Raft log. Only the leader knows that, so
+/// the result is `None` for any other replica.
 fn leader_progress(replica: &RangeInfo) -> Option<RaftProgress> {
     let raft = &replica.raft_state;
     if raft.state != "StateLeader" {

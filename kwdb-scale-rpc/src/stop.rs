@@ -266,8 +266,9 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.inner.looks_on(host)
     }
 
-    /// Probes the node's port directly. Asks `L` instead if the node is owned, if the probe is inconclusive,
-    /// or if the port is closed and `L` can check the host.
+    /// Probes the node's port directly. Asks the wrapped lifecycle instead if a systemd unit or a container
+    /// owns the node, if the probe is inconclusive, or if the port is closed and the node's host can be
+    /// inspected.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if self.is_owned(node) {
             return self.inner.process(node).await;
@@ -280,8 +281,9 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
     }
 }
 
-/// Passes on the result of searching hosts for an earlier run's command. If no host is known
-/// (`no_host_known`), a `Config` error means that no such command can exist.
+/// Passes on `found`, the result of searching hosts for a command that an earlier run left running. Without
+/// any known host, the search fails with `Config`. That becomes `Ok(None)`, because no command can have been
+/// started then.
 pub(crate) fn leftover_command(
     found: Result<Option<String>, PortError>,
     no_host_known: bool,

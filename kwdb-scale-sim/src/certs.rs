@@ -73,8 +73,9 @@ impl Key {
 
     /// Generates `count` keys in parallel, since finding primes takes nearly all of the time.
     fn generate_many(count: usize) -> io::Result<Vec<Self>> {
+        let bits = 2048;
         std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..count).map(|_| scope.spawn(|| Self::new(2048))).collect();
+            let threads: Vec<_> = (0..count).map(|_| scope.spawn(|| Self::new(bits))).collect();
             threads
                 .into_iter()
                 .map(|thread| {

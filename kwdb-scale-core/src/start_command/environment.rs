@@ -52,16 +52,17 @@ fn read_escaped(chars: &mut impl Iterator<Item = char>) -> Option<char> {
     chars.next().filter(|c| *c != '\n')
 }
 
-/// Reads a value of an environment file. Quotes count only until its first unquoted character.
+/// Reads the value after `NAME=` in an environment file, up to the end of its line. At first, blanks are
+/// skipped and quotes are removed. After the first character outside quotes, both are ordinary characters.
 fn read_value(chars: &mut impl Iterator<Item = char>) -> String {
     let mut value = String::new();
-    let mut is_unquoted = false;
+    let mut has_unquoted_text = false;
     while let Some(c) = chars.next().filter(|c| *c != '\n') {
         match c {
-            '\'' | '"' if !is_unquoted => read_quoted(chars, c, &mut value),
-            ' ' | '\t' if !is_unquoted => {}
+            '\'' | '"' if !has_unquoted_text => read_quoted(chars, c, &mut value),
+            ' ' | '\t' if !has_unquoted_text => {}
             _ => {
-                is_unquoted = true;
+                has_unquoted_text = true;
                 value.extend(if c == '\\' { read_escaped(chars) } else { Some(c) });
             }
         }
@@ -127,9 +128,9 @@ impl Environment {
     /// unchanged.
     pub(crate) fn expand(&self, words: Vec<String>) -> Vec<String> {
         let in_shell = is_in_shell(&words);
-        let is_plain =
+        let only_invokes_shell =
             |word: &String| SHELLS.contains(&file_name(word)) || word.starts_with('-') || word == "exec";
-        if in_shell && !words.iter().take_while(|word| !is_kwbase(word)).all(is_plain) {
+        if in_shell && !words.iter().take_while(|word| !is_kwbase(word)).all(only_invokes_shell) {
             return words;
         }
         if self.grows_too_much(&words.concat()) {
@@ -146,13 +147,13 @@ impl Environment {
             return vec![word];
         }
         if in_shell {
-            return self.substitute(&word, true).split_whitespace().map(str::to_owned).collect();
+            return self.substitute(&word, in_shell).split_whitespace().map(str::to_owned).collect();
         }
 
         // systemd splits a value into words only if `$NAME` stands alone.
         match word.strip_prefix('$') {
             Some(name) if is_variable_name(name) => split(self.get(name)),
-            _ => vec![self.substitute(&word, false)],
+            _ => vec![self.substitute(&word, in_shell)],
         }
     }
 
@@ -174,10 +175,11 @@ impl Environment {
 
         let mut parts = word.split('$');
         let mut text = parts.next().unwrap_or_default().to_owned();
+        // Each part follows a `$`, so it may begin with `{NAME}` or `NAME`.
         for part in parts {
             let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
-            let end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len());
-            let bare = if in_shell { part.split_at_checked(end) } else { None };
+            let name_end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len());
+            let bare = if in_shell { part.split_at_checked(name_end) } else { None };
             match braced.or(bare).filter(|(name, _)| is_variable_name(name)) {
                 Some((name, rest)) => text.extend([self.get(name), rest]),
                 None => text.extend(["$", part]),
@@ -212,6 +214,7 @@ mod tests {
 
     #[test]
     fn environment_files_are_read_like_systemd_does() {
+        // Each file sets `A` to the words `-x` and `-y`. In the result, `|` separates the words.
         for file in [
             "A=\"-x -y\"",
             "A=-x -y  \r\n",
@@ -227,6 +230,8 @@ mod tests {
     #[test]
     fn systemd_splits_only_a_bare_variable() {
         let file = "A=-x '-y z'\nB=1 2";
+        // `|` separates the resulting words. `$A` is split, and `${B}` stays one word. `$B` inside a word is
+        // not expanded, and an unset variable gives no word.
         assert_eq!(expanded(file, "kwbase $A ${B} -b=${B} -b=$B $UNSET"), "kwbase|-x|-y z|1 2|-b=1 2|-b=$B");
     }
 
@@ -236,6 +241,7 @@ mod tests {
         let flags = "kwbase ${A} -b=$B,$$B ${A:-z} $(id)";
 
         // `|` separates the resulting words. Default values and command substitutions are not evaluated.
+        // systemd passes `$$` to the shell as `$`.
         assert_eq!(
             expanded(file, &format!("sh -c exec {flags}")),
             "sh|-c|exec|kwbase|-x|-y|-b=1,1|${A:-z}|$(id)"

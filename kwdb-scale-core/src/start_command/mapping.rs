@@ -32,7 +32,8 @@ impl Mapping {
         mounted.or_else(|| self.published_address(name, value)).unwrap_or_else(|| value.to_owned())
     }
 
-    /// Returns the address of a listener with the machine's port, if the container publishes it.
+    /// Translates the value of an address flag such as `--listen-addr`: replaces the container's port with
+    /// the machine's. Returns `None` for any other flag, or if the port is not published.
     fn published_address(&self, name: &str, value: &str) -> Option<String> {
         if !LISTENERS.contains(&name) {
             return None;
@@ -49,7 +50,7 @@ impl Mapping {
         self.mounts.iter().find_map(|(outside, inside)| rebase_path(name, value, outside, inside))
     }
 
-    /// Returns a start command as the machine sees it.
+    /// Translates a container's start command, so that its flags have the paths and ports of the machine.
     pub(crate) fn command(&self, words: &[String]) -> Vec<String> {
         let arguments = Arguments::parse(words);
 

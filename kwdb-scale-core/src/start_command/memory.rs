@@ -61,6 +61,7 @@ impl MemorySize {
         match text.parse::<f64>() {
             Ok(fraction) if fraction < 1.0 => Some(Self::Fraction(fraction)),
             Ok(bytes) => Some(Self::Bytes(bytes as u64)),
+            // The text has a unit, whose final `B` may be left out.
             Err(_) => parse_size(text).or_else(|| parse_size(&format!("{text}B"))).map(Self::Bytes),
         }
     }

@@ -103,6 +103,7 @@ fn parse_row<C: AsRef<str>>(columns: &[C], row: &[Option<String>]) -> Result<Sta
         let what = format!("start commands: column '{column}' is missing or holds something else");
         PortError::new(PortErrorKind::Malformed, what)
     };
+    // A missing column is an error, and NULL is `None`.
     let cell = |name: &str| {
         let index = columns.iter().position(|column| column.as_ref() == name);
         index.map(|index| row.get(index).and_then(Option::as_deref)).ok_or_else(|| malformed(name))
@@ -167,7 +168,8 @@ mod tests {
         ];
         assert_eq!(parse(&COLUMNS, &encode(&all)).unwrap(), all);
 
-        // NULL means no arguments. Arguments that are no list, and missing columns, are errors.
+        // NULL means no arguments. Arguments that are no list, and missing columns, are errors. The columns
+        // are `node_id`, `args` and `env`.
         let row = |args: Option<&str>| vec![vec![Some("1".to_owned()), args.map(str::to_owned), None]];
         assert_eq!(parse(&COLUMNS, &row(None)).unwrap()[0].args, [""; 0]);
         assert!(parse(&COLUMNS, &row(Some("{}"))).is_err());

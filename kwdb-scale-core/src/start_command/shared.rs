@@ -49,6 +49,7 @@ impl SharedFlags {
         Self::from_arguments(&Arguments::parse(command)).map_or_else(Fact::unknown, Fact::Known)
     }
 
+    /// Reads the flags from parsed arguments. The error says why they are unknown, without quoting a value.
     pub(crate) fn from_arguments(arguments: &Arguments) -> Result<Self, &'static str> {
         if arguments.mode.is_none() {
             return Err("the command is not kwbase start");
@@ -130,8 +131,9 @@ fn parse_go_duration(text: &str) -> Option<SignedDuration> {
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let unit = match unit {
+        let nanos_per_unit = match unit {
             "ns" => 1.0,
+            // The micro sign and the Greek letter mu look alike, but are different characters.
             "us" | "µs" | "μs" => 1e3,
             "ms" => 1e6,
             "s" => 1e9,
@@ -139,7 +141,7 @@ fn parse_go_duration(text: &str) -> Option<SignedDuration> {
             "h" => 3600e9,
             _ => return None,
         };
-        nanos += number.parse::<f64>().ok()? * unit;
+        nanos += number.parse::<f64>().ok()? * nanos_per_unit;
         if after.is_empty() {
             return Some(SignedDuration::from_nanos(nanos.round() as i64));
         }
@@ -158,11 +160,13 @@ mod tests {
     #[test]
     fn offsets_are_compared_by_value() {
         for value in ["250ms", "0.25s", ".25s", "+250000us", "250000µs", "0s250ms", "200ms50000000ns"] {
+            // If a flag is repeated, its last value counts.
             let flags = parse(&format!("--max-offset=1s --max-offset {value}"));
             assert_eq!(flags.known().unwrap().max_offset, SignedDuration::from_millis(250), "{value}");
         }
     }
 
+    /// The reason must not repeat a value, because that may be a secret.
     #[test]
     fn an_invalid_value_is_unknown_and_is_not_quoted() {
         for flags in
@@ -170,6 +174,7 @@ mod tests {
         {
             assert!(!parse(flags).why_unknown().unwrap().contains("secret"), "{flags}");
         }
+        // The flags are also unknown if the command is not `kwbase start`.
         assert!(SharedFlags::parse(&["/opt/node.sh"]).known().is_none());
     }
 

@@ -137,11 +137,12 @@ impl Cells<'_> {
         expected: &'static str,
         read: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, StatementError> {
+        const SHOWN_CHARS: usize = 80;
         let Some(text) = self.text(column) else { return Ok(None) };
         read(text).map(Some).ok_or_else(|| StatementError::Malformed {
             query: self.table.query,
             column: column.to_owned(),
-            value: text.chars().take(80).collect(),
+            value: text.chars().take(SHOWN_CHARS).collect(),
             expected,
         })
     }
@@ -170,6 +171,7 @@ fn parse_expiration(text: &str) -> Option<Timestamp> {
     if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
+    // Padding the fraction with zeros to nine digits gives nanoseconds.
     let nanos: i64 = format!("{fraction:0<9}").parse().ok()?;
 
     let seconds = SignedDuration::new(seconds.parse().ok()?, 0);

@@ -189,7 +189,7 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             "started_at",
             "node_address",
         ],
-        // The same columns, without the lease holder and the size.
+        // These have the columns of `Moves` without the last two, which are the leaseholder and the size.
         Query::Ranges | Query::RangesOn { .. } => MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2).0,
         Query::Moves { .. } => MOVE_COLUMNS,
         Query::Connections => &["server_time", "present", "node_id", "open_connections", "max_connections"],
@@ -389,6 +389,8 @@ fn select_ranges_on(stores: &[StoreId], limit: u32) -> String {
     )
 }
 
+/// Selects the leaseholders of up to `limit` ranges that have a replica on one of `stores`. `QUEUEABLE`
+/// leaves out time-series ranges, and ranges that are being copied.
 fn select_leases_on(stores: &[StoreId], limit: u32) -> String {
     let stores = format_id_array(stores.iter().map(|store| store.0));
     format!(
@@ -431,6 +433,7 @@ fn select_touch(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
 fn select_listed_ranges(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
     let stores = format_id_array(stores.iter().map(|store| store.0));
     let ranges = format_id_array(ranges.iter().map(|range| range.0));
+    // A range that is being copied has a learner. In `ORDER BY`, false sorts before true.
     format!(
         "SELECT {RANGE_COLUMNS}, start_key \
          FROM kwdb_internal.ranges_no_leases \
@@ -492,7 +495,8 @@ pub fn query_of(text: &str) -> Option<Query> {
     candidates.into_iter().find(|query| sql(query) == text)
 }
 
-/// Extracts arguments from a statement, and returns each query that they could belong to.
+/// Extracts arguments from a statement, and returns each query that they could belong to. The guesses may be
+/// wrong: the caller keeps only the one whose SQL equals `text`.
 fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
     let mut candidates = Vec::new();
 
@@ -604,6 +608,7 @@ pub fn encode(
     server_time: Timestamp,
 ) -> (&'static [&'static str], Vec<Vec<Option<String>>>) {
     let columns = columns(query);
+    // Every row begins with the same head: the server's time and, for some queries, `is_admin`.
     let mut head = vec![Some(cell::format_timestamp(server_time))];
     if omits_rows_unless_admin(query) {
         let is_admin = Some("true".to_owned());
@@ -619,7 +624,8 @@ pub fn encode(
         encoded.push(row);
     }
 
-    // Like the `LEFT JOIN`, an empty answer has one row that is NULL after its head.
+    // An empty answer of a real server still has one row with the head. Its other columns, including
+    // `present`, are NULL.
     if encoded.is_empty() {
         encoded.push(head);
     }
@@ -629,7 +635,8 @@ pub fn encode(
     (columns, encoded)
 }
 
-/// Formats the values of each row that follow the column `present`.
+/// Formats the values of each row as text, without the leading columns that `encode` adds. Returns no rows if
+/// `rows` is not of the kind that `query` gives.
 fn encode_cells(query: &Query, rows: &Rows) -> Vec<Vec<Option<String>>> {
     match (query, rows) {
         (Query::Cluster, Rows::Cluster(row)) => vec![row::cluster_cells(row)],

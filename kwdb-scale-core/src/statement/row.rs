@@ -328,7 +328,8 @@ pub(super) fn parse_setting(cells: &Cells<'_>) -> Result<SettingRow, StatementEr
     })
 }
 
-/// Keeps only the shared flags, because other arguments may be secrets.
+/// Parses a node's start arguments. Keeps only the flags that all nodes must share, the first store, the
+/// first time-series store and the attributes, because other arguments may be secrets.
 pub(super) fn parse_start_flags(cells: &Cells<'_>) -> Result<StartFlagsRow, StatementError> {
     let args = cells.text("args").and_then(|json| serde_json::from_str::<Vec<String>>(json).ok());
     let node_id = NodeId(cells.required_number("node_id")?);

@@ -193,6 +193,8 @@ proptest! {
         let column = at.index(columns.len());
         cells[0][column] = Some(junk);
 
+        // Parsing may succeed. An error must name the damaged column, unless it is about the admin role or a
+        // NULL.
         if let Err(error) = parse(&query, &gateway(), columns, &cells) {
             let names_the_column = error.to_string().contains(columns[column]);
             let is_about_other_column =
@@ -241,6 +243,7 @@ fn sql_of_every_query_matches_the_snapshot() {
 #[test]
 fn name_of_a_database_stays_an_identifier() {
     let query = Query::Blocks("Plant\"]; DROP DATABASE d; --".into());
+    // The quote inside the name is doubled, so it cannot end the identifier.
     assert!(sql(&query).contains(r#"DATABASE "Plant""]; DROP DATABASE d; --"] WHERE"#));
     assert_eq!(query_of(&sql(&query)), Some(query));
 }
@@ -342,6 +345,8 @@ fn takes_the_table_id_of_a_relational_range_from_its_start_key() {
     let columns = columns(&Query::Ranges);
     let parsed_table_id = |table_id: &str, start: &str| {
         let now = "2026-11-23 13:44:29+00:00";
+        // The columns are the server's time, `present`, the range's id, type, start key and table id, the
+        // names of its database, table and index, its replicas and its learners.
         let row = row_without_nulls(&[
             now,
             "true",

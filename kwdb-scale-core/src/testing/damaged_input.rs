@@ -24,7 +24,8 @@ fn mutated_journals_and_plans_cause_no_panic() {
         let _ = journal::decode(text);
         let _ = Plan::from_json(text);
 
-        // Whoever can write the text can also correct its checksums.
+        // The calls above reject most mutations by their checksums. A forger could correct those, so also use
+        // the values without that check.
         if let Ok(plan) = serde_json::from_str::<Plan>(text) {
             plan::check(&plan, None);
             let _ = plan.to_string();
@@ -66,7 +67,8 @@ fn mutated_zone_configurations_cause_no_panic() {
         };
         for zone in ZoneSet::build(&[row]).iter() {
             zone.constraints_text();
-            zone.constraint_cure(&[&"region=a".into()], true);
+            let removes_all = true;
+            zone.constraint_cure(&[&"region=a".into()], removes_all);
             zone.lease_cure(&[&"region=a".into()]);
         }
     });

@@ -159,6 +159,7 @@ case! {
 
 #[test]
 fn accepts_every_kind_of_change_on_a_healthy_cluster() {
+    // The members are 1 to 5. `reach` asks for exactly the listed members.
     for (operation, kind) in [
         (scale_out(&[6]), OperationKind::Out),
         (scale_out(&[6, 7]), OperationKind::Out),
@@ -184,6 +185,7 @@ fn accepts_every_kind_of_change_on_a_healthy_cluster() {
 fn a_fulfilled_request_resolves_to_no_change() {
     let mut cluster = Cluster::new(5);
     cluster.remove(5);
+    // Nodes 1 to 4 are members already, and node 5 has left. `reach` asks for exactly the listed members.
     for operation in [
         reach(&[1, 2, 3, 4]),
         scale_out(&[4]),
@@ -1460,6 +1462,7 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
         findings.into_iter().find(|f| f.check == "means").map(|f| f.message)
     };
 
+    // There is no finding until the observation says whether the RPC or commands are used.
     assert_eq!(means_message(&cluster, scale_in(&[4])), None);
 
     cluster.means = Some(admin_rpc_with_marks_on_hosts());

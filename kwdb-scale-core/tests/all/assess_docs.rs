@@ -111,6 +111,7 @@ fn documented_table_of_checks_matches_the_catalogue() {
     let text = std::fs::read_to_string(&path).unwrap();
     let (head, rest) = text.split_once("<!-- table -->\n").unwrap();
     let (found, tail) = rest.split_once("<!-- /table -->").unwrap();
+    // With this variable, the test rewrites the table instead of comparing it.
     if std::env::var_os("KWDB_SCALE_BLESS").is_some() {
         std::fs::write(
             &path,
@@ -129,6 +130,7 @@ fn check_names_are_unique_and_cover_every_note_in_kwdbs_manual() {
     let all = names.len();
     names.dedup();
     assert_eq!(names.len(), all);
+    // `PAGE` pairs each statement on KWDB's page "Cluster Scaling" with the checks that cover it.
     for (statement, checks) in PAGE {
         assert!(!checks.is_empty(), "{statement}");
         for name in *checks {

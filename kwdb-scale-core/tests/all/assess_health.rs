@@ -46,6 +46,7 @@ fn replicas_on_every_store_of_a_dead_node_count_as_dead() {
     assert_eq!((found.under_replicated[0].have, found.under_replicated[0].need), (4, 5));
     assert!(found.unavailable.is_empty());
 
+    // Two live replicas of five are no quorum.
     cluster.kill(1);
     cluster.kill(2);
     assert_eq!(health_for_members(&cluster, 5).unavailable, [RangeId(1)]);
@@ -55,18 +56,21 @@ fn replicas_on_every_store_of_a_dead_node_count_as_dead() {
 fn a_replica_on_a_leaving_live_node_is_live() {
     let mut cluster = Cluster::new(5);
     cluster.mark(5);
-    // With four members, a replication factor of five requires only three replicas, and five are live.
+    // System ranges have five replicas. They need three if the leaving node is not counted as a member.
     assert!(health_for_members(&cluster, 4).is_good());
+    // If it is counted, they need all five, so this holds only if its replica is live.
     assert!(health_for_members(&cluster, 5).is_good());
 }
 
 #[test]
 fn ranges_on_ignored_stores_are_checked_only_for_quorum() {
     let mut cluster = Cluster::new(5);
+    // The range needs three replicas, but has two.
     cluster.ranges[USER_RANGE].replicas = vec![first_store(2), first_store(5)];
     assert_eq!(health_for_members(&cluster, 5).under_replicated.len(), 1);
     assert!(health_ignoring_stores(&cluster, 5, &[first_store(5)]).is_good());
 
+    // One live replica of two is no quorum.
     cluster.kill(2);
     let found = health_ignoring_stores(&cluster, 5, &[first_store(5)]);
     assert!(found.unavailable.contains(&cluster.ranges[USER_RANGE].range_id), "{found:?}");
@@ -74,6 +78,7 @@ fn ranges_on_ignored_stores_are_checked_only_for_quorum() {
 
 #[test]
 fn missing_facts_never_count_as_healthy() {
+    // The server's time is taken from the answer to the liveness query.
     for (query, missing_fact) in [("Ranges", "ranges"), ("Zones", "zones"), ("Liveness", "time")] {
         let mut cluster = Cluster::new(4);
         cluster.fail_query(query, "timed out");
@@ -86,6 +91,7 @@ fn missing_facts_never_count_as_healthy() {
     no_ranges.ranges.clear();
     assert!(range_health(&no_ranges.observe(), 4, &BTreeSet::new()).why_unknown().is_some());
 
+    // A range is `unmapped` if the node of one of its replicas, or that node's liveness, is unknown.
     let mut no_stores = Cluster::new(4);
     no_stores.fail_query("Stores", "timed out");
     let found = health_for_members(&no_stores, 4);
@@ -126,6 +132,7 @@ fn health_query_sums_only_live_members_and_requires_fresh_rows() {
     removed.remove(5);
     assert_eq!(page_health(&removed.observe(), max_age).known().unwrap().under_replicated, 0);
 
+    // The result is unknown if a live member's row is too old, is missing or has a NULL.
     let mut stale = Cluster::new(5);
     let old = stale.now - SignedDuration::from_secs(31);
     stale.store_row(4).updated_at = Some(old);
@@ -180,15 +187,19 @@ fn refuses_a_batch_that_may_hold_all_replicas_of_a_shrinking_range() {
         found.refusals().find(|f| f.check == "batch-too-large").and_then(|f| f.cure.clone())
     };
 
-    // After a first batch of seven, five members remain, and only one more leaves.
+    // Without a batch size, all nodes leave at once. After a first batch of seven, five members remain, and
+    // only one more leaves.
     assert_eq!(advice_for_shrinking(12, 4, None).unwrap(), "remove 7 nodes at a time (--batch 7)");
+    // Four nodes cannot hold all five replicas.
     assert_eq!(advice_for_shrinking(8, 3, None).unwrap(), "remove 4 nodes at a time (--batch 4)");
+    // In these cases, five members remain, or the batch that crosses the limit has at most four nodes.
     for (members, remaining, batch) in [(12, 4, Some(7)), (12, 4, Some(4)), (12, 5, None), (7, 3, None)] {
         assert_eq!(advice_for_shrinking(members, remaining, batch), None, "{members} to {remaining}");
     }
 }
 
-/// Of two findings, one is for a node that is stopped, and one for a node that is drained and left running.
+/// `note-rebalance` says that KWDB refuses a manual rebalance for a while after a node is removed.
+/// `drained-schedules` warns of a node that is drained and then left running.
 #[test]
 fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
     let cluster = Cluster::new(4);
@@ -223,5 +234,6 @@ fn a_leaving_node_becoming_removed_does_not_invalidate_a_plan() {
 
     cluster.remove(5);
     assert_eq!(leaving.drift(&fingerprint(&cluster)), []);
+    // In contrast, a plan that was made while node 5 was a full member sees one change.
     assert_eq!(member.drift(&fingerprint(&cluster)).len(), 1);
 }

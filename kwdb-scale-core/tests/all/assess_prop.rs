@@ -391,6 +391,8 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
     let accepted = std::cell::Cell::new(0);
     let refused = std::cell::Cell::new(0);
 
+    // A `spec` is a random cluster with a request. The comparison fails if a check disagrees with the oracle,
+    // or if an unsafe change is accepted.
     let outcome = runner.run(&spec(), |spec| {
         match compare_with_oracle(&spec)? {
             Outcome::Accepted => accepted.set(accepted.get() + 1),
@@ -402,9 +404,12 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
     if let Err(e) = outcome {
         panic!("{e}");
     }
+    // The random cases must include enough of both outcomes.
     assert!(accepted.get() > 30 && refused.get() > 30, "{accepted:?} accepted, {refused:?} refused");
 }
 
+/// Tests the generator of random clusters: every check that can refuse a replacement must do so at least
+/// once, unless it is listed in `NOT_COVERED`.
 #[test]
 #[ignore = "slow"]
 fn random_clusters_trigger_every_covered_refusal() {

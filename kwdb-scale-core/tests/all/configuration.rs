@@ -55,7 +55,8 @@ fn alias_findings(address: &str, access: Access, nodes: &[&str], others: &[&str]
         .collect()
 }
 
-/// The name db1 resolves to 10.0.0.1, the address of the leaving node 1.
+/// The name db1 resolves to 10.0.0.1, the address of the leaving node 1. It does not matter whether the host
+/// or the node uses the name.
 #[test]
 fn refuses_a_host_whose_name_resolves_to_the_leaving_node() {
     let expected = "refused: host h has the address db1:1, which is another name of node 1 (10.0.0.1:1)";
@@ -66,6 +67,7 @@ fn refuses_a_host_whose_name_resolves_to_the_leaving_node() {
             .ends_with("is another name of node 1 (db1:1)")
     );
 
+    // Another port, another IP address, and a name that does not resolve are no aliases.
     for other in ["db1:2", "10.0.0.3:1", "nameless:1"] {
         assert_eq!(alias_findings(other, Access::Remote, &TWO_NODES, &[]), [""; 0], "{other}");
     }
@@ -83,6 +85,8 @@ fn a_name_with_several_ips_is_refused_for_a_leaving_node_and_warns_for_others() 
     assert_eq!(alias_findings("pool:1", Access::Remote, &TWO_NODES, &[]), expected);
 }
 
+/// Host h is configured at the first argument of `alias_findings`. The last two are the addresses of the
+/// nodes, and those of the other hosts. Node 1 leaves.
 #[test]
 fn a_loopback_address_identifies_a_node_only_on_the_local_machine() {
     let local = ["127.0.0.1:1"];
@@ -97,7 +101,8 @@ fn a_loopback_address_identifies_a_node_only_on_the_local_machine() {
             .contains("which may be another name of node 1")
     );
 
-    // The name bastion resolves to a loopback address, so it may be any node that has no other host.
+    // The name bastion resolves to a loopback address, so it may be any node that has no other host. That is
+    // refused if it may be the leaving node 1, and is a warning if it may only be node 2.
     let findings_with_hosts_at =
         |others: &[&str]| alias_findings("bastion:1", Access::Remote, &TWO_NODES, others).concat();
     assert!(

@@ -12,6 +12,8 @@ use kwdb_scale_core::topology::NodeId;
 
 use crate::support::{self, Cluster, checks_with, healthy_details, scale_in, scale_out};
 
+/// The check `host-flags` compares a new host's start flags with the members', which only the details have.
+/// The deprecated `assess` takes no details.
 #[test]
 fn assess_skips_only_the_checks_that_need_details() {
     let mut cluster = Cluster::new(3);
@@ -32,6 +34,7 @@ fn plan_has_the_same_steps_as_with_details() {
     let cluster = Cluster::new(4);
     let request = cluster.request(scale_in(&[4]));
 
+    // `plan` is deprecated. `support::plan` calls its successor with the details of a healthy cluster.
     let [old, current] =
         [plan, support::plan].map(|plan| plan(&cluster.observe(), &request, &Policy::default()));
     assert_eq!(old.unwrap().steps, current.unwrap().steps);
@@ -46,6 +49,7 @@ fn safe_to_wipe_allows_only_a_removed_node() {
     assert!(!safe_to_wipe(&cluster.observe(), &[NodeId(4)]).is_yes());
 }
 
+/// `is_count` is true for a wait whose progress is a count of replicas, and false for any other wait.
 #[test]
 fn is_count_recognises_the_text_of_each_wait_reason() {
     for reason in [

@@ -44,6 +44,7 @@ fn every_link_in_the_docs_has_a_target() {
             seen += 1;
         }
     }
+    // The search itself must have found the links.
     assert!(seen > 20, "{seen}");
 }
 

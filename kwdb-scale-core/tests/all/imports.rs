@@ -95,14 +95,15 @@ fn modules_of(name: &str) -> Vec<(Vec<String>, String)> {
 #[test]
 fn modules_have_no_import_cycles() {
     ["kwdb-scale-core", "kwdb-scale", "kwscale"].into_iter().for_each(assert_no_cycle);
-    let hosts =
+    let importers_of_hosts =
         imports(&modules_of("kwdb-scale-core"), &[]).into_iter().filter(|(_, to)| to.contains("hosts"));
-    assert_eq!(hosts.count(), 0, "no other module imports hosts");
+    assert_eq!(importers_of_hosts.count(), 0, "no other module imports hosts");
 }
 
 #[test]
 fn model_of_the_simulator_has_no_import_cycles() {
     let edges = imports(&modules_of("kwdb-scale-sim"), &["model".to_owned()]);
+    // `links` is known to import `cluster`, which shows that the search for imports works.
     assert!(edges["links"].contains("cluster"), "a known import was not found");
     assert_eq!(cycle(&edges), [""; 0]);
 }

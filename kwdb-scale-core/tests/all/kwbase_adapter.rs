@@ -105,10 +105,12 @@ async fn runs_decommission_on_the_gateways_host() {
             Ok(exited(0, &format!("{CSV_HEADER}4,true,54,true,false\n5,true,3,true,false\n"), "\n"))
         });
 
+    // The ids are sorted, and the duplicate is dropped.
     let marked = kwbase(mock).mark(&gateway_on(Some("n1")), &[5, 4, 5].map(NodeId), DEADLINE).await.unwrap();
     assert_eq!(marked, [marked_with_replicas(NodeId(4), 54), marked_with_replicas(NodeId(5), 3)]);
 }
 
+/// The recordings show node 4 marked with no replicas, and recommissioned with 48.
 #[tokio::test]
 async fn parses_recorded_decommission_and_recommission_output() {
     let mut mock = MockHostTransport::new();
@@ -214,6 +216,7 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
         assert_eq!(error.kind(), kind, "{stderr}: {}", error.chain());
     }
 
+    // A shell exits with 127 if the program is missing, and with 126 if it is not executable.
     for (end, kind) in [
         (CommandEnd::Exit(127), PortErrorKind::NotFound),
         (CommandEnd::Exit(126), PortErrorKind::NotFound),
@@ -245,6 +248,7 @@ async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
 
 #[tokio::test]
 async fn an_unconfigured_host_cannot_be_the_control_host() {
+    // Only n1 and n4 are configured.
     assert!(kwbase(MockHostTransport::new()).with_control_host("n9".into()).is_err());
 }
 
@@ -300,7 +304,8 @@ fn expect_missing_parent(mock: &mut MockHostTransport) {
     mock.expect_put().times(1).return_once(move |_, _, _, _| Err(error));
 }
 
-/// kwbase creates the parent directory of its store, but the file for its output is written there first.
+/// kwbase would create the parent directory of its store `/var/lib/kaiwudb` itself. But the file for its
+/// output is written there before it starts, so the adapter creates the directory and writes the file again.
 #[tokio::test]
 async fn start_creates_the_missing_parent_directory_of_a_store() {
     let mut mock = MockHostTransport::new();
@@ -314,6 +319,7 @@ async fn start_creates_the_missing_parent_directory_of_a_store() {
 #[tokio::test]
 async fn start_fails_if_the_parent_directory_of_a_store_cannot_be_created() {
     let mut mock = MockHostTransport::new();
+    // The store is /var/lib/kaiwudb. Writing the output file beside it fails, because /var/lib is missing.
     expect_missing_parent(&mut mock);
     expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", exited(1, "", "mkdir: Permission denied\n"));
     let error = kwbase(mock).start(&start_request()).await.unwrap_err().to_string();
@@ -338,6 +344,7 @@ async fn a_failed_start_reports_the_cause_from_its_output() {
         "{text}"
     );
     assert!(text.ends_with("should be start-single-replica"), "{text:?}");
+    // The banner and the colour codes are removed.
     assert!(!text.contains("INSECURE") && !text.contains('\u{1b}'), "{text:?}");
 }
 
@@ -354,7 +361,7 @@ async fn a_failed_start_reports_its_signal_if_its_output_is_unreadable() {
 
 #[tokio::test]
 async fn start_without_a_join_address_fails_without_running_a_command() {
-    // The node's own address does not count.
+    // The node starts on n4, and its own address does not count.
     let alone = StartNode { join: vec!["n4:26257".into()], ..start_request() };
     let error = kwbase(MockHostTransport::new()).start(&alone).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
@@ -363,11 +370,14 @@ async fn start_without_a_join_address_fails_without_running_a_command() {
 
 #[tokio::test]
 async fn start_on_an_unconfigured_host_fails_without_running_a_command() {
+    // Only n1 and n4 are configured. The mock expects no call, so any command would fail the test.
     let elsewhere = StartNode { host: "n9".into(), ..start_request() };
     let error = kwbase(MockHostTransport::new()).start(&elsewhere).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
 }
 
+/// Node 4 on host n4 is stopped through node 1 on host n1. The drain gets 45 s of the request's deadline of
+/// 60 s.
 #[tokio::test]
 async fn drain_and_stop_run_on_a_remaining_host() {
     let mut mock = MockHostTransport::new();
@@ -377,6 +387,8 @@ async fn drain_and_stop_run_on_a_remaining_host() {
     mock.expect_run()
         .withf(|host, command| {
             let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
+            // After `sh -c SCRIPT` come the script's name, the kind of owner, the owner's name and engine
+            // (none for `quit`), the node's id and address, and the three commands.
             let tail = [
                 "kwdb-scale",
                 "quit",
@@ -499,15 +511,19 @@ async fn stop_given(
 async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
     let refused = || recorded_output("27-http-drain/06-quit-again-5-down.txt");
 
+    // The arguments are the output of `kwbase quit`, and the result of inspecting the node's host.
     stop_given(refused(), Ok(exited(0, DOES_NOT_LISTEN, ""))).await.unwrap();
 
     // A timeout proves nothing.
-    let far = exited(
+    let timed_out = exited(
         1,
         "",
         "ERROR: cannot dial server.\n\ndial tcp 10.0.0.4:26257: i/o timeout\nFailed running \"quit\"\n",
     );
-    assert_eq!(stop_given(far, unreachable_host()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+    assert_eq!(
+        stop_given(timed_out, unreachable_host()).await.unwrap_err().kind(),
+        PortErrorKind::Unreachable
+    );
 
     // The stop fails if the node's host still shows a listener, or is unreachable.
     for host_reply in [Ok(exited(0, LISTENS, "")), unreachable_host()] {
@@ -539,6 +555,7 @@ async fn reads_the_process_state_from_the_nodes_own_host() {
         let mut mock = MockHostTransport::new();
         mock.expect_run().withf(|host, _| host.as_str() == "n4").times(1).return_once(move |_, _| answer);
         let kwbase = kwbase(mock);
+        // The adapter can inspect the node's host n4, but not n9, which is not configured.
         assert!(kwbase.looks_on(&"n4".into()) && !kwbase.looks_on(&"n9".into()));
         assert_eq!(kwbase.process(&stop_request()).await.unwrap(), state);
     }
@@ -592,7 +609,9 @@ fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
 #[tokio::test]
 async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
     let mut mock = MockHostTransport::new();
-    // `S` is the store, and `L` a listening port in hexadecimal. 0x6699 is none of the node's ports.
+    // The first letter of a field is its kind: `K` is a named value, `S` the store, `T` the start of the
+    // socket table, and `L` a listening port in hexadecimal. `E` and `Z` end the reply. 0x6699 is none of the
+    // node's ports.
     let answer = format!(
         "Kclock 5.1\0Kuser ops\0Sabsent\0Kversion-state 0\0Kversion {VERSION}\0T\0L00000000:6699\0E\0Kclock 5.2\0Z0\0"
     );
@@ -608,13 +627,15 @@ async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
     assert_eq!((facts.can_authenticate, facts.secure), (Fact::Known(true), false));
     let machine = facts.machine.unwrap();
     assert_eq!((machine.user, machine.inside), (Fact::Known("ops".into()), false));
+    // The adapter was given no clock with which to compare the host's.
     assert!(machine.clock.why_unknown().unwrap().contains("no clock"));
 }
 
 #[tokio::test]
 async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
     let mut mock = MockHostTransport::new();
-    // `N` is a file in the store, and `L` a listening port in hexadecimal (0x1F90 = 8080).
+    // `N` is a file in the store, and `L` a listening port in hexadecimal (0x1F90 = 8080). One file is
+    // reported twice. `version-state absent` means that kwbase is missing.
     let answer = "Sdir\0Nkwbase.start_mode\0NCURRENT\0Nkwbase.start_mode\0Kversion-state absent\0T\0L00000000:1F90\0E\0Z0\0";
     expect_inspection(&mut mock, exited(0, answer, ""));
 
@@ -632,7 +653,7 @@ async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
     for answer in [exited(1, "", "boom"), exited(0, "Sabsent\0E\0", ""), exited(0, "something else\n", "")] {
         let mut mock = MockHostTransport::new();
         expect_inspection(&mut mock, answer);
-        // Without a socket table in the reply, the ports are probed.
+        // Without a socket table in the reply, the RPC, HTTP and brpc ports are probed.
         mock.expect_probe().times(3).returning(|_, _, _| Ok(PortState::NoAnswer));
 
         let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
@@ -664,6 +685,7 @@ async fn inspecting_an_unreachable_or_unconfigured_host_fails() {
     mock.expect_run().return_once(|_, _| Err(PortError::new(PortErrorKind::Unreachable, "no route")));
     assert_eq!(kwbase(mock).inspect(&"n4".into()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
 
+    // Only n1 and n4 are configured.
     let unknown = kwbase(MockHostTransport::new()).inspect(&"n9".into()).await;
     assert_eq!(unknown.unwrap_err().kind(), PortErrorKind::Config);
 }
@@ -710,8 +732,9 @@ async fn inspects_a_container_through_its_exec_prefix() {
 
     let answer = exited(0, &format!("{outer}{inner}E\0Kclock 1.1\0Z0\0"), "");
     let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
-    // The ports are those of the container (0x6A7B = 27259, 0x1F90 = 8080).
+    // The container listens on 0x6A7B = 27259 and 0x1F90 = 8080. Only the second is a port of the node.
     assert_eq!(facts.listening, Fact::Known(vec!["c1:8080".into()]));
+    // Commands cannot log in, because root's key is missing.
     assert_eq!((facts.can_authenticate, facts.secure), (Fact::Known(false), true));
     assert!(facts.machine.unwrap().inside);
 
@@ -764,6 +787,8 @@ async fn described_for(owner: Owner, prefix: &[&str]) -> Option<Described> {
 async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
     let unit = Owner::Systemd { unit: "kw".into() };
     let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
+    // `described_for` configures a host with these values and the time-series directory /ts. Its arguments
+    // are the owner and the `exec_prefix`.
     let whole = Described {
         stores: vec!["/var/lib/kaiwudb".into()],
         certs_dir: Some("/certs".into()),
@@ -803,7 +828,9 @@ async fn unbindable_addresses(owner: Owner, prefix: &[&str]) -> Vec<Address> {
     machine.cannot_bind().into_iter().cloned().collect::<Vec<_>>()
 }
 
-/// An advertised address may be behind NAT, but a listen address must belong to the machine.
+/// An advertised address may be behind NAT, but a listen address must belong to the machine. The machine has
+/// only 10.0.0.8 and loopback, but its node is configured to listen on 10.0.0.7. The second argument is the
+/// `exec_prefix`.
 #[tokio::test]
 async fn finds_listen_addresses_that_the_machine_does_not_have() {
     let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
@@ -856,7 +883,8 @@ async fn port_clashes(build: &str, change: impl FnOnce(&mut KwbaseHost)) -> Vec<
     kwbase.inspect(&"n7".into()).await.unwrap().machine.unwrap().clashes
 }
 
-/// Two listen addresses of a node may conflict. Addresses that are not configured have KWDB's defaults.
+/// The host listens on 10.0.0.7:26257. Its HTTP and brpc ports have KWDB's defaults, 8080 and 27257. The same
+/// port on another IP address is no conflict.
 #[tokio::test]
 async fn detects_two_address_flags_of_one_node_that_share_a_port() {
     const V3: &str = "V3.2.1";

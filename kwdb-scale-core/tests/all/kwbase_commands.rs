@@ -29,6 +29,7 @@ fn snapshot(lines: &[CommandLine]) -> String {
     lines.iter().map(one).collect()
 }
 
+/// The page is "Cluster Scaling" in KWDB's manual.
 #[test]
 fn builds_the_commands_of_the_scaling_page() {
     let gateway = Address::new("10.0.0.1:26257");
@@ -49,6 +50,7 @@ fn builds_the_commands_of_the_scaling_page() {
     insta::assert_snapshot!(snapshot(&lines));
 }
 
+/// The page is "Cluster Scaling" in KWDB's manual.
 #[test]
 fn builds_the_commands_that_the_scaling_page_omits() {
     let host = insecure_host();
@@ -96,6 +98,7 @@ fn builds_a_start_command_with_every_option() {
     );
     assert_eq!(host.data_directories(), ["/data/a", "/data/b c", "/data/d=e", "/ts", "/ts2", "/ts3"]);
 
+    // Each of the three stores needs a time-series directory of its own.
     let fewer = KwbaseHost { ts_store: vec!["/ts".into()], ..host.clone() };
     let refused = fewer.start(&StartMode::MultiReplica, &join_list(), None).unwrap_err().to_string();
     assert!(
@@ -123,6 +126,7 @@ fn host_defaults_match_kwdbs_manual() {
 
     let listening = host.listening_addresses();
     assert_eq!(listening, ["127.0.0.1:26257", "127.0.0.1:8080", "127.0.0.1:27257"].map(Address::from));
+    // The addresses by which other nodes reach this one have no default.
     assert_eq!((host.rpc_address(), host.sql_address()), (None, None));
 }
 
@@ -135,6 +139,7 @@ fn passes_brpc_addr_only_since_v3() {
 
     assert_eq!(flag(Some(Version::new(2, 2, 2))), None);
     assert_eq!(flag(Some(Version::new(3, 0, 0))).as_deref(), Some("--brpc-addr=:27257"));
+    // An unknown version is treated as the newest.
     assert_eq!(flag(None).as_deref(), Some("--brpc-addr=:27257"));
 }
 
@@ -232,6 +237,7 @@ fn invalid_host_configuration_reports_field_reason_and_cure() {
         spoil(&mut host);
         let error = host.validate().unwrap_err().to_string();
         assert!(error.contains(expected), "{error} lacks {expected}");
+        // The message has the form `host NAME: FIELD: REASON; CURE`.
         assert!(error.starts_with("host ") && error.contains("; "), "{error}");
     }
 }
@@ -254,6 +260,7 @@ fn passes_environment_variables_to_the_command() {
     assert_eq!(plain.env.get("KWBASE_SCAN_INTERVAL").map(String::as_str), Some("5m"));
     assert_eq!((plain.deadline, plain.stdin), (Duration::from_secs(1), None));
 
+    // The variables of `docker` itself would not reach the container, so `env` sets them inside it.
     host.exec_prefix = ["docker", "exec", "-i", "kw"].map(String::from).to_vec();
     let inside = host.version().command(Duration::from_secs(1));
     assert!(inside.env.is_empty());

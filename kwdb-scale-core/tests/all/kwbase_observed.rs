@@ -142,6 +142,8 @@ fn verb_of(command: &str) -> &str {
 
 #[test]
 fn every_recording_parses_or_is_a_listed_exception() {
+    // The exceptions are failed commands, and formats that only people read. Each is removed from its list
+    // when its file is found.
     let mut failing = failures();
     let mut for_people: BTreeSet<&str> = NOT_FOR_MACHINES.iter().copied().collect();
     let mut statuses = 0;
@@ -225,6 +227,7 @@ fn parses_every_column_of_node_status() {
         (Some(57), Some(false), Some(false))
     );
 
+    // In a conversion to the rows of SQL queries, a field without an exact counterpart stays unknown.
     let node = NodeRow::from(row);
     assert_eq!(
         (node.node_id, node.is_live, node.ranges, node.leases),
@@ -240,9 +243,11 @@ fn csv_and_tsv_parse_to_the_same_rows() {
     let csv = parse::node_status(&recorded_stdout("20-status-3/format-csv.txt")).unwrap();
     let tsv = parse::node_status(&recorded_stdout("20-status-3/format-tsv.txt")).unwrap();
     assert_eq!(csv, tsv);
+    // These recordings lack the columns of `--decommission`.
     assert_eq!(csv[0].gossiped_replicas, None);
 }
 
+/// The recording is of `node status 4 --decommission`, after node 4 was decommissioned and stopped.
 #[test]
 fn a_removed_node_stays_in_the_decommission_view() {
     let rows =
@@ -279,6 +284,7 @@ fn parses_decommission_progress_tables_and_the_final_message() {
             .unwrap();
     assert_eq!(both.last().iter().map(|s| (s.node.0, s.replicas)).collect::<Vec<_>>(), [(4, 0), (5, 0)]);
 
+    // In a cluster of three nodes, the replicas have nowhere to go, so the count never changes.
     let hanging =
         parse::decommission(&recorded_stdout("44-three-nodes/01-decommission-3-wait-all.txt")).unwrap();
     assert_eq!((hanging.tables.len(), hanging.last()[0].replicas, hanging.no_more_data), (1, 79, false));
@@ -349,7 +355,8 @@ fn successful_start_output_is_no_failure_and_its_banner_is_hidden() {
     for file in STARTS {
         let text = std::fs::read_to_string(recordings_dir().join(file)).unwrap();
         assert_eq!(output::start_failure(&text), None, "{file}");
-        let shown = output::last_lines(&text, 8);
+        let line_count = 8;
+        let shown = output::last_lines(&text, line_count);
         assert!(!shown.contains("INSECURE MODE") && !shown.contains("no confidentiality"), "{shown}");
     }
 }

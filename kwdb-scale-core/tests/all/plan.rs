@@ -46,6 +46,7 @@ fn a_later_scale_in_stops_a_node_that_was_left_drained() {
     five.empty(5);
 
     let stop = plan_for(&five, scale_in(&[5]), Options::default());
+    // The marked and empty node 5 no longer counts as a member.
     assert_eq!((stop.members_before, stop.members_after), (4, 4));
     let steps: Vec<&str> = stop.steps.iter().map(|s| s.name()).collect();
     assert_eq!(steps, ["mark", "await-empty", "stop", "verify"]);
@@ -56,6 +57,7 @@ fn a_later_scale_in_stops_a_node_that_was_left_drained() {
 
 #[test]
 fn a_fulfilled_request_gives_an_empty_plan() {
+    // The request asks for exactly the members that the cluster has.
     let plan = plan_for(&Cluster::new(4), reach(&[1, 2, 3, 4]), Options::default());
     assert!(plan.is_empty(), "{plan}");
 }

@@ -28,6 +28,7 @@ fn recorded_rows(release: Version, query: &Query) -> Rows {
     statement::parse(query, &Address::new("db1:26257"), &columns, &rows).unwrap().rows
 }
 
+/// The settings were recorded on new clusters, so each has its release's default.
 #[test]
 fn settings_have_the_defaults_that_we_assume() {
     for release in RELEASES {
@@ -52,6 +53,8 @@ fn liveness_lasts_as_long_as_we_assume() {
     }
 }
 
+/// The recordings of V2.2.2 and V3.1.0 print times with `+00:00`. `started` is the recorded start of the
+/// fourth node in each.
 #[test]
 fn node_status_is_parsed_although_its_times_have_a_zone() {
     for (release, started) in RELEASES.into_iter().zip(["17:49:00.197186", "17:50:26.424702"]) {

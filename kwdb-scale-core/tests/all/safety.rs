@@ -37,6 +37,7 @@ fn assert_refused(answer: &Answer, objection: &str) {
     assert!(answer.objections.iter().any(|o| o.message.contains(objection)), "{answer}");
 }
 
+/// Node 5 is marked, empty and stopped. Besides the main gateway, two other members were asked about it.
 #[test]
 fn a_removed_node_is_safe_to_wipe_with_evidence() {
     let answer = safe_to_wipe_after(|_| {});
@@ -76,6 +77,8 @@ fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
     }
 }
 
+/// A node is removed only if it is marked, and its liveness has expired by the server's clock. Each case
+/// makes one of these false or unknown.
 #[test]
 fn wipe_is_refused_if_liveness_contradicts_the_removal() {
     let unmarked =
@@ -95,6 +98,8 @@ fn wipe_is_refused_if_liveness_contradicts_the_removal() {
     }
 }
 
+/// Besides the main gateway, two others report their view of the removed node 5. The first two cases change
+/// one of these views, and the last removes both.
 #[test]
 fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
     let disagrees = safe_to_wipe_after(|o| {
@@ -115,6 +120,8 @@ fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
     assert!(!has_evidence(&alone, "confirms that"), "{alone}");
 }
 
+/// If `ts.raft_log.sync_period` is not zero, a node that died may hold time-series rows that no other node
+/// has.
 #[test]
 fn wipe_is_refused_if_a_dead_node_may_hold_the_only_time_series_copy() {
     // `stopped` has the nodes that an operation is known to have stopped. Any other node may have died.
@@ -172,6 +179,7 @@ fn wipe_is_refused_if_a_process_uses_the_directory() {
     let unseen = safe_to_wipe_with_host(|h| h.users = Fact::unknown("a network file system"));
     assert_refused(&unseen, "whether a process uses /data/n5 of host h5 is unknown: a network file system");
     assert_refused(
+        // New facts are those of a host that has not been inspected.
         &safe_to_wipe_with_host(|h| h.users = HostFacts::new("h5", false).users),
         "it was not inspected",
     );
@@ -200,6 +208,7 @@ fn wipe_is_refused_if_another_node_last_used_the_directory() {
         &safe_to_wipe_with_host(|h| h.stores[0].advertised = Fact::unknown("denied")),
         "last used /data/n5 of host h5: denied",
     );
+    // A store that records no address does not contradict the removal.
     assert!(safe_to_wipe_with_host(|h| h.stores[0].advertised = Fact::Known(None)).is_yes());
 }
 
@@ -212,6 +221,7 @@ fn ok_to_stop_after(nodes: &[u32], change: impl FnOnce(&mut Cluster)) -> Answer 
     ok_to_stop(&cluster.observe(), &nodes)
 }
 
+/// The cluster has nine ranges. One of them has two of its three replicas on nodes 4 and 5.
 #[test]
 fn stop_is_allowed_for_one_of_five_nodes_but_not_for_two_that_share_ranges() {
     let one = ok_to_stop_after(&[5], |_| {});
@@ -220,6 +230,8 @@ fn stop_is_allowed_for_one_of_five_nodes_but_not_for_two_that_share_ranges() {
     assert!(ok_to_stop_after(&[5, 5], |_| {}).is_yes(), "named twice is one node");
 }
 
+/// One range has two of its three replicas on nodes 4 and 5. So node 5 may stop only if node 4 is known to be
+/// live and not draining.
 #[test]
 fn dead_or_draining_nodes_do_not_count_towards_a_quorum() {
     assert!(has_evidence(&ok_to_stop_after(&[5], |c| c.kill(4)), "node 4 is down"));
@@ -234,6 +246,7 @@ fn dead_or_draining_nodes_do_not_count_towards_a_quorum() {
     // Stopping a node that is already down loses nothing.
     let dead = ok_to_stop_after(&[5], |c| c.kill(5));
     assert!(dead.is_yes() && has_evidence(&dead, "it sends no heartbeats"), "{dead}");
+    // The evidence counts the ranges with a replica on the node, and a removed node has none.
     let removed = ok_to_stop_after(&[5], |c| c.remove(5));
     assert!(removed.is_yes() && has_evidence(&removed, "; 0 of them"), "{removed}");
 }

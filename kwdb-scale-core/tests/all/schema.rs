@@ -739,6 +739,7 @@ fn sample_values_cover_every_variant() {
 fn unknown_fields_are_allowed() {
     let future_value = || json!({"a newer": ["library", "wrote", "this"]});
 
+    // This sample is a scale-in, whose first step marks the nodes.
     let mut plan = serde_json::to_value(&sample_plans()[2]).unwrap();
     for place in [
         "",
@@ -804,6 +805,7 @@ fn another_major_version_is_refused() {
     let is_schema_error = |e| matches!(e, ReadError::Schema { .. });
     assert!(is_schema_error(Observation::from_json(&samples["observation"].to_string()).unwrap_err()));
     assert!(is_schema_error(Progress::from_json(&samples["event"].to_string()).unwrap_err()));
+    // A document without any version is malformed instead.
     assert!(matches!(Observation::from_json("{}").unwrap_err(), ReadError::Shape { .. }));
     let line = format!("{}\n", samples["journal"]);
     assert!(matches!(journal::decode(&line), Err(journal::CodecError::Schema { .. })));
@@ -811,6 +813,7 @@ fn another_major_version_is_refused() {
 
 #[test]
 fn schemas_reject_invalid_documents() {
+    // This sample is a scale-in, whose first step marks the nodes.
     let good = serde_json::to_value(&sample_plans()[2]).unwrap();
     type Edit = fn(&mut Value);
     let wrong: [(&str, Edit); 8] = [

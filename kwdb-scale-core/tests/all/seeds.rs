@@ -33,9 +33,12 @@ fn every_property_test_uses_the_shared_configuration() {
         let source = fs::read_to_string(file).unwrap();
         let count = |text: &str| source.matches(text).count();
 
+        // `BEGINNINGS` has the texts that start a property test. Each needs a call of the shared
+        // configuration, or proptest would draw its own seed.
         let tests: usize = BEGINNINGS.into_iter().map(count).sum();
         assert!(count("property::config(") >= tests, "{} lacks a property::config", file.display());
         seen += tests;
     }
+    // The search itself must have found the tests.
     assert!(seen > 10, "{seen}");
 }

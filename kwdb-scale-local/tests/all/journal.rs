@@ -32,6 +32,7 @@ async fn records_are_read_back_after_reopening_the_journal() {
     journal.append(&record(1)).await.unwrap();
     journal.append(&record(2)).await.unwrap();
 
+    // The file's name is the UTC time, and then the given name with its slash replaced.
     let path = journal.path().to_owned();
     let name = path.file_name().unwrap().to_str().unwrap();
     assert!(name.ends_with("Z-scale-in-4.jsonl"), "{name}");
@@ -195,11 +196,13 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
     assert!(!lock.path().exists(), "checking the lock creates no file");
 
     let held = lock.acquire("scale-in of n4\nand n5").await.unwrap();
+    // A file lock has no lease that could expire.
     assert_eq!(held.held_until(), None);
 
     let seen = lock.must_be_free().await.unwrap_err();
     let error = lock.acquire("scale-out").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied);
+    // The line break in the label has become a space.
     let expected = format!("held by scale-in of n4 and n5 (process {})", std::process::id());
     assert!(error.to_string().contains(&expected), "{error}");
     assert!(error.to_string().contains(lock.path().to_str().unwrap()), "{error}");

@@ -172,6 +172,8 @@ fn command_that_waits_in(dir: &Path) -> Detached {
     Detached { command: sh(&script), output_file, wait: Duration::from_secs(300) }
 }
 
+/// The command writes its process id to the file `started`, waits for the file `stop`, and then prints
+/// `finished` into `log`. Its caller is a copy of this test in a child process.
 #[tokio::test]
 async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
     if let Some(dir) = std::env::var_os(CHILD_DIR_VARIABLE) {
@@ -214,6 +216,7 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
     }
 }
 
+/// Other variables are passed on, except that the locale is always `C`.
 #[tokio::test]
 async fn kwbase_variables_of_the_caller_are_cleared() {
     if std::env::var_os(CHILD_DIR_VARIABLE).is_some() {

@@ -160,6 +160,7 @@ const LATE: Reply = Reply::Code(Code::DeadlineExceeded, "context deadline exceed
 
 #[tokio::test]
 async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
+    // `BUSY` and `LATE` are two timeouts that the server reports. The text of `BUSY` names `DistSender`.
     let fake = Fake::start(vec![BUSY, LATE, Reply::Node4IsEmpty]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
@@ -205,6 +206,7 @@ async fn a_hanging_enqueue_is_not_retried() {
 
 #[tokio::test]
 async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
+    // The server repeats its last reply. `mark` first asks for the status, and then sets the flag.
     let fake = Fake::start(vec![Reply::Node4IsEmpty, Reply::Disconnect]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
@@ -317,8 +319,8 @@ async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
     tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let mut bytes = [0; 24];
-            stream.read_exact(&mut bytes).await.unwrap();
+            let mut http2_preface = [0; 24];
+            stream.read_exact(&mut http2_preface).await.unwrap();
             stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await.unwrap();
             let _ = stream.read_to_end(&mut Vec::new()).await;
         }

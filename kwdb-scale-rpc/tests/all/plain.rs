@@ -26,6 +26,7 @@ fn facts(sim: &SimCluster) -> SqlSource {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rpc_client_meets_the_decommission_contract() {
     let sim = SimCluster::plain(5, Pace::Times(100.0)).await;
+    // `nobody` refuses connections, and `_taken` keeps other tests from using its port.
     let (_taken, nobody) = refusing_address().unwrap();
     contract::decommission_control(&ControlFixture {
         control: &insecure(),
@@ -126,6 +127,7 @@ async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
             "node waiting for init; /kwbase.server.serverpb.Admin/DecommissionStatus not available"
         )
     );
+    // The port of the second node was never opened.
     let closed = readiness_of(&addresses[1]).await.unwrap();
     assert!(matches!(&closed, Readiness::Unreachable(why) if why.contains("refused")), "{closed:?}");
 
@@ -227,7 +229,8 @@ async fn a_drain_blocked_by_an_open_transaction_times_out() {
 
 #[tokio::test]
 async fn an_empty_node_is_drained_once_and_then_shut_down() {
-    // In the second case the drain does not fit into the deadline.
+    // A drain call lasts at least `drain_wait`, and reports its progress once when it returns. In the second
+    // case it exceeds the deadline, so nothing is reported, but the node is shut down anyway.
     for (drain_wait, deadline, finished_drains) in
         [("5s", DEADLINE, 1), ("1h0m0s", Duration::from_secs(4), 0)]
     {
@@ -272,7 +275,7 @@ async fn the_client_reconnects_after_a_node_restarts() {
     let status = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(status[0].node, NodeId(4));
 
-    // Many concurrent calls on one channel.
+    // The new channel also carries many concurrent calls.
     let nodes = [NodeId(1)];
     let crowd = (0..50).map(|_| rpc.status(&via, &nodes, DEADLINE));
     for answer in join_all(crowd).await {
@@ -349,11 +352,13 @@ async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
     // Run the clock slowly, so that the scanner moves few ranges by itself.
     let speed = 4.0;
     let table_ranges = 60;
-    let sim = SimCluster::new(4, StartMode::MultiReplica, Pace::Times(speed), None, table_ranges).await;
+    let certs = None;
+    let sim = SimCluster::new(4, StartMode::MultiReplica, Pace::Times(speed), certs, table_ranges).await;
     let rpc = insecure();
     rpc.mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
 
     let begun = Instant::now();
+    // The helper enqueues each range of node 4 until none is left, and counts the calls that moved one.
     let moved = move_replicas_off(&sim, NodeId(4)).await;
     assert!(moved > 20, "{moved} ranges were moved by the calls");
 
@@ -374,7 +379,8 @@ async fn enqueue_reports_why_a_range_was_not_moved() {
     let some_range = 5;
     let range = ranges_on(&sim, NodeId(3)).await[some_range];
 
-    // A leaving leaseholder first transfers its lease, without an error.
+    // The first part of each result is the leaseholder's response. If the leaving node has the lease, it only
+    // transfers that, without an error, and a second call is needed.
     let first = enqueue_on_every_node(&sim, range).await.0.unwrap();
     let leaseholder_response =
         if first.error.is_none() { enqueue_on_every_node(&sim, range).await.0.unwrap() } else { first };
@@ -458,8 +464,8 @@ async fn assert_idle_and_dead_nodes_are_reported(sim: &SimCluster, rpc: &AdminRp
     assert!(down.text.starts_with("failed to dial into node 2 ("), "{down:?}");
 }
 
-/// While one change of a range is in progress, a run that planned a different change finds the descriptor
-/// changed.
+/// The first call moves a replica off the marked node 4. The second call plans another change of the same
+/// range meanwhile, and finds that the range's descriptor has changed.
 #[tokio::test]
 async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
     let sim = SimCluster::plain(4, Pace::Times(0.2)).await;
@@ -474,6 +480,7 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
         let second = async {
             tokio::time::sleep(Duration::from_millis(60)).await;
             rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
+            // The first part of the result is the leaseholder's response.
             enqueue_on_every_node(&sim, range).await.0
         };
         let (_, second) = tokio::join!(enqueue_on_every_node(&sim, range), second);
@@ -499,6 +506,8 @@ async fn decommissioning_is_refused_while_a_node_is_upgrading() {
     assert!(error.chain().contains(said), "{}", error.chain());
 }
 
+/// Both calls try to remove the same replica from node 4, whose store is s14. The later one no longer finds
+/// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_loser_of_two_concurrent_enqueues_reports_target_not_found() {
     let sim = SimCluster::plain(4, Pace::Times(0.5)).await;
@@ -507,9 +516,10 @@ async fn the_loser_of_two_concurrent_enqueues_reports_target_not_found() {
 
     // The race depends on timing, so try ranges until one shows it.
     for range in ranges_on(&sim, NodeId(4)).await {
-        let (first, second) =
+        let ((first_of_leaseholder, _), (second_of_leaseholder, _)) =
             tokio::join!(enqueue_on_every_node(&sim, range), enqueue_on_every_node(&sim, range));
-        let errors = [first.0, second.0].into_iter().flatten().filter_map(|a| a.error);
+        let errors =
+            [first_of_leaseholder, second_of_leaseholder].into_iter().flatten().filter_map(|a| a.error);
         if let Some(error) = errors.into_iter().find(|e| e.kind == EnqueueErrorKind::TargetNotFound) {
             let text = format!("change replicas of r{} failed: target n4,s14 not found", range.0);
             assert_eq!(error.text, text);

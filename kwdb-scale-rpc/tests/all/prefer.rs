@@ -132,7 +132,8 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     assert_eq!(chosen.lifecycle.process(&on_configured_host).await.unwrap(), ProcessState::Unknown);
     assert_eq!(commands.take_calls(), ["process"]);
 
-    // If no host is known, an earlier run cannot have left a command running on one.
+    // The fake's search for a running command always fails. That is ignored if no host is known, because an
+    // earlier run cannot have left a command on one.
     let mark = BegunMark { nodes: vec![four], hosts: Vec::new(), via: vec![via.clone()] };
     assert_eq!(chosen.control.mark_under_way(&mark).await.unwrap(), None);
     let work = BegunWork::Stop { node: stop_request(&sim, 4, None), via: vec![via.clone()] };
@@ -163,6 +164,7 @@ async fn scripts_and_systemd_units_use_commands_although_the_rpc_is_chosen() {
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
     // The fake command only records the call, so the cluster shows no mark.
     assert!(!chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
+    // The fake commands report that a unit owns the node on `systemd-host`.
     chosen.lifecycle.stop(&stop_request(&sim, 4, Some("systemd-host"))).await.unwrap();
     chosen.lifecycle.process(&stop_request(&sim, 4, Some("systemd-host"))).await.unwrap();
     // Any other node is stopped over the RPC, which refuses because node 3 is not decommissioning.
@@ -182,6 +184,8 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
     let tls = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "root")).build();
     let without_certificate = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "nobody")).build();
 
+    // The RPC fails because of a closed port, no gateway, TLS to an insecure cluster, and a missing
+    // certificate file.
     for (rpc, gateways, kind, words) in [
         (Ok(hasty()), vec![nobody], PortErrorKind::Unreachable, "refused"),
         (Ok(hasty()), Vec::new(), PortErrorKind::Unreachable, "no live remaining member is known"),
@@ -197,6 +201,7 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
         let Means::CommandLine { why, refused: None } = &chosen.means else { panic!("{:?}", chosen.means) };
         assert!(why.starts_with("the admin RPC is not available: ") && why.contains(words), "{why}");
         assert!(chosen.queue.is_none() && chosen.control.means().as_ref() == Some(&chosen.means));
+        // Commands have no status call.
         assert_eq!(chosen.control.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap(), None);
 
         // A caller that demands the RPC gets the error instead.

@@ -42,6 +42,7 @@ impl Client {
         };
         let address = full_address(host, args.get("port").unwrap_or("26257"));
 
+        // `None` skips the comparison with the node's cluster name. An empty name is compared like any other.
         let cluster_name = (!args.is_set("disable-cluster-name-verification"))
             .then(|| args.get("cluster-name").unwrap_or_default().to_owned());
         if args.is_set("insecure") {
@@ -65,7 +66,8 @@ impl Client {
 
     /// Returns the address as the server spells it, treating `localhost` and 127.0.0.1 as the same.
     fn server_address(&self, cluster: &Cluster) -> Address {
-        let port = self.address.port().unwrap_or(26257);
+        let default_port = 26257;
+        let port = self.address.port().unwrap_or(default_port);
         let alias = match self.address.host() {
             "localhost" => Some(Address::new(format!("127.0.0.1:{port}"))),
             "127.0.0.1" => Some(Address::new(format!("localhost:{port}"))),
@@ -89,7 +91,7 @@ impl Client {
         let Some(process) = running_process(cluster, &address) else {
             return Err(format!("{CANNOT_DIAL}dial tcp {}: connect: connection refused", self.address));
         };
-        // The client has dialled another port of the node.
+        // The client has dialled the node's RPC or HTTP port instead of its SQL port.
         if process.sql_address != address {
             return Err("server closed the connection.\nIs this a KwDB node?\n\nEOF".to_owned());
         }
@@ -130,7 +132,8 @@ impl Client {
         Err(error.to_owned())
     }
 
-    /// Returns `Ok(None)` until a connection that was opened at `since` times out, and then the error.
+    /// Simulates a server that does not reply to a connection opened at `since`. Returns `Ok(None)` while the
+    /// client still waits, and kwbase's error once it has timed out.
     fn wait_or_time_out(&self, cluster: &Cluster, since: Timestamp) -> Result<Option<Address>, String> {
         if cluster.now() < since + CONNECT_TIMEOUT {
             return Ok(None);
@@ -158,7 +161,7 @@ impl Client {
             let reason = format!("connection error: desc = \"transport: Error while dialing {reason}\"");
             return Err(format!("{CANNOT_DIAL}{}", heartbeat_error(&reason)));
         };
-        // The client has dialled another port of the node.
+        // The client has dialled the node's SQL or HTTP port instead of its RPC port.
         if process.address != address {
             return Err(heartbeat_error("connection closed"));
         }
@@ -193,7 +196,7 @@ impl Client {
         if flags.disable_cluster_name_verification {
             return Ok(());
         }
-        // The client can disable the verification too.
+        // The client's name is `None` if it has disabled the verification, and empty if it was given no name.
         let Some(own) = self.cluster_name.as_deref() else { return Ok(()) };
 
         let why = match (own, flags.cluster_name.as_deref().unwrap_or_default()) {

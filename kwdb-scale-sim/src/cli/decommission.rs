@@ -38,13 +38,15 @@ impl Wait {
             due: None,
             nodes: None,
             last_printed: None,
+            // Any first count is lower, and so counts as progress.
             fewest_replicas: u64::MAX,
             pause: FIRST_PAUSE,
         }
     }
 
-    /// Marks the nodes again if the next call is due, and prints their status. Ends once they have no
-    /// replicas, or after one call with `--wait=none`.
+    /// Runs one round of `node decommission` if it is due. The command polls by repeating the call that marks
+    /// the nodes, and prints their status. It ends once they have no replicas, or after one call with
+    /// `--wait=none`.
     pub(crate) fn step(&mut self, cluster: &mut Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
         let due = *self.due.get_or_insert(now + LATENCY);
@@ -125,6 +127,7 @@ impl Wait {
             self.last_printed = None;
         }
 
+        // If the node cannot be reached, the command fails before it prints the warnings below.
         self.client.connect_rpc(cluster).map_err(Step::Fail)?;
         for id in &nodes {
             match cluster.membership_status(*id) {

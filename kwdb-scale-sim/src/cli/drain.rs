@@ -63,6 +63,7 @@ impl Drain {
         let now = cluster.now();
         let began = match self.began {
             Some(began) => began,
+            // This is the first step. The first call starts once the connection is made.
             None => {
                 self.began = Some(now);
                 self.stage = Stage::Begin(now + LATENCY);
@@ -78,7 +79,8 @@ impl Drain {
         }
     }
 
-    /// Starts a drain call, which makes the node refuse new clients.
+    /// Starts a drain call, which makes the node refuse new clients. `began` is the start of the whole
+    /// command, from which its timeout counts.
     fn begin_call(&mut self, cluster: &mut Cluster, began: Timestamp, out: &mut Output) -> Step {
         let address = match self.client.connect_rpc(cluster) {
             Ok(address) => address,
@@ -94,7 +96,8 @@ impl Drain {
         self.step(cluster, out)
     }
 
-    /// Completes a drain call, which tells how much work remains.
+    /// Completes a drain call, which tells how much work remains. `began` is the start of the whole command,
+    /// from which its timeout counts.
     fn finish_call(&mut self, cluster: &mut Cluster, began: Timestamp, out: &mut Output) -> Step {
         let address = match self.client.connect_rpc(cluster) {
             Ok(address) => address,
@@ -106,7 +109,8 @@ impl Drain {
         }
     }
 
-    /// Decides what follows a drain call that failed or hangs. At its timeout, `quit` kills the node.
+    /// Decides what follows a drain call that failed or hangs. The command waits for a hanging call until its
+    /// timeout, which counts from `began`. Then `node drain` fails, and `quit` kills the node.
     fn handle_error(
         &self,
         cluster: &mut Cluster,
@@ -151,7 +155,8 @@ impl Drain {
         self.request_shutdown(cluster)
     }
 
-    /// Asks the drained node to exit.
+    /// Asks the drained node to exit. The result of the call is ignored: the next stage waits until the node
+    /// no longer answers.
     fn request_shutdown(&mut self, cluster: &mut Cluster) -> Step {
         let address = match self.client.connect_rpc(cluster) {
             Ok(address) => address,
@@ -159,7 +164,8 @@ impl Drain {
         };
         let _ = cluster.shutdown(&address);
 
-        let returns_at = cluster.now() + Duration::from_millis(120);
+        let call_duration = Duration::from_millis(120);
+        let returns_at = cluster.now() + call_duration;
         self.stage = Stage::Shutdown(returns_at);
         Step::At(returns_at)
     }
@@ -174,7 +180,8 @@ impl Drain {
             return Step::At(soon);
         }
 
-        // The real kwbase sometimes logs this harmless error. Here the clock stands in for chance.
+        // The real kwbase sometimes logs this harmless error. To stay deterministic, the simulator logs it in
+        // every even millisecond.
         if now.subsec_millisecond() % 2 == 0 {
             out.stderr += &format!(
                 "E{} 26 rpc/context.go:1029  removing connection to {} due to error: cannot reuse client connection\n",

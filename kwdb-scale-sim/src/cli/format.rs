@@ -69,11 +69,13 @@ fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{ending}")
 }
 
+/// Returns the text of `--format=table`: centred headings, a line of dashes, the rows and their count.
 fn print_table(columns: &[&str], rows: &[Vec<String>]) -> String {
     let widths = column_widths(columns, rows);
 
     let headings = columns.iter().zip(&widths).map(|(column, &width)| format!("{column:^width$}"));
     let mut text = table_line(headings);
+    // The dashes also cover the space on each side of a field.
     let dashes: Vec<String> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
     let _ = writeln!(text, "-{}-", dashes.join("+"));
 
@@ -105,6 +107,7 @@ fn align(field: &str, width: usize) -> String {
     if is_number { format!("{field:>width$}") } else { format!("{field:<width$}") }
 }
 
+/// Returns the text of `--format=records`, in which each field has a line of its own.
 fn print_records(columns: &[&str], rows: &[Vec<String>]) -> String {
     let width = columns.iter().map(|column| column.len()).max().unwrap_or(0);
     let mut text = String::new();
@@ -117,6 +120,7 @@ fn print_records(columns: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
+/// Returns the text of `--format=sql`: statements that create a table and insert the rows.
 fn print_sql(columns: &[&str], rows: &[Vec<String>]) -> String {
     let list = columns.iter().map(|column| format!("  {column} STRING")).collect::<Vec<_>>().join(",\n");
     let mut text = format!("CREATE TABLE results (\n{list}\n);\n\n");
@@ -141,6 +145,7 @@ fn print_raw(columns: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
+/// Returns the text of `--format=html`, which has an extra first column with the row's number.
 fn print_html(columns: &[&str], rows: &[Vec<String>]) -> String {
     let head: String = columns.iter().map(|column| format!("<th>{}</th>", escape_html(column))).collect();
     let mut text = format!("<table>\n<thead><tr><th>row</th>{head}</tr></thead>\n<tbody>\n");

@@ -58,8 +58,8 @@ impl Init {
     }
 }
 
-/// Fails with the error three times, as the real kwbase does: in a box, as a log line, and as the command's
-/// result.
+/// Fails `init` with a hint about `--join`. Like the real kwbase, prints the error three times: in a box of
+/// asterisks, as a log line, and as the command's result.
 fn fail_with_join_hint(now: Timestamp, error: &str, out: &mut Output) -> Step {
     const HINT: &str = "HINT: Please ensure all your start commands are using --join.";
     out.stderr += &format!(

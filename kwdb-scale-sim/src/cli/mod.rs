@@ -231,7 +231,8 @@ impl Session {
     }
 }
 
-/// Runs a command on the virtual clock, for at most `limit`.
+/// Runs a command on the virtual clock, for at most `limit`. If it has not ended by then, the reply has no
+/// exit code.
 pub fn run(cluster: &mut Cluster, argv: &[String], env: &ClientEnv, limit: Duration) -> CliReply {
     let end = cluster.now() + limit;
     let mut session = Session::new(cluster, argv, env);
@@ -248,6 +249,7 @@ pub fn run(cluster: &mut Cluster, argv: &[String], env: &ClientEnv, limit: Durat
                 return reply;
             }
             Next::At(next_poll) => next_poll,
+            // A hanging command names no time, so it is polled once a second.
             Next::Hanging => cluster.now() + Duration::from_secs(1),
         };
         if next_poll > end {
@@ -310,6 +312,7 @@ fn begin_client_command(
     if let Err(text) = syntax.check_argument_count(&args) {
         return out.fail(name, &text);
     }
+    // `OLDEST` is the first release whose open-source build can decommission.
     if name == "node decommission" && release < Version::OLDEST {
         return out.fail(name, "node decommissioning feature needs an enterprise license to enable.");
     }
@@ -328,6 +331,7 @@ fn begin_client_command(
         "node decommission" => State::Decommission(decommission::Wait::new(args, client)),
         "init" => State::Init(init::Init::new(client)),
         "quit" => State::Drain(drain::Drain::new(&args, client, AfterDrain::Quit)),
+        // Only `node drain` is left.
         _ => State::Drain(drain::Drain::new(&args, client, AfterDrain::KeepRunning)),
     }
 }
@@ -350,6 +354,8 @@ impl Syntax {
 
     /// Returns the syntax of the command that `words` begin with, if it is one that connects to a node.
     fn of_client_command(words: &[&str]) -> Option<Self> {
+        // Each syntax has a name, the groups of flags that it accepts, and its number of positional
+        // arguments.
         Some(match words {
             ["node", "status", ..] => Self::new("node status", &[CLIENT, FORMAT, STATUS], 0..=1),
             ["node", "ls", ..] => Self::new("node ls", &[CLIENT, FORMAT, LS], 0..=0),
@@ -370,6 +376,7 @@ impl Syntax {
         Args::parse(argv.get(first_argument..).unwrap_or_default(), self.flags)
     }
 
+    /// Fails with kwbase's message if there are too few or too many positional arguments.
     fn check_argument_count(&self, args: &Args) -> Result<(), String> {
         let least = *self.argument_count.start();
         let most = *self.argument_count.end();
@@ -378,6 +385,7 @@ impl Syntax {
         if given < least {
             return Err(format!("requires at least {least} arg(s), only received {given}"));
         }
+        // A command without arguments takes a further word for an unknown sub-command.
         if most == 0
             && let Some(word) = args.words.first()
         {

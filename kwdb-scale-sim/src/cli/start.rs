@@ -100,6 +100,8 @@ impl StartArgs {
         }
         check_brpc_flag(&args, &mode, release)?;
 
+        // An address that lacks its host or port takes it from a related address, or from KWDB's defaults:
+        // port 26257 for RPC and SQL, and 8080 for HTTP.
         let listen = full_address(args.get("listen-addr").unwrap_or_default(), "26257");
         let listen_port = listen.port().unwrap_or(26257).to_string();
         let advertise = match args.get("advertise-addr") {
@@ -312,13 +314,17 @@ impl Starting {
     /// ready.
     pub(crate) fn step(&mut self, cluster: &Cluster, out: &mut Output) -> Step {
         let now = cluster.now();
-        let soon = now + Duration::from_millis(100);
+        let next_poll = now + Duration::from_millis(100);
         match cluster.process(&self.address).map(|process| process.phase) {
             Some(Phase::Exited { code, message }) => {
                 out.stdout += &message;
                 Step::Exit(code)
             }
-            Some(Phase::Booting | Phase::Waiting) if now < self.ready_at => Step::At(soon.min(self.ready_at)),
+            Some(Phase::Booting | Phase::Waiting) if now < self.ready_at => {
+                Step::At(next_poll.min(self.ready_at))
+            }
+            // From here on, `--background` returns, even if the node still waits to join. A command in the
+            // foreground runs as long as the node does.
             Some(phase) => {
                 if phase == Phase::Waiting && !self.has_printed_waiting {
                     self.has_printed_waiting = true;
@@ -326,6 +332,7 @@ impl Starting {
                 }
                 if self.background { Step::Done } else { Step::Hang }
             }
+            // No process has ever run at this address.
             None => Step::Exit(1),
         }
     }
@@ -345,6 +352,7 @@ mod tests {
             "start --insecure --store=/data/n4 --listen-addr=127.0.0.1:26260 --http-addr=127.0.0.1:8083 --brpc-addr=127.0.0.1:27260 --join=127.0.0.1:26257,127.0.0.1:26258 --cache=64MiB --max-sql-memory=64MiB --pid-file=/data/n4.pid --background",
         )
         .unwrap();
+        // Without `--advertise-addr`, the listen address is advertised.
         assert_eq!(args.advertise.as_str(), "127.0.0.1:26260");
         assert_eq!(args.http.as_str(), "127.0.0.1:8083");
         assert_eq!(args.join.len(), 2);
@@ -362,6 +370,7 @@ mod tests {
     fn extracts_paths_from_store_specs() {
         let args = parse("start --brpc-addr=:1 --store=path=/d/1,attrs=ssd --store=/d/2/").unwrap();
         assert_eq!(args.stores, ["/d/1", "/d/2"]);
+        // Without `--insecure` or `--certs-dir`, the default directory is used.
         assert_eq!(args.certs_dir.as_deref(), Some("~/.kwbase-certs"));
     }
 }

@@ -119,7 +119,8 @@ struct Row {
     stores: Vec<StoreRow>,
 }
 
-/// Connects and reads one row for each node. The error is the step that the command takes instead.
+/// Connects, in an attempt that began at `since`, and reads one row for each node. If there is no connection,
+/// returns as the error what the command does next: wait or fail.
 fn read_rows(
     cluster: &Cluster,
     client: &Client,
@@ -128,6 +129,7 @@ fn read_rows(
 ) -> Result<Vec<Row>, Step> {
     let gateway = match client.connect_sql(cluster, since, &mut out.stdout) {
         Ok(Some(gateway)) => gateway,
+        // The server has not replied yet.
         Ok(None) => {
             let soon = cluster.now() + Duration::from_secs(1);
             return Err(Step::At(soon.min(Client::connect_deadline(since))));
@@ -206,7 +208,8 @@ impl Row {
             "ranges" => self.sum(|store| store.range_count),
             "ranges_unavailable" => self.sum(|store| store.ranges_unavailable),
             "ranges_underreplicated" => self.sum(|store| store.ranges_underreplicated),
-            // The model has no such statistics, so these are made up from the store's size and ranges.
+            // The model has no such statistics, so they are made up: keys take a twentieth of the used bytes,
+            // values the rest, and each range has 430 bytes of system data.
             "live_bytes" => self.sum(|store| store.used),
             "key_bytes" => self.sum(|store| Some(store.used? / 20)),
             "value_bytes" => self.sum(|store| Some(store.used? - store.used? / 20)),

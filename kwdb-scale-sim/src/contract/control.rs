@@ -220,6 +220,7 @@ async fn status_only_reports_the_mark(fixture: &ControlFixture<'_>, nodes: &[Nod
     let found = expect_ok("asking the status", fixture.control.status(&fixture.via, nodes, DEADLINE).await);
     if let Some(found) = found {
         assert_statuses(nodes, &found, mark);
+        // Asking for the status must not have marked any node.
         if mark == Mark::Cleared {
             assert_none_marked_except(fixture, &[]).await;
         }
@@ -250,6 +251,7 @@ async fn replica_counts_fall_to_zero(fixture: &ControlFixture<'_>) {
         (after == [0, 0] && marked.iter().all(|status| status.replicas == 0)).then_some(())
     })
     .await;
+    // The check proves nothing if the nodes were empty from the start.
     assert!(most_replicas > 0, "there was nothing to drain, so nothing was shown");
 }
 

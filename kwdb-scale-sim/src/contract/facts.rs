@@ -84,6 +84,7 @@ pub async fn fact_source(fixture: &FactsFixture<'_>) {
     dead_gateway_fails_but_stays_listed(fixture).await;
 }
 
+/// Returns the queries that every source must answer. Those that take a list also appear with an empty one.
 fn queries_to_check(stores: Vec<StoreId>) -> Vec<Query> {
     vec![
         Query::Cluster,
@@ -246,6 +247,8 @@ fn each_range_has_one_row_and_a_replica(ranges: &[RangeRow]) {
     assert!(ranges.iter().all(|range| !range.replicas.is_empty()), "each range has a replica: {ranges:?}");
 }
 
+/// Checks that each store's count equals the number of listed ranges on it. A store without any range must
+/// have a row with zero.
 fn replica_counts_match_the_ranges(answers: &RangeAnswers, stores: &[StoreId]) {
     let Rows::ReplicaCounts(mut counts) = answers.replica_counts.clone() else { panic!("replica counts") };
     counts.sort_by_key(|count| count.store_id);
@@ -258,6 +261,8 @@ fn replica_counts_match_the_ranges(answers: &RangeAnswers, stores: &[StoreId]) {
     assert_eq!(counts, expected, "every store asked about has its count, one that nothing names zero");
 }
 
+/// Checks the three answers to `Query::RangesOn` against the full list of ranges: all ranges on `store`, the
+/// same with a limit of two, and those on an unknown store.
 fn ranges_on_a_store_come_lowest_id_first(answers: &RangeAnswers, store: StoreId) {
     // The stores that `ask_about_ranges` has named in the query.
     let asked = [store, UNKNOWN_STORE];
@@ -273,6 +278,8 @@ fn ranges_on_a_store_come_lowest_id_first(answers: &RangeAnswers, store: StoreId
     );
 }
 
+/// Checks the answer to `Query::LeasesOn` for `store` with a limit of two. It must list the first two ranges,
+/// and each known leaseholder must have a replica of its range.
 fn leases_on_a_store_are_held_by_replicas(answers: &RangeAnswers, store: StoreId) {
     let Rows::Leases(leases) = &answers.two_leases_on_first_store else { panic!("leases") };
 
@@ -323,6 +330,8 @@ async fn unknown_setting_has_no_row(fixture: &FactsFixture<'_>, gateway: &Addres
     assert!(!found[0].value.is_empty(), "a known setting has a value");
 }
 
+/// Checks that the zone `RANGE default`, which belongs to no table, has `None` for the names of its database,
+/// table, index and partition.
 async fn default_zone_names_no_table(fixture: &FactsFixture<'_>, gateway: &Address) {
     let Rows::Zones(zones) = fetch_rows(fixture.source, gateway, &Query::Zones).await else {
         panic!("zones")
@@ -334,6 +343,7 @@ async fn default_zone_names_no_table(fixture: &FactsFixture<'_>, gateway: &Addre
     assert_eq!(names, [&None; 4], "RANGE default is of no table: {default:?}");
 }
 
+/// Checks that the first range, which holds no table, has `None` for the table's id and names.
 async fn first_range_names_no_table(fixture: &FactsFixture<'_>, gateway: &Address) {
     let ranges = fetch_ranges(fixture.source, gateway).await;
     let first_range = ranges
@@ -347,6 +357,7 @@ async fn first_range_names_no_table(fixture: &FactsFixture<'_>, gateway: &Addres
     );
 }
 
+/// Checks that an unknown address or build is `None`, and not an empty string.
 async fn node_rows_have_no_empty_strings(fixture: &FactsFixture<'_>, gateway: &Address) {
     for node in fetch_nodes(fixture.source, gateway).await {
         let is_blank =
@@ -359,6 +370,7 @@ async fn node_rows_have_no_empty_strings(fixture: &FactsFixture<'_>, gateway: &A
     }
 }
 
+/// Checks queries through `fixture.nobody`, an address at which nothing listens. The error must name it.
 async fn closed_port_is_unreachable(fixture: &FactsFixture<'_>) {
     for query in [Query::Cluster, Query::ReplicaCounts(vec![UNKNOWN_STORE])] {
         let error =
@@ -373,7 +385,8 @@ async fn closed_port_is_unreachable(fixture: &FactsFixture<'_>) {
     }
 }
 
-/// Kills the last gateway, and checks it and the survivors. Does nothing if the fixture cannot kill a node.
+/// Kills the last gateway. Checks that queries through it fail with a transient error, and that the others
+/// keep its liveness row. Does nothing if the fixture cannot kill a node.
 async fn dead_gateway_fails_but_stays_listed(fixture: &FactsFixture<'_>) {
     let kill = fixture.kill.lock().expect("the fixture is used by one test").take();
     let Some(kill) = kill else { return };
@@ -396,6 +409,7 @@ async fn dead_gateway_fails_but_stays_listed(fixture: &FactsFixture<'_>) {
     }
 }
 
+/// Waits until `survivor` shows the liveness of `dead_node` as expired, and checks that no row disappears.
 async fn liveness_row_expires_but_stays(fixture: &FactsFixture<'_>, survivor: &Address, dead_node: NodeId) {
     wait_on_clock(fixture.clock, "the dead node's liveness expires", async || {
         let answer = expect_ok("liveness", fixture.source.fetch(survivor, &Query::Liveness).await);

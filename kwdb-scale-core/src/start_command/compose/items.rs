@@ -63,6 +63,7 @@ impl<'a> Port<'a> {
     pub(super) fn parse(node: &'a Node) -> Option<Self> {
         let (inside, outside, address) = match node.text() {
             Some(short) => {
+                // The short form is `[ADDRESS:]OUTSIDE:INSIDE[/tcp]`. The long form below is a map.
                 let mut parts = short.trim_end_matches("/tcp").rsplitn(3, ':');
                 (parts.next()?, parts.next()?, parts.next())
             }
@@ -75,7 +76,8 @@ impl<'a> Port<'a> {
     }
 }
 
-/// Returns a service's `command` as one line for a shell.
+/// Returns a service's `command` as one line for a shell. Returns `None` if an item is not text, or if a
+/// shell would read the line differently.
 pub(super) fn command_line(command: &Node) -> Option<String> {
     let words = match command.text() {
         Some(line) => split(line),
@@ -87,7 +89,7 @@ pub(super) fn command_line(command: &Node) -> Option<String> {
             let line = script.replace("\\\n", "");
             Some(line.trim().trim_start_matches("exec ").to_owned())
         }
-        // Without a shell, nothing splits a word or expands `$$NAME`.
+        // These words run without a shell, which would split them, remove their quotes or expand `$$NAME`.
         _ if words.iter().any(|word| word.contains([' ', '"', '\'']) || word.contains("$$")) => None,
         _ => Some(words.join(" ")),
     }

@@ -121,12 +121,16 @@ impl Compose {
     /// stay unexpanded.
     pub(crate) fn command(&self, unit: &Environment, file: Option<&str>) -> Vec<String> {
         let line = self.command_line();
+        // An expansion that could become huge is skipped.
         if unit.grows_too_much(&line) {
             return split(&line);
         }
-        let parts = Vec::from_iter(line.split("$$").map(|part| unit.substitute(part, true)));
+        // First do what docker-compose does: replace `$NAME`, and turn `$$` into `$`.
+        let expands_bare_names = true;
+        let parts = Vec::from_iter(line.split("$$").map(|part| unit.substitute(part, expands_bare_names)));
         let words = split(&parts.join("$"));
 
+        // Then do what the container's shell does. `file` matters only if the service has an `env_file`.
         let mut environment = match file {
             _ if self.items("env_file").is_empty() => Environment::default(),
             Some(file) => Environment::from_file(file),
@@ -139,16 +143,19 @@ impl Compose {
         environment.expand(in_shell).into_iter().skip(1).collect()
     }
 
-    /// Returns the variables of `environment` as `NAME=VALUE`. One without a value stays unexpanded.
+    /// Returns the variables of the service's `environment` as `NAME=VALUE`. One without a value becomes
+    /// `NAME=$NAME`, so that it still shows as unknown after an expansion.
     fn assignments(&self) -> Vec<String> {
         let mut assignments = Vec::new();
         for item in self.items("environment") {
+            // The variables may be written as a map, `NAME: VALUE`.
             for Field { key, node, .. } in item.fields() {
                 assignments.push(match node.text() {
                     Some(value) if !node.is_null() => format!("{key}={value}"),
                     _ => format!("{key}=${key}"),
                 });
             }
+            // They may also be written as a list of `NAME=VALUE`.
             if let Some(text) = item.text() {
                 assignments.push(if text.contains('=') {
                     text.to_owned()
@@ -160,13 +167,14 @@ impl Compose {
         assignments
     }
 
-    /// Returns the values that a copy would inherit, by key. The command, the ports and the machine's side of
-    /// a mount are left out.
+    /// Returns the service's values, by key, that a copy of this file on another host would inherit. The
+    /// command, the ports, the networks, the host name and the machine's side of a mount are left out.
     pub(crate) fn settings(&self) -> BTreeMap<String, String> {
         let mut settings = BTreeMap::new();
         for field in self.service().iter().flat_map(|service| service.node.fields()) {
             let value = match field.key.as_str() {
                 "command" | "ports" | "networks" | "hostname" => continue,
+                // An unusual key may be part of a secret. Of a repeated key, the first value counts.
                 key if !field.has_plain_key() || settings.contains_key(key) => continue,
                 "volumes" => Vec::from_iter(self.mounts().map(|mount| mount.inside)).join("\n"),
                 "environment" => self.assignments().join("\n"),
@@ -198,8 +206,8 @@ impl Compose {
         })
     }
 
-    /// Returns the text with `scalar` edited. `None` unless it may still be copied, and parses to the same
-    /// values but for that edit.
+    /// Returns the file's text with `edit` applied to `scalar`. Parses the result again, and returns `None`
+    /// unless only that value has changed, as intended, and the file is still safe to copy to another host.
     fn try_edit(&self, scalar: &Node, edit: &dyn Fn(&str) -> String) -> Option<String> {
         let place = scalar.place_in(&self.source)?;
         let mut source = self.source.clone();
@@ -222,7 +230,7 @@ impl Compose {
     }
 }
 
-/// Fails with one message that names the faulty lines in order.
+/// Fails if there are `faults`, with a message such as `FILE:3 has X, and line 7 has Y, CONSEQUENCE`.
 fn refuse(mut faults: Vec<Fault>, consequence: &str) -> Result<(), String> {
     if faults.is_empty() {
         return Ok(());

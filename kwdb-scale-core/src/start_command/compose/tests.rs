@@ -58,6 +58,8 @@ fn paths_and_ports_are_those_of_the_machine() {
     );
 }
 
+/// The installer's command begins with `kwbase start $KAIWUDB_START_ARG --certs-dir=/kaiwudb/certs`. So
+/// `--certs-dir` is the first flag if the variable is empty.
 #[test]
 fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() {
     let first_flag = |text: &str, unit_environment: &str, container_file| {
@@ -89,6 +91,8 @@ fn edited(old: &str, new: &str) -> String {
 
 #[test]
 fn ordinary_additions_are_understood_and_copied() {
+    // Each case replaces `old` with `new` in the installer's file. The start command must stay the same, and
+    // the file must remain safe to copy to a new host.
     for (old, new) in [
         (
             "tty: true",
@@ -105,6 +109,8 @@ fn ordinary_additions_are_understood_and_copied() {
     }
 }
 
+/// These edits leave the start command as it is, but forbid copying the file to a new host, where root would
+/// run it.
 #[test]
 fn further_mounts_and_rights_are_understood_but_not_copied() {
     // Each case edits the installer's file, and names a part of the refusal, with the number of the line.
@@ -179,7 +185,8 @@ fn a_command_that_would_expand_without_reason_keeps_its_variables() {
 
 #[test]
 fn an_edit_that_would_read_otherwise_is_refused_with_its_line() {
-    // In the first list, the comma of the new text would make two items. The second has an escape.
+    // The edit below inserts a comma, which would split the unquoted item of the first list in two. The item
+    // of the second list has an escape, so its text cannot be found in the file.
     for mount in ["[/data:/kaiwudb/certs]", r#"["/d\x61ta:/kaiwudb/certs"]"#] {
         // Replace the whole list of volumes, which begins at line 18 and ends with `:/dev`.
         let (before, rest) = INSTALLERS.split_once("volumes:").unwrap();
@@ -263,6 +270,7 @@ pub(crate) fn spellings() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(property::config(256))]
 
+    /// `text` is the installer's file with another indentation, quoting, YAML style or line ending.
     #[test]
     fn every_spelling_gives_the_same_start_command(text in spellings()) {
         // A script on the host drops the last line feed.
@@ -278,6 +286,8 @@ fn extended() -> String {
         .replace("    tty: true", "    mem_limit: 4g\n    logging:\n      driver: none\n    tty: true")
 }
 
+/// `extended` adds two mounts in lines 22 and 23, and `logging` in line 34. Its child `driver: none` in line
+/// 35 is not named separately.
 #[test]
 fn one_refusal_names_every_unsupported_line_without_its_children() {
     assert_eq!(
@@ -301,6 +311,7 @@ fn settings_differ_in_everything_but_the_hosts_own_values() {
     // The data directory and the port are the host's own.
     assert_eq!(differing_keys(&INSTALLERS.replace("/data/kw", "/disk").replace("26258", "26300")), "");
 
+    // `extended` adds two mounts, and the keys `mem_limit` and `logging`.
     assert_eq!(differing_keys(&extended()), "logging mem_limit volumes");
     // Change the restart policy, a variable, and the limit of CPUs below `deploy`.
     let other =

@@ -156,6 +156,7 @@ impl Node {
     }
 }
 
+/// Parses a file with one YAML document. The text of a fault completes the sentence "line N has ...".
 pub(super) fn parse(source: &str) -> Result<Node, Fault> {
     if source.len() > LARGEST_FILE {
         return Err(Fault::new(1, "the start of more than 1 MiB of text"));
@@ -192,7 +193,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the next value. Returns `None` at the end of the enclosing list, map or file.
+    /// Reads the next value. Returns `None` at the end of the enclosing list, map or file. Aliases and tags
+    /// are not resolved, so such a value is marked as unclear.
     fn node(&mut self, depth: usize) -> Result<Option<Node>, Fault> {
         let (event, start) = self.event()?;
         if depth > DEEPEST_NESTING {

@@ -49,9 +49,11 @@ fn refuses_a_new_host_with_unusable_certificates() {
 #[test]
 fn refuses_a_new_host_without_certificates_and_says_how_to_get_them() {
     let mut scene = Scene::secure();
+    // The certificate directory is known not to exist.
     scene.machine(NEW_HOST).certificates = Fact::Known(None);
     scene.assert_join_refused("host-certificates", &["h6", "does not exist", "newly issued certificates"]);
 
+    // A host that joins by deploy.sh can only make its certificates from the CA archive.
     scene.cluster.host_mut(NEW_HOST).archive_only = true;
     scene.assert_join_refused("host-certificates", &["certificates from the CA archive", "deploy.sh"]);
 }
@@ -62,12 +64,14 @@ fn refuses_a_new_host_on_which_deploy_sh_cannot_join() {
     scene.cluster.host_mut(NEW_HOST).script = deploy_script_with(|_| {});
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
+    // The archive of certificates is not where the script expects it.
     scene.cluster.host_mut(NEW_HOST).script = deploy_script_with(|s| s.archive = Some(false));
     scene.assert_join_refused(
         "script-join",
         &["h6", "kaiwudb_certs.tar.gz", "certificates from the CA archive"],
     );
 
+    // `unusable` lists why the script cannot run at all, and `unfit` why it cannot add this node.
     scene.cluster.host_mut(NEW_HOST).script = deploy_script_with(|s| s.unusable.push("no deploy.sh".into()));
     scene.assert_join_refused("script-join", &["h6", "no deploy.sh"]);
 
@@ -82,12 +86,14 @@ fn refuses_a_new_host_on_which_deploy_sh_cannot_join() {
 #[test]
 fn warns_about_a_certificate_that_expires_soon() {
     let mut scene = Scene::secure();
+    // The warning begins 30 days before the expiry.
     let soon = scene.cluster.now + SignedDuration::from_hours(24 * 29);
     certificate_of(scene.certs_dir(NEW_HOST), "client.root.crt").not_after = soon;
 
     scene.assert_join_warns("host-certificates-end", &["client.root.crt: expires at"]);
 }
 
+/// The new host's CA is normally compared with a member's. `host-untold` lists what could not be read.
 #[test]
 fn only_reports_that_no_members_ca_can_be_read_for_comparison() {
     let mut scene = Scene::secure();
@@ -114,6 +120,7 @@ fn a_node_may_have_a_separate_client_certificate() {
     server.purposes = Some(vec![SERVER_AUTH.into()]);
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
+    // The certificate that a node uses as a client must have the common name `node`.
     certificate_of(scene.certs_dir(NEW_HOST), "client.node.crt").common_name = Some("other".into());
     scene.assert_join_refused("host-certificates", &["client.node.crt has the common name 'other'"]);
 
@@ -186,7 +193,7 @@ fn damaged_certificates_refuse_a_new_host_and_warn_on_a_member() {
     }
 }
 
-/// The certificate is treated like a missing one: kwbase starts, but no command can log in.
+/// An empty `client.root.crt` is treated like a missing one: kwbase starts, but no command can log in.
 #[test]
 fn warns_about_a_damaged_root_certificate() {
     let mut scene = Scene::secure();
@@ -200,6 +207,7 @@ fn warns_about_a_damaged_root_certificate() {
 fn reports_a_key_that_could_not_be_compared_with_its_certificate() {
     let mut scene = Scene::secure();
     let node = scene.certs_dir(NEW_HOST).files.iter_mut().find(|f| f.name == "node.crt").unwrap();
+    // This field says whether node.key matches the certificate.
     node.key = Some(Fact::unknown("the host has no openssl"));
 
     scene.assert_only_finding(
@@ -318,9 +326,11 @@ fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
 #[test]
 fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
     let mut scene = Scene::secure();
+    // The configuration names host 5 as the holder of the CA's key, but no key was found there.
     scene.cluster.inventory.authority = Some(host(5));
     assert!(!scene.assess(scale_in(&[5])).refused(), "it was looked at, and has none");
 
+    // Now it has a key. A file with the same checksum on a remaining host counts as a copy.
     scene.machine(5).authority_key = configured_key(Fact::Known(Some("a".repeat(64))));
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", CONFIGURED_KEY]);
 
@@ -340,6 +350,7 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
     scene.machine(5).authority_key = configured_key(Fact::Known(None));
     scene.assert_allows(scale_in(&[5]));
 
+    // If the configured holder cannot be inspected, its key cannot be compared either.
     scene.cluster.hosts.insert(host(5), Fact::unknown("nobody answers"));
     assert!(checks_with(&scene.assess(scale_in(&[5])), Severity::Refuse).iter().any(|c| c == "ca-key-last"));
 }
@@ -348,6 +359,7 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
 #[test]
 fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found() {
     let mut scene = Scene::secure();
+    // `Known(None)` means that there is no such file.
     scene.machine(5).authority_key = configured_key(Fact::Known(None));
     scene.assert_only_finding(
         scale_in(&[5]),
@@ -360,6 +372,7 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
     scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
     assert!(!scene.assess(scale_in(&[5])).refused(), "another host has one");
 
+    // An inspection of the CA itself may find the key too.
     let refusals_if_ca_is = |authority| {
         let mut scene = Scene::secure();
         scene.machine(5).authority_key = configured_key(Fact::Known(None));
@@ -403,6 +416,8 @@ fn with_host_5_uninspected(mut scene: Scene) -> Scene {
     scene
 }
 
+/// The inspection of host 5 has failed with "the host's key is another one", and no other host has the CA's
+/// key.
 #[test]
 fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
     let scene = with_host_5_uninspected(Scene::secure());
@@ -423,6 +438,7 @@ fn an_uninspected_host_may_leave_if_a_remaining_host_has_the_ca_key() {
     scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
     assert_eq!(last_key_finding(&scene), None);
 
+    // A key does not count if it is unreadable, or does not match the CA's certificate.
     scene.certs_dir(2).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
     assert!(last_key_finding(&scene).is_some());
 
@@ -434,6 +450,8 @@ fn an_uninspected_host_may_leave_if_a_remaining_host_has_the_ca_key() {
 #[test]
 fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
     let mut scene = with_host_5_uninspected(Scene::secure());
+    // Host 5 leaves. The configuration names host 2 as the key's holder, which is believed although the key
+    // there cannot be read.
     scene.machine(2).authority_key = configured_key(Fact::unknown("it may not be read"));
     scene.cluster.inventory.authority = Some(host(2));
     assert_eq!(last_key_finding(&scene), None);
@@ -446,14 +464,17 @@ fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
     assert_eq!(last_key_finding(&scene), None);
 
     let mut scene = with_host_5_uninspected(Scene::secure());
+    // The caller states that none of the hosts has the key.
     scene.cluster.inventory.authority_elsewhere = true;
     assert_eq!(last_key_finding(&scene), None);
 }
 
 #[test]
 fn no_ca_key_is_suspected_if_the_cluster_is_insecure_or_no_inspection_was_attempted() {
+    // Node 5 leaves in each case. This first cluster is insecure, so it has no CA.
     assert_eq!(last_key_finding(&with_host_5_uninspected(Scene::five_members())), None);
 
+    // A host without an entry is one that nobody has tried to inspect.
     let mut scene = Scene::secure();
     scene.cluster.hosts.remove(&host(5));
     assert_eq!(last_key_finding(&scene), None);
@@ -466,7 +487,8 @@ fn no_ca_key_is_suspected_if_the_cluster_is_insecure_or_no_inspection_was_attemp
     assert!(last_key_finding(&scene).is_some());
 }
 
-/// A dead node's machine may be lost.
+/// A dead node's machine may be lost for good, so the refusal `ca-key-last` gives way to a warning. That ends
+/// once a remaining host has a key.
 #[test]
 fn only_warns_that_the_uninspected_host_of_a_dead_node_may_hold_the_ca_key() {
     let mut scene = with_host_5_uninspected(Scene::secure());
@@ -578,6 +600,7 @@ fn refuses_to_issue_certificates_if_no_ca_is_configured() {
     assert!(found.refusals().any(|f| f.to_string().contains("no CA is configured")));
 }
 
+/// A CA normally needs 30 days left. For a repair, two hours are enough.
 #[test]
 fn only_a_repair_may_use_a_ca_that_expires_soon() {
     for (is_repair, hours_left, expected) in
@@ -621,13 +644,14 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
     ];
 
     for (change, words) in cases {
-        for unseen in [true, false] {
+        for is_host_5_uninspected in [true, false] {
             let mut scene = Scene::secure();
+            // These facts describe the cluster's own CA, whose place the messages give as "host h1".
             let mut facts = inspected_ca(&mut scene);
             facts.key_file =
                 Some(AuthorityKeyFile { host: "kwscale".into(), path: "/safe/ca.key".into(), mode: None });
             change(&mut facts);
-            if unseen {
+            if is_host_5_uninspected {
                 scene.cluster.hosts.insert(host(5), Fact::unknown("nobody answers"));
             } else {
                 scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
@@ -642,6 +666,8 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
     }
 }
 
+/// The leaving host 5 has the only known key, in `/etc/kaiwudb/certs/ca.key`. `kwscale` stands for the
+/// operator's machine.
 #[test]
 fn a_ca_that_is_unknown_or_may_be_on_the_leaving_host_is_no_copy_of_the_key() {
     let mut scene = Scene::secure();
@@ -677,6 +703,7 @@ fn warns_about_an_unusable_root_client_certificate() {
         ),
         (
             |dir| {
+                // If there is a separate CA for clients, it must be the issuer of root's certificate.
                 let mut other = dir.file("ca.crt").unwrap().clone();
                 other.name = "ca-client.crt".into();
                 dir.files.push(other);
@@ -690,13 +717,14 @@ fn warns_about_an_unusable_root_client_certificate() {
         let mut scene = Scene::secure();
         change(scene.certs_dir(NEW_HOST));
         scene.assert_join_warns("host-credentials", &["h6", words, "client.root.key of the cluster's CA"]);
+        // There must be no second warning that the certificate expires soon.
         let found = scene.assess(scale_out(&[NEW_HOST]));
         assert!(!found.findings.iter().any(|f| f.check == "host-certificates-end"), "{words}");
     }
 }
 
-/// The CA's key is on host 1. The warning is due only if that host is the lost one, and certificates are
-/// issued.
+/// `gone-needed` warns if a repair needs a machine that is stated to be gone. The CA's key is on host 1, so
+/// that is the case only if host 1 is lost and certificates must be issued.
 #[test]
 fn repair_warns_to_keep_the_machine_of_the_ca_on() {
     let mut scene = Scene::secure();

@@ -60,7 +60,8 @@ fn root_disk(DiskGib { size, free }: DiskGib) -> Fact<Space> {
 
 #[test]
 fn refuses_if_a_time_series_disk_would_be_too_full() {
-    // Each remaining member receives a quarter of the leaving node's 100 GiB.
+    // Each remaining member receives a quarter of the leaving node's 100 GiB. Node 4 would have 965 GiB,
+    // which is 40 GiB above the limit of 925 GiB.
     let scene = ts_disks_of_1000_gib_using([100, 100, 100, 940, 100]);
     scene.assert_only_finding(
         scale_in(&[5]),
@@ -191,6 +192,8 @@ fn a_time_series_disk_that_receives_nothing_may_be_full() {
         }
         scene
     };
+    // With three replicas, those of node 5 move to the full disks. With five, every other member has one
+    // already.
     assert_ne!(ts_disk_full_messages(&full_disks_with_replicas(3), scale_in(&[5])), [""; 0]);
     assert_eq!(
         ts_disk_full_messages(&full_disks_with_replicas(5), scale_in(&[5])),
@@ -198,6 +201,7 @@ fn a_time_series_disk_that_receives_nothing_may_be_full() {
         "the ranges drop replicas"
     );
 
+    // The same holds for a dead node: the disks matter only while it still has replicas.
     let mut scene = full_disks_with_replicas(3);
     scene.cluster.kill(5);
     assert_eq!(severity_of_check(&scene, scale_in_gone(5), "ts-disk-full"), Some(Severity::Refuse));
@@ -238,10 +242,11 @@ fn stores_of_100_gib_using(used: &[u64]) -> Scene {
 
 #[test]
 fn relational_data_must_fit_into_the_stores_that_can_take_it() {
-    // Node 1 leaves. The check warns if an even share of its data would fill a store, and refuses if the data
-    // does not fit at all.
+    // Node 1, the first in each list, leaves. The check warns if an even share of its data would fill a store
+    // above 92.5 GiB, and refuses if the data does not fit below 95 GiB at all.
     let verdict =
         |used: &[u64]| severity_of_check(&stores_of_100_gib_using(used), scale_in(&[1]), "disk-projected");
+    // Each of the other three receives 20 GiB.
     assert_eq!(verdict(&[60, 60, 60, 60]), None);
     assert_eq!(verdict(&[60, 74, 60, 60]), Some(Severity::Warn));
     // With four members, each range can move to only one node. With five, another node can take it instead.
@@ -252,7 +257,8 @@ fn relational_data_must_fit_into_the_stores_that_can_take_it() {
 
 #[test]
 fn relational_data_must_fit_into_the_store_of_a_replacement_host() {
-    // With three members, only the new host can take the 60 GiB of node 1.
+    // With three members, only the new host can take the 60 GiB of node 1. Its disk of 100 GiB then ends up
+    // 90 % or 100 % full, and the limit is 95 %.
     let mut scene = stores_of_100_gib_using(&[60, 90, 90]);
     for (free, expected) in [(70, None), (60, Some(Severity::Refuse))] {
         scene.machine(NEW_HOST).file_systems[0].space = root_disk(DiskGib { size: 100, free });
@@ -264,6 +270,8 @@ fn relational_data_must_fit_into_the_store_of_a_replacement_host() {
     }
 }
 
+/// The store of node 1 is above the limit of 95 %, and the others have no room for the 90 GiB of the dead
+/// node 5. These checks would refuse a scale-in of a live node.
 #[test]
 fn lack_of_room_in_a_store_does_not_block_a_repair() {
     let mut scene = Scene::five_members();
@@ -310,7 +318,9 @@ fn the_store_of_the_new_host_needs_room_if_no_other_member_can_take_the_data() {
     file_systems.pop();
     file_systems[0].space = root_disk(DiskGib { size: 500, free: 500 });
 
+    // A replacement receives all 600 GiB of node 3, which do not fit.
     assert_eq!(ts_disk_full_messages(&scene, replace(&[3], &[NEW_HOST])).len(), 1);
+    // In a scale-out, the members stay, so no data depends on room in the new store.
     assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW_HOST])), [""; 0]);
 }
 
@@ -324,10 +334,13 @@ fn a_new_host_needs_room_for_its_rebalanced_share() {
     };
     assert!(refusal.contains("(95.0 GiB) are missing"), "{refusal}");
 
+    // Without rebalancing of time-series data, the new host receives none.
     scene.cluster.set("kv.allocator.ts_consider_rebalance.enabled", "false");
     assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW_HOST])), [""; 0]);
 }
 
+/// No node has a separate time-series disk, and at first all ranges are relational. A disk may be filled to
+/// 92.5 %.
 #[test]
 fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
     let mut scene = Scene::five_members();
@@ -348,6 +361,7 @@ fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("host h4, /data/n4")]);
     assert_eq!(refusals(&scene, replace(&[5], &[NEW_HOST])), [""; 0], "the new node takes it");
 
+    // If the host cannot be inspected, KWDB's figures still apply, and the message names only the node.
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("node 4")]);
 }
@@ -357,9 +371,11 @@ fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
 fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
     let mut scene = Scene::five_members();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
+    // 940 of 1000 GiB are in use, which is above the limit of 925 GiB.
     add_ts_disk_using_gib(&mut scene, 4, "/", 940);
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
 
+    // On a shared file system, the usage does not tell how much of it is time-series data.
     let leaves = scene.assess(scale_in(&[4]));
     let unknown = leaves.findings.iter().find(|f| f.check == "ts-disk-unknown").unwrap();
     assert!(unknown.message.starts_with("how much time-series data leaves host h4 is unknown"), "{unknown}");
@@ -370,7 +386,8 @@ fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
     assert!(scene.assess(scale_in(&[4])).findings.iter().all(|f| f.check != "ts-disk-unknown"));
 }
 
-/// KWDB reports the sum of the file systems of the store and of `--ts-store`.
+/// KWDB reports the sum of the file systems of the store and of `--ts-store`. With a store of 100 GiB and a
+/// nearly empty time-series disk of 1000 GiB, only the host's own figures show that the store is full.
 #[test]
 fn a_large_time_series_disk_does_not_hide_a_full_store() {
     let with_free_gib_on_node_4 = |free: u64| {
@@ -402,6 +419,7 @@ fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
     // Node 5 leaves. `used` has the GiB in use on the disks of nodes 1 to 5, which may be filled to 925 GiB.
     let refusal_if_sharing = |on_one_machine: &[u32], used: [u64; 5]| {
         let mut scene = ts_disks_of_1000_gib_using(used);
+        // Nodes with the same IP address are on one machine.
         for node in on_one_machine {
             let at = Address::new(format!("10.0.0.9:{node}"));
             scene.cluster.node_row(*node).address = Some(at.clone());
@@ -410,18 +428,21 @@ fn nodes_on_one_machine_share_the_free_space_of_a_disk() {
         refusals(&scene, scale_in(&[5])).concat()
     };
 
+    // Each remaining node receives a quarter of 400 GiB.
     assert_eq!(refusal_if_sharing(&[], [0, 0, 800, 800, 400]), "");
 
-    // The shared disk receives the shares of both nodes.
+    // The shared disk receives the shares of both nodes, and would hold 1000 GiB.
     let twice = refusal_if_sharing(&[3, 4], [0, 0, 800, 800, 400]);
     assert!(twice.contains("(host h4, /ts)") && twice.contains("(75.0 GiB) are missing"), "{twice}");
 
+    // Nodes 4 and 5 report the same 800 GiB, so only 400 GiB move.
     assert_eq!(refusal_if_sharing(&[4, 5], [0, 0, 0, 800, 800]), "", "only half of it is the leaving node's");
 }
 
 #[test]
 fn disk_usage_is_unknown_if_the_configured_store_is_missing() {
     let mut scene = Scene::five_members();
+    // One separate time-series disk is enough for the disks of all members to be checked.
     add_ts_disk_using_gib(&mut scene, 4, "/ts", 100);
     scene.cluster.host_mut(3).stores[0].content = Fact::Known(StoreContent::Absent);
 
@@ -442,6 +463,7 @@ fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
     let little_free = 100 << 20;
     let much_free = 1 << 36;
 
+    // A store needs 640 MiB of free space.
     let full = new_host_with_disk(size, little_free);
     full.assert_join_refused("host-disk-full", &[STORE, "100.0 MiB free", "/dev/sdb"]);
 
@@ -451,6 +473,7 @@ fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
     new_host_with_disk(median / 2 + 1, much_free).assert_join_has_no_warning();
 
     let mut scene = Scene::five_members();
+    // The first entry is the store, and the node's user is kaiwudb.
     scene.machine(NEW_HOST).writable[0].writable = Fact::Known(false);
     scene.assert_join_refused("host-writable", &[STORE, "kaiwudb"]);
 }
@@ -525,8 +548,8 @@ fn new_host_and_five_using_gib(used: u64) -> Scene {
     scene
 }
 
-/// The finding `ts-disk-slows` says that the operation will not request moves of time-series ranges, because
-/// a possible receiver is above the limit of 925 GiB.
+/// An operation normally asks KWDB to move time-series ranges. It does not if a member that could receive one
+/// uses more than 925 of its 1000 GiB, and the finding `ts-disk-slows` says so.
 #[test]
 fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
     assert_eq!(
@@ -548,9 +571,9 @@ fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
     );
 }
 
-/// Each range of node 5 can go to the new node or to one of two members. The four remaining members share a
-/// third of the data, so each gets a twelfth. With it, 853 GiB stay below the limit of 925 GiB, and 855 GiB
-/// exceed it.
+/// Each range of node 5 can go to the new node or to one of two members. KWDB picks two of them at random and
+/// takes the emptier, so the new node gets two thirds, and each of the four members a twelfth. With that, 853
+/// GiB stay below the limit of 925 GiB, and 855 GiB exceed it on all four.
 #[test]
 fn a_new_node_gets_two_thirds_if_there_are_three_candidates() {
     assert_eq!(ts_disk_full_messages(&new_host_and_five_using_gib(853), replace(&[5], &[NEW_HOST])).len(), 0);
@@ -571,7 +594,8 @@ fn full_members_do_not_block_the_replacement_of_a_lost_machine_unless_kwdb_would
 }
 
 /// The members are in zones 0 and 1. KWDB spreads the three replicas of a range over the zones, so the only
-/// host of zone 2 would get a third of all data. Its disks are too small for that.
+/// host of zone 2 would get a third of all data. Its disks are too small for that. It would get 1200 GiB of
+/// time-series data on a disk of 1000 GiB, and 2000 GiB in a store of 1500 GiB.
 #[test]
 fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
     let severities_if_joining = |zone: &str| {
@@ -592,6 +616,7 @@ fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
 #[test]
 fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
     let mut scene = Scene::five_members();
+    // Every store starts out on `/`. Only those of the members are moved to a data disk.
     for node in 1..NEW_HOST {
         let Fact::Known(space) = &mut scene.machine(node).file_systems[0].space else { panic!() };
         space.mount = "/data".into();
@@ -623,6 +648,7 @@ fn scale_out_promises_free_space_only_for_relational_data() {
             plan(&observation, &scene.cluster.request(scale_out(&[NEW_HOST])), &Policy::default()).unwrap();
         let disks = forecast(&observation, &plan, None).disks;
 
+        // The forecast must show a lower usage on an existing member only if the data is relational.
         let old = disks.iter().find(|disk| disk.role == Role::Stays).unwrap();
         assert_eq!(old.after < old.now, frees, "{kind:?}: {old:?}");
     }

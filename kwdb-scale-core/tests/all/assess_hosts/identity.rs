@@ -36,6 +36,8 @@ fn judge(wanted: &str, ip: &str, store: StoreFacts) -> Verdict {
     }
 }
 
+/// A machine is believed to be the wanted host, is recognized as that of another node (`Of`), or is unrelated
+/// to the cluster.
 #[test]
 fn machine_is_judged_by_its_store_and_its_addresses() {
     use Verdict::{Believed, Of, Unrelated};
@@ -74,6 +76,7 @@ fn machine_is_judged_by_its_store_and_its_addresses() {
 #[test]
 fn members_with_a_wildcard_or_a_shared_address_are_named() {
     let cluster = Cluster::new(5);
+    // The second address is that of node 2.
     for (advertised, words) in [("0.0.0.0:26257", "cannot connect"), ("10.0.0.2:26257", "the same address")] {
         let mut observation = cluster.observe();
         observation.nodes.get_mut(&NodeId(5)).unwrap().address = Fact::Known(advertised.into());

@@ -198,6 +198,7 @@ fn new_host_installed_with(change: impl FnOnce(&mut Installed)) -> Scene {
     scene
 }
 
+/// The cluster is multi-replica and insecure, and its commands run outside containers.
 #[test]
 fn reports_an_installation_with_another_mode_security_or_method() {
     // The line numbers in the messages are those of the installer's record on the host.
@@ -239,6 +240,7 @@ fn warns_about_a_disabled_unit() {
 #[test]
 fn refuses_a_new_host_that_already_runs_kwdb() {
     let mut scene = Scene::five_members();
+    // The fixture's process has the id 4711.
     scene.machine(NEW_HOST).processes = Fact::Known(vec![process(STORE)]);
     scene.assert_join_refused("host-not-running", &["h6", "process 4711", STORE]);
 
@@ -247,8 +249,9 @@ fn refuses_a_new_host_that_already_runs_kwdb() {
     scene.machine(NEW_HOST).processes = Fact::Known(other.clone());
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
+    let unrelated_pid = 9;
     // An active unit is refused, unless its main process is the other host's node.
-    let active = unit("active", Some(9));
+    let active = unit("active", Some(unrelated_pid));
     scene.machine(NEW_HOST).unit = Fact::Known(Some(active.clone()));
     scene.assert_join_refused("host-not-running", &["kaiwudb.service is active"]);
 
@@ -273,8 +276,8 @@ fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
         Fact::Known(Some(Container { state: "exited".into(), ..container.clone() }));
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    // A container that is the configured owner belongs to this host even with an `exec_prefix`, and it must
-    // exist.
+    // Now the container kw7 is configured as the node's owner, and commands run inside it. It must exist, but
+    // must not run yet.
     scene.cluster.host_mut(NEW_HOST).by_service = true;
     scene.machine(NEW_HOST).inside = true;
     scene.machine(NEW_HOST).described = Some(new_host_configuration());
@@ -363,6 +366,7 @@ fn refuses_a_listen_address_that_the_machine_does_not_have() {
 fn reports_resource_limits_below_those_of_kwdbs_service() {
     let mut scene = Scene::five_members();
     let hard_limit = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
+    // kwbase needs 1700 files for each store, and 256 more.
     scene.machine(NEW_HOST).limits.open_files = hard_limit(1955);
     scene.assert_join_refused("host-open-files", &["h6 may open 1955 files", "does not start below 1956"]);
 
@@ -375,6 +379,7 @@ fn reports_resource_limits_below_those_of_kwdbs_service() {
     scene.machine(NEW_HOST).limits.open_files = Fact::Known(Limit { soft: Some(256), hard: Some(1956) });
     scene.assert_join_warns("host-limits", &["1956; kwbase recommends 15000"]);
 
+    // KWDB's service sets `vm.max_map_count` to 10,000,000.
     scene.machine(NEW_HOST).limits.open_files = hard_limit(14_999);
     scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(65_530);
     scene.assert_join_warns("host-limits", &["14999; kwbase recommends 15000", "65530"]);
@@ -403,7 +408,8 @@ fn clock_ahead(millis: i64, uncertainty_millis: i64) -> Fact<ClockOffset> {
 #[test]
 fn compares_clocks_with_the_members_allowing_for_uncertainty() {
     let mut scene = Scene::five_members();
-    // The new host is 450 ± 10 ms ahead and the members 5 ± 10 ms, so they differ by at least 425 ms.
+    // The new host is 450 ± 10 ms ahead and the members 5 ± 10 ms, so they differ by at least 425 ms. The
+    // limit is 400 ms.
     scene.machine(NEW_HOST).clock = clock_ahead(450, 10);
     scene.assert_join_refused("host-clock-far", &["h6", "from 5 of 5 others", "425 ms from host h1"]);
 
@@ -507,11 +513,12 @@ fn accepts_a_certificate_archive_of_the_clusters_ca() {
     scene.assert_allows(scale_out(&[NEW_HOST]));
     assert_refusal(&refusals_if_archive_is_requested(&scene), None);
 
-    // The script creates the certificates, so the existing ones do not matter.
+    // deploy.sh makes the certificates from the archive, so the new host needs none beforehand.
     remove_certificates_of_new_host(&mut scene);
     scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
+/// The archive is the one from which `deploy.sh join` makes the new host's certificates.
 #[test]
 fn refuses_a_damaged_certificate_archive() {
     let scene =
@@ -523,6 +530,7 @@ fn refuses_a_damaged_certificate_archive() {
 
 #[test]
 fn refuses_a_certificate_archive_of_another_ca() {
+    // The CA in the archive has a SHA-256 fingerprint that is not the cluster's.
     let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::Known("ee".repeat(32))));
 
     scene.assert_join_refused(
@@ -532,7 +540,8 @@ fn refuses_a_certificate_archive_of_another_ca() {
     assert_archive_is_unusable(scene, "to another CA (eeeeeeeeeeeeeeee) than the cluster's");
 }
 
-/// An existing archive is never replaced. So once a request relies on it, its CA must be known.
+/// The archive's CA cannot be read. That is only reported as long as the new host has valid certificates. It
+/// is refused once the request asks for certificates from the archive, which is never replaced.
 #[test]
 fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
     let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::unknown("no tar")));
@@ -615,8 +624,8 @@ fn warns_about_leftover_certificate_files() {
     scene.machine(3).leftovers = Fact::Known(vec![left]);
     scene.assert_join_warns("host-leftovers", &["host h3: /tmp/kaiwudb_certs (mode 755, of root)"]);
 
-    // Temporary files of a killed or running operation. A key among them is reported if its own mode makes it
-    // world-readable.
+    // A killed or running operation has its temporary files in `certs.new-*`. The check `ca-key-open` reports
+    // a key among them only if the key's own mode makes it world-readable.
     let leftover = |path: &str, mode| Leftover { path: path.into(), mode, owner: "root".into() };
     let dir = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1";
     let key = format!("{dir}/ca.key");
@@ -644,6 +653,8 @@ fn scene_with_connection(from: u32, service: Service, state: Fact<PortState>) ->
     scene
 }
 
+/// Each scene changes the result of one connection: from the new host to node 1, or from host 2 to the new
+/// host.
 #[test]
 fn reports_blocked_connections_between_new_hosts_and_members() {
     let silent = Fact::Known(PortState::NoAnswer);
@@ -662,6 +673,7 @@ fn reports_blocked_connections_between_new_hosts_and_members() {
 
     scene_with_connection(2, Service::Rpc, silent.clone())
         .assert_join_refused("host-reach", &["from host h2 to", "(RPC): no answer"]);
+    // On the brpc port, a refused connection is only a warning, but silence is still a refusal.
     scene_with_connection(NEW_HOST, Service::Brpc, closed)
         .assert_join_warns("host-reach-brpc", &["(brpc): refused"]);
     scene_with_connection(2, Service::Brpc, silent).assert_join_refused("host-reach-brpc", &["from host h2"]);
@@ -678,6 +690,7 @@ fn reports_blocked_connections_between_new_hosts_and_members() {
 #[test]
 fn reports_connections_that_were_not_tested() {
     let mut scene = Scene::five_members();
+    // No connection has a result, and the brpc address of node 3 is not configured.
     scene.reach.clear();
     scene.cluster.inventory.hosts.get_mut(&host(3)).unwrap().brpc_address = None;
 
@@ -707,6 +720,7 @@ fn reports_all_unknown_facts_of_a_host_in_one_finding() {
     );
 }
 
+/// A partition needs one replica in `region=NODE5`, and the only member there is the leaving node 5.
 #[test]
 fn a_new_host_counts_for_the_constraints_that_it_meets() {
     let refusals_with_locality = |locality: &str| {
@@ -745,6 +759,7 @@ fn scale_out_with_install() -> Goal {
     scale_out(&[NEW_HOST]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember)))
 }
 
+/// Before V3.0.0, a node needs sudo. The installation copies a member's unit, and with it the unit's user.
 #[test]
 fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
     for (build, user, is_refused) in
@@ -754,6 +769,7 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
         for node in 1..=NEW_HOST {
             run_by_systemd(scene.machine(node)).user = Some(user.into());
         }
+        // The new host has no unit yet.
         scene.machine(NEW_HOST).unit = Fact::Known(None);
 
         let assessment = scene.assess(scale_out_with_install());
@@ -769,12 +785,14 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
 
 #[test]
 fn install_is_refused_for_another_architecture_but_not_another_os_version() {
+    // The members run on x86_64. With `None`, the new host does too.
     for (architecture, is_refused) in [(None, false), (Some("riscv64"), true)] {
         let mut scene = scene_of_release("V3.0.0");
         for node in 1..=NEW_HOST {
             run_by_systemd(scene.machine(node));
         }
 
+        // The new host has no unit yet, and another version of the operating system.
         scene.machine(NEW_HOST).unit = Fact::Known(None);
         let Fact::Known(system) = &mut scene.machine(NEW_HOST).system else { panic!() };
         system.version = Some("99".into());
@@ -787,6 +805,7 @@ fn install_is_refused_for_another_architecture_but_not_another_os_version() {
     }
 }
 
+/// Before V3.0.0, a node without sudo could lose time-series data. Without such data, it is only a warning.
 #[test]
 fn reports_missing_sudo_only_before_v3() {
     for (build, kind, expected) in [

@@ -38,6 +38,8 @@ fn store_objections(scene: &Scene, node: u32, old_data: OldData) -> String {
     of_store.map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node. An empty text means that
+/// nothing objects.
 #[test]
 fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     let mut scene = scene_with_node_5_removed();
@@ -104,6 +106,8 @@ fn planned_aside_path(scene: &mut Scene) -> String {
     places.next().unwrap()
 }
 
+/// The store of the removed node 5 is normally renamed to `/data/n5.node-5`. `asides` lists the names of that
+/// kind that exist already.
 #[test]
 fn old_data_is_moved_aside_to_the_first_free_name() {
     let mut scene = scene_with_node_5_removed();
@@ -124,6 +128,8 @@ fn old_data_is_moved_aside_to_the_first_free_name() {
     assert_eq!(planned_aside_path(&mut scene), "/data/n5.node-5");
 }
 
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node. An empty text means that
+/// nothing objects.
 #[test]
 fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     let mut scene = scene_with_node_5_removed();
@@ -197,6 +203,7 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     assert!(text.contains("move the directory aside"), "{text}");
     assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
 
+    // A mount point cannot be moved, and a store with someone else's file is not deleted.
     mount_old_store_at(&mut scene, "/data/n5");
     let text = store_objections(&scene, 5, OldData::Refuse);
     assert!(!suggests_clearing(&text), "neither may be: {text}");
@@ -231,6 +238,8 @@ fn cures(findings: &[Finding]) -> String {
     findings.iter().filter_map(|f| f.cure.clone()).collect::<Vec<_>>().join("\n")
 }
 
+/// `old-data` announces how a store will be cleared, and `host-store-empty` refuses the store. Only one of
+/// them may appear.
 #[test]
 fn findings_about_old_data_do_not_contradict_each_other() {
     let mut scene = scene_with_node_5_removed();
@@ -291,6 +300,8 @@ fn never_suggests_clearing_a_store_that_a_node_uses() {
         "it is nobody's"
     );
 
+    // A node uses the store if its process runs on it, or if the store has the address of a member that is
+    // only down.
     let runs = findings_for_each_method(|c| {
         c.host_mut(NEW_HOST).users =
             Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "ops", "kwbase")]);

@@ -43,6 +43,7 @@ fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
     );
 }
 
+/// The cluster is multi-replica. The new host is configured as insecure, with `STORE` as its only store.
 #[test]
 fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
     let mut scene = scene_with_unit_on_new_host();
@@ -80,6 +81,7 @@ fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
     let no_start = StartLine { start_mode: None, ..start_line_joining(&["a:1"]).unwrap() };
     assert_command_refused(&mut scene, Some(no_start), &["does not run kwbase start"]);
 
+    // The inspection has not recorded the configuration with which to compare the unit.
     scene.machine(NEW_HOST).described = None;
     scene.assert_join_refused(
         "process-owner",
@@ -88,7 +90,7 @@ fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
 }
 
 /// The plan refuses every unit that the start would refuse, because both compare it with the same
-/// configuration.
+/// configuration. That configuration has the store `/data/n6`.
 #[test]
 fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     let mut scene = Scene::secure();
@@ -113,6 +115,7 @@ fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
         &["has --store=/data/ts, but the host is configured with /data/n6"],
     );
 
+    // The join list has only the host's own listen address.
     set_unit_command(&mut scene, Some(StartLine { join: vec!["192.168.0.6".into()], ..good() }));
     scene.assert_join_refused("process-owner", &["has --join=192.168.0.6, where no member is alive"]);
 
@@ -179,6 +182,7 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     scene.cluster.host_mut(LEAVING).by_service = true;
     let machine = scene.machine(LEAVING);
     machine.owner = Owner::Systemd { unit: "kwbase-5".into() };
+    // At first the configured unit is active and runs the leaving node, so it can stop it.
     let own = process("/data/n5");
     let unit = unit("active", Some(own.pid));
     machine.unit = Fact::Known(Some(unit.clone()));
@@ -248,6 +252,7 @@ fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
         scene.machine(5).owner = owner;
         let facts = scene.cluster.host_mut(5);
         facts.users = Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "root", "kwbase")]);
+        // The store was last used with the address of node 1.
         facts.stores[0].advertised = Fact::Known(Some("10.0.0.1:26257".into()));
 
         let words = [
@@ -304,6 +309,7 @@ fn refuses_to_stop_a_node_whose_unit_or_container_is_not_configured() {
     assert_stop_refused(&scene, &["belongs to container 0123456789ab of host h5", "owner = \"container\""]);
 
     let scene = leaving_node_with(|machine, process| {
+        // Commands run inside a container, whose main process is the node.
         machine.inside = true;
         process.pid = 1;
     });

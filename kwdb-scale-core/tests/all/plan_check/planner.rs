@@ -313,7 +313,9 @@ fn kind(plan: &Plan) -> &'static str {
 
 #[test]
 fn plans_for_healthy_clusters_pass_the_checker() {
+    // The helper plans for 600 random clusters, and panics if the checker rejects a plan.
     let seen = check_plans_and_count_kinds(recipes_with_oddities(0), 600);
+    // The random cases must cover each kind of plan, and refusals.
     for kind in ["out", "in", "replace", "nothing", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
     }
@@ -322,7 +324,10 @@ fn plans_for_healthy_clusters_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
+    // The helper plans for 3000 random clusters with up to three oddities each, and panics if the checker
+    // rejects a plan.
     let seen = check_plans_and_count_kinds(recipes_with_oddities(3), 3000);
+    // The random cases must cover each kind of change, and refusals.
     for kind in ["out", "in", "replace", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
     }
@@ -331,7 +336,9 @@ fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn repairs_that_the_checks_accept_pass_the_checker() {
+    // The helper plans 3000 random repairs, and panics if the independent plan checker rejects a plan.
     let seen = check_plans_and_count_kinds(repairs(), 3000);
+    // The cases must include enough scale-ins, replacements, and requests that the planner refuses.
     for kind in ["in", "replace", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
     }
@@ -340,7 +347,9 @@ fn repairs_that_the_checks_accept_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn removals_of_marked_nodes_that_the_checks_accept_pass_the_checker() {
+    // The helper plans 3000 random cases, and panics if the independent plan checker rejects a plan.
     let seen = check_plans_and_count_kinds(removals_of_marked_nodes(), 3000);
+    // The cases must include enough scale-ins, and enough requests that the planner refuses.
     for kind in ["in", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
     }
@@ -359,6 +368,7 @@ fn host_at_the_sql_address_of_a_dead_member_is_refused() {
     assert!(check_plans_and_count_kinds(Just(recipe), 1).contains_key("refused"));
 }
 
+/// If the ids were equal, the other tests would not notice code that confuses a store with its node.
 #[test]
 fn fixture_store_ids_differ_from_node_ids() {
     assert_ne!(store(1).0, 1);

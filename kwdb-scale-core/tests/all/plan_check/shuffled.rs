@@ -133,6 +133,7 @@ proptest! {
         }
         world.seal();
 
+        // Whatever the checker accepts must also be safe by the oracle, which shares no code with it.
         if check(&world.plan, None).is_empty() {
             prop_assert_eq!(first_unsafe_step(&world.plan), None, "{} after {:?}: {:?}", name, edits, world.plan.steps);
         }
@@ -156,6 +157,8 @@ fn checker_rejects_a_stop_before_the_node_is_empty() {
     }
 }
 
+/// Tests the oracle `first_unsafe_step`, by which the other tests judge the checker. `WORLDS` has the valid
+/// plans.
 #[test]
 fn oracle_accepts_valid_plans_and_rejects_those_missing_a_step() {
     for (name, world) in WORLDS.iter() {

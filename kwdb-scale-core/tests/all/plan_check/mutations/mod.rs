@@ -115,15 +115,18 @@ fn assert_breaks_no_rule(world: &World) {
 
 #[test]
 fn valid_plans_break_no_rule() {
+    // Each world is a hand-written valid plan with its observation. `broken` lists the violated rules.
     for (name, world) in all() {
         assert!(world.broken().is_empty(), "{name}:{}", world.verdict());
     }
 }
 
+/// `constrain` adds a partition with these constraints and a replica on each leaving node. `seal` recomputes
+/// the id of an edited plan.
 #[test]
 fn harmless_variations_of_a_plan_break_no_rule() {
     let mut world = scale_in();
-    // Excluding a leaving node is what KWDB's manual advises. Node 9 is already removed.
+    // Nodes 5 and 6 leave, and excluding them is what KWDB's manual advises. Node 9 is already removed.
     constrain(&mut world, "'[-region=NODE5, -region=NODE6]'");
     constrain(&mut world, "'{+region=NODE9: 1}'");
     constrain(&mut world, "'[+ssd]'");
@@ -158,9 +161,9 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     let mut world = scale_in();
     node(&mut world, 9).class = NodeClass::Leaving;
     node(&mut world, 9).replicas = Fact::Known(0);
-    let mut print = world.plan.fingerprint.nodes[&NodeId(1)].clone();
-    print.class = NodeClass::Leaving;
-    world.plan.fingerprint.nodes.insert(NodeId(9), print);
+    let mut fingerprint = world.plan.fingerprint.nodes[&NodeId(1)].clone();
+    fingerprint.class = NodeClass::Leaving;
+    world.plan.fingerprint.nodes.insert(NodeId(9), fingerprint);
     world.seal();
     assert_breaks_no_rule(&world);
 
@@ -177,9 +180,9 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     observed.class = NodeClass::Dead;
     observed.is_available = Fact::Known(false);
     observed.start_mode = Fact::unknown("no descriptor");
-    let print = world.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap();
-    print.class = NodeClass::Dead;
-    print.start_mode = Fact::unknown("no descriptor");
+    let fingerprint = world.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap();
+    fingerprint.class = NodeClass::Dead;
+    fingerprint.start_mode = Fact::unknown("no descriptor");
     verify_mut(&mut world).members.pop();
     world.observation.hosts.clear();
     world.seal();
@@ -192,6 +195,8 @@ fn each_mutation_violates_exactly_the_expected_rules() {
     for case in DOCUMENT.iter().chain(STEPS).chain(FACTS).chain(GONE) {
         let mut world = (case.valid)();
         (case.mutate)(&mut world);
+        // Sealing recomputes the plan's id, so that the edit alone is no violation. A mutation can turn that
+        // off.
         if world.seal {
             world.seal();
         }
@@ -206,34 +211,38 @@ fn each_mutation_violates_exactly_the_expected_rules() {
 
 #[test]
 fn every_rule_is_covered_by_a_mutation() {
-    let all: BTreeSet<&str> = rules().map(|r| r.name).collect();
-    let broken: BTreeSet<&str> = DOCUMENT
+    let all_rules: BTreeSet<&str> = rules().map(|r| r.name).collect();
+    // These four tables hold all mutations.
+    let violated_by_mutations: BTreeSet<&str> = DOCUMENT
         .iter()
         .chain(STEPS)
         .chain(FACTS)
         .chain(GONE)
         .flat_map(|case| case.violates.iter().copied())
         .collect();
-    assert_eq!(all, broken);
+    assert_eq!(all_rules, violated_by_mutations);
 }
 
 #[test]
 fn rules_that_need_an_observation_are_skipped_without_one() {
+    // These mutations make a plan contradict its observation, which `check` is not given here.
     for case in FACTS {
         let mut world = (case.valid)();
         (case.mutate)(&mut world);
         world.seal();
 
         let violated: BTreeSet<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
-        let internal: BTreeSet<&str> = rules().filter(|r| !r.needs_observation()).map(|r| r.name).collect();
-        assert!(violated.is_subset(&internal), "{}: {violated:?}", case.name);
+        let rules_on_plan_alone: BTreeSet<&str> =
+            rules().filter(|r| !r.needs_observation()).map(|r| r.name).collect();
+        assert!(violated.is_subset(&rules_on_plan_alone), "{}: {violated:?}", case.name);
     }
 }
 
 #[test]
 fn a_violation_names_step_and_source() {
     let mut world = replace();
-    // Put the stop before the wait until the node is empty.
+    // Put the stop of node 4 before the wait until it is empty. Messages count steps from 1, so the stop is
+    // then step 4.
     world.plan.steps.swap(3, 4);
     world.seal();
 
