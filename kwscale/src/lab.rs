@@ -206,7 +206,8 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
         ("brpc_addr", host.brpc_address.as_str().into()),
     ]);
 
-    // Hosts in network namespaces use the paths of KWDB's packages, which are the defaults.
+    // A host in a network namespace acts as a machine of its own. It uses the paths of KWDB's packages, which
+    // are the defaults, so its pid file and a single store need no key.
     let is_machine = info.net.is_some();
     let flags = flags_to_host_keys(
         host.extra_flags.iter().filter(|flag| !is_machine || !flag.starts_with("--pid-file=")),
@@ -295,6 +296,8 @@ mod tests {
         let fast = simulated(20.0);
         assert!(fast.poll < slow.poll && fast.settled_after < slow.settled_after);
         assert!(simulated(1e9).poll.is_positive());
+
+        // Real nodes ignore the speed, and are polled once a second.
         assert_eq!(real(20.0).poll, SignedDuration::from_secs(1));
     }
 }

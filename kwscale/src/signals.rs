@@ -28,6 +28,7 @@ pub(crate) struct StopSignals {
 }
 
 impl StopSignals {
+    /// Installs the handlers. SIGHUP gets none if the process ignores it, as under `nohup`.
     pub(crate) fn watch() -> Result<Self, Failure> {
         let watch =
             |kind| signal(kind).map_err(|e| Failure::other(format!("signals cannot be watched: {e}")));
@@ -51,6 +52,7 @@ impl StopSignals {
                 _ = self.terminate.recv() => StopSignal::Request,
             };
 
+            // Signals in quick succession count as one.
             if self.last.is_none_or(|last| last.elapsed() >= DEBOUNCE) {
                 self.hangup = None;
                 self.last = Some(Instant::now());

@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn until_resolves_to_the_next_matching_local_time() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        // 23:00 local time, in the night in which the clocks go forward.
+        // It is 23:00 local time, in the night in which the clocks go forward from UTC+1 to UTC+2.
         let until = |text| {
             parse_until_in(&zone, text, "2027-03-27T22:00:00Z".parse().unwrap()).map(|at| at.to_string())
         };

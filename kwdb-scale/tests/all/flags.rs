@@ -48,7 +48,8 @@ fn findings_on_flags(assessment: &Assessment) -> Vec<(&str, Severity)> {
 
 #[tokio::test]
 async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
-    // Each case has two sets of flags. It does not matter which of them the members have.
+    // Each case has two sets of flags. It does not matter which of them the members have. Without
+    // `--max-offset`, a node uses 500 ms.
     let refused = Some(("host-flags", Severity::Refuse));
     let warned = Some(("host-raft-store", Severity::Warn));
     for (one, other, expected) in [
@@ -114,6 +115,7 @@ async fn flags_that_change_after_the_preflight_stop_the_join() {
     assert!(stopped.to_string().contains("host n5 would start with --max-offset=500ms"), "{stopped}");
     assert!(!world.cluster().listening(&address(5)));
 
+    // n5 gets the members' value again, in another spelling.
     set_flags(&world, 5, "--max-offset=0.25s");
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     paused.resume().await.unwrap().wait().await.unwrap();
@@ -124,6 +126,7 @@ async fn flags_that_change_after_the_preflight_stop_the_join() {
 fn simulated_members_crash_when_a_node_with_another_max_offset_starts() {
     let world = three_members(StartFlags { of_members: "--max-offset=250ms", of_new_hosts: "" });
 
+    // n4 has no flags, so it starts with the default offset of 500 ms.
     let start = SimHost::numbered(4).node_start(StartMode::MultiReplica, vec![address(1)]);
     world.cluster().start_node(start).unwrap();
     world.advance(Duration::from_secs(30));

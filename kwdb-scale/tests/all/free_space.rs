@@ -32,6 +32,8 @@ async fn with_free_space(world: &World, free: u64) -> Cluster {
 
 #[tokio::test]
 async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
+    // Every disk has 100 GiB. The check warns from 95 % full, and refuses a removal that leaves less than 640
+    // MiB free.
     let warns = Some(Severity::Warn);
     for (free, in_removal, otherwise) in
         [(10 * GIB, None, None), (4 * GIB, warns, warns), (600 * MIB, Some(Severity::Refuse), warns)]
@@ -55,6 +57,7 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
 
 #[tokio::test]
 async fn scale_out_names_a_new_disk_that_is_full() {
+    // Every disk has 100 GiB, and counts as full from 95 %.
     for (free, named) in [(10 * GIB, None), (2 * GIB, Some(NodeId(4)))] {
         let world = World::started(3);
         world.add_host(SimHost::numbered(4));

@@ -161,6 +161,7 @@ async fn hooks_run_after_join_before_stop_and_after_removal() {
 
 #[tokio::test]
 async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
+    // A faulty hook panics with "a bug", fails with "503 from the balancer", or blocks past its deadline.
     for (hook, fault, error) in [
         (Hook::Joined, Fault::Panics, "joined hook for n5 (node 5) failed: it panicked: a bug"),
         (Hook::Leaving, Fault::Fails, "leaving hook for n4 (node 4) failed: 503 from the balancer"),
@@ -230,6 +231,8 @@ async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
     crate::take_over::recommission_by_hand(&world, NodeId(4)).await;
     recorder.release.notify_one();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Recommissioned));
+
+    // The undo runs `joined`, to reverse the work of `leaving`.
     operation.undo().await.unwrap();
     assert!(is_listening(&world, "n4") && recorder.calls().ends_with("joined n4"), "{}", recorder.calls());
 }
@@ -253,6 +256,7 @@ async fn undo_recommissions_while_a_hook_runs_and_reports_a_failed_hook() {
         recorder.release.notify_one();
     });
 
+    // The undo runs `joined` for the node that it has brought back, and that hook is set to fail.
     let undone = undone.unwrap().to_string();
     assert!(undone.contains("the joined hook for n4 (node 4) failed"), "{undone}");
     assert!(recorder.calls().starts_with("leaving n4"), "{undone}");
@@ -299,6 +303,8 @@ async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
 
     start(&cluster, Change::remove(["n5"])).await.wait().await.unwrap();
 
+    // The scale-out had stopped at its `joined` hook. That would still fail, but n5 has left, so the resume
+    // neither runs it nor asks a person to.
     let report = cluster.resume(&older).await.unwrap().wait().await.unwrap().to_string();
     assert!(!report.contains("so do its work by hand"), "{report}");
     assert_eq!(recorder.calls(), "leaving n5 empty, removed n5 down");
@@ -315,11 +321,13 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
     assert!(world.kill("n4"));
     world.advance(Duration::from_secs(30));
 
+    // By the time that the blocked `joined` hook holds the repair up, n4 is empty already.
     let operation = start(&cluster, replace_n4_with_n5().gone()).await;
     until(&operation, |now| now.waiting_for.as_ref().is_some_and(|what| what.contains("hook"))).await;
     assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
 
-    // After a crash, `joined` no longer blocks. The failure of `leaving` is only reported.
+    // The resume after a crash runs `joined` again, which is now released. The failure of `leaving` is only
+    // reported, and a failed call is not recorded.
     cluster.simulate_crash().await;
     recorder.release.notify_one();
     let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
@@ -392,6 +400,8 @@ async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() 
     let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) =
         cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Removed, Fault::Fails)])).await;
+
+    // The removal stops at its last hook, after it has stopped n4.
     start(&cluster, Change::remove(["n4"])).await.wait().await.unwrap_err();
     let old = newest(&cluster).await;
 
@@ -413,9 +423,11 @@ async fn recommission_runs_the_joined_hook() {
     let options = Options { finish: kwdb_scale::Finish::LeaveDrained, ..Options::default() };
     start(&cluster, Change::remove(["n4"]).options(options)).await.wait().await.unwrap();
 
+    // The faulty hook fails with "503 from the balancer".
     let error = cluster.recommission(&[NodeId(4)]).await.unwrap_err().to_string();
     assert!(error.contains("the joined hook failed") && error.contains("node 4: 503"), "{error}");
 
+    // Now the hook works. Only calls that succeed are recorded: one of the removal, and this one.
     recorder.faults.lock().unwrap().clear();
     cluster.recommission(&[NodeId(4)]).await.unwrap();
     assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
@@ -445,6 +457,8 @@ async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
     until(&operation, |_| !operation.ledger().started.is_empty()).await;
     operation.undo().await.unwrap();
 
+    // The host n4 now belongs to the new node. So the removal of node 4 gives no advice about that host, and
+    // the new node's `joined` stays the only hook that has run.
     let plan = cluster.plan_within(Change::remove([NodeId(4)]).gone(), PATIENCE).await.unwrap();
     assert_eq!(plan.host_of(NodeId(4)), None);
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();

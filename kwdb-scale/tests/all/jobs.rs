@@ -73,6 +73,7 @@ async fn a_drain_and_a_stop_wait_for_an_export() {
         let cluster = Cluster::simulated(&world);
         let change = Change::remove(["n4"]).options(Options { drain, ..Options::default() });
 
+        // The export begins at the mark of n4, and does not end by itself, so the wait for it is given up.
         let stopped = start_with_export(&world, &cluster, change).await.wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
         assert!(stopped.to_string().contains("while waiting for EXPORT"), "{stopped}");
@@ -92,6 +93,8 @@ async fn a_drain_and_a_stop_wait_for_an_export() {
 async fn the_wait_for_an_export_ends_when_a_member_is_down() {
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
+
+    // The export begins at the mark of n6, and never ends. n3 dies while the scale-in waits for it.
     world.at(world.now() + Duration::from_secs(900), |model| {
         model.kill_node(&SimHost::numbered(3).address);
     });

@@ -40,10 +40,12 @@ async fn join_with_rejected_certificate(meanwhile: impl FnOnce(&World)) -> (Stop
 async fn join_times_out_and_shows_the_log_of_the_node() {
     let do_nothing = |_: &World| {};
 
+    // The members reject the new node's certificate. It keeps running, and logs that it is waiting to join.
     let (reason, text, seconds) = join_with_rejected_certificate(do_nothing).await;
 
     assert_eq!(reason, StopReason::Deadline, "{text}");
-    assert!(seconds > 15 * 60, "it gave up after only {seconds} s: {text}");
+    let join_deadline_seconds = 15 * 60;
+    assert!(seconds > join_deadline_seconds, "it gave up after only {seconds} s: {text}");
     assert!(text.contains("awaiting init command or join"), "{text}");
 }
 
@@ -52,6 +54,7 @@ async fn join_fails_early_if_the_node_process_exits() {
     let kill_n4_after_a_minute =
         |world: &World| assert!(world.cluster().kill_node(&SimHost::numbered(4).address));
 
+    // The rejected certificate keeps n4 from joining. The closure is called 60 s after the start.
     let (reason, text, seconds) = join_with_rejected_certificate(kill_n4_after_a_minute).await;
 
     assert_eq!(reason, StopReason::ActFailed, "{text}");

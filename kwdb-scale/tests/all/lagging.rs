@@ -83,6 +83,7 @@ async fn recommission_is_not_repeated_while_its_effect_spreads() {
     world.when(is_marked, |model| assert!(model.kill_node(&SimHost::numbered(3).address)));
     let control = Arc::new(Faulty::new(&world, world.ports().control));
 
+    // The members go on showing the mark for four seconds after it is cleared. `control` only counts calls.
     let still_marked = lingering_mark(true);
     let builder = with_control(with_edited_answers(&world, still_marked), &control);
     let operation = start(builder, Change::remove([LEAVING]).pace(Pace::Server)).await;
@@ -136,6 +137,7 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
         let operation = start(builder, Change::remove([LEAVING])).await;
         events_within(MINUTE / 3, &world, &operation).await;
 
+        // The operation gets `LAG`, four seconds, to notice that n4 hides the mark.
         let requests = requests.lock().unwrap();
         let have_requests_ceased = requests.iter().all(|at| *at < requests[0] + LAG);
         assert_eq!(have_requests_ceased, does_n4_differ, "{requests:?}");
@@ -165,6 +167,8 @@ async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_sta
 #[tokio::test(start_paused = true)]
 async fn repair_sends_no_mark_that_an_upgrade_bars() {
     let world = World::started(5);
+
+    // n5 dies during its upgrade. KWDB then rejects marks until it counts n5 as dead.
     world.cluster().set_upgrading(LEAVING, true);
     world.kill("n5");
     let control = Arc::new(Faulty::new(&world, world.ports().control));
@@ -183,7 +187,8 @@ async fn repair_goes_on_if_someone_raises_the_dead_time_at_once() {
     world.kill("n3");
     world.advance(3 * MINUTE);
 
-    // The rival resets the setting at every query.
+    // The repair lowers the time after which KWDB counts a store as dead. At every query, a rival resets it
+    // to the higher default. The answers themselves stay unchanged.
     let rival = world.clone();
     let builder = with_edited_answers(&world, move |_| drop(rival.cluster().reset_setting(TIME_UNTIL_DEAD)));
     let operation = start(builder, Change::replace(["n3"], ["n4"]).gone()).await;
@@ -195,6 +200,7 @@ async fn host_that_answers_is_not_called_silent() {
     let world = World::started(4);
     let operation = start(ClusterBuilder::simulated(&world), Change::remove(["n4"])).await;
 
+    // The scale-in stops the node on n4, but the host itself stays reachable.
     let events = events_within(60 * MINUTE, &world, &operation).await;
     assert!(events.contains("is removed") && !events.contains("does not answer"), "{events}");
 }

@@ -123,6 +123,8 @@ async fn least_seconds_to_empty(world: &World) -> f64 {
 #[tokio::test]
 #[ignore = "slow"]
 async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
+    // These are the seconds until n4 is empty, summed over five clusters. `Pace::Server` requests no moves,
+    // and `Pace::Tail` is the default.
     let mut lower_bound = 0.0;
     let mut server_pace = 0.0;
     let mut default_pace = 0.0;
@@ -156,6 +158,7 @@ async fn move_requests_do_not_restart_copies_of_large_ranges() {
 
         let abandoned = measure_emptying(&world, remove_n4_at(pace)).await.bytes_abandoned;
 
+        // All interrupted copies together have wasted less than the size of one range.
         assert!(abandoned < range_mib << 20, "seed {seed}: {abandoned} bytes");
     }
 }
@@ -219,6 +222,8 @@ async fn no_move_is_requested_while_a_member_is_down() {
         operation.advance(Duration::from_secs(10)).await;
     }
 
+    // Moves were requested, and n4 has more to move. Each request was recorded with whether a member was
+    // down.
     let requests = queue.requests.lock().unwrap().clone();
     assert!(requests.len() > 10 && world.cluster().replica_count(NodeId(4)) > 0, "{requests:?}");
     assert!(!requests.iter().any(|(_, is_down)| *is_down), "{requests:?}");
@@ -233,7 +238,8 @@ async fn raised_rate_does_not_shorten_the_copy_timeout_and_is_restored() {
 
     let plan =
         cluster.plan_within(Change::add(["n5"]).rate("1500MiB".parse().unwrap()), PATIENCE).await.unwrap();
-    // The time budget is ten times the time to copy twice the largest range at 16 MiB/s.
+    // The time budget keeps a copy's timeout long: ten times the time to copy twice the largest range at the
+    // old rate. That is 10 × 16 GiB at 16 MiB/s, or 171 minutes.
     let set = [(TIME_BUDGET, "2h51m0s"), (REBALANCE_RATE, "1.5 GiB"), (RECOVERY_RATE, "1.5 GiB")];
     let first_steps = set.map(|(name, value)| Step::SetSetting { name: name.into(), value: value.into() });
     assert!(plan.steps.starts_with(&first_steps), "{plan}");
@@ -296,12 +302,13 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
         }
     }
 
+    // At the default 16 MiB/s, one such range alone takes half a minute.
     assert!(!estimates.is_empty());
     assert!(estimates.iter().all(|eta| eta.as_secs() >= 10), "{estimates:?}");
 }
 
-/// Over 256 ranges are left, each copy takes longer than `stall_after`, and all of them longer than
-/// `empty_deadline`.
+/// The operation must see the progress of slow copies even if more ranges are left than it can list at once.
+/// Together, they take far longer than `empty_deadline`.
 #[tokio::test]
 async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 400, range_mib: 512 }.settled();
@@ -320,5 +327,6 @@ async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
         operation.advance(Duration::from_secs(60)).await;
         assert_eq!(operation.ledger().ended, None::<End>);
     }
-    assert!(world.cluster().replica_count(NodeId(4)) > 256);
+    let most_ranges_in_a_list = 256;
+    assert!(world.cluster().replica_count(NodeId(4)) > most_ranges_in_a_list);
 }

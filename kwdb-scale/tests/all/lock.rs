@@ -35,7 +35,7 @@ async fn start_takes_the_lock_once() {
     let cluster = cluster_with_lock(Arc::new(SlowRelease::default())).await;
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
 
-    // A second attempt to take the lock would fail.
+    // `SlowRelease` can be acquired only once, so success proves that there was no second attempt.
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 

@@ -48,6 +48,7 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     until(&operation, |snapshot| snapshot.replicas.is_some()).await;
     operation.stop().await.unwrap_err();
 
+    // n4 is still live and n3 is not leaving, so neither can be stated to be gone.
     for live_or_staying in ["n4", "n3"] {
         assert!(matches!(resume_stating_gone(&cluster, live_or_staying).await, Err(Error::Refused(_))));
     }
@@ -64,6 +65,7 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     let cure = Cure::ResumeIfGone { id: operation.id(), machines: vec![NodeRef::from("n4")] };
     assert!(stopped.outlook().cures.contains(&cure), "{:?}", stopped.outlook());
 
+    // The statement ends it. The raised rate is reset, and the `removed` hook is told that its node is gone.
     resume_stating_gone(&cluster, "n4").await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), None);
     assert_eq!(*removals.were_gone.lock().unwrap(), [true]);

@@ -131,6 +131,7 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
         let cluster = connect(&world, without_move_requests).await;
         let lines = lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
 
+        // The guard clears the mark of n5 within seconds, and calls no member down but the victim.
         let delay = cleared.time().duration_since(down.time());
         assert!(delay <= SignedDuration::from_secs(5), "{victim}: {delay:#}");
         for (_, line) in lines.iter().filter(|(_, line)| line.contains(" is down")) {
@@ -154,6 +155,8 @@ async fn guard_recommissions_a_leaving_node_that_only_gossip_misses() {
 
     let cluster = connect(&world, without_move_requests).await;
     let lines = lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
+
+    // The loss of n3 makes the guard clear the mark. It neither waits for gossip nor calls n5 down.
     assert!(cleared.time() < marked.time() + seconds(10));
     assert_eq!(time_of_first_line_with(&lines, "down too"), None);
 }
@@ -178,6 +181,8 @@ async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark()
     let marks = cut_off_n3_at_each_mark_of_n5(&world, failures);
     let cluster = connect(&world, without_move_requests).await;
 
+    // Each failure of n3 makes the guard clear the mark. The first run gives up after three marks, and the
+    // first resume after one more. The second resume meets no failure.
     let mut operation = start(&cluster, Change::remove(["n5"])).await;
     for marks_so_far in [3, 4] {
         let stopped = operation.wait().await.unwrap_err();
@@ -256,18 +261,23 @@ async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
     let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
     let marked_again = cleared.then(&world, |model| is_marked(model, NodeId(5)));
 
+    // The loss of n3 makes the guard recommission n5. Its first call is held on a link that is cut for 200 s.
     let cluster = HoldsFirstCall::connect(&world, Held::Recommission).await;
     lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
 
+    // The guard does not wait for that call, but clears the mark through another member.
     assert!(cleared.time() <= down.time() + seconds(6));
 
-    // n3 is back after 40 s, but the held recommission could still arrive and clear a new mark.
+    // n3 is back after 40 s, but the held recommission could still arrive and clear a new mark. So that mark
+    // waits for the 200 s of the cut, and 30 s more.
     assert!(marked_again.time() >= marked.time() + seconds(230));
 }
 
 #[tokio::test(start_paused = true)]
 async fn undo_outlasts_a_late_mark() {
     let world = settled_members(4);
+
+    // The link to a member is cut for 200 s just as the first mark is sent, so that call is held on its way.
     let cluster = HoldsFirstCall::connect(&world, Held::Mark).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     until(&operation, |snapshot| snapshot.replicas.is_some()).await;
@@ -282,6 +292,9 @@ async fn undo_outlasts_a_late_mark() {
 #[tokio::test(start_paused = true)]
 async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
     let world = settled_members(4);
+
+    // Every answer to a mark is lost. An undo must then wait up to `act_deadline`, in case a mark is still on
+    // its way.
     let lost_answer = Fault::LoseAnswer(PortErrorKind::ConnectionLost);
     let control =
         Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::All, lost_answer));
@@ -289,7 +302,8 @@ async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
         connect(&world, move |ports| Ports { control: control.clone(), ..without_move_requests(ports) })
             .await;
 
-    // The undo gets less time than a late mark may take to arrive.
+    // `join_deadline` is also the time limit of an undo. It is made shorter than that wait, so the undo
+    // succeeds only if the wait is not counted. The edited plan needs a new id.
     let mut plan = CorePlan::clone(&cluster.plan(Change::remove(["n4"])).await.unwrap());
     plan.policy.join_deadline = plan.policy.act_deadline / 2;
     plan.id = plan.content_id().unwrap();
@@ -329,6 +343,7 @@ async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
     let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
     lines_until_done(cluster.start(plan).await.unwrap()).await;
 
+    // n5 is marked only after n3 is back.
     assert!(marked.time() >= during_poll + outage);
 }
 
@@ -367,6 +382,7 @@ async fn member_with_old_gossip_is_named_and_does_not_hide_the_mark() {
     Moment::when(&world, |_| true).cut(&world, Link::Peers(address(3)), seconds(300));
     let lines = lines_until_done(cluster.start(plan).await.unwrap()).await;
 
+    // Within 30 s, the progress names n3, and no longer waits for members "to agree" on the mark of n5.
     assert!(
         time_of_first_line_with(&lines, "n3 (node 3)").is_some_and(|at| at < began + seconds(30)),
         "{lines:#?}"
@@ -410,6 +426,8 @@ async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
     for fails_once in [true, false] {
         let world = settled_members(3);
         world.add_host(SimHost::numbered(4));
+
+        // Either the first scan of the ranges times out after 30 s, or every scan takes 20 s.
         let scans = Arc::new(SlowScans {
             world: world.clone(),
             fails_once,

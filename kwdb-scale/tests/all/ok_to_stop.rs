@@ -67,6 +67,7 @@ async fn answer_is_no_until_the_restarted_node_has_caught_up() {
 
 #[tokio::test]
 async fn followers_that_trail_by_a_moment_have_caught_up() {
+    // Simulated ranges are written constantly, so every follower trails its leader by a moment.
     let answer = Cluster::simulated(&World::started(3)).ok_to_stop(["n2"]).await.unwrap();
     assert!(answer.is_yes() && answer.to_string().contains("leaders confirm"), "{answer}");
 }
@@ -82,6 +83,7 @@ async fn node_that_is_down_is_not_asked() {
     world.kill("n5");
     world.advance(Duration::from_secs(60));
 
+    // A question to the dead n5 would fail, and the answer would then be no.
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
     assert!(answer.is_yes() && answer.to_string().contains("leaders confirm"), "{answer}");
 }
@@ -101,7 +103,8 @@ async fn answer_says_if_catching_up_cannot_be_tested() {
     }
 }
 
-/// The test of catching up is skipped if every member denies access. These failures are not of that kind.
+/// Whether replicas have caught up is read from the ranges' status. If every member denies access to that,
+/// the answer can still be yes. Any other failure means no, and so does a single denial.
 #[tokio::test]
 async fn any_other_failure_of_the_test_means_no() {
     let world = World::started(3);
@@ -136,6 +139,8 @@ async fn idle_ranges_without_a_leader_are_woken() {
     world.advance(Duration::from_secs(20));
     assert!(world.cluster().sleeping_ranges() > 50);
 
+    // A sleeping range has no leader to confirm that its replicas have caught up. So yes means that it was
+    // woken.
     let answer = Cluster::simulated(&world).ok_to_stop(["n2"]).await.unwrap();
     assert!(answer.is_yes(), "{answer}");
 }
@@ -159,6 +164,7 @@ async fn node_that_seems_down_may_be_the_one_that_keeps_ranges_writable() {
     let builder =
         ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
 
+    // While n3 lags, five ranges need both n1 and n2 for their writes.
     let answer = builder.build().await.unwrap().ok_to_stop(["n2"]).await.unwrap();
     assert!(!answer.is_yes(), "{answer}");
 }
@@ -215,6 +221,7 @@ async fn answer_is_no_while_a_removal_needs_every_member() {
         );
         assert!(cluster.ok_to_stop([leaving]).await.unwrap().is_yes());
 
+        // With enough patience, the removal gets far enough for n2 to stop.
         let patiently = StopRequest::new(["n2"]).patience(3 * PATIENCE);
         assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
     }
@@ -231,6 +238,7 @@ async fn answer_names_the_other_nodes_of_the_machine() {
     world.advance(PATIENCE);
     let cluster = Cluster::simulated(&world);
 
+    // n2 alone may stop, but a reboot of its machine would take down two of the three members.
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
     let machine = answer.shared_machine().unwrap();
     assert!(answer.is_yes() && answer.to_string().contains("do not reboot"), "{answer}");
@@ -267,6 +275,7 @@ async fn failed_query_for_a_vacuum_is_untested_unless_it_is_unsupported() {
     for (kind, untested) in
         [(PortErrorKind::Deadline, &[Untested::Vacuum][..]), (PortErrorKind::Unsupported, &[])]
     {
+        // A vacuum is found in the list of running statements. The query for that list fails with `kind`.
         let hide = move |ports: Ports| Ports {
             facts: Arc::new(HiddenStatements { inner: ports.facts.clone(), error: kind }),
             ..ports

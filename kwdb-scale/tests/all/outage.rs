@@ -153,7 +153,8 @@ fn announces_stop(record: &Record) -> bool {
 
 #[tokio::test]
 async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
-    // The store itself asserts that each extension is given back before the next.
+    // The test store's lease lasts 20 s, which is too short for an action, so the removal succeeds only by
+    // extending it. The store itself asserts that each extension is given back before the next.
     let no_fault: Script = |_, _, _| {};
 
     let (store, result) = remove_n5_with(no_fault).await;
@@ -164,6 +165,7 @@ async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
 
 #[tokio::test]
 async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs() {
+    // The longest action is the stop of the node. Its deadline is 12 minutes, with a margin of 30 s.
     let too_short: Script = |state, _, _| state.fixed_lease = Some(Duration::from_secs(5 * 60));
     let (_, result) = remove_n5_with(too_short).await;
     let stopped = result.unwrap_err();
@@ -220,17 +222,22 @@ async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replica
 
     let (store, result) = remove_n5_with(fails_after_mark).await;
 
+    // With four members left, the system ranges shrink from five replicas to three. `unwatched` would be set
+    // if the operation had stopped before that was over.
     assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
     assert!(
         Cluster::simulated(&store.world).status().await.unwrap().unwatched.is_none(),
         "ranges still drop replicas"
     );
+
+    // No action after the mark was recorded as done.
     assert!(matches!(store.state().done[..], [Act::Mark { .. }]));
 }
 
 #[tokio::test]
 async fn operation_that_has_lost_the_lock_does_not_even_recommission() {
-    // n2 dies after the mark. The journal then answers `Denied`, which means that a rival has the lock.
+    // n2 dies after the mark, so the guard wants to recommission n5. The journal answers that intent with
+    // `Denied`, which means that a rival has the lock.
     let (store, result) = remove_n5_with(|state, record, world| match record {
         _ if ends_mark_step(record) => drop(world.cluster().kill_node(&N2.into())),
         Record::Intent { act: Act::Recommission { .. }, .. } => {
@@ -246,6 +253,7 @@ async fn operation_that_has_lost_the_lock_does_not_even_recommission() {
 
 #[tokio::test]
 async fn no_action_begins_while_the_lease_is_expired_or_lost() {
+    // In both scripts, the lease fails just before n5 is to be stopped, so n5 must keep running.
     let expires: Script = |state, record, _| {
         if announces_stop(record) {
             state.lease_error = Some(PortErrorKind::Unreachable);
@@ -267,7 +275,8 @@ async fn no_action_begins_while_the_lease_is_expired_or_lost() {
 
 #[tokio::test]
 async fn action_from_before_a_lapse_is_decided_again() {
-    // While the holder is frozen, someone recommissions the node that it is about to stop.
+    // Just before the stop of n5, the lock's lease lapses: it expires and is renewed. Meanwhile, someone
+    // recommissions n5 through n2, so n5 must keep running.
     let (store, result) = remove_n5_with(|state, record, world| {
         if announces_stop(record) && state.lapses == 0 {
             state.lapses = 1;
@@ -349,6 +358,8 @@ async fn replica_that_shares_only_the_lock_says_that_it_cannot_follow() {
 
     // The lock makes the operation look as if another machine ran it.
     let _elsewhere = world.lock().acquire(&past.ledger().plan.id).await.unwrap();
+
+    // A handle expects a lock that other machines share only if it has custom ports, even unchanged ones.
     let cluster = ClusterBuilder::simulated(&world).ports(|ports| ports).build().await.unwrap();
 
     assert!(cluster.follow().await.unwrap_err().to_string().contains("another machine"));

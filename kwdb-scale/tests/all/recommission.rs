@@ -57,6 +57,8 @@ async fn emptied_node_that_has_just_died_is_not_recommissioned() {
     }
 }
 
+/// Another operator has marked the dead n4. Planning its recommission warns that this "ends its repair",
+/// whether or not n4 was drained before it died.
 #[tokio::test]
 async fn repair_of_another_operator_is_not_ended_without_a_warning() {
     assert_recommission_of_dead_n4_warns(World::started(4)).await;

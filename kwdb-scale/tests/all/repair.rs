@@ -49,6 +49,7 @@ async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
         world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(7) });
         let cluster = Cluster::simulated(&world);
 
+        // The first cure is always for a person. The second, if there is one, only removes n3.
         let cures = cluster.plan(Change::replace(["n3"], ["n7"]).gone()).await.unwrap_err().cures();
         assert!(matches!(cures.first(), Some(Cure::Person(_))), "{cures:?}");
         assert_eq!(cures.len(), 1 + usize::from(is_offered), "{cures:?}");
@@ -61,6 +62,7 @@ async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
     }
 }
 
+/// KWDB rejects every mark while a node is upgrading, unless that node has been down for the dead time.
 #[tokio::test]
 async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
     let world = settled_members(4);
@@ -71,6 +73,8 @@ async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
     world.advance(Duration::from_secs(20));
     let died = world.now();
 
+    // A scale-out needs no mark. The repair lowers the dead time while it runs, and so does not wait three
+    // hours.
     let cluster = Cluster::simulated(&world);
     assert!(cluster.plan(Change::add(["n8"])).await.is_ok());
     let plan = cluster.plan(replace_n3()).await.unwrap();
@@ -86,6 +90,8 @@ async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
         panic!("no refusal")
     };
     assert_eq!(Vec::from_iter(refusal.reasons().map(|reason| reason.check.as_str())), ["none-upgrading"]);
+
+    // The default of 30 minutes has passed already.
     world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();
     cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().wait().await.unwrap();
 }
@@ -93,6 +99,8 @@ async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
 #[tokio::test]
 async fn live_members_on_two_releases_only_warn_a_repair() {
     let world = settled_members(3);
+
+    // The other members keep the simulator's default release.
     world.cluster().set_build(NodeId(1), "V3.2.0");
     let cluster = Cluster::simulated(&lose_n3(world));
 
@@ -110,11 +118,13 @@ async fn plan_warns_of_a_dead_time_that_was_left_low_or_cannot_be_lowered() {
     let world = lose_n3(settled_members(4));
     let cluster = Cluster::simulated(&world);
 
+    // Two minutes is the value that a repair sets, so an earlier one seems to have left it behind.
     world.cluster().set_setting(TIME_UNTIL_DEAD, "2m").unwrap();
     assert!(has_finding(&cluster, "dead-time-low").await);
     world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();
     assert!(!has_finding(&cluster, "dead-time-low").await);
 
+    // In a read-only cluster, the repair cannot change the setting.
     world.cluster().set_setting(READ_ONLY, "true").unwrap();
     assert!(has_finding(&cluster, "dead-time-fixed").await);
     world.cluster().set_setting(READ_ONLY, "false").unwrap();
@@ -137,6 +147,8 @@ async fn with_first_queries_failing(world: &World, kind: PortErrorKind) -> Clust
 async fn patient_plan_outlasts_silent_members_but_not_wrong_credentials() {
     let world = lose_n3(settled_members(3));
 
+    // Only the first 20 queries fail. A patient plan retries past timeouts, but never repeats a rejected
+    // login.
     let silent = with_first_queries_failing(&world, PortErrorKind::Deadline).await;
     assert!(matches!(silent.plan(replace_n3()).await, Err(Error::Unreadable(_))));
     assert!(silent.plan_within(replace_n3(), PATIENCE).await.is_ok());
@@ -191,7 +203,8 @@ impl ReplicateQueue for Requests {
 #[tokio::test]
 async fn ranges_of_a_dropped_database_are_requested_last() {
     let world = settled_members(3);
-    // The dropped ranges have the lower ids, and would fill a list.
+    // The ranges of "trial" have the lower ids, and would fill the list of 256 from which moves are
+    // requested.
     for (database, ranges) in [("trial", 260), ("live", 20)] {
         let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new(database, "series", ranges) };
         world.cluster().create_table(table).unwrap();
@@ -203,6 +216,7 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
     let review = cluster.review(replace_n3()).await.unwrap();
     assert!(review.forecast.as_ref().unwrap().duration.known().is_none());
 
+    // A range of a dropped database has no database name.
     let mut dropped = ranges_on_n3(&world);
     dropped.retain(|range| range.kind == RangeKind::TimeSeries && range.database.is_none());
     let operation = cluster.start(review.into_plan().unwrap()).await.unwrap();
@@ -227,6 +241,7 @@ pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
 
 #[tokio::test]
 async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
+    // The table has over 300 idle ranges. Those that n3 led sleep without a leader until they are touched.
     let world = members_with_dead_n3_and_sleeping_ranges(3);
     let (cluster, requests) = Requests::watch(&world).await;
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
@@ -246,6 +261,8 @@ async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
     for growth in [0, 100] {
         let world = lose_n3(settled_members(3));
         let readings = AtomicUsize::new(0);
+
+        // At each reading, every store reports `growth` more queued replicas, as a busy cluster would.
         let grow_queues = Fault::Falsify(Arc::new(move |_, answer| {
             if let Rows::Stores(stores) = &mut answer.rows {
                 let pending = growth * readings.fetch_add(1, Ordering::Relaxed) as u64;
@@ -267,6 +284,8 @@ async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
     assert_eq!(ends.first(), ends.last());
 }
 
+/// Idle ranges lost their leader when n3 died. They make the query that lists lease holders fail, and the
+/// scale-in must then wake them with a `Touch` query.
 #[tokio::test]
 async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
     let world = members_with_dead_n3_and_sleeping_ranges(4);
@@ -339,16 +358,22 @@ async fn replace_n3_until_the_mark_waits(world: &World, cluster: &Cluster) -> Op
 #[tokio::test]
 async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
     let remove_n3 = || Change::remove(["n3"]).gone();
+
+    // A new node learns that n3 is dead only after the dead time. That matters only for ranges with more than
+    // three replicas, which take five nodes, counting the new one.
     for (members, change, configured_dead_time, lowers) in [
         (3, replace_n3(), "30m", false),
         (4, replace_n3(), "30m", true),
         (5, replace_n3(), "30m", true),
+        // This is below the two minutes that a repair would set.
         (4, replace_n3(), "90s", false),
+        // No node joins.
         (5, remove_n3(), "30m", false),
     ] {
         let world = lose_n3(settled_members(members));
         world.cluster().set_setting(TIME_UNTIL_DEAD, configured_dead_time).unwrap();
 
+        // A plan that lowers the setting also restores it, and says why in the finding `gone-known`.
         let plan = Cluster::simulated(&world).plan(change).await.unwrap();
         let restore = Step::RestoreSetting { name: TIME_UNTIL_DEAD.to_owned() };
         assert_eq!(plan.steps.contains(&restore), lowers, "{plan}");
@@ -361,6 +386,8 @@ async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
     let world = lose_n3(settled_members(4));
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(replace_n3()).await.unwrap();
+
+    // The plan would set the dead time to two minutes, which is now more than its value.
     world.cluster().set_setting(TIME_UNTIL_DEAD, "90s").unwrap();
 
     let operation = cluster.start(plan).await.unwrap();
@@ -374,6 +401,7 @@ async fn no_time_is_estimated_from_the_copies_before_the_mark() {
     let cluster = Yielding::cluster(&world).await;
     let operation = start(&cluster, replace_n3()).await;
 
+    // This repair copies ranges before it marks n3. Collect the estimate of each report up to the mark.
     let mut estimates = Vec::new();
     let mut events = operation.events();
     while let Some(event) = events.next().await
@@ -392,12 +420,15 @@ async fn tables_are_repaired_while_the_mark_waits() {
     let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 200) };
     world.cluster().create_table(series).unwrap();
     world.advance(Duration::from_secs(1800));
+
+    // The time-series table must be repaired even though its balancing is off.
     world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let world = lose_n3(world);
 
     // This returns only if all tables leave n3 before it is marked.
     let operation = replace_n3_until_the_mark_waits(&world, &Yielding::cluster(&world).await).await;
 
+    // No range has dropped a live replica that it needed, and the dead time that the repair lowered is reset.
     operation.wait().await.unwrap();
     assert_eq!(world.cluster().take_weakened_ranges(), [].into());
     assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None);
@@ -407,6 +438,9 @@ async fn tables_are_repaired_while_the_mark_waits() {
 async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_again() {
     let world = lose_n3(settled_members(4));
     let cluster = Yielding::cluster(&world).await;
+
+    // The repair lowers the dead time from its default of 30 minutes to 2, and rebuilds n3's tables
+    // elsewhere.
     let operation = replace_n3_until_the_mark_waits(&world, &cluster).await;
 
     world.restart("n3");
@@ -443,6 +477,8 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
             _ => {}
         }
     }
+
+    // n3 still has most of its ranges, and the warning gives the statement that was denied.
     assert!(ranges_on_n3(&world).len() > 50, "the mark must not wait for the copies");
     assert!(notes.contains("SET CLUSTER SETTING server.time_until_store_dead = '2m0s';"), "{notes}");
 }
@@ -455,7 +491,8 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
         let cluster = Yielding::cluster(&world).await;
         replace_n3_until_the_mark_waits(&world, &cluster).await.stop().await.unwrap_err();
 
-        // The first repair has stopped with the dead time lowered. A second one uses another spare.
+        // The first repair has stopped with the dead time lowered to two minutes. A second one uses another
+        // spare, and must restore the original 20 minutes.
         let later = start(&cluster, Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await;
         until(&later, |_| !later.ledger().started.is_empty()).await;
         assert_eq!(dead_time(&world), "2m0s");
@@ -471,9 +508,13 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
 async fn stop_and_status_say_that_the_dead_time_is_low() {
     let world = lose_n3(settled_members(4));
     let cluster = Yielding::cluster(&world).await;
+
+    // In a status, the finding `gone-known` says that a repair has lowered the dead time.
     let is_reported =
         async || cluster.status().await.unwrap().findings.iter().any(|finding| finding.check == "gone-known");
 
+    // Before its mark, the repair lowers the dead time (`TIME_UNTIL_DEAD`) from the default of 30 minutes to
+    // 2. A stop leaves it low.
     let operation = replace_n3_until_the_mark_waits(&world, &cluster).await;
     let stopped = operation.stop().await.unwrap_err();
     assert!(stopped.evidence().iter().any(|line| line.contains("from 30m0s to 2m0s")));
@@ -481,6 +522,7 @@ async fn stop_and_status_say_that_the_dead_time_is_low() {
     let answer = cluster.ok_to_stop(kwdb_scale::StopRequest::new(["n2"])).await.unwrap();
     assert!(answer.evidence.iter().any(|line| line.contains(TIME_UNTIL_DEAD)), "{answer}");
 
+    // The undo restores the setting.
     operation.undo().await.unwrap();
     assert!(!is_reported().await);
 }
@@ -491,10 +533,12 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
     let polls = Arc::new(AtomicUsize::new(0));
     let counter = polls.clone();
     let count_polls = Fault::Falsify(Arc::new(move |query, answer| {
+        // Every poll reads the liveness.
         if *query == Query::Liveness {
             counter.fetch_add(1, Ordering::Relaxed);
         }
-        // After the first lists, all ranges seem to be on their way.
+        // Once fewer than 60 ranges are left on n3, each range gets a false learner. It then seems to be
+        // moving already, so there is nothing to request.
         if let Rows::Ranges(ranges) = &mut answer.rows
             && ranges.iter().filter(|range| range.replicas.contains(&STORE_OF_N3)).count() < 60
         {
@@ -516,7 +560,8 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
 
     let simulated_seconds = usize::try_from(world.now().duration_since(began).as_secs()).unwrap();
     let polls = polls.load(Ordering::Relaxed);
-    assert!(polls < 4 * simulated_seconds, "{polls} polls in {simulated_seconds} s");
+    let most_polls_per_second = 4;
+    assert!(polls < most_polls_per_second * simulated_seconds, "{polls} polls in {simulated_seconds} s");
 }
 
 #[tokio::test]

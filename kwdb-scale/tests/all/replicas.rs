@@ -69,6 +69,7 @@ async fn replica_sees_and_pauses_the_operation_of_the_other() {
     assert_eq!(site.second.progress().await.unwrap().unwrap().id, operation.id());
     assert!(site.is_n6_marked());
 
+    // A pause recommissions the leaving node, so that its data stops moving.
     let history = site.second.history().await.unwrap();
     site.second.suspend_running(history.get(&operation.id()).unwrap()).await.unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
@@ -78,6 +79,8 @@ async fn replica_sees_and_pauses_the_operation_of_the_other() {
 #[tokio::test(start_paused = true)]
 async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
     let site = Site::with_two_services().await;
+
+    // This operation runs only to supply a snapshot, from which the next holder's first event is forged.
     let operation = site.start_removing_n6().await;
     let mut snapshot = operation.snapshot();
     snapshot.id = "the next operation".to_owned();
@@ -93,6 +96,7 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
     let (followed, ()) = tokio::join!(site.second.follow(), write_late);
     let mut events = followed.unwrap().expect("the holder runs an operation");
 
+    // An outage ends the follower's events with one warning.
     site.store.fail_during(site.next_seconds(3600));
     let mut warnings = Vec::new();
     while let Some(event) = events.next().await {
@@ -111,6 +115,7 @@ async fn replaced_holder_reports_no_state_and_points_to_the_status() {
     site.let_run_for_seconds(&replaced, SECONDS_TO_LOSE_LEASE).await;
     let resumed = site.second.unfinished().await.unwrap().remove(0).resume().await.unwrap();
 
+    // What the first service knows is out of date, so its error describes no state of the cluster.
     let stopped = replaced.wait().await.unwrap_err();
     assert!(stopped.evidence().is_empty(), "{:?}", stopped.evidence());
     assert!(matches!(&stopped.cures()[..], [Cure::Person(advice)] if advice.contains("status")), "{stopped}");
@@ -143,6 +148,7 @@ async fn pause_that_falls_due_in_an_outage_happens_after_it() {
     site.let_run_for_seconds(&operation, 55).await;
     assert!(site.is_n6_marked());
 
+    // Once the store is back, the pause clears the mark.
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
     assert!(!site.is_n6_marked());
 }
@@ -151,6 +157,9 @@ async fn pause_that_falls_due_in_an_outage_happens_after_it() {
 async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
     type Disturb = fn(&World);
     const N1: &str = "127.0.0.1:26257";
+
+    // During the outage, a member dies, someone clears our mark, someone marks another node, or the policy's
+    // stall time of 25 minutes passes. Marks are changed through the gateway `N1`.
     let cases: [(Disturb, &str); 4] = [
         (|world| assert!(world.kill("n2")), "n2 (node 2) is down"),
         (|world| drop(world.cluster().recommission(&N1.into(), &[NodeId(6)])), "was recommissioned by"),
@@ -193,10 +202,13 @@ async fn repair_does_not_wait_for_the_store_and_names_the_way_out() {
     site.let_run_for_seconds(&repair, 3).await;
     site.store.fail_during(site.next_seconds(300));
 
+    // The way out is to keep the journal in a local directory instead of the store.
     let stopped = repair.wait().await.unwrap_err();
     assert!(stopped.to_string().contains("--journal DIR"), "{stopped}");
 }
 
+/// A local repair keeps its own journals, and uses the shared store only for the lock. Tokio's paused clock
+/// is separate from the simulated one, so the test advances both.
 #[tokio::test(start_paused = true)]
 async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_loss() {
     let site = Site::with_two_services().await;
@@ -243,7 +255,8 @@ async fn guard_keeps_watching_while_an_undo_waits_for_the_store() {
 
     let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
     let operation = cluster.start(plan).await.unwrap();
-    until(&operation, |snapshot| snapshot.step == 2).await;
+    let emptying_step = 2;
+    until(&operation, |snapshot| snapshot.step == emptying_step).await;
 
     // The undo cannot be recorded, but the death of n2 still makes the guard recommission n5.
     store.fail_during(world.now()..world.now() + PATIENCE);

@@ -22,6 +22,8 @@ fn patient(change: Change) -> ReviewRequest<'static> {
 #[tokio::test]
 async fn review_returns_a_plan_and_forecast_or_the_same_refusals_as_plan() {
     let cluster = Cluster::simulated(&World::started(4));
+
+    // `first` would name an operation that has to end before this change.
     let review = cluster.review(patient(Change::remove(["n4"]))).await.unwrap();
     assert!(review.forecast.is_some() && review.cures.is_empty() && review.first.is_none());
     assert_eq!(review.findings(), review.plan.as_ref().unwrap().findings);
@@ -90,6 +92,8 @@ async fn undo_is_refused_if_a_newer_operation_runs_just_before_it_gets_the_lock(
     let older = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
     Cluster::simulated(&world).recommission(&[world.node_on("n4").unwrap()]).await.unwrap();
 
+    // When the undo asks for the lock, a newer operation first marks n4 again. The undo would clear that
+    // mark.
     let builder = ClusterBuilder::simulated(&world).ports(move |ports| {
         let lock = LockAfterRivalMarksN4 { inner: ports.lock, world: world.clone() };
         Ports { lock: Arc::new(lock), ..ports }
@@ -151,6 +155,8 @@ async fn resume_options_set_the_initiator_and_ignore_streams() {
     let world = World::started(4);
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
+
+    // An enabled stream would stop a resume that does not ignore it.
     world.cluster().set_stream("s", true);
 
     let options = ResumeOptions::default().by("autoscaler: 100% full").ignore_streams();

@@ -34,6 +34,7 @@ async fn seed_that_is_cut_off_is_not_preferred_to_a_slow_one() {
     world.advance(Duration::from_secs(60));
     world.cluster().cut(Link::Host(SimHost::numbered(1).address));
 
+    // n3 is the first seed that both answers and is in touch with the cluster.
     let observation = Cluster::simulated(&world).observe().await.unwrap();
     assert_eq!(observation.gateway, SimHost::numbered(3).address);
 }
@@ -70,6 +71,7 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     let facts = SlowLogins { world, connections, logins: 0.into() };
     let rules = SeedRules { cluster_id: None, clock: Some(Arc::new(SystemClock::new())) };
 
+    // One member is the gateway, and the other two give their views.
     let observation = observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap();
     assert_eq!(observation.other_views.len(), 2);
     assert_eq!(facts.logins.into_inner(), 3, "one login for each member");
@@ -88,6 +90,7 @@ async fn error_of_seeds(kinds: &[PortErrorKind]) -> ObserveError {
     observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap_err()
 }
 
+/// Each list has one error for each seed. Every such error's text ends with the advice "(mend it)".
 #[tokio::test]
 async fn host_without_a_node_hides_no_rejection_and_one_stranger_hides_no_outage() {
     use PortErrorKind::{Authentication, Unreachable};
@@ -113,8 +116,11 @@ async fn spare_is_asked_only_if_a_live_member_does_not_answer() {
         let observation = Cluster::simulated(&world).observe().await.unwrap();
         observation.other_views.iter().any(|view| view.gateway == SimHost::numbered(4).address)
     };
+
+    // n3 is silent, but the members know that it is dead.
     assert!(!is_spare_asked().await);
 
+    // n2 stays live for its peers, but no longer answers us.
     world.cluster().cut(Link::Node(SimHost::numbered(2).address));
     assert!(is_spare_asked().await);
 }

@@ -60,6 +60,8 @@ async fn plan_of_a_scale_out_says_how_disk_space_returns() {
 
         let findings = format!("{:?}", plan.findings);
 
+        // The note needs a time-series table, whatever the release. It never advises a vacuum, which can
+        // erase rows if a node stops meanwhile.
         assert_eq!(findings.contains("KWDB frees that space by itself"), tables > 0, "{release}");
         assert!(!findings.contains("VACUUM"), "{findings}");
     }
@@ -117,6 +119,7 @@ async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
         world.cluster().configure_zone(ZoneTarget::Database("ts".to_owned()), Some(5), None).unwrap();
         world.advance(Duration::from_secs(1800));
 
+        // `Pace::Server` otherwise requests nothing.
         let run = Run::new(&world, Change::remove(["n5"]).pace(Pace::Server)).await.finish().await;
         assert_eq!(run.series_requests() > 0, is_requested, "{release}");
     }
@@ -176,6 +179,7 @@ async fn plan_warns_if_ranges_of_a_dropped_database_have_to_move() {
 
 #[tokio::test]
 async fn scale_out_requests_no_range_of_a_dropped_database() {
+    // The dropped table has the only time-series ranges.
     let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 0 }.with_empty_host();
     add_dropped_table(&world);
 

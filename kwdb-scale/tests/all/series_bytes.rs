@@ -156,6 +156,7 @@ async fn plan_gives_the_bytes_that_are_sent_for_each_kind() {
     }
 }
 
+/// Time-series data is sent compressed. One query for its blocks measures that size.
 #[tokio::test]
 async fn progress_gives_the_bytes_that_are_sent_and_measures_them_once() {
     let world = SeriesCluster { members: 4, ranges: 40 }.with_empty_host();
@@ -170,6 +171,8 @@ async fn progress_gives_the_bytes_that_are_sent_and_measures_them_once() {
     assert_eq!(facts.take_count_of_block_queries(), 1);
 }
 
+/// A query for blocks gives the compressed size. The forecast and the operation each try it once, and then
+/// use the uncompressed size.
 #[tokio::test(start_paused = true)]
 async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
     for blocks in [Blocks::Hang, Blocks::AreUnsupported] {
@@ -191,6 +194,8 @@ async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
     }
 }
 
+/// Only queries for blocks give the compressed size of time-series data. They would work here, but a repair
+/// sends none, and reports the uncompressed size as an upper bound.
 #[tokio::test]
 async fn repair_does_not_wait_for_measurements() {
     let world = SeriesCluster { members: 4, ranges: 40 }.with_empty_host();
@@ -217,12 +222,16 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
     let percent_per_range = 5;
     let shares = format!("n4 {} % / {} %", held.len() * percent_per_range, led * percent_per_range);
     assert!(ending.contains(&shares), "{ending}");
+
+    // It also says when KWDB frees the old nodes' space by itself, and never advises a risky vacuum.
     assert!(ending.contains("send clients to n4") && ending.contains("up to 11 days"), "{ending}");
     assert!(!ending.contains("VACUUM"), "{ending}");
 }
 
 #[tokio::test]
 async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_the_recipe() {
+    // One huge range of 6.25 GiB makes the bytes uneven. That matters on a disk of 20 GiB, but not on one of
+    // 2,000.
     for (disk_gib, is_advised) in [(20, true), (2000, false)] {
         let config =
             Config { seed: 1, store_capacity: disk_gib << 30, store_foreign: 0, ..Config::default() };
@@ -237,7 +246,8 @@ async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_t
         world.cluster().create_table(table).unwrap();
         let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
 
-        // The large range has five sixths of the bytes, so one node leads at least 83 %.
+        // The ending gives each node's shares as "held % / led %". The huge range has 100 of 120 parts of the
+        // bytes, so one node leads at least 83 %.
         assert!((83..=100).any(|led| ending.contains(&format!("% / {led} %"))), "{ending}");
         assert_eq!(ending.contains("Even out bytes by hand"), is_advised, "{ending}");
     }
@@ -254,6 +264,8 @@ async fn simulated_node_frees_the_files_of_moved_ranges_only_after_the_set_time(
     world.advance(kept_for / 2);
     let moved = uncompressed_bytes_on_n4(&world, RangeKind::TimeSeries);
     assert!(moved > 0);
+
+    // The space counts as freed once the old nodes have shrunk by half of the moved bytes.
     assert!(used_on_old_nodes(&world) > before - moved / 2);
 
     world.advance(kept_for);

@@ -69,6 +69,7 @@ async fn cluster_with_wrapped_lifecycle(world: &World, implements_wrapped: bool)
     ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
 }
 
+/// `NodeLifecycle::wrapped` returns the port inside a wrapper, so that optional methods are passed on to it.
 #[tokio::test]
 async fn lifecycle_wrapper_without_wrapped_causes_a_warning() {
     for implements_wrapped in [true, false] {
@@ -154,6 +155,8 @@ async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
     let soon_after = died..died + Duration::from_secs(120);
     assert!(status.running.is_some());
     assert!(soon_after.contains(&status.last_progress.unwrap()), "{:?}", status.last_progress);
+
+    // Only n2 is down, and its `down_since` is soon after its death.
     let down = Vec::from_iter(
         status
             .nodes

@@ -57,6 +57,7 @@ async fn plan_and_undo_report_the_current_rate_settings() {
     world.cluster().set_setting(RECOVERY_RATE, "32 MiB").unwrap();
     let cluster = Cluster::simulated(&world);
 
+    // The plan names the values that it will restore. Both rates default to 16 MiB, so it warns of only one.
     let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
     let finding = |check: &str| plan.findings.iter().find(|finding| finding.check == check).unwrap().clone();
     assert!(finding("rate-restored").message.contains(&format!("{REBALANCE_RATE} = 16 MiB")));
@@ -82,6 +83,8 @@ async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal()
     let cluster = Cluster::simulated(&world);
     let operation =
         cluster.start(cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap()).await.unwrap();
+
+    // A pause switches balancing off, by raising KWDB's threshold for it.
     operation.suspend().unwrap();
     operation.wait().await.unwrap_err();
 
@@ -97,6 +100,7 @@ async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal()
     let reset = "RESET CLUSTER SETTING kv.allocator.range_rebalance_threshold;";
     assert!(cure(&other.status().await.unwrap().findings).contains(reset));
 
+    // A scale-out still runs, but cannot balance.
     let plan = other.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(cure(&plan.findings).contains(reset));
     let report = other.start(plan).await.unwrap().wait().await.unwrap().to_string();

@@ -171,6 +171,7 @@ async fn scale_out_is_refused_and_its_cure_restores_every_replica() {
         assert!(text.contains("node 3 lacks") && text.contains("plant.meters"), "{text}");
         assert!(!refusal.is_transient());
 
+        // The cure takes n3 out. Its last comparison covers all 12 ranges of the table `plant.meters`.
         let Cure::Plan(cure) = refusal.cures().remove(0) else { panic!("{:?}", refusal.cures()) };
         let proof = plant.start(cure).await.wait().await.unwrap();
         assert_eq!(plant.world.cluster().short_replicas(), []);
@@ -209,6 +210,8 @@ async fn join_that_adds_replicas_is_no_cure() {
     plant.world.cluster().configure_zone(ZoneTarget::Database("plant".into()), Some(5), None).unwrap();
     plant.lose_rows(NodeId(3));
 
+    // This change is the usual cure for n3's loss, but here the new replicas could be copied from n3. So the
+    // advice is to remove n3 as a dead node.
     let change = Change::replace(["n3"], ["n9"]).redistribution(Redistribution::OffDuring);
     let finding = plant.finding(change, "replica-rows").await;
     assert_eq!(finding.severity, Severity::Refuse);
@@ -228,6 +231,7 @@ async fn several_short_nodes_need_an_override_and_the_loss_then_spreads() {
         "{refusal}"
     );
 
+    // The override removes n1, which has the only complete replicas.
     let proof = plant.start(change().short_replicas(ShortReplicas::Ignore)).await.wait().await.unwrap();
 
     // The two nodes had one short replica of each range. Now there are more.
@@ -240,12 +244,15 @@ async fn replacement_with_balancing_is_not_reported_as_the_cure() {
     let plant = Plant::with_members(3).await;
     plant.lose_rows(NodeId(3));
 
+    // Replacing n3 cures its loss only with balancing off. Here it stays on, and may copy n3's short
+    // replicas.
     let change = Change::replace(["n3"], ["n9"]).await_balance(false).short_replicas(ShortReplicas::Ignore);
     let proof = plant.start(change).await.wait().await.unwrap();
     assert!(short_nodes(proof.warnings()).contains(&Some(NodeId(3))), "{proof}");
     assert!(!proof.to_string().contains("cures that"), "{proof}");
 }
 
+/// Missing rows never refuse a repair (`gone`), so it discards the option to ignore them, in either order.
 #[test]
 fn repair_drops_the_override() {
     let repair = Change::remove(["n3"]).gone();
@@ -284,6 +291,8 @@ async fn loss_after_the_plan_refuses_the_start() {
 #[tokio::test(start_paused = true)]
 async fn loss_during_a_change_is_in_its_last_lines_and_its_history() {
     let plant = Plant::with_members(3).await;
+
+    // n2 loses its rows as soon as the new node on n9, which gets the id 4, has a replica.
     plant.world.when(|model| model.replica_count(NodeId(4)) > 0, |model| model.lose_rows(NodeId(2)));
 
     let proof = plant.start(Change::add(["n9"]).await_balance(true)).await.wait().await.unwrap();
@@ -343,10 +352,13 @@ async fn repair_that_needs_every_member_compares_only_at_its_end() {
     plant.world.advance(MINUTE);
     let repair = || Change::replace(["n3"], ["n9"]).gone().await_balance(false);
 
+    // Every quorum needs both survivors, and a count of rows can crash a damaged node. So the plan counts
+    // nothing, and advises starting n3 instead.
     let note = plant.finding(repair(), "rows-compared").await;
     assert!(note.message.contains("start it instead if you can"), "{note}");
     assert_eq!(plant.source.take_counts().len(), 0);
 
+    // The comparison at the end finds the loss on n2. The disks of n3 may still have those rows.
     let proof = plant.start(repair()).await.wait().await.unwrap();
     assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
 }
@@ -358,12 +370,15 @@ async fn repair_warns_even_if_all_replicas_end_up_equally_short() {
     plant.world.advance(UNTIL_REPLICATED_AGAIN);
     plant.lose_rows(NodeId(2));
 
+    // The dead n3 may have the rows that n2 lacks, so the plan advises starting n3 instead.
     let plan = plant.cluster.plan(Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await.unwrap();
     assert!(format!("{:?}", plan.findings).contains("start it instead if you can"), "{:#?}", plan.findings);
 
     // After the plan, the others lose the same rows, so no comparison can find a difference.
     plant.lose_rows(NodeId(1));
     plant.lose_rows(NodeId(4));
+
+    // Forget the counts of rows that planning has made.
     plant.source.take_counts();
     let proof = plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), RANGES, "only its end compares");
@@ -383,6 +398,7 @@ async fn answer_on_wiping_says_if_the_history_is_unknown() {
     journals.expect_list().returning(|| Err(PortError::new(PortErrorKind::Unreachable, "no journals")));
     let cluster = ClusterBuilder::simulated(&plant.world).journals(Arc::new(journals)).build().await.unwrap();
 
+    // Only the journals tell whether a repair has found missing rows, which this disk might still have.
     let answer = cluster.safe_to_wipe(["n4"]).await.unwrap();
     assert!(answer.evidence.iter().any(|line| line.contains("unknown whether a repair")), "{answer}");
 }
@@ -405,6 +421,8 @@ async fn each_stage_compares_once_and_a_status_does_not() {
 #[tokio::test(start_paused = true)]
 async fn slow_pass_covers_every_node_and_claims_no_more() {
     let plant = Plant::with_members(5).await;
+
+    // Counting the rows of each of the table's 12 ranges takes two seconds.
     plant.source.set(Counting::Takes(Duration::from_secs(2)));
 
     // A plan has time for only five counts, and chooses them to cover all five nodes.
@@ -438,6 +456,7 @@ async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
         assert_eq!(rows.comparison.compared, 0);
         assert!(!rows.comparison.are_all_equal());
 
+        // The loss on n3 goes unseen, so a scale-out runs.
         plant.start(Change::add(["n9"]).await_balance(false)).await.wait().await.unwrap();
     }
 }
@@ -456,6 +475,8 @@ async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
 
     let while_down = plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison;
     assert!(!while_down.are_all_equal());
+
+    // The advice for a node that is down names the log that shows damaged time-series files.
     let refusal = plant.cluster.plan(Change::replace(["n3"], ["n9"])).await.unwrap_err();
     assert!(refusal.to_string().contains("TsEngine.log"), "{refusal}");
 
@@ -482,6 +503,8 @@ async fn pause_and_undo_abandon_a_comparison() {
             operation.suspend().unwrap();
             assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
         }
+
+        // A comparison that had timed out would report ranges as "not compared".
         while let Some(event) = events.next().await {
             assert!(!format!("{event:?}").contains("not compared"), "the comparison ran until its deadline");
         }
@@ -490,6 +513,7 @@ async fn pause_and_undo_abandon_a_comparison() {
 
 #[tokio::test(start_paused = true)]
 async fn resume_compares_only_once_no_range_drops_replicas() {
+    // On the way from five members to four, the system ranges shrink from five replicas to three.
     let plant = Plant::with_members(5).await;
     plant.crash_during_scale_in().await;
     plant.world.advance(Duration::from_secs(1));
@@ -497,7 +521,7 @@ async fn resume_compares_only_once_no_range_drops_replicas() {
         async || shrinking(&plant.cluster.observe().await.unwrap()).known().unwrap().ranges.len();
     assert!(count_shrinking().await > 0);
 
-    // The first count hangs, so that the test sees the cluster at that moment.
+    // The resume's first count of rows hangs, so that the test sees the cluster as the comparison begins.
     plant.source.set(Counting::Hangs);
     plant.resume().await;
     plant.source.hangs.notified().await;

@@ -232,6 +232,7 @@ fn is_of_table(range: &RangeRow, table: &str) -> bool {
     range.table.as_deref() == Some(table)
 }
 
+/// `Pace::Server` requests no moves, `Tail` requests the last ones, and `Full` requests them from the start.
 #[tokio::test]
 async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_forecast() {
     let world = three_members(TableSize { ranges: 300, range_mib: 0 });
@@ -239,14 +240,15 @@ async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_fo
     let mut results = Vec::new();
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
         let mut run = Run::add_n4(&world, pace).await;
-        let spread = run.seconds_until_n4_is_filled().await;
+        let seconds_to_fill = run.seconds_until_n4_is_filled().await;
         let run = run.finish().await;
 
         let took = run.seconds();
         let forecast = run.forecast_seconds;
         assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
-        let first = run.queue.requests.lock().unwrap().first().map(|r| r.at.duration_since(run.began));
-        results.push((spread, run.moves(), first));
+        let first_request =
+            run.queue.requests.lock().unwrap().first().map(|r| r.at.duration_since(run.began));
+        results.push((seconds_to_fill, run.moves(), first_request));
     }
 
     println!("{results:?}");
@@ -324,11 +326,14 @@ async fn rebalance_rate_decides_which_ranges_count_as_large() {
     let mut run = Run::add_n4(&world, Pace::Full).await;
     run.until_n4_has_replicas(60).await;
 
+    // n4 gets three quarters of 300 ranges, at 4 s each, which makes 900 s. "large" is the table's name.
     assert!(
         run.count_requests(|r| is_of_table(&r.range, "large")) > 0 && run.forecast_seconds > 900.0,
         "{} s",
         run.forecast_seconds
     );
+
+    // Ranges that count as large are requested one at a time.
     assert_eq!(run.overlapping_requests("large"), 0);
 }
 
@@ -345,6 +350,8 @@ async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_b
         let run = Run::add_n4(&world, pace).await.finish().await;
         shares.push(run.ranges_on_n4("series"));
 
+        // The full pace fills n4 with relational ranges. The warning `ts-pace` says that it then gets fewer
+        // time-series ones.
         assert_eq!(run.count_requests(|r| r.range.kind == RangeKind::TimeSeries), 0);
         assert_eq!(run.warnings.contains(&"ts-pace".to_owned()), pace == Pace::Full);
         if pace == Pace::Full {
@@ -372,6 +379,9 @@ async fn new_node_gets_its_share_of_a_single_time_series_table() {
 
             // Each of four nodes should hold three quarters of the five ranges.
             assert!(run.ranges_on_n4("series") >= 4, "seed {seed}, {pace:?}: {}", run.ranges_on_n4("series"));
+
+            // This release accepts requests for time-series ranges, so the plan does not warn of a smaller
+            // share.
             assert!(!run.warnings.contains(&"ts-pace".to_owned()));
         }
     }
@@ -402,20 +412,23 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
     add_table(&world, "rows", RangeKind::Relational, TableSize { ranges: 40, range_mib: 1 });
     let mut run = Run::add_n4(&world, Pace::Full).await;
 
+    // A learner is a replica that is still being copied. Each round notes them, and runs a few seconds more.
     let mut learners_seen = 0;
     while run.seconds() < 90.0 {
-        let before: Vec<_> = ranges_with_learners(&run.world).iter().map(|range| range.range_id).collect();
+        let had_learners: Vec<_> =
+            ranges_with_learners(&run.world).iter().map(|range| range.range_id).collect();
         let since = run.world.now();
         let start = run.seconds();
         run.until(|run| run.seconds() > start).await;
 
         // The executor cannot know of a learner that appeared after it last listed the ranges.
         let is_known =
-            |r: &Request| r.at > since + Duration::from_secs(2) && before.contains(&r.range.range_id);
+            |r: &Request| r.at > since + Duration::from_secs(2) && had_learners.contains(&r.range.range_id);
         assert_eq!(run.count_requests(|r| is_known(r) && !r.range.learners.is_empty()), 0);
-        learners_seen += before.len();
+        learners_seen += had_learners.len();
     }
 
+    // The test proves something only if there were both requests and learners.
     assert!(run.requests() > 10 && learners_seen > 30, "{learners_seen}");
 }
 
@@ -459,6 +472,8 @@ async fn no_move_is_requested_after_a_pause_is_due() {
     let end = run.operation.run().await;
 
     assert!(matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Suspended));
+
+    // Moves were requested before, but none later than a second after the pause was due.
     assert!(run.requests() > 20);
     assert_eq!(run.count_requests(|r| r.at > due + Duration::from_secs(1)), 0);
 }
@@ -493,7 +508,8 @@ async fn move_requests_stop_if_they_have_no_effect() {
     let requests = run.requests();
     assert!((16..=450).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
 
-    // If KWDB happens to move a requested range by itself, one large round follows.
+    // If KWDB happens to move a requested range by itself, one large round follows, hence the wide bounds
+    // above. Even so, the requests end within a minute.
     let after_a_minute = run.began + Duration::from_secs(60);
     assert_eq!(run.count_requests(|request| request.at > after_a_minute), 0);
 }

@@ -150,6 +150,8 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
 async fn enabled_stream_does_not_block_an_undo() {
     let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
+
+    // Stream `s` is enabled at the mark of n4, which makes the scale-in stop.
     let operation = start_and_enable_stream_meanwhile(&world, &cluster, Change::remove(["n4"])).await;
     operation.wait().await.unwrap_err();
 
@@ -187,6 +189,8 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(!warns_of_streams(&plan));
 
+    // The report dates the gap a margin earlier, because a stream also loses the rows since its last
+    // checkpoint.
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
     assert_eq!(
         disabled_at.duration_since(rows_missing_since(&report)).as_secs(),
@@ -209,6 +213,9 @@ async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died
     assert!(warns_of_streams(&plan));
 
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+
+    // The gap is dated about a minute before the death. That must cover the stream's checkpoint interval of
+    // 10 s.
     let margin = died.duration_since(rows_missing_since(&report));
     assert!((SignedDuration::from_secs(10)..SignedDuration::from_secs(70)).contains(&margin), "{report}");
 }
@@ -222,6 +229,7 @@ async fn releases_before_3_0_have_no_streams() {
     );
     let cluster = Cluster::simulated(&world);
 
+    // This release cannot list streams, which must cause neither a warning nor a stop.
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     assert!(!warns_of_streams(&plan));
     cluster.start(plan).await.unwrap().wait().await.unwrap();

@@ -64,6 +64,8 @@ async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
         let before = rate_and_balance_settings(&world);
 
         let past = start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
+
+        // The first three settings limit the copies. The others keep balancing off during the pause.
         assert_eq!(rate_and_balance_settings(&world)[..3], before[..3], "the rates are restored");
         assert_nothing_moves(&world);
         assert!(world.cluster().replica_count(N6) > 0);
@@ -112,6 +114,8 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
 #[ignore = "slow"]
 async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
     let scene = six_members();
+
+    // The scale-in of n6 is suspended or stopped. Then a remaining member dies, or n6 itself.
     for (is_suspended, dead_host) in [(true, 2), (false, 2), (true, 6), (false, 6)] {
         let world = scene.fork();
         let cluster = Cluster::simulated(&world);
@@ -130,6 +134,7 @@ async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
         assert_eq!(repair.suspend().unwrap_err().reason(), Some(kwdb_scale::ErrorReason::CannotPause));
         repair.wait().await.unwrap();
 
+        // The scale-in is undone, and n7 has taken the dead node's place.
         assert_eq!(rate_and_balance_settings(&world), before);
         assert!(cluster.unfinished().await.unwrap().is_empty());
         assert_eq!(cluster.observe().await.unwrap().members().len(), 6);
@@ -278,13 +283,16 @@ async fn pause_waits_until_an_empty_node_is_confirmed_empty() {
     let (operation, cluster) = start().await;
     operation.wait().await.unwrap();
     let past = newest(&cluster).await;
-    let during_proof =
-        past.steps()[1].ended.unwrap().duration_since(past.began()) - jiff::SignedDuration::from_secs(4);
+    let emptying_step = 1;
+    let during_proof = past.steps()[emptying_step].ended.unwrap().duration_since(past.began())
+        - jiff::SignedDuration::from_secs(4);
 
     // The second run is asked to pause four seconds before that.
     let (operation, cluster) = start().await;
     operation.suspend_at(operation.snapshot().began + during_proof).unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+
+    // n4 stays marked and empty. An earlier pause would have recommissioned it.
     assert!(cluster.observe().await.unwrap().nodes[&NodeId(4)].is_drained());
 }
 
@@ -318,6 +326,9 @@ async fn listed_operation_is_not_resumed_after_a_person_has_halted_it() {
         let cluster = Cluster::simulated(&scene.fork());
         start_emptying_n6(&cluster).await;
         cluster.simulate_crash().await;
+
+        // An entry of `unfinished` can resume its operation, unless a person has halted that since the
+        // listing.
         let listed = cluster.unfinished().await.unwrap().remove(0);
 
         // Another interruption does not outdate the listing.
@@ -359,6 +370,9 @@ impl OperationLock for PausesWhenRead {
 #[tokio::test]
 async fn operation_that_pauses_during_the_listing_is_not_listed_as_interrupted() {
     let world = six_members();
+
+    // The operation pauses just as the listing asks who holds the lock. The listing then finds the lock free,
+    // as it would after a crash.
     let lock = Arc::new(PausesWhenRead(start_emptying_n6(&Cluster::simulated(&world)).await));
     let service = ClusterBuilder::simulated(&world).ports(move |ports| Ports { lock: lock.clone(), ..ports });
 

@@ -64,6 +64,8 @@ async fn take_over_finishes_a_manual_decommission_at_any_stage() {
 
         let plan = cluster.plan(take_over_n5()).await.unwrap();
         assert_eq!((plan.members_before, plan.members_after), (5, 4));
+
+        // With four members, the system ranges keep three of their five replicas.
         let has_finding = |check: &str, words: &str| {
             plan.findings.iter().any(|it| it.check == check && it.to_string().contains(words))
         };
@@ -121,12 +123,15 @@ async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up(
 
 #[tokio::test]
 async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
+    // With n5 marked, the system ranges shrink from five replicas to three.
     let (world, cluster) = five_members_with_n5_marked().await;
     let plan = cluster.plan(take_over_n5()).await.unwrap();
     assert!(world.kill("n2"));
 
     let operation = cluster.start(plan).await.unwrap();
     let mut events = operation.events();
+
+    // Wait until the guard recommissions n5.
     while !matches!(
         events.next().await.unwrap(),
         Event::Progress { progress: Progress::Acting { act: Act::Recommission { .. } }, .. }

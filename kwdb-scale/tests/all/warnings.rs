@@ -89,7 +89,8 @@ async fn recommission_by_the_guard_is_a_warning() {
     let world = World::started(5);
     let (_, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n5"])).await;
 
-    // A member dies in step 2, while n5 is being emptied.
+    // A member dies in step 2, while n5 is being emptied, so the guard recommissions n5. The hook plays no
+    // part.
     until(&operation, |now| now.step == 2).await;
     world.kill("n2");
 
@@ -117,6 +118,7 @@ async fn errors_say_whether_a_later_call_may_succeed() {
     let repair = Change::remove(["n4"]).gone();
     assert!(cluster.plan(repair.clone()).await.unwrap_err().is_transient());
 
+    // A repair can never be paused.
     let plan = cluster.plan_within(repair, PATIENCE).await.unwrap();
     assert_eq!(plan.may_suspend().unwrap_err().to_json()["reason"], "cannot_pause");
 
@@ -153,6 +155,7 @@ async fn unused_credentials_are_named() {
     let cluster = builder.build().await.unwrap();
     assert!(cluster.status().await.unwrap_err().to_string().contains("secure = false"));
 
+    // A status names them too. It needs an observation, which is borrowed from a simulated cluster.
     let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
     let findings = cluster.status_of(&observation).await.findings;
     assert!(findings.iter().any(|finding| finding.check == "configuration"), "{findings:?}");
@@ -160,7 +163,7 @@ async fn unused_credentials_are_named() {
 
 #[tokio::test]
 async fn scale_out_that_moves_nothing_is_a_warning() {
-    // The table fills 7.5 of each member's 8 GiB.
+    // The table fills 7.5 of each member's 8 GiB. That is above the 92.5 % up to which KWDB balances.
     let disks = Config { store_capacity: 8 << 30, store_foreign: 0, ..Config::default() };
     let world = World::started_with(disks, StartMode::MultiReplica, 3);
     world.add_host(SimHost::numbered(4));
@@ -211,6 +214,8 @@ async fn pause_does_not_repeat_the_recommission_that_the_guard_gave_up() {
     let operation = remove_n5_while_n3_dies_and_recommissions_fail(PortErrorKind::Deadline).await;
     until(&operation, |now| kinds(&now.warnings).contains(&WarningKind::RecommissionFailed)).await;
 
+    // A pause would have to recommission n5 too. It does not try, so the operation stops without being
+    // paused.
     operation.suspend().unwrap();
     let stopped = operation.wait().await.unwrap_err();
 
@@ -224,6 +229,7 @@ async fn pause_does_not_repeat_the_recommission_that_the_guard_gave_up() {
 
 #[tokio::test(start_paused = true)]
 async fn failing_recommission_warns_once_and_its_node_stays_listed() {
+    // The death of n3 makes the guard try to clear the mark of n5.
     let operation = remove_n5_while_n3_dies_and_recommissions_fail(PortErrorKind::Denied).await;
 
     let stopped = operation.wait().await.unwrap_err();

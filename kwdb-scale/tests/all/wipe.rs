@@ -65,6 +65,8 @@ async fn older_releases_replicate_rows_before_they_acknowledge_them() {
         world.advance(PATIENCE);
 
         let cluster = Cluster::simulated(&world);
+
+        // The finding `gone-last-copy` warns of that only copy.
         let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
         assert_eq!(plan.findings.iter().any(|finding| finding.check == "gone-last-copy"), has_last_copy);
 
@@ -81,6 +83,7 @@ async fn removed_node_is_not_safe_to_wipe_if_no_member_has_a_known_address() {
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert!(cluster.safe_to_wipe([NodeId(4)]).await.unwrap().is_yes());
 
+    // The members' answers now lack all addresses, so the disk might belong to any member.
     let builder = ClusterBuilder::simulated(&world).ports(move |ports| {
         let fault = Fault::Falsify(Arc::new(forget_addresses));
         let facts = Faulty::new(&world, ports.facts).with(Call::Fetch, Which::All, fault);

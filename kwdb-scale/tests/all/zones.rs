@@ -40,6 +40,8 @@ fn replicas(world: &World, host: &str) -> u64 {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_node_in_a_third_zone_gets_a_replica_of_every_range() {
+    // Each letter is the zone of one host. KWDB spreads a range's three replicas over as many zones as it
+    // can.
     let world = world_in_zones(ZoneLetters { members: "aabb", spare: "c" });
     let cluster = Cluster::simulated(&world);
 
@@ -75,9 +77,11 @@ async fn disk_forecast_accounts_for_zones() {
         let after = cluster.observe().await.unwrap();
 
         // KWDB balances counts, so the bytes within a zone that gains a node need not become even.
-        let is_in_new_zone =
+        let is_in_zone_of_spare =
             |disk: &DiskUse| members.chars().nth(disk.node.unwrap().0 as usize - 1) == spare.chars().next();
-        for disk in forecast.disks.iter().filter(|disk| disk.role == Role::Stays && !is_in_new_zone(disk)) {
+        for disk in
+            forecast.disks.iter().filter(|disk| disk.role == Role::Stays && !is_in_zone_of_spare(disk))
+        {
             let store = &after.nodes[&disk.node.unwrap()].stores.values().next().unwrap().status;
             let percent = 100 - 100 * store.available.unwrap() / store.capacity.unwrap();
             assert!(percent.abs_diff(disk.after.into()) <= 3, "{members}+{spare}: {percent} %, not {disk:?}");
@@ -99,7 +103,8 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
     let majority = "locality-majority";
     let moves = "locality-moves";
 
-    // Each letter is the zone of one host.
+    // Each letter is the zone of one host. With only two zones left, one holds two of a range's three
+    // replicas (`majority`). If a zone comes or goes, replicas move between zones (`moves`).
     for (members, spare, change, shown, other_findings) in [
         ("abcabc", "", Change::remove(["n6"]), Some("zone=c 2 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[][..]),
         (
@@ -109,8 +114,10 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
             Some("zone=c 1 → 0, zone=a 3 → 3, zone=b 2 → 2"),
             &[majority, moves],
         ),
+        // One of the two zones has a majority already.
         ("aaabbb", "", Change::remove(["n6"]), Some("zone=b 3 → 2, zone=a 3 → 3"), &[]),
         ("aabb", "c", Change::add(["n5"]), Some("zone=c 0 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[moves]),
+        // Zones are not shown if there is only one, or if each node has its own.
         ("aaaa", "a", Change::add(["n5"]), None, &[]),
         ("abcd", "e", Change::add(["n5"]), None, &[]),
     ] {
@@ -127,6 +134,8 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
                 "{members}+{spare}: {plan}"
             );
         }
+
+        // `regrowth` is the warning that a pause does not stop those moves.
         assert_eq!(plan.regrowth().is_some(), other_findings.contains(&moves));
     }
 }
@@ -134,6 +143,8 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
 #[tokio::test]
 #[ignore = "slow"]
 async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
+    // Each letter is the zone of one member. Every zone gets one replica of each range, so the nodes of the
+    // small zone c rightly hold more than the others.
     for (members, host) in [("aabb", "n5"), ("aaabbbc", "n8")] {
         let world = world_in_zones(ZoneLetters { members, spare: "c" });
         let cluster = Cluster::simulated(&world);
@@ -176,6 +187,7 @@ async fn repair_warns_of_a_spare_in_another_zone_even_after_gossip_has_forgotten
         let cluster = Cluster::simulated(&world);
         world.kill("n3");
 
+        // Gossip forgets the dead node as the hours pass. `locality-kept` is the warning about the zone.
         for hours in [1, 2] {
             world.advance(Duration::from_secs(hours * 3600));
             for spare in [elsewhere, same_zone] {

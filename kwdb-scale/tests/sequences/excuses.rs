@@ -53,13 +53,15 @@ impl Excuses {
 fn an_excuse_covers_only_what_was_named_until_we_touch_it() {
     let mut excuses = Excuses::default();
 
-    // An excuse leaves a mark or a hook to the user. Of these two warnings, only `MarkKept` grants one.
+    // An excuse lets a leftover mark or a missed hook pass the invariants, because the user was told of it.
+    // Of these two warnings, only `MarkKept` grants one.
     excuses.note_warning(&Warning::new(WarningKind::Recommissioned, "").with_node(NodeId(1)));
     excuses.note_warning(&Warning::new(WarningKind::MarkKept, "").with_node(NodeId(12)));
     excuses.grant_for_hook(NodeId(3), Hook::Joined);
     assert_eq!(excuses.marks, [NodeId(12)].into());
     assert_eq!(excuses.hooks, [(NodeId(3), Hook::Joined)].into());
 
+    // An excuse ends when an operation acts on that node's mark or hooks again.
     excuses.end_for_marks(&[NodeId(12)]);
     excuses.end_for_hooks(NodeId(3));
     assert!(!excuses.covers_mark(NodeId(12)));

@@ -95,6 +95,7 @@ fn listed_actions_repeat_the_run_of_their_seed() {
     random.print();
     assert_eq!(random.result, Ok(()));
 
+    // Run the actions that seed 1 has drawn again, as a fixed list.
     let listed = run(Case::Listed("listed", random.sequence));
     assert_eq!(listed.transcript, random.transcript);
 
@@ -131,12 +132,14 @@ fn random_sequences_keep_the_invariants() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+/// Each seed lets controllers run for days among random events, and fails if a rule is broken.
 #[test]
 #[ignore = "slow"]
 fn controllers_keep_the_invariants_and_their_rules() {
     assert_seeds_pass(Case::Controller, &DEFAULT_CONTROLLER_SEEDS);
 }
 
+/// Each seed simulates a year of patches, deploys and incidents at a site that a controller looks after.
 #[test]
 #[ignore = "slow"]
 fn site_has_its_members_after_a_year() {

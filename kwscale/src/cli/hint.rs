@@ -168,8 +168,8 @@ fn strip_irrelevant_words(words: &[String]) -> Vec<String> {
     words
 }
 
-/// Builds tips with the correct command for a change, from the words `before` and after its name. Returns
-/// `None` if the intent is ambiguous.
+/// Builds tips with the correct command for `change`, such as `scale-in`. `typed` are all arguments, of which
+/// `before` precede the change's name and `rest` follow it. Returns `None` if the intent is ambiguous.
 fn tips_for_change(
     change: &str,
     before: &[String],
@@ -186,6 +186,8 @@ fn tips_for_change(
         words = insert_with_option(words)?;
     }
 
+    // `check` writes no file. A user who typed neither `plan` nor `check` wants the change made, and so needs
+    // a plan file to apply.
     let verb = if output.is_none() && before.iter().any(|word| word == "check") { "check" } else { "plan" };
     let output = output.or_else(|| (!has_plan_or_check(before)).then(|| "plan.json".to_owned()));
     let mut command = vec![verb, change];
@@ -214,10 +216,10 @@ fn wipe_option_lacks_equals(words: &[String]) -> bool {
 /// Turns `n4 with n5`, `n4 by n5` or `n4 n5` into `n4 --with n5`. Returns `None` if it is unclear where the
 /// new hosts begin.
 fn insert_with_option(mut words: Vec<String>) -> Option<Vec<String>> {
-    let names = words.iter().take_while(|word| !word.starts_with('-')).count();
-    match words.iter_mut().take(names).find(|word| *word == "with" || *word == "by") {
+    let name_count = words.iter().take_while(|word| !word.starts_with('-')).count();
+    match words.iter_mut().take(name_count).find(|word| *word == "with" || *word == "by") {
         Some(word) => "--with".clone_into(word),
-        None if names == 2 => words.insert(1, "--with".to_owned()),
+        None if name_count == 2 => words.insert(1, "--with".to_owned()),
         None => return None,
     }
     Some(words)
@@ -266,6 +268,7 @@ fn tips_for_unknown_argument(wrong: &str, words: &[String]) -> Vec<String> {
 
 /// Returns a tip that converts `kwbase`'s connection options into an `init` command.
 fn tip_for_connection_options(words: &[String]) -> String {
+    // `init` needs the seed as HOST:PORT.
     let mut seed = option_value(&["--host", "--seed"], words).unwrap_or_default();
     if Address::new(&seed).port().is_none() {
         let port = option_value(&["--port"], words).unwrap_or_else(|| PORT.to_string());

@@ -331,6 +331,8 @@ impl RequestOptions {
                 names.push(name.to_owned());
             }
         }
+
+        // `--install` is part of the goal, which drops it where it has no effect.
         if self.install.is_some() && goal.extra_options().install.is_none() {
             names.push("--install".to_owned());
         }
@@ -343,6 +345,8 @@ impl RequestOptions {
             StreamsArg::Refuse => Streams::Refuse,
             StreamsArg::Ignore => Streams::Ignore,
         };
+
+        // `--install` may name the member whose installation is copied. Without a value, any member will do.
         let install = self
             .install
             .clone()
@@ -389,12 +393,18 @@ impl RequestOptions {
 /// Resets the options that have no effect on `goal` to their defaults.
 pub(crate) fn effective_options(mut options: Options, goal: &Goal) -> Options {
     let Options { finish, drain, batch, certificates, old_data, await_balance, .. } = Options::default();
+
+    // No live node leaves.
     if goal.is_repair() || matches!(goal.base(), Goal::ScaleOut { .. }) {
         options = Options { finish, drain, batch, ..options };
     }
+
+    // All leaving nodes are marked already.
     if goal.takes_over() {
         options.batch = batch;
     }
+
+    // No host joins.
     if matches!(goal.base(), Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
         options = Options { certificates, old_data, await_balance, ..options };
     }

@@ -17,6 +17,7 @@ pub(super) fn describe_gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<
     hosts.filter_map(|name| describe_services_and_stores(cluster, &name)).collect()
 }
 
+/// Names the service, the container and the stores of a host's node. Returns `None` for an unknown host.
 fn describe_services_and_stores(cluster: &Cluster, name: &HostName) -> Option<String> {
     let host = cluster.hosts().iter().find(|host| host.name == *name)?;
     let uses_deploy_script =
@@ -61,6 +62,7 @@ pub(super) async fn tidy_after_success(
     }
 }
 
+/// Removes the certificate files that older operations left on hosts, and reports the result for each.
 async fn tidy_and_report(
     ui: &Ui,
     global: &Global,
@@ -74,6 +76,7 @@ async fn tidy_and_report(
 
     let survey = Survey::read(global, cluster, journals.clone()).await?;
     for leftover in leftovers {
+        // `why` is set if the files remain. The user is then told how to end the operation that left them.
         match leftover.why {
             None => ui.say(&leftover),
             Some(_) => ui.say(format_args!("{leftover}{}", survey.explain(&leftover.by))),

@@ -21,7 +21,9 @@ use crate::screen::outcome::nothing_to_do;
 use crate::terminal::Ui;
 use crate::when::clock;
 
+/// Runs `kwscale apply`: checks that the plan may start, asks for confirmation, and carries it out.
 pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<Exit, Failure> {
+    // This is set in the background process of `--detach`.
     if args.run.own_session {
         leave_terminal();
     }
@@ -36,6 +38,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
 
     let (cluster, journals) = open_with_journals(global, args.journal.as_deref()).await?;
     if plan.is_empty() {
+        // Starting an empty plan only validates it.
         cluster.start(plan.clone()).await?;
         return nothing_to_do(ui, &plan);
     }
@@ -46,6 +49,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         None => plan.clone().into(),
     };
     if let Err(e) = cluster.may_start(&order).await {
+        // If another operation is running, that is the more useful error.
         must_be_idle(global, &cluster).await?;
         return Err(match &e {
             Error::Unfinished { id, settings } => {
@@ -76,8 +80,8 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
         run_and_report(ui, global, &survey.journals, operation.clone(), args.journal.as_deref(), args.run)
             .await?;
 
-    // The cure for a new plan would be to recommission the node of the operation that this one has yielded
-    // to.
+    // Give no advice if this operation has yielded to a concurrent one. The advice would be to recommission
+    // the node that the other one is removing.
     if exit == Exit::Refused && operation.ledger().yielded_to.is_empty() {
         advise_after_refusal(ui, &cluster, &survey, &plan, args).await;
     }
@@ -105,7 +109,8 @@ async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -
     ))
 }
 
-/// Names the unfinished operations that the plan ends first. If it ends none, warns about all of them.
+/// Names the unfinished operations that the plan displaces, as only a removal of dead nodes does. If it
+/// displaces none, warns about all of them.
 async fn warn_of_unfinished(ui: &Ui, cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) {
     let may_end_others = plan.marks_dead_nodes() && !survey.history.unfinished().is_empty();
     if may_end_others
@@ -149,10 +154,14 @@ async fn advise_after_refusal(
     args: &ApplyArgs,
 ) {
     // The removal of dead nodes does not wait for an unfinished operation.
-    if let Ok(Some(before)) = survey.newest_unfinished()
+    if let Ok(Some(unfinished)) = survey.newest_unfinished()
         && !plan.marks_dead_nodes()
     {
-        ui.say(format_args!("{} has not ended, and comes first{}", before.goal(), survey.explain(before)));
+        ui.say(format_args!(
+            "{} has not ended, and comes first{}",
+            unfinished.goal(),
+            survey.explain(unfinished)
+        ));
         return;
     }
 

@@ -69,6 +69,8 @@ pub(crate) async fn detach(
         {
             return relay_result(ui, status, &log, &result);
         }
+
+        // Only `apply` has an input, its plan. So an input means a new operation, and not a resumed one.
         if let Some(running) = running
             && running.pid == child.id()
             && has_begun(&running, input.is_some())
@@ -115,6 +117,7 @@ fn background_command(
 
 /// Returns a command for `program` that keeps running after a logout.
 fn command_surviving_logout(program: PathBuf) -> Result<Command, Failure> {
+    // The script defines `at_logout`, which prints what this machine does to a user's processes at a logout.
     let asked = Command::new("sh")
         .args(["-c", &format!("{}at_logout", logout::SCRIPT)])
         .stdin(Stdio::null())
@@ -150,6 +153,7 @@ fn send_sigterm(child: &Child) {
     }
 }
 
+/// Says that the operation runs in the background, where its log is, and how to watch it.
 fn report_started(
     ui: &Ui,
     global: &Global,

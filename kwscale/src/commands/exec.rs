@@ -49,6 +49,7 @@ struct Outcome {
     took: Duration,
 }
 
+/// Runs `kwscale exec`: does the work on every host, `--rounds` times. Returns the highest exit code.
 pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Exit, Failure> {
     let work = work_from_args(args)?;
     let (fleet, hosts) = transport_and_hosts(global, args).await?;
@@ -56,6 +57,8 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
     let total = hosts.len();
     let mut worst = Exit::Done;
     let mut failed = std::collections::BTreeSet::new();
+
+    // This counts the hosts whose remaining rounds were skipped.
     let mut lost = 0_usize;
     let mut signals = StopSignals::watch()?;
     let mut under_way = stream::iter(hosts)
@@ -123,6 +126,8 @@ fn rounds<'a>(
                 return None;
             }
             let outcome = run_round(fleet, host, work).await;
+
+            // To stop early, count all rounds as done.
             let last_done = if outcome.ends_rounds() { rounds } else { round };
             Some(((round, outcome), last_done + 1))
         }
@@ -145,6 +150,7 @@ impl Outcome {
         use PortErrorKind as Kind;
         match &self.result {
             Ok(Some(output)) if exceeded_output_limit(output) => Exit::Failed,
+            // A successful `--put` has no output.
             Ok(output) if output.as_ref().is_none_or(|o| o.end.success()) => Exit::Done,
             Ok(_) => Exit::Failed,
             Err(e) => match e.kind() {
@@ -167,8 +173,8 @@ impl Outcome {
         matches!(&self.result, Ok(Some(output)) if !output.stdout.is_empty() || !output.stderr.is_empty())
     }
 
-    /// Returns one line with the error and its remedy. `above` is `true` if the command's output is printed
-    /// above that line.
+    /// Returns one line with the error and its remedy, or `None` after a success. `above` is `true` if the
+    /// command's output is printed above that line.
     fn failure(&self, above: bool) -> Option<String> {
         use PortErrorKind as Kind;
         let (why, cure) = match &self.result {
@@ -236,6 +242,7 @@ impl Outcome {
         }
     }
 
+    /// Returns the JSON line for one round on one host.
     fn json(&self, round: u32) -> serde_json::Value {
         let mut object = json!({
             "schema": "kwscale.exec/v1",
@@ -251,7 +258,8 @@ impl Outcome {
             map.insert("stderr".to_owned(), output.stderr.clone().into());
             map.insert("truncated".to_owned(), output.truncated.into());
         }
-        if let Some(failure) = self.failure(false) {
+        let is_output_above = false;
+        if let Some(failure) = self.failure(is_output_above) {
             map.insert("message".to_owned(), failure.into());
         }
         object
@@ -288,6 +296,9 @@ fn work_from_args(args: &ExecArgs) -> Result<Work, Failure> {
     };
     if let Some(script) = &args.script {
         let script = read_to_limit("the script", script)?;
+
+        // A short text is passed as an argument, with "sh" as its `$0`. Any other script goes to standard
+        // input.
         return Ok(Work::Run(match String::from_utf8(script) {
             Ok(text) if text.len() <= LONGEST_INLINE_SCRIPT && !text.contains('\0') => {
                 command(&["sh", "-c", &text, "sh"])
@@ -326,6 +337,8 @@ fn read_with_mode(what: &str, path: &Path) -> Result<(Vec<u8>, u32), Failure> {
     use std::os::unix::fs::PermissionsExt as _;
     let shown = path.display();
     let found = std::fs::metadata(path).map_err(|e| Failure::unreadable(what, path, &e))?;
+
+    // A directory passes here, because reading it fails with a clearer error.
     if !found.is_file() && !found.is_dir() {
         return Err(Failure::usage(format!("{what} {shown} is not a regular file: name one")));
     }
@@ -361,11 +374,12 @@ async fn transport_and_hosts(
     args: &ExecArgs,
 ) -> Result<(Arc<dyn HostTransport>, Vec<HostName>), Failure> {
     let Some(file) = &args.hosts_file else {
+        // A file of hosts helps if the configuration is missing or invalid, but not if SSH itself fails.
         let suggest_hosts_file = |e: Error| {
-            let is_of_ssh =
+            let is_ssh_error =
                 matches!(&e, Error::Port { error, .. } if error.kind() != PortErrorKind::NotFound);
             let mut failure = Failure::from(e);
-            if !is_of_ssh {
+            if !is_ssh_error {
                 failure.message.push_str("\n  or name a file of hosts with --hosts-file");
             }
             failure
@@ -419,6 +433,7 @@ fn key_file(path: &Path) -> KeyFile {
     }
 }
 
+/// Returns the policy that checks host keys against the given `known_hosts` files, or else the default ones.
 fn host_keys(files: &[PathBuf]) -> Result<HostKeyPolicy, Failure> {
     for file in files {
         must_be_readable("the known_hosts file", file)?;
@@ -440,6 +455,8 @@ fn must_be_readable(what: &str, path: &Path) -> Result<(), Failure> {
     if kind.is_dir() {
         return Err(Failure::usage(format!("{what} {shown} is a directory: name the file")));
     }
+
+    // A character device is allowed, for `/dev/null`.
     if !kind.is_file() && !kind.is_char_device() {
         return Err(Failure::usage(format!(
             "{what} {shown} is a pipe or a socket, and it is read for every connection: write it to a file"
@@ -468,6 +485,7 @@ mod tests {
         outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated: false })))
     }
 
+    /// `Exit::Failed` is code 1, and `Exit::Refused` is code 3.
     #[test]
     fn exit_code_is_1_for_a_failed_command_and_3_for_a_failed_login() {
         assert_eq!(ended(CommandEnd::Exit(0)).exit(), Exit::Done);
@@ -576,14 +594,14 @@ mod tests {
             #[command(flatten)]
             args: ExecArgs,
         }
-        let own = format!("{}/src/commands/exec.rs", env!("CARGO_MANIFEST_DIR"));
-        let to = |path: &str| {
-            let line = ["exec", "--put", &own, &format!("--to={path}")];
+        let existing_file = format!("{}/src/commands/exec.rs", env!("CARGO_MANIFEST_DIR"));
+        let failure_for = |path: &str| {
+            let line = ["exec", "--put", &existing_file, &format!("--to={path}")];
             work_from_args(&<Line as clap::Parser>::try_parse_from(line).unwrap().args).err()
         };
-        assert!(to("/srv/f").is_none());
+        assert!(failure_for("/srv/f").is_none());
         for path in ["srv/f", "f", "./f", "~/f", "-f", "", "/srv/"] {
-            let failure = to(path).unwrap_or_else(|| panic!("{path} was taken"));
+            let failure = failure_for(path).unwrap_or_else(|| panic!("{path} was taken"));
             assert_eq!(failure.exit, Exit::Usage, "{path}");
             let said = format!("--to '{path}' is not the absolute path of a file");
             assert!(failure.to_string().contains(&said), "{failure}");
@@ -592,6 +610,7 @@ mod tests {
 
     #[test]
     fn error_refers_to_the_commands_output_only_if_there_is_any() {
+        // This command has printed one line.
         let mut outcome = ended(CommandEnd::Exit(3));
         assert!(outcome.printed());
         assert_eq!(outcome.failure(BELOW_OUTPUT).unwrap(), "exit code 3; cure: read what it printed above");
@@ -610,7 +629,9 @@ mod tests {
 
     #[test]
     fn json_has_the_round_the_exit_status_and_the_raw_output() {
-        let object = ended(CommandEnd::Exit(3)).json(2);
+        // The command has printed "out".
+        let round = 2;
+        let object = ended(CommandEnd::Exit(3)).json(round);
         assert_eq!(object["round"], 2);
         assert_eq!((&object["end"], &object["stdout"]), (&"exit code 3".into(), &"out\n".into()));
         // In JSON, the message does not refer to output above it.

@@ -57,6 +57,8 @@ impl<'a> Record<'a> {
         Self::from_history(global, given, cluster, cluster.journalled().await?).await
     }
 
+    /// Combines journals that were read successfully with the progress of the running operation. `given` is
+    /// the argument of `--journal`.
     async fn from_history(
         global: &'a Global,
         given: Option<&Path>,
@@ -97,6 +99,8 @@ impl<'a> Record<'a> {
     pub(crate) fn removed_node_names(&self) -> Vec<String> {
         let mut removed: Vec<(Option<HostName>, String)> = Vec::new();
         let operations: Vec<&Past> = self.survey.history.operations().collect();
+
+        // Go from the oldest to the newest, so that a later join cancels a removal.
         for past in operations.into_iter().rev() {
             let ledger = past.ledger();
             let plan = &past.ledger().plan;
@@ -153,7 +157,7 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     let mut record = Record::read_all(global, args.journal.as_deref(), &cluster).await?;
     record.survey.history = without_other_clusters(ui, &cluster, record.survey.history).await;
     record.survey.warn_of_damage(ui);
-    // Only commands need the cluster's current state, and the table shows none.
+    // The cluster's current state is needed only to suggest next commands, and the table suggests none.
     if args.id.is_some() || ui.json() {
         record.survey.observe_if_unfinished(&cluster).await;
     }
@@ -188,6 +192,7 @@ fn print_list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
         let operations: Vec<Entry> = operations.map(|past| record.entry(past)).collect();
         ui.print_json(&serde_json::json!({ "schema": "kwscale.history/v1", "operations": operations }))?;
     } else if operations.next().is_none() {
+        // With an empty history, this text says that there is no operation.
         ui.say(record.last_text());
     } else {
         ui.print(operations_table(&record.survey.history, ui.stdout_size()));
@@ -199,6 +204,8 @@ fn print_list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
 /// oldest operation, so they do not change.
 fn find_operation<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
     let history = &record.survey.history;
+
+    // `operations` lists the newest first, so number 1 is its last.
     if let Ok(number) = id.parse()
         && let Some(index) = history.operations().count().checked_sub(number)
         && let Some(past) = history.operations().nth(index)
@@ -248,6 +255,7 @@ fn print_details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Fail
     Ok(Exit::Done)
 }
 
+/// Describes one operation: its progress or result, its steps, and the place of its journal.
 fn details_text(record: &Record<'_>, past: &Past) -> String {
     let mut text = match &record.running {
         Some(snapshot) if past.why() == Some(Why::Running) => describe_running(snapshot),
@@ -292,6 +300,7 @@ mod tests {
             "lab/journal-scale-in-cut-at-empty",
         ];
         for (day, name) in (1..).zip(names.map(|name| format!("{name}.jsonl"))) {
+            // The first record has the plan. A journal's id consists of its time, kind, plan and user.
             let plan = a_ledger(&name, 1).plan;
             let id = format!("2026120{day}T021400.000Z-{}-{}-ops@bastion", plan.kind(), plan.id);
             std::fs::write(journals.path(&id), sample(&name)).unwrap();
@@ -307,6 +316,7 @@ mod tests {
         let details = details_text(&record, find_operation(&record, "2").unwrap()).replace(directory, "j");
         assert_screen("history_of_one", |_| with_zeroed_times(&details));
 
+        // The newest journal is cut off, as by a crash.
         assert_screen("status_after_a_crash", |_| with_zeroed_times(&record.last_text()));
         assert_screen("status_while_one_runs", |_| with_zeroed_times(&describe_running(&a_snapshot())));
     }

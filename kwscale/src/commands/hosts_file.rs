@@ -88,6 +88,8 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Target>, Failure> {
         ErrorKind::InvalidData => Failure::usage(format!("the file of hosts {shown}: {e}")),
         _ => Failure::unreadable("the file of hosts", path, &e),
     })?;
+
+    // `why` begins with its own separator, as in ", line 3: …".
     parse(&text).map_err(|why| Failure::usage(format!("{shown}{why}")))
 }
 

@@ -94,6 +94,7 @@ fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
     }
 }
 
+/// Warns if the drafted configuration is incomplete, because members or hosts could not be reached.
 fn warn_of_gaps(ui: &Ui, args: &InitArgs, draft: &Draft) {
     // A draft keeps its seeds only if no member answers at its own address.
     if draft.spec().cluster.seeds.is_some() {
@@ -111,6 +112,7 @@ fn warn_of_gaps(ui: &Ui, args: &InitArgs, draft: &Draft) {
     }
 }
 
+/// Prints the hosts of the new configuration, and the values that could not be determined.
 fn report_draft(ui: &Ui, global: &Global, draft: &Draft) -> Result<(), Failure> {
     let hosts: Vec<&HostName> = draft.spec().host.iter().filter_map(|host| host.name.as_ref()).collect();
     if ui.json() {
@@ -173,8 +175,9 @@ mod tests {
 
     #[test]
     fn init_output_matches_snapshots() {
+        let with_open_questions = ["db3"];
         assert_screen("init", |_| {
-            result_and_advice(&global(), &["db1", "db2", "db3"], ["db3"].into()).join("\n")
+            result_and_advice(&global(), &["db1", "db2", "db3"], with_open_questions.into()).join("\n")
         });
     }
 }

@@ -72,6 +72,7 @@ async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     let options = lab_options(args)?;
     let mut flags = args.flags.clone();
     if let Some(zones) = args.zones {
+        // The lab expands `{n%ZONES}` for each node, so that the nodes take the zones in turn.
         flags.push(format!("--locality=zone=z{{n%{zones}}}"));
     }
 
@@ -85,7 +86,8 @@ async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
 
     let info = started.info();
     let file = lab::cluster_file(info);
-    // At a low speed, the first minute of the nodes is too long to wait for.
+    // Nodes report their disk usage after a simulated minute. Wait for that only if it takes a few real
+    // seconds.
     if args.speed >= 10.0 {
         let _ = tokio::time::timeout(Duration::from_secs(10), await_measured_disks(&file)).await;
     }
@@ -328,6 +330,8 @@ fn run(args: &LabRun) -> Result<Exit, Failure> {
     if let Some(term) = std::env::var_os("TERM") {
         command.env("TERM", term);
     }
+
+    // The command enters the host's namespaces with `nsenter`. `exec` returns only if it fails.
     let error = command.args(&args.command).exec();
     Err(Failure::other(format!("nsenter cannot be run: {error}")))
 }

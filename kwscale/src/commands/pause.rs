@@ -27,6 +27,8 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     let past = find_operation_to_pause(&record.survey, args.journal.as_deref())?.clone();
     let plan = &past.ledger().plan;
     must_be_pausable(plan)?;
+
+    // A pause clears the marks, which in some plans makes KWDB copy data again.
     if let Some(warning) = plan.regrowth()
         && may_have_marked_nodes(&record.survey, &past)
     {
@@ -36,6 +38,7 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         }
     }
 
+    // A running operation is paused by its own process. Any other is taken up here, only to pause it.
     if past.why() == Some(Why::Running) {
         cluster.suspend_running(&past).await?;
         ui.say(format_args!("pausing the {}", past.goal()));
@@ -93,6 +96,7 @@ async fn wait_until_idle(ui: &Ui, cluster: &Cluster) -> Result<(), Failure> {
 
     // This loop needs no timeout, because every wait of the operation has a deadline.
     while let Some(running) = cluster.progress().await? {
+        // `wait_reason` is set while data moves as expected. Only the other waits are printed.
         if let Some(text) = running.waiting_for
             && running.wait_reason.is_none()
         {

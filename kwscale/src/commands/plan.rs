@@ -52,6 +52,7 @@ pub(crate) async fn check(
     let suggestions = suggest_commands(global, &cluster, &review, None).await;
     print_findings(ui, &review, &suggestions)?;
 
+    // There is a forecast only if the change is accepted and has something to do.
     if review.forecast.is_some() && !ui.json() {
         let plan =
             format!("plan {} -o plan.json", change_line(&review.request.operation, review.request.options));
@@ -60,6 +61,7 @@ pub(crate) async fn check(
     Ok(if review.plan.is_some() { Exit::Done } else { Exit::Refused })
 }
 
+/// Runs `kwscale plan`. If it makes no plan, it leaves no earlier one in the output file.
 pub(crate) async fn plan(
     ui: &Ui,
     global: &Global,
@@ -114,10 +116,10 @@ async fn make_plan(
         }
         forecast.extend(describe_displaced_operations(&review));
         // With `-o`, reserve lines for the `apply` command that is printed below the plan.
-        let taken = if options.output.is_some() { 4 } else { 2 };
+        let reserved_lines = if options.output.is_some() { 4 } else { 2 };
         let shown =
             CorePlan { findings: with_options(&plan.findings, &review.assessment), ..CorePlan::clone(plan) };
-        print_plan(ui, &shown, &cluster_name(Some(cluster.label())), &forecast, taken);
+        print_plan(ui, &shown, &cluster_name(Some(cluster.label())), &forecast, reserved_lines);
     }
 
     if let Some(file) = &options.output {
@@ -203,6 +205,8 @@ pub(crate) async fn commands_after_refusal(
             return cures;
         }
     }
+
+    // Without a cure, suggest planning the same change again.
     Vec::from_iter(
         suggested_commands::plan(global, cluster, change, review.assessment.rows, Some(file)).await,
     )
@@ -321,6 +325,7 @@ fn install_model_parsed_as_host(review: &Review) -> Option<&HostName> {
         return None;
     }
 
+    // A named host that the change does not add is a member already.
     let after_install = std::env::args_os().skip_while(|word| word != "--install").nth(1)?;
     let named_hosts = review.request.operation.joining();
     named_hosts.iter().find(|host| after_install == host.as_str() && !new_hosts.contains(host))
@@ -350,6 +355,8 @@ async fn suggest_commands(
     if review.plan.is_none()
         && let Some(first) = &review.first
     {
+        // `first` is what must precede any change: a resume, an undo, or else a wait for the running
+        // operation.
         let (Cure::Resume(id) | Cure::Undo(id)) = first else { return vec![command(global, "watch")] };
         let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
         record.survey.use_observation(observation);

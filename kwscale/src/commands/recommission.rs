@@ -26,6 +26,8 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     for warning in recommission.warnings() {
         ui.say(warning);
     }
+
+    // An operation that has marked other nodes as well cannot be resumed after this, and is not undone here.
     if recommission.strands().is_some() {
         ui.say(format_args!(
             "  undo it with {}",
@@ -33,11 +35,14 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
         ));
     }
 
+    // An operation whose marked nodes are all named is undone.
     if let Some(undo) = recommission.start_undo().await? {
         running::follow_undo(ui, global, &undo, args.journal.as_deref()).await?;
     }
     let result = recommission.run().await?;
     print_result(ui, &result)?;
+
+    // `going` are the nodes that were already told to stop, and so could not be kept.
     Ok(if result.going.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
@@ -79,7 +84,7 @@ fn undo_and_result_texts(undone: &[String], recommissioned: &[NodeId]) -> [Optio
     ]
 }
 
-/// Adds the command for its cure to a refusal.
+/// Converts a refusal. If its last cure is another change, appends the command that plans that change.
 async fn explain_refusal(global: &Global, cluster: &Cluster, refusal: Error) -> Failure {
     let cure = refusal.cures().pop();
     let mut failure = Failure::from(refusal);

@@ -21,10 +21,12 @@ use crate::screen::suggested_commands::command;
 use crate::terminal::Ui;
 
 pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Result<Exit, Failure> {
+    // This is set in the background process of `--detach`.
     if args.run.own_session {
         leave_terminal();
     }
 
+    // `--journal` names either one operation or a directory of journals.
     let named = args.journal.as_deref().filter(|given| operation_of(given).is_some());
     let dir = args.journal.as_deref().and_then(directory_of);
     if let Some(dir) = dir.filter(|dir| !dir.exists()) {
@@ -66,6 +68,8 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     }
 
     let mut options = ResumeOptions::default().gone(&args.gone);
+
+    // The only value of `--streams` is `ignore`.
     if args.streams.is_some() && !args.undo {
         options = options.ignore_streams();
     }
@@ -144,6 +148,7 @@ fn warn_of_obstacles(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArg
         ui.say(format_args!("already told to stop, which cannot be undone: {}", stopped.join(", ")));
     }
 
+    // Repeat the warnings of missing rows: after an undo, KWDB can copy those replicas over good ones.
     if args.undo {
         for warning in history::short_replicas(past) {
             ui.say(&warning);
@@ -177,6 +182,7 @@ fn confirm_resume(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &ResumeArgs) 
     ui.confirm(question)
 }
 
+/// Repeats this `resume` command in a background process.
 async fn resume_detached(
     ui: &Ui,
     global: &Global,

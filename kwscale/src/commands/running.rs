@@ -68,7 +68,8 @@ pub(crate) async fn follow_undo(
     Err(Failure::new(exit_of(&end), format!("the undo stopped: {}{lines}", stopped.message)))
 }
 
-/// Shows the progress of an operation until it ends. Stops it on Ctrl-C, and pauses it at `until`.
+/// Shows the progress of an operation until it ends. Stops it on Ctrl-C, and pauses it at `until`. Returns
+/// its end and, after a stop, what can be done next.
 pub(crate) async fn run(
     ui: &Ui,
     operation: &Operation,
@@ -78,6 +79,8 @@ pub(crate) async fn run(
     if let Some(until) = until {
         operation.suspend_at(until)?;
     }
+
+    // The means say whether nodes are controlled through the admin RPC or the command line.
     if let Some(means) = operation.means()
         && ui.verbose
     {
@@ -144,6 +147,7 @@ fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), 
         if first == StopSignal::Hangup && plans_pause && operation.suspend().is_ok() {
             ui.say("pausing now, because the terminal has closed before the time of --until");
         } else {
+            // The removal of dead nodes cannot be paused.
             let unless = if operation.ledger().plan.marks_dead_nodes() {
                 ""
             } else {

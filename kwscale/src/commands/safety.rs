@@ -49,6 +49,7 @@ fn print_answer(ui: &Ui, cluster: &Cluster, answer: &Answer) -> Result<Exit, Fai
     if ui.json() {
         ui.print_json(&JsonAnswer { schema: "kwscale.answer/v1", answer })?;
     } else {
+        // Host names are added to node ids only on a terminal, which is when the output has a size.
         let names =
             ui.stdout_size().map(|_| Names::from_observation(answer.observation(), &cluster.inventory()));
         ui.show(screen::answer(answer, &names.unwrap_or_default()));

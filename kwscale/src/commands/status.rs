@@ -58,6 +58,8 @@ pub(crate) async fn status(
     let observation = match cluster.observe().await {
         Ok(observation) => observation,
         Err(e) => {
+            // The cluster cannot be read. Before failing, print what the journals say: the last operation,
+            // the dangers that it left, and the nodes that must stay off.
             if !ui.json() && record.running.is_none() {
                 print_last(ui, &record);
             }
@@ -178,12 +180,14 @@ fn warn_of_unguarded_decommission(
 
 /// Chooses the advice for finishing the decommission of `nodes`, which no running operation guards.
 fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayToFinish {
-    let resumes = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
-    let newest = survey.newest_unfinished().ok().flatten().filter(resumes);
+    let can_resume = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
+    let resumable = survey.newest_unfinished().ok().flatten().filter(can_resume);
 
     let is_down = status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some());
 
-    if newest.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
+    // Prefer to resume the operation that has set the marks. If a marked node is down, no recommission is
+    // offered beside that. A take-over needs enough members, and all nodes up.
+    if resumable.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
         if is_down { WayToFinish::OnlyResume } else { WayToFinish::Resume }
     } else if is_down {
         WayToFinish::Gone
@@ -210,6 +214,7 @@ fn print_last(ui: &Ui, record: &Record<'_>) {
     ui.show(format_args!("{}\n\n", record.last_text()));
 }
 
+/// Asks KWDB's `deploy.sh` for its view of the cluster, on every host that has the script.
 async fn read_deploy_statuses(cluster: &Cluster) -> BTreeMap<HostName, DeployStatus> {
     let Some((script, hosts)) = cluster.deploy_script() else { return BTreeMap::new() };
     let hosts = hosts.iter().map(|host| host.name.clone());
@@ -287,6 +292,7 @@ pub(crate) fn write_atomically(file: &Path, text: &str) -> Result<(), Failure> {
 
     let target = match std::fs::canonicalize(file) {
         Ok(target) => target,
+        // A dangling link is an error, but a file that does not exist yet is not.
         Err(e) if file.is_symlink() => return Err(fail(e)),
         Err(_) => file.to_owned(),
     };

@@ -111,6 +111,7 @@ impl<'a> Survey<'a> {
         let mut cures = Vec::new();
         for obstacle in self.outlook(operation).obstacles {
             let overlap = match obstacle {
+                // A newer operation, `overlap.by`, has changed the same nodes or settings.
                 Obstacle::Overlap(overlap) => overlap,
                 Obstacle::Damaged(journal) => {
                     return Some(format!("the changes of a newer operation are unknown: {}", journal.why));
@@ -129,7 +130,7 @@ impl<'a> Survey<'a> {
                 path.display()
             ));
 
-            // A finished operation cannot be undone.
+            // `why` is `None` for a finished operation, which cannot be undone. No command is offered then.
             cures.push(overlap.by.why().map(|_| command_in(self.global, Some(&path), "resume --undo")));
         }
 
@@ -200,6 +201,7 @@ impl<'a> Survey<'a> {
         self.describe_unfinished_except(None)
     }
 
+    /// Describes each unfinished operation and how to end it, except a running one and `reported`.
     fn describe_unfinished_except(&self, reported: Option<&Past>) -> Vec<String> {
         let mut texts = Vec::new();
         for past in self.history.unfinished() {

@@ -18,7 +18,8 @@ pub(crate) fn announce(ui: &Ui, plan: &Plan, args: RunArgs) -> Result<(), Failur
     must_be_pausable(plan)
         .map_err(|failure| Failure { message: format!("--until: {}", failure.message), ..failure })?;
 
-    // Times are typed to the minute. The process of --detach gets one that was checked already.
+    // Times are typed to the minute, so less than a minute ago is accepted. The background process of
+    // `--detach` (`own_session`) gets a time that was checked already.
     if Timestamp::now().duration_since(until).as_mins() > 0 && !args.own_session {
         return Err(Failure::usage(format!("--until: {} has passed; name a later time", clock(until))));
     }

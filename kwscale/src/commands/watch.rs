@@ -38,6 +38,7 @@ pub(crate) fn print_exit_event(ui: &Ui, exit: Exit, snapshot: Option<&Snapshot>)
     }));
 }
 
+/// Runs `kwscale watch`: follows the running operation, or else shows the last one. Returns its exit code.
 pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<Exit, Failure> {
     let cluster = open_with(global, args.journal.as_deref()).await?;
     cluster.check_store().await?;

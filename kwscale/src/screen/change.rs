@@ -93,7 +93,8 @@ impl Shortening<'_> {
     }
 }
 
-/// Appends the steps, the forecast and the findings. With `short`, appends only as many as fit.
+/// Appends the steps, the forecast and the findings, each finding with at most `evidence` lines of evidence.
+/// With `short`, appends only as many as fit the terminal.
 fn append_plan_body(
     text: &mut String,
     plan: &Plan,
@@ -109,6 +110,7 @@ fn append_plan_body(
     append_findings(text, plan, verbose, evidence, short);
 }
 
+/// Appends the numbered steps. With `short`, omits their details, and all but the first few steps.
 fn append_steps(text: &mut String, plan: &Plan, short: Option<&Shortening<'_>>) {
     // Never omit just one step: the line that says so would take the same room.
     let shown = match short {

@@ -18,10 +18,11 @@ pub(crate) fn disks(disks: &[DiskUse]) -> Vec<String> {
     let mut shown: Vec<&DiskUse> = disks.iter().filter(|disk| disk.now != disk.after).collect();
     shown.sort_by_key(|disk| (disk.role == Role::Stays, Reverse(disk.after)));
 
-    // The fullest remaining disk is always shown.
-    let changing = shown.iter().filter(|disk| disk.role != Role::Stays).count();
-    shown.drain(changing.min(MOST_LINES - 1)..changing);
-    shown.truncate(MOST_LINES.min(changing + 2));
+    // The disks that join or leave come first. Keep so few of them that a line is left for the fullest disk
+    // that stays. At most two of those that stay are shown.
+    let joining_or_leaving = shown.iter().filter(|disk| disk.role != Role::Stays).count();
+    shown.drain(joining_or_leaving.min(MOST_LINES - 1)..joining_or_leaving);
+    shown.truncate(MOST_LINES.min(joining_or_leaving + 2));
 
     let name_width = shown.iter().map(|disk| width(&short_name(disk))).max().unwrap_or(0);
     shown.into_iter().map(|disk| disk_line(disk, name_width)).collect()

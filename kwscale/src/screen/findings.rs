@@ -55,6 +55,7 @@ impl Checked<'_> {
             self.append_findings(&mut text, Severity::Info, evidence, "");
         }
 
+        // Standing notes are those that every change of this kind has.
         let hidden = |f: &&Finding| f.severity == Severity::Info && (refused || f.is_standing());
         text.push_str(&omitted_notes_line(self.findings.iter().filter(hidden).count(), self.verbose));
         text
@@ -64,9 +65,11 @@ impl Checked<'_> {
         self.findings.iter().any(|f| f.severity == Severity::Refuse)
     }
 
-    /// Appends the findings of one severity, as many as fit together with the text in `follows`. On a
-    /// terminal, warnings are only counted if there is a refusal.
+    /// Appends the findings of one severity, each with at most `evidence` lines of evidence, and counts those
+    /// that do not fit. Leaves room for `follows`, which the caller appends next. On a terminal, a refusal
+    /// reduces all other findings to their count.
     fn append_findings(&self, text: &mut String, severity: Severity, evidence: usize, follows: &str) {
+        // Standing notes are those that every change of this kind has.
         let shown = |f: &&Finding| f.severity == severity && (self.verbose || !f.is_standing());
         let mut findings: Vec<&Finding> = self.findings.iter().filter(shown).collect();
         let total = findings.len();
@@ -101,6 +104,7 @@ impl Checked<'_> {
     }
 }
 
+/// Returns a line such as "2 more warnings: --verbose shows them". It says "more" only if some were shown.
 fn omitted_findings_line(severity: Severity, omitted: usize, total: usize) -> String {
     let more = if omitted < total { " more" } else { "" };
     let (s, them) = if omitted == 1 { ("", "it") } else { ("s", "them") };

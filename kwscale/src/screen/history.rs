@@ -18,6 +18,7 @@ pub(crate) fn operations_table(history: &History, page: Option<Size>) -> String 
     let mut rows = Vec::new();
     for (index, past) in history.operations().enumerate() {
         rows.push(vec![
+            // The newest operation comes first, but the oldest has number 1.
             (count - index).to_string(),
             clock(past.began()),
             in_words(past.duration()),

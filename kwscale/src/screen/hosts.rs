@@ -19,6 +19,7 @@ impl Section {
     }
 }
 
+/// Formats what the inspection of a host has found, below the host's name.
 pub(crate) fn host_section(name: &HostName, facts: &Fact<HostFacts>) -> String {
     let mut out = Section(format!("{name}\n"));
     match facts {
@@ -144,6 +145,8 @@ fn describe_store(store: &StoreFacts) -> String {
         Fact::Known(places) => text.push_str(&format!("; mounted there: {}", first_names(places))),
         Fact::Unknown(why) => text.push_str(&format!("; what is mounted there is unknown: {why}")),
     }
+
+    // These are the directories to which old data was moved.
     if !store.asides.is_empty() {
         text.push_str(&format!("; beside it: {}", first_names(&store.asides)));
     }
@@ -206,6 +209,7 @@ fn describe_certificates(dir: &CertificateDirectory) -> String {
     for file in &dir.files {
         text.push_str(&format!("\n{} (mode {:03o}, owner {})", file.name, file.mode, file.owner));
         match &file.certificate {
+            // A file that cannot be parsed is listed as damaged below.
             Some(Fact::Unknown(_)) if file.fault.is_some() => {}
             Some(Fact::Known(certificate)) => {
                 let day = certificate.not_after.strftime("%Y-%m-%d");

@@ -247,6 +247,8 @@ mod tests {
 
     #[test]
     fn operation_results_match_snapshots() {
+        // `ending` renders a result as if it had taken 3 min 12 s. Its last argument limits the lines of
+        // evidence.
         let done = a_ledger("memory/journal-scale-out.jsonl", ALL_RECORDS);
         let proof = End::Done(done.notes.clone());
         assert_screen("ending", |_| ending(&done, &proof, usize::MAX));

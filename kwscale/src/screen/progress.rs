@@ -123,6 +123,7 @@ impl TerminalDisplay {
                 self.wait_reason = text;
                 self.activity = None;
             }
+            // Data moves as expected, so the bar says more than the text of the wait.
             Progress::Waiting { .. } if self.replicas.is_some() && text == self.wait_reason => {
                 self.activity = None;
             }
@@ -156,7 +157,8 @@ impl TerminalDisplay {
         self.activity = Some(text);
     }
 
-    /// Returns the status line of the current step.
+    /// Returns the status line of the current step: its activity, or else a bar. The bar shows bytes if they
+    /// are known, until all replicas have moved.
     fn status_line(&self, columns: usize) -> String {
         if let Some(activity) = &self.activity {
             return activity.clone();
@@ -184,13 +186,15 @@ impl Gauge {
         Self { moved: total.saturating_sub(remaining), total, caption }
     }
 
+    /// Draws the bar and its caption for a terminal that is `columns` wide.
     fn render(&self, columns: usize) -> String {
         if self.total == 0 {
             return self.caption.clone();
         }
 
         let caption_width = CAPTION_COLUMNS.max(width(&self.caption));
-        let cells = columns.saturating_sub(caption_width + 4).clamp(10, 40);
+        let spinner_and_gap = 4;
+        let cells = columns.saturating_sub(caption_width + spinner_and_gap).clamp(10, 40);
         let filled = u128::from(self.moved) * cells as u128 / u128::from(self.total);
         let filled = usize::try_from(filled).unwrap_or(cells).min(cells);
         format!("{}{}  {}", "█".repeat(filled), "░".repeat(cells - filled), self.caption)

@@ -44,7 +44,8 @@ impl Report<'_> {
         self.text_at(global, is_busy, verbose, stdout_size().map(|page| page.columns))
     }
 
-    /// Like [`text`](Self::text), for a terminal of the given width. `None` means no limit.
+    /// Formats the status: a headline, the table of nodes and a summary. `columns` is the terminal's width,
+    /// if it has one. `is_busy` says that an operation is running.
     pub(crate) fn text_at(
         &self,
         global: &Global,
@@ -95,7 +96,8 @@ impl Report<'_> {
         let mut leaving = Vec::new();
         for node in &self.0.nodes {
             let Some(diagnosis) = node.diagnosis else { continue };
-            // Starting such a node would disturb its removal.
+            // A node that is down and being removed gets no advice, because starting it would disturb its
+            // removal.
             let is_left_to_removal = node.decommissioning == Some(true) || self.is_being_repaired(node.id);
             let list = if is_left_to_removal && diagnosis.may_be_gone() { &mut leaving } else { &mut sick };
             list.push((diagnosis, node_name(node)));
@@ -105,6 +107,8 @@ impl Report<'_> {
         for (diagnosis, names) in group(leaving) {
             text.push_str(&format!("{}\n", diagnosis.describe(&names)));
         }
+
+        // With time-series data, the advice also says what to check after a power cut.
         let has_series = self.0.ranges.as_ref().is_some_and(|ranges| ranges.has_time_series);
         for (diagnosis, names) in group(sick.clone()) {
             text.push_str(&format!("{}\n", diagnosis.with_power_cut(diagnosis.advise(&names), has_series)));

@@ -107,8 +107,8 @@ fn collect_cures(
     (changes, subcommands)
 }
 
-/// Returns the command that plans `change`, or `None` if it would be refused. With `rows`, it does not
-/// count them again.
+/// Returns the command that plans `change` into the file `output`, or `None` if it would be refused. `rows`
+/// is an earlier comparison of the replicas' rows, which saves counting them again.
 pub(crate) async fn plan(
     global: &Global,
     cluster: &Cluster,
@@ -142,6 +142,7 @@ async fn acceptable_plan_arguments(
             return Some(change_line(&goal, options) + WAIT_OPTION);
         }
 
+        // The loop ends here once there is no option left to add. The next review reuses the counts of rows.
         options = with_required_options(options, &review.assessment)?;
         rows = rows.or(review.assessment.rows);
     }
@@ -158,9 +159,13 @@ fn with_required_options(before: Options, assessment: &Assessment) -> Option<Opt
     if options.old_data == OldData::Refuse && asks(Choice::MoveOldData) {
         options.old_data = OldData::MoveAside;
     }
+
+    // Balancing could copy the replicas of a node that lacks rows.
     if options.redistribution == Redistribution::Leave && replaces_short_node(assessment) {
         options.redistribution = Redistribution::OffDuring;
     }
+
+    // `Present` is the default, which expects the certificates to be on the host already.
     if options.certificates.is_present() {
         if asks(Choice::IssueCertificates) {
             options.certificates = Certificates::Issue;

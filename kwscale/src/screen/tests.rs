@@ -116,13 +116,14 @@ fn confirmation_prompts_match_snapshots() {
         }
         let forecast = ["moves 4.2 GiB of data; the fullest disk is then 61 % full", "takes about 12 min"];
         let forecast = forecast.map(str::to_owned);
+        let verbose = false;
         assert_screen(name, |size| {
             let (text, question) = question(
                 &made,
                 Path::new("plan.json"),
                 &cluster_name(Some("orders")),
                 &forecast,
-                false,
+                verbose,
                 Some(size),
             );
             format!("{text}{question} [y/N]")
@@ -196,7 +197,8 @@ fn refusals_match_snapshots() {
             verbose: false,
             room: Some(size),
         };
-        render_to_fit(Some(size), 1, |evidence| checked.text(evidence))
+        let lines_for_prompt = 1;
+        render_to_fit(Some(size), lines_for_prompt, |evidence| checked.text(evidence))
     };
 
     assert_screen("refusal", |size| screen(&findings, size));

@@ -52,7 +52,7 @@ pub(crate) fn warning_from_journal(ledger: &Ledger) -> Option<String> {
     ))
 }
 
-/// Returns the possible commands on new, indented lines.
+/// Says how to finish or reverse the unguarded decommission of `nodes`, on new, indented lines.
 pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], way: WayToFinish) -> String {
     let check = command(global, format_args!("check scale-in {} --take-over", ids(nodes).replace(',', "")));
     let resume = format!("continue with {}", command_in(global, journal, "resume"));
@@ -100,7 +100,9 @@ mod tests {
 
     #[test]
     fn advice_to_resume_or_take_over_matches_snapshots() {
-        let text = |way| warning(&[NodeId(5)], 38, &[]) + &advice(&global(), None, &[NodeId(5)], way);
+        let shrinking_ranges = 38;
+        let text =
+            |way| warning(&[NodeId(5)], shrinking_ranges, &[]) + &advice(&global(), None, &[NodeId(5)], way);
         assert_screen("unwatched", |_| [WayToFinish::Resume, WayToFinish::TakeOver].map(text).join("\n\n"));
     }
 }

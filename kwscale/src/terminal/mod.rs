@@ -88,9 +88,9 @@ impl Ui {
     /// Prints a message to standard error.
     pub(crate) fn say(&self, text: impl Display) {
         let text = for_screen(&clip_long_lines(&text.to_string()), self.stderr_size(), self.colour_err);
-        let live = ACTIVE_BAR.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let progress_bar = ACTIVE_BAR.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let write = || drop(writeln!(std::io::stderr().lock(), "{text}"));
-        match live {
+        match progress_bar {
             Some(bar) => bar.suspend(write),
             None => write(),
         }
@@ -113,6 +113,7 @@ impl Ui {
         self.write_stdout(&text);
     }
 
+    /// Writes `text` with a final newline. The first error is kept, and reported when the program exits.
     fn write_stdout(&self, text: &str) {
         let end = if text.ends_with('\n') { "" } else { "\n" };
         let mut out = std::io::stdout().lock();
@@ -182,6 +183,7 @@ fn clip_long_lines(text: &str) -> String {
     text.split_inclusive('\n').map(clip_line).collect()
 }
 
+/// Replaces the middle of a very long line with an ellipsis.
 fn clip_line(line: &str) -> String {
     const KEPT_AT_EACH_END: usize = 1500;
 
@@ -204,6 +206,7 @@ fn for_screen(text: &str, size: Option<Size>, colour: bool) -> String {
 
 /// Colours the severity at the start of a finding.
 fn colour_severity(line: &str) -> String {
+    // These are the ANSI codes for red, yellow and cyan.
     for (word, colour) in [("refused", 31), ("warning", 33), ("info", 36)] {
         if let Some(rest) = line.strip_prefix(word)
             && rest.starts_with([' ', ':'])
@@ -262,10 +265,11 @@ mod tests {
     #[test]
     fn colours_and_wraps_text_only_for_a_terminal() {
         let text = "refused [x] a\u{1b}[2J b\nrefusedly\n";
-        assert_eq!(for_screen(text, None, true), "refused [x] a\\u001b[2J b\nrefusedly\n");
+        let wants_colour = true;
+        assert_eq!(for_screen(text, None, wants_colour), "refused [x] a\\u001b[2J b\nrefusedly\n");
         let size = Some(Size { columns: 20, lines: 24 });
         assert_eq!(
-            for_screen(text, size, true),
+            for_screen(text, size, wants_colour),
             "\u{1b}[31mrefused\u{1b}[0m [x]\n  a\\u001b[2J b\nrefusedly\n"
         );
     }

@@ -88,6 +88,8 @@ fn split_prefix(line: &str) -> (&str, &str) {
     let indent = line.len() - text.len();
     let number =
         text.split_once(". ").filter(|(n, _)| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
+
+    // Two spaces separate the columns of a table. A gap too far right would leave no room for the text.
     let gaps = text.match_indices("  ").map(|(at, _)| at);
     let last_gap = gaps.take_while(|at| indent + at <= MAX_GAP_OFFSET).last();
 
@@ -132,7 +134,8 @@ enum CommandStyle {
 }
 
 impl CommandStyle {
-    /// Returns the style of the command of several words that `word` starts, if it starts one.
+    /// Says whether `word` begins a command of several words, and whether that is in backticks or bare.
+    /// `next` is the following word.
     fn starting_at(word: &str, next: Option<&str>) -> Option<Self> {
         if word.strip_prefix('`').is_some_and(|rest| !rest.contains('`')) {
             return Some(Self::Backticks);
@@ -168,9 +171,10 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
         return text.to_owned();
     }
 
+    let ellipsis_width = 1;
     let mut out = String::new();
     for c in text.chars() {
-        if width(&out) + width(c.encode_utf8(&mut [0; 4])) + 1 > columns {
+        if width(&out) + width(c.encode_utf8(&mut [0; 4])) + ellipsis_width > columns {
             break;
         }
         out.push(c);
@@ -231,6 +235,7 @@ mod tests {
 
     #[test]
     fn wraps_a_table_row_within_its_last_column() {
+        // The last column begins at 19, but an indent is limited to half of the width, which is 18.
         let row = "2  06:02:53  13 s  wait until n5 holds no data";
         assert_eq!(wrap(row, 36), "2  06:02:53  13 s  wait until n5\n                  holds no data");
     }
@@ -248,6 +253,7 @@ mod tests {
 
     #[test]
     fn truncates_wide_text_with_an_ellipsis() {
+        // Each Chinese character is two columns wide.
         assert_eq!(cut("节点 5 stops", 6), "节点 …");
         assert_eq!(cut("node 5", 6), "node 5");
     }

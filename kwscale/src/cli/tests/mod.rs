@@ -68,8 +68,11 @@ fn rejects_options_that_have_no_effect_on_the_change() {
         assert_eq!(refusal("scale-in 4", option), None);
     }
 
-    let both = "--redistribution off --pace full --certificates present --finish stop";
-    assert_eq!((refusal("scale-in 4", both), refusal("scale-out n5", both)), (None, None));
+    let accepted_everywhere = "--redistribution off --pace full --certificates present --finish stop";
+    assert_eq!(
+        (refusal("scale-in 4", accepted_everywhere), refusal("scale-out n5", accepted_everywhere)),
+        (None, None)
+    );
 }
 
 #[test]

@@ -38,6 +38,8 @@ proptest! {
         for text in [in_words(duration), estimate, format!("{duration:#}"), duration.to_string()] {
             let read = request::wait(&text).unwrap();
             prop_assert!((read - duration).abs() <= duration / 4, "{text} is {read}");
+
+            // The text is tried as a deadline in three tables of `cluster.toml`.
             prop_assert_eq!(read_from_file(dir.path(), &text), [Some(read); 3]);
             prop_assert!(until(&text).is_ok());
         }
@@ -46,6 +48,7 @@ proptest! {
     /// A printed size is accepted as a size and as a rate. Rounding may cost about 5 %.
     #[test]
     fn sizes(digits in 1024..2048_u64, power in 10..30) {
+        // This covers the valid rates, from 1 MiB to 1 TiB.
         let bytes = digits << power;
         let text = size(bytes);
         prop_assert!(parse_size(&text).unwrap().abs_diff(bytes) <= bytes / 19);

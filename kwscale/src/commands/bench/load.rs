@@ -41,6 +41,7 @@ fn store_id_subquery(node: u64) -> String {
 /// Spreads the leases of the large ranges over the remaining nodes. Otherwise the first node to be queried
 /// after a restart would get them all.
 pub(super) fn spread_leases(lab: &Lab, ranges: u32, range_size: u64) -> Result<(), LabError> {
+    // The statement takes a store, here of nodes 1 to 3 in turn, and the range's first key.
     let statement = |range: u64| {
         format!(
             "ALTER TABLE big EXPERIMENTAL_RELOCATE LEASE SELECT {}, {}",
@@ -62,7 +63,8 @@ pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<()
         format!("ALTER TABLE big SPLIT AT SELECT generate_series(0, {}) * {rows}", ranges - 1),
     ])?;
     for range in 0..ranges {
-        // Two replicas rotate over nodes 1 to 3. A fourth node gets the third of 11 ranges in 12.
+        // Place each range before it is filled. Two of its replicas rotate over nodes 1 to 3. The third goes
+        // to node 4, if there is one, in 11 of every 12 ranges.
         let is_on_fourth = lab.info().hosts.len() > 3 && range % 12 != 11;
         let nodes = [range % 3 + 1, (range + 1) % 3 + 1, if is_on_fourth { 4 } else { (range + 2) % 3 + 1 }];
         relocate(
@@ -73,6 +75,8 @@ pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<()
                 range * rows
             ),
         )?;
+
+        // Each row repeats a hash of 128 characters 64 times, which makes `ROW_BYTES`.
         let end = (range + 1) * rows;
         let insert = |from: u64| {
             let to = end.min(from + ROWS_AT_ONCE) - 1;
@@ -117,6 +121,7 @@ impl Latencies {
 
         Percentiles {
             longest_ms: longest.map(|took| took.as_secs_f64() * 1000.0),
+            // Without any statement, the count is unknown rather than zero.
             over_a_second: longest.map(|_| slow.count()),
             client_p99_ms: p99_ms(self.reads.iter().chain(&self.writes), end),
             read_p99_ms: p99_ms(self.reads.iter(), end),
@@ -132,8 +137,8 @@ fn p99_ms<'a>(samples: impl Iterator<Item = &'a Sample>, end: Option<Instant>) -
     durations.get(durations.len() * 99 / 100).map(|took| took.as_secs_f64() * 1000.0)
 }
 
-/// Alternately writes and reads a row until `is_over` is set. Returns the number of rows written, and the
-/// latencies.
+/// Alternately writes and reads a row until `is_over` is set: in the time-series tables if there are
+/// `sensors`, and otherwise in the table `client`. Returns the number of rows written, and the latencies.
 pub(super) async fn client(
     session: &Session,
     sensors: Option<Sensors>,

@@ -32,6 +32,7 @@ const HOSTS: usize = 4;
 const LONGEST: Duration = Duration::from_secs(3600);
 const POLL: Duration = Duration::from_secs(1);
 
+/// Runs `kwscale bench` on a new lab, and removes the lab however the measurement ends.
 pub(crate) async fn run(ui: &Ui, command: &BenchCommand) -> Result<Exit, Failure> {
     let (args, members) = match command {
         BenchCommand::ScaleIn(args) => (args, HOSTS),
@@ -64,12 +65,14 @@ pub(crate) async fn run(ui: &Ui, command: &BenchCommand) -> Result<Exit, Failure
     measured.map(|()| Exit::Done)
 }
 
+/// Starts the benchmark's cluster in `--dir`, and removes it again if the start fails.
 async fn make_lab(ui: &Ui, args: &BenchArgs, nodes: usize, signals: &mut StopSignals) -> Result<(), Failure> {
     if !args.kwbase.is_file() {
         return Err(Failure::usage(format!("--kwbase {}: there is no such program", args.kwbase.display())));
     }
     let options = LabOptions {
         nodes,
+        // Ranges of a given size are created later, when the lab is filled.
         ranges: if args.relational_range_size().is_some() { 0 } else { args.ranges() },
         secure: args.secure,
         kwbase: Some(args.kwbase.clone()),
@@ -134,6 +137,7 @@ fn ratio(ours: Option<f64>, theirs: Option<f64>) -> String {
     }
 }
 
+/// Compares a client's latencies under the documented commands (`theirs`) and under kwscale (`ours`).
 fn latencies(theirs: Percentiles, ours: Percentiles) -> String {
     let count = |count: Option<usize>| count.map_or_else(|| "-".to_owned(), |count| count.to_string());
     format!(

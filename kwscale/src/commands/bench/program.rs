@@ -19,7 +19,8 @@ pub(super) struct Finished {
     pub noticed: Option<Instant>,
 }
 
-/// Runs a program to its end. Dropping the future kills it.
+/// Runs a program to its end. Returns when it ended, and when it first printed a JSON event that says that no
+/// replica is left. Dropping the future kills the program.
 pub(super) async fn finished(program: &Path, arguments: &[&str]) -> Result<Finished, Failure> {
     let command_line = || format!("{} {}", program.display(), arguments.join(" "));
     let failed = |e: std::io::Error| Failure::other(format!("{} cannot be run: {e}", command_line()));

@@ -65,14 +65,16 @@ struct Report {
     runs: Vec<(Measurement, Measurement)>,
 }
 
+/// Compares how long ranges lack a replica when KWDB's documented commands replace a dead node, and when
+/// kwscale does. Prints the report.
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
-    let key = Measurement::least_at_risk_s;
+    let ranking_seconds = Measurement::least_at_risk_s;
     let (documented, kwscale, runs) = compare(
         ui,
         rig,
         async || measure_documented(ui, rig).await,
         async || measure_kwscale(ui, rig).await,
-        key,
+        ranking_seconds,
     )
     .await?;
 
@@ -109,11 +111,14 @@ impl Report {
 async fn measure_documented(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let leases = kill_last_member(ui, rig).await?;
 
+    // The dead node's id equals the number of members. The last host is the spare.
     let host = format!("--host={}", rig.first.address);
     let commands = async {
         rig.start_last().await?;
         rig.kwbase(&["node", "decommission", &rig.members.to_string(), &host]).await.map(drop)
     };
+
+    // A timeout is no error: the measurement is then a lower bound.
     measure_during(rig, leases, async { timeout(LONGEST_BASELINE, commands).await.unwrap_or(Ok(())) }).await
 }
 
@@ -122,6 +127,7 @@ async fn measure_kwscale(ui: &Ui, rig: &Rig<'_>) -> Result<Measurement, Failure>
     let before = rig.cluster.observe().await?.settings;
     let leases = kill_last_member(ui, rig).await?;
 
+    // The dead node's id equals the number of members. The last host is the spare.
     let change = Change::replace([rig.members.to_string().as_str()], [rig.last.name.as_str()]).gone();
     let (_, apply) = rig.plan(change).await?;
     let measurement = measure_during(rig, leases, apply).await?;
@@ -142,6 +148,7 @@ fn last_store(rig: &Rig<'_>) -> StoreId {
 
 /// Gives the last member its share of the leases, kills it, and waits. Returns the number of its leases.
 async fn kill_last_member(ui: &Ui, rig: &Rig<'_>) -> Result<usize, Failure> {
+    // The members must run long enough to hear of every store. This timer runs while the leases are shared.
     let uptime = sleep(UPTIME);
     share_leases(rig).await?;
     uptime.await;
@@ -158,8 +165,9 @@ async fn kill_last_member(ui: &Ui, rig: &Rig<'_>) -> Result<usize, Failure> {
     Ok(leases)
 }
 
-/// Touches each range through one of its holders. After a restart, the first replica to be asked often takes
-/// the lease. No statement moves that of a time-series range.
+/// Spreads the leases over the members, by querying each range through the member that should get its lease.
+/// After a restart, the first replica to be asked often takes it. No SQL statement can move the lease of a
+/// time-series range.
 async fn share_leases(rig: &Rig<'_>) -> Result<(), Failure> {
     let observation = rig.cluster.observe().await?;
     let all = observation.ranges.known().ok_or_else(|| Failure::other("the ranges cannot be listed"))?;
@@ -206,6 +214,7 @@ async fn top_up_leases(rig: &Rig<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the last member's ranges with their lease holders, except those that are being copied.
 async fn ranges_on_last_member(rig: &Rig<'_>) -> Result<Vec<MoveRow>, Failure> {
     let query = Query::Moves { stores: vec![last_store(rig)], ranges: Vec::new(), limit: u32::MAX };
     let answer = rig.cluster.ports().facts.fetch(&rig.first.sql_address, &query).await;
@@ -221,7 +230,8 @@ fn count_leases(rig: &Rig<'_>, rows: &[MoveRow]) -> usize {
     rows.iter().filter(|row| row.lease_store == Some(last_store(rig))).count()
 }
 
-/// Runs `work`, and counts the live replicas of each range meanwhile.
+/// Runs `work`, and measures the time until every range has three live replicas. `leases` is the number that
+/// the dead node held, and is only reported.
 async fn measure_during<T>(
     rig: &Rig<'_>,
     leases: usize,
@@ -231,7 +241,7 @@ async fn measure_during<T>(
     let begun = Instant::now();
 
     let mut safe_since = None;
-    let see = |ranges: &[RangeRow]| {
+    let on_ranges = |ranges: &[RangeRow]| {
         // A range can be at risk again, if it drops live replicas.
         if ranges.iter().any(|range| is_at_risk(range, dead)) {
             safe_since = None;
@@ -248,7 +258,7 @@ async fn measure_during<T>(
         Ok(whole)
     };
 
-    let (whole, latencies) = rig.watch(work, see).await?;
+    let (whole, latencies) = rig.watch(work, on_ranges).await?;
     Ok(Measurement {
         at_risk_s: safe_since.map(|at| at.duration_since(begun).as_secs_f64()),
         whole_s: whole.as_secs_f64(),

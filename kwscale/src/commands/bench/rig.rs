@@ -74,6 +74,8 @@ impl<'a> Rig<'a> {
         let (Some(first), Some(last)) = (info.hosts.first().cloned(), info.hosts.last().cloned()) else {
             return Err(Failure::other("the cluster has no hosts"));
         };
+
+        // Write a second configuration, which controls the nodes through the admin RPC.
         let file = lab::cluster_file(&info);
         let control = rpc_cluster_file(&info);
         let text = std::fs::read_to_string(&file)
@@ -92,6 +94,8 @@ impl<'a> Rig<'a> {
         let mut rig =
             Self { ui: *ui, args, sensors, info, cluster, first, last, members, ranges, bytes: None };
         rig.bytes = rig.bytes_on_last().await?;
+
+        // Every run starts from this copy of the stores.
         stop(&rig.info).await?;
         copy(&rig.stores(), &backup_directory(&rig.info), Direction::Save).await?;
         Ok(rig)
@@ -117,6 +121,8 @@ impl<'a> Rig<'a> {
             let count = self.args.ranges();
             blocking(move || load::spread_leases(&Lab::open(&dir)?, count, range_size)).await?;
         }
+
+        // The last host is either a spare that can join, or the member that is to leave.
         let change = if self.members < self.info.hosts.len() { "scale-out" } else { "scale-in" };
         self.kwscale(&["check", "--wait-healthy", HEALTH_DEADLINE, change, self.last.name.as_str()])
             .await
@@ -155,10 +161,14 @@ impl<'a> Rig<'a> {
     ) -> Result<(Forecast, impl Future<Output = Result<Finished, Failure>>), Failure> {
         // Delete the journals, so that the forecast does not use the timings of an earlier run.
         let _ = self.cluster.journal_directory().map(std::fs::remove_dir_all);
+
+        // Apply `--pace`, and `--rate` if it is given.
         let change = self.args.rate.into_iter().fold(change.pace(self.args.pace.into()), Change::rate);
         let review = self.cluster.review(ReviewRequest::new(change).patience(REVIEW_PATIENCE)).await?;
         let line = change_line(&review.request.operation, review.request.options);
         let forecast = review.forecast.clone();
+
+        // This fails if the change is refused. The plan itself is made again by the program that is measured.
         drop(review.into_plan()?);
         let forecast = forecast.ok_or_else(|| Failure::other("the change has nothing to do"))?;
         let apply = async move {
@@ -175,9 +185,9 @@ impl<'a> Rig<'a> {
         format!("kwscale, pace {}", pace.as_ref().map_or("", |value| value.get_name()))
     }
 
-    /// Runs `work` while the client runs and the ranges are polled. Passes each list of ranges to `see`,
-    /// which returns the delay before the next poll. Then proves the time-series rows. A secure cluster has
-    /// no client.
+    /// Runs `work` while a SQL client measures latencies and the ranges are polled. Passes each list of
+    /// ranges to `see`, which returns the delay before the next poll. Then checks that no time-series row is
+    /// lost. A secure cluster has no client.
     pub(super) async fn watch<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -197,6 +207,7 @@ impl<'a> Rig<'a> {
         };
         let is_over = AtomicBool::new(false);
         let working = async {
+            // `listing` never ends, so it runs for as long as `work` does.
             let done = tokio::select! {
                 failure = listing => Err(failure),
                 done = work => done,
@@ -245,6 +256,8 @@ fn plan_file(info: &LabInfo) -> PathBuf {
 /// Waits until the replica counts stop changing. Returns the number of ranges.
 pub(super) async fn settle(cluster: &Cluster) -> Result<usize, Failure> {
     let begun = Instant::now();
+
+    // This holds the replica count of each node, and the time since which those have not changed.
     let mut last: Option<(Vec<u64>, Instant)> = None;
     while begun.elapsed() < LONGEST {
         let observation = cluster.observe().await?;

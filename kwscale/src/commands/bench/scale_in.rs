@@ -56,7 +56,9 @@ struct Report {
     runs: Vec<(Measurement, Measurement)>,
 }
 
+/// Compares a scale-in by KWDB's documented commands with one by kwscale, and prints the report.
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
+    // Runs are ranked by the seconds until the node was empty, or else until all commands had ended.
     let key = |way: &Measurement| way.empty_s.unwrap_or(way.whole_s);
     let (documented, kwscale, runs) =
         compare(ui, rig, async || measure_documented(rig).await, async || measure_kwscale(rig).await, key)
@@ -73,6 +75,8 @@ pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
 }
 
 impl Report {
+    /// Formats the table of both methods. Its times say when the node was empty, when kwscale noticed that,
+    /// when the command returned and so told the user, and when the node was stopped.
     fn text(&self, rig: &Rig<'_>) -> String {
         let line = |name: &str, way: &Measurement| {
             format!(
@@ -120,30 +124,36 @@ async fn measure_during(
     work: impl Future<Output = Result<Finished, Failure>>,
 ) -> Result<Measurement, Failure> {
     let observation = rig.cluster.observe().await?;
+
+    // The leaving node has the highest id.
     let store = observation.nodes.values().next_back().and_then(|node| node.stores.keys().next().copied());
     let store =
         store.ok_or_else(|| Failure::other("the cluster does not report the store of the leaving node"))?;
     let begun = Instant::now();
-    let mut empty = None;
+    let mut empty_at = None;
     let mut fewest = None;
     let mut replicas = None;
-    let see = |ranges: &[RangeRow]| {
-        let on = ranges.iter().filter(|r| r.replicas.contains(&store) || r.learners.contains(&store));
-        let left = u64::try_from(on.count()).unwrap_or(u64::MAX);
+
+    // This keeps the first count, the time of the first zero, and the fewest replicas of any range. It
+    // returns the delay before the next poll.
+    let on_ranges = |ranges: &[RangeRow]| {
+        let on_leaving_store =
+            ranges.iter().filter(|r| r.replicas.contains(&store) || r.learners.contains(&store));
+        let left = u64::try_from(on_leaving_store.count()).unwrap_or(u64::MAX);
         replicas.get_or_insert(left);
         if left == 0 {
-            empty.get_or_insert_with(Instant::now);
+            empty_at.get_or_insert_with(Instant::now);
         }
         fewest = ranges.iter().map(|r| r.replicas.len()).chain(fewest).min();
-        if left <= FEW_REPLICAS && empty.is_none() { FAST_POLL } else { POLL }
+        if left <= FEW_REPLICAS && empty_at.is_none() { FAST_POLL } else { POLL }
     };
     let work = async { Ok((work.await?, Instant::now())) };
-    let ((told, ended), latencies) = rig.watch(work, see).await?;
+    let ((told, ended), latencies) = rig.watch(work, on_ranges).await?;
     let since = |at: Instant| at.duration_since(begun).as_secs_f64();
     Ok(Measurement {
-        latency: latencies.until(empty),
+        latency: latencies.until(empty_at),
         forecast: None,
-        empty_s: empty.map(since),
+        empty_s: empty_at.map(since),
         noticed_s: told.noticed.map(since),
         told_s: since(told.at),
         whole_s: since(ended),
@@ -157,6 +167,7 @@ async fn measure_documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let host = format!("--host={}", rig.first.address);
     let leaving = format!("--host={}", rig.last.address);
     let work = async {
+        // The leaving node has the id `HOSTS`. This command returns when it finds the node empty.
         let told = rig.kwbase(&["node", "decommission", &HOSTS.to_string(), &host]).await?;
         rig.kwbase(&["node", "status", "--decommission", &host]).await?;
         rig.kwbase(&["quit", &leaving]).await?;

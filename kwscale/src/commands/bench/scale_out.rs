@@ -51,11 +51,18 @@ struct Report {
     runs: Vec<(Measurement, Measurement)>,
 }
 
+/// Compares how soon a new node has its share of the replicas after KWDB's documented command, and with
+/// kwscale. Prints the report.
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
-    let key = |way: &Measurement| way.spread_s.unwrap_or(f64::INFINITY);
-    let (documented, kwscale, runs) =
-        compare(ui, rig, async || measure_documented(rig).await, async || measure_kwscale(rig).await, key)
-            .await?;
+    let seconds_until_spread = |way: &Measurement| way.spread_s.unwrap_or(f64::INFINITY);
+    let (documented, kwscale, runs) = compare(
+        ui,
+        rig,
+        async || measure_documented(rig).await,
+        async || measure_kwscale(rig).await,
+        seconds_until_spread,
+    )
+    .await?;
     let ratio = kwscale.spread_s.zip(documented.spread_s).map(|(ours, theirs)| ours / theirs);
     let schema = "kwscale.bench-scale-out/v1";
     let report = Report { schema, ranges: rig.ranges, documented, kwscale, ratio, runs };
@@ -67,6 +74,8 @@ pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
 }
 
 impl Report {
+    /// Formats the table of both methods. "limit" is the time that the new node's bytes take at the rate
+    /// limit.
     fn text(&self, rig: &Rig<'_>) -> String {
         let line = |name: &str, cells: [String; 5]| {
             let cells = cells.map(|cell| format!("{cell:>12}")).concat();
@@ -108,22 +117,26 @@ async fn measure_during<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<Measurement, Failure> {
     let observation = rig.cluster.observe().await?;
-    let old: BTreeSet<StoreId> =
+    let old_stores: BTreeSet<StoreId> =
         observation.nodes.values().flat_map(|node| node.stores.keys().copied()).collect();
+
+    // No rate limits time-series data. For other data, the cluster's own setting is the fallback.
     let rate = match rig.args.ts_tables {
         Some(_) => None,
         None => rate.or_else(|| parse_size(observation.setting(REBALANCE_RATE).known().copied()??)),
     };
     let begun = Instant::now();
-    let mut spread = None;
+    let mut spread_at = None;
     let mut moves = 0;
     let mut last = None;
-    let see = |ranges: &[RangeRow]| {
+    let on_ranges = |ranges: &[RangeRow]| {
         let replicas: BTreeSet<_> =
             ranges.iter().flat_map(|r| r.replicas.iter().map(|store| (r.range_id, *store))).collect();
-        let on_new = replicas.iter().filter(|(_, store)| !old.contains(store)).count();
+        let on_new = replicas.iter().filter(|(_, store)| !old_stores.contains(store)).count();
+
+        // The data is spread once the new node has nearly its even share, which is one in `HOSTS` replicas.
         if (on_new * HOSTS) as f64 >= SPREAD * replicas.len() as f64 {
-            spread.get_or_insert_with(Instant::now);
+            spread_at.get_or_insert_with(Instant::now);
         }
         moves += last.as_ref().map_or(0, |last| replicas.difference(last).count());
         last = Some(replicas);
@@ -134,15 +147,15 @@ async fn measure_during<T>(
         let whole = begun.elapsed();
         settle(&rig.cluster).await.map(|_| whole)
     };
-    let (whole, latencies) = rig.watch(work, see).await?;
+    let (whole, latencies) = rig.watch(work, on_ranges).await?;
     let bytes = rig.bytes_on_last().await?;
     Ok(Measurement {
-        spread_s: spread.map(|at| at.duration_since(begun).as_secs_f64()),
+        spread_s: spread_at.map(|at| at.duration_since(begun).as_secs_f64()),
         whole_s: whole.as_secs_f64(),
         moves,
         bytes,
         limit_s: bytes.zip(rate).map(|(bytes, rate)| bytes as f64 / rate as f64),
-        latency: latencies.until(spread),
+        latency: latencies.until(spread_at),
         forecast: None,
     })
 }

@@ -63,6 +63,8 @@ impl Sensors {
             );
             session.run(&create).await?;
         }
+
+        // In a cluster of four, the last node is going to leave, so it must hold its share.
         if members == HOSTS {
             place_evenly(session, cluster).await?;
         }
@@ -97,6 +99,7 @@ impl Sensors {
         let rpm = 1450 + noise(2) % 100;
         let status = if noise(3) % 50 == 0 { "warning" } else { "ok" };
 
+        // `self.waveform` is a length in characters, and each sample has 16 hexadecimal digits.
         let mut waveform = String::new();
         for sample in 0..self.waveform / 16 {
             let _ = write!(waveform, "{:016x}", noise(4 + sample));
@@ -130,6 +133,7 @@ impl Sensors {
         }
     }
 
+    /// Fails unless both the replicas' counters and a read of all tables give `expected` rows.
     async fn prove_once(self, session: &Session, cluster: &Cluster, expected: u64) -> Result<(), Failure> {
         check_counts(&count_replicas(session, cluster).await?, expected)?;
 
@@ -165,6 +169,8 @@ async fn series_ranges(cluster: &Cluster) -> Result<Vec<RangeRow>, Failure> {
 /// hardly any.
 async fn place_evenly(session: &Session, cluster: &Cluster) -> Result<(), Failure> {
     let stores = 1..=HOSTS as u32;
+
+    // Each range is on three of the four stores. The stores take turns at being the one without it.
     for (range, from) in series_ranges(cluster).await?.iter().zip(stores.clone().cycle()) {
         let Some(to) = stores.clone().find(|store| !range.replicas.contains(&StoreId(*store))) else {
             continue;

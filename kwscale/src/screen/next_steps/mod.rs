@@ -27,10 +27,11 @@ pub(crate) struct NextSteps {
 }
 
 impl NextSteps {
-    /// Renders `outlook`. The commands include `--journal` if `journal` is given.
+    /// Turns the cures for a stopped operation into advice and commands. The commands include `--journal` if
+    /// `journal` is given.
     pub(crate) fn new(global: &Global, journal: Option<&Path>, plan: &Plan, outlook: &Outlook) -> Self {
-        // `recommission` undoes the newest operation, which may not be the named one. Dead nodes are
-        // never recommissioned by name.
+        // An undo can be offered as `recommission NODES`. But that undoes the newest operation, which may not
+        // be the one whose file `journal` names. Dead nodes are never recommissioned by name.
         let can_undo_by_node =
             !outlook.marked.is_empty() && !journal.is_some_and(Path::is_file) && !plan.marks_dead_nodes();
 

@@ -84,8 +84,9 @@ fn letters(cures: &[Cure]) -> String {
     cures.iter().map(letter).collect()
 }
 
-/// Stops a scale-in for each reason, and lets each event follow. The expected actions are letters: a person,
-/// resume, undo, and replace a node that is gone.
+/// Stops a scale-in for each reason (a row of `EXPECTED_ACTIONS`), and lets each event follow (a column). The
+/// expected actions are letters: `p` to call a person, `r` to resume, `u` to undo, and `g` to replace a node
+/// that is gone.
 #[tokio::test]
 async fn the_library_and_the_program_offer_the_same_actions() {
     let (original, records) = scale_in_after_its_mark().await;
@@ -118,6 +119,8 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             let case = format!("{reason:?} and {then:?}");
             let expected = expected[column];
 
+            // The library offers them in the history and, unless the operation has ended for good, in the
+            // list of unfinished ones. Our journal has the id "0".
             let history = cluster.history().await.unwrap();
             let observation = cluster.observe().await.unwrap();
             let past = history.get("0").unwrap();
@@ -126,6 +129,7 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             let listed = unfinished.iter().find(|it| it.past().id() == "0").map(|it| letters(it.cures()));
             assert_eq!(listed.as_deref(), past.why().map(|_| expected), "{case}");
 
+            // The program offers the same as commands and advice.
             let global = global();
             let actions = Survey::read(&global, &cluster, JournalPlace::new(&cluster, Some("j".as_ref())))
                 .await
@@ -161,6 +165,8 @@ async fn operation_counts_as_running_while_another_process_holds_its_lock() {
     let Record::Begun { plan } = records[0].clone() else { panic!("a journal starts with its plan") };
     let lock = MemLock::default();
     let cluster = cluster_with_journals(&world, vec![records], lock.clone()).await;
+
+    // The only journal has the id "0", and records no end.
     let why = async || cluster.history().await.unwrap().get("0").unwrap().why();
 
     let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
