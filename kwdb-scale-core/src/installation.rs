@@ -197,7 +197,8 @@ impl Installation {
             .collect()
     }
 
-    /// Returns the actions in order.
+    /// Returns the actions in order. The programs and the image are each copied in parts, numbered from 1 to
+    /// `of`.
     pub(crate) fn actions(&self) -> impl Iterator<Item = InstallAction> {
         let of = self.chunks().count().div_ceil(CHUNKS_PER_ACTION);
         let programs = (1..=of).map(move |part| InstallAction::Programs { part, of });
@@ -242,10 +243,12 @@ impl Installation {
     /// Lists what is created, one kind a line. The programs of a directory are counted if they are many.
     pub(crate) fn listing(&self) -> Vec<String> {
         let mut lines = Vec::new();
+        // The plan has a home only if it creates the user.
         if self.home.is_some() {
             lines.push(format!("user {}, without a login or sudo", self.user));
         }
 
+        // Each chunk has the size of its whole file, so count one chunk of each file.
         let program_bytes: u64 = self.chunks().filter(Chunk::is_last).map(|chunk| chunk.bytes).sum();
         let mebibytes = program_bytes.div_ceil(1 << 20);
         let groups = [

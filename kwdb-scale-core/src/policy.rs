@@ -67,6 +67,7 @@ pub fn is_default(name: &str, value: &str, version: Option<Version>) -> bool {
         TIME_UNTIL_DEAD => equals_seconds(value, 30 * 60),
         SYNC_PERIOD => equals_seconds(value, release.sync_period_secs),
         TIME_BUDGET => equals_seconds(value, release.time_budget_secs),
+        // The value of this enumeration may be given by its name or by its number.
         LOAD_BASED => ["leases and replicas", "2"].contains(&value),
         REBALANCE_THRESHOLD => value.parse() == Ok(0.05),
         RECOVERY_RATE | REBALANCE_RATE => {
@@ -193,6 +194,7 @@ mod tests {
         for (name, old_default, new_default) in
             [(RECOVERY_RATE, "8.0 MiB", "16 MiB"), (TIME_BUDGET, "1m0s", "5m0s"), (SYNC_PERIOD, "10s", "0s")]
         {
+            // Each value is the default of its own release only.
             assert!(
                 is_default(name, old_default, old_release) && is_default(name, new_default, new_release),
                 "{name}"

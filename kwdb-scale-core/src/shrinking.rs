@@ -79,7 +79,8 @@ pub fn shrinking(obs: &Observation) -> Fact<Shrinking> {
     shrinking_from(obs, obs.counted_members() + obs.of_class(NodeClass::Leaving).count())
 }
 
-/// Like [`shrinking`], but compares with the replicas that a cluster of `before` members requires.
+/// Finds the ranges that must drop replicas because the cluster, which had `before` members, now has fewer
+/// unmarked ones. KWDB lowers the number of replicas that a range needs when there are too few members.
 pub(crate) fn shrinking_from(obs: &Observation, before: usize) -> Fact<Shrinking> {
     if let Fact::Unknown(why) = &obs.membership {
         return Fact::unknown(format!("which nodes are marked: {why}"));
@@ -109,6 +110,7 @@ pub(crate) fn shrinking_from(obs: &Observation, before: usize) -> Fact<Shrinking
 
     for range in ranges {
         let factor = match zones.candidates(range) {
+            // Of the zones that may apply to the range, the highest replication factor counts.
             Fact::Known(zone) => zone.max,
             Fact::Unknown(why) => return Fact::unknown(format!("zones: {why}")),
         };

@@ -59,10 +59,12 @@ mod tests {
 
     #[test]
     fn a_reply_that_was_cut_off_is_not_complete() {
+        // An item is a one-letter tag, a value and NUL. A complete reply ends with the item `E`.
         assert!(Reply::read("La\0Lb\0E\0").is_complete());
         for cut in ["", "La\0", "La\0E"] {
             assert!(!Reply::read(cut).is_complete(), "{cut:?}");
         }
+        // The item `Lc` lacks its NUL, and is dropped.
         assert_eq!(Vec::from_iter(Reply::read("La\0Mx\0Lb\0Lc").all('L')), ["a", "b"]);
     }
 }

@@ -227,6 +227,7 @@ impl Ledger {
                 };
                 self.apply(&request)?;
             }
+            // This warning is stored as a setting, because older releases reject a new kind of record.
             Record::SettingFound { name, stored: Some(warning) } if name == SHORT_REPLICA => {
                 self.note_short_replica(warning);
             }
@@ -254,6 +255,7 @@ impl Ledger {
                 self.finish_step(note);
             }
             Record::CancelAsked { how } => {
+                // No later request replaces an undo.
                 if self.cancel != Some(Cancel::Undo) {
                     self.cancel = Some(*how);
                 }
@@ -271,6 +273,7 @@ impl Ledger {
                 self.last = None;
             }
             Record::Continued => {
+                // The suspension is over, and the settings that it changed are as before.
                 for name in std::mem::take(&mut self.switched_off) {
                     self.saved.remove(&name);
                     self.restored.remove(&name);
@@ -325,6 +328,8 @@ impl Ledger {
     /// Returns `true` if the operation has stopped because members keep failing while its nodes are marked.
     /// Each further mark can cost live replicas, so let a person resume it.
     pub fn has_guard_given_up(&self) -> bool {
+        // The guard has withdrawn the marks too often, the last time with success, and no undo or suspension
+        // is waiting to be completed.
         let has_stopped =
             matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::GateClosed);
         has_stopped
@@ -454,7 +459,9 @@ impl Ledger {
         self.marked.extend(&self.adopted);
     }
 
+    /// Notes that a stopped or interrupted operation runs again.
     fn resume(&mut self) {
+        // If it stopped because the guard had to withdraw its marks too often, a resume allows one more mark.
         if self.has_guard_given_up() {
             self.retreats.acknowledge();
         }
@@ -474,14 +481,16 @@ impl Ledger {
         }
     }
 
+    /// Notes that the operation has ended or stopped.
     fn end(&mut self, end: &End) {
         self.ended = Some(end.clone());
         let End::Stopped(stopped) = end else { return };
 
         match stopped.reason {
-            // After these two stops, only a person resumes the operation.
+            // A requested suspension is no longer due: after these two stops, only a person resumes.
             StopReason::Suspended | StopReason::Cancelled => self.suspension_due = false,
-            // This may be the only record that a mark without an outcome had been set.
+            // Someone else has cleared our mark, which proves that it was set, even if it had no answer.
+            // Those nodes no longer count as withdrawn, that is, as recommissioned by us.
             StopReason::Recommissioned => {
                 self.confirmed_marks.extend(self.unanswered_marks());
                 self.withdrawn.retain(|node| !self.confirmed_marks.contains(node));
@@ -506,7 +515,9 @@ impl Ledger {
         self.has_unanswered_recommission |= matches!(act, Act::Recommission { .. });
     }
 
+    /// Moves on to the next step, and forgets the state of the finished one. `note` is its evidence.
     fn finish_step(&mut self, note: &str) {
+        // The step that enables a unit finishes even if that has failed.
         if let Some((Act::Enable { host }, ActResult::Failed { .. })) = &self.last {
             self.not_enabled.insert(host.clone());
         }
@@ -529,7 +540,8 @@ impl Ledger {
             self.begun.retain(|begun| *begun != act);
         }
 
-        // The guard sends its recommission to several members, and records only the first answer.
+        // Outside a suspension, a recommission counts as the guard's. The guard sends it to several members
+        // and records only the first answer, so the other requests may still arrive.
         let is_by_guard = matches!(act, Act::Recommission { .. }) && self.suspended.is_none();
         if is_by_guard || matches!(result, ActResult::Failed { kind, .. } if kind.may_arrive_late()) {
             self.note_unanswered(&act);
@@ -552,8 +564,10 @@ impl Ledger {
                 self.installed.insert(host.clone(), Some(report.clone()));
             }
             (Act::Stop { node }, ActResult::Done(_)) => {
+                // The host has confirmed that the process has exited.
                 self.ended_there.insert(*node);
             }
+            // A mark ends a temporary recommission. `counts` are the replicas that each node held then.
             (Act::Mark { .. }, ActResult::Done(_)) => self.withdrawn.clear(),
             (Act::Mark { .. }, ActResult::Counted(counts)) => {
                 self.withdrawn.clear();
@@ -561,6 +575,7 @@ impl Ledger {
             }
             (Act::MarkGone { .. }, ActResult::Counted(counts)) => self.held.extend(counts),
             (Act::Recommission { nodes }, ActResult::Done(_)) => {
+                // This supersedes earlier marks, both our unanswered ones and those that we took over.
                 self.begun.retain(|begun| !begun.marks());
                 self.cleared_marks.extend(nodes);
                 self.adopted.retain(|node| !nodes.contains(node));
@@ -571,7 +586,7 @@ impl Ledger {
         self.last = Some((act, result.clone()));
     }
 
-    /// Remembers how to restore a setting that is about to be set to `value`.
+    /// Remembers how to restore a setting that is about to be changed from `old` to `value`.
     fn save_setting(&mut self, name: &str, value: &str, old: Option<&String>) {
         self.unconfirmed_settings.insert(name.to_owned());
 
@@ -580,26 +595,28 @@ impl Ledger {
             self.saved.remove(name);
         }
 
+        // A setting that only a suspension changes is noted, so that it is forgotten when that ends.
         let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name);
         if self.suspended.is_some() && !is_planned {
             self.switched_off.insert(name.to_owned());
         }
 
-        // An attempt without an outcome may have overwritten nothing, and the value that it found may be
-        // outdated.
+        // An earlier attempt has no outcome. If the setting lacks our value now, the original that was saved
+        // then may be outdated, so `old` replaces it.
         let is_in_doubt =
             self.begun.iter().any(|act| matches!(act, Act::SetSetting { name: set, .. } if set == name));
         if is_in_doubt && old.is_some_and(|old| old != value) {
             self.saved.remove(name);
         }
 
+        // The previous record may have the setting's row in `system.settings`. Keep it with the original.
         let found = self.found.take().filter(|(found, _)| found == name);
         if !self.saved.contains_key(name) {
             self.stored.remove(name);
             self.stored.extend(found);
         }
 
-        // Otherwise a repeated action keeps the original value.
+        // An original value that is still saved is kept.
         self.saved
             .entry(name.to_owned())
             .and_modify(|saved| saved.ours = value.to_owned())
@@ -631,13 +648,15 @@ impl Ledger {
                 self.started.insert(host.clone());
             }
             Act::Install { host, .. } => {
+                // The value is the report of a removal, and there is none yet.
                 self.installed.insert(host.clone(), None);
             }
             Act::Recommission { nodes } => {
                 self.confirmed_marks.retain(|node| !nodes.contains(node));
                 self.cleared_marks.retain(|node| !nodes.contains(node));
 
-                // A recommission is temporary, except in an undo.
+                // Except in an undo, the marks are only withdrawn for a while. Outside a suspension that is a
+                // retreat of the guard, which counts once however often it is attempted.
                 if self.cancel != Some(Cancel::Undo) {
                     if self.withdrawn.is_empty() && self.suspended.is_none() {
                         self.retreats.add();
@@ -655,7 +674,8 @@ impl Ledger {
             | Act::Drain { .. } => {}
         }
 
-        // A repair takes this setting over before its first step.
+        // `attempted` says that the current step has begun. The actions of a suspension do not count. Nor
+        // does this setting, which a repair takes over before its first step.
         let is_dead_time = matches!(act, Act::SetSetting { name, .. } if name == TIME_UNTIL_DEAD);
         self.attempted |= self.suspended.is_none() && !is_dead_time;
         if !self.begun.contains(act) {

@@ -85,6 +85,8 @@ pub fn encode(record: &JournalRecord) -> Result<String, CodecError> {
     Ok(line)
 }
 
+/// Parses line number `line` of a journal. Its field `sum` is the checksum of the record without `schema` and
+/// `sum`.
 fn decode_line(line: usize, text: &str) -> Result<JournalRecord, CodecError> {
     let damaged = |reason: String| CodecError::Damaged { line, reason };
     let mut value: serde_json::Value = serde_json::from_str(text).map_err(|e| damaged(e.to_string()))?;

@@ -14,11 +14,12 @@ use crate::topology::{NodeId, format_node_ids};
 use crate::warning::{Warning, WarningKind};
 
 impl Ledger {
-    /// Returns a record for each node that a comparison has found short.
+    /// Returns a record with a warning for each node whose replicas lack rows, according to a comparison.
     pub(crate) fn short_replica_records(&self, comparison: &Comparison) -> Vec<Record> {
-        let only_it_leaves =
+        // Removing the one short node cures the loss, unless a new node can copy its replicas first.
+        let only_short_node_leaves =
             matches!(*self.plan.change.remove, [node] if comparison.short_nodes() == [node].into());
-        let is_cure = only_it_leaves && self.are_joins_safe();
+        let is_cure = only_short_node_leaves && self.are_joins_safe();
 
         let mut records = Vec::new();
         for node in comparison.short_nodes() {
@@ -28,6 +29,7 @@ impl Ledger {
             let loss = format!("a comparison has found that {}", describe_loss(&replicas));
             let warning =
                 if is_cure { warning_during_cure(&loss) } else { self.short_replica_warning(&loss) };
+            // The warning is stored as a setting, because older releases reject a new kind of record.
             let stored = serde_json::to_string(&warning.with_node(node)).ok();
             records.push(Record::SettingFound { name: SHORT_REPLICA.to_owned(), stored });
         }
@@ -42,7 +44,8 @@ impl Ledger {
         }
     }
 
-    /// Returns a warning for each node that was found short, until the operation has emptied that node.
+    /// Returns a warning for each node whose replicas were found to lack rows. If the journal has none,
+    /// returns that of the plan, if any.
     ///
     /// No later comparison clears one: the counts also agree once every replica is a copy of the short one.
     pub(crate) fn short_replica_warnings(&self) -> Vec<Warning> {
@@ -57,7 +60,8 @@ impl Ledger {
             }
         }
 
-        // Several short nodes can copy from each other while they leave.
+        // Emptying the node ends its warning, unless its replicas may have been copied: by another short node
+        // while both left, or by a new node.
         let mut warnings = self.short_replicas.clone();
         if warnings.len() == 1 && self.are_joins_safe() {
             warnings.retain(|warning| warning.node.is_none_or(|node| !emptied.contains(&node)));

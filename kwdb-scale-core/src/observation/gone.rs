@@ -79,8 +79,8 @@ pub(crate) fn count_as_dead(obs: &Observation, gone: &[NodeId]) -> bool {
     gone.iter().any(|id| liveness_expiration(obs, *id).is_some_and(|end| later(end, time) < now))
 }
 
-/// Returns the nodes that went down during their upgrade and bar every mark and recommission, each with the
-/// time until which it does.
+/// Returns the nodes that went down during their upgrade, each with the time until which it blocks others.
+/// KWDB refuses every mark and recommission while a node has the flag `upgrading`.
 ///
 /// Only the node's own start clears its flag. KWDB ignores the flag while the node counts as dead
 /// (`LivenessStatus`, store_pool.go), whether or not it is marked.
@@ -133,6 +133,8 @@ fn members_started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact
 
     // `None` is the minimum, so if one expiration is unknown, every member counts as late.
     let first_expiration = gone.iter().map(|id| liveness_expiration(obs, *id)).min().flatten();
+    // A node may have died a whole liveness period before its record expired. A member has surely heard of
+    // its stores only if it started a gossip interval before that.
     let last_timely_start =
         first_expiration.and_then(|end| end.checked_sub(LIVENESS_LIFETIME + STORE_GOSSIP_INTERVAL).ok());
 
@@ -151,8 +153,8 @@ fn members_started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact
 /// Returns the time from which every remaining member considers the stores of the dead nodes dead. Unknown if
 /// a fact is missing.
 pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp> {
-    let time = match time_until_dead(obs) {
-        Fact::Known(time) => time,
+    let dead_after = match time_until_dead(obs) {
+        Fact::Known(dead_after) => dead_after,
         Fact::Unknown(why) => return Fact::Unknown(why),
     };
 
@@ -161,9 +163,10 @@ pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp
         let Some(end) = liveness_expiration(obs, *id) else {
             return Fact::unknown(format!("when the record of {id} expired"));
         };
-        latest = latest.max(later(end, time));
+        latest = latest.max(later(end, dead_after));
     }
 
+    // A member that started too late to hear of those stores counts from its own start instead.
     let all_aware_from = latest_time(members_started_late(obs, gone));
     all_aware_from.map(|aware_from| aware_from.map_or(latest, |at| latest.max(at)))
 }
@@ -174,6 +177,7 @@ pub(crate) fn all_aware_from(obs: &Observation, gone: &[NodeId]) -> Fact<Option<
     latest_time(unaware(obs, gone))
 }
 
+/// Returns the latest of the members' times, or `Known(None)` if there is no member. Unknown if one time is.
 fn latest_time(members: Vec<(NodeId, Fact<Timestamp>)>) -> Fact<Option<Timestamp>> {
     let mut latest = None;
     for (_, until) in members {

@@ -26,15 +26,18 @@ impl Mismatch {
     /// The name of the check that reports it.
     pub const CHECK: &str = "host-identity";
 
-    /// Compares the facts of a host with the address that they should describe. Returns `None` if they match,
-    /// or cannot tell.
+    /// Returns a mismatch if the machine that gave `facts` is not the one at `address`. Returns `None` if it
+    /// is, or if that cannot be told.
     pub fn find(obs: &Observation, facts: &HostFacts, address: &Address) -> Option<Self> {
+        // The signs are the machine's own addresses, and those that its stores and processes advertise. The
+        // old store of a node at `address`, moved aside, identifies the machine too.
         let signs = facts.signs();
         let mut own_nodes = obs.nodes.values().filter(|node| node.address.known() == Some(address));
         if signs.allow(address) || own_nodes.any(|node| has_moved_store(facts, node.id)) {
             return None;
         }
 
+        // Find the node whose machine has answered instead. Of several, the one with the highest id is named.
         let mut present = obs.nodes.values().filter(|node| node.class != NodeClass::Removed);
         let other = present.rfind(|node| node.address.known().is_some_and(|address| signs.show(address)));
         Some(Self { host: facts.host.clone(), address: address.clone(), other: other.map(|node| node.id) })

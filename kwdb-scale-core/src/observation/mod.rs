@@ -323,7 +323,7 @@ impl Observation {
             _ => BTreeMap::new(),
         };
 
-        // KWDB lists an interrupted export as running for ever.
+        // KWDB lists an interrupted export as running for ever, so drop exports if no node is running one.
         let mut jobs = jobs.map(Clone::clone);
         if let Fact::Known(jobs) = &mut jobs
             && let Fact::Known(statements) = statements
@@ -459,11 +459,13 @@ impl Observation {
 
     /// Returns the value of [`SYNC_PERIOD`] if it makes KWDB acknowledge time-series rows before another
     /// replica has them (`IsAsyncConsensus`, storage/engine.go).
+    ///
+    /// Returns `Known(None)` if the period is zero, or if no node's release has that behaviour.
     pub(crate) fn sync_period(&self) -> Fact<Option<&str>> {
-        // During an upgrade, one newer node is enough.
+        // During an upgrade, one node with such a release is enough.
         let mut releases = self.nodes.values().filter_map(|node| node.version().known().copied());
-        let may_be_newer = self.version().known().is_none();
-        if !may_be_newer && !releases.any(|release| Capabilities::of(Some(release)).async_consensus) {
+        let is_release_unknown = self.version().known().is_none();
+        if !is_release_unknown && !releases.any(|release| Capabilities::of(Some(release)).async_consensus) {
             return Fact::Known(None);
         }
 
@@ -528,6 +530,7 @@ fn build_other_views(primary: &Address, replies: &[Reply]) -> Vec<View> {
     views
 }
 
+/// Collects what `gateway` has answered, and how far its clock is from that of the `primary` gateway.
 fn build_view(primary: &Address, gateway: Address, replies: &[Reply]) -> View {
     let cluster = find_answer!(replies, &gateway, Cluster).value;
     let liveness = find_answer!(replies, &gateway, Liveness);
@@ -541,7 +544,8 @@ fn build_view(primary: &Address, gateway: Address, replies: &[Reply]) -> View {
     }
 }
 
-/// Computes [`View::skew`]. Assumes that the queries ran one after another, in the order of `replies`.
+/// Returns how far the clock of `gateway` is at least ahead of the primary's, or behind it if negative.
+/// Assumes that the queries ran one after another, in the order of `replies`.
 fn clock_skew(primary: &Address, gateway: &Address, replies: &[Reply]) -> Fact<SignedDuration> {
     let why = "the first gateway did not answer before and after";
     let position =
@@ -587,6 +591,7 @@ impl<'a> NodeSources<'a> {
         Self { now, gossip, stores, reported_stores, replica_counts }
     }
 
+    /// Combines a node's liveness record with its descriptor in gossip and the status rows of its stores.
     fn build_node(&self, liveness: &LivenessRow) -> Node {
         let id = liveness.node_id;
         let descriptor = self.gossip.known().and_then(|rows| rows.iter().find(|row| row.node_id == id));

@@ -50,7 +50,8 @@ pub(crate) struct Logical {
 }
 
 impl Logical {
-    /// Sums ranges, each of which counts `weight` times. Returns `None` if a size is unknown.
+    /// Sums the sizes of ranges, each multiplied by its `weight`. Time-series ranges are summed by database.
+    /// Returns `None` if a size is unknown.
     pub(crate) fn sum(rows: &[MoveRow], weight: impl Fn(&RangeRow) -> f64) -> Option<Self> {
         let mut sum = Self::default();
         for row in rows {
@@ -93,8 +94,9 @@ impl Logical {
             return None;
         }
 
-        // Compression alone would count expired rows, and the nodes' blocks alone the ranges that have left
-        // them.
+        // There are two estimates, and each can only be too high, so the lower one wins. The compression
+        // ratio ignores that ranges still count expired rows. The size of the blocks on `nodes` includes
+        // ranges that have left them.
         let by_compression = stored / logical;
         let logical_on_nodes = self.series.get(&Some(database.to_owned()))?;
         match stored_bytes_on(nodes, blocks) {
@@ -104,6 +106,8 @@ impl Logical {
     }
 
     /// Returns the bytes that are sent, given the [`sent_fraction`](Self::sent_fraction) of each database.
+    ///
+    /// A database whose fraction is unknown counts as uncompressed, so the result is then an upper bound.
     pub(crate) fn volume(&self, sent_fraction: impl Fn(&str) -> Option<f64>) -> Volume {
         let mut volume = Volume { relational: self.relational as u64, ..Volume::default() };
         for (database, bytes) in &self.series {
@@ -171,6 +175,7 @@ mod tests {
             ("as recorded", 2, LOGICAL_BYTES, BLOCK_BYTES),
             ("half of the ranges have left", 2, LOGICAL_BYTES / 2.0, BLOCK_BYTES / 2),
             ("most rows have expired", 2, LOGICAL_BYTES * 10.0, BLOCK_BYTES),
+            // The recording has no blocks of node 5, so the compression on the other nodes applies.
             ("the node did not answer", 5, LOGICAL_BYTES, BLOCK_BYTES),
         ] {
             let volume = volume_on(node, logical, STORED);

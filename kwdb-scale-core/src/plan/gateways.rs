@@ -46,11 +46,12 @@ impl Plan {
         found
     }
 
-    /// Returns the index of the last step whose marks rule out gateways for the step at `index`. That is the
-    /// next mark, because the nodes that leave next must not be gateways, or `index` itself while nodes are
-    /// leaving.
+    /// Returns the index of the step up to which marked nodes cannot be gateways for the step at `index`.
+    ///
+    /// While that step empties or stops nodes, it is `index` itself. Otherwise it is the next mark, because
+    /// the nodes that leave next must not be gateways either.
     fn end_of_round(&self, index: usize) -> usize {
-        let leaves = matches!(
+        let is_removing_nodes = matches!(
             self.steps.get(index),
             Some(
                 Step::AwaitEmpty { .. }
@@ -59,7 +60,7 @@ impl Plan {
                     | Step::Hook { hook: Hook::Leaving | Hook::Removed, .. }
             )
         );
-        if leaves {
+        if is_removing_nodes {
             return index;
         }
 

@@ -52,6 +52,7 @@ impl Plan {
         let unused =
             leaving.iter().map(|node| &node.address).filter(|address| !self.keeps_address_in_use(address));
         let addresses: Vec<String> = unused.map(ToString::to_string).collect();
+        // If the check of the `--join` lists has a finding, its cure replaces the general advice.
         if let Some(stale) = self.findings.iter().find(|finding| finding.check == "join-lists") {
             lines.extend(stale.cure.clone());
         } else if !addresses.is_empty() {

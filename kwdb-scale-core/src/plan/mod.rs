@@ -320,11 +320,11 @@ impl Plan {
         let plan: Self = schema::read(text, SCHEMA)?;
 
         // Hash the text, not the parsed plan, so that fields from a later minor version are included.
-        let mut bare: serde_json::Value = serde_json::from_str(text).map_err(shape)?;
-        if let Some(id) = bare.get_mut("id") {
+        let mut without_id: serde_json::Value = serde_json::from_str(text).map_err(shape)?;
+        if let Some(id) = without_id.get_mut("id") {
             *id = serde_json::Value::String(String::new());
         }
-        let actual = id_of(&bare).map_err(shape)?;
+        let actual = id_of(&without_id).map_err(shape)?;
         if plan.id != actual {
             return Err(PlanError::Changed { id: plan.id, actual });
         }

@@ -149,6 +149,7 @@ fn build_plan(
     let start_mode = require_known(&observation.start_mode(), "start mode")?;
     let removed: BTreeSet<NodeId> = change.remove.iter().copied().collect();
     let gateways = gateways(observation, request, &removed);
+    // A repair needs two members to confirm that the nodes are dead.
     if request.operation.is_repair() && !removed.is_empty() && gateways.len() < 2 {
         return Err("the addresses of two healthy members that stay".to_owned());
     }
@@ -161,6 +162,7 @@ fn build_plan(
     }
     leaving.sort_by_key(|l| l.node);
 
+    // Nodes whose decommission is taken over are marked already, but count as members before the plan.
     let adopted = if request.operation.takes_over() { leaving.len() } else { 0 };
     let members_before = observation.counted_members() + adopted;
     let members_after = count_members_after(observation, &change);
@@ -197,6 +199,8 @@ fn count_members_after(observation: &Observation, change: &Change) -> usize {
 }
 
 /// Returns the step that clears a removed node's data on `host`, if the request allows that and there is any.
+///
+/// The error names a fact that is unknown.
 fn clear_data_step(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
     let Some(found) = OldDataOf::to_clear(&HostMap::new(obs, &request.inventory), request, host) else {
         return Ok(None);
@@ -236,6 +240,7 @@ fn install_step(obs: &Observation, request: &Request, host: &HostName) -> Result
     };
 
     let unread = || format!("what to install on host {host}: the observation was not made for this request");
+    // This fails if the installation was not planned, or was found to be impossible.
     let installation = facts.setup.installation.clone().ok_or_else(unread)??;
     Ok(Some(Step::Install { host: host.clone(), installation }))
 }
@@ -286,7 +291,7 @@ fn leaving_node(
     }
 
     let started_at = if request.operation.is_repair() {
-        // Gossip forgets a dead node, so `node.started_at` may be unknown.
+        // Gossip forgets a dead node, so this function falls back on the node's last status row.
         require_known(&started_at(node), "start time")?
     } else {
         require_known(&node.started_at, "start time")?
@@ -362,7 +367,8 @@ fn repair_steps(nodes: &[NodeId], request: &Request, lowers_dead_time: bool) -> 
     steps.extend(hook_steps(request, Hook::Leaving, nodes));
     steps.push(Step::AwaitRepair { nodes: nodes.to_vec() });
 
-    // If this setting were lowered before the joins, the data would go to the survivors.
+    // KWDB replaces a node's replicas once it has been down for this time. It is lowered only here, after the
+    // joins, because otherwise the data would go to the survivors instead of the new nodes.
     if lowers_dead_time {
         let name = TIME_UNTIL_DEAD.to_owned();
         steps.insert(0, Step::SetSetting { name: name.clone(), value: LOW_TIME_UNTIL_DEAD_TEXT.to_owned() });
@@ -464,7 +470,7 @@ fn membership_steps(
     for Round { join, leave } in rounds(request, change) {
         candidates.exclude_leaving(&leave);
 
-        let mut successors = Vec::new();
+        let mut hosts_at_reused_addresses = Vec::new();
         for host in join {
             let entry = request.inventory.hosts.get(&host).ok_or_else(|| format!("host {host}"))?;
             steps.extend(preparation_steps(observation, request, &host, authority.as_deref())?);
@@ -481,11 +487,12 @@ fn membership_steps(
             // The hooks of a dead node would disable a new node at the same address, so the new node's hook
             // runs after them.
             if leaving.iter().any(|node| node.address == entry.address) {
-                successors.push(host);
+                hosts_at_reused_addresses.push(host);
             } else {
                 steps.extend(hook_steps(request, Hook::Joined, &[host]));
             }
 
+            // The old members leave in turn, so later nodes may join through this new one.
             if request.operation.is_one_by_one() {
                 candidates.stay.push(entry.address.clone());
             }
@@ -496,7 +503,7 @@ fn membership_steps(
         }
         if marks_dead_nodes {
             steps.extend(repair_steps(&leave, request, lowers_dead_time(observation, change)));
-            steps.extend(hook_steps(request, Hook::Joined, &successors));
+            steps.extend(hook_steps(request, Hook::Joined, &hosts_at_reused_addresses));
         } else {
             steps.extend(leave_steps(&leave, request));
         }
@@ -510,6 +517,7 @@ fn issuer_fingerprint(
     request: &Request,
     change: &Change,
 ) -> Result<Option<String>, String> {
+    // `is_present` means that the request expects the hosts to have their certificates already.
     if request.options.certificates.is_present() || change.add.is_empty() {
         return Ok(None);
     }

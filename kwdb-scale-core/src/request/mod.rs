@@ -135,6 +135,7 @@ impl Goal {
             options.short_replicas = ShortReplicas::default();
         }
         options.take_over &= matches!(goal, Self::ScaleIn { .. });
+        // Only a goal that lists all members has unlisted nodes.
         options.unlisted_gone &= goal.members().is_some();
 
         if options == ExtraOptions::default() {

@@ -68,6 +68,7 @@ impl FromStr for Rate {
 /// Detects a unit such as `Mb`, which means bits for a network and bytes for KWDB.
 fn detect_ambiguous_unit(amount: &str) -> Option<Reason> {
     // Ambiguous are a capital with a small `b`, as in `800Mb`, and a lone letter, as in `128M` or `128m`.
+    // Both are reduced to the number and a capital, such as `800M`.
     let prefixed =
         amount.trim().strip_suffix('b').map_or_else(|| amount.trim().to_ascii_uppercase(), str::to_owned);
     let number: f64 = prefixed.strip_suffix(['K', 'M', 'G', 'T'])?.trim().parse().ok()?;

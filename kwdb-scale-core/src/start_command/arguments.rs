@@ -62,11 +62,13 @@ impl Arguments {
         while let Some(word) = rest.next() {
             let Some((name, value)) = parse_flag(word) else {
                 parsed.mode = parsed.mode.or_else(|| parse_mode(word));
+                // A variable or a command substitution may expand to more flags.
                 parsed.has_variables |= word.starts_with(['$', '`']);
                 continue;
             };
 
-            // A switch of a newer release must not swallow the flag after it.
+            // Without `=`, the value is the next word, unless the flag is a known switch. A word with `--` is
+            // never a value, so that a switch of a newer release does not swallow the flag after it.
             let value =
                 value.or_else(|| rest.next_if(|next| !SWITCHES.contains(&name) && !next.starts_with("--")));
             parsed.flags.push((name.to_owned(), value.unwrap_or("true").to_owned()));
@@ -119,6 +121,7 @@ impl Arguments {
                 continue;
             }
 
+            // An old flag overrides its part of the address in the current flag.
             let address = Address::new(self.get(current).unwrap_or_default());
             let host = self.get(old_host).map_or_else(|| with_port(&address).0, str::to_owned);
             let port = self.get(old_port).and_then(|port| port.parse().ok()).or(address.port());
@@ -248,6 +251,7 @@ mod tests {
     fn an_unknown_switch_does_not_consume_the_next_flag() {
         let parsed = parse("kwbase start --new-switch --max-offset 1s --insecure=0 --use-raft-store=T");
         assert_eq!(parsed.get("max-offset"), Some("1s"));
+        // kwbase reads `0` as false and `T` as true.
         assert!(!parsed.is_set("insecure") && parsed.is_set("use-raft-store"));
     }
 

@@ -81,6 +81,7 @@ pub fn read(command: ScriptCommand, text: &str) -> ScriptOutput {
         } else if line == "Usage:" {
             output.usage = true;
         } else if matches!(line, "Invalid parameter" | "Miss option --addr") {
+            // `deploy.sh` prints these two errors without the prefix `[ERROR]`.
             output.errors.push(line.to_owned());
         }
     }
@@ -190,13 +191,14 @@ impl DeployError {
             Self::Start(_) | Self::Decommission(_) | Self::Failed(_) | Self::Unlogged(_) => {
                 PortErrorKind::CommandFailed
             }
+            // The node did not answer when the script asked for its id.
             Self::NumberUntold => PortErrorKind::Unreachable,
             Self::NotJoinedYet(_) | Self::NoMarker { .. } => PortErrorKind::Other,
         }
     }
 
-    /// Converts it to a [`PortError`]. An error of `kwbase node decommission` is classified as if kwbase had
-    /// been run directly.
+    /// Converts this error of `command` on `host` to a [`PortError`]. An error of `kwbase node decommission`
+    /// is classified as if kwbase had been run directly.
     pub fn on(self, host: &HostName, command: ScriptCommand) -> PortError {
         if let Self::Decommission(text) = &self {
             let kwbase_output = CommandOutput {
@@ -258,7 +260,8 @@ fn classify_decommission_error(why: &str) -> DeployError {
     }
 }
 
-/// Returns the text after the marker if a run succeeded, and otherwise its error.
+/// Decides whether a run of `deploy.sh` has succeeded, which takes both a marker such as `[JOIN COMPLETED]:`
+/// and exit code 0. Returns the text after the marker.
 pub fn judge(command: ScriptCommand, end: CommandEnd, text: &str) -> Result<String, DeployError> {
     let output = read(command, text);
     if let Some(error) = output.errors.last() {
@@ -329,6 +332,7 @@ mod tests {
 
     #[test]
     fn status_returns_the_text_after_its_marker() {
+        // The misspelling and the colour codes are those of `deploy.sh`.
         for text in ["KaiwuDB is runnning now.", "KaiwuDB is not runnning."] {
             let line = format!("\u{1b}[1;32m[STATUS COMPLETED]:\u{1b}[0m{text}\n");
             assert_eq!(judge(ScriptCommand::Status, OK, &line), Ok(text.to_owned()));
@@ -354,6 +358,7 @@ mod tests {
         let failure = failure_after_printing(Join, "The current mode is not supported join a cluster.");
         assert_eq!(failure, DeployError::ModeNotSupported);
 
+        // Only the message for a missing archive ends with advice to put it "there".
         let failure = failure_after_printing(Join, "Join failed: /opt/x/kaiwudb_certs.tar.gz: No such file.");
         assert_eq!(failure, DeployError::Certificates("/opt/x/kaiwudb_certs.tar.gz: No such file.".into()));
         assert!(failure.to_string().ends_with("there"), "{failure}");
@@ -392,6 +397,7 @@ mod tests {
         assert!(matches!(failure, DeployError::NoMarker { .. }), "{failure}");
     }
 
+    /// "mpp mode" is KWDB's name for a single-replica cluster.
     #[test]
     fn an_error_of_kwbase_inside_the_script_keeps_its_kind() {
         let failure = failure_after_printing(
@@ -411,6 +417,8 @@ mod tests {
         assert_eq!(failure.kind(), PortErrorKind::Config, "{}", failure.chain());
     }
 
+    /// `deploy.sh` asks the node for its id. If that fails, it passes the error message to `node
+    /// decommission` in place of the id, so nothing is marked.
     #[test]
     fn an_error_message_used_as_a_node_id_is_a_transient_failure() {
         let text = "Decommission from cluster failed: ERROR: unable to parse ERROR:: strconv.ParseInt: parsing \"ERROR:\": \

@@ -24,7 +24,8 @@ pub struct Shown {
 
 /// Parses the output of `show.sh`.
 pub(super) fn parse_shown(stdout: &str) -> Shown {
-    // Each of our lines begins a section, except the one with the exit code of `deploy.sh status`.
+    // The script prints a marker line with a name before the output of each command. The marker `exit` begins
+    // no section, but has the exit code of `deploy.sh status`.
     let mut sections: BTreeMap<&str, String> = BTreeMap::new();
     let mut current = "";
     let mut exit_code = None;
@@ -47,6 +48,7 @@ pub(super) fn parse_shown(stdout: &str) -> Shown {
     let end = CommandEnd::Exit(exit_code.unwrap_or(0));
     let status = output::judge(ScriptCommand::Status, end, section("status"));
     Shown {
+        // The status is a sentence, which says that KaiwuDB is or is not running.
         running: status.ok().map(|words| !words.contains(" not ")),
         cluster: parse_status_table(section("cluster")).unwrap_or_default(),
         kw_status: parse_status_table(section("kw-status")).unwrap_or_default(),
@@ -111,12 +113,13 @@ mod tests {
         let drawn = shown_with_cluster_table(&format!("^@  {}", TABLE.replace('\n', "\r\n")));
         // The rest of the reply is fixed: KWDB runs, `kw-status` has one row, and 17 replicas are left.
         assert_eq!((drawn.running, drawn.kw_status.len(), drawn.progress), (Some(true), 1, Some(17)));
+        // In `TABLE`, node 1 is live. Node 2 is not, and its SQL address is NULL.
         let nodes: Vec<_> =
             drawn.cluster.iter().map(|r| (r.node_id.0, r.is_live, r.sql_address.is_some())).collect();
         assert_eq!(nodes, [(1, Some(true), true), (2, Some(false), false)]);
         assert!(drawn.cluster[0].started_at.is_some());
 
-        // Without one, the rows are tab-separated.
+        // Without a terminal, the columns are separated by tabs. `TSV` has one row.
         assert_eq!(shown_with_cluster_table(&format!("warning: x\n{TSV}")).cluster.len(), 1);
         assert_eq!(shown_with_cluster_table("ERROR: cannot dial server.\n").cluster, []);
     }

@@ -18,6 +18,7 @@ pub(super) fn adapt(text: &mut String, model: &Arguments, mut own: Flags) -> Res
 
     let file = Compose::parse(text);
     let mapping = file.mapping();
+    // The only `network_mode` that is copied is `host`, which needs no published ports.
     let publishes = file.get("network_mode").is_none();
     for (name, values) in &mut own {
         for value in values {
@@ -26,6 +27,7 @@ pub(super) fn adapt(text: &mut String, model: &Arguments, mut own: Flags) -> Res
             } else if let Some(inside) = mapping.in_container(name, value) {
                 *value = inside;
             } else if value.starts_with('/') && model.all(name).all(|theirs| theirs != value) {
+                // The path is below no mount, and the model does not use it either.
                 return Err(format!(
                     "its container would not see --{name}={value}; name a path in the new host's store"
                 ));

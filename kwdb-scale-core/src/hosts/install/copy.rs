@@ -40,6 +40,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         let begun = self.run_on_host(&begin, String::new()).await?;
         chunks.retain(|chunk| !Reply::read(&begun).all('C').any(|copied| copied == chunk.path));
 
+        // The chunks of one file are consecutive, so they form one range of bytes.
         let ranges = chunks.chunk_by(|a, b| a.path == b.path).filter_map(|file| {
             let (first, last) = file.first().zip(file.last())?;
             Some((first.path, first.index * CHUNK..last.index * CHUNK + last.len()))
@@ -53,6 +54,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         }
         self.verify_checksums(&chunks).await?;
 
+        // `finish` gives each file its name and its mode, without setuid or write access for others.
         let files = lines(chunks.iter().map(|file| format!("{:o} {}", file.mode & 0o755, file.path)));
         self.run_on_host(&["finish"], files).await.map(drop)
     }
@@ -60,6 +62,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     /// Fails unless the file of each chunk has the same checksum on both hosts.
     async fn verify_checksums(&self, chunks: &[Chunk<'_>]) -> Result<(), PortError> {
         let sum_originals = Vec::from_iter(["sum"].into_iter().chain(chunks.iter().map(|file| file.path)));
+        // The new host cuts each copy to its size before it computes the checksum.
         let copied_files = lines(chunks.iter().map(|file| format!("{} {}", file.bytes, file.path)));
         let (originals, copies) =
             try_join(self.model.run_model_script(&sum_originals), self.run_on_host(&["sum"], copied_files))
@@ -67,10 +70,11 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
 
         let originals = Reply::read(&originals);
         let copies = Reply::read(&copies);
-        // The `H` items are the checksums, in the order of `chunks`.
-        let equal =
+        // The `H` items are the checksums, in the order of `chunks`. If all match, this index is past the
+        // end.
+        let first_mismatch =
             originals.all('H').zip(copies.all('H')).take_while(|(original, copy)| original == copy).count();
-        if let Some(file) = chunks.get(equal) {
+        if let Some(file) = chunks.get(first_mismatch) {
             let text = format!(
                 "the copy of {} on host {} has another checksum than the original",
                 file.path, self.host.host.name
@@ -100,6 +104,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             return Ok(());
         }
         let archive = self.archive_path(container);
+        // `begin` creates the partial file on the new host, unless an earlier part has done so.
         let (bytes, _) =
             try_join(self.size_on_model(&archive), self.run_on_host(&["begin", &archive], String::new()))
                 .await?;
@@ -149,7 +154,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             .ok_or_else(|| self.model.changed_error(path))
     }
 
-    /// Copies ranges of bytes into files that `begin` has created.
+    /// Copies a range of bytes of each file from the model, in concurrent pieces. The action `begin` of
+    /// `target.sh` must have created the partial files on the new host.
     async fn copy_ranges(&self, ranges: Vec<(&str, Range<u64>)>) -> Result<(), PortError> {
         // Collected first, because a stream of an iterator could not be sent to another thread.
         let mut pieces = Vec::new();
@@ -167,6 +173,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     async fn copy_piece(&self, path: &str, start: u64, len: u64) -> Result<(), PortError> {
         let read =
             Command::new(["sh", "-c", READ_AS_BASE64, "sh", path, &start.to_string(), &len.to_string()]);
+        // Base64 is a third longer than its input, and `len` is at most `PIECE`.
         let output_cap = usize::try_from(2 * PIECE).unwrap_or(usize::MAX);
         let bytes = STANDARD
             .decode(self.model.run(Command { output_cap, ..read }).await?)

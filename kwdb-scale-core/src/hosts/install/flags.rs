@@ -41,6 +41,7 @@ pub(super) fn replace(text: &str, flags: &Flags, short: &[(&str, &'static str)])
             } else {
                 edited.push(c);
                 rest = rest.get(c.len_utf8()..).unwrap_or_default();
+                // A flag may also follow `=`, as in `ARGS=--store=/a`.
                 starts_word = ends_word(c) || c == '=';
             }
         }
@@ -49,6 +50,8 @@ pub(super) fn replace(text: &str, flags: &Flags, short: &[(&str, &'static str)])
 }
 
 /// If `text` starts with one of `flags`, returns its name, its new values, and the text after its old value.
+///
+/// `short` pairs short spellings with the names of their flags, such as `("-s", "store")`.
 fn leading_flag<'a>(
     text: &'a str,
     flags: &'a Flags,
@@ -60,7 +63,8 @@ fn leading_flag<'a>(
     })
 }
 
-/// Skips the name of a flag, in its long or its short spelling.
+/// If `text` starts with the flag `name`, returns what follows the name. `short` lists further spellings,
+/// such as `("-s", "store")`.
 fn after_name<'a>(text: &'a str, name: &str, short: &[(&str, &str)]) -> Option<&'a str> {
     if let Some(long) = text.strip_prefix("--")
         && let Some(rest) = long.strip_prefix(name)
@@ -85,16 +89,16 @@ fn after_value(text: &str) -> &str {
 
 /// Returns `text` with `old` replaced wherever it is a whole host name or IP address.
 pub(super) fn replace_host(text: &str, old: &str, new: &str) -> String {
-    let is_part = |c: char| c.is_ascii_alphanumeric() || ".-_/".contains(c);
+    let continues_name = |c: char| c.is_ascii_alphanumeric() || ".-_/".contains(c);
     let mut edited = String::new();
-    let mut end = 0;
+    let mut copied_until = 0;
     for (at, _) in text.match_indices(old) {
         let before = text.get(..at).unwrap_or_default();
         let after = text.get(at + old.len()..).unwrap_or_default();
-        if !before.ends_with(is_part) && !after.starts_with(is_part) {
-            edited.extend([before.get(end..).unwrap_or_default(), new]);
-            end = at + old.len();
+        if !before.ends_with(continues_name) && !after.starts_with(continues_name) {
+            edited.extend([before.get(copied_until..).unwrap_or_default(), new]);
+            copied_until = at + old.len();
         }
     }
-    edited + text.get(end..).unwrap_or_default()
+    edited + text.get(copied_until..).unwrap_or_default()
 }

@@ -20,6 +20,9 @@ use crate::topology::Address;
 /// The file in which plans of older versions set `vm.max_map_count`.
 const SYSCTL_FILE: &str = "/etc/sysctl.d/60-kaiwudb.conf";
 
+/// The item with which `target.sh look` reports that the node's user exists.
+const USER_EXISTS: &str = "U";
+
 /// The two hosts of an installation.
 pub(crate) struct Installer<'a, H: ?Sized> {
     pub(crate) host: Remote<'a, H>,
@@ -51,9 +54,10 @@ fn is_in_recipe(recipe: &Recipe, new: &NewPath) -> bool {
         || new.path == SYSCTL_FILE && new.kind == PathKind::Configuration
 }
 
-/// Returns the paths of the recipe that the host lacks. `found` is the reply to `look`.
+/// Returns the paths of the recipe that the new host lacks. `found` is the reply of `target.sh look`, which
+/// has a `D` item for each directory that exists there.
 fn paths_to_create(recipe: &Recipe, found: &Reply<'_>, equal_files: &[String]) -> Vec<NewPath> {
-    let has_user = found.has("U");
+    let has_user = found.has(USER_EXISTS);
     let has_directory = |path: &str| found.all('D').any(|directory| directory == path);
 
     let mut new = Vec::new();
@@ -86,29 +90,31 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         let Recipe { paths, service, missing, .. } = &recipe;
 
         let account = [service.user.as_str(), &service.group];
+        // The action `look` reports which of the paths exist on the new host, and whether the user does.
         let found = self.host.run_target_script(account, &["look"], lines(paths.keys().cloned())).await?;
         let found = Reply::read(&found);
         let existing = self.equal_files(&recipe, &found).await?;
         let mut container = container(service);
 
-        let mut all = obstacles::missing_programs(&recipe);
-        all.extend(obstacles::conflicts(paths, &found, &existing));
+        let mut in_the_way = obstacles::missing_programs(&recipe);
+        in_the_way.extend(obstacles::conflicts(paths, &found, &existing));
         let program = if container.is_none() { service.program().ok() } else { None };
         let needs = obstacles::required_access(
             program.as_deref(),
             &service.arguments_on_machine(),
             container.is_some(),
         );
-        all.extend(obstacles::test_access(&self.host, account, "plan", needs).await?);
+        in_the_way.extend(obstacles::test_access(&self.host, account, "plan", needs).await?);
         if let Some(container) = &mut container
             && !missing.contains("docker")
         {
-            all.extend(self.inspect_engine(service, container).await?);
+            in_the_way.extend(self.inspect_engine(service, container).await?);
         }
 
-        if !all.is_empty() {
-            let all = Vec::from_iter(all.iter().map(|Obstacle { what, cure }| format!("{what} ({cure})")));
-            return Err(PortError::new(PortErrorKind::Config, all.join("; ")));
+        if !in_the_way.is_empty() {
+            let in_the_way =
+                Vec::from_iter(in_the_way.iter().map(|Obstacle { what, cure }| format!("{what} ({cure})")));
+            return Err(PortError::new(PortErrorKind::Config, in_the_way.join("; ")));
         }
 
         let mut limits = service.limits();
@@ -116,11 +122,12 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             limits.push(format!("vm.max_map_count={count}"));
         }
 
-        let has_user = found.has("U");
+        let has_user = found.has(USER_EXISTS);
         Ok(Installation {
             model: self.model.host.name.clone(),
             user: service.user.clone(),
             group: service.group.clone(),
+            // A home in the plan means that the user has to be created.
             home: (!has_user).then(|| service.home.clone()),
             paths: paths_to_create(&recipe, &found, &existing),
             command: Some(recipe.command.clone()),
@@ -130,42 +137,47 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         })
     }
 
-    /// Returns the files and links of the host that equal those of the recipe. `found` is the reply to
-    /// `look`.
+    /// Returns the files and links that the new host has already, exactly as in the recipe. `found` is the
+    /// reply of `target.sh look`, which lists the paths that exist there.
     async fn equal_files(&self, recipe: &Recipe, found: &Reply<'_>) -> Result<Vec<String>, PortError> {
         // Both maps give a path its checksum, or `link TARGET`. In the reply, `F` is a path and `=` that
         // value.
-        let theirs = BTreeMap::from_iter(found.all('F').zip(found.all('=')));
-        let mut ours =
+        let on_host = BTreeMap::from_iter(found.all('F').zip(found.all('=')));
+        let mut in_recipe =
             BTreeMap::from_iter(recipe.texts.iter().map(|file| (file.path.as_str(), sha256_hex(&file.text))));
 
-        // The model computes the checksums of programs: this is the action of its script, and the paths
-        // follow.
-        let mut programs = vec!["sum"];
-        for (path, kind) in recipe.paths.iter().filter(|(path, _)| theirs.contains_key(path.as_str())) {
+        // The recipe lacks the checksums of programs. The model computes them with `sum PATH…`, and answers
+        // with an `H` item for each path.
+        let mut sum_command = vec!["sum"];
+        for (path, kind) in recipe.paths.iter().filter(|(path, _)| on_host.contains_key(path.as_str())) {
             match kind {
                 PathKind::Link { target } => {
-                    ours.insert(path, format!("link {target}"));
+                    in_recipe.insert(path, format!("link {target}"));
                 }
-                PathKind::Program { .. } => programs.push(path),
+                PathKind::Program { .. } => sum_command.push(path),
                 _ => {}
             }
         }
-        if programs.len() > 1 {
-            let sums = self.model.run_model_script(&programs).await?;
-            ours.extend(programs.into_iter().skip(1).zip(Reply::read(&sums).all('H').map(str::to_owned)));
+        if sum_command.len() > 1 {
+            let sums = self.model.run_model_script(&sum_command).await?;
+            in_recipe
+                .extend(sum_command.into_iter().skip(1).zip(Reply::read(&sums).all('H').map(str::to_owned)));
         }
 
-        let equal = ours.into_iter().filter(|(path, identity)| theirs.get(path) == Some(&identity.as_str()));
+        let equal =
+            in_recipe.into_iter().filter(|(path, identity)| on_host.get(path) == Some(&identity.as_str()));
         Ok(equal.map(|(path, _)| path.to_owned()).collect())
     }
 
-    /// Returns the obstacles in the host's Docker, and notes in `container` if it has the image.
+    /// Returns the obstacles in the new host's Docker. If that has the image already, clears
+    /// `container.bytes`, which is the size to copy.
     async fn inspect_engine(
         &self,
         service: &Service,
         container: &mut NewContainer,
     ) -> Result<Vec<Obstacle>, PortError> {
+        const IMAGE_IS_PRESENT: &str = "I";
+
         let account = [service.user.as_str(), &service.group];
         let fingerprint = self.model.fingerprint(&container.image).await?;
         let reply = self
@@ -179,10 +191,12 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             all.extend(obstacles::unmet_settings(&file, &reply));
         }
 
-        let has_image = reply.has("I");
+        let has_image = reply.has(IMAGE_IS_PRESENT);
         if has_image {
             container.bytes = None;
         }
+
+        // The image is copied as an archive, which needs room on both hosts.
         let free = reply.items().iter().filter_map(|item| keyed(item)).find(|(key, _)| *key == "free");
         if let Some((bytes, (_, free))) = container.bytes.zip(free) {
             all.extend(obstacles::no_room(self.host.host.name.as_str(), bytes, free.parse().ok()));
@@ -214,10 +228,13 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
 
     /// Removes what was installed, and returns a summary that names what had to stay.
     async fn remove(&self, job: &InstallHost, transfer: &Transfer<'_, H>) -> Result<String, PortError> {
+        const STILL_IN_USE: char = 'S';
+
         let installation = &job.installation;
         let reply = self.run_on_host(installation, &["remove"], String::new()).await?;
-        let mut kept =
-            Vec::from_iter(Reply::read(&reply).all('S').map(|path| format!("{path}, which is in use")));
+        let mut kept = Vec::from_iter(
+            Reply::read(&reply).all(STILL_IN_USE).map(|path| format!("{path}, which is in use")),
+        );
 
         // The model may have died, which must not prevent an undo.
         if let Some(container) = &installation.container
@@ -255,7 +272,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
 
         // The model lists the files beside its program, without those in the node's data directories.
         let mut words = vec!["files", &program, &service.home];
-        words.extend(data_directories(&arguments, false));
+        let only_mounted = false;
+        words.extend(data_directories(&arguments, only_mounted));
         let reply = self.model.run_model_script(&words).await?;
         let files = Files::parse(&Reply::read(&reply)).map_err(refuse)?;
 
@@ -272,6 +290,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             .await?;
 
         let reply = Reply::read(&reply);
+        // Each program that was found has an item `T` with `NAME=PATH`.
         let tools = reply.all('T').filter_map(|tool| tool.split_once('='));
         Ok(tools.map(|(name, path)| (name.to_owned(), path.to_owned())).collect())
     }
@@ -284,7 +303,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         self.planned_recipe(&job.installation, &job.join).await.map(drop)
     }
 
-    /// Returns the recipe, unless its account, files or container differ from the planned ones.
+    /// Derives the recipe from the model again. Fails if its account, files or container differ from the
+    /// planned ones, or if the new host lacks a program that the unit needs.
     async fn planned_recipe(
         &self,
         installation: &Installation,
@@ -326,11 +346,14 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
 
         // Plans of older versions also list directories below a store, which kwbase creates itself.
         let paths = installation.paths.iter().filter(|new| is_in_recipe(&recipe, new));
+        // The script creates a `root` directory for root, and a `data` directory for the node's user. For a
+        // `file` it only checks that nothing is in the way.
         let line = |new: &NewPath| match new.kind {
             PathKind::Directory => format!("root {}", new.path),
             PathKind::DataDirectory => format!("data {}", new.path),
             _ => format!("file {}", new.path),
         };
+        // The plan has no home if the user exists. With an empty one, the script creates no user.
         let home = installation.home.as_deref().unwrap_or_default();
         self.run_on_host(installation, &["account", home], lines(paths.map(line))).await.map(drop)
     }
@@ -346,6 +369,7 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         let planned = BTreeSet::from_iter(planned.map(|new| new.path.as_str()));
 
         texts.retain(|file| !installation.existing.contains(&file.path));
+        // Only plans of older versions have this file. Newer ones set the value in the unit.
         if let Some(count) = max_map_count
             && planned.contains(SYSCTL_FILE)
         {

@@ -75,6 +75,8 @@ impl Service {
         let mut service = Self::default();
         let mut items = reply.items().iter().copied();
         while let Some(item) = items.next() {
+            // The tags of files are `U` for the unit or a drop-in, `V` for an environment file of the unit,
+            // `C` for the compose file, and `W` for the container's environment file.
             match (item.split_at_checked(1), keyed(item)) {
                 (Some(("U", head)), _) => service.units.push(parse_file(head, items.next())?),
                 (Some(("V", head)), _) => service.environments.push(parse_file(head, items.next())?),
@@ -112,6 +114,8 @@ impl Files {
         let mut real_top = None;
         let mut items = reply.items().iter().copied();
         while let Some(item) = items.next() {
+            // The tags are `F` for a file to copy, `L` for a link among those, `S` for a link from a system
+            // directory, `N` for a line of the library path, and `T` for a text to adapt.
             match (item.split_at_checked(1), keyed(item)) {
                 (Some(("F", file)), _) => files.programs.push(parse_program(file).ok_or(MALFORMED)?),
                 (Some(("L", path)), _) => {
@@ -132,7 +136,8 @@ impl Files {
             }
         }
 
-        // The directory may itself be a link. Its copy is a directory of that name.
+        // `top` is the directory of the installation, and may be a link to `real_top`. Its copy is a plain
+        // directory, so links must lead into `top`.
         if let Some((top, real_top)) = files.top.as_ref().zip(real_top) {
             for (_, target) in &mut files.links {
                 if let Some(below) = target.strip_prefix(&real_top) {

@@ -17,8 +17,8 @@ fn obstacle(what: impl Into<String>, cure: impl Into<String>) -> Obstacle {
     Obstacle { what: what.into(), cure: cure.into() }
 }
 
-/// Tests as `user` that the unit's `command` can run its program, and use its directories and keys. A test
-/// that fails is an obstacle too.
+/// Returns what would keep `user` from starting the unit's `command`: a program, directory or key that it
+/// cannot use. If that cannot be tested, the error is returned as an obstacle.
 pub(crate) async fn before_start<H: HostTransport + ?Sized>(
     host: &Remote<'_, H>,
     user: &str,
@@ -27,7 +27,7 @@ pub(crate) async fn before_start<H: HostTransport + ?Sized>(
 ) -> Vec<Obstacle> {
     let needs =
         required_access(command.first().map(String::as_str), &Arguments::parse(command), in_container);
-    // The script asks the unit for its group.
+    // The group is left empty, so that the script asks the unit for it.
     test_access(host, [user, ""], "start", needs).await.unwrap_or_else(|error| {
         vec![obstacle(
             format!("it is unknown whether {user} can run the node: {}", error.chain()),
@@ -70,6 +70,8 @@ pub(super) async fn test_access<H: HostTransport + ?Sized>(
 }
 
 /// Returns the obstacles in a reply of `target.sh`.
+///
+/// The script reports each as a key and a value, which is mostly a path.
 pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obstacle> {
     // Before a start the caller does not know the group.
     let group = if group.is_empty() { user } else { group };
@@ -142,6 +144,8 @@ pub(super) fn missing_programs(recipe: &Recipe) -> Vec<Obstacle> {
 
 /// Returns the settings of a compose file that the new host cannot meet. Docker would report them only at the
 /// first start, after which an undo removes nothing.
+///
+/// `engine` is the reply of `target.sh engine`, whose facts have the form `K<key> <value>`.
 pub(super) fn unmet_settings(file: &Compose, engine: &Reply<'_>) -> Vec<Obstacle> {
     let mut obstacles = Vec::new();
 
@@ -182,15 +186,21 @@ pub(super) fn no_room(host: &str, image: u64, free: Option<u64>) -> Option<Obsta
     ))
 }
 
-/// Returns the obstacles among the paths that exist. `found` is the reply to `look`, and `equal` has the
-/// files that equal ours.
+/// Returns the obstacles among the `paths` to install: those that something else occupies, and those that
+/// other users than root can change.
+///
+/// `found` is the reply of `target.sh look`. `equal` lists the existing files that have the right content.
 pub(super) fn conflicts(
     paths: &BTreeMap<String, PathKind>,
     found: &Reply<'_>,
     equal: &[String],
 ) -> Vec<Obstacle> {
-    let directories = BTreeSet::from_iter(found.all('D'));
-    let others = BTreeSet::from_iter(found.all('F'));
+    const DIRECTORY: char = 'D';
+    const FILE_OR_LINK: char = 'F';
+    const WRITABLE_BY_OTHERS: char = 'W';
+
+    let directories = BTreeSet::from_iter(found.all(DIRECTORY));
+    let files = BTreeSet::from_iter(found.all(FILE_OR_LINK));
     let is_directory = |kind: &PathKind| matches!(kind, PathKind::Directory | PathKind::DataDirectory);
 
     let mut different = Vec::new();
@@ -198,7 +208,7 @@ pub(super) fn conflicts(
         let is_taken = if directories.contains(path.as_str()) {
             !is_directory(kind)
         } else {
-            others.contains(path.as_str())
+            files.contains(path.as_str())
         };
         if is_taken && !equal.contains(path) {
             different.push(path.as_str());
@@ -209,7 +219,9 @@ pub(super) fn conflicts(
     let holds_file = |open: &&str| {
         paths.iter().any(|(path, kind)| !is_directory(kind) && Path::new(path).starts_with(open))
     };
-    let open = Vec::from_iter(found.all('W').filter(holds_file).filter(|open| !different.contains(open)));
+    let open = Vec::from_iter(
+        found.all(WRITABLE_BY_OTHERS).filter(holds_file).filter(|open| !different.contains(open)),
+    );
 
     let mut obstacles = Vec::new();
     let different = quote::line(different);

@@ -74,13 +74,18 @@ fn needs_quotes(text: &str) -> bool {
 }
 
 /// Returns the flags for the addresses, the directories and the place of a host in the cluster.
+///
+/// Each flag has a list of values. An empty list means that the new host must not have the flag.
 fn identity_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Result<Flags, String> {
     let rpc = host.rpc_address().ok_or("the new host has no advertise_addr")?;
     let port = rpc.port().unwrap_or(PORT);
 
+    // An address that is not configured is the model's, moved to the new host. Without a `port`, it keeps the
+    // model's port.
     let like_model =
         |flag, port| model.get(flag).map(|address| adapt_address(&Address::new(address), &rpc, port));
     let mut listen = host.listen_addr.clone().or_else(|| like_model("listen-addr", Some(port)));
+    // Without the flag, kwbase would listen on its default port. An empty host means every interface.
     if listen.is_none() && port != PORT {
         listen = Some(join_address("", port));
     }
@@ -89,14 +94,14 @@ fn identity_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Res
     let listen = listen_address_for_brpc(listen, brpc.as_ref());
     let locality = host.locality.as_ref().map(ToString::to_string).filter(|locality| !locality.is_empty());
 
-    let one = |address: Option<Address>| Vec::from_iter(address.map(|address| address.to_string()));
+    let values_of = |address: Option<Address>| Vec::from_iter(address.map(|address| address.to_string()));
     let mut flags = vec![
-        ("listen-addr", one(listen)),
-        ("advertise-addr", one(Some(rpc.clone()))),
-        ("sql-addr", one(host.sql_addr.clone())),
-        ("advertise-sql-addr", one(host.advertise_sql_addr.clone())),
-        ("http-addr", one(host.http_addr.clone().or_else(|| like_model("http-addr", None)))),
-        ("brpc-addr", one(brpc)),
+        ("listen-addr", values_of(listen)),
+        ("advertise-addr", values_of(Some(rpc.clone()))),
+        ("sql-addr", values_of(host.sql_addr.clone())),
+        ("advertise-sql-addr", values_of(host.advertise_sql_addr.clone())),
+        ("http-addr", values_of(host.http_addr.clone().or_else(|| like_model("http-addr", None)))),
+        ("brpc-addr", values_of(brpc)),
         ("store", host.stores.iter().map(|store| store.value()).collect()),
         ("ts-store", host.ts_store.clone()),
         ("locality", Vec::from_iter(locality)),

@@ -33,6 +33,7 @@ pub(super) struct Recipe {
 /// Returns the directories of the machine that a node uses. Those below a store are left out: kwbase creates
 /// them, and a new store is empty.
 pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> impl Iterator<Item = &str> {
+    // Of a container's directories, only the store and the certificates are mounted from the machine.
     let flags: &[&str] = if in_container {
         &["certs-dir"]
     } else {
@@ -40,22 +41,26 @@ pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> imp
     };
     let others = flags.iter().flat_map(|name| arguments.all(name));
 
-    let is_own = |path: &&str| {
+    // An empty value or `disabled` switches a feature off, and names no directory.
+    let is_separate_directory = |path: &&str| {
         !["", "disabled"].contains(path)
             && !arguments.stores().any(|store| Path::new(path).starts_with(store))
     };
-    arguments.stores().chain(others.filter(is_own).map(|path| path.trim_end_matches('/')))
+    arguments.stores().chain(others.filter(is_separate_directory).map(|path| path.trim_end_matches('/')))
 }
 
-/// Returns the mode of a copy that belongs to root. The node's user may read and run what the model's owner
-/// could, through its group.
+/// Returns the mode for the copy of a file that has `mode` on the model. The copy belongs to root, and only
+/// root may write it. Its group, through which the node's user reaches it, may read and run it if the
+/// original's owner could.
 fn permissions_of_copy(mode: u32) -> u32 {
     const READ_AND_EXECUTE: u32 = 0o5;
+    const OWNER_SHIFT: u32 = 6;
+    const GROUP_SHIFT: u32 = 3;
     const OWNER_WRITE: u32 = 0o200;
 
-    let of_owner = (mode >> 6) & READ_AND_EXECUTE;
+    let of_owner = (mode >> OWNER_SHIFT) & READ_AND_EXECUTE;
     let of_others = mode & READ_AND_EXECUTE;
-    OWNER_WRITE | of_owner << 6 | of_owner << 3 | of_others
+    OWNER_WRITE | of_owner << OWNER_SHIFT | of_owner << GROUP_SHIFT | of_others
 }
 
 /// Returns the recipe for `host`, whose unit is called `unit`, or the reason why the model cannot be copied.
@@ -129,11 +134,13 @@ fn helper_files(files: &Files, service: &Service, host: &KwbaseHost, join: &[Add
 fn add_service_files(texts: &mut Vec<Text>, service: &Service, unit: &str) -> Result<(), String> {
     for file in service.environments.iter().chain(&service.container_environment).chain(&service.compose_file)
     {
+        // A file may be listed twice, such as an environment file that the unit and the container share.
         texts.retain(|other| other.path != file.path);
         texts.push(copy_for_root(file, file.path.clone()));
     }
 
     let (main, drop_ins) = service.units.split_first().ok_or("it has no unit")?;
+    // systemd names a template `NAME@.service`.
     if main.path.contains('@') {
         return Err(format!("{} is a template", main.path));
     }
@@ -174,6 +181,8 @@ fn has_path_below(paths: &BTreeMap<String, PathKind>, directory: &str) -> bool {
 /// Fails if a link beside the programs leads out of their directory, to something that is not copied.
 fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<(), String> {
     for (path, target) in &files.links {
+        // `top` is the directory of the installation. A link to something in it that is not copied, such as a
+        // log, is dropped.
         if has_path_below(paths, target) {
             paths.insert(path.clone(), PathKind::Link { target: target.clone() });
         } else if !files.top.as_ref().is_some_and(|top| Path::new(target).starts_with(top)) {
@@ -181,6 +190,7 @@ fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<()
         }
     }
 
+    // These are links in directories such as /usr/bin.
     for (path, target) in &files.system_links {
         if paths.contains_key(target) {
             paths.entry(path.clone()).or_insert_with(|| PathKind::Link { target: target.clone() });
@@ -200,6 +210,7 @@ fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) ->
         return Err(format!("the node writes in {directory}, which also holds programs or configuration"));
     }
 
+    // The user also owns its home, unless that is outside /home or holds installed files.
     let home =
         Some(service.home.as_str()).filter(|home| home.starts_with("/home/") && !has_path_below(paths, home));
     paths.extend(directories().chain(home).map(|path| (path.to_owned(), PathKind::DataDirectory)));
@@ -209,6 +220,7 @@ fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) ->
     let outputs = service.output_files();
     let parents =
         paths.keys().chain(&working).chain(&outputs).flat_map(|path| Path::new(path).ancestors().skip(1));
+    // The test of the length leaves out `/`.
     let parents: Vec<String> =
         parents.filter_map(Path::to_str).filter(|path| path.len() > 1).map(str::to_owned).collect();
     for parent in parents {
@@ -219,10 +231,12 @@ fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) ->
 
 /// Adapts a helper script, or a record of the installer (`create_info_files` in kaiwudb_install.sh).
 fn adapt_helper_file(file: &Text, service: &Service, host: &KwbaseHost, join: &[Address]) -> Text {
-    // The records describe the machine. A script runs kwbase where the node runs.
+    // In a container, paths and ports differ from the machine's. The records have the machine's, while a
+    // script runs kwbase beside the node, and needs the container's.
     let text = match file.path.as_str() {
         MODE_FILE => adapt_mode_record(&file.text, &service.arguments_on_machine(), host),
         NODE_FILE => {
+            // The first line of this record lists the other members.
             let members = Vec::from_iter(join.iter().map(Address::host)).join(" ");
             replace_lines(&file.text, &[(0, members)])
         }
@@ -264,16 +278,18 @@ fn adapt_script(text: &str, arguments: &Arguments, host: &KwbaseHost) -> String 
     text.split_inclusive('\n').map(|line| flags::replace(line, &own, &[])).collect()
 }
 
-/// Returns the address at which a client beside the node reaches it: loopback, unless it listens on one host
-/// only.
+/// Returns the address at which a client on the node's own machine reaches it. That is 127.0.0.1 if the node
+/// listens on every interface, and otherwise its SQL address.
 fn local_sql_address(arguments: &Arguments, host: &KwbaseHost) -> Option<Address> {
     let sql = host.sql_address()?;
+    // `--listen-addr` decides, unless `--sql-addr` names a host.
     let listener = arguments.get("sql-addr").map(Address::new).filter(|at| !at.host().is_empty());
     let listener = listener.or_else(|| arguments.get("listen-addr").map(Address::new));
     if listener.as_ref().is_some_and(|at| !is_wildcard_host(at.host())) {
         return Some(sql);
     }
 
+    // If the flag has no port, that of the SQL address applies.
     let port = listener.and_then(|at| at.port()).unwrap_or(with_port(&sql).1);
     Some(join_address("127.0.0.1", port))
 }

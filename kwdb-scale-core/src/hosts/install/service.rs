@@ -24,6 +24,7 @@ impl Line {
                 Some(line) if continues => line.text.push_str(text),
                 _ => lines.push(Self { number: index + 1, text: text.to_owned() }),
             }
+            // A comment neither begins nor ends a continuation.
             if !is_comment(text) {
                 continues = text.trim_end().ends_with('\\');
             }
@@ -68,6 +69,7 @@ impl Service {
     pub(super) fn command(&self) -> Vec<String> {
         let mut environment = Environment::default();
         for (value, _) in self.directive_values("Environment") {
+            // A unit spells a percent sign as `%%`.
             environment.assign(split(&value.replace("%%", "%")));
         }
         for file in &self.environments {
@@ -82,11 +84,12 @@ impl Service {
         }
     }
 
-    /// Returns the words of the start command without the values of its variables.
+    /// Returns the words of the start command as they are written, with its variables unexpanded.
     pub(super) fn written_command(&self) -> Vec<String> {
         match self.compose() {
             Some(file) => file.written_command(),
             None => {
+                // The last `ExecStart` is in effect. A unit spells a percent sign as `%%`.
                 let (start, _) = self.directive_values("ExecStart").pop().unwrap_or_default();
                 split(&start.replace("%%", "%"))
             }
@@ -107,6 +110,7 @@ impl Service {
 
     /// Returns the resource limits of the unit and of its container, each as `NAME=VALUE`.
     pub(super) fn limits(&self) -> Vec<String> {
+        // A later directive replaces an earlier one, and an empty value removes the limit.
         let mut limits = BTreeMap::new();
         for line in self.units.iter().flat_map(|unit| Line::parse_all(&unit.text)) {
             if let Some((key, value)) = line.directive()
@@ -161,6 +165,7 @@ impl Service {
         }
 
         let words = split(&start);
+        // A leading `-` only tells systemd to ignore a failure.
         let program = words.first().map(|word| word.trim_start_matches('-')).unwrap_or_default();
         if program.starts_with('/') && Arguments::parse(&[program]).runs(PROGRAM) {
             return Ok(program.to_owned());

@@ -88,6 +88,7 @@ fn a_copied_unit_differs_only_in_the_new_hosts_values() {
         copy_units(&[INSTALLER_UNIT], "KAIWUDB_START_ARG=\"--cache=1GiB\"\n", &model_files(), &new_host())
             .unwrap();
 
+    // The node's user has no sudo, so systemd runs sysctl as root (`+`), and ignores a failure (`-`).
     let expected = INSTALLER_UNIT
         .replace("/usr/bin/sudo /usr/sbin/sysctl", "-+/bin/sysctl")
         .replace("advertise-addr=10.0.0.1", "advertise-addr=10.0.0.4")
@@ -108,6 +109,7 @@ fn a_copied_unit_differs_only_in_the_new_hosts_values() {
     );
 }
 
+/// The model is 10.0.0.1. The new host is 10.0.0.4, is secure, and joins 10.0.0.1 and 10.0.0.2.
 #[test]
 fn flags_are_adapted_where_they_are_written() {
     let mut host = new_host();
@@ -159,6 +161,7 @@ fn an_unsupported_unit_is_refused_with_its_line_number() {
     }
 }
 
+/// brpc takes a missing host from `--listen-addr`, and KWDB panics if that has none either.
 #[test]
 fn copied_unit_gives_brpc_a_host_to_listen_on() {
     let host =
@@ -182,7 +185,8 @@ fn helper_scripts_and_the_installers_records_name_the_new_host() {
 
     let recipe = copy_units(&[INSTALLER_UNIT], "", &Files { texts, ..model_files() }, &host).unwrap();
 
-    // MODE gets the new host's store, ports and address, and NODE the members that it joins.
+    // MODE gets the new host's address and port, its default store, and the HTTP port of the copied unit,
+    // 8081. NODE gets the members that the new host joins, 10.0.0.1 and 10.0.0.2.
     let mode = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26300\n8081\nkaiwudb\ntls\nfalse\n10.0.0.4\n";
     assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/MODE"), mode);
     assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/NODE"), "10.0.0.1 10.0.0.2\n22\nops\n");
@@ -207,7 +211,9 @@ fn a_link_may_not_leave_the_copied_tree() {
 fn data_logs_and_keys_are_not_listed() {
     let dir = tempfile::tempdir().unwrap();
     let top = dir.path().canonicalize().unwrap();
-    let secrets = [
+    // `CURRENT` makes bin/old a store, `ts` is passed as a data directory, and bin/spare holds a private key.
+    // The others are recognised by their names.
+    let unlisted = [
         "bin/ca.key",
         "bin/nohup.out",
         "bin/old/CURRENT",
@@ -218,7 +224,7 @@ fn data_logs_and_keys_are_not_listed() {
         "bin/spare",
     ];
 
-    for name in ["bin/kwbase", "lib/lib a.so.1"].into_iter().chain(secrets) {
+    for name in ["bin/kwbase", "lib/lib a.so.1"].into_iter().chain(unlisted) {
         std::fs::create_dir_all(top.join(name).parent().unwrap()).unwrap();
         std::fs::write(
             top.join(name),
@@ -240,12 +246,14 @@ fn data_logs_and_keys_are_not_listed() {
 
     let mut files = Files::parse(&Reply::read(&String::from_utf8(output.stdout).unwrap())).unwrap();
     files.programs.sort();
+    // Each program has its path, its mode and its size.
     assert_eq!(files.programs, [(at("bin/kwbase"), 0o755, 1), (at("lib/lib a.so.1"), 0o755, 1)]);
     assert_eq!(files.links, [(at("lib/liba.so"), at("lib/lib a.so.1"))]);
 }
 
 #[test]
 fn a_model_whose_unit_does_not_set_the_map_count_passes_on_its_current_value() {
+    // This turns the line that sets `vm.max_map_count` into a comment.
     let unit = INSTALLER_UNIT.replace("ExecStartPre=", "#");
     let copied_unit = |count| {
         let model = Service { max_map_count: Some(count), ..service(&[&unit], "") };
@@ -275,8 +283,10 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     assert_eq!(text_of(&recipe, ENVIRONMENT), environment.replace("1GiB", "25%"));
     let added = "--max-sql-memory=1GiB --log-dir=/logs --temp-dir=/var/lib/kaiwudb/tmp --no-color";
     assert!(text_of(&recipe, UNIT).contains(&format!("{added}\n")));
+    // /var/lib/kaiwudb is the store, below which kwbase creates directories itself.
     assert!(recipe.paths.contains_key("/logs") && !recipe.paths.contains_key("/var/lib/kaiwudb/tmp"));
 
+    // The plan shows neither a password nor a value that only the model's environment file has.
     let command = &recipe.command;
     assert!(
         command.starts_with(&format!("{PROGRAM} start --cache=25% --vmodule=[redacted] --certs-dir=/etc/")),
@@ -284,13 +294,15 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     );
     assert!(command.ends_with(added) && !command.contains("hidden"), "{command}");
 
+    // `*` and `=` need no quotes in a unit.
     host.extra_flags = vec!["--vmodule=raft*=1".to_owned()];
     assert!(
         text_of(&copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).unwrap(), UNIT)
             .contains(" --vmodule=raft*=1\n")
     );
 
-    // These flags are refused, and the refusal shows no value either.
+    // An unsupported flag, another cluster name than the model's, and a value that needs quotes are refused.
+    // The refusal shows no value either.
     for (flag, named) in [
         ("--tlcp", "have --tlcp"),
         ("--cluster-name=b", "another --max-offset or"),
@@ -331,6 +343,8 @@ fn copy_container(compose_file: &str, change: impl FnOnce(&mut KwbaseHost)) -> R
     copy_of(&model, &Files { texts: vec![script], ..Files::default() }, &host)
 }
 
+/// The model is 10.0.0.1, publishes the RPC port 26258 and the brpc port 27257, and has its store in
+/// /data/kw. The new host has its store in /var/lib/kaiwudb, and joins 10.0.0.1 and 10.0.0.2.
 #[test]
 fn a_container_gets_the_hosts_directories_and_ports() {
     let model = compose::tests::INSTALLERS;
@@ -352,6 +366,8 @@ fn a_container_gets_the_hosts_directories_and_ports() {
         );
     assert_eq!(text_of(&recipe, compose::FILE), expected);
 
+    // The new host has docker-compose in /bin. The model's environment file is copied as it is, and its
+    // script keeps the path and the port that apply in the container.
     assert_eq!(text_of(&recipe, UNIT), COMPOSE_UNIT.replace("/usr/local", ""));
     assert_eq!(text_of(&recipe, ENVIRONMENT), "TOKEN=secret\n");
     assert!(
@@ -362,6 +378,7 @@ fn a_container_gets_the_hosts_directories_and_ports() {
     let owned = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
     assert_eq!(Vec::from_iter(owned.map(|(path, _)| path)), ["/etc/kaiwudb/certs", "/var/lib/kaiwudb"]);
 
+    // These values are those of the model's compose file.
     let container = container(&recipe.service).unwrap();
     assert!(container.privileged && container.mounts.len() == 3 && container.tag == "kwdb/kwdb:3.2.1");
     assert_eq!(recipe.service.limits()[0], "deploy.resources.limits.cpus=1.500");
@@ -372,6 +389,7 @@ proptest::proptest! {
 
     #[test]
     fn every_spelling_of_a_compose_file_is_copied_with_its_layout(model in compose::tests::spellings()) {
+        // `model` is the installer's compose file, with the same meaning in another layout.
         let [recipe, plain] = [&*model, compose::tests::INSTALLERS].map(|text| copy_container(text, |_| {}).unwrap());
         assert_eq!(recipe.service.arguments_on_machine().flags, plain.service.arguments_on_machine().flags);
 
@@ -402,6 +420,8 @@ fn a_container_on_the_hosts_network_listens_at_the_hosts_port() {
     );
 }
 
+/// The container mounts a single store, sees no other data directory, and runs the kwbase of its image.
+/// `PROGRAM` is the path of a bare-metal installation.
 #[test]
 fn a_host_that_does_not_fit_the_container_is_refused() {
     let refusal =
@@ -452,6 +472,7 @@ fn progress_counts_the_bytes_before_each_part() {
     assert_eq!(installation.actions().last(), Some(InstallAction::Service));
 }
 
+/// systemd 237 prints the property `EnvironmentFiles` as `EnvironmentFile`.
 #[test]
 fn environment_files_are_found_by_both_names_of_the_property() {
     let dir = tempfile::tempdir().unwrap();
@@ -467,6 +488,7 @@ fn environment_files_are_found_by_both_names_of_the_property() {
             path_of("env")
         );
 
+        // The action `service` of the model's script reads the unit and its environment files.
         let [shell, words @ ..] = sh(&[&systemctl, &MODEL.concat()]);
         let output =
             std::process::Command::new(shell).args(words).args(["service", "kaiwudb"]).output().unwrap();
@@ -480,8 +502,8 @@ fn environment_files_are_found_by_both_names_of_the_property() {
     }
 }
 
-/// Plans of 4ed72f8 have no `command`, `limits` or `existing`, and set `vm.max_map_count` in a file of their
-/// own.
+/// The plan of an older version (commit 4ed72f8) has no `command`, `limits` or `existing`, and sets
+/// `vm.max_map_count` in a file of its own.
 #[tokio::test]
 async fn an_installation_that_an_older_version_planned_is_finished_and_removed() {
     const SYSCTL: &str = "/etc/sysctl.d/60-kaiwudb.conf";
@@ -494,12 +516,14 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
         ],
     }))
     .unwrap();
+    // A part has at most 64 MiB, so the program of 65 MiB takes two.
     let part = |part| InstallAction::Programs { part, of: 2 };
     assert_eq!(
         Vec::from_iter(installation.actions()),
         [InstallAction::Account, part(1), part(2), InstallAction::Service]
     );
 
+    // `changes` lists the actions of the script on the new host. The last is the removal.
     let (result, changes) = perform(&installation, &[InstallAction::Service, InstallAction::Remove]).await;
     result.unwrap();
     assert_eq!(changes, format!("link, write {SYSCTL}, try {PROGRAM}, write {UNIT}, reload, remove"));
@@ -595,6 +619,8 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
 
 #[test]
 fn mutated_units_and_environment_files_cause_no_panic() {
+    // This is a valid reply of the model: its unit (`U`), its environment file (`V`), its account and limits
+    // (`K`), a program (`F`) and a record of the installer (`T`).
     let reply = format!(
         "U644 {UNIT}\0{INSTALLER_UNIT}Environment=\"A=1 2\" \\\n B=%%\n\0V600 {ENVIRONMENT}\0KAIWUDB_START_ARG=\"--cache=1GiB\"\n#A='b'\0\
          Kuser kaiwudb\0Kgroup kaiwudb\0Khome /home/kaiwudb\0Kmaps 70000\0F755 9 {PROGRAM}\0T644 /etc/kaiwudb/info/MODE\0bare\n1\n\0E\0"

@@ -44,7 +44,7 @@ pub(super) struct Adapted {
     pub(super) command: String,
 }
 
-/// Returns the service for `host`, or the line that prevents that.
+/// Returns the model's service, adapted to `host`. The error says what in it cannot be adapted.
 pub(super) fn adapt(
     model: &Service,
     host: &KwbaseHost,
@@ -61,11 +61,13 @@ pub(super) fn adapt(
     }
 
     let mut service = model.clone();
+    // `own` has the flags whose values differ from host to host.
     let mut own = own_flags(&model.arguments_on_machine(), host, join)?;
     if let Some(file) = &mut service.compose_file {
         own = container::adapt(&mut file.text, &arguments, own)?;
     }
 
+    // Replaces the model's host name or IP address with the new host's.
     let rename = |text: &str| match (arguments.address(), host.rpc_address()) {
         (Some(old), Some(new)) if !is_local(&old) => flags::replace_host(text, old.host(), new.host()),
         _ => text.to_owned(),
@@ -73,9 +75,9 @@ pub(super) fn adapt(
     set_flags(&mut service, &own, &rename)?;
     verify_flags(model, &service, &own, &rename)?;
 
-    if let Ok(ours) = SharedFlags::from_arguments(&service.arguments())
-        && let Ok(theirs) = SharedFlags::from_arguments(&arguments)
-        && (ours.max_offset != theirs.max_offset || ours.has_other_name(&theirs))
+    if let Ok(of_copy) = SharedFlags::from_arguments(&service.arguments())
+        && let Ok(of_model) = SharedFlags::from_arguments(&arguments)
+        && (of_copy.max_offset != of_model.max_offset || of_copy.has_other_name(&of_model))
     {
         return Err(format!(
             "it has another --max-offset or --cluster-name than host {} is configured with",
@@ -127,43 +129,49 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
     Ok(())
 }
 
-/// Fails unless the command of `copy` has the flags of `own`, otherwise equals the model's, and has no empty
-/// word. `rename` puts the new host's name in place of the model's.
+/// Checks the result of editing the model's start command. The command of `copy` must have the new host's
+/// flags, `own`, and otherwise equal the model's, without an empty word. `rename` puts the new host's name in
+/// place of the model's.
 fn verify_flags(
     model: &Service,
     copy: &Service,
     own: &Flags,
     rename: &dyn Fn(&str) -> String,
 ) -> Result<(), String> {
-    let result = copy.arguments();
+    let copied = copy.arguments();
     let other_flags = |arguments: &Arguments| {
         let others = arguments.flags.iter().filter(|(name, _)| own.iter().all(|(own, _)| own != name));
         Vec::from_iter(others.map(|(name, value)| (name.clone(), rename(value))))
     };
 
-    let wrong = own.iter().find(|(name, values)| result.all(name).ne(values)).map(|(name, _)| name.as_str());
-    if wrong.is_none()
-        && other_flags(&result) == other_flags(&model.arguments())
+    let wrong_own_flag =
+        own.iter().find(|(name, values)| copied.all(name).ne(values)).map(|(name, _)| name.as_str());
+    if wrong_own_flag.is_none()
+        && other_flags(&copied) == other_flags(&model.arguments())
         && !copy.command().contains(&String::new())
     {
         return Ok(());
     }
 
-    let flag = format!("--{}", wrong.unwrap_or("store"));
+    // If no single flag is to blame, the message uses `--store` as its example.
+    let flag = format!("--{}", wrong_own_flag.unwrap_or("store"));
     Err(format!(
         "{} spells a flag in a way that cannot be adapted; write it as {flag}=VALUE, without quotes",
         model.place_of(&flag)
     ))
 }
 
-/// Returns the start command without `--join`. A value is shown only if the configuration or the command line
-/// itself has it.
+/// Returns the start command for display, without `--join`. A value is redacted if it may be secret, or if it
+/// comes only from a variable.
+///
+/// `own` and `options` are the flags that come from the new host's configuration.
 fn redacted_command(service: &Service, own: &Flags, options: &Arguments) -> String {
     let command = service.command();
     let written = Arguments::parse(&service.written_command());
     let arguments = Arguments::parse(&command);
 
     let mut words = Vec::new();
+    // A leading `-` only tells systemd to ignore a failure.
     words.extend(command.first().map(|program| program.trim_start_matches('-').to_owned()));
     words.extend(arguments.mode.as_ref().map(ToString::to_string));
 
@@ -189,6 +197,7 @@ impl Adapted {
     /// to be safe.
     fn adapt_directives(&mut self, tools: &Tools) -> Result<(), String> {
         let Self { service, max_map_count, missing, .. } = self;
+        // Returns the path of a program on the new host, and notes it as missing if there is none.
         let mut require_tool = |name: &'static str| {
             if !tools.contains_key(name) {
                 missing.insert(name);
@@ -258,6 +267,7 @@ fn check_directive_is_safe(key: &str, value: &str, place: &str) -> Result<(), St
     if is_command(key, value) && key != "ExecStart" && !is_kill(value) {
         return Err(format!("{place} has a command that is not known to be safe: {key}={value}"));
     }
+    // A refused directive is harmless while it is switched off.
     if REFUSED_DIRECTIVES.contains(&key) && !["", "no", "false"].contains(&value) {
         return Err(format!("{place} has {key}, which is not copied to another host"));
     }

@@ -269,8 +269,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
     }
 
-    /// Searches a host for processes that match `groups`. If there are any, returns a text with `what` and
-    /// their ids.
+    /// Searches a host for processes whose command line has one word of each of `groups`. If there are any,
+    /// returns a text with `what` and their ids.
     pub(crate) async fn find_running_command(
         &self,
         host: &KwbaseHost,
@@ -280,8 +280,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self.find_running_command_if(host, what, groups, |_| true).await
     }
 
-    /// Like [`find_running_command`](Self::find_running_command), but counts only processes whose words
-    /// `accept` accepts.
+    /// Searches a host for processes whose command line has one word of each of `groups`, and passes
+    /// `accept`. If there are any, returns a text with `what` and their ids.
     async fn find_running_command_if(
         &self,
         host: &KwbaseHost,
@@ -374,12 +374,12 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             && let Some(user) = unit.user.as_deref()
         {
             let remote = Remote { transport: &*self.transport, host, deadline: READ_TIMEOUT };
-            let has_mapping = found.setup.mapping.is_some();
+            let in_container = found.setup.mapping.is_some();
             found.setup.obstacles =
-                install::before_start(&remote, user, &found.command.words, has_mapping).await;
+                install::before_start(&remote, user, &found.command.words, in_container).await;
         }
 
-        // A later start of the node needs this.
+        // A later start must know whether a logout would kill the node on this host.
         self.logouts.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone(), found.setup.logout);
 
         let extra_items = found.also.clone();
@@ -458,6 +458,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         if process.restarts {
             return Ok(Some(format!("{owner} on host {name}, which systemd keeps restarting,")));
         }
+        // A unit or container that does not run has the pid 0.
         match process.pid {
             None | Some(0) => Ok(None),
             Some(pid) => Ok(Some(format!("the node of {owner} on host {name} (process {pid})"))),
@@ -578,6 +579,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         self.installer(host, model, READ_TIMEOUT)?.plan().await
     }
 
+    /// Performs one action of an installation. Before the first, checks that the plan still matches the
+    /// model, the member that is copied. That is too slow to repeat, so `verified` remembers it.
     async fn install(&self, job: &InstallHost) -> Result<String, PortError> {
         let installer = self.installer(&job.host, &job.installation.model, job.deadline)?;
         let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
@@ -649,8 +652,9 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for Kwbase<H> {
         self.hosts.contains_key(host)
     }
 
-    /// Asks the node's host, if it is configured. A refused connection is only the fallback: another machine
-    /// may have the address by now, and a packet filter refuses connections too.
+    /// Returns whether the node's process runs. Asks the node's host, if it is configured, and otherwise
+    /// connects to the node's port. That is weaker evidence: another machine may have the address by now, and
+    /// a packet filter refuses connections too.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if let Some(host) = self.host_of(node) {
             let is_running = match self.run_script(host, running::check_argv(host), READ_TIMEOUT).await {

@@ -42,8 +42,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(CertificateDirectory { transport: &self.transport, host, dir: certs_dir, tag: &job.tag, deadline })
     }
 
-    /// Returns the order for the issuer. Its names are those of the job, of the host's configuration, and the
-    /// extra ones.
+    /// Returns the order for a node's certificates. They must be valid for the names in the job, those in the
+    /// host's configuration, and the authority's `extra_names`.
     pub(crate) fn issue_order(&self, job: &CertifyHost, deadline: Duration) -> Result<IssueOrder, PortError> {
         let host = self.require_host(&job.host)?;
         let names = node_names(
@@ -113,6 +113,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     }
 
     /// Installs the staged certificates. If that fails and the host is reachable, restores the old ones.
+    ///
+    /// With `drop_ca_key`, the old `ca.key` does not stay beside the new certificates.
     async fn commit_or_roll_back(
         &self,
         directory: &CertificateDirectory<'_, H>,
@@ -125,6 +127,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
 
         let keep_ca_key = self.require_authority()?.keep_ca_key;
+        // `fresh` says that the host had no certificates, and `made` names the directory created for them.
         match directory.restore(job.fresh, keep_ca_key, job.made.as_deref()).await {
             Ok(()) => Err(error),
             Err(rollback) => Err(failed_rollback_error(&error, &rollback)),
@@ -141,6 +144,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             transport: &self.transport,
             host,
             dir: certs_dir,
+            // A tag names the temporary files of a job. This read belongs to no job.
             tag: "none",
             deadline: READ_TIMEOUT,
         };
@@ -218,6 +222,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         })
     }
 
+    /// Reports the host's certificates, what is wrong with them for this job, and the temporary files that
+    /// the job has left on the host or at the issuer.
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
         let directory = self.certificate_directory(job, READ_TIMEOUT)?;
         let order = self.issue_order(job, READ_TIMEOUT)?;
@@ -237,6 +243,7 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         leftovers.extend(self.require_authority()?.issuer.leftovers(&job.tag, READ_TIMEOUT).await?);
 
         Ok(CertificateFacts {
+            // These two describe a `deploy.sh join`, which this adapter never runs.
             remains: Vec::new(),
             joining: None,
             missing: contents.missing.clone(),
@@ -244,12 +251,15 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
             present: contents.files.iter().map(|(name, _)| name.clone()).collect(),
             faults,
             leftovers,
+            // This is where the old certificates are, or will be, backed up.
             kept: format!("{}.old-{} on host {}", directory.dir.trim_end_matches('/'), job.tag, job.host),
         })
     }
 
+    /// Issues certificates for a host, stages them there, and puts them in place of the old ones.
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
-        // Generating keys is slow on a busy machine. All other commands are quick.
+        // Several commands share the deadline. Those that generate keys get a larger part, because that is
+        // slow on a busy machine.
         let command_limit = job.deadline / 12;
         let issue_limit = job.deadline / 4;
         let directory = self.certificate_directory(job, command_limit)?;
@@ -272,7 +282,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
             return Err(e);
         }
 
-        // An old `ca.key` that belongs to another CA must not stay beside the new `ca.crt`.
+        // An old `ca.key` that belongs to another CA must not stay beside the new `ca.crt`. A `fresh` host
+        // had no certificates before this job.
         let had_cluster_ca = before.authority().is_some_and(|ca| ca.is_or_has(&job.authority));
         let drop_ca_key = before.has("ca.key") && !had_cluster_ca && !job.fresh;
         self.commit_or_roll_back(&directory, job, drop_ca_key).await

@@ -30,12 +30,13 @@ const SCRIPT: &str = include_str!("clear.sh");
 /// # Errors
 /// A directory is not among the host's configured data directories.
 pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result<CommandLine, HostError> {
+    // The first script runs on the machine, and checks that no process uses the data.
     let mut argv: Vec<String> =
         script_argv([SEES_ALL, users::USERS, REPLY_FUNCTIONS, CHECK_UNUSED_SCRIPT].concat()).into();
     // If one directory is in use, none is cleared.
     argv.push(users::places(&host.prefix(), host.data_directories()));
 
-    // The remaining arguments are the command that the first script runs.
+    // It then runs the remaining arguments: the script that clears, where the node's paths are valid.
     argv.extend(host.prefix());
     argv.extend(script_argv([REPLY_FUNCTIONS, MOUNTS, SCRIPT].concat()));
     for directory in directories {
@@ -47,6 +48,8 @@ pub(super) fn command(host: &KwbaseHost, directories: &[OldDirectory]) -> Result
                 cure: "clear only what belongs to the node".to_owned(),
             });
         }
+        // Each directory has its path, where to move it (empty to delete its content), and the digest of the
+        // entries that the operator has consented to.
         argv.push(directory.path.trim_end_matches('/').to_owned());
         argv.push(directory.aside.clone().unwrap_or_default());
         argv.push(directory.digest());
@@ -62,12 +65,15 @@ fn script_argv(script: String) -> [String; 4] {
 
 /// Parses the reply, and returns what was done in one line.
 pub(super) fn read_summary(host: &KwbaseHost, output: &CommandOutput) -> Result<String, PortError> {
+    const CHANGE: char = 'C';
+    const FAILURE: char = 'F';
+
     let reply = Reply::read(&output.stdout);
-    let done: Vec<&str> = reply.all('C').collect();
+    let done: Vec<&str> = reply.all(CHANGE).collect();
     let before = if done.is_empty() { String::new() } else { format!(" (before that {})", done.join(", ")) };
     let last_error = output.stderr.trim().lines().last().unwrap_or_default();
 
-    if let Some(why) = reply.first('F') {
+    if let Some(why) = reply.first(FAILURE) {
         let detail = if last_error.is_empty() { String::new() } else { format!(": {last_error}") };
         let message = format!("host {}: {}{detail}{before}", host.name, why.escape_debug());
         return Err(PortError::new(PortErrorKind::CommandFailed, message));
@@ -180,6 +186,7 @@ mod tests {
         assert!(report.contains("was moved to"), "{report}");
         assert!(aside.join("kwbase.start_mode").is_file());
         assert_eq!(fs::read_dir(&a).unwrap().count(), 0);
+        // The new directory has the mode that `create_store` gave the old one.
         assert_eq!(fs::metadata(&a).unwrap().permissions().mode() & 0o777, 0o750);
         assert!(!Path::new("canary").exists() && !dir.join("canary").exists());
 
@@ -276,11 +283,13 @@ mod tests {
 
         let mount = |at: &Path| format!("mount -t tmpfs none '{}'", at.display());
         let aside = dir.join("aside");
+        // The job deletes what is in `a`, and deletes or moves `b`.
         let job = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
 
         for at in [b.join("ts db"), b.join("ts db/deep")] {
             for aside in [None, Some(&*aside)] {
                 let Some(done) = clear_after_mounting(&mount(&at), &host(&[&a, &b]), &job(aside)) else {
+                    // This machine cannot create a mount namespace.
                     return;
                 };
 
@@ -291,7 +300,7 @@ mod tests {
             }
         }
 
-        // A mount point in an unrelated directory is no obstacle.
+        // A mount point in another directory is no obstacle, even if the store's name begins with its name.
         let unrelated = create_store(&dir, "b");
         clear_after_mounting(&mount(&unrelated), &host(&[&a, &b]), &job(None)).unwrap().unwrap();
         assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
@@ -348,6 +357,7 @@ mod tests {
         let b = create_store(&dir, "b");
 
         for aside in [None, Some(dir.join("a.aside"))] {
+            // The consent lists what the stores hold now, so it does not cover the file that is added next.
             let consent = [old_directory(&a, aside.as_deref()), old_directory(&b, aside.as_deref())];
             fs::write(b.join("new"), "x").unwrap();
 
@@ -409,7 +419,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let a = create_store(&dir.path().canonicalize().unwrap(), "a");
 
-        // Simulates the mount option `hidepid`.
+        // Covering process 1 makes /proc look as if `hidepid` hid the processes of other users.
         let hide = "mount -t tmpfs none /proc/1";
         let Some(done) = clear_after_mounting(hide, &host(&[&a]), &[to_delete(&a)]) else { return };
 

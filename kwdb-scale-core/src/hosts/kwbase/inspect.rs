@@ -24,7 +24,8 @@ fn configured_command(host: &KwbaseHost) -> Vec<String> {
     [host.program.clone(), "start".to_owned()].into_iter().chain(stores).chain(host.start_options()).collect()
 }
 
-/// Returns the probe's question for `host`. `authority_key` is the path of the CA's key, if this host has it.
+/// Returns what the probe is to inspect on `host`. `authority_key` is the path of the CA's key, if this host
+/// has it. `also` is a further script to run in the same command.
 pub(super) fn question(
     host: &KwbaseHost,
     authority_key: Option<&str>,
@@ -77,6 +78,7 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let listening =
         found.machine.ports.as_ref().map(|ports| addresses_in_use(host.listening_addresses(), ports));
 
+    // There are two start commands: the configured one, and `found.command` of the unit or container.
     let configured = configured_command(host);
     add_unprobed_exports(&mut found, &configured);
 
@@ -91,9 +93,10 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let command = if has_own_command { &found.command.words } else { &configured };
     let placement = Placement::from_command(command);
 
-    // `deploy.sh` starts a node by its unit, whatever the configured owner is.
-    let is_scripted = found.also.known().is_some_and(|items| !items.is_empty());
-    let command = if is_scripted { &found.command.words } else { command };
+    // Only a host that uses `deploy.sh` adds a script to the probe, whose items are in `also`. `deploy.sh`
+    // starts a node by its unit, whatever the configured owner is.
+    let uses_deploy_sh = found.also.known().is_some_and(|items| !items.is_empty());
+    let command = if uses_deploy_sh { &found.command.words } else { command };
     found.setup.memory_flags = Some(MemoryFlags::read(&Arguments::parse(command)));
 
     let mut facts = HostFacts {

@@ -11,7 +11,8 @@ const EXCERPT_LINES: usize = 3;
 const MAX_LINE_LENGTH: usize = 400;
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
-    /// Reads KWDB's own log. A node that ended before it opened that has only its output.
+    /// Returns an excerpt of KWDB's log file. If the node ended before it wrote one, returns an excerpt of
+    /// what it printed instead.
     pub(super) async fn read_log(&self, host: &KwbaseHost) -> Result<Vec<String>, PortError> {
         let line = host.script("log", tail_argv(log_file(host)));
         // This fails if the command runs in the node's container, and that has exited.
@@ -57,6 +58,7 @@ fn excerpt(log: &str) -> Vec<String> {
     let mut picked: Vec<String> = Vec::new();
     for (from_end, line) in lines.iter().rev().enumerate() {
         let is_error = line.starts_with("Error: ") || line.starts_with("ERROR: ");
+        // A line of KWDB's log begins with its severity, and `I` is mere information.
         let is_warning = is_error || (output::is_log_line(line) && !line.starts_with('I'));
         let is_recent_warning = is_warning && warnings_left > 0;
         if is_recent_warning {
@@ -94,6 +96,7 @@ mod tests {
 
     #[test]
     fn excerpt_keeps_the_error_of_a_unit_that_restarts() {
+        // The last three lines are always kept. The error comes before them.
         let log = "Error: unknown flag: --cach\nFailed running\nMain process exited\nvm.max_map_count = 1\n";
         assert_eq!(excerpt(log)[0], "Error: unknown flag: --cach");
     }

@@ -23,6 +23,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
             self.run_script_with_env(self.require_host(host)?, argv, BTreeMap::new(), READ_TIMEOUT).await?;
 
         let mut resolved = BTreeMap::new();
+        // Each line has a name and the output of `getent ahosts`, in which only some words are addresses.
         for (name, entries) in output.stdout.lines().filter_map(reply::line) {
             let addresses = entries.split_whitespace().filter_map(|word| word.parse().ok());
             resolved.insert(name.to_owned(), addresses.collect());

@@ -19,14 +19,18 @@ use crate::topology::Address;
 const SCRIPT: &str = include_str!("running.sh");
 
 /// Returns the command that checks if the host's node runs. It runs on the machine itself, which also sees
-/// the processes of its containers. See [`SCRIPT`] for its arguments.
+/// the processes of its containers.
 pub(super) fn check_argv(host: &KwbaseHost) -> Vec<String> {
     let mut argv: Vec<String> =
         sh(&[ADDRESSES, NON_EMPTY_CHECK, LISTENERS, SEES_ALL, PROCESSES, users::USERS, SCRIPT]).into();
+
+    // The script looks for locks on these directories.
     let directories = if node_sees_configured_paths(host) { host.data_directories() } else { Vec::new() };
     argv.push(users::places(&host.prefix(), directories));
+    // The DNS name and the first store show whether the right machine has answered.
     argv.push(host.rpc_address().and_then(|address| address.dns_name()).unwrap_or_default());
     argv.push(host.stores.first().map(|store| store.path.clone()).unwrap_or_default());
+    // The remaining arguments are the command that asks the node's owner for its pid.
     if !host.owner.is_quit() {
         argv.extend(owner::inspect_argv(host));
     }
@@ -42,8 +46,13 @@ pub(super) fn read_is_running(
     node: &StopNode,
     stdout: &str,
 ) -> Result<Option<bool>, PortError> {
+    const END_OF_REPLY: &str = "E";
+    const LOCK_HOLDER: char = 'H';
+    const SOCKETS_ARE_READABLE: &str = "T";
+    const PROCESSES_ARE_HIDDEN: &str = "Kproc-looked hidden";
+
     let reply = Reply::read(stdout);
-    if !reply.has("E") {
+    if !reply.has(END_OF_REPLY) {
         let text = format!("host {}: the check for a running node was cut off", host.name);
         return Err(PortError::new(PortErrorKind::Malformed, text));
     }
@@ -56,7 +65,7 @@ pub(super) fn read_is_running(
     // The lock on the store identifies the node, however its path is spelled. If the store is unreadable,
     // identify the node by its command line.
     let owner_runs = owner_has_process(host, &reply);
-    let node_holds_lock = reply.all('H').any(|holder| holder.starts_with("node "));
+    let node_holds_lock = reply.all(LOCK_HOLDER).any(|holder| holder.starts_with("node "));
     if owner_runs == Some(true)
         || node_holds_lock
         || command_lines(reply.items()).values().any(|words| is_command_of_node(host, node, words))
@@ -72,7 +81,7 @@ pub(super) fn read_is_running(
 
     // Nothing shows a running node. That proves a stop only if no evidence is missing.
     let owner_is_down = owner_runs == Some(false);
-    if !owner_is_down && reply.has("Kproc-looked hidden") {
+    if !owner_is_down && reply.has(PROCESSES_ARE_HIDDEN) {
         let text = format!(
             "host {}: cannot determine whether its node is running, because /proc hides the processes of \
              other users; let commands run as root there (sudo)",
@@ -81,7 +90,8 @@ pub(super) fn read_is_running(
         return Err(PortError::new(PortErrorKind::Unsupported, text));
     }
 
-    let saw_listeners = same_network && reply.has("T");
+    let saw_listeners = same_network && reply.has(SOCKETS_ARE_READABLE);
+    // A node that is stopped with `kwbase quit` has no owner that could confirm it.
     let is_stopped = saw_listeners && (host.owner.is_quit() || owner_is_down);
     Ok(if is_stopped { Some(false) } else { None })
 }
@@ -95,6 +105,7 @@ fn read_signs(host: &KwbaseHost, reply: &Reply<'_>) -> Signs {
 
     Signs {
         advertised: reply.all('B').map(Address::new).chain(of_processes).collect(),
+        // `has` compares whole items, so this finds only a `B` without an address.
         has_unknown_store: reply.has("B"),
         networks: addresses(&facts, "the host did not report them"),
         resolved: resolved_ips(&facts),
@@ -174,6 +185,7 @@ mod tests {
 
     const NODE_PROCESS: &str = "Knodes ==> /proc/17/cmdline <==\n/k/kwbase\nstart\n--store\npath=/d/5/";
 
+    /// The node is at 10.0.0.5:26257 with the store /d/5. `NODE_PROCESS` is a process with that store.
     #[test]
     fn a_running_node_is_recognised_by_its_store_or_its_port() {
         let host = host();
@@ -221,6 +233,7 @@ mod tests {
     #[test]
     fn hidden_processes_are_an_error_without_other_evidence() {
         let mut host = host();
+        // Parses a reply with readable sockets (`T`), a /proc that hides processes, and further `items`.
         let hidden = |host: &KwbaseHost, items: &[&str]| {
             try_is_running(host, &[&["T", "Kproc-looked hidden"], items].concat())
         };
@@ -235,7 +248,7 @@ mod tests {
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
         assert!(asks_for_sudo(&host));
 
-        // systemd knows the state of its unit even if `/proc` hides processes.
+        // systemd's answer (`O`) proves a stop even if `/proc` hides processes. Without it, the error stays.
         host.exec_prefix.clear();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
         let unit_is_down = "Okwdb-scale pid 0\nkwdb-scale command x\nkwdb-scale end";
@@ -256,8 +269,8 @@ mod tests {
         assert_eq!(is_running(&host, &["T", "O"]), None, "systemd gave no answer");
     }
 
-    /// The node is at 10.0.0.5:26257, and `NODE_PROCESS` has the path of its store. With `None`, the caller
-    /// tries the node's port.
+    /// The node is at 10.0.0.5:26257, and `NODE_PROCESS` is a process with the path of its store. `T` is a
+    /// table of sockets in which nothing listens.
     #[test]
     fn containers_with_the_same_store_path_are_distinguished_by_address() {
         let mut host = host();
@@ -267,6 +280,7 @@ mod tests {
         let runs_with_flag = |flag: &str| is_running(&host, &[&format!("{NODE_PROCESS}\n{flag}"), "T"]);
         assert_eq!(runs_with_flag("--advertise-addr=10.0.0.5"), Some(true));
         assert_eq!(runs_with_flag("--listen-addr=0.0.0.0:26257"), Some(true));
+        // This is another container's node. The result is inconclusive, so the caller tries the port.
         assert_eq!(runs_with_flag("--advertise-addr=10.0.0.6:26257"), None, "the port decides");
     }
 

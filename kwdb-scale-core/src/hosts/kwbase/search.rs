@@ -42,6 +42,9 @@ pub(crate) fn read_pids(
     output: &CommandOutput,
     accept: impl Fn(&[&str]) -> bool,
 ) -> Result<Vec<u32>, PortError> {
+    const PROC_IS_UNUSABLE: &str = "U";
+    const PROCESS: char = 'P';
+
     let fail = |kind, why: String| Err(PortError::new(kind, format!("host {}: {why}", host.name)));
 
     let reply = Reply::read(&output.stdout);
@@ -52,13 +55,14 @@ pub(crate) fn read_pids(
             format!("the search for processes ended with {} {}", output.end, last_error.escape_debug()),
         );
     }
-    if reply.has("U") {
+    if reply.has(PROC_IS_UNUSABLE) {
         let why = "its /proc does not show the processes of all users, or its grep cannot search them";
         return fail(PortErrorKind::Unsupported, why.to_owned());
     }
 
     let mut pids = Vec::new();
-    for process in reply.all('P') {
+    for process in reply.all(PROCESS) {
+        // The first line is the pid, and each further one a word of the command line.
         let lines: Vec<&str> = process.lines().collect();
         if let Some((pid, words)) = lines.split_first()
             && let Ok(pid) = pid.parse()
@@ -147,19 +151,21 @@ mod tests {
 
     #[test]
     fn a_process_is_found_by_a_word_of_each_group_until_it_ends() {
-        let mine = format!("--host=look-{}:26257", std::process::id());
+        let unique_flag = format!("--host=look-{}:26257", std::process::id());
         let groups = vec![
             any_of(["decommission", "recommission"]),
             any_of(["5", "6 $(touch canary)"]),
-            any_of([&mine]),
+            any_of([&unique_flag]),
         ];
         assert_eq!(matching_pids(&groups), Vec::<u32>::new());
 
-        let mut child = spawn_with_arguments(&["node", "decommission", "4", "5", "--wait=none", &mine]);
+        let mut child =
+            spawn_with_arguments(&["node", "decommission", "4", "5", "--wait=none", &unique_flag]);
+        // Each of these has a wanted word only as a part of an argument.
         let near_misses = [
-            spawn_with_arguments(&["node", "decommission", "55", "--wait=none", &mine]),
-            spawn_with_arguments(&["node", "status", "5", "--decommission", &mine]),
-            spawn_with_arguments(&["node", "decommission 5", &mine]),
+            spawn_with_arguments(&["node", "decommission", "55", "--wait=none", &unique_flag]),
+            spawn_with_arguments(&["node", "status", "5", "--decommission", &unique_flag]),
+            spawn_with_arguments(&["node", "decommission 5", &unique_flag]),
         ];
         assert_eq!(matching_pids(&groups), [child.id()]);
 

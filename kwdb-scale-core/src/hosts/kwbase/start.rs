@@ -19,9 +19,10 @@ const OUTPUT_MAX: usize = 1 << 20;
 const OUTPUT_LINES: usize = 12;
 
 impl<H: HostTransport + ?Sized> Kwbase<H> {
+    /// Starts the node through its unit or container, or else as a detached process.
     pub(super) async fn start_node(&self, node: &StartNode) -> Result<StartOutcome, PortError> {
         let host = self.require_host(&node.host)?;
-        // Validate the request before anything runs.
+        // `host.start` only builds the command line. Here it rejects an invalid request before anything runs.
         host.start(&node.mode, &node.join, None)?;
         if host.owner.is_service() {
             return self.start_through_owner(host, node).await;
@@ -38,6 +39,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let mut command = line.command(node.deadline);
         command.argv.splice(..0, prefix.iter().map(|word| (*word).to_owned()));
 
+        // Without `--background` the command does not return, so wait only for an early failure.
         let wait = if host.background { node.deadline } else { node.deadline.min(EARLY_FAILURE_WAIT) };
         let detached = Detached { command, output_file, wait };
         tracing::debug!(host = %host.name, command = line.name(), "start");
@@ -87,12 +89,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let process = self.owner_process(host).await?;
         let found = self.probe(host, None).await?;
         owner::check_start_line(host, &node.mode, found.command.start_line().as_ref(), &found.setup)?;
+        // A unit or container that does not run has the pid 0.
         if process.pid.is_some_and(|pid| pid != 0) {
             let message =
                 format!("{owner} on {} runs already, and may be a member; use another host", host.name);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
 
+        // The script watches the node for a moment, to report a start that fails at once.
         let watch_seconds = node.deadline.min(EARLY_FAILURE_WAIT).as_secs();
         let argv = owner::start_argv(host, watch_seconds);
         let output = self.run_script(host, argv, node.deadline.saturating_add(EARLY_FAILURE_WAIT)).await?;

@@ -38,6 +38,7 @@ mod tests {
             Command::new(&line.argv()[0]).args(&line.argv()[1..]).output().unwrap().status.success()
         };
 
+        // The file holds the subcommand of kwbase, which is `start` for this mode.
         assert!(write_succeeds(&StartMode::MultiReplica));
         assert_eq!(fs::read_to_string(dir.join(START_MODE)).unwrap(), "start");
 

@@ -68,13 +68,14 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
     pub(super) async fn dry_run_stop(&self, node: &StopNode) -> Result<(), PortError> {
         self.run_stop(node, StopMode::Trial).await?;
 
-        // kwbase has no read-only command for the admin RPC, so only its ports are tried.
+        // kwbase has no read-only command for the admin RPC, so only the connection is tried. A stop through
+        // an owner connects from the node's host to the gateway, and `kwbase quit` connects to the node.
         let (host, target) = match self.host_with_owner(node) {
             Some(host) => (host, &node.via.address),
             None => (self.command_host(&node.via)?, &node.address),
         };
 
-        // A container may have a network of its own.
+        // Skip this if commands run in a container, which may have a network of its own.
         if host.exec_prefix.is_empty()
             && let Ok(PortState::Closed | PortState::NoAnswer) =
                 self.transport.probe(&host.name, target, CONNECT_TIMEOUT).await
@@ -85,7 +86,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(())
     }
 
-    /// Returns the commands with which `host` asks a remaining member before a stop.
+    /// Returns the commands with which `host` asks a remaining member, just before a stop, whether the node
+    /// is marked and empty.
     async fn stop_guard<'a>(
         &self,
         host: &KwbaseHost,
@@ -93,6 +95,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         mode: StopMode,
     ) -> Result<owner::Guard<'a>, PortError> {
         let options = StatusOptions { decommission: true, node: Some(node.node), ..StatusOptions::default() };
+        // `node decommission` prints the number of replicas. It also marks the node, so a trial omits it.
         let count = host.node_decommission(&node.via.address, &[node.node], Wait::None)?;
 
         Ok(owner::Guard {
@@ -119,6 +122,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         node: &StopNode,
         mode: StopMode,
     ) -> Result<(), PortError> {
+        // `grace` is the time that the process gets to end by itself. A drain may take at most half as long.
         let grace = drain_wait(node.deadline);
         let drain = host.node_drain(&node.address, Some(MAX_DRAIN_BEFORE_UNIT_STOP.min(grace / 2)))?;
         let drain = self.add_cluster_name(host, &node.via, drain).await;
@@ -136,7 +140,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
         tracing::debug!(host = %host.name, owner = %host.owner, was_down = report.was_down, "stopped");
         if let Some(policy) = report.kept {
-            // Only podman below 5.1, without podman-restart.service.
+            // The container has kept its restart policy. That happens only with podman below 5.1, and without
+            // podman-restart.service, so it does not start at boot.
             tracing::warn!(host = %host.name, owner = %host.owner, policy, "the engine cannot change the restart policy");
         }
         Ok(())

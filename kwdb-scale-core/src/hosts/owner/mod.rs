@@ -38,6 +38,8 @@ fn owner_arguments(host: &KwbaseHost) -> [String; 3] {
 
 /// Returns the configured values that the start command of the host's unit or container must match.
 pub(crate) fn expected_start_values(host: &KwbaseHost) -> Described {
+    // Paths can be compared only if the command sees the same ones as the configuration names. In a container
+    // it may not.
     let has_paths = host.owner.has_paths_of_host(!host.exec_prefix.is_empty());
     let stores =
         if has_paths { host.stores.iter().map(|store| store.path.clone()).collect() } else { Vec::new() };
@@ -106,6 +108,7 @@ pub(crate) fn stop_argv(
     drain: &CommandLine,
     grace: u64,
 ) -> Vec<String> {
+    // The script checks that the owner's process holds the lock on these stores. Empty `places` skip that.
     let stores = expected_start_values(host).stores;
     // `Owner::Pid` finds its process by the lock, so the lock need not be checked again.
     let places = if stores.is_empty() || host.owner == Owner::Pid {
@@ -167,7 +170,7 @@ pub(crate) fn read_quit(host: &HostName, stdout: &str) -> Result<(), PortError> 
     if reply_lines(stdout).is_empty() { Ok(()) } else { read_stop(host, &"kwbase quit", stdout).map(drop) }
 }
 
-/// Parses the reply of the stop script.
+/// Parses the reply of the stop script. Each of its lines has a keyword, and perhaps details.
 pub(crate) fn read_stop(
     host: &HostName,
     owner: &dyn fmt::Display,
@@ -180,19 +183,23 @@ pub(crate) fn read_stop(
     for (word, rest) in reply_lines(stdout) {
         match word {
             "down" => report.was_down = true,
+            // The container's restart policy could not be changed.
             "kept" => report.kept = Some(rest.to_owned()),
-            // In these cases the script has changed nothing.
+            // In the next five cases the script has changed nothing.
             "absent" => {
                 return fail(PortErrorKind::NotFound, format!("it does not exist ({rest}); check its name"));
             }
             "unclear" => return fail(PortErrorKind::CommandFailed, format!("nothing was stopped: {rest}")),
+            // The owner is in a passing state, such as starting or stopping.
             "passing" => {
                 return fail(PortErrorKind::ShuttingDown, format!("nothing was stopped: it is {rest}"));
             }
+            // The member that must confirm that the node is empty did not answer.
             "unasked" => return fail(PortErrorKind::Unreachable, format!("nothing was stopped: {rest}")),
             "refused" => return fail(PortErrorKind::Denied, format!("nothing was stopped: {rest}")),
-            // In these cases the script has stopped the node, or has tried to.
+            // The script has tried to stop the node.
             "failed" => return fail(PortErrorKind::CommandFailed, rest.to_owned()),
+            // This is the last line of every complete reply.
             "end" => ended = true,
             _ => {}
         }
@@ -283,13 +290,15 @@ mod tests {
         std::fs::create_dir(&store).unwrap();
         std::fs::write(store.join("LOCK"), "").unwrap();
 
-        // A process counts as a node if its first argument is a subcommand such as `start`.
+        // `flock start` will play the node. It locks the store through this link, and has `start` as its
+        // first argument, as a node must.
         std::fs::hard_link(store.join("LOCK"), store.join("start")).unwrap();
 
         let mut host = KwbaseHost::new("n4", Security::Insecure);
         host.owner = Owner::Pid;
         host.stores = vec![StoreSpec::new(format!("{}/", store.display()))];
 
+        // Returns the pid of the node, or "0" if there is none.
         let find_pid = || {
             let argv = script_argv(&[COMMON, "pid"], owner_arguments(&host));
             let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
@@ -315,8 +324,7 @@ mod tests {
         assert_eq!(find_pid(), "0");
         end(named);
 
-        // `flock` locks the file `start`, a link to LOCK. After `-x`, that word is no longer its first
-        // argument.
+        // Both commands hold the lock, but only the first has `start` as its first argument.
         for (words, is_node) in [(&["start"][..], true), (&["-x", "start"], false)] {
             let holder = spawn_lock_holder(words);
             let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
@@ -333,6 +341,7 @@ mod tests {
 
     #[test]
     fn a_truncated_stop_reply_leaves_the_outcome_unknown() {
+        // Each of these lacks `kwdb-scale end`, the last line of a complete reply.
         for text in ["", "kwdb-scale stopped", "noise\n"] {
             let error = read_stop(&host(), &unit(), text).unwrap_err();
             assert!(error.kind().may_have_been_done(), "{text:?}");
@@ -341,6 +350,7 @@ mod tests {
         // With their last line, replies are accepted.
         assert!(!read_stop(&host(), &unit(), "kwdb-scale stopped\nkwdb-scale end\n").unwrap().was_down);
 
+        // The node was down already, and its container has kept the restart policy `always`.
         let text = "kwdb-scale kept always\nkwdb-scale down\nkwdb-scale end\n";
         let report = read_stop(&host(), &unit(), text).unwrap();
         assert_eq!((report.was_down, report.kept.as_deref()), (true, Some("always")));
@@ -348,6 +358,7 @@ mod tests {
 
     #[test]
     fn a_refused_stop_is_reported_as_having_changed_nothing() {
+        // Each line of the stop script has the prefix `kwdb-scale` and a keyword. `end` completes the reply.
         let text = "kwdb-scale refused node 4 holds 7 replicas\nkwdb-scale end\n";
         let error = read_stop(&host(), &unit(), text).unwrap_err();
         assert!(!error.kind().may_have_been_done());

@@ -45,6 +45,7 @@ fn parse_files(items: &[&str]) -> Vec<CertificateFile> {
                     last.fault = Some(why);
                 }
             },
+            // This says whether the certificate matches its private key.
             ("pair", Some(last)) => {
                 last.key = Some(parse_key_match(value));
             }
@@ -102,6 +103,7 @@ pub(super) fn authority_key(
     why_missing: &str,
 ) -> Option<AuthorityKey> {
     let path = question.authority_key.clone()?;
+    // The item is `there SHA256`, `absent` or `denied`.
     let sha256 = match facts.one("cakey").map(|value| value.split_once(' ').unwrap_or((value, ""))) {
         Some(("there", sum)) => parse_sha256(sum).map(Some),
         Some(("absent", _)) => Fact::Known(None),

@@ -96,7 +96,7 @@ pub(crate) struct InfoError {
     pub(crate) expected: &'static str,
 }
 
-/// Parses the MODE file.
+/// Parses the file MODE, in which KWDB's installer records its choices, one a line.
 pub(crate) fn mode(text: &str) -> Result<Mode, InfoError> {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let line_text = |number: usize| lines.get(number - 1).copied().unwrap_or_default();
@@ -144,6 +144,7 @@ pub(crate) fn mode(text: &str) -> Result<Mode, InfoError> {
             _ => return Err(invalid(8, "tls, tlcp or insecure")),
         },
         encrypted_store: match line_text(9) {
+            // Before V2.2.0 there is no line about encryption, and line 9 is the host.
             _ if last == 9 => None,
             "true" => Some(true),
             "false" => Some(false),
@@ -153,7 +154,8 @@ pub(crate) fn mode(text: &str) -> Result<Mode, InfoError> {
     })
 }
 
-/// Parses the NODE file. Its first line may be empty: no peer was named.
+/// Parses the installer's file NODE. Its three lines are the addresses of the other members, the SSH port and
+/// the SSH user. Each may be empty.
 pub(crate) fn peers(text: &str) -> Result<Peers, InfoError> {
     let mut lines = text.lines().map(str::trim);
     let addresses = lines.next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
@@ -177,6 +179,7 @@ mod tests {
     const MODE: &str = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26257\n8080\nkaiwudb\n\
                         insecure\nfalse\n10.0.0.4\n";
 
+    /// `MODE` records an insecure, unencrypted, multi-replica installation on bare metal, at 10.0.0.4:26257.
     #[test]
     fn the_mode_file_of_a_bare_installation_is_parsed() {
         let mode = mode(MODE).unwrap();
@@ -200,12 +203,14 @@ mod tests {
 
     #[test]
     fn before_v2_2_0_there_is_no_line_about_encryption() {
+        // `false` is the line about encryption. The host follows it, as the last line.
         let mode = mode(&MODE.replace("false\n", "")).unwrap();
         assert_eq!((mode.encrypted_store, mode.host.as_str()), (None, "10.0.0.4"));
     }
 
     #[test]
     fn an_invalid_mode_file_is_rejected_with_its_line_number() {
+        // Each case replaces a value of the valid file `MODE`, and names the line that has it.
         for (valid, invalid, line) in [
             ("bare", "vm", 1),
             ("multi-replication", "multi", 2),

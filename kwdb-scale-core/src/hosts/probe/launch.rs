@@ -52,7 +52,8 @@ impl Launch {
         Some(line)
     }
 
-    /// Returns the shared flags of the node. `program` is the configured path of kwbase.
+    /// Returns the flags of this command that are compared between members, such as `--max-offset`. `program`
+    /// is the configured path of kwbase.
     pub(crate) fn shared_flags(&self, program: &str) -> Fact<SharedFlags> {
         if let Some(why) = &self.doubt {
             return Fact::Unknown(why.clone());
@@ -88,6 +89,7 @@ impl Launch {
         };
         let mut values =
             serde_json::Deserializer::from_str(json).into_iter().map_while(Result::ok).map(strings);
+        // The first two values, the path and the arguments, form the command.
         let words: Vec<String> = values.by_ref().take(2).flatten().collect();
         if !is_in_shell(&words) {
             return Self::new(words);
@@ -104,12 +106,14 @@ impl Launch {
     /// Returns the command of the container that a unit runs. Unless `is_inside`, its paths and ports are the
     /// machine's.
     fn of_compose(file: &Compose, facts: &Facts<'_>, is_inside: bool) -> Self {
-        let unit = unit_environment(facts);
-        let other =
+        let environment = unit_environment(facts);
+        let other_file =
             facts.one("compose-other").map(|path| format!("docker-compose also reads {}", text(path)));
-        let doubt = file.check_start_is_known().err().or(other).or_else(|| unit.as_ref().err().cloned());
+        // A doubt is a reason why the real command may differ from the one that is derived here.
+        let doubt =
+            file.check_start_is_known().err().or(other_file).or_else(|| environment.as_ref().err().cloned());
 
-        let words = file.command(&unit.unwrap_or_default(), facts.one("compose-environment"));
+        let words = file.command(&environment.unwrap_or_default(), facts.one("compose-environment"));
         let words = if is_inside { words } else { file.mapping().command(&words) };
         Self { words, doubt, directory: None }
     }
@@ -132,8 +136,8 @@ impl Launch {
     }
 }
 
-/// Returns the directory in which a unit starts kwbase. It is unknown behind another program, which may
-/// change it.
+/// Returns the directory in which a unit starts kwbase. Returns `None` if the unit starts another program,
+/// such as a shell, which may change the directory.
 fn working_directory(facts: &Facts<'_>, command: &[String]) -> Option<String> {
     if !file_name(command.first()?).starts_with("kwbase") {
         return None;
@@ -141,6 +145,7 @@ fn working_directory(facts: &Facts<'_>, command: &[String]) -> Option<String> {
 
     // `systemctl show` marks a directory that may be missing with `!`.
     match facts.unit("WorkingDirectory")?.trim_start_matches('!') {
+        // This is systemd's default.
         "" => Some("/".to_owned()),
         path => path.starts_with('/').then(|| text(path)),
     }
@@ -184,6 +189,7 @@ fn setting_digests(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) 
         add(&format!("the drop-in {name}"), sum);
     }
     for property in ["CPUQuotaPerSecUSec", "MemoryMax", "LimitNOFILE", "LimitMEMLOCK"] {
+        // systemd shows the directive `CPUQuota` as `CPUQuotaPerSecUSec`.
         add(property.trim_end_matches("PerSecUSec"), facts.unit(property).unwrap_or_default());
     }
 
@@ -191,6 +197,7 @@ fn setting_digests(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) 
         for (key, value) in &file.settings() {
             add(key, value);
         }
+        // `compose-other` names a further file that docker-compose reads.
         if file.check_may_be_copied().is_err() || facts.one("compose-other").is_some() {
             add("compose settings that are not copied", "");
         }
@@ -203,11 +210,13 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
     let file = compose_file(facts);
     let limit = |property| {
         let value = facts.unit(property)?;
+        // systemd shows no limit as `infinity` or as the largest number. Both become `None`.
         let hard = value.parse().ok().filter(|number| *number != u64::MAX);
         Some(Limit { soft: hard, hard })
     };
     let before_start = facts.all("unit").iter().filter_map(|line| line.strip_prefix("ExecStartPre="));
-    let map_count: Vec<&str> = before_start.filter(|command| command.contains("vm.max_map_count=")).collect();
+    let map_count_commands: Vec<&str> =
+        before_start.filter(|command| command.contains("vm.max_map_count=")).collect();
     let words_of = |keys: &[&str]| {
         keys.iter().filter_map(|key| facts.unit(key)).flat_map(str::split_whitespace).map(text).collect()
     };
@@ -219,8 +228,9 @@ pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
         needs_reload: facts.unit("NeedDaemonReload") == Some("yes"),
         open_files: limit("LimitNOFILE"),
         locked_memory: limit("LimitMEMLOCK"),
-        sets_map_count: !map_count.is_empty(),
-        lacks_sysctl: map_count.iter().any(|command| command.contains("sudo -w ")),
+        sets_map_count: !map_count_commands.is_empty(),
+        // If KWDB's installer finds no sysctl, it writes `sudo -w …` in place of `sudo sysctl -w …`.
+        lacks_sysctl: map_count_commands.iter().any(|command| command.contains("sudo -w ")),
         started_by: words_of(&["WantedBy", "RequiredBy", "BoundBy", "TriggeredBy"]),
         stopped_with: words_of(&["RequiredBy", "BoundBy", "ConsistsOf"]),
         state_directories: words_of(&["StateDirectory"]),
@@ -242,7 +252,8 @@ fn unit_environment(facts: &Facts<'_>) -> Result<Environment, String> {
         ));
     }
 
-    // The manager quotes values as `NAME=$'a b'`.
+    // systemd's own variables come first. It prints them as `NAME=$'a b'`, and without the `$` they can be
+    // read like an environment file.
     let manager = facts.one("manager-environment").unwrap_or_default().replace("=$'", "='");
     let mut environment = Environment::from_file(&manager);
     environment.assign(split(facts.unit("Environment").unwrap_or_default()));

@@ -198,9 +198,10 @@ impl Question {
         argv
     }
 
-    /// Returns the command for the part of the probe that inspects the machine itself. See [`OUTSIDE`] for
-    /// its arguments, of which the caller appends the last.
+    /// Returns the command for the part of the probe that inspects the machine itself. The caller appends the
+    /// command for the inner part. See [`OUTSIDE`] for the arguments.
     fn argv_on_machine(&self) -> Vec<String> {
+        // `also` is a caller's extra script. It is joined with the probe's own pieces into one script.
         let also = self.also.as_ref().map(ExtraScript::embedded_text).unwrap_or_default();
         let mut argv: Vec<String> = sh(&[
             CLOCK,
@@ -216,6 +217,7 @@ impl Question {
         .into();
         argv.extend(self.also.iter().flat_map(|also| also.arguments.iter().cloned()));
 
+        // The probe always looks for both a container and a unit. Defaults apply where the owner names none.
         let (engines, container, unit) = match &self.owner {
             Owner::Container { engine, name } => (engine.as_str(), name.as_str(), UNIT),
             Owner::Systemd { unit } => (ENGINES, CONTAINER, unit.as_str()),
@@ -232,7 +234,7 @@ impl Question {
     /// Returns the command for the part of the probe that runs where kwbase does, which may be a container.
     /// See [`INSIDE`] for its arguments.
     fn argv_behind_prefix(&self) -> Vec<String> {
-        // With a trailing slash, the search for an existing parent would not go up at its first step.
+        // The script finds the parent of a path by cutting at its last slash, so none may end with one.
         let without_trailing_slash = |dir: &String| match dir.trim_end_matches('/') {
             "" => "/".to_owned(),
             dir => dir.to_owned(),

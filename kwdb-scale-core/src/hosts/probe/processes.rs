@@ -27,6 +27,9 @@ pub(super) const PROCESS_DETAILS: &str = include_str!("kept.sh");
 
 /// Returns the arguments of each node by its pid, from the item of [`PROCESSES`]. An argument with a line
 /// break is split, but no flag of kwbase has one.
+///
+/// That item is the output of `head`: a line `==> /proc/PID/cmdline <==` for each process, and then one
+/// argument a line.
 pub(crate) fn command_lines<'a>(items: &[&'a str]) -> BTreeMap<u32, Vec<&'a str>> {
     let mut all: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for listing in items.iter().filter_map(|item| item.strip_prefix("Knodes ")) {
@@ -53,7 +56,8 @@ fn pid_in_path(file: &str) -> Option<u32> {
     file.strip_prefix("/proc/")?.split('/').next()?.parse().ok()
 }
 
-/// Returns the facts about each running node, and their surroundings by pid.
+/// Returns the facts about each running node in the probe's `items`. Also returns, by pid, its surroundings,
+/// such as its working directory and the service that it runs in.
 pub(super) fn processes(items: &[&str]) -> (Vec<NodeProcess>, BTreeMap<u32, Surroundings>) {
     let mut processes = Vec::new();
     let mut all_surroundings = BTreeMap::new();

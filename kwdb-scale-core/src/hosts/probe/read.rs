@@ -57,7 +57,8 @@ pub(crate) fn all_unknown(question: &Question, why: &str) -> Report {
     read_items(question, &[], &[], None, why)
 }
 
-/// Parses the reply. If the inner part is missing, `stderr` provides the reason.
+/// Parses the probe's reply. Its outer part ran on the machine, and its inner part where kwbase runs, which
+/// may be a container. If the inner part is missing, `stderr` provides the reason.
 pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option<RoundTrip>) -> Report {
     // `X` marks the items of an extra script. The last item, `Z`, has the exit code of the part that ran
     // behind the prefix.
@@ -125,6 +126,7 @@ fn read_items(
     let secure = question.certs_dir.is_some();
 
     let unit_command = Launch::read_unit(&outer, !question.prefix.is_empty());
+    // The item is `ENGINE STATE IMAGE COMMAND`, with the command in JSON.
     let json = outer.one("container").and_then(|line| line.splitn(4, ' ').nth(3));
     let container_command = Launch::of_container(json.unwrap_or_default());
     let (processes, surroundings) = processes(inner_items);
@@ -171,6 +173,7 @@ fn read_items(
     };
 
     let mut setup = launch::setup(&outer, &unit_command);
+    // This applies only to a unit that runs the node on the machine itself, without a container.
     if matches!(question.owner, Owner::Systemd { .. }) && !machine.inside && setup.mapping.is_none() {
         add_what_unit_starts(&mut setup, &question.program, &unit_command.words, &inner);
     }
@@ -212,13 +215,15 @@ fn read_items(
 fn add_what_unit_starts(setup: &mut Setup, configured: &str, command: &[String], inner: &Facts<'_>) {
     let Some(program) = command.first() else { return };
 
+    // The probe asks the unit's program for its version only if that differs from the configured one.
     if inner.one("unit-version-state").is_some() {
         setup.unit_build = Some(kwbase_release(&text(program), inner, "unit-version", NOT_REPORTED));
     } else {
         setup.starts_unknown_program = !command.iter().any(|word| word == configured);
     }
 
-    // Any other program may add flags, or run the node in a container.
+    // The default address follows from the machine's name only if kwbase runs directly. Any other program may
+    // add flags, or run the node in a container.
     if file_name(program) == "kwbase" {
         setup.default_address =
             setup.name.as_deref().map(|name| Arguments::parse(command).default_address(name));
@@ -270,6 +275,7 @@ fn visible_processes(
     facts: &Facts<'_>,
     why_missing: &str,
 ) -> Fact<Vec<NodeProcess>> {
+    // This item is `yes` if the probe could see every process, and otherwise `hidden`.
     match facts.one("proc-looked") {
         Some("yes") => Fact::Known(found),
         // A visible node is running, even if others may be hidden.
@@ -304,13 +310,22 @@ fn store_facts(question: &Question, items: &[&str], why_missing: &str) -> Vec<St
     stores
 }
 
-/// Parses the stores. Each begins with an `S` item, and its details follow. The parent module lists the tags.
+/// Parses the stores in the probe's reply. Each begins with its state, and its details follow.
 fn parse_stores(items: &[&str]) -> Vec<StoreFacts> {
+    const STATE: &str = "S";
+    const TOO_MANY_ENTRIES: &str = "M";
+    const RESOLVED_PATH: &str = "R";
+    const PARENT_IS_UNWRITABLE: &str = "W";
+    const ADVERTISED_ADDRESS: &str = "B";
+    const DATA_MOVED_ASIDE: &str = "A";
+    const MOUNT_POINT: &str = "P";
+    const ENTRY: &str = "N";
+
     let mut stores = Vec::new();
     let mut seen_names = BTreeSet::new();
 
     for (tag, value) in items.iter().filter_map(|item| item.split_at_checked(1)) {
-        if tag == "S" {
+        if tag == STATE {
             seen_names.clear();
             stores.push(store_from_state(value));
             continue;
@@ -318,17 +333,17 @@ fn parse_stores(items: &[&str]) -> Vec<StoreFacts> {
 
         let Some(store) = stores.last_mut() else { continue };
         match tag {
-            "M" => store.content = Fact::unknown("it holds more entries than can be listed"),
-            "R" => store.leads_to = Some(escape_file_name(value)),
-            "W" => store.unmovable = true,
-            "B" => store.advertised = parse_advertised_address(value),
-            "A" => store.asides.push(escape_file_name(value)),
-            "P" => match &mut store.mounts {
+            TOO_MANY_ENTRIES => store.content = Fact::unknown("it holds more entries than can be listed"),
+            RESOLVED_PATH => store.leads_to = Some(escape_file_name(value)),
+            PARENT_IS_UNWRITABLE => store.unmovable = true,
+            ADVERTISED_ADDRESS => store.advertised = parse_advertised_address(value),
+            DATA_MOVED_ASIDE => store.asides.push(escape_file_name(value)),
+            MOUNT_POINT => match &mut store.mounts {
                 Fact::Known(mounts) => mounts.push(escape_file_name(value)),
                 // The first such item only says that the mount points can be read.
                 Fact::Unknown(_) => store.mounts = Fact::Known(Vec::new()),
             },
-            "N" => {
+            ENTRY => {
                 // The names that KWDB uses are listed twice.
                 let name = escape_file_name(value);
                 if seen_names.insert(name.clone()) {
@@ -341,8 +356,8 @@ fn parse_stores(items: &[&str]) -> Vec<StoreFacts> {
     stores
 }
 
-/// Returns the first facts of a store. Its path and its entries are added later, so a directory starts as
-/// empty.
+/// Returns the facts of a store whose directory the probe found in `state`. The caller adds its path and its
+/// entries, so a directory starts as empty.
 fn store_from_state(state: &str) -> StoreFacts {
     let content = match state {
         "dir" => Fact::Known(StoreContent::Empty),
@@ -353,7 +368,8 @@ fn store_from_state(state: &str) -> StoreFacts {
     };
     let mut store = StoreFacts::new("", content);
 
-    // Mount points are probed only for a directory that can be entered.
+    // The probe reports mount points only for a directory that it can enter. If it does, the caller replaces
+    // this reason.
     if state == "dir" {
         store.mounts = Fact::unknown("the host has no /proc/self/mountinfo");
     }
@@ -389,7 +405,8 @@ fn are_credentials_readable(items: &[&str], why_missing: &str) -> Fact<bool> {
     if readable == 3 { Fact::Known(true) } else { Fact::unknown(why_missing) }
 }
 
-/// Parses the `L` items. They follow a `T` item, which says that the kernel's table is readable.
+/// Returns the listening sockets, each of which is an `L` item of the probe. They follow a `T` item, which
+/// says that the kernel's table is readable.
 fn listening_sockets(items: &[&str], why_missing: &str) -> Fact<Vec<Listener>> {
     let Some(table_start) = items.iter().position(|item| item.starts_with('T')) else {
         return Fact::unknown(if items.is_empty() { why_missing } else { "the host has no /proc/net/tcp" });
@@ -464,6 +481,7 @@ fn installer_file<T>(
 /// Returns the state of the unit. It is `Known(None)` if the host has no systemd, or no such unit.
 fn unit_state(facts: &Facts<'_>, command: &Launch, why_unreported: &str) -> Fact<Option<Unit>> {
     let property = |name: &str| facts.unit(name).map(text);
+    // `unit-state` is `absent` without systemd, and `there` if systemctl has answered.
     match (facts.one("unit-state"), property("LoadState").as_deref()) {
         (None, _) => return Fact::unknown(why_unreported),
         (Some("absent"), _) | (Some("there"), Some("not-found")) => return Fact::Known(None),
@@ -508,6 +526,7 @@ fn container_state(
         };
     }
 
+    // `container-absent` names the engine that lacks the container, or is `none` if no engine is installed.
     if let Owner::Container { engine, .. } = &question.owner
         && facts.one("container-absent") == Some("none")
     {
@@ -543,7 +562,7 @@ fn file_systems(question: &Question, facts: &Facts<'_>, why_missing: &str) -> Ve
     all
 }
 
-/// Returns each directory for exports, with `true` if it is not empty.
+/// Returns each directory to which the node writes exports, with `true` if it is not empty.
 fn export_directories(
     question: &Question,
     facts: &Facts<'_>,
@@ -556,6 +575,7 @@ fn export_directories(
             DirectoryUse::External => directory.clone(),
             DirectoryUse::TimeSeries => continue,
         };
+        // The probe prints an `exports` item for each directory of the question, in the same order.
         let is_used = match facts.all("exports").get(index).copied() {
             Some("yes") => Fact::Known(true),
             Some("no") => Fact::Known(false),
@@ -571,6 +591,7 @@ fn export_directories(
 /// first and the last may contain spaces. Also returns the used bytes.
 fn parse_df_line(line: &str) -> Option<(Space, u64)> {
     let words: Vec<&str> = line.split_whitespace().collect();
+    // Find the column of the size: the first of three numbers that a percentage follows.
     let size_at = words.windows(4).position(|columns| match columns {
         [size, used, free, share] => {
             [size, used, free].iter().all(|n| n.parse::<u64>().is_ok()) && share.ends_with('%')
@@ -590,23 +611,24 @@ fn parse_df_line(line: &str) -> Option<(Space, u64)> {
 
 /// Returns the write access to each directory that the probe has tested, from the items `yes|no PATH`.
 fn write_access(question: &Question, facts: &Facts<'_>, why_missing: &str) -> Vec<Writable> {
+    // These items have the mode, the owner and the group of a directory.
     let rights = facts.all("rights");
-    let reported = facts.all("write").iter().filter_map(|v| {
-        let (answer, directory) = v.split_once(' ')?;
+    let reported = facts.all("write").iter().filter_map(|item| {
+        let (answer, directory) = item.split_once(' ')?;
         Some(Writable {
             directory: text(directory),
             writable: Fact::Known(answer == "yes"),
-            rights: rights.iter().find_map(|v| read_rights(v, directory)),
+            rights: rights.iter().find_map(|item| read_rights(item, directory)),
         })
     });
     let mut all: Vec<Writable> = reported.collect();
 
     // Every store gets an entry, even if the host did not report it.
     for (directory, _) in question.directories.iter().take(question.store_count()) {
-        let bare = directory.trim_end_matches('/');
-        if !all.iter().any(|w| w.directory == bare) {
+        let path = directory.trim_end_matches('/');
+        if !all.iter().any(|w| w.directory == path) {
             all.push(Writable {
-                directory: bare.to_owned(),
+                directory: path.to_owned(),
                 writable: Fact::unknown(why_missing),
                 rights: None,
             });
@@ -635,6 +657,8 @@ fn clock_offset(readings: &[&str], trip: Option<RoundTrip>, why_unreported: &str
         return Fact::unknown("the host reported its time in an unexpected format");
     };
 
+    // The offset is at most `first - sent`, and at least `last - answered`. A reading in whole seconds may be
+    // early by `truncation`. The result is the middle between these bounds.
     let most = first.saturating_add(truncation).ok().map(|latest| latest.duration_since(trip.sent));
     let least = last.duration_since(trip.answered);
     match most {
@@ -658,6 +682,7 @@ fn parse_clock_reading(value: &str) -> Option<(Timestamp, SignedDuration)> {
     let seconds: i64 = seconds.parse().ok()?;
 
     if is_number(fraction) {
+        // Pad or cut the fraction to the nine digits of nanoseconds.
         let nanos: i32 = format!("{fraction:0<9}").get(..9)?.parse().ok()?;
         return Some((Timestamp::new(seconds, nanos).ok()?, SignedDuration::ZERO));
     }

@@ -12,8 +12,9 @@ use crate::hosts::command::quote;
 /// [`SEES_ALL`](super::probe::SEES_ALL) must precede it.
 pub(crate) const USERS: &str = concat!(include_str!("used.sh"), include_str!("users.sh"));
 
-/// Returns the shell command that identifies `directories` for the shell function `users`. `prefix`, such as
-/// `docker exec NAME`, leads to where those paths are valid.
+/// Returns a shell command that identifies `directories`. It is the argument of the shell function `users`,
+/// which finds the processes that use them. `prefix`, such as `docker exec NAME`, leads to where those paths
+/// are valid.
 pub(crate) fn places<'a>(prefix: &[String], directories: impl IntoIterator<Item = &'a str>) -> String {
     let paths = directories.into_iter().map(|path| match path.trim_end_matches('/') {
         "" => "/".to_owned(),
@@ -22,11 +23,13 @@ pub(crate) fn places<'a>(prefix: &[String], directories: impl IntoIterator<Item 
     if prefix.is_empty() {
         return quote::line(std::iter::once("places".to_owned()).chain(paths));
     }
+    // A shell behind the prefix lacks the function `places`, so its definition in `USERS` is sent along.
     let script = ["sh".to_owned(), "-c".to_owned(), format!("{USERS}places \"$@\""), "sh".to_owned()];
     quote::line(prefix.iter().cloned().chain(script).chain(paths))
 }
 
-/// Parses the output of `users`.
+/// Parses the output of the shell function `users`: a line for each process that uses a directory, or
+/// `unknown REASON`.
 pub(crate) fn read<'a>(lines: impl IntoIterator<Item = &'a str>) -> Fact<Vec<DirectoryUser>> {
     let mut found = Vec::new();
     for line in lines {
@@ -41,7 +44,7 @@ pub(crate) fn read<'a>(lines: impl IntoIterator<Item = &'a str>) -> Fact<Vec<Dir
     Fact::Known(found)
 }
 
-/// Parses `HOLD PID USER NAME`.
+/// Parses a line `HOLD PID USER NAME` about a process that uses a directory. `HOLD` says how it uses it.
 fn parse_user(line: &str) -> Option<DirectoryUser> {
     let mut words = line.splitn(4, ' ');
     let hold = match words.next()? {
@@ -203,6 +206,7 @@ mod tests {
         let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
         assert_eq!(users_of(&nobody, &[scratch.path()]).unwrap(), Fact::Known(Vec::new()), "it is empty");
 
+        // This test runs as root, whose open files `nobody` cannot see.
         let _rows = open(&scratch.path().join("rows"));
         let found = users_of(&nobody, &[scratch.path()]).unwrap();
         assert!(found.why_unknown().unwrap().contains("sudo = true"), "{found:?}");
@@ -289,20 +293,23 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let store = scratch.path().join("store");
         fs::create_dir(&store).unwrap();
-        let elsewhere = ["unshare", "-rmpf", "--mount-proc"];
+        let in_pid_namespace = ["unshare", "-rmpf", "--mount-proc"];
 
         // An empty directory is known to be unused, even from another pid namespace.
-        if let Some(found) = users_of(&elsewhere, &[&store]) {
+        if let Some(found) = users_of(&in_pid_namespace, &[&store]) {
             assert_eq!(found, Fact::Known(Vec::new()));
         }
 
+        // The holder of this lock cannot be seen from that namespace.
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
 
+        let overlayfs = b"794c7630\n";
         // On overlayfs the script assumes that no outside process exists, so skip this case there.
-        let layer = Command::new("stat").args(["-f", "-c", "%t"]).arg(&store).output().unwrap().stdout;
-        if let Some(found) = users_of(&elsewhere, &[&store])
-            && layer != b"794c7630\n"
+        let file_system_type =
+            Command::new("stat").args(["-f", "-c", "%t"]).arg(&store).output().unwrap().stdout;
+        if let Some(found) = users_of(&in_pid_namespace, &[&store])
+            && file_system_type != overlayfs
         {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");
         }

@@ -74,6 +74,7 @@ pub(crate) struct Constraint {
 }
 
 impl Constraint {
+    /// Parses `+key=value` or `-key=value`. A constraint on an attribute, such as `+ssd`, gets an empty key.
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let (kind, rest) = match text.strip_prefix('+') {
@@ -120,7 +121,8 @@ pub(crate) struct ConstraintGroup {
 }
 
 impl ConstraintGroup {
-    /// Returns `true` if a store satisfies all of them, or `None` if that depends on unknown attributes.
+    /// Returns whether a store satisfies every constraint of this group, or `None` if that depends on unknown
+    /// attributes.
     pub(crate) fn allows(&self, locality: &Locality, attributes: Option<&BTreeSet<String>>) -> Option<bool> {
         let mut is_unknown = false;
         for constraint in &self.constraints {
@@ -279,6 +281,8 @@ impl ZoneSet {
     }
 
     /// Returns the zones that may apply to `range`, or the reason why they cannot be determined.
+    ///
+    /// The result also has the lowest and the highest of their replication factors.
     pub(crate) fn candidates(&self, range: &RangeRow) -> Fact<Candidates<'_>> {
         let Some(key_space) = key_space_of(range) else {
             return Fact::unknown(format!(
@@ -292,6 +296,7 @@ impl ZoneSet {
 
         let mut zones = vec![base];
         if let KeySpace::Table(id) = key_space {
+            // The range may belong to any index or partition of the table. Subzone 0 is the table itself.
             zones.extend(self.zone_and_subzones(id).filter(|zone| zone.subzone != 0));
         }
 
@@ -304,6 +309,7 @@ impl ZoneSet {
         }
 
         let least = factors.iter().min().copied().unwrap_or_default();
+        // KWDB no longer reports the factor of a dropped table, so it may be as low as 1.
         let min = if self.may_be_dropped(key_space, range) { least.min(1) } else { least };
         let max = factors.iter().max().copied().unwrap_or_default();
         Fact::Known(Candidates { zones, min, max })
@@ -369,6 +375,7 @@ fn key_space_of(range: &RangeRow) -> Option<KeySpace> {
     }
     if let Some(rest) = key.strip_prefix("/System") {
         return Some(KeySpace::Named(match rest {
+            // This key is the end of the liveness records, so the range lies after them.
             r if r.starts_with("/NodeLivenessMax") => "system",
             r if r.starts_with("/NodeLiveness") => "liveness",
             r if r.starts_with("/tsd") => "timeseries",
@@ -379,8 +386,10 @@ fn key_space_of(range: &RangeRow) -> Option<KeySpace> {
         return Some(KeySpace::SystemDatabase);
     }
 
+    // The start key has the table's id. The row's own `table_id` is the fallback, where 0 means none.
     let by_key = key.strip_prefix("/Table/").and_then(|rest| rest.split('/').next()?.parse().ok());
     let id = by_key.or(range.table_id.filter(|id| *id != 0))?;
+    // These ids cannot have a zone of their own.
     if id <= MAX_SYSTEM_CONFIG_ID || PSEUDO_TABLES.contains(&id) {
         Some(KeySpace::SystemDatabase)
     } else {
@@ -496,6 +505,7 @@ fn parse_groups(text: &str) -> Option<Vec<ConstraintGroup>> {
 
     let inner = text.strip_prefix('[')?.strip_suffix(']')?.trim();
     if inner.starts_with('[') {
+        // Each inner list gives one group.
         return split_outside_quotes(inner).into_iter().map(|list| parse_groups(list)?.pop()).collect();
     }
 

@@ -56,6 +56,8 @@ fn zone<'a>(set: &'a ZoneSet, target: &str) -> &'a Zone {
     set.iter().find(|z| z.target == target).unwrap()
 }
 
+/// The recording is `kwdb_internal.zones` of a real cluster with 13 zones. It gives the factor 5 to the
+/// database `system` and to the table "T 1".
 #[test]
 fn parses_every_recorded_zone() {
     let set = ZoneSet::build(&observed_zones());
@@ -101,6 +103,8 @@ fn parses_and_evaluates_recorded_constraints() {
     assert_eq!(groups[0].allows(&"region=NODE2".into(), unknown_attributes), Some(true));
 }
 
+/// Each `restore` has the constraints that the zone has in the recording. `exclude` has those that are left
+/// without the given locality.
 #[test]
 fn cure_statements_remove_a_constraint_and_restore_the_original() {
     let set = ZoneSet::build(&observed_zones());
@@ -153,6 +157,7 @@ fn removing_one_counted_constraint_keeps_the_others() {
     let cure = partition.constraint_cure(&[&"region=NODE2".into()], remove_all).unwrap();
 
     assert!(cure.exclude.ends_with("constraints = '{\"+region=NODE1\": 1}';"), "{cure:?}");
+    // The factor is read from the full configuration, which this row lacks, not from `raw_config_sql`.
     assert!(partition.num_replicas.why_unknown().is_some(), "no full configuration, no factor");
 }
 
@@ -177,6 +182,7 @@ fn maps_recorded_ranges_to_their_zones() {
     assert_eq!(by_target["RANGE meta"], 1);
     assert_eq!(by_target["RANGE system"], 2);
     assert_eq!(by_target["RANGE liveness"], 1);
+    // These two tables of the recording have a zone of their own, and one range each.
     assert_eq!(by_target["TABLE app.public.kv"], 1);
     assert_eq!(by_target["TABLE \"My DB\".public.\"T 1\""], 1);
 }

@@ -172,6 +172,7 @@ fn check_policy_sane(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the kind of the change matches the nodes that join and leave.
 fn check_change_kind(case: &Case<'_>, report: &mut Report) {
     let change = &case.plan.change;
     let kind = match (change.add.is_empty(), change.remove.is_empty()) {
@@ -304,6 +305,7 @@ fn check_empty_iff_nothing(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the fingerprint, the state that was recorded at planning time, is of the plan's cluster.
 fn check_fingerprint_cluster(case: &Case<'_>, report: &mut Report) {
     let id = case.plan.cluster_id.as_str();
     match case.fingerprint().cluster_id.known() {
@@ -315,6 +317,7 @@ fn check_fingerprint_cluster(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the plan's start mode allows scaling, and that every node runs in it.
 fn check_start_mode_uniform(case: &Case<'_>, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
@@ -345,6 +348,7 @@ fn check_single_replica_stays(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that `known_ids` has every node that the plan names. A new node is recognised by an id outside it.
 fn check_known_ids(case: &Case<'_>, report: &mut Report) {
     let plan = case.plan;
     let named: BTreeSet<NodeId> = plan
@@ -396,6 +400,7 @@ fn check_leaving_identity(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the host of each leaving node is configured with that node's address.
 fn check_leaving_host(case: &Case<'_>, report: &mut Report) {
     for leaving in &case.plan.leaving {
         let Some(host) = &leaving.host else { continue };
@@ -421,9 +426,12 @@ fn check_gateways_distinct(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that no gateway is a leaving node, by its id or by its address.
 fn check_gateways_stay(case: &Case<'_>, report: &mut Report) {
+    let first_step = 0;
     // In a one-by-one replacement, nodes that leave in later rounds may serve as gateways until then.
-    let ruled_out = if case.is_one_by_one() { case.left_or_leaving_next(0) } else { case.leaving_ids() };
+    let ruled_out =
+        if case.is_one_by_one() { case.left_or_leaving_next(first_step) } else { case.leaving_ids() };
 
     for gateway in &case.plan.gateways {
         let mut leaving = case.plan.leaving.iter().filter(|leaving| ruled_out.contains(&leaving.node));
@@ -438,11 +446,13 @@ fn check_gateways_stay(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that every step has a gateway. If a node leaves, it takes two to prove that it is empty.
 fn check_gateways_enough(case: &Case<'_>, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
     }
-    // If no node leaves, there may be only one live member. `observed-several` requires two if there are two.
+    // If no node leaves, there may be only one live member. The rule `observed-several` requires two if there
+    // are two.
     let enough = if case.something_leaves() { 2 } else { 1 };
     let there = case.fewest_gateways();
     if there < enough {
@@ -450,6 +460,7 @@ fn check_gateways_enough(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that each gateway was a live member at its address when the plan was made.
 fn check_gateways_members(case: &Case<'_>, report: &mut Report) {
     for gateway in &case.plan.gateways {
         let nodes = &case.fingerprint().nodes;
@@ -477,10 +488,12 @@ fn check_members_before(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that `members_after` is `members_before`, plus the nodes that join, minus those that leave.
 fn check_members_after(case: &Case<'_>, report: &mut Report) {
     let before = case.plan.members_before;
     let after = case.plan.members_after;
-    // A node that was left drained is not in `members_before`, so do not subtract it.
+    // A node that was marked before the plan is not in `members_before`, so it is not subtracted. The
+    // exception is an adopted node, whose decommission the plan takes over.
     let leaving = case.plan.leaving.iter().filter(|leaving| !case.was_leaving(leaving.node)).count()
         + case.adopted_count();
     let joins = case.joins().count();
@@ -491,6 +504,7 @@ fn check_members_after(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// If a node leaves, checks that enough members remain, both by the steps and by the plan's own count.
 fn check_members_minimum(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;
@@ -530,6 +544,7 @@ fn check_zone_need(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// If a node leaves, checks that no node was down at planning time, except those that a repair removes.
 fn check_all_alive(case: &Case<'_>, report: &mut Report) {
     if !case.something_leaves() {
         return;

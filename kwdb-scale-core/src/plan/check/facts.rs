@@ -189,6 +189,7 @@ fn check_observed_known_ids(case: &Case<'_>, observation: &Observation, report: 
     }
 }
 
+/// Checks that each node that is up runs in the plan's start mode.
 fn check_observed_start_mode(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
@@ -207,11 +208,11 @@ fn check_observed_start_mode(case: &Case<'_>, observation: &Observation, report:
 
 /// Checks that `members_before` counts the nodes observed as unmarked, and those whose mark is taken over.
 fn check_observed_members_before(case: &Case<'_>, observation: &Observation, report: &mut Report) {
-    let count = |bit: Option<bool>| {
-        observation.nodes.values().filter(|n| n.decommissioning.known().copied() == bit).count()
+    let count = |is_marked: Option<bool>| {
+        observation.nodes.values().filter(|n| n.decommissioning.known().copied() == is_marked).count()
     };
     let least = count(Some(false)) + case.adopted_count();
-    // A node whose bit is unknown may or may not be marked.
+    // A node whose decommissioning bit is unknown may or may not be marked.
     let most = least + count(None);
 
     if !(least..=most).contains(&case.plan.members_before) {
@@ -273,6 +274,7 @@ fn check_same_incarnation(case: &Case<'_>, leaving: &Leaving, node: &Node, repor
     }
 }
 
+/// Checks that each gateway is a live member, at the addresses that the plan has for it.
 fn check_observed_gateways(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if case.plan.steps.is_empty() {
         return;
@@ -306,7 +308,8 @@ fn check_observed_several(case: &Case<'_>, observation: &Observation, report: &m
     let remaining = remaining_members(case, observation);
     let several = remaining.iter().filter(|node| node.address.known().is_some()).count().min(2);
 
-    // `gateways-enough` and `join-list` report an empty list.
+    // `1..several` contains only 1, and only if two members remain. An empty list is left to the rules
+    // `gateways-enough` and `join-list`.
     if (1..several).contains(&case.plan.gateways.len()) {
         report.in_plan(format!("there is one gateway where {several} members could be"));
     }
@@ -315,6 +318,7 @@ fn check_observed_several(case: &Case<'_>, observation: &Observation, report: &m
     }
 }
 
+/// If a node leaves, checks that all other nodes are live members.
 fn check_observed_alive(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
@@ -357,6 +361,8 @@ fn zone_name(zone: &ZoneRow) -> &str {
     zone.target.as_deref().unwrap_or("a zone without a target")
 }
 
+/// If a node leaves, checks that the remaining and the new members can hold the replicas that each zone
+/// needs.
 fn check_observed_zone_need(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
@@ -471,7 +477,8 @@ fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report
                 case.plan.leaving.iter().find(|l| observation.nodes.get(&l.node).is_some_and(matches_terms));
             let Some(leaver) = leaver else { continue };
 
-            // `observed-zone-need` reports an unknown factor.
+            // A group without a count applies to all replicas. The rule `observed-zone-need` reports an
+            // unknown replication factor.
             let need =
                 count.or_else(|| Some(needed_replicas(replication_factor(zone)?, case.plan.members_after)));
             let Some(need) = need else { continue };
@@ -499,8 +506,9 @@ fn fewest_replicas_needed(case: &Case<'_>, observation: &Observation) -> usize {
         .known()
         .into_iter()
         .flatten()
-        // KWDB no longer reports the factor of a dropped table.
+        // KWDB no longer reports the factor of a dropped table, so assume the lowest.
         .filter_map(|zone| if zone.is_dropped() { Some(1) } else { replication_factor(zone) })
+        // Nodes whose decommission is taken over are marked already, so KWDB does not count them.
         .map(|factor| needed_replicas(factor, case.plan.members_before.saturating_sub(case.adopted_count())))
         .min()
         .unwrap_or(1)

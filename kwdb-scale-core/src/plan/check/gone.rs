@@ -120,6 +120,8 @@ fn check_gone_time_series(case: &Case<'_>, report: &mut Report) {
 /// Checks that a repair lowers `server.time_until_store_dead` only from just before the mark until the dead
 /// nodes are empty. These steps are optional, because older plans lack them.
 fn check_dead_after(case: &Case<'_>, report: &mut Report) {
+    const LOWERED_VALUE: &str = "2m0s";
+
     if !case.is_repair() {
         return;
     }
@@ -132,7 +134,7 @@ fn check_dead_after(case: &Case<'_>, report: &mut Report) {
         match step {
             Step::SetSetting { name, value } if name == DEAD_AFTER => {
                 set += 1;
-                if value != "2m0s" || mark != Some(index + 1) {
+                if value != LOWERED_VALUE || mark != Some(index + 1) {
                     report.in_step(index, format!("{name} is set to '{value}', or not just before the mark"));
                 }
             }

@@ -178,6 +178,7 @@ fn check_joins_as_changed(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that each new node has a host of its own, and that host's configured address.
 fn check_join_host(case: &Case<'_>, report: &mut Report) {
     let mut seen = BTreeSet::new();
     for join in case.joins() {
@@ -198,6 +199,7 @@ fn check_join_host(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that no other node has the address of a new one, except a dead node that the plan removes.
 fn check_join_address_free(case: &Case<'_>, report: &mut Report) {
     let mut seen = BTreeSet::new();
     for join in case.joins() {
@@ -212,6 +214,7 @@ fn check_join_address_free(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that each node joins with the cluster's start mode, and that this mode allows a join.
 fn check_join_mode(case: &Case<'_>, report: &mut Report) {
     for join in case.joins() {
         if join.mode != &case.plan.start_mode {
@@ -287,6 +290,8 @@ fn check_clear_removed_only(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that each directory is cleared once, has a path that is safe to clear, and is moved only within its
+/// parent.
 fn check_clear_own_directories(case: &Case<'_>, report: &mut Report) {
     for (index, _, directories) in case.clears() {
         for path in repeated(directories.iter().map(|d| &d.path)) {
@@ -320,6 +325,8 @@ fn parent_directory(path: &str) -> Option<&str> {
     path.trim_end_matches('/').rsplit_once('/').map(|(parent, _)| parent)
 }
 
+/// Checks that KWDB is installed only if requested, on a host that joins later, and as a copy of another
+/// configured host, the model.
 fn check_install_as_asked(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
         let Step::Install { host, installation } = step else { continue };
@@ -347,6 +354,8 @@ fn check_enable_after_join(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the `--join` list of each new node names remaining members, each once, and never the node
+/// itself.
 fn check_join_list(case: &Case<'_>, report: &mut Report) {
     let survivors = case.survivors();
     for join in case.joins() {
@@ -402,6 +411,7 @@ fn check_balance_placed(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the plan waits for balance only in a multi-replica cluster, because no other moves data.
 fn check_balance_multi_replica(case: &Case<'_>, report: &mut Report) {
     if case.plan.start_mode != StartMode::MultiReplica {
         for index in balance_steps(case) {
@@ -413,6 +423,8 @@ fn check_balance_multi_replica(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the plan waits for balance only if requested. Only a scale-out of a multi-replica cluster must
+/// then have that step.
 fn check_balance_as_asked(case: &Case<'_>, report: &mut Report) {
     let asked = case.plan.request.options.await_balance;
     match balance_steps(case).next() {
@@ -448,8 +460,8 @@ fn check_mark_once(case: &Case<'_>, report: &mut Report) {
         }
 
         // Only the last batch may be smaller.
-        let left = leaving.len().saturating_sub(marked.len());
-        if nodes.len() > at_a_time || (nodes.len() < at_a_time && left > 0) {
+        let still_unmarked = leaving.len().saturating_sub(marked.len());
+        if nodes.len() > at_a_time || (nodes.len() < at_a_time && still_unmarked > 0) {
             let asked = format!("{} nodes are marked, {at_a_time} at a time were asked for", nodes.len());
             report.in_step(index, asked);
         }
@@ -484,14 +496,17 @@ fn check_mark_after_joins(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the plan waits for a node to empty only after it has marked it.
 fn check_empty_after_mark(case: &Case<'_>, report: &mut Report) {
     for (index, nodes) in case.empty_waits() {
         let marked = |node: &&NodeId| case.marks().any(|(i, marked)| i < index && marked.contains(node));
-        let early: Vec<&NodeId> = nodes.iter().filter(|node| !marked(node)).collect();
-        // `mark-once` reports nodes that are never marked.
-        let later = case.marks().any(|(i, marked)| i > index && early.iter().any(|n| marked.contains(n)));
-        if later {
-            report.in_step(index, format!("{} are awaited empty before they are marked", list(early)));
+        let not_yet_marked: Vec<&NodeId> = nodes.iter().filter(|node| !marked(node)).collect();
+        // The rule `mark-once` reports nodes that are never marked.
+        let is_marked_later =
+            case.marks().any(|(i, marked)| i > index && not_yet_marked.iter().any(|n| marked.contains(n)));
+        if is_marked_later {
+            report
+                .in_step(index, format!("{} are awaited empty before they are marked", list(not_yet_marked)));
         }
     }
 }
@@ -524,6 +539,7 @@ fn check_stop_leaving_only(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that a leaving node is drained or stopped only after the plan has waited for it to empty.
 fn check_stop_after_empty(case: &Case<'_>, report: &mut Report) {
     let leaving = case.leaving_ids();
     // `stop-leaving-only` reports nodes that do not leave, and `empty-after-mark` checks that the wait
@@ -535,6 +551,7 @@ fn check_stop_after_empty(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that a node is drained at most once and stopped at most once, in that order.
 fn check_stop_once(case: &Case<'_>, report: &mut Report) {
     for acts in [case.stops().collect::<Vec<_>>(), case.drains().collect()] {
         let mut seen = BTreeSet::new();
@@ -551,8 +568,9 @@ fn check_stop_once(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that all leaving nodes are stopped, or all are left running, as requested.
 fn check_finish_as_asked(case: &Case<'_>, report: &mut Report) {
-    // Dead nodes are not stopped: see `gone-untouched`.
+    // Dead nodes are not stopped: see the rule `gone-untouched`.
     if case.is_repair() {
         return;
     }
@@ -571,8 +589,9 @@ fn check_finish_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that each stopped node is drained if that was requested, and that otherwise none is.
 fn check_drain_as_asked(case: &Case<'_>, report: &mut Report) {
-    // Dead nodes are not drained: see `gone-untouched`.
+    // Dead nodes are not drained: see the rule `gone-untouched`.
     if case.is_repair() {
         return;
     }
@@ -644,16 +663,16 @@ fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
 /// Checks that the first step switches redistribution off exactly if requested, and that no unexpected
 /// setting changes.
 fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
-    let asked =
+    let wants_off =
         case.plan.request.options.redistribution != Redistribution::Leave && !case.plan.steps.is_empty();
 
-    let mut set = false;
+    let mut is_set = false;
     for (index, step) in case.steps() {
         let Step::SetSetting { name, value } = step else { continue };
         if has_own_rule(case, name) {
             continue;
         }
-        if !asked {
+        if !wants_off {
             report.in_step(index, format!("{name} is set unasked"));
         }
         if name != REDISTRIBUTION || value != "false" {
@@ -665,19 +684,20 @@ fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
         if index > 0 {
             report.in_step(index, format!("{name} is set after something else was done"));
         }
-        set = true;
+        is_set = true;
     }
 
     // The step may be omitted if the setting is already off. The fingerprint holds the value, so a later
     // change is detected as drift.
     let value = case.fingerprint().settings.get(REDISTRIBUTION).and_then(|v| v.known());
-    if asked && !set && value.map(String::as_str) != Some("false") {
+    if wants_off && !is_set && value.map(String::as_str) != Some("false") {
         report.in_plan("redistribution was to be switched off and is not");
     }
 }
 
 /// Checks that redistribution is restored exactly if requested, once, and after all the work.
 fn check_restore_as_asked(case: &Case<'_>, report: &mut Report) {
+    // The settings of a repair and of a rate have their own rules, which leaves that of redistribution.
     let set: Vec<&String> = case
         .steps()
         .filter_map(|(_, s)| if let Step::SetSetting { name, .. } = s { Some(name) } else { None })
@@ -734,6 +754,7 @@ fn check_verify_complete(case: &Case<'_>, report: &mut Report) {
     let Some((index, Step::Verify { members, joined, left, finish })) =
         case.steps().filter(|(_, s)| matches!(s, Step::Verify { .. })).last()
     else {
+        // The rule `verify-last` reports a plan without this step.
         return;
     };
 
@@ -766,6 +787,7 @@ fn check_verify_complete(case: &Case<'_>, report: &mut Report) {
         );
     }
 
+    // A dead node cannot be left running.
     let expected = if case.is_repair() { Finish::Stop } else { case.plan.request.options.finish };
     if *finish != expected {
         report.in_step(index, "the verification expects another finish than was asked for");

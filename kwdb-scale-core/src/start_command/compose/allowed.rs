@@ -80,13 +80,14 @@ fn has_only_own_values(environment: &Node) -> bool {
 /// Returns a fault unless the mount is `/dev`, the time zone, or the store or the certificates in the short
 /// form `SOURCE:TARGET`.
 fn check_mount(mount: Mount<'_>) -> Option<Fault> {
+    // `plain` is this mount in the short form. `outside` is its source, and `inside` its target.
     let plain = mount.spelled_with(mount.outside);
-    let is_own = [STORE, CERTS].contains(&mount.inside);
+    let is_store_or_certs = [STORE, CERTS].contains(&mount.inside);
 
     let what = match mount.node.text() {
         Some("/dev:/dev" | TIME_ZONE_MOUNT) => return None,
-        Some(text) if is_own && text == plain => return None,
-        _ if is_own => format!("a mount that must read {}", plain.escape_debug()),
+        Some(text) if is_store_or_certs && text == plain => return None,
+        _ if is_store_or_certs => format!("a mount that must read {}", plain.escape_debug()),
         _ => format!("the mount '{}'", plain.escape_debug()),
     };
     Some(Fault::new(mount.node.line(), what))
@@ -94,6 +95,7 @@ fn check_mount(mount: Mount<'_>) -> Option<Fault> {
 
 /// Returns a fault unless the port is written in the short form, and would mean the same on another host.
 fn check_port(port: Port<'_>) -> Option<Fault> {
+    // `plain` is this port in the short form. `outside` is the machine's port, and `inside` the container's.
     let plain = port.spelled_with(port.outside, port.inside);
     let is_of_this_machine = port.address.is_some_and(|ip| !ip.is_loopback() && !ip.is_unspecified());
 

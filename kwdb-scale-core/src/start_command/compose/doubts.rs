@@ -51,19 +51,21 @@ pub(super) fn find(file: &Compose) -> Vec<Fault> {
 fn doubt_section(section: &Field) -> Option<Fault> {
     match section.key.as_str() {
         "services" => {
-            // A repeated or merged key can replace the node's service.
+            // A repeated or merged key can replace the node's service. The parser turns its value into an
+            // unclear one without fields, so each service, and the section itself, must have fields.
             let mut maps = section.node.fields().iter().map(|service| &service.node).chain([&section.node]);
             maps.find(|map| map.fields().is_empty())
                 .map(|map| map.find_unclear().unwrap_or(section.odd_value()))
         }
         "networks" => {
-            let is_special = section
+            let may_block_ports = section
                 .node
                 .leaves()
                 .iter()
                 .any(|(keys, _)| keys.iter().any(|key| KINDS_OF_NETWORK.contains(key)));
-            section.node.find_unclear().or(is_special.then(|| section.odd_value()))
+            section.node.find_unclear().or(may_block_ports.then(|| section.odd_value()))
         }
+        // Compose ignores keys that begin with `x-`.
         key if key.starts_with("x-") || HARMLESS_SECTIONS.contains(&key) => None,
         _ => Some(section.unknown_key()),
     }
@@ -72,6 +74,7 @@ fn doubt_section(section: &Field) -> Option<Fault> {
 /// Returns the ways in which a key of the service may change how the node starts. Empty if it is understood.
 fn doubt_field(field: &Field) -> Vec<Fault> {
     let Field { key, node, .. } = field;
+    // Compose ignores keys that begin with `x-`.
     if key.starts_with("x-") || HARMLESS_KEYS.split(' ').any(|harmless| harmless == key) {
         return Vec::new();
     }
@@ -111,8 +114,10 @@ fn doubt_mount(node: &Node) -> Option<Fault> {
         STORE => mount.has_known_source() && !mount.is_read_only,
         CERTS => mount.has_known_source(),
         other if other.contains('$') || other.contains("..") => false,
-        // Files there would not be found in the directories of the machine.
+        // A mount within the store or the certificates puts files where the machine's directory does not show
+        // them. That is harmless only for logs.
         _ if inside.starts_with(STORE) || inside.starts_with(CERTS) => inside.ends_with("logs"),
+        // Any other mount is harmless, unless it covers one of these paths.
         _ => ![PROGRAM, STORE, "/bin/bash", "/bin/sh"].iter().any(|path| Path::new(path).starts_with(inside)),
     };
     (!is_understood)
@@ -125,7 +130,8 @@ fn doubt_port(node: &Node) -> Option<Fault> {
         .then(|| Fault::new(node.line(), "a port that is not written as NUMBER:NUMBER"))
 }
 
-/// Finds the ports that other nodes need, and that only this machine could reach.
+/// Returns a fault for the RPC port and the brpc port if they are published only on a loopback address, where
+/// other nodes cannot reach them.
 fn doubt_loopback_ports(file: &Compose) -> Vec<Fault> {
     let arguments = Arguments::parse(&file.written_command());
     let [rpc, brpc] = ["listen-addr", "brpc-addr"].map(|flag| Address::new(arguments.get(flag)?).port());

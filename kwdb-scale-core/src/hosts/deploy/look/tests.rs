@@ -38,6 +38,8 @@ fn kwbase(security: Security) -> KwbaseHost {
     KwbaseHost { advertise_addr: Some(Address::new("10.0.0.4:26257")), ..KwbaseHost::new("n4", security) }
 }
 
+/// `installation_with` edits the reply of an insecure installation at 10.0.0.4 that is ready to join. Each
+/// item of a reply is a tag and a value, in which `+` means yes and `-` no.
 #[test]
 fn each_obstacle_to_a_join_is_named_in_the_refusal() {
     let host = DeployHost::new("n4", "/opt/k");
@@ -117,7 +119,8 @@ fn a_container_installation_is_checked_by_its_compose_file() {
     let prefix = ["docker", "exec", "-i", "kaiwudb-container"].map(str::to_owned).to_vec();
     let inside = KwbaseHost { exec_prefix: prefix, ..bare.clone() };
 
-    // The installer makes no user for a container.
+    // Turns the reply of a bare-metal host into that of a container: the method in MODE (`M`), no user
+    // (`H-`), a unit that runs docker-compose, and the further items.
     let container = |reply: String| {
         let unit = "/usr/bin/docker-compose --compatibility up";
         let reply = reply.replace("Mbare", "Mcontainer").replace("H+", "H-").replace(EXEC, unit);
@@ -136,6 +139,7 @@ fn a_container_installation_is_checked_by_its_compose_file() {
     let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
         installation_with(|reply| change(container(reply))).facts(&host, kwbase).unfit.join("; ")
     };
+    // A host must have an `exec_prefix` exactly if it is installed as a container.
     assert!(unfit(&|reply| reply, &bare).contains("give it exec_prefix = [\"docker\", \"exec\""));
     assert!(
         sound_installation().facts(&host, &inside).unfit.join("").contains("it is a bare-metal installation")
@@ -163,17 +167,21 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
     let host = DeployHost::new("n4", "/opt/k");
     let mut insecure = kwbase(Security::Insecure);
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
+    // Edits the reply of a sound, insecure installation, and returns the reasons why it cannot join.
     let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
         installation_with(change).facts(&host, kwbase).unfit.join("; ")
     };
-    let unset = "VKAIWUDB_START_ARG=\"\"";
+    let empty_environment = "VKAIWUDB_START_ARG=\"\"";
 
     // A unit is accepted with any `--join` or none, and with more flags in its environment file.
     for good in [" --join 10.0.0.1:26257 ", ""] {
         let joined = |reply: String| reply.replace("  --join 10.0.0.4:26257", good);
         assert_eq!(unfit(&joined, &insecure), "");
     }
-    assert_eq!(unfit(&|reply| reply.replace(unset, "VKAIWUDB_START_ARG=\"--cache=1GiB\""), &insecure), "");
+    assert_eq!(
+        unfit(&|reply| reply.replace(empty_environment, "VKAIWUDB_START_ARG=\"--cache=1GiB\""), &insecure),
+        ""
+    );
 
     // Each case edits the reply, and names a part of the fault. `L` is the `ExecStart` in the unit's file,
     // and `V` its environment file. The unknown tag `Y` drops an item.
@@ -192,7 +200,7 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         (&format!("L{EXEC}"), "L/k/kwbase start \\", "run systemctl daemon-reload"),
         (&format!("argv[]={EXEC}"), "argv[]=/k/kwbase start --insecure", "run systemctl daemon-reload"),
         // Extra flags in the unit's environment file.
-        (unset, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, but"),
+        (empty_environment, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, but"),
     ] {
         let faults = unfit(&|reply| reply.replace(from, to), &insecure);
         assert!(faults.starts_with("its unit kaiwudb ") && faults.contains(words), "{words}: {faults}");
@@ -206,18 +214,22 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         assert!(last.unwrap_err().to_string().contains(words), "{words}");
     }
 
+    // The installer's record says TLS, while the unit still has `--insecure`.
     let tls = |reply: String| reply.replace("\ninsecure", "\ntls");
     assert!(unfit(&tls, &secure).contains("with --insecure, but the host is configured as secure"));
 
     insecure.locality = Some("region=a".into());
     assert!(unfit(&|reply| reply, &insecure).contains("has no --locality"));
     assert_eq!(
-        unfit(&|reply| reply.replace(unset, "VKAIWUDB_START_ARG=\"--locality=region=a\""), &insecure),
+        unfit(
+            &|reply| reply.replace(empty_environment, "VKAIWUDB_START_ARG=\"--locality=region=a\""),
+            &insecure
+        ),
         ""
     );
 
     // If the environment file is unreadable, its variable may contain the flag.
-    assert_eq!(unfit(&|reply| reply.replace(unset, "Y"), &insecure), "");
+    assert_eq!(unfit(&|reply| reply.replace(empty_environment, "Y"), &insecure), "");
 }
 
 #[test]
@@ -244,7 +256,7 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     let bad = bad.facts(&host, &insecure);
     assert_eq!((bad.unusable.len(), bad.unfit.len()), (2, 1), "{bad:?}");
 
-    // A running node and the start mode are reported by other facts.
+    // A running node (the pid `P17`) and another start mode are reported by other facts.
     let single =
         |reply: String| reply.replace("multi-", "single-").replace(" start ", " start-single-replica ");
     let others = installation_with(|reply| single(reply).replace("P0", "P17"));
@@ -255,7 +267,8 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     assert_eq!(sound_installation().facts(&host, &secure).archive, Some(false));
     let good = installation_with(add_archive).facts(&host, &secure);
     assert!(good.archive == Some(true) && good.archive_fault.is_none(), "{good:?}");
-    assert_eq!(good.archive_authority.unwrap().known().unwrap().len(), 64);
+    let sha256_hex_digits = 64;
+    assert_eq!(good.archive_authority.unwrap().known().unwrap().len(), sha256_hex_digits);
 
     // tar exits with 2 instead of 0.
     let damaged =
@@ -263,6 +276,7 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     assert!(damaged.archive_fault.unwrap().contains("it is damaged"));
     assert_eq!((damaged.archive, damaged.archive_authority), (Some(true), None));
 
+    // The archive (`A`) exists, but may not be read.
     let unseen = installation_with(|reply| reply.replace("Aabsent", "Adenied")).facts(&host, &secure);
     assert_eq!((unseen.archive, unseen.archive_fault), (Some(true), None));
     assert_eq!(unseen.archive_authority, Some(Fact::unknown("it is not readable")));
@@ -303,6 +317,7 @@ fn unwritable_directories_are_reported() {
         (writable, None, [0, 0]),
         (writable, Some(writable), [0, 0]),
         ("/proc", None, [1, 0]),
+        // Both name the same directory, which is reported once.
         ("/proc/", Some("/proc"), [1, 0]),
         (writable, Some("/proc"), [0, 1]),
         (writable, Some("/nonexistent"), [0, 1]),
@@ -315,6 +330,8 @@ fn unwritable_directories_are_reported() {
         let found =
             parse_installation(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
 
+        // A fault of `install_dir` makes the script unusable, and one of `ca_dir` makes the host unfit to
+        // join.
         let facts = found.facts(&host, &secure);
         let count = |all: &[String]| all.iter().filter(|what| what.contains("cannot create a file")).count();
         assert_eq!([count(&facts.unusable), count(&facts.unfit)], expected, "{host:?}: {facts:?}");
@@ -325,6 +342,7 @@ fn unwritable_directories_are_reported() {
 
 #[test]
 fn a_truncated_reply_is_rejected() {
+    // Each of these lacks `E`, the last item of a complete reply.
     for text in ["", "S+\0D+\0", "noise"] {
         assert!(parse_installation(text.split_terminator('\0')).is_none());
     }

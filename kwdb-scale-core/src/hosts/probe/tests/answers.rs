@@ -70,6 +70,7 @@ fn space_that_is_neither_used_nor_available_is_reserved() {
     assert_eq!(setup.reserved_bytes.get("/data x"), Some(&(490 * 1024)));
 }
 
+/// The expected values are those of `SAMPLE_REPLY`, in which `|` stands for the NUL after an item.
 #[test]
 fn a_complete_reply_is_parsed() {
     let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
@@ -80,6 +81,7 @@ fn a_complete_reply_is_parsed() {
     assert_eq!(machine.system.known().unwrap().to_string(), "debian 12 x86_64 kernel 6.1");
     assert_eq!(machine.installed.known().unwrap().as_ref().unwrap().start_mode, StartMode::MultiReplica);
     assert_eq!(machine.peers.known().unwrap().as_ref().unwrap().addresses.len(), 2);
+    // In the sample, systemctl was denied.
     assert!(machine.unit.why_unknown().is_some());
 
     let ports: Vec<String> =
@@ -88,9 +90,11 @@ fn a_complete_reply_is_parsed() {
 
     let space = machine.file_systems[0].space.known().unwrap();
     assert_eq!((space.source.as_str(), space.mount.as_str()), ("/dev/a b", "/data x"));
+    // `df` has reported 1000 KiB, of which 500 are available.
     assert_eq!((space.size, space.free), (1_024_000, 512_000));
 
     assert_eq!(machine.limits.open_files, Fact::Known(Limit { soft: Some(1024), hard: None }));
+    // The sample's hard limit for locked memory is malformed.
     assert!(machine.limits.locked_memory.known().is_none());
 
     // The host read 100.25 and 100.75 during a round trip from 90 to 92, so it is 8.75 to 10.25 s ahead.
@@ -117,6 +121,7 @@ fn listen_addresses_that_the_machine_lacks_are_found() {
     let mut question = question();
     let binds = ["10.0.0.7:26257", "10.0.0.8:8080", "127.0.0.5:1", "[::1]:1", "[::ffff:10.0.0.8]:1", "[::2]"];
     question.binds = binds.map(Address::new).to_vec();
+    // Inserts the machine's addresses into the sample, before its sockets. `|` stands for NUL.
     let read = |items: &str| {
         let answer = SAMPLE_REPLY.replace("T|L", &format!("{items}T|L")).replace('|', "\0");
         parse_reply(&question, &answer).machine
@@ -177,15 +182,18 @@ proptest! {
         let mut question = question();
         question.certs_dir = secure.then(|| "/certs".to_owned());
         let trip = RoundTrip { sent: jiff::Timestamp::MIN, answered: jiff::Timestamp::MAX };
+        // The reply ends either as a complete one does, or with a failure of the probe's inner part.
         let end = if ends { "E\0Kclock 5.5\0Z0\0" } else { "Z1\0" };
 
         for text in [String::from_utf8_lossy(&bytes).into_owned(), items.clone(), format!("{items}{end}")] {
             let found = read(&question, &text, &text, Some(trip));
-            // There is one result for each directory, whatever the input.
+            // The question has one store, /data, which gets a result whatever the input. Its time-series
+            // directory is listed only if it seems to be on another mount.
             prop_assert_eq!(found.stores.len(), 1);
             let directories: Vec<&str> = found.machine.file_systems.iter().map(|f| &*f.directory).collect();
             prop_assert!(matches!(directories[..], ["/data"] | ["/data", "/data/tsdb"]));
             let _ = found.machine.unknowns();
+            // A reply without a final NUL was cut off.
             if !text.ends_with('\0') {
                 prop_assert!(found.build.known().is_none());
             }
@@ -210,6 +218,7 @@ fn mutated_replies_cause_no_panic() {
 
 #[test]
 fn paths_of_a_unit_are_resolved_against_its_working_directory() {
+    // The unit works in /srv/db. Without `--store`, kwbase uses `kwbase-data`.
     for (command, stores, certs) in [
         ("/k/kwbase start --certs-dir=certs", "/srv/db/kwbase-data", "/srv/db/certs"),
         ("/k/kwbase start -s ../data --certs-dir=/certs", "/srv/data", "/certs"),
@@ -220,6 +229,7 @@ fn paths_of_a_unit_are_resolved_against_its_working_directory() {
             "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=inactive|Kunit WorkingDirectory=/srv/db|\
              Kunit MainPID=0|Kunit ExecStart={{ argv[]={command} ; pid=0 }}"
         );
+        // These items replace the unit of the sample. `|` stands for the NUL after an item.
         let reply = SAMPLE_REPLY.replace("Kunit-state denied", &unit).replace('|', "\0");
 
         let unit = parse_reply(&question(), &reply).machine.unit;

@@ -26,6 +26,7 @@ fn certificates_are_read_and_keys_are_not() {
         let dir = found.machine.certificates.known().unwrap().clone().unwrap();
         assert_eq!(dir.files.len(), 6, "{shell:?}: {dir:?}");
         let key = dir.file("node.key").unwrap();
+        // The key's size is the length of `secret`.
         assert_eq!((key.mode, key.size, &key.certificate), (0o640, 11, &None));
 
         let ca = dir.certificate("ca.crt");
@@ -36,8 +37,9 @@ fn certificates_are_read_and_keys_are_not() {
         assert!(found.machine.writable.iter().any(|w| w.directory == dir.path));
     }
 
-    // Add a real key for root. Without openssl, only its header is checked.
-    let cut_off = "-----BEGIN RSA PRIVATE KEY-----\nKEYMATERIAL\n";
+    // With a key for root, commands can log in. `key_pair` returns `false` if there is no openssl. The probe
+    // then checks only the header of a key.
+    let header_only_key = "-----BEGIN RSA PRIVATE KEY-----\nKEYMATERIAL\n";
     if key_pair(&scratch, "made", "root") {
         for end in ["crt", "key"] {
             fs::rename(
@@ -47,7 +49,7 @@ fn certificates_are_read_and_keys_are_not() {
             .unwrap();
         }
     } else {
-        scratch.file("certs/client.root.key", cut_off, 0o600);
+        scratch.file("certs/client.root.key", header_only_key, 0o600);
     }
     let found = probe(&["sh"], &question, &scratch.0);
     assert_eq!(found.can_authenticate, Fact::Known(true), "{:?}", found.machine.certificates);
@@ -199,6 +201,7 @@ fn temporary_files_of_certificates_are_leftovers() {
 
     // If the inner part is missing, the outer part's leftovers are reported, but an empty list is unknown.
     let (stdout, _) = probe_output(&["sh"], &question, &scratch.0);
+    // The inner part begins with the store's state, `Sabsent`. `Z1` ends a reply whose inner part failed.
     let outer = stdout.split_once("Sabsent").unwrap().0;
     let outside = |more: &str| parse_reply(&question, &format!("{outer}{more}Z1\0")).machine.leftovers;
     let archive = "Kleft 644 root /tmp/kaiwudb_certs.tar.gz\0";

@@ -136,6 +136,7 @@ fn parse_reply(question: &Question, stdout: &str) -> Report {
     read(question, stdout, "", None)
 }
 
+/// The scratch directory has a fake kwbase V3.2.1. The host is insecure, so it needs no certificates.
 #[test]
 fn the_probe_reports_the_basic_facts_of_this_machine() {
     let scratch = Scratch::new("plain");
@@ -189,6 +190,7 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
             let own = machine.addresses.known().unwrap();
             let holds = |ip: &str| own.iter().any(|n| n.holds(ip.parse().unwrap()));
             assert!(holds("127.0.0.1") && holds("127.9.8.7"), "{shell:?}: {own:?}");
+            // Each single address that is reported must be one that this machine can bind.
             for one in own.iter().filter(|n| n.prefix == if n.ip.is_ipv4() { 32 } else { 128 }) {
                 // A link-local address cannot be bound without the name of its interface.
                 if !matches!(one.ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
@@ -212,6 +214,7 @@ fn the_contents_of_stores_are_listed_in_every_shell() {
     let scratch = Scratch::new("stores");
     scratch.dir("empty dir/lost+found");
     scratch.file("file", "", 0o644);
+    // Besides KWDB's files, these names could be mistaken for an option, a command or the end of the reply.
     for name in
         ["000001.sst", "kwbase.start_mode", "CURRENT", ".hidden", "two\nlines", "-n", "E", "Z0", "$(id)"]
     {
@@ -224,8 +227,10 @@ fn the_contents_of_stores_are_listed_in_every_shell() {
     for shell in shells() {
         let stores = probe(&shell, &question, &scratch.0).stores;
 
+        // `lost+found` does not count as content.
         assert_eq!(stores[0].content, Fact::Known(StoreContent::Empty), "{shell:?}");
         let Fact::Known(StoreContent::InUse(names)) = &stores[1].content else { panic!("{:?}", stores[1]) };
+        // The names by which a store of KWDB is recognised come first.
         assert_eq!(names[..2], ["kwbase.start_mode", "CURRENT"]);
         for name in [".hidden", "two\\nlines", "-n", "E", "Z0", "$(id)"] {
             assert!(names.iter().any(|n| n == name), "{name} in {names:?}");
@@ -289,6 +294,7 @@ fn mount_points_in_stores_are_found_in_every_shell() {
         let Some(stores) = stores_among_mounts(&shell, &question, &scratch, mount, &args) else { return };
 
         let found: Vec<Vec<String>> = stores.iter().map(|s| s.mounts.known().unwrap().clone()).collect();
+        // The odd name is reported with its tab and its backslash escaped. `used2` is no store.
         let below = |at: &str| vec![format!("{at}/tsdb/deep"), format!("{at}/{}", "a b\\tc\\\\040d%s")];
         let wanted = [
             vec![scratch.path("whole")],
@@ -317,6 +323,7 @@ fn a_store_whose_parent_may_not_be_written_cannot_be_moved() {
 
     // busybox reports every directory as writable for root, even on a read-only file system.
     for shell in shells().into_iter().filter(|shell| !shell.contains(&"busybox")) {
+        // Mounts a read-only file system with a used store at `closed`, and then runs the probe.
         let mount_read_only =
             "at=$1; shift; mount -t tmpfs none \"$at\"; mkdir \"$at/store\"; : >\"$at/store/CURRENT\"
             mount -o remount,ro \"$at\"; \"$@\"";
@@ -366,6 +373,7 @@ fn a_missing_or_failing_program_has_an_unknown_build() {
             0o755,
             "libkwdbts2.so",
         ),
+        // The reason names the line that this output lacks.
         ("#!/bin/sh\necho hello\n", 0o755, "KaiwuDB Version"),
     ] {
         question.program = scratch.file("kwbase", program, mode);
@@ -426,6 +434,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     assert_eq!((container.image.as_str(), container.is_up()), ("kwdb/kwdb:3.2.1", true));
     assert_eq!(container.starts, starts(&["c:2"]));
 
+    // The other deploy.sh does not mention KaiwuDB.
     assert_eq!(machine.deploy_scripts, Fact::Known(vec![format!("{home}/kaiwudb_install/deploy.sh")]));
     let left = machine.leftovers.known().unwrap();
     let archive = format!("{home}/kaiwudb_install/kaiwudb_certs.tar.gz");
@@ -456,6 +465,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     question.owner = owner("docker");
     let machine = probe(&["sh"], &question, Path::new(&home)).machine;
     assert_eq!(machine.container_name(), "kw7");
+    // `returns` says what would restart the container: here the unit that its label names.
     let container = machine.container.known().unwrap().as_ref().unwrap();
     assert_eq!(container.state, "exited");
     assert!(
@@ -490,6 +500,7 @@ fn every_restart_policy_that_can_start_a_container_is_reported() {
     question.owner = Owner::Container { engine: "docker".to_owned(), name: "kw7".to_owned() };
 
     for policy in ["no", "always", "on-failure", "unless-stopped"] {
+        // The fake docker has an exited container with this policy, and its `update` knows `--restart`.
         let answers =
             format!("*Status*) echo exited kwdb:1 ;; *Policy*) echo {policy} ;; update*) echo --restart ;;");
         scratch.file("home/bin/docker", &format!("#!/bin/sh\ncase \"$*\" in {answers} esac\n"), 0o755);
@@ -539,15 +550,15 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
 #[ignore = "needs root"]
 fn hidden_processes_are_unknown_rather_than_absent() {
     let hide = "mount -t proc -o hidepid=2 none /proc";
-    let without = "setpriv --inh-caps=-sys_ptrace --bounding-set=-sys_ptrace";
+    let without_ptrace = "setpriv --inh-caps=-sys_ptrace --bounding-set=-sys_ptrace";
     for shell in shells() {
         // Each case has the mount of /proc, a wrapper that may drop the capability, and whether all processes
         // are visible.
         for (prepare, through, sees) in [
             ("mount -t proc none /proc", "", true),
-            ("mount -t proc none /proc", without, true),
+            ("mount -t proc none /proc", without_ptrace, true),
             (hide, "", true),
-            (hide, without, false),
+            (hide, without_ptrace, false),
             ("mount -t proc none /proc; mount -t tmpfs none /proc/1", "", false),
         ] {
             let text = format!("{prepare}; {through} \"$@\"");
@@ -575,6 +586,8 @@ fn hidden_processes_are_unknown_rather_than_absent() {
 #[test]
 #[ignore = "needs root"]
 fn a_reply_with_hidden_processes_is_unknown_unless_it_shows_a_node() {
+    // `Kproc-looked` says whether /proc shows all processes, and `Knodes` lists the nodes that it shows. `|`
+    // stands for the NUL after an item.
     let processes_in = |items: &str| {
         let answer = SAMPLE_REPLY.replace("Kproc-looked yes|", items).replace('|', "\0");
         parse_reply(&question(), &answer).machine.processes
@@ -599,6 +612,8 @@ fn a_listening_port_is_reported() {
     }
 }
 
+/// A prefix such as `docker exec` leads to where kwbase runs. The probe's inner part runs there, and reads
+/// the build, the stores and the limits. Here `env` serves as the prefix.
 #[test]
 fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     let scratch = Scratch::new("prefix");
@@ -637,7 +652,8 @@ fn a_missing_or_unwritable_output_directory_is_a_fault() {
         }
     }
 
-    // A missing directory is no fault if it will be created.
+    // A missing directory is no fault if it will be created. The item `Koutput` is inserted into a prepared
+    // reply, in which `|` stands for NUL.
     question.creates_output_dir = true;
     let reply = SAMPLE_REPLY.replace("Ksudo no|", "Ksudo no|Koutput absent|").replace('|', "\0");
     assert_eq!(parse_reply(&question, &reply).machine.output_fault, None);
@@ -655,7 +671,8 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
     scratch.file("d/CURRENT", "", 0o644);
     let plain = scratch.question(&["d"]);
 
-    // The script overwrites names of the probe, reads standard input, and exits early.
+    // The script reports its two arguments, and the probe's `may_root`, which is yes or no. It then tries to
+    // disturb the probe: it prints the end mark `E`, overwrites names, reads standard input, and exits.
     let script = "emit \"A$1\"\nemit \"B$2 $may_root\"\nemit E\nline() { :; }\nname=x\ncat\nexit 3\n";
     let also =
         ExtraScript { script: script.to_owned(), arguments: ["a  b", "$(id)"].map(str::to_owned).into() };
@@ -663,7 +680,7 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
 
     for shell in shells() {
         let found = probe(&shell, &question, &scratch.0);
-        let other = probe(&shell, &plain, &scratch.0);
+        let without_script = probe(&shell, &plain, &scratch.0);
 
         let items = found.also.known().unwrap();
         assert_eq!(items[0], "Aa  b");
@@ -671,14 +688,18 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
             items[1].starts_with("B$(id) ") && [" yes", " no"].iter().any(|end| items[1].ends_with(end)),
             "{items:?}"
         );
-        assert_eq!((&items[2..], other.also), (&["E".to_owned()][..], Fact::Known(vec![])));
+        assert_eq!((&items[2..], without_script.also), (&["E".to_owned()][..], Fact::Known(vec![])));
 
         // The probe's own results are unaffected.
-        assert_eq!((found.stores, found.build), (other.stores, other.build), "{shell:?}");
-        let own = found.machine;
-        let other = other.machine;
-        assert_eq!((own.user, own.sudo, own.system), (other.user, other.sudo, other.system), "{shell:?}");
-        assert_eq!(own.unit, other.unit, "{shell:?}");
+        assert_eq!((found.stores, found.build), (without_script.stores, without_script.build), "{shell:?}");
+        let with_script = found.machine;
+        let without_script = without_script.machine;
+        assert_eq!(
+            (with_script.user, with_script.sudo, with_script.system),
+            (without_script.user, without_script.sudo, without_script.system),
+            "{shell:?}"
+        );
+        assert_eq!(with_script.unit, without_script.unit, "{shell:?}");
     }
 
     // The script also runs without the probe.
@@ -691,6 +712,8 @@ fn finds_mount_points_of_fstab_that_are_not_mounted() {
     let scratch = Scratch::new("fstab");
     let data = fs::canonicalize(scratch.dir("my data")).unwrap().to_str().unwrap().to_owned();
     symlink(&data, scratch.path("link")).unwrap();
+    // Runs the shell function `unmounted` for a store and an fstab. `DATA` stands for the directory above, on
+    // which nothing is mounted. fstab spells a space as `\040`.
     let unmounted = |line: &str, store: &str| {
         let fstab = scratch.file("fstab", &line.replace("DATA", &data.replace(' ', "\\040")), 0o644);
         let [shell, arguments @ ..] = sh(&[MOUNTS, FSTAB, "unmounted \"$@\""]);
@@ -722,6 +745,8 @@ fn scripts_pass_shellcheck() {
     shellcheck::lint_command(&question().argv());
 }
 
+/// The probe walks up a path until it finds a part that exists. `~` is not expanded, so this path has none.
+/// `timeout` would end an endless loop with a failure.
 #[test]
 fn probe_ends_if_no_part_of_a_relative_path_exists() {
     let question = Question { program: "~/kw/bin/kwbase".into(), ..question() };

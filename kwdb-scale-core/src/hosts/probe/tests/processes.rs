@@ -24,6 +24,7 @@ fn control_groups_name_the_unit_or_the_container() {
         scratch.file(&format!("{pid}/cgroup"), &text, 0o644);
         nodes.push(scratch.path(&format!("{pid}/cmdline")));
     }
+    // This process has ended, and has no files.
     nodes.push(scratch.path("ended/cmdline"));
 
     scratch.file(
@@ -39,6 +40,8 @@ fn control_groups_name_the_unit_or_the_container() {
         let reply = String::from_utf8(command.output().unwrap().stdout).unwrap();
 
         let owners = reply.split('\0').filter(|item| item.starts_with("Kof-") || item.starts_with("Kin-"));
+        // `of-unit` means that the unit owns the node: systemctl names process 1 as its main process.
+        // `in-service` means that the node only runs within another service.
         let expected = [
             "Kof-unit 1 kaiwudb.service",
             &format!("Kin-container 4 {id}"),
@@ -52,6 +55,8 @@ fn control_groups_name_the_unit_or_the_container() {
 
 #[test]
 fn stores_are_relative_to_the_working_directory() {
+    // Process 7 works in /srv/kwdb, and has one argument a line. The default store is `kwbase-data`, and a
+    // store in memory has no path.
     for (flags, expected) in [
         ("", &["/srv/kwdb/kwbase-data"][..]),
         ("--store=./a\n-s\n../b/\n--store=/c", &["/srv/kwdb/a", "/srv/b", "/c"]),
