@@ -30,17 +30,22 @@ pub fn store(n: u32) -> StoreId {
 /// Returns the rows for `query` in a healthy cluster with `nodes` nodes and `ranges` ranges of three replicas
 /// each.
 pub fn rows(query: &Query, nodes: u32, ranges: u64) -> Rows {
+    const TIB: u64 = 1 << 40;
+    let in_ten_seconds = before(-10);
+    let five_seconds_ago = before(5);
+    let a_day_ago = before(86_400);
+
     let all = 1..=nodes;
     match query {
         Query::Liveness => Rows::Liveness(
             all.map(|n| LivenessRow {
                 node_id: NodeId(n),
                 epoch: Some(1),
-                expiration: Some(before(-10)),
+                expiration: Some(in_ten_seconds),
                 draining: Some(false),
                 decommissioning: Some(false),
                 upgrading: Some(false),
-                updated_at: Some(before(5)),
+                updated_at: Some(five_seconds_ago),
             })
             .collect(),
         ),
@@ -52,7 +57,7 @@ pub fn rows(query: &Query, nodes: u32, ranges: u64) -> Rows {
                 locality: Some(Locality::from(format!("region=NODE{n}"))),
                 start_mode: Some(StartMode::MultiReplica),
                 build: Some("V3.2.1".into()),
-                started_at: Some(before(86_400)),
+                started_at: Some(a_day_ago),
                 is_live: Some(true),
                 ranges: Some(ranges * 3 / u64::from(nodes)),
                 leases: Some(ranges / u64::from(nodes)),
@@ -63,17 +68,17 @@ pub fn rows(query: &Query, nodes: u32, ranges: u64) -> Rows {
             all.map(|n| StoreRow {
                 node_id: NodeId(n),
                 store_id: store(n),
-                capacity: Some(1 << 40),
-                available: Some(1 << 39),
-                used: Some(1 << 38),
+                capacity: Some(TIB),
+                available: Some(TIB / 2),
+                used: Some(TIB / 4),
                 range_count: Some(ranges * 3 / u64::from(nodes)),
                 lease_count: Some(ranges / u64::from(nodes)),
                 ranges_unavailable: Some(0),
                 ranges_underreplicated: Some(0),
                 replicate_purgatory: Some(0),
                 replicate_pending: Some(0),
-                updated_at: Some(before(5)),
-                started_at: Some(before(86_400)),
+                updated_at: Some(five_seconds_ago),
+                started_at: Some(a_day_ago),
                 node_address: Some(address(n)),
             })
             .collect(),
@@ -91,6 +96,8 @@ pub fn rows(query: &Query, nodes: u32, ranges: u64) -> Rows {
     }
 }
 
+/// Returns the range with id `r`. Its three replicas are on consecutive nodes, of which the first rotates
+/// with `r`.
 fn range(r: u64, nodes: u32) -> RangeRow {
     let first = u32::try_from(r % u64::from(nodes)).unwrap_or(0);
     RangeRow {
@@ -145,6 +152,7 @@ pub fn replies(nodes: u32, ranges: u64) -> Vec<Reply> {
     for gateway in [2, 3] {
         list.extend(view_survey().into_iter().map(|q| reply(gateway, q)));
     }
+    // If observations come to read another setting, `setting` may need a value for it.
     assert_eq!(SETTINGS.len(), 6);
     list
 }
@@ -154,8 +162,13 @@ pub fn replies(nodes: u32, ranges: u64) -> Vec<Reply> {
 pub fn place_randomly(replies: &mut [Reply], nodes: u32, has_zones: bool) {
     let mut state = 1_u64;
     let mut node_in = |zone: u32| {
+        // This is a linear congruential generator with Knuth's constants. Its high bits are the most random.
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) as u32 % ((nodes - zone) / 3 + 1) * 3 + zone
+        let random = (state >> 33) as u32;
+
+        // The group has the nodes `zone`, `zone + 3`, `zone + 6` and so on.
+        let group_size = (nodes - zone) / 3 + 1;
+        random % group_size * 3 + zone
     };
     for answer in replies.iter_mut().filter_map(|reply| reply.result.as_mut().ok()) {
         match &mut answer.rows {

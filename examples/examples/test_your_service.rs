@@ -45,8 +45,13 @@ mod tests {
     #[tokio::test]
     async fn a_cluster_shrinks_only_down_to_the_target_size() {
         let cluster = Cluster::simulated(&World::started(5));
-        assert!(shrink(&cluster, 4).await.unwrap().unwrap().is_ok());
-        assert!(shrink(&cluster, 4).await.unwrap().is_none(), "four are enough");
+        let target_size = 4;
+
+        let first_removal = shrink(&cluster, target_size).await.unwrap();
+        assert!(first_removal.unwrap().is_ok());
+
+        let second_removal = shrink(&cluster, target_size).await.unwrap();
+        assert!(second_removal.is_none(), "four are enough");
     }
 
     #[tokio::test]

@@ -244,6 +244,7 @@ fn to_timestamp(time: x509_cert::time::Time) -> Result<Timestamp, x509_cert::der
 /// Returns a one-line error if the extended key usage does not allow the role that the file name implies. TLS
 /// would reject such a certificate.
 pub(crate) fn purpose_fault(file: &str, certificate: &Certificate) -> Option<String> {
+    // Each certificate must be usable by a client, and the node's by a server too.
     let must_serve = file == "node.crt";
     let serves = !must_serve || certificate.may_serve();
     let missing = match (serves, certificate.may_log_in()) {
@@ -305,6 +306,7 @@ mod tests {
 
     #[test]
     fn parses_certificates_created_by_kwbase() {
+        // These files are in tests/data/certs. The node's was made for the five names below.
         let ca = read("ca.crt");
         let node = read("node.crt");
         let root = read("client.root.crt");
@@ -316,6 +318,8 @@ mod tests {
         assert!(node.not_after > node.not_before && ca.not_after > node.not_after);
         assert_eq!(node.fingerprint.len(), 64, "32 bytes in hexadecimal");
 
+        // A node is both a TLS server and a client, root is only a client, and the CA's usage is not
+        // restricted.
         assert!(node.may_serve() && node.may_log_in());
         assert!(!root.may_serve() && root.may_log_in());
         assert!(ca.may_serve() && ca.may_log_in());
@@ -325,6 +329,7 @@ mod tests {
 
     #[test]
     fn matches_host_names_and_ip_addresses_like_a_tls_client() {
+        // This certificate is for n5.example.com, localhost, 10.0.0.5, 127.0.0.1 and ::1.
         let node = read("node.crt");
         for good in ["10.0.0.5", "N5.example.com", "::1", "[::1]", "0:0:0:0:0:0:0:1"] {
             assert!(node.is_for(good), "{good}");
@@ -336,6 +341,8 @@ mod tests {
 
     #[test]
     fn distinguishes_two_cas_with_the_same_name() {
+        // The CA of ca.crt has issued node.crt. The other CA has the same subject, but another key
+        // identifier.
         let node = read("node.crt");
         let ours = read("ca.crt");
         let other = read("other-ca.crt");
@@ -374,7 +381,7 @@ mod tests {
             assert!(Certificate::from_pem(text).is_err(), "{text}");
         }
 
-        // Surrounding text and Windows line endings are ignored.
+        // Surrounding text, a second copy of the certificate and Windows line endings are ignored.
         let padded = format!("Bag Attributes\n{pem}{pem}").replace('\n', "\r\n");
         assert_eq!(Certificate::from_pem(&padded).unwrap(), read("ca.crt"));
     }

@@ -128,6 +128,7 @@ pub(crate) type Counts = BTreeMap<NodeId, u64>;
 /// its counts are below both of another, because writers and expiry change the counts while they are read.
 pub(crate) fn find_short(range: &RangeRow, first: &Counts, second: &Counts) -> Vec<ShortReplica> {
     let pairs = first.iter().filter_map(|(node, one)| Some((*node, *one, *second.get(node)?)));
+    // Expect as many rows as the fullest replica had in the lower of its two counts.
     let Some(expected) = pairs.clone().map(|(_, one, other)| one.min(other)).max() else { return Vec::new() };
 
     let mut short = Vec::new();
@@ -179,6 +180,7 @@ pub(crate) fn sample_first(obs: &Observation) -> Vec<RangeId> {
     let voters =
         BTreeMap::from_iter(series_ranges(obs).map(|range| (range.range_id, live_voters(obs, range))));
 
+    // Interleave again, now by node. The ranges without a live voter form the group `None`.
     let mut by_node = Vec::new();
     for range in tables_in_turn {
         match voters.get(&range) {
@@ -233,17 +235,20 @@ mod tests {
         short.iter().map(|replica| (replica.node.0, replica.rows, replica.expected)).collect()
     }
 
+    /// A replica is short only if both its counts are below both of another. The arrays are the first and the
+    /// second count of the rows on nodes 1 to 3.
     #[test]
     fn writers_and_expiry_make_no_replica_short() {
-        // Each array has one count of the rows on nodes 1 to 3. Rows are written between the two counts.
+        // Rows are being written. Node 1 reaches the 120 that node 3 had at first.
         assert_eq!(short_of([100, 110, 120], [120, 140, 150]), []);
-        // Rows expire between the two counts.
+        // Rows are expiring. Node 1 falls to the 130 that node 3 had at first.
         assert_eq!(short_of([150, 140, 130], [130, 110, 100]), []);
     }
 
     #[test]
     fn replica_is_short_if_both_its_counts_are_below_both_of_another() {
-        // Each array has one count of the rows on nodes 1 to 3. A result is (node, its rows, expected rows).
+        // The arrays are the first and the second count of the rows on nodes 1 to 3. A result has the short
+        // node, its higher count, and the lower count of the fullest node.
         assert_eq!(short_of([100, 99, 100], [100, 99, 100]), [(2, 99, 100)]);
         assert_eq!(short_of([10, 20, 1130], [40, 50, 1160]), [(1, 40, 1130), (2, 50, 1130)]);
     }
@@ -252,7 +257,8 @@ mod tests {
     fn every_group_has_a_turn_before_one_has_its_second() {
         let ranges = [('a', 1), ('a', 2), ('a', 3), ('b', 1), ('b', 4), ('c', 5)];
         let order = take_turns(ranges.map(|(group, range)| (group, RangeId(range))));
-        // Group b spends its first turn on range 1, which group a has taken already.
+        // The first turns give 1 (a), nothing (b, whose range 1 is taken already) and 5 (c). The second give
+        // 2 (a) and 4 (b), and the third gives 3 (a).
         assert_eq!(order, [1, 5, 2, 4, 3].map(RangeId));
     }
 }

@@ -93,7 +93,8 @@ impl Clue {
     }
 }
 
-/// Returns what is wrong with a node. Returns `None` if it is healthy, removed as usual, or unknown.
+/// Returns what is wrong with a node. Returns `None` if it is healthy, removed as usual, or unknown. `clue`
+/// is what the caller knows of the node's process or host.
 ///
 /// ```
 /// use kwdb_scale_core::{diagnosis::diagnose, observation::Observation};
@@ -121,7 +122,8 @@ pub fn diagnose(obs: &Observation, node: NodeId, clue: Option<Clue>) -> Option<D
 
     Some(match (clue, successor) {
         (_, Some(by)) if has_expired(obs, node) => Diagnosis::Replaced { by },
-        // Unlike all that follows, these hold on either side of a split.
+        // These three come from the host, so they hold even if our gateway is on the smaller side of a
+        // network split.
         (Some(Clue::ProcessEnded), _) => Diagnosis::Ended,
         (Some(Clue::DiskFull), _) => Diagnosis::DiskFull,
         (Some(Clue::DiskReadOnly), _) => Diagnosis::DiskReadOnly,
@@ -142,13 +144,14 @@ fn sees_majority(obs: &Observation) -> bool {
     let is_heard = |node: &&Node| node.is_live == Fact::Known(true) || !is_missing(obs, node);
     let (heard, unheard): (Vec<&Node>, Vec<&Node>) = obs.nodes.values().partition(is_heard);
 
-    // Removed nodes stay marked for ever.
+    // Marked nodes do not count against the majority, because removed nodes stay listed and marked for ever.
     if heard.len() > unheard.iter().filter(|node| node.decommissioning != Fact::Known(true)).count() {
         return true;
     }
 
-    // KWDB may long since have replaced the replicas of dead members. The health of ranges lags behind
-    // gossip.
+    // A minority of the nodes may still have every quorum, if KWDB has replaced the replicas of dead members.
+    // The health of ranges lags behind gossip, so trust it only once each missing node's liveness has
+    // expired.
     let is_only_missed = |node: &Node| is_missing(obs, node) && !has_expired(obs, node);
     let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
     !obs.nodes.values().any(is_only_missed)

@@ -49,6 +49,8 @@ async fn port_meets_the_contract() {
     world.add_host(fresh.clone());
     world.add_host(with_taken_port.clone());
 
+    // The contract suite panics if the port misbehaves. A start must succeed on `fresh`, and fail on
+    // `broken`.
     node_lifecycle(&LifecycleFixture {
         lifecycle: &AgentLifecycle(AgentClient::simulated(&world)),
         facts: &world.facts(),

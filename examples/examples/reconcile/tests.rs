@@ -16,6 +16,7 @@ async fn lost_machine_is_replaced_in_the_cluster_and_in_the_balancer() {
     let files = tempfile::tempdir().unwrap();
     let read = |name| fs::read_to_string(files.path().join(name)).unwrap();
     fs::write(files.path().join("members"), "n1\nn2\nn3\nn4\n").unwrap();
+    // `fence` is the program that powers a lost machine off. This one always succeeds.
     symlink("/bin/true", files.path().join("fence")).unwrap();
 
     let world = World::started(4);
@@ -25,6 +26,7 @@ async fn lost_machine_is_replaced_in_the_cluster_and_in_the_balancer() {
     let mut controller = Controller::new(cluster.clone(), directory.clone()).fence(directory.clone());
     directory.publish(&cluster).await.unwrap();
 
+    // No spare is listed yet, so the controller only raises an alert, and n3 stays in the balancer's file.
     world.kill("n3");
     while controller.alerts().is_empty() {
         world.advance(Limits::default().interval);
@@ -45,6 +47,7 @@ async fn lost_machine_is_replaced_in_the_cluster_and_in_the_balancer() {
 
 #[tokio::test]
 async fn missing_list_of_members_is_an_error() {
+    // The directory stays empty, so it has no file `members`.
     let files = tempfile::tempdir().unwrap();
     let cluster = kwdb_scale::Cluster::simulated(&World::started(4));
 

@@ -64,7 +64,7 @@ impl<'a> Context<'a> {
         change: &'a Change,
     ) -> Self {
         let leaves = |n: &Node| change.remove.contains(&n.id);
-        let first = leaving_first(request, &change.remove.iter().copied().collect());
+        let leaving_in_first_round = leaving_first(request, &change.remove.iter().copied().collect());
 
         Self {
             obs,
@@ -80,7 +80,10 @@ impl<'a> Context<'a> {
             mode: obs.start_mode(),
             leaving: obs.nodes.values().filter(|n| leaves(n)).collect(),
             staying: obs.of_class(NodeClass::Member).filter(|n| !leaves(n)).collect(),
-            at_first: obs.of_class(NodeClass::Member).filter(|n| !first.contains(&n.id)).collect(),
+            at_first: obs
+                .of_class(NodeClass::Member)
+                .filter(|n| !leaving_in_first_round.contains(&n.id))
+                .collect(),
             flow: OnceCell::new(),
             settled: OnceCell::new(),
         }
@@ -213,6 +216,7 @@ impl<'a> Context<'a> {
     /// Estimates the bytes that a new host will hold once the cluster is balanced, given that `peers` now
     /// hold `bytes` in total.
     pub(super) fn bytes_on_new_host(&self, host: &HostName, peers: &[&Node], bytes: u64) -> Option<u64> {
+        // These are the replicas on each member of the balanced cluster, before and after the change.
         let [before, after] = self.settled.get_or_init(|| {
             let known = self.obs.ranges.known().zip(self.zones.known());
             let factors = known.map(|(ranges, zones)| table_factors(ranges, zones)).unwrap_or_default();

@@ -176,6 +176,7 @@ impl<'a> Disks<'a> {
         let stores_there: Vec<&FileSystem> = used_for(all, DirectoryUse::Store)
             .filter(|store| store.space.known().is_some_and(|other| other.mount == space.mount))
             .collect();
+        // KWDB's figures include a directory that is inside a store and on its file system.
         if stores_there.iter().any(|store| Path::new(&series.directory).starts_with(&store.directory)) {
             return Ok(None);
         }

@@ -95,7 +95,8 @@ impl Flow {
             let takers = layout.len().saturating_sub(holders.len());
             let placed = missing.min(sources.len()).min(takers);
 
-            // Ranges whose holders are of the same classes have the same chances.
+            // Ranges whose holders are of the same classes have the same chances. Dividing by `placed` turns
+            // the chance of receiving any of the new replicas into that of receiving a given one.
             let mut classes: Vec<Class> = holders.iter().map(|(_, class)| *class).collect();
             classes.sort_unstable();
             let chances = cache.entry((classes, placed)).or_insert_with_key(|(classes, _)| {
@@ -110,6 +111,7 @@ impl Flow {
                 replicas.entry(*source).or_default().push(Replica {
                     data: Data::of_range(range),
                     placed: placed as f64 / sources.len() as f64,
+                    // With as many replicas to place as takers, each of them must take one.
                     forced_takers: (placed == takers).then_some(takers),
                     chances: Arc::clone(chances),
                     holders: holders.clone(),
@@ -140,6 +142,8 @@ impl Flow {
                 replicas = self.replicas_on(load.node, &[Data::System]);
             }
 
+            // The bytes are divided evenly among the replicas. `placed` is the probability that one is
+            // recreated elsewhere instead of being dropped.
             for replica in replicas.iter().filter(|replica| replica.placed > 0.0) {
                 let bytes = load.bytes as f64 * replica.placed / replicas.len() as f64;
                 inflow.add(replica, bytes);
@@ -223,7 +227,8 @@ pub(crate) struct Share {
 }
 
 impl Inflow<'_> {
-    /// Counts a moving replica for all nodes, and notes it as excluded for those that have its range already.
+    /// Adds a moving replica to what each class of nodes is offered. A node that has its range already cannot
+    /// take it, so the same amount is noted in `excluded`, to be subtracted from that node's share.
     fn add(&mut self, replica: &Replica, bytes: f64) {
         self.total += bytes;
         for (sum, chance) in self.offered.iter_mut().zip(replica.chances.iter()) {
@@ -243,6 +248,8 @@ impl Inflow<'_> {
 
     /// Returns the share of a remaining or a new node, or `None` if it can take no replica.
     pub(crate) fn onto(&self, member: &Member) -> Option<Share> {
+        // The share is what any node of its class is offered, less the replicas of ranges that this one has
+        // already.
         let offered = self.offered.get(self.layout.class_of(member)?.index())?;
         let excluded = match member {
             Member::Node(node) => self.excluded.get(node).copied().unwrap_or_default(),
@@ -252,6 +259,7 @@ impl Inflow<'_> {
             return None;
         }
 
+        // A node that KWDB prefers for no replica gets data only when others are full, so none is expected.
         let is_preferred = offered.preferred > excluded.preferred;
         Some(Share {
             expected: is_preferred.then(|| (offered.expected - excluded.expected).round() as u64),

@@ -163,6 +163,7 @@ impl Layout {
             let group = layout.find_or_add_group(&mut indexes, shared, tiers.len());
             layout.members.insert(member.clone(), group);
         }
+        // These join the only group, or else the group of the members that share no tier with another.
         for member in unknown {
             let group =
                 if layout.groups.len() == 1 { 0 } else { layout.find_or_add_group(&mut indexes, &[], 1) };
@@ -250,13 +251,17 @@ impl Layout {
     }
 
     /// Returns, for each class, the probability that a given member without a replica receives one when a
-    /// range gets `count` more.
+    /// range gets `count` more. A class is the old or the new members of a group of localities, and `holders`
+    /// has that of each existing replica.
     pub(super) fn chances(&self, holders: &[Class], count: usize) -> Vec<f64> {
         let mut replicas = vec![0.0; self.classes().count()];
-        self.distribute(&mut holders.to_vec(), count, 1.0, MAX_PATHS, &mut replicas);
+        let initial_weight = 1.0;
+        self.distribute(&mut holders.to_vec(), count, initial_weight, MAX_PATHS, &mut replicas);
         self.classes()
             .zip(replicas)
-            .map(|(class, all)| all / self.count_candidates(class, holders).max(1) as f64)
+            .map(|(class, expected_in_class)| {
+                expected_in_class / self.count_candidates(class, holders).max(1) as f64
+            })
             .collect()
     }
 
@@ -271,6 +276,8 @@ impl Layout {
         let new_count = new.clone().map(|class| self.count_candidates(class, holders)).sum();
         let to_new = chance_of_new(old_count, new_count);
 
+        // The chance of all new, or all old, members is divided among their classes by the number of
+        // candidates.
         let mut receivers = Vec::new();
         for class in old.chain(new) {
             let (chance, among) = if class.is_new { (to_new, new_count) } else { (1.0 - to_new, old_count) };
@@ -303,7 +310,8 @@ impl Layout {
             }
         }
 
-        // A sample of the receivers stands for all of them in the later placements.
+        // Follow at most `paths` evenly spaced receivers into the later placements. Dividing by `covered`
+        // scales their chances up, so that they stand for all receivers.
         let followed: Vec<_> = receivers.iter().step_by(receivers.len().div_ceil(paths).max(1)).collect();
         let covered: f64 = followed.iter().map(|(_, chance)| chance).sum();
         for (class, chance) in &followed {
@@ -360,6 +368,9 @@ impl Layout {
     /// Estimates the number of replicas on each member once KWDB has finished rebalancing. `counted` is the
     /// number of nodes that the allocator counts.
     pub(crate) fn settled(&self, factors: &Factors, counted: usize) -> BTreeMap<Member, f64> {
+        // Each sample places one range of each factor, which stands for all ranges with that factor. It
+        // prefers the groups that the earlier samples have left emptiest. The result is the average of the
+        // samples.
         let samples = if self.has_zones() { SAMPLES * self.groups.len() } else { 1 };
         let mut loads = vec![0.0; self.groups.len()];
         for _ in 0..samples {

@@ -58,6 +58,8 @@ pub fn for_observation<'a>(request: &'a Request, obs: &Observation) -> Cow<'a, R
     Cow::Owned(Request { operation: goal.with(options), ..request.clone() })
 }
 
+/// Turns a request into the hosts to add and the nodes to remove. Also returns what is wrong with the request
+/// or is done already, with the remedies.
 pub(super) fn resolve_with_remedies(
     obs: &Observation,
     request: &Request,
@@ -235,7 +237,8 @@ impl<'a> Resolver<'a> {
         add
     }
 
-    /// Finds the node that already advertises the address of a joining host.
+    /// Finds the node that already advertises the address of a joining host. Records a refusal unless the
+    /// address is free, or is that of a member.
     fn occupant(&mut self, host: &HostName, address: &Address, dead_member: DeadMember) -> Occupant<'a> {
         let mut there = self.hosts.nodes_on(host);
         there.retain(|n| !self.gone.contains(&n.id));
@@ -512,6 +515,7 @@ fn list_or_none<S: AsRef<str>>(items: &[S]) -> String {
 mod tests {
     use super::similar_name;
 
+    /// A name is similar if it differs only in case, or by one inserted, deleted or replaced character.
     #[test]
     fn suggests_a_similar_host_name_only_if_it_is_unambiguous() {
         let known = ["n1", "n2", "n10", "db-west"];

@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn all_hosts_join_in_the_first_round_unless_replacing_one_by_one() {
-        // Both return, for each round, how many hosts join and how many nodes leave.
+        // Both return, for each round, how many hosts join and how many nodes leave. `batch` is how many
+        // nodes leave at a time: by default all of them, or one in a one-by-one replacement.
         let replace =
             |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| round_sizes(false, batch, hosts, nodes);
         let one_by_one =

@@ -37,7 +37,7 @@ fn resolved_ips(config: &Configuration, address: &Address) -> BTreeSet<IpAddr> {
     }
 }
 
-/// Finds aliases by comparing each host that has no node with the nodes that use the same port.
+/// Finds configured hosts without a node whose address is, or may be, another name for that of a node.
 pub(super) fn aliases<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Address, Alias<'a>)> {
     let Some(config) = cx.configuration() else { return Vec::new() };
 
@@ -118,10 +118,12 @@ pub(super) fn check_aliases(cx: &Context<'_>) -> Vec<Problem> {
     aliases(cx).into_iter().map(|(host, address, alias)| alias_problem(cx, host, address, alias)).collect()
 }
 
-/// Reports that `address`, which is configured for `host`, is or may be another name of a node.
+/// Reports that `address`, which is configured for `host`, is or may be another name of a node. It refuses
+/// only if the change concerns that host or node.
 fn alias_problem(cx: &Context<'_>, host: &HostName, address: &Address, alias: Alias<'_>) -> Problem {
     let subject = format!("host {host} has the address {address}");
     match alias {
+        // A name resolves to a loopback address, so the host cannot be told from these nodes.
         Alias::Hidden(nodes) => {
             let one_leaves = nodes.iter().any(|node| cx.change.remove.contains(&node.id));
             Problem::new(format!("{subject}, which may be that of a member: {LOOPBACK_DOUBT}"))
@@ -153,6 +155,7 @@ fn alias_problem(cx: &Context<'_>, host: &HostName, address: &Address, alias: Al
 /// balancer, so it is reported as stale only if it resolves to a former member or to a configured host.
 pub(super) fn check_seeds(cx: &Context<'_>) -> Vec<Problem> {
     let Some(config) = cx.configuration() else { return Vec::new() };
+    // A seed may belong to any member whose address is unknown.
     if cx.obs.membership.known().is_none()
         || cx.present_nodes().any(|node| node.sql_address.known().is_none())
     {
@@ -208,6 +211,7 @@ fn describe_stale_seed(cx: &Context<'_>, config: &Configuration, seed: &Address)
         }
     }
 
+    // A DNS name may belong to a load balancer, so it is stale only if it leads to a removed node.
     let mut former = cx.obs.of_class(NodeClass::Removed).filter_map(|node| node.address.known());
     let is_stale = literal_ip(seed).is_some_and(|ip| !ip.is_unspecified())
         || former.any(|at| leads_to(config, seed, at));

@@ -244,8 +244,8 @@ fn issuing_problems(cx: &Context<'_>, facts: &AuthorityFacts) -> Vec<Problem> {
     found
 }
 
-/// Returns a problem if the CA expires soon. A repair can still use it, because new certificates end with
-/// their CA.
+/// Returns a problem if the CA expires soon. A repair only gets a warning while enough time is left: its new
+/// certificates then expire together with the CA.
 fn expiry_problem(cx: &Context<'_>, facts: &AuthorityFacts) -> Option<Problem> {
     let left = facts.not_after.duration_since(*cx.obs.server_time.known()?);
     if left >= EXPIRES_SOON {

@@ -110,13 +110,14 @@ struct Receiver {
 /// Returns the sum of the file systems on which a new node has its stores.
 fn new_host_disk(cx: &Context<'_>, host: &HostName) -> Option<Disk> {
     let machine = cx.host_facts(host)?.machine.as_deref()?;
-    let is_freed = cx.request.options.old_data == OldData::Delete
+    let is_old_data_deleted = cx.request.options.old_data == OldData::Delete
         && OldDataOf::to_clear(&cx.hosts, cx.request, host).is_some();
 
+    // Stores on the same file system count once.
     let mut mounts = BTreeMap::new();
     for store in machine.file_systems.iter().filter(|system| system.purpose == DirectoryUse::Store) {
         let space = store.space.known()?;
-        let room = if is_freed { space.size } else { space.free };
+        let room = if is_old_data_deleted { space.size } else { space.free };
         mounts.insert(&space.mount, Disk { used: 0, room, size: space.size });
     }
     mounts.into_values().reduce(Disk::plus).filter(|disk| disk.room > 0)

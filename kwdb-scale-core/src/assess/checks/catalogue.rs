@@ -2074,6 +2074,8 @@ mod tests {
     #[test]
     fn every_check_that_can_refuse_states_whether_it_refuses_a_repair() {
         for check in CATALOGUE {
+            // `Same` states nothing about repairs. `Refuses` and `Warns` say what becomes of a refusal in a
+            // repair.
             match check.repair {
                 Same => assert!(!can_refuse(check), "{} has to state it", check.name),
                 Refuses(_) | Warns => assert!(can_refuse(check), "{} refuses nothing", check.name),
@@ -2084,6 +2086,8 @@ mod tests {
 
     #[test]
     fn resumed_decommission_skips_the_stop_trial_and_custom_checks() {
+        // A resumed operation runs the checks of `When::Mark` before it marks nodes. No check of that moment
+        // may need the dry run of the stop, or the findings of the caller's custom checks.
         assert!(!Input::StopTrial.is_needed(When::Mark) && !Input::Caller.is_needed(When::Mark));
     }
 }

@@ -74,6 +74,7 @@ pub(super) fn check_usable(cx: &Context<'_>) -> Vec<Problem> {
         let lines = match &new.machine.certificates {
             Fact::Unknown(_) => continue,
             Fact::Known(None) => vec!["the certificate directory does not exist".to_owned()],
+            // The directory itself is unusable, so report only that, and none of its files.
             Fact::Known(Some(dir)) if dir.fault.is_some() => dir.damage(&[]),
             Fact::Known(Some(dir)) => node_certificate_faults(cx, new, dir),
         };
@@ -222,7 +223,8 @@ fn key_mode_faults(dir: &CertificateDirectory) -> Vec<String> {
         let Some(stem) = file.name.strip_suffix(".key") else { continue };
         // kwbase checks the permissions of each certificate's key, except those of CA keys.
         let is_checked = !stem.starts_with("ca") && dir.file(&format!("{stem}.crt")).is_some();
-        if is_checked && file.mode & 0o077 != 0 {
+        let is_open_to_group_or_others = file.mode & 0o077 != 0;
+        if is_checked && is_open_to_group_or_others {
             lines.push(format!("{} has mode {:03o}; kwbase requires 0700 or less", file.name, file.mode));
         }
     }
@@ -441,7 +443,8 @@ fn damage_by_host<'a>(
         let directory = facts.certificates()?;
         let mut lines = directory.damage(&ALL_STEMS);
 
-        // Only the first certificate is compared, and after a rotation the key may be that of a later one.
+        // `ca.key` was compared only with the first certificate in `ca.crt`. After a rotation that file has
+        // several, and the key may belong to a later one.
         let is_rotated = directory.certificate("ca.crt").known().is_some_and(|ca| ca.is_of_a_bundle());
         if !is_rotated {
             lines.extend(directory.key_damage("ca"));

@@ -9,8 +9,10 @@ use crate::observation::View;
 use crate::policy::CONNECTION_LIMIT;
 use crate::topology::{NodeClass, NodeId};
 
+/// Checks that the gateway has reported the members, the cluster's id, and at least one node.
 pub(super) fn check_readable(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
+    // `known_or` reports a fact that is unknown. A known one needs no further check here.
     let mut found = known_or(&obs.membership, "the table of members", |()| Vec::new());
     found.extend(known_or(&obs.cluster_id, "the cluster's id", |_| Vec::new()));
     if found.is_empty() && obs.nodes.is_empty() {
@@ -130,6 +132,7 @@ fn describe_bool(fact: Option<bool>) -> &'static str {
 /// Checks that two remaining members have answered, because it takes two to confirm that a node is empty.
 pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     let obs = cx.obs;
+    let remaining_in_first_round = &cx.at_first;
     let first = (&obs.gateway, &obs.gateway_node, obs.membership.why_unknown());
     let others = obs.other_views.iter().map(|view| (&view.gateway, &view.node, view.liveness.why_unknown()));
 
@@ -139,7 +142,7 @@ pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
         match (node, error) {
             (Fact::Unknown(why), _) => lines.push(format!("{gateway}: {why}")),
             (_, Some(why)) => lines.push(format!("{gateway}: {why}")),
-            (Fact::Known(id), None) if cx.at_first.iter().any(|member| member.id == *id) => {
+            (Fact::Known(id), None) if remaining_in_first_round.iter().any(|member| member.id == *id) => {
                 answered.insert(*id);
             }
             (Fact::Known(id), None) => lines.push(format!("{gateway} is {id}, which is leaving")),
@@ -152,10 +155,10 @@ pub(super) fn check_two_gateways(cx: &Context<'_>) -> Vec<Problem> {
     // If the request itself leaves fewer than two members, neither waiting nor another seed helps.
     let all_are_up =
         obs.membership.known().is_some() && obs.of_class(NodeClass::Member).count() == obs.counted_members();
-    if all_are_up && cx.at_first.len() < 2 && !cx.leaving.is_empty() {
+    if all_are_up && remaining_in_first_round.len() < 2 && !cx.leaving.is_empty() {
         let message = format!(
             "members that would remain: {}; two are needed to confirm that a node is empty",
-            cx.at_first.len()
+            remaining_in_first_round.len()
         );
         return vec![
             Problem::new(message)

@@ -137,7 +137,8 @@ fn container_mapping(cx: &Context<'_>, host: &HostName) -> Option<Mapping> {
 /// Returns the node's start flag if it puts time-series data in a different place than the host's
 /// configuration says.
 fn differing_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mapping) -> Option<String> {
-    // A relative path cannot be compared.
+    // `runs` is the path that the node runs with, which `mapping` translates from its container to the
+    // machine. A relative path cannot be compared.
     let differs = |runs: &str, configured: &str| {
         runs.starts_with('/') && Path::new(&mapping.on_machine("ts-store", runs)) != Path::new(configured)
     };
@@ -145,6 +146,7 @@ fn differing_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &M
         (Some(runs), Some(configured)) if !differs(runs, configured) => None,
         (Some(runs), _) => Some(format!("--ts-store={runs}")),
         (None, Some(_)) => Some("no --ts-store".to_owned()),
+        // Without --ts-store, time-series data is in the first store.
         (None, None) => {
             let runs = store_field(row.store.as_ref()?, "path")?;
             differs(runs, host.stores.first()?).then(|| format!("--store={runs}"))

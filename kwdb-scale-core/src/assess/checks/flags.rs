@@ -97,6 +97,7 @@ fn max_offset_conflict(
     own: &SharedFlags,
     members: &[(NodeId, &SharedFlags)],
 ) -> Option<FlagConflict> {
+    // `nodes` is a phrase with its verb, such as "nodes 1, 2 run with".
     let (nodes, theirs) = differing_members(members, |theirs| theirs.max_offset != own.max_offset)?;
 
     let name = &host.host;
@@ -118,6 +119,7 @@ fn cluster_name_conflict(
     own: &SharedFlags,
     members: &[(NodeId, &SharedFlags)],
 ) -> Option<FlagConflict> {
+    // `nodes` is a phrase with its verb, such as "nodes 1, 2 run with".
     let (nodes, theirs) = differing_members(members, |theirs| theirs.has_other_name(own))?;
 
     let name = &host.host;
@@ -160,6 +162,7 @@ fn differing_members<'a>(
     Some((format!("{} {verb} with", format_node_ids(&nodes)), flags.first()?))
 }
 
+/// Checks that the start flags of each new node fit the members'. Skips a host whose unit does not exist yet.
 pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
     let installed = joining(cx).into_iter().filter(|(_, facts)| !lacks_unit(facts));
@@ -179,6 +182,8 @@ pub(super) fn check_flags_agree(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
+/// Warns that a new host's start flags could not be compared, because a port omits them or those of the
+/// members.
 pub(super) fn warn_unreported_flags(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
 
@@ -206,6 +211,7 @@ pub(super) fn check_raft_store(cx: &Context<'_>) -> Vec<Problem> {
     for (host, facts) in joining(cx) {
         let Some(Fact::Known(flags)) = &facts.start_flags else { continue };
         let own = flags.use_raft_store;
+        // `nodes` is a phrase with its verb, such as "nodes 1, 2 run with".
         if let Some((nodes, _)) = differing_members(&members, |theirs| theirs.use_raft_store != own) {
             let message = format!(
                 "host {host} would start with --use-raft-store={own}, but {nodes} --use-raft-store={}",

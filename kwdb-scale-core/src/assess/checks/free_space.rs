@@ -45,7 +45,8 @@ pub(super) fn check_disks(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Checks the disks of one node. `arriving` is `None` if it receives nothing from leaving nodes.
+/// Refuses if the `arriving` bytes leave too little space on a disk of one node, and warns if a disk is
+/// nearly full with them. `arriving` is `None` if the node receives nothing from leaving nodes.
 fn check_node(name: &str, disks: &[Option<Disk>], arriving: Option<u64>) -> Option<Problem> {
     let gain_per_disk = arriving.unwrap_or(0).checked_div(disks.len() as u64)?;
     let left = |disk: &Disk| disk.free().saturating_sub(gain_per_disk);

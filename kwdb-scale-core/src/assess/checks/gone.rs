@@ -46,7 +46,7 @@ pub(super) fn too_few_members_remedy(cx: &Context<'_>) -> Option<Remedy> {
         return (!live.is_empty()).then_some(Remedy::Recommission(live));
     }
 
-    // No live node may leave while a member is down.
+    // Suggest a replacement only if no member is dead, because no live node may leave until then.
     cx.obs.of_class(NodeClass::Dead).next().is_none().then_some(Remedy::Replace)
 }
 
@@ -139,7 +139,7 @@ fn why_needed(cx: &Context<'_>, host: &HostName) -> Option<&'static str> {
     (is_control_host && marks_on_hosts(cx) && !can_others_mark).then_some("no other host can run kwbase")
 }
 
-/// Finds remaining members that did not answer the liveness query.
+/// Finds remaining members that did not answer the liveness query. Ignores those that were not asked.
 pub(super) fn find_silent_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() {
         return Vec::new();

@@ -32,6 +32,7 @@ fn authority_keys(facts: &HostFacts) -> Vec<Key<'_>> {
     if let Some(key) = configured.filter(|k| keys.iter().all(|other| other.path != k.path)) {
         match &key.sha256 {
             Fact::Known(Some(sum)) => keys.push(Key { path: key.path.clone(), sum: Fact::Known(sum) }),
+            // The file is absent or empty.
             Fact::Known(None) => {}
             Fact::Unknown(why) => keys.push(Key { path: key.path.clone(), sum: Fact::Unknown(why.clone()) }),
         }
@@ -104,7 +105,7 @@ fn staying_hosts<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
 }
 
 /// Succeeds if the inspected CA has the cluster's key on a machine that is not leaving, in a file other than
-/// `path`. Otherwise returns the reasons.
+/// `path`. Otherwise returns the reasons. There are none if no CA was inspected.
 fn verify_issuer_keeps_key(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>> {
     let facts = match &cx.obs.authority {
         None => return Err(Vec::new()),
@@ -116,11 +117,12 @@ fn verify_issuer_keeps_key(cx: &Context<'_>, path: Option<&str>) -> Result<(), V
 
     let mut lines = authority::why_unverified(facts);
     if let Some(file) = &facts.key_file {
-        // The key is on the caller's own machine, which may also be the machine of the leaving node.
-        let own = !cx.request.inventory.hosts.contains_key(&file.host);
+        // A host that is not in the inventory is the caller's own machine, which may also be that of the
+        // leaving node.
+        let is_on_callers_machine = !cx.request.inventory.hosts.contains_key(&file.host);
         if leaving_hosts(cx).contains(&&file.host) {
             lines.push(format!("the CA's key is on host {}, which leaves", file.host));
-        } else if own && path == Some(file.path.as_str()) {
+        } else if is_on_callers_machine && path == Some(file.path.as_str()) {
             lines.push(format!("the CA on {}: {} may be the same file", facts.place, file.path));
         }
     }

@@ -42,8 +42,7 @@ fn is_gone(cx: &Context<'_>, host: &HostName) -> bool {
     cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host))
 }
 
-/// Warns of hosts for which another machine may have answered. If that is certain, other checks report the
-/// host as not inspected, unless it is stated to be gone.
+/// Warns of hosts whose inspection may have reached the wrong machine.
 pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, mismatch) in &cx.mismatches {
@@ -52,6 +51,7 @@ pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
             let cure = format!("make sure that the real {host} is off, or {}", mismatch.cure());
             found.push(Problem::new(message).cure(cure));
         } else if !mismatch.is_other_node() {
+            // If it certainly was another node's machine, other checks report the host as not inspected.
             found.push(Problem::new(mismatch.to_string()).cure(mismatch.cure()));
         }
     }
@@ -66,10 +66,12 @@ pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
 
     let mut found = Vec::new();
     for (host, facts) in joining(cx).into_iter().filter(|(_, facts)| !is_installed_by(cx.request, facts)) {
-        // The configured program runs our commands, and that of the unit runs the node.
-        let is_configured_build_in_use = facts.build.known().is_some_and(|build| builds.contains(&build));
+        // A host may have two programs: the configured kwbase runs our commands, and that of the unit runs
+        // the node. Check the unit's only if the configured one has passed, and deploy.sh does not rewrite
+        // the unit.
+        let configured_build_matches = facts.build.known().is_some_and(|build| builds.contains(&build));
         let (build, place) = match &facts.setup.unit_build {
-            Some(of_unit) if is_configured_build_in_use && facts.script.is_none() => {
+            Some(of_unit) if configured_build_matches && facts.script.is_none() => {
                 (of_unit, format!("the unit of host {host}"))
             }
             _ => (&facts.build, format!("host {host}")),
@@ -148,6 +150,7 @@ pub(super) fn check_same_security_mode(cx: &Context<'_>) -> Vec<Problem> {
     }
 }
 
+/// Checks that commands on each new host can log in to KWDB as root, unless the host gets new certificates.
 pub(super) fn check_credentials(cx: &Context<'_>) -> Vec<Problem> {
     if super::authority::creates_certificates(cx) {
         // The plan creates the certificates before the node starts.

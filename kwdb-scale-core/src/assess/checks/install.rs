@@ -77,14 +77,17 @@ fn candidate_models<'a>(
 ) -> Result<Vec<&'a HostName>, (String, String)> {
     let (leaving, mut members): (Vec<_>, Vec<_>) =
         hosts.observation.of_class(NodeClass::Member).partition(|node| change.remove.contains(&node.id));
-    // One by one, all members may leave. The last to leave is the best of those.
+    // In a one-by-one replacement all members may leave, so the leaving ones are candidates too, the last to
+    // leave first.
     if request.operation.is_one_by_one() {
         members.extend(leaving.into_iter().rev());
     }
     let mut members: Vec<&HostName> = members.into_iter().filter_map(|node| hosts.host_of(node)).collect();
 
     if let Some(Install::Like(model)) = request.operation.extra_options().install {
-        let names = Vec::from_iter(members.iter().take(5).map(|member| member.as_str())).join(", ");
+        const MAX_LISTED_HOSTS: usize = 5;
+        let names =
+            Vec::from_iter(members.iter().take(MAX_LISTED_HOSTS).map(|member| member.as_str())).join(", ");
         members.retain(|member| **member == model);
         if members.is_empty() {
             return Err((
@@ -102,7 +105,8 @@ fn why_not_copyable(obs: &Observation, member: &HostName, new: &HostFacts) -> Op
         return Some("could not be inspected".to_owned());
     };
     let is_contained = |machine: &Machine| machine.inside || matches!(machine.owner, Owner::Container { .. });
-    if facts.setup.mapping.is_none() && facts.machine.as_deref().is_some_and(is_contained) {
+    let uses_installers_compose_file = facts.setup.mapping.is_some();
+    if !uses_installers_compose_file && facts.machine.as_deref().is_some_and(is_contained) {
         return Some("runs its node in a container that deploy.sh did not install".to_owned());
     }
 
@@ -125,10 +129,12 @@ fn why_not_copyable(obs: &Observation, member: &HostName, new: &HostFacts) -> Op
 
 /// Returns the reason why none of the candidates can be copied, and its cure.
 fn explain_no_model(obs: &Observation, candidates: &[&HostName], new: &HostFacts) -> (String, String) {
+    const MAX_LISTED_HOSTS: usize = 3;
+
     let objections: Vec<String> = candidates
         .iter()
         .filter_map(|member| Some(format!("host {member} {}", why_not_copyable(obs, member, new)?)))
-        .take(3)
+        .take(MAX_LISTED_HOSTS)
         .collect();
     let why = if objections.is_empty() {
         "no member's host is configured".to_owned()
@@ -136,9 +142,11 @@ fn explain_no_model(obs: &Observation, candidates: &[&HostName], new: &HostFacts
         objections.join("; ")
     };
 
-    let start_unit =
+    // If a member's container runs without its unit, advise to correct that instead of installing by hand.
+    let cure_on_member =
         candidates.iter().find_map(|member| known_facts(obs, member)?.cure_for_container_without_unit());
-    let cure = start_unit.unwrap_or_else(|| format!("install KWDB on host {} with its installer", new.host));
+    let cure =
+        cure_on_member.unwrap_or_else(|| format!("install KWDB on host {} with its installer", new.host));
     (format!("no member can be copied: {why}"), cure)
 }
 
@@ -146,7 +154,8 @@ fn known_facts<'a>(obs: &'a Observation, host: &HostName) -> Option<&'a HostFact
     obs.hosts.get(host)?.known()
 }
 
-/// Checks that each host to be installed has a model, and that nothing is known to prevent the copy.
+/// Checks that each host to be installed has a model (a member whose installation it copies), and that
+/// nothing is known to prevent the copy.
 pub(super) fn check_installable(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in joining_machines(cx) {
@@ -167,7 +176,8 @@ pub(super) fn check_installable(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Finds the ways in which a copy will differ from its model, or from the other members.
+/// Finds the ways in which a new installation will differ from the member that it copies (its model), or from
+/// the other members.
 pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for new in joining_machines(cx) {

@@ -47,15 +47,17 @@ pub(super) fn check_zones_kept(cx: &Context<'_>) -> Vec<Problem> {
     let Some(mut zones) = zone_sizes(cx) else { return Vec::new() };
     // Gossip forgets the locality of a dead node after two hours.
     let unknown_zone = zone_name(None, 0);
-    let is_forgotten = zones.remove(&unknown_zone).is_some_and(|(before, after)| after < before);
-    let shrinks = zones.values().any(|(before, after)| after < before);
+    let unknown_zone_shrinks = zones.remove(&unknown_zone).is_some_and(|(before, after)| after < before);
+    let known_zone_shrinks = zones.values().any(|(before, after)| after < before);
 
     let mut problems = Vec::new();
     for (zone, (before, after)) in zones.iter().filter(|(_, (before, after))| after > before) {
         let others = zones.iter().filter(|(other, _)| *other != zone).map(|(_, (_, after))| *after);
-        let loss = if shrinks {
+        // If the dead node's zone is unknown, accept the growth of the smallest zone, where that node most
+        // likely was.
+        let loss = if known_zone_shrinks {
             "another zone loses one"
-        } else if is_forgotten && !fills_gap(*before, *after, &Vec::from_iter(others)) {
+        } else if unknown_zone_shrinks && !fills_gap(*before, *after, &Vec::from_iter(others)) {
             "the cluster has forgotten the zone that loses one"
         } else {
             continue;
@@ -109,9 +111,11 @@ fn replication_factors(cx: &Context<'_>) -> BTreeSet<u32> {
 /// Finds ranges that survive the failure of any zone now, but not after the change.
 pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(ranges) = &cx.obs.ranges else { return Vec::new() };
-    let Fact::Known(zones) = &cx.zones else { return Vec::new() };
-    let after = majority_tiers_after(cx);
-    if after.is_empty() {
+    let Fact::Known(zone_configs) = &cx.zones else { return Vec::new() };
+    // For each replication factor, this is how many leading locality tiers most replicas of a range will
+    // share.
+    let shared_tiers_by_factor = majority_tiers_after(cx);
+    if shared_tiers_by_factor.is_empty() {
         return Vec::new();
     }
 
@@ -119,8 +123,8 @@ pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     let tiers_of = |store| stores.get(store).map_or(&[][..], |locality| locality.tiers());
     let mut count = 0_usize;
     for range in ranges {
-        let Fact::Known(zone) = zones.candidates(range) else { continue };
-        let Some(shared_after) = after.get(&zone.max) else { continue };
+        let Fact::Known(factors) = zone_configs.candidates(range) else { continue };
+        let Some(shared_after) = shared_tiers_by_factor.get(&factors.max) else { continue };
         let shared_now = majority_tiers(&range.replicas.iter().map(tiers_of).collect::<Vec<_>>());
         // The more tiers a majority of the replicas share, the smaller is the zone whose failure ends the
         // quorum.
@@ -169,6 +173,7 @@ pub(super) fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let before_death = cx.layout_before();
+    // The more leading tiers most replicas share, the smaller is the zone whose failure ends their quorum.
     let is_worse =
         |(factor, shared)| shared > before_death.majority_tiers(needed(factor, cx.counted_before()));
     // Do not repeat what `check_zone_failure_tolerance` reports.
@@ -190,6 +195,7 @@ pub fn survives_loss_of_a_zone(obs: &Observation) -> Fact<bool> {
         return Fact::unknown("a member has no known locality");
     }
 
+    // Zones begin below the leading tiers that all members share. Replicas that share more are in one zone.
     let shared_by_all = tiers_shared_by_all(&localities);
     let has_zones = localities.iter().any(|tiers| tiers.len() > shared_by_all);
     let layout = Layout::new(obs, members.iter().copied(), &[]);
@@ -213,11 +219,15 @@ fn store_localities<'a>(cx: &Context<'a>) -> BTreeMap<StoreId, &'a Locality> {
 /// Reports replica moves that improve locality diversity. KWDB makes them even while balancing is off
 /// (`rebalanceCandidates`, allocator_scorer.go).
 pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
-    let all = Layout::new(cx.obs, cx.members_before(), &cx.change.add);
+    let with_old_and_new_nodes = Layout::new(cx.obs, cx.members_before(), &cx.change.add);
     let counted = cx.counted_before().min(cx.counted_after());
+    // During the change, KWDB can use both the leaving and the new nodes. It moves replicas if that spreads
+    // them better than `layout` does.
     let is_less_diverse = |layout: Layout| {
         replication_factors(cx).into_iter().map(|factor| needed(factor, counted)).any(|replicas| {
-            layout.best_diversity(replicas).is_some_and(|own| Some(own) < all.best_diversity(replicas))
+            layout
+                .best_diversity(replicas)
+                .is_some_and(|own| Some(own) < with_old_and_new_nodes.best_diversity(replicas))
         })
     };
 
@@ -257,6 +267,7 @@ pub(super) fn find_shared_machines(cx: &Context<'_>) -> Vec<Problem> {
     for (machine, own) in machines.iter().filter(|(_, own)| own.len() > 1) {
         let elsewhere = machines.iter().filter(|(other, _)| *other != machine).flat_map(|(_, tiers)| tiers);
         let everywhere = Vec::from_iter(own.iter().chain(elsewhere).copied());
+        // A machine is set apart only if its nodes share more leading tiers than all nodes do.
         if tiers_shared_by_all(own) <= tiers_shared_by_all(&everywhere) {
             let message = format!(
                 "{} nodes share the machine {machine}, and their localities do not say so: a range can have its \

@@ -64,8 +64,10 @@ pub(super) fn check_install_method(cx: &Context<'_>) -> Vec<Problem> {
     // For deploy.sh hosts, the inspection already compares the installation with the configuration.
     for new in joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
         let Some(installed) = new.own_installation() else { continue };
-        let (installed_where, runs) = match (installed.method, new.machine.inside) {
-            (InstallMethod::Container, false) if new.machine.program != compose::PROGRAM => {
+        let commands_enter_container = new.machine.inside;
+        let has_containers_program = new.machine.program == compose::PROGRAM;
+        let (installed_where, runs) = match (installed.method, commands_enter_container) {
+            (InstallMethod::Container, false) if !has_containers_program => {
                 ("in a container", "outside of it")
             }
             (InstallMethod::Bare, true) => ("bare", "behind a prefix"),
@@ -89,6 +91,7 @@ pub(super) fn check_installed_modes(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {
         let host = new.host;
+        // The installer's file matters only if the host uses the kwbase at the installer's path.
         if let Fact::Unknown(why) = &new.machine.installed
             && new.machine.program == PROGRAM
         {
@@ -194,6 +197,7 @@ fn describe_running_unit(new: Joining<'_>) -> Option<String> {
     Some(format!("{} is {}", machine.unit_name(), unit.active))
 }
 
+/// Describes the container on a new host, if it is up and would be that of the host's node.
 fn describe_running_container(new: Joining<'_>) -> Option<String> {
     let machine = new.machine;
     let Fact::Known(Some(container)) = &machine.container else { return None };
@@ -206,6 +210,8 @@ fn describe_running_container(new: Joining<'_>) -> Option<String> {
         return Some(format!("container {name} of {} is {}", container.image, container.state));
     }
 
+    // Otherwise it is the installer's container. Ignore it if it has another store, or if our commands run
+    // inside a container.
     let installed = machine.installed.known().and_then(Option::as_ref);
     let has_other_store = installed.is_some_and(|installed| !new.facts.has_store(&installed.data_root));
     if machine.inside || has_other_store {
@@ -338,8 +344,8 @@ fn open_files_limit_below(new: &Joining<'_>, wanted: u64) -> Option<u64> {
     limit?.hard.filter(|hard| *hard < wanted)
 }
 
-/// Checks only the hard limit of open files, because kwbase raises its soft limit up to the hard one
-/// (observed on V3.2.1).
+/// Checks that each new node that no service manager starts may open enough files. Only the hard limit
+/// counts, because kwbase raises its soft limit up to it (observed on V3.2.1).
 pub(super) fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx).into_iter().filter(|new| !new.facts.by_service) {
@@ -359,6 +365,7 @@ pub(super) fn check_open_files(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Finds new hosts with low limits for open files, locked memory or memory maps.
 pub(super) fn check_limits(cx: &Context<'_>) -> Vec<Problem> {
     // Hosts often have the same limits, so report those together.
     let mut groups: Vec<(Vec<String>, Vec<&HostName>)> = Vec::new();
@@ -441,7 +448,7 @@ struct Skewed<'a> {
 
 /// Returns the new hosts whose clock is too far from a member's, even allowing for the error of measurement.
 fn skewed_hosts<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
-    let most = cx.policy.max_clock_skew;
+    let max_skew = cx.policy.max_clock_skew;
     let peers: Vec<(String, ClockOffset)> = member_machines(cx)
         .into_iter()
         .filter_map(|(host, machine)| Some((format!("host {host}"), *machine.clock.known()?)))
@@ -455,12 +462,13 @@ fn skewed_hosts<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
         let others = if peers.is_empty() { &operator[..] } else { &peers[..] };
         let far: Vec<String> = others
             .iter()
-            .filter(|(_, other)| own.surely_from(*other) > most)
+            .filter(|(_, other)| own.surely_from(*other) > max_skew)
             .map(|(name, other)| format!("{} from {name}, or more", milliseconds(own.surely_from(*other))))
             .collect();
 
         if !far.is_empty() {
             let members = cx.obs.of_class(NodeClass::Member).count();
+            // A node shuts itself down if its clock is too far from those of more than half of the members.
             let ends_itself = !peers.is_empty() && far.len() * 2 > members;
             found.push(Skewed { host: new.host, far, others: others.len(), ends_itself });
         }

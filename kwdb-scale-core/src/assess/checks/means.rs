@@ -101,6 +101,7 @@ fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> 
 /// Returns the reason and the cure if the user who runs commands on a host may not read root's credentials.
 fn unreadable_credentials(facts: &HostFacts) -> Option<(String, String)> {
     let machine = facts.machine.as_deref()?;
+    // If the files exist and are intact, but cannot be used, their permissions must be the cause.
     let dir = facts.certificates().filter(|dir| dir.damage(&["ca", "client.root"]).is_empty())?;
     let key = dir.file("client.root.key")?;
 
@@ -189,8 +190,8 @@ pub(super) fn report_stop_errors(cx: &Context<'_>) -> Vec<Problem> {
 /// Lists the hosts that cannot mark nodes in a one-by-one replacement, in which every old member may leave.
 /// The hosts of nodes that leave later mark the first nodes, and the new hosts mark the last ones.
 fn cannot_mark_in_turn(cx: &Context<'_>) -> Vec<String> {
-    let later = cx.at_first.iter().filter_map(|node| cx.hosts.host_of(node));
-    let all = later.chain(&cx.change.add);
+    let remaining_in_first_round = cx.at_first.iter().filter_map(|node| cx.hosts.host_of(node));
+    let all = remaining_in_first_round.chain(&cx.change.add);
     let why = |host: &HostName| match cx.obs.hosts.get(host) {
         None => Some("it was not inspected".to_owned()),
         Some(Fact::Unknown(why)) => Some(why.clone()),

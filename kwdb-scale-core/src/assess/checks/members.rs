@@ -50,6 +50,7 @@ pub(super) fn check_details_known(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Finds members that are dead, or not known to be healthy.
 pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.present_nodes() {
@@ -111,6 +112,7 @@ fn cure_for_dead(cx: &Context<'_>, node: &Node) -> String {
     format!("{cure}; if it will not come back: {}", gone::replace_or_remove_cure(cx))
 }
 
+/// Finds nodes that the change is to remove, and that are dead or not known to be healthy.
 pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in &cx.leaving {
@@ -169,7 +171,8 @@ pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
 
     let mut found = Vec::new();
     for node in cx.obs.of_class(NodeClass::Leaving) {
-        // A dead node that is already marked can still be removed as gone.
+        // Skip a node that is empty already, one that this change takes over, and a dead one that it removes
+        // as gone.
         if node.is_drained() || cx.adopts(node) || (cx.states_gone(node) && is_down(cx.obs, node)) {
             continue;
         }
@@ -295,6 +298,7 @@ fn is_newer_patch(build: &str) -> bool {
         && Version::parse(build).is_ok_and(|version| series(version) == series(Version::NEWEST))
 }
 
+/// Reports each release that nodes run and this library does not know. A newer patch release is only a note.
 pub(super) fn check_version_known(cx: &Context<'_>) -> Vec<Problem> {
     let mut unknown: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for node in cx.running_nodes() {

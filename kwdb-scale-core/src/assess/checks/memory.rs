@@ -12,6 +12,7 @@ use crate::words::size;
 /// The flags with which the members run, by host.
 type Members<'a> = [(&'a HostName, MemoryFlags)];
 
+/// Finds new nodes whose memory flags differ from those of every member, or exceed their machine's memory.
 pub(super) fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
     let members =
         Vec::from_iter(cx.obs.of_class(NodeClass::Member).filter_map(|node| running_flags(cx, node)));
@@ -99,6 +100,7 @@ mod tests {
         );
         assert_eq!(misfits("", "--cache=2G"), "start with no --cache, but n1 runs with --cache=2G");
 
+        // The flags agree, but 3 GiB and half of the machine's 4 GiB add up to 5 GiB.
         let large = "--cache=3GiB --max-sql-memory=50%";
         assert_eq!(misfits(large, large), "claim 5.0 GiB for its cache and SQL, but the machine has 4.0 GiB");
     }

@@ -12,7 +12,7 @@ use crate::host_facts::HostFacts;
 use crate::observation::{Node, Reach, Service};
 use crate::topology::Address;
 
-/// Finds hosts that do not know the name of a node that theirs has to connect to.
+/// Finds hosts that cannot resolve the name of a node to which their own node has to connect.
 pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
     let unknown: Vec<_> = cx.obs.reach.iter().filter_map(|connection| unknown_name(cx, connection)).collect();
     if unknown.is_empty() {
@@ -23,8 +23,9 @@ pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
         .iter()
         .map(|(facts, name)| format!("host {} cannot resolve the name {name}", facts.host))
         .collect();
-    // Docker has names of its own for containers that the user has connected. The installer's are not.
-    let may_know_more =
+    // Docker resolves further names inside containers that the user has connected, so only warn for those.
+    // That does not apply to the installer's containers, which are those with a `mapping`.
+    let may_docker_resolve_them =
         unknown.iter().all(|(facts, _)| facts.runs_in_container() && facts.setup.mapping.is_none());
 
     let problem = Problem::new("new hosts and members cannot resolve all of each other's names")
@@ -34,7 +35,7 @@ pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
              address",
         )
         .retry(Retry::WhenFactChanges("names of new hosts and members".to_owned()));
-    vec![problem.warn_if(may_know_more)]
+    vec![problem.warn_if(may_docker_resolve_them)]
 }
 
 /// Returns the host and the name, if a connection between two nodes was not made because the name is unknown.
@@ -46,6 +47,7 @@ fn unknown_name<'a>(cx: &Context<'a>, connection: &Reach) -> Option<(&'a HostFac
 
     let facts = cx.host_facts(&connection.from)?;
     let name = connection.to.dns_name()?;
+    // An empty list means that the host has looked the name up, and found no address.
     facts.setup.resolved.get(&name)?.is_empty().then_some((facts, name))
 }
 

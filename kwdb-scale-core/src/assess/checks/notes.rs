@@ -68,6 +68,7 @@ pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     )
 }
 
+/// Notes what the removal means for the node's SQL clients. "The page" is that of KWDB's manual on scaling.
 pub(super) fn note_clients_must_leave(cx: &Context<'_>) -> Vec<Problem> {
     let stop = match cx.request.options.finish {
         Finish::Stop => {
@@ -157,6 +158,7 @@ pub(super) fn warn_blocked_schedules(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure("stop the node soon, or leave it running without draining it")]
 }
 
+/// Notes that KWDB refuses a manual rebalance for a while, if the change stops nodes.
 pub(super) fn note_rebalance(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();
@@ -183,19 +185,25 @@ mod tests {
     #[test]
     fn smaller_batches_need_more_replica_moves() {
         let members = 6;
+        // `replicas` has the number of replicas on each leaving node.
         let together = |replicas: &[u64]| expected_moves(replicas, replicas.len(), members);
         let in_batches_of = |size: usize, replicas: &[u64]| expected_moves(replicas, size, members);
 
-        // Measured on KWDB V3.2.1 with 657 ranges: removing two of six nodes took 616 moves together and 717
-        // one at a time. Three of six took 957 and 1205.
+        // Measured on KWDB V3.2.1 with 657 ranges, removing two of six nodes took 616 moves together and 717
+        // one at a time. In the estimate, the first node passes 320 / 5 = 64 replicas to the second, and
+        // those move twice.
         assert_eq!(together(&[320, 320]), 640);
-        assert_eq!(in_batches_of(1, &[320, 320]), 704);
+        assert_eq!(in_batches_of(1, &[320, 320]), 640 + 64);
+
+        // Three of six took 957 and 1205. The third node gets 64 from the first, and 384 / 4 = 96 from the
+        // second.
         assert_eq!(together(&[320, 320, 320]), 960);
-        assert_eq!(in_batches_of(1, &[320, 320, 320]), 1184);
+        assert_eq!(in_batches_of(1, &[320, 320, 320]), 960 + 64 + (64 + 96));
 
         // The first batch spreads 600 replicas over four nodes, so the last node has to move 150 more.
         assert_eq!(in_batches_of(2, &[300, 300, 300]), 900 + 150);
 
+        // Nothing moves if no node leaves.
         assert_eq!(expected_moves(&[], 1, 3), 0);
     }
 }

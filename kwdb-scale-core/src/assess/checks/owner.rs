@@ -56,8 +56,8 @@ fn configured_owner(facts: &HostFacts) -> Option<ConfiguredOwner<'_>> {
     Some(ConfiguredOwner { owner: &machine.owner, status })
 }
 
-/// If process `main` is another node on the same machine, and the host's own node runs as a separate process,
-/// returns the stores of `main`.
+/// Returns the stores of `main`, the main process of the configured unit, if it is another node on the same
+/// machine, and the host's own node runs as a separate process.
 fn stores_of_other_node(facts: &HostFacts, main: u32) -> Option<&[String]> {
     let machine = facts.machine.as_deref().filter(|m| !m.inside)?;
     let processes = machine.processes.known()?;
@@ -77,6 +77,7 @@ fn why_process_not_found(facts: &HostFacts) -> Option<String> {
         return None;
     }
 
+    // The users are the processes that use the store directories.
     match &facts.users {
         Fact::Known(users) if users.iter().any(DirectoryUser::is_node) => None,
         Fact::Known(_) => Some("no node holds the lock of its store".to_owned()),
@@ -87,6 +88,7 @@ fn why_process_not_found(facts: &HostFacts) -> Option<String> {
 /// Finds a unit or container that runs a host's node although no owner is configured. Returns its name, and
 /// the configuration keys that would declare it.
 fn find_undeclared_owner(facts: &HostFacts, node: &Node) -> Option<(String, String)> {
+    // `Owner::Quit` is what a host has if no owner is configured.
     let machine = facts.machine.as_deref().filter(|machine| machine.owner.is_quit())?;
     let own = facts.process_at(node.address.known()?)?;
 
@@ -99,9 +101,12 @@ fn find_undeclared_owner(facts: &HostFacts, node: &Node) -> Option<(String, Stri
         return Some((format!("unit {unit}"), format!("owner = \"systemd\"{more}")));
     }
 
+    let short_id_length: usize = 12;
     let by_container = "owner = \"container\", its engine and its name (container = \"NAME\")";
     match &own.container {
-        Some(id) => Some((format!("container {}", id.get(..12).unwrap_or(id)), by_container.to_owned())),
+        Some(id) => {
+            Some((format!("container {}", id.get(..short_id_length).unwrap_or(id)), by_container.to_owned()))
+        }
         // If `exec_prefix` leads into a container and the node is process 1 there, the container exists to
         // run the node.
         None if machine.inside && own.pid == 1 => Some(("the container".to_owned(), by_container.to_owned())),
@@ -110,7 +115,8 @@ fn find_undeclared_owner(facts: &HostFacts, node: &Node) -> Option<(String, Stri
 }
 
 /// Returns a problem and its cure if the unit or container would start a node that differs from the
-/// configuration, or that would not join this cluster.
+/// configuration, or that would not join this cluster. The problem is worded to follow the name of the unit
+/// or container.
 fn start_mismatch(
     cx: &Context<'_>,
     facts: &HostFacts,
@@ -122,14 +128,14 @@ fn start_mismatch(
             "run systemctl daemon-reload",
         ));
     }
-    let Some(described) = facts.machine.as_deref().and_then(|m| m.described.as_ref()) else {
+    let Some(configured_node) = facts.machine.as_deref().and_then(|m| m.described.as_ref()) else {
         let what = "was not compared with the host's configuration".to_owned();
         return Some((what, "inspect the host again"));
     };
 
     let is_dead_end = |address: &Address| has_no_live_member(cx, address);
-    let fault = StartLine::fault(status.starts, described, facts.secure, cx.mode.known(), is_dead_end);
-    fault.or_else(|| status.starts?.address_fault(described, &facts.setup))
+    let fault = StartLine::fault(status.starts, configured_node, facts.secure, cx.mode.known(), is_dead_end);
+    fault.or_else(|| status.starts?.address_fault(configured_node, &facts.setup))
 }
 
 /// Returns the command of a new node's unit or container, unless it is refused, or will be written anew.

@@ -49,6 +49,8 @@ pub(super) fn report_values_to_restore(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(format!("the operation restores {} at its end", list_settings(&values)))]
 }
 
+/// Warns if the settings that the requested rate changes, and the operation later restores, are not at their
+/// defaults.
 pub(super) fn warn_not_default(cx: &Context<'_>) -> Vec<Problem> {
     let mut values = restored_values(cx);
     values.retain(|(name, value)| !is_default(name, value, cx.obs.version().known().copied()));
@@ -75,12 +77,14 @@ pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
     if requested_rate.bytes_per_second() <= current_rate {
         return None;
     }
-    let budget: SignedDuration = cx.obs.setting(TIME_BUDGET).known().copied()??.parse().ok()?;
+    let current_budget: SignedDuration = cx.obs.setting(TIME_BUDGET).known().copied()??.parse().ok()?;
 
     // Double the size, because ranges grow during the operation.
     let largest = largest_replica_bytes(cx).unwrap_or(0).max(FULL_RANGE).saturating_mul(2);
+    // This is the timeout that KWDB gives the largest copy at the current rate: `SLOWDOWN` times its
+    // duration.
     let minutes = (largest / current_rate).saturating_mul(SLOWDOWN).div_ceil(60);
-    if minutes.saturating_mul(60) <= budget.as_secs().unsigned_abs() {
+    if minutes.saturating_mul(60) <= current_budget.as_secs().unsigned_abs() {
         return None;
     }
 

@@ -42,7 +42,8 @@ pub(super) fn note_extent(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rows) = cx.comparison() else { return Vec::new() };
 
     let mut text = rows.to_string();
-    if cx.is_repair() && rows.short.is_empty() && rows.ranges != Some(rows.compared) {
+    let is_incomplete = rows.ranges != Some(rows.compared);
+    if cx.is_repair() && rows.short.is_empty() && is_incomplete {
         text.push_str(&format!("; if another member has lost power, {}", cure_before_repair(cx)));
     }
     vec![Problem::new(text)]
@@ -137,7 +138,9 @@ fn with_cure_for_one(problem: Problem, cx: &Context<'_>, rows: &Comparison, node
         ways.push(format!("plan `scale-in {}`", node.0));
         remedies.push(Remedy::RemoveShort(node));
     }
-    if joins_add_replicas(cx, rows, 1) {
+    // If one more member makes a short range grow, KWDB could copy the short replica while its node runs.
+    let new_hosts = 1;
+    if joins_add_replicas(cx, rows, new_hosts) {
         ways.push(format!("end its process with kill -9, and plan `replace {} --with HOST --gone`", node.0));
     } else {
         ways.push(format!("plan `replace {} --with HOST --redistribution off-during`", node.0));

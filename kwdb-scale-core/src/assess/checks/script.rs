@@ -48,6 +48,8 @@ pub(super) fn check_can_join(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for host in &cx.change.add {
         let Some(script) = facts_or_report(cx, host, &mut found) else { continue };
+        // `unusable` says why the script cannot run at all, and `unfit` why it cannot add the node as
+        // configured.
         let hindered: Vec<String> = script.unusable.iter().chain(&script.unfit).cloned().collect();
         if !hindered.is_empty() {
             let message = format!("deploy.sh join cannot add a node on host {host}");

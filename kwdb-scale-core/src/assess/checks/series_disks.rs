@@ -109,11 +109,14 @@ impl ReceivingDisk {
 /// unknown.
 fn receiving_disk(cx: &Context<'_>, node: &Node) -> Option<ReceivingDisk> {
     let disks = cx.disks();
+    // A disk that holds no store is always checked, and a shared one only if the cluster has time-series
+    // data.
     if let Ok(Some(series)) = disks.of_series(node) {
         return (series.is_own || cx.has_series).then(|| ReceivingDisk::new(&series));
     }
 
-    // KWDB stops placing replicas on a full store, so new nodes take the data that does not fit.
+    // Otherwise the data goes to the first store. That needs no check if hosts join: KWDB stops placing
+    // replicas on a full store, so the new nodes take what does not fit.
     if !cx.has_series || !cx.change.add.is_empty() {
         return None;
     }
@@ -139,16 +142,17 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Checks that the time-series disk of each remaining member has room for its share of the leaving data.
 fn check_members_have_room(cx: &Context<'_>) -> Vec<Problem> {
-    let series = cx.flow().inflow(cx.leaving.iter().map(|node| series_load(cx, node)));
-    let separate = cx.leaving.iter().filter(|node| separate_disk_bytes(cx, node).is_some());
-    let stores = cx.leaving.iter().map(|node| store_load(cx, node));
-    let all = cx.flow().inflow(stores.chain(separate.map(|node| series_load(cx, node))));
+    let series_inflow = cx.flow().inflow(cx.leaving.iter().map(|node| series_load(cx, node)));
+    let with_series_disk = cx.leaving.iter().filter(|node| separate_disk_bytes(cx, node).is_some());
+    let store_loads = cx.leaving.iter().map(|node| store_load(cx, node));
+    let total_inflow =
+        cx.flow().inflow(store_loads.chain(with_series_disk.map(|node| series_load(cx, node))));
 
     let mut found = Vec::new();
     for node in &cx.staying {
         let Some(target) = receiving_disk(cx, node) else { continue };
         // A disk that also has a store receives every kind of data.
-        let inflow = if target.is_shared { &all } else { &series };
+        let inflow = if target.is_shared { &total_inflow } else { &series_inflow };
         found.extend(check_member_room(cx, node, &target, inflow));
     }
     found
@@ -163,7 +167,8 @@ fn check_member_room(
 ) -> Option<Problem> {
     let per_node = match inflow.onto(&Member::Node(node.id)).and_then(|share| share.expected) {
         Some(bytes) => bytes,
-        // Without time-series ranges, it is unknown where such data would go.
+        // Without time-series ranges there is no share to estimate. A plain scale-in still checks that the
+        // disk is not over the limit already.
         None if !cx.has_series && cx.change.add.is_empty() && !cx.is_repair() => 0,
         None => return None,
     };
@@ -181,12 +186,14 @@ fn check_member_room(
 
     let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
     let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
+    // A repair only warns if the disk has a store, which KWDB stops filling, or if a refusal would keep its
+    // new nodes from taking data off the members.
     let is_mild = (target.is_shared && cx.is_repair()) || relieves_members(cx);
     Some(problem.cure(cure).retry(retry).warn_if(is_mild))
 }
 
-/// Finds members that could receive a time-series range although their disk is over the limit already. They
-/// need not be expected to receive one.
+/// Finds members whose time-series disk is over the limit already, and that lack a replica of some
+/// time-series range, so that they could receive one.
 pub(super) fn find_full_receivers(cx: &Context<'_>) -> Vec<Problem> {
     let ranges = cx.obs.ranges.known().map_or(&[][..], Vec::as_slice);
     let series_ranges = ranges.iter().filter(|range| Data::of_range(range) == Data::Series).count() as u64;
@@ -222,6 +229,7 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     let series = disks.of_new_host(host).ok()?;
     let per_node = bytes_to_fit_on_new_host(cx, &series)?;
     let new_disks = cx.change.add.iter().filter_map(|host| disks.of_new_host(host).ok());
+    // A disk that several new nodes use receives the share of each.
     let share = per_node.saturating_mul(disks.count_same(&series, new_disks));
 
     let mut target = ReceivingDisk::new(&series);
@@ -233,10 +241,10 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     }
 
     let problem = target.check_room("the new node", share, "the data")?;
+    // Do not refuse a repair for a disk that also has a store, because KWDB stops filling such a disk.
+    let is_mild = target.is_shared && cx.is_repair();
     let retry = Retry::WhenFactChanges(format!("disk of host {host}"));
-    Some(
-        problem.cure("free or add disk space there").retry(retry).warn_if(target.is_shared && cx.is_repair()),
-    )
+    Some(problem.cure("free or add disk space there").retry(retry).warn_if(is_mild))
 }
 
 /// Estimates the bytes that a new node writes to its time-series disk, from those of the leaving nodes or
@@ -244,11 +252,13 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
 fn bytes_to_fit_on_new_host(cx: &Context<'_>, series: &SeriesDisk<'_>) -> Option<u64> {
     let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
 
-    // KWDB stops placing replicas on a full store, and other members take the rest, unless every node needs
-    // every range.
+    // A disk that also has a store rarely needs this check, because KWDB stops placing replicas on a full
+    // store, and other members take the rest. It does if live nodes leave, and so few members remain that
+    // each needs every range.
     if !series.is_own && (peers.is_empty() || cx.live_after() > MIN_MEMBERS || !cx.has_series) {
         return None;
     }
+    // In a scale-out, only balancing brings time-series data to the new node.
     if cx.leaving.is_empty() && !balances_series(cx) {
         return None;
     }

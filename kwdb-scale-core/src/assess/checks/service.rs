@@ -194,6 +194,7 @@ pub(super) fn check_store_owner(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Finds units of new nodes in which the installer has left `sysctl` out of the command `sudo sysctl`.
 pub(super) fn find_broken_units(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for Joining { host, facts, machine } in joining_machines(cx) {

@@ -194,8 +194,11 @@ pub(crate) fn balances_series(observation: &Observation, request: &Request) -> b
         && setting_value(observation, TS_REBALANCE) != Ok(Some("false"))
 }
 
+/// Warns that the full pace hurries only relational ranges, on a release whose time-series moves are
+/// unreliable.
 pub(super) fn warn_pace_skips_series_on_old_release(cx: &Context<'_>) -> Vec<Problem> {
     let Options { pace, await_balance, .. } = cx.request.options;
+    // Moves can be hurried only through the admin RPC.
     let is_hurried =
         pace == Pace::Full && await_balance && !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
     let is_affected = cx.moves_series() && balances_series(cx.obs, cx.request);

@@ -8,8 +8,8 @@ use crate::assess::Context;
 use crate::observation::Node;
 use crate::topology::{Address, NodeClass, with_port};
 
-/// Finds a `--join` without a member. Nothing connects to such an address, because that could send
-/// credentials to another cluster.
+/// Finds new nodes whose unit or container names no member in its `--join`. The check does not connect to
+/// those addresses to identify them, because that could send credentials to another cluster.
 pub(super) fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
     let members = Vec::from_iter(cx.obs.of_class(NodeClass::Member));
 
@@ -53,7 +53,8 @@ fn leads_to(cx: &Context<'_>, address: &Address, node: &Node) -> bool {
     }
 }
 
-/// Finds commands whose address or release cannot be known before the start.
+/// Finds units and containers of new nodes whose start command does not show the advertised address or the
+/// release.
 pub(super) fn find_unknown_starts(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for new in joining_machines(cx) {

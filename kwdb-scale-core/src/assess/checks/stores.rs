@@ -100,6 +100,7 @@ pub(super) fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
 const MOVE_CORRUPT_STORE: &str =
     "if that store is corrupt, move it aside, keep it until the repair has ended, and plan again";
 
+/// Reports that a store of the joining `host` belongs to `node`, which is not removed.
 fn other_nodes_store_problem(cx: &Context<'_>, host: &HostName, store: &StoreFacts, node: &Node) -> Problem {
     let class = if node.class == NodeClass::Member { "a live member" } else { "which is not removed" };
     let cure = if cx.states_gone(node) {
@@ -227,7 +228,8 @@ impl<'a> OldDataOf<'a> {
         if request.options.old_data == OldData::Refuse { None } else { Self::find(hosts, host) }
     }
 
-    /// Like [`Self::to_clear`], but ignores whether the request clears the data.
+    /// Returns the stores of a host that are not empty, with the removed nodes that had its address. Returns
+    /// `None` if no such store is known.
     fn find(hosts: &HostMap<'a>, host: &HostName) -> Option<Self> {
         let facts = hosts.observation.hosts.get(host)?.known()?;
         let in_use: Vec<&StoreFacts> = facts
@@ -342,7 +344,8 @@ fn ownership_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) ->
     found
 }
 
-/// Returns a problem if a store has file names that a plan cannot record exactly.
+/// Returns a problem if a store has file names that a plan cannot record exactly. Those are names with a
+/// backslash, or with bytes that are not UTF-8.
 fn odd_names_problem(host: &HostName, store: &StoreFacts) -> Option<Problem> {
     let Fact::Known(StoreContent::InUse(names)) = &store.content else { return None };
     let odd: Vec<String> =
@@ -530,6 +533,7 @@ pub(super) fn report_old_data(cx: &Context<'_>) -> Vec<Problem> {
             continue;
         }
 
+        // The message begins "what node 4 left on host", or "what lies on host" if no former node is known.
         let origin = match old.ids().as_slice() {
             [] => "lies".to_owned(),
             nodes => format!("{} left", crate::topology::format_node_ids(nodes)),

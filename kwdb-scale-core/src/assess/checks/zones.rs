@@ -120,6 +120,7 @@ fn describe_shrink_time(cx: &Context<'_>) -> Option<String> {
         range.replicas.len() > needed(zone.max, counted) as usize
     });
 
+    // The operation can hurry the ranges only through the admin RPC.
     let is_hurried = !matches!(cx.obs.means, Some(Means::CommandLine { .. }));
     let takes = time_to_shrink(shrinking.map(|range| range.kind), is_hurried);
     Some(format!("; dropping them takes {takes}"))
@@ -161,18 +162,19 @@ pub(super) fn check_batch_size(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(format!("remove {most} nodes at a time (--batch {most})"))]
 }
 
-/// If batches of this size can leave a range stuck, returns that range's number of replicas.
+/// If batches of this size can leave a range stuck, returns that range's number of replicas. A range can get
+/// stuck if the batch lowers the number that it needs, and is large enough to hold all of its replicas.
 fn stranded_replicas(cx: &Context<'_>, factors: &BTreeSet<u32>, batch_size: usize) -> Option<u32> {
-    let marked: Vec<_> =
+    let to_be_marked: Vec<_> =
         cx.leaving.iter().filter(|node| node.class == NodeClass::Member || cx.adopts(node)).collect();
 
-    let mut members = cx.counted_after() + marked.len();
-    for batch in marked.chunks(batch_size) {
+    let mut members = cx.counted_after() + to_be_marked.len();
+    for batch in to_be_marked.chunks(batch_size) {
         for &factor in factors {
-            let before = needed(factor, members);
-            let after = needed(factor, members - batch.len());
-            if after < before && before as usize <= batch.len() {
-                return Some(before);
+            let needed_before = needed(factor, members);
+            let needed_after = needed(factor, members - batch.len());
+            if needed_after < needed_before && needed_before as usize <= batch.len() {
+                return Some(needed_before);
             }
         }
         members -= batch.len();
@@ -244,6 +246,7 @@ fn why_unsatisfiable(
         return Some((why, vec![format!("may hold its replicas: {}", list_candidates(&eligible))]));
     }
 
+    // A group may also demand a number of replicas on the members that satisfy it.
     for group in groups {
         let Some(count) = group.count else { continue };
         let remaining = Vec::from_iter(after.iter().filter(|candidate| candidate.satisfies(group)));
@@ -266,6 +269,7 @@ fn why_unsatisfiable(
 fn may_have_leaving_replica(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> bool {
     let Fact::Known(ranges) = &cx.obs.ranges else { return true };
     let stores = cx.leaving_stores();
+    // The replicas of a node cannot be found if none of its stores is known.
     if cx.leaving.iter().any(|n| n.stores.is_empty()) {
         return true;
     }
@@ -302,6 +306,8 @@ fn constraint_problem(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> Option<
 
     let (why, lines) = why_unsatisfiable(cx, groups, factor)?;
     let localities = cx.leaving_localities();
+    // An unmet constraint matters only if it names a leaving node, or if its ranges may have a replica on
+    // one.
     if !names_any_locality(Some(groups), &localities) && !may_have_leaving_replica(cx, zones, zone) {
         return None;
     }

@@ -44,7 +44,8 @@ pub(crate) fn directory_objections(
              no process has files open there, and clear it by hand",
         )),
         Fact::Known(users) => found.extend(users.iter().map(|user| {
-            let cure = if user.lives_on_it() {
+            let is_node_with_data_there = user.lives_on_it();
+            let cure = if is_node_with_data_there {
                 IN_USE_CURE
             } else {
                 "find out what that process does, stop it, and try again"
@@ -59,6 +60,7 @@ pub(crate) fn directory_objections(
             Fact::Known(Some(address)) => {
                 found.extend(other_owner_objection(obs, nodes, name, path, address))
             }
+            // The store records no address of a node that has used it.
             Fact::Known(None) => {}
             Fact::Unknown(why) => {
                 let message = format!("it is unknown which node last used {path} of host {name}: {why}");

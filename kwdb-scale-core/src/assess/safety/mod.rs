@@ -103,8 +103,8 @@ impl Answer {
         answer
     }
 
-    /// The part of [`with_directories`](Self::with_directories) that must hold even if the data is only moved
-    /// aside.
+    /// Adds objections if a process or another node uses the directories of the host. This part of
+    /// [`with_directories`](Self::with_directories) must hold even if the data is only moved aside.
     pub(crate) fn with_users(mut self, observation: &Observation, host: &HostFacts) -> Self {
         let objections = directory_objections(observation, &self.nodes, host);
         if objections.is_empty() {

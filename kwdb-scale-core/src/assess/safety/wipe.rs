@@ -42,6 +42,7 @@ pub(crate) fn last_copies(obs: &Observation, details: Option<&Details>, nodes: &
         return Vec::new();
     }
     let why = match obs.sync_period() {
+        // Only with a sync period does KWDB acknowledge rows before it has replicated them.
         Fact::Known(None) => return Vec::new(),
         Fact::Known(Some(period)) => format!("{SYNC_PERIOD} is {period}"),
         Fact::Unknown(why) => format!("{SYNC_PERIOD} is unknown: {why}"),
@@ -64,7 +65,8 @@ fn stopped_gracefully(node: &Node, details: Option<&Details>) -> bool {
     node.draining == Fact::Known(true) && details.is_some_and(|details| details.stopped.contains(&node.id))
 }
 
-/// The part of [`safe_to_wipe_with`] that must hold even if the data is only moved aside.
+/// Answers yes if `nodes` are removed, a second member confirms that, and every range has a quorum. This part
+/// of [`safe_to_wipe_with`] must hold even if the data is only moved aside.
 pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     let mut answer = Answer::new(Question::SafeToWipe, nodes);
     for node in answer.look_up_nodes(obs) {

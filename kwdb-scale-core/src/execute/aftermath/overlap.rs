@@ -46,16 +46,19 @@ impl Ledger {
     /// }
     /// ```
     pub fn undo_overlap(&self, newer: &Ledger) -> BTreeSet<Changed> {
+        // An operation that has yielded to another has undone its changes too.
         let yielded = matches!(&newer.ended, Some(End::Stopped(s)) if s.reason == StopReason::Yielded);
         if yielded || matches!(newer.ended, Some(End::Undone(_))) {
             return BTreeSet::new();
         }
 
-        // An undo does not touch hosts that have joined, or nodes that are removed.
+        // An undo does not touch hosts that have joined. Once the newer operation is done, a host counts only
+        // if the undo may remove certificates or an installation from it.
         let hosts = self.touched_hosts().filter(|host| !self.joined.contains_key(*host));
         let hosts = hosts.filter(|host| self.has_files_on(host) || !newer.is_done());
         let hosts = hosts.filter(|host| newer.touched_hosts().any(|other| other == *host));
 
+        // Nor does an undo touch nodes that the newer operation has stopped, or removed as gone.
         let removed = &newer.ended_there | &newer.removed_gone();
         let nodes = self.marked.intersection(&newer.marked).filter(|node| !removed.contains(node));
         let settings = self.restorable().into_keys().filter(|name| newer.keeps_setting(name));

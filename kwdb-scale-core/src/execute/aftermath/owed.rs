@@ -30,6 +30,7 @@ impl Owed {
             return Fact::unknown(obs.membership.why_unknown().unwrap_or("it has no liveness record"));
         };
 
+        // If a newer node has the address now, a hook would act on that node instead.
         for newer in obs.nodes.values().filter(|other| other.id > id && !has_left(obs, other)) {
             match &newer.address {
                 Fact::Known(other) if other == address => {

@@ -41,6 +41,7 @@ impl Ledger {
         }
 
         let nodes = self.leaving_next();
+        // A withdrawn node is recommissioned for the time being, so it does not count as marked.
         if nodes.iter().any(|node| self.marked.contains(node) && !self.withdrawn.contains(node)) {
             return None;
         }
@@ -94,7 +95,8 @@ impl Ledger {
         done.any(|step| matches!(step, Step::AwaitEmpty { nodes } if nodes.contains(&node)))
     }
 
-    /// Changes `observation` to what it will be once the operation has given way.
+    /// Changes `observation` to what it will be once the operation has given way to a repair: its settings
+    /// are restored, and the leaving nodes that the repair needs are members again.
     pub fn assume_gave_way(&self, observation: &mut Observation) {
         if let Fact::Known(settings) = &mut observation.settings {
             for (name, saved) in self.restorable() {

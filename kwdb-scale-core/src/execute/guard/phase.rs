@@ -145,10 +145,13 @@ impl Phase {
     fn after_count(&self, count: Shrinking, at: Timestamp) -> Self {
         let left = count.ranges.len();
         match self {
+            // The count has not fallen, so keep the lowest one and the time when it was first seen.
             Self::Dropping { lowest: (fewest, since), .. } if *fewest <= left => {
                 Self::Dropping { ranges: count.ranges, lowest: (*fewest, *since) }
             }
             _ if left > 0 => Self::Dropping { ranges: count.ranges, lowest: (left, at) },
+            // No range is left. Each member must now prove that it is live, unless the marks lower no zone's
+            // number of replicas. A proof that has begun goes on.
             _ if !count.concerns_a_zone => Self::Proving(LivenessProof::Needless),
             Self::Proving(LivenessProof::Lacks(_)) => self.clone(),
             _ => Self::Proving(LivenessProof::NotBegun),
@@ -205,6 +208,7 @@ impl Phase {
 impl LivenessProof {
     /// Returns `true` once every member has renewed its liveness since the first call.
     fn note_heartbeats(&mut self, now: Expirations) -> bool {
+        // `Lacks` keeps each member's expiration from the first call, until a later one shows a renewal.
         let mut unproven =
             if let Self::Lacks(earlier) = self { std::mem::take(earlier) } else { now.clone() };
         unproven.retain(|member, earlier| now.get(member).is_none_or(|now| now <= earlier));

@@ -55,7 +55,8 @@ pub(in crate::execute) enum Recovery {
 }
 
 impl Recovering {
-    /// Notes what a poll shows, and decides whether the nodes are marked again.
+    /// Notes what a poll shows after the leaving nodes were recommissioned, and decides whether they are
+    /// marked again.
     pub(super) fn decide(&mut self, health: &Health) -> Recovery {
         self.is_confirmed = health.marks == Marks::Cleared;
         let is_calm = !health.has_trouble && health.marks != Marks::Disputed;
@@ -67,11 +68,13 @@ impl Recovering {
         if health.marks == Marks::Disputed {
             return Recovery::AwaitAgreement;
         }
+        // A repair, or a call that had no answer, has marked them already, so only the record is missing.
         if health.are_all_marked {
             return Recovery::RecordMark;
         }
 
-        // A stop would leave a node that is still marked without its guard.
+        // Give up after too many recommissions (retreats), but only once the marks are cleared: a stop would
+        // leave a node that is still marked without its guard.
         if self.is_confirmed && health.retreats.are_too_many() {
             return Recovery::GiveUp;
         }
@@ -82,7 +85,8 @@ impl Recovering {
             return Recovery::AwaitHealth(vec!["one member sees another down or draining".to_owned()]);
         }
 
-        // A pause also recommissions nodes, but says nothing about the members.
+        // After a retreat, the members must stay healthy for the probation. A recommission for a pause needs
+        // none.
         let is_proven =
             self.calm_since.is_some_and(|since| health.at.duration_since(since) >= health.probation);
         if health.retreats.count() > 0 && !is_proven {

@@ -101,6 +101,7 @@ fn may_be_marked(ledger: &Ledger, call: &RollCall, node: NodeId, timing: Timing)
     match &ledger.last {
         _ if ledger.has_just_marked() => true,
         Some((Act::Recommission { .. }, ActResult::Done(_))) if has_just_acted => false,
+        // A node that is being emptied is marked, unless we have withdrawn the mark for the time being.
         _ if is_emptying && !ledger.withdrawn.contains(&node) => true,
         _ => call.sightings().any(|(id, seen)| id == node && seen.is_marked == Some(true)),
     }

@@ -146,14 +146,16 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
         (Phase::Marking, Danger::AnyMark { is_recommissioned: false }),
         (Phase::Counting, Danger::Uncounted),
     ];
-    let mut marks = 0;
+    let mut repeated_marks = 0;
 
     let mut next = 0;
     while let Some((before, danger)) = reached.get(next).cloned() {
         for input in all_inputs(&sightings, &healths) {
-            let is_due = matches!(input, Input::RollCall(sighting) if danger.needs_recommission(sighting));
+            // The model says what must happen. It gives up once the third recommission has cleared the marks.
+            let must_recommission =
+                matches!(input, Input::RollCall(sighting) if danger.needs_recommission(sighting));
             let may_mark = matches!(input, Input::Health(health) if allows_mark(health));
-            let must_stop =
+            let must_give_up =
                 before.is_recommissioned() && matches!(input, Input::Health(health) if ends_attempts(health));
             let next_danger = danger.after(&input);
             let mut next_phase = before.clone();
@@ -162,12 +164,12 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
             let after = (next_phase.clone(), next_danger);
             let recommissions =
                 matches!(&response, Response::Recommission { nodes, .. } if *nodes == [LEAVING]);
-            assert_eq!(recommissions, is_due, "{before:?} in {danger:?}");
+            assert_eq!(recommissions, must_recommission, "{before:?} in {danger:?}");
             assert_eq!(next_phase == Phase::Over, next_danger == Danger::Past, "{before:?} became {after:?}");
-            assert_eq!(response == Response::Recovery(Recovery::GiveUp), must_stop, "{before:?}");
+            assert_eq!(response == Response::Recovery(Recovery::GiveUp), must_give_up, "{before:?}");
             if response == Response::Recovery(Recovery::MarkAgain) {
                 assert!(may_mark, "{before:?}");
-                marks += 1;
+                repeated_marks += 1;
             }
 
             if !reached.contains(&after) {
@@ -176,7 +178,8 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
         }
         next += 1;
     }
-    assert!(marks > 0 && reached.contains(&(Phase::Over, Danger::Past)));
+    // The search must have got as far as a new mark, and as the end of the guard.
+    assert!(repeated_marks > 0 && reached.contains(&(Phase::Over, Danger::Past)));
 }
 
 /// Returns `true` if the model allows a new mark. At 30 s, a probation that began at 0 s has passed.
@@ -190,7 +193,8 @@ fn ends_attempts(health: &Health) -> bool {
     health.retreats.count() == 3 && health.marks == Marks::Cleared
 }
 
-/// The probation takes 30 s. After a break, it begins again with the poll at 30 s, and so ends at 60 s.
+/// `healthy_at` is a poll at that second, with a probation of 30 s. Each interruption breaks the probation
+/// that began at 0 s. It begins again with the poll at 30 s, and so ends at 60 s.
 #[test]
 fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
     let troubled = Health { has_trouble: true, ..healthy_at(20) };
@@ -212,7 +216,8 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
     }
 }
 
-/// A recommission for a pause is no retreat of the guard, so the first healthy poll allows the mark.
+/// Members must stay healthy for a while only after a retreat, which is a recommission by the guard. One for
+/// a pause leaves the count of retreats at zero, so the first healthy poll allows the mark.
 #[test]
 fn mark_after_a_pause_needs_no_probation() {
     let health = Health { retreats: Retreats::default(), ..healthy_at(0) };
@@ -220,6 +225,8 @@ fn mark_after_a_pause_needs_no_probation() {
     assert_eq!(response, Response::Recovery(Recovery::MarkAgain));
 }
 
+/// The guard counts the ranges that have surplus replicas left, and keeps the time of its last progress in
+/// `lowest`.
 #[test]
 fn only_a_lower_count_is_progress() {
     let range =

@@ -122,6 +122,7 @@ impl<'a> Counter<'a> {
             ports,
             obs: obs.clone(),
             until: budget.map(|budget| later(ports.clock.now(), budget)),
+            // A range counts as skipped for lack of time until it is compared.
             standings: series_ranges(obs)
                 .map(|range| (range.range_id, Standing::Skipped(Skip::NoTime)))
                 .collect(),
@@ -132,7 +133,8 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// Makes the first pass over the ranges. If it cannot go on, all remaining ranges get the reason.
+    /// Compares each range once. If it cannot go on, all remaining ranges are skipped for the same reason as
+    /// the current one.
     async fn count_all(&mut self, on_progress: &mut (dyn FnMut(usize, usize) + Send)) {
         let order = sample_first(&self.obs);
         for (index, range) in order.iter().enumerate() {
@@ -162,8 +164,8 @@ impl<'a> Counter<'a> {
         voters(&self.obs) != earlier
     }
 
-    /// Counts the ranges with a replica that seems short again, in up to three rounds. The first round
-    /// follows at once, because it clears most suspects that writers have caused.
+    /// Recounts the suspects, which are the ranges with a replica that seems short, in up to three rounds.
+    /// The first round follows at once, because it clears most suspects that writers have caused.
     async fn confirm_suspects(&mut self, control: BoxFuture<'_, Arc<dyn DecommissionControl>>) {
         let control = control.shared();
         let mut earlier_reports = BTreeMap::new();
@@ -175,11 +177,14 @@ impl<'a> Counter<'a> {
             }
             self.ports.clock.sleep_until(next_round).await;
             next_round = later(self.ports.clock.now(), ROUND);
+            // If there is a time budget, each round may last until the next is due.
             self.until = self.until.map(|_| next_round);
 
-            // The nodes have survived a count of these ranges.
+            // Counting halts when it may have crashed a node. It can go on for these ranges, whose count the
+            // nodes have survived.
             self.is_halted = false;
 
+            // The reports of the Raft leaders from two rounds show which replicas are only catching up.
             if round > 0 {
                 let reports = self.ask_leaders(control.clone()).await;
                 self.excuse_replicas_behind(&earlier_reports, &reports);
@@ -228,7 +233,8 @@ impl<'a> Counter<'a> {
         reports.into_iter().map(|report| (report.range, report)).collect()
     }
 
-    /// Drops each suspect that still lacks entries which were committed a round ago.
+    /// Stops suspecting each replica that has not acknowledged the Raft entries which were committed a round
+    /// ago. It may lack rows only because it is still catching up.
     fn excuse_replicas_behind(
         &mut self,
         earlier: &BTreeMap<RangeId, RaftProgress>,
@@ -253,6 +259,7 @@ impl<'a> Counter<'a> {
 
     /// Compares the replicas of one range.
     async fn judge(&mut self, range: RangeId) -> Standing {
+        // The range may have disappeared since it was listed.
         let Some(range) = self.obs.range(range).cloned() else {
             return Standing::Skipped(Skip::TooFewReplicas);
         };
@@ -269,6 +276,7 @@ impl<'a> Counter<'a> {
         if nodes.len() < 2 {
             return Err(Skip::TooFewReplicas);
         }
+        // A count can crash a damaged node, so spare those that some range needs for its quorum.
         nodes.retain(|node| !self.needed_for_quorum.contains(node));
         if nodes.len() < 2 {
             return Err(Skip::Quorum);
@@ -311,6 +319,7 @@ impl<'a> Counter<'a> {
         self.is_halted = error.kind().is_transient();
 
         for node in asked {
+            // This is `None` if no time is left to ask.
             let answers = self.answers(*node).await;
             self.is_halted |= answers != Some(true);
             if answers == Some(false) {

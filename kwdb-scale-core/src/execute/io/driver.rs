@@ -219,6 +219,8 @@ impl Driver {
         self.report(Input::Lease(self.lock.lapses()));
     }
 
+    /// Extends the lease of the operation lock. Reports the result to the machine, and then how often the
+    /// lease has expired.
     async fn extend_lease(&mut self, length: SignedDuration) {
         let extension = match self.requests.drive_during(self.lock.extend(length.unsigned_abs())).await {
             Ok(()) => Extension::Granted,
@@ -241,14 +243,17 @@ impl Driver {
         .await;
     }
 
-    /// Performs a poll, and abandons it if the caller has a request.
+    /// Performs a poll and reports its results. Abandons it if the caller asks to cancel, pause or shut down.
     async fn poll(&mut self, look: Look) {
+        // Nudges are requests to move ranges, which run in the background. Wait briefly for a first answer,
+        // so that this poll can schedule the next request.
         self.requests.start(&self.ports, &look);
         if !look.nudges.is_empty() {
             self.sleep(later(self.now(), FIRST_ANSWER)).await;
         }
 
         let polling = poll_and_check(&self.ports, &self.machine, self.caller.as_deref(), look);
+        // If the guard must act meanwhile, the answers that show why take the place of the poll's results.
         let polling = unless_emergency(&self.ports, &self.machine, polling)
             .map(|polled| polled.unwrap_or_else(|answers| Input::Event(Event::Looked(*answers))));
         let mut input =
@@ -265,7 +270,8 @@ impl Driver {
         self.report(input);
     }
 
-    /// Compares rows, and abandons that if the caller has a request, or a pause falls due.
+    /// Compares the rows of time-series replicas. If the caller has a request or a pause falls due first,
+    /// abandons that and only wakes the machine.
     async fn compare(&mut self, gateway: &Address, budget: SignedDuration, pause_at: Option<Timestamp>) {
         let comparing = async {
             let comparing = compare_through_gateway(&self.ports, gateway, budget);
@@ -303,6 +309,7 @@ impl Driver {
 
     /// Performs the last outputs after a panic. Any port may panic again, even the clock.
     async fn end_after_panic(&mut self, message: String) -> End {
+        // This placeholder avoids a call of the clock.
         let at = Timestamp::MIN;
         self.machine.handle(at, Input::Journal(self.recorder.state()));
         self.machine.handle(at, Input::Panicked(message));
@@ -347,7 +354,7 @@ async fn poll_and_check(
         return Input::Event(Event::Looked(perform_poll(ports, &look).await));
     };
 
-    // The inputs of the checks include these.
+    // `check_in_poll` inspects the hosts and the CA if the checks need them, so the poll does not.
     look.hosts.clear();
     look.authority = None;
     let mut looked = perform_poll(ports, &look).await;
@@ -382,8 +389,8 @@ async fn act(ports: &Ports, machine: &Machine, order: &Order) -> (Result<ActResu
     (result, Vec::new())
 }
 
-/// Tries further members while our credentials are rejected, as by the sudo of one host. Such a call has done
-/// nothing.
+/// Performs an action, and repeats it through further members while our credentials are rejected, as by the
+/// sudo of one host. That is safe, because a rejected call has done nothing.
 async fn act_through_accepting_member(
     ports: &Ports,
     machine: &Machine,

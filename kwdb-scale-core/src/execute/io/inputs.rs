@@ -67,8 +67,9 @@ pub async fn check_for_plan(
     gather_and_check(ports, observation, details, &checks, policy, Some(caller)).await
 }
 
-/// Completes the SQL observation of a poll as planning does, and runs the checks. `replies` include the
-/// queries of [`Details`].
+/// Runs the checks during an operation. If they need the hosts and the CA, first adds those to the
+/// `observation`, which a poll has read by SQL. `replies` must include the answers to the queries of
+/// [`Details`].
 pub(super) async fn check_in_poll(
     ports: &Ports,
     observation: &mut Observation,

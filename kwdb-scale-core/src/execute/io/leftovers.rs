@@ -39,7 +39,8 @@ pub async fn clean_certificates(
     now: Timestamp,
 ) -> BTreeMap<HostName, Remains> {
     let cleanups = ledger.certified.iter().map(|(host, certification)| async move {
-        // Only an undo removes the directories that the operation created.
+        // `made` names the directory that the operation created. Leave it out, because only an undo removes
+        // that.
         let job = CertifyHost { made: None, ..certify::request_from_ledger(ledger, now, certification) };
         (host.clone(), clean_host(certification, &job, control).await)
     });

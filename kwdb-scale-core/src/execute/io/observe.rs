@@ -116,15 +116,17 @@ fn bare_message<'a>(text: &'a str, kind: PortErrorKind, gateway: &Address) -> &'
 }
 
 impl ObserveError {
+    /// Combines the failures of all seeds. The last one decides whether a caller waits and retries.
     fn new(mut failures: Vec<(Address, PortError)>, rules: &SeedRules) -> Self {
-        // The last error decides whether a caller waits. A host without a node must not hide a rejection by
-        // the members, and one stranger must not hide members that may return.
         let lasting = Vec::from_iter(
             failures.iter().map(|(_, error)| error.kind()).filter(|kind| !kind.is_transient()),
         );
         if lasting.len() > 1 || lasting.iter().any(|kind| rules.affects_every_seed(*kind)) {
+            // The members reject us. The transient error of a host without a node must not hide that.
             failures.retain(|(_, error)| !error.kind().is_transient());
         } else if rules.cluster_id.is_some() {
+            // A single rejection may come from another cluster. Put the transient errors last, because those
+            // members may return.
             failures.sort_by_key(|(_, error)| error.kind().is_transient());
         }
 
@@ -168,7 +170,8 @@ pub async fn observe(
     observe_through(facts, &SeedRules::default(), lifecycle, options).await
 }
 
-/// Like [`observe`], with rules for the seeds.
+/// Observes the cluster like [`observe`]. The `rules` say which cluster a seed must belong to, and when the
+/// next seed is asked.
 ///
 /// # Errors
 /// As [`observe`].
@@ -188,7 +191,8 @@ pub async fn observe_through(
     let survey = survey(facts, rules, &avoided, primary, other_views_wanted(request));
     let mut observation = greetings.keep_open_during(survey).await;
 
-    observe_hosts(&mut observation, lifecycle, options, None).await;
+    let clock_for_deadline = None;
+    observe_hosts(&mut observation, lifecycle, options, clock_for_deadline).await;
     Ok(observation)
 }
 
@@ -201,6 +205,7 @@ async fn survey(
     views_wanted: usize,
 ) -> Observation {
     let Primary { address: primary, mut replies, skipped } = primary;
+    // The primary has answered the queries of `view_survey` when it was chosen.
     for query in full_survey().into_iter().filter(|query| !view_survey().contains(query)) {
         replies.push(fetch_reply(facts, &primary, query).await);
     }
@@ -210,11 +215,13 @@ async fn survey(
 
     let first = Observation::build(&primary, &replies, BTreeMap::new());
     let (mut members, mut seeds) = other_gateways(facts, &first, &primary, avoided);
+    // The skipped seeds belong to another cluster.
     for gateways in [&mut members, &mut seeds] {
         gateways.retain(|gateway| skipped.iter().all(|reply| reply.gateway != *gateway));
     }
 
-    // The other seeds are usually spare machines, and each silent one costs seconds.
+    // The other seeds are usually spare machines, and each silent one costs seconds. Ask them only if a
+    // member was not heard, or if nothing has confirmed that this is the right cluster.
     let mut views = read_views(facts, rules, members, views_wanted).await;
     let missing = views_wanted.saturating_sub(count_views(&views));
     let is_member_unheard = views.iter().any(|reply| !is_usable(rules, reply))
@@ -503,6 +510,7 @@ async fn inspect_hosts_and_connections(
     .await;
     resolve_names(lifecycle, &mut hosts, &connections, awaited).await;
 
+    // Only a joining host needs the full lists of the files in its stores.
     for host in others.difference(&joining) {
         if let Some(facts) = hosts.get_mut(host) {
             *facts = facts.clone().map(HostFacts::with_short_listings);
@@ -592,6 +600,7 @@ struct AvoidedGateways {
 }
 
 impl AvoidedGateways {
+    /// Collects the nodes and hosts that leave by this request, and so should not serve as gateways.
     fn for_request(request: &Request) -> Self {
         let mut avoided = Self::default();
         // In a one-by-one replacement all nodes may leave, and each is a normal member until its turn.
@@ -638,7 +647,8 @@ fn other_gateways(
         .filter(|n| !avoided.ids.contains(&n.id))
         .filter_map(|n| n.sql_address.known());
 
-    // Gossip forgets the SQL address of a node that is down, and asking its machine may take seconds.
+    // Gossip forgets the SQL address of a node that is down. Recognise its seed by the RPC address and leave
+    // it out, because asking its machine may take seconds.
     let silent = first.nodes.values().filter(|n| is_down(first, n)).filter_map(|n| n.address.known());
     let known = BTreeSet::from_iter(first.nodes.values().filter_map(|n| n.sql_address.known()).chain(silent));
     let unknown_seeds = facts.seeds().into_iter().filter(|seed| !known.contains(seed));
@@ -660,12 +670,15 @@ struct HostsOfInterest {
     others: BTreeSet<HostName>,
 }
 
+/// Returns the hosts to inspect: those that join, and apart from them the control host and the hosts of the
+/// nodes.
 fn hosts_of_interest(observation: &Observation, request: &Request) -> HostsOfInterest {
     let mut found = HostsOfInterest { joining: BTreeSet::new(), others: BTreeSet::new() };
     let inventory = &request.inventory;
     let map = HostMap::new(observation, inventory);
 
     found.joining.extend(request.operation.joining().iter().cloned());
+    // If the request lists the desired members, those without a node join.
     if let Some(members) = request.operation.members() {
         found.joining.extend(map.free_hosts().filter(|host| members.contains(host)).cloned());
     }
@@ -693,6 +706,8 @@ mod tests {
             |at: &'static str| (at, PortErrorKind::Unreachable, "cannot connect: refused (is the node up?)");
         let all = [silent("a:1"), refused("b:1"), refused("c:1")];
 
+        // Equal errors are grouped, and lose their hints in parentheses. The timeout adds the advice about a
+        // split, and the refusals add that this machine may be cut off.
         assert_eq!(
             error(&all).chain(),
             "the cluster cannot be read: a:1: said nothing for 8 s; b:1, c:1: cannot connect: refused; a cluster answers only while \
@@ -700,6 +715,7 @@ mod tests {
              the network between the members, their processes and their disks; if the members run, this machine may be cut off from them"
         );
 
+        // Without a timeout, nothing suggests a node that runs but lacks a quorum.
         let all_refused = error(&[refused("b:1"), refused("c:1")]).chain();
         assert!(!all_refused.contains("split"), "none of them runs");
 

@@ -139,7 +139,8 @@ impl Operation {
         }
 
         let lock = take_lock(&ports, &plan).await?;
-        Ok(Self { driver: Driver::new(Machine::begin(plan), ports, lock, 1) })
+        let first_record_number = 1;
+        Ok(Self { driver: Driver::new(Machine::begin(plan), ports, lock, first_record_number) })
     }
 
     /// Resumes the operation that the journal records.
@@ -166,7 +167,8 @@ impl Operation {
     }
 
     /// Like [`resume_by`](Self::resume_by), but only to undo or suspend the operation. The journal records
-    /// that before this returns.
+    /// that before this returns. `by` names the caller, and `seen` is the last time that the previous run was
+    /// seen alive, if that was after its last record.
     ///
     /// # Errors
     /// As [`resume`](Self::resume).
@@ -181,6 +183,7 @@ impl Operation {
 
     /// Takes the lock, replays the journal, and appends `record`, which announces the resume.
     async fn resume_with(ports: Ports, record: Record) -> Result<Self, ExecuteError> {
+        // The first reading only finds the plan, which is needed to take the lock.
         let records = ports.journal.records().await.map_err(ExecuteError::Journal)?;
         let plan = Ledger::replay(records.iter().map(|r| &r.record))?.plan;
         let lock = take_lock(&ports, &plan).await?;

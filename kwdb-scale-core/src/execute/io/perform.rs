@@ -62,8 +62,9 @@ fn is_quick(query: &Query) -> bool {
     )
 }
 
-/// Runs one query. A quick query or a lease lookup times out early if `others_answered` is set, which means
-/// that another member has answered all its queries. The gateway's own `round_trip` extends the timeout.
+/// Runs one query. Once another member has answered all its queries (`others_answered`), a query that should
+/// be fast fails after a short timeout. That grows with the gateway's `round_trip`, and for a lookup of lease
+/// holders also with the `longest_scan` of the ranges so far.
 async fn fetch(
     ports: &Ports,
     gateway: &Address,
@@ -93,6 +94,7 @@ async fn fetch(
                     format!("{gateway} has not answered within {} s, while others answer", timeout.as_secs());
                 return Err(PortError::new(PortErrorKind::Deadline, text));
             }
+            // No other member has finished either, so keep waiting.
             Either::Right(((), rest)) => fetch = rest,
         }
         yield_now().await;
@@ -146,7 +148,7 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     looked.means = ports.control.means();
     looked.owned = ports.lifecycle.owned();
 
-    // Status requests also scan the meta ranges.
+    // Status requests also scan the meta ranges, so their time counts as that of a scan.
     let began = ports.clock.now();
     looked.statuses = read_statuses(ports, look, &looked.replies).await;
     if looked.statuses.iter().all(|(_, statuses)| statuses.is_ok()) {

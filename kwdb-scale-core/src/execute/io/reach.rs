@@ -80,7 +80,8 @@ fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String
     let outgoing = connections.iter().filter(|connection| connection.from == facts.host);
     let peers: Vec<&Address> = outgoing.map(|connection| &connection.to).collect();
 
-    // Only our own scripts report the machine's name. A caller's mock of the port would panic at a lookup.
+    // Facts without the machine's name come from a caller's own port. That may be a mock, which would panic
+    // at an unexpected lookup.
     if peers.is_empty() || facts.machine_name().is_none() {
         return BTreeSet::new();
     }

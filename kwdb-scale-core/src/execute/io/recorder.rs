@@ -58,6 +58,7 @@ impl Recorder {
     /// Drives the appends. Ready when all records are durable, or when an append has failed.
     pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let queue = &mut *self.queue();
+        // After a failure, go on only if `repeat` has started that append again.
         while let Some(record) = queue.records.front()
             && (queue.failure.is_none() || queue.appending.is_some())
         {

@@ -67,7 +67,8 @@ pub(super) struct Turns<'a, T> {
 }
 
 impl<'a, T> Turns<'a, T> {
-    /// The future that `ask` returns must do nothing until it is polled.
+    /// Prepares a question for each seed, and sends none yet. So the future that `ask` returns must do
+    /// nothing until it is polled.
     pub(super) fn new<Question>(
         seeds: Vec<Address>,
         rules: &'a SeedRules,
@@ -80,8 +81,8 @@ impl<'a, T> Turns<'a, T> {
         Self { rules, unasked: questions.collect(), open: FuturesUnordered::new() }
     }
 
-    /// Asks one more seed, and another after each silence, until any has answered. Returns `None` when all
-    /// have.
+    /// Returns the next answer and its seed, or `None` when all seeds have answered. Asks one more seed at
+    /// once, and another whenever no answer has come for a while.
     pub(super) async fn next_answer(&mut self) -> Option<(T, Address)> {
         loop {
             self.open.extend(self.unasked.pop_front());
@@ -101,7 +102,8 @@ impl<'a, T> Turns<'a, T> {
         self.unasked.clear();
     }
 
-    /// Runs `work` before it cancels the open questions.
+    /// Runs `work`, and keeps driving the unanswered questions meanwhile. Their answers are discarded, and
+    /// those that remain are cancelled afterwards.
     ///
     /// A cancelled query loses its connection. After a death, a new login can take so long that a healthy
     /// member seems silent.

@@ -112,7 +112,7 @@ pub(super) async fn recommission_through_any(
 
     let mut calls = vec![send(&order.via)];
     let mut unanswered = vec![order.via.node];
-    let mut worst: Option<PortError> = None;
+    let mut most_telling_error: Option<PortError> = None;
     loop {
         let has_others = others.peek().is_some();
         let next_is_due =
@@ -124,20 +124,22 @@ pub(super) async fn recommission_through_any(
 
         if let Some((index, member, result)) = answer {
             drop(calls.remove(index));
+            // A call that has timed out or lost its connection may still arrive, so it stays unanswered.
             if !result.as_ref().is_err_and(|error| error.kind().may_arrive_late()) {
                 unanswered.retain(|other| *other != member);
             }
 
             let error = match result {
                 Ok(done) => return (Ok(done), unanswered),
-                Err(error) => {
-                    worst.take().filter(|earlier| error_rank(earlier) > error_rank(&error)).unwrap_or(error)
-                }
+                Err(error) => most_telling_error
+                    .take()
+                    .filter(|earlier| error_rank(earlier) > error_rank(&error))
+                    .unwrap_or(error),
             };
             if calls.is_empty() && !has_others {
                 return (Err(error), unanswered);
             }
-            worst = Some(error);
+            most_telling_error = Some(error);
         }
 
         if let Some(member) = others.next() {

@@ -19,6 +19,7 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
     let mut machine = Machine::with_state(state.clone());
     machine.handle(at, Input::Event(event));
 
+    let lease_lapses = 0;
     let mut effects = Vec::new();
     loop {
         match machine.next_output(at) {
@@ -32,11 +33,11 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
             // The caller holds the lock, and stops if a record fails.
             Output::Sync { .. } => {
                 machine.handle(at, Input::Journal(JournalState::Durable));
-                machine.handle(at, Input::Lease(Ok(0)));
+                machine.handle(at, Input::Lease(Ok(lease_lapses)));
             }
             Output::ExtendLease(_) => {
                 machine.handle(at, Input::Extended(Extension::Granted));
-                machine.handle(at, Input::Lease(Ok(0)));
+                machine.handle(at, Input::Lease(Ok(lease_lapses)));
             }
             Output::Yield => machine.handle(at, Input::Event(Event::Woke)),
             Output::Compare { .. } => {

@@ -33,21 +33,25 @@ fn exposed_nodes(state: &State, at: Timestamp) -> Vec<NodeId> {
     nodes
 }
 
-/// Replaces a verdict with a recommission, if the run has to leave its step and waiting would not allow that.
+/// Keeps the run from leaving its step while marked nodes need the guard, because ranges may drop replicas.
+/// If waiting would not end that, replaces the step's `verdict` with a recommission of those nodes.
 pub(super) fn clear_the_way(ctx: &mut Ctx<'_>, verdict: Verdict) -> Verdict {
     if ctx.state.stage != Stage::Step {
         return verdict;
     }
     if may_leave(ctx.state, &verdict, ctx.at) {
+        // A stop that has waited for the recommission takes effect now.
         return ctx.state.deferred_stop.take().map_or(verdict, Verdict::Stop);
     }
 
     let exposed = exposed_nodes(ctx.state, ctx.at);
     let has_mark_failed = exposed.iter().any(|node| ctx.state.ledger.mark_failed(*node));
     match verdict {
+        // A mark has failed, but is set nevertheless. Take it back before the stop.
         Verdict::Stop(stopped) if has_mark_failed && stopped.reason != StopReason::Recommissioned => {
             ctx.state.deferred_stop = Some(stopped);
         }
+        // A stop, a pause or new checks must come before this mark, so take the earlier marks back.
         Verdict::Act(Act::Mark { nodes }) if must_leave_before_marking(ctx, &nodes) => {}
         verdict => return verdict,
     }

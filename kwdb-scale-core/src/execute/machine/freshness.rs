@@ -15,7 +15,8 @@ use crate::ports::PortErrorKind;
 const FRESH_FOR: SignedDuration = SignedDuration::from_secs(5);
 
 impl Machine {
-    /// Begins an action that has its record and its lease, or else returns the poll that must come first.
+    /// Begins an action that has its record and its lease. If it rests on liveness that was read too long
+    /// ago, holds it instead, and returns a poll that asks the members again.
     pub(super) fn begin_action_if_fresh(&mut self, at: Timestamp, order: Box<Order>) -> Output {
         let witnesses = &self.state.witnesses;
         let is_fresh = witnesses.asked_at().is_some_and(|asked| at.duration_since(asked) <= FRESH_FOR);
@@ -30,7 +31,8 @@ impl Machine {
         Output::Effect(Effect::Look(look))
     }
 
-    /// Releases or refuses the held action, by the answers of the members.
+    /// Decides on an action that was held because its facts were old. Releases it if enough members have
+    /// confirmed in `looked` that nothing has changed, and otherwise refuses it.
     pub(super) fn judge_held_order(&mut self, at: Timestamp, order: Box<Order>, looked: &Looked) {
         let call = RollCall::new(&self.state.members(), &looked.replies);
         if call.count_witnesses() < self.state.views_needed()

@@ -63,6 +63,8 @@ impl Machine {
     /// Keeps the results of a poll for the current step, unless the poll was made for a held action, or only
     /// watches the members during an outage of the store.
     fn accept_poll(&mut self, at: Timestamp, mut looked: Looked) {
+        // Nudges are requests for moves. A stale poll must lead to no new ones, but its answers to earlier
+        // ones are kept.
         looked.can_nudge &= !self.permit.is_poll_stale();
         self.nudged.append(&mut looked.nudged);
         self.state.checked = None;
@@ -88,7 +90,8 @@ impl Machine {
             return;
         }
 
-        // Only the guard's recommission can run before its record is durable.
+        // Only the guard's recommission can run before its record is durable. This flag ends the run once the
+        // lease has been read.
         self.has_acted_unrecorded = true;
         if let Some(Act::Recommission { nodes }) = &self.state.ledger.pending {
             self.state.ledger.cleared_marks.extend(nodes);
@@ -104,12 +107,13 @@ impl Machine {
     }
 
     /// Abandons the current poll or sleep for a request of the caller. The outcome of an action is recorded
-    /// first.
+    /// first. Returns the transition in which to handle the request.
     fn interrupt(&mut self, at: Timestamp) -> Transition<'_> {
         self.turn = Turn::Sync;
         self.sleep = None;
 
-        // An action is still queued only if an outage holds it.
+        // Fail any action that has not begun: one that waits for the journal's store to return, or one that
+        // is held until the members have confirmed its facts.
         if self.queued_action().is_some() {
             self.refuse_stale_action();
         }
@@ -139,6 +143,7 @@ impl Machine {
         let has_gap = !self.permit.are_records_durable()
             || unreleased.iter().any(|effect| matches!(effect, Effect::Record(_)));
 
+        // The panic replaces any end that was decided before it.
         self.state.ledger.ended = None;
         self.transition(at).stop(Stopped::new(StopReason::Panicked, format!("a port panicked: {message}")));
         if has_gap {

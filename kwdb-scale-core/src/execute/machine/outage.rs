@@ -52,6 +52,7 @@ pub(super) fn find_death_or_foreign_mark(state: &State, obs: &Observation) -> Op
     obs.nodes.values().find_map(|node| {
         let is_ours = state.ledger.marked.contains(&node.id);
         let change = match node.decommissioning {
+            // This mark remains from a decommission that is over.
             Fact::Known(true) if !is_ours && state.roster.is_emptied(node.id) => return None,
             Fact::Known(true) if !is_ours => "was marked by someone else",
             Fact::Known(false) if must_be_marked(state, node.id) => "was recommissioned by someone else",

@@ -60,7 +60,8 @@ impl Machine {
         Output::Listen
     }
 
-    /// Watches the members while effects are held.
+    /// Alternates between sleeping and polling the members' liveness, while the queued effects wait for the
+    /// journal's store to return.
     fn watch_during_outage(&mut self, at: Timestamp) -> Option<Output> {
         let outage = self.outage.as_mut()?;
         let purpose = if self.state.ending.is_pausing() { ", for the pause that is due" } else { "" };
@@ -78,13 +79,15 @@ impl Machine {
         Some(Output::Effect(Effect::Look(look)))
     }
 
-    /// Turns the next queued effect into an output. Returns `None` for a sleep, which is kept until the
-    /// caller has been heard.
+    /// Turns the next queued effect into an output. Returns `None` for a sleep, which is put aside until the
+    /// driver has checked for requests of the caller.
     fn release_next_effect(&mut self, at: Timestamp) -> Option<Output> {
         match self.effects.pop_front() {
             Some(Effect::Look(look)) => Some(self.release_poll(at, look)),
             Some(Effect::Act(order)) => Some(self.release_action(order)),
             Some(record @ Effect::Record(_)) => {
+                // The journal is behind until this record is written. An earlier failure must not be
+                // overwritten.
                 if self.permit.are_records_durable() {
                     self.permit.journal = JournalState::Behind;
                 }
@@ -100,9 +103,11 @@ impl Machine {
         }
     }
 
-    /// Hands a poll to the driver. It requests no moves while the lease or the store is in doubt.
+    /// Hands a poll to the driver, without its requests for moves (`nudges`) if the lock's lease has lapsed
+    /// or the journal's store is down.
     fn release_poll(&mut self, at: Timestamp, mut look: Look) -> Output {
-        // Only a repair that has passed its preflight may disturb other operations.
+        // A repair first undoes the operations that block it, but only once it has passed its preflight. The
+        // poll waits for that.
         if self.state.stage == Stage::Step && mem::take(&mut self.must_make_way) {
             self.effects.push_front(Effect::Look(look));
             return Output::MakeWay;
@@ -138,7 +143,8 @@ impl Machine {
             return true;
         }
 
-        // Any other recommission cannot harm another operation, if the lease has lasted since its poll.
+        // Any other recommission cannot harm another operation, if we have held the lock without a gap since
+        // the poll that led to it.
         matches!(act, Act::Recommission { .. }) && !self.permit.is_poll_stale()
     }
 
@@ -159,8 +165,8 @@ impl Machine {
         Some(Output::StartHook(hook, node))
     }
 
-    /// Tends the hooks, or else evaluates the last answer, or else waits. Returns `None` if it has only
-    /// changed the state, and has nothing for the driver.
+    /// Does the first of these that is due: starts or finishes a hook, begins an undo, evaluates the last
+    /// answer, or waits. Returns `None` if it has only changed the state, and has nothing for the driver.
     fn decide(&mut self, at: Timestamp) -> Option<Output> {
         if self.is_hook_due() && !self.permit.is_lease_expired() && self.outage.is_none() {
             return self.begin_hook();
@@ -199,6 +205,7 @@ impl Machine {
             return None;
         }
 
+        // A comparison gets less time if it delays a repair. The one at the end does not.
         let is_urgent = state.is_repair() && state.comparisons.wanted() != Some(Occasion::End);
         Some(Output::Compare {
             gateway: state.gateways(at).first()?.sql_address.clone(),
@@ -218,6 +225,7 @@ impl Machine {
     /// Passes the answer to the last effect on to the step. If that queues an action, keeps the earlier
     /// ledger, in case the run ends before the action begins.
     fn evaluate_answer(&mut self, at: Timestamp, mut answer: Event) {
+        // Add the answers to requests for moves, which were kept apart in case a poll is discarded.
         if let Event::Looked(looked) = &mut answer {
             looked.nudged = mem::take(&mut self.nudged);
         }

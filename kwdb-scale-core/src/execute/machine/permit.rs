@@ -84,6 +84,7 @@ impl Failure {
         self.error.chain()
     }
 
+    /// Returns the stop that this failure of the journal or the lock causes, with advice on what to do next.
     pub(super) fn to_stop(&self) -> Stopped {
         let message = format!("{} failed, so nothing more is done: {}", self.subject, self.error.chain());
         let next = match self.error.kind() {
@@ -165,6 +166,7 @@ impl Permit {
     ) -> Result<(), Failure> {
         let error = match lapses {
             Ok(lapses) => {
+                // If the lease has expired in between, the last poll can no longer be acted on.
                 self.is_poll_stale |= lapses != self.lapses;
                 self.lapses = lapses;
                 self.expired_since = None;

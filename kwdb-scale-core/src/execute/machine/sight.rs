@@ -24,7 +24,9 @@ pub(super) enum Sight {
     Blind(Stopped),
 }
 
-/// Adds a roll call to a poll that reads the cluster. It covers every member that the poll asks anything.
+/// Adds a roll call, which asks members whom they see live, to a poll that reads the cluster. It goes to the
+/// gateways and to each member that the poll asks anything. It goes to all if the last witnesses were too few
+/// or disagreed.
 pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
     if look.asks.is_empty() {
         return;
@@ -33,6 +35,7 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
     let mut members = state.gateways(at);
     for member in state.members() {
         let is_asked = look.asks.iter().any(|(gateway, _)| *gateway == member.sql_address);
+        // A mark or a recommission that this member has not answered may still reach it.
         let is_awaited =
             state.late_calls.any_sent_to(member.node) && state.witnesses.is_past_backoff(member, at);
         if is_asked || is_awaited || state.witnesses.are_in_doubt() {
@@ -45,11 +48,12 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
     }
 }
 
-/// Takes the roll call of a poll, and updates the choice of gateways. Returns the members that are live
-/// again.
+/// Works out from a poll which members see each other live (the roll call), and updates the choice of
+/// gateways. Returns the members that are live again.
 pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) -> BTreeSet<NodeId> {
     let call = RollCall::new(&state.members(), &looked.replies);
     update_backoffs(state, at, &call, looked);
+    // An unanswered mark or recommission counts as over once its member has been a witness for this deadline.
     state.late_calls.update(at, &call, &state.roster, state.ledger.plan.policy.act_deadline);
 
     let returned = state.witnesses.hear(call);
@@ -60,8 +64,8 @@ pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) 
     returned
 }
 
-/// Avoids each member for a while that is no witness, or cannot read the ranges. Clears the backoff of the
-/// others.
+/// Avoids a member as a gateway for a while if the roll call does not believe it, or if it cannot read the
+/// ranges. Clears the backoff of the others that were asked.
 fn update_backoffs(state: &mut State, at: Timestamp, call: &RollCall, looked: &Looked) {
     let asked = state.members().into_iter().filter(|member| call.role(member.node).is_some());
     let asked = BTreeSet::from_iter(asked.map(|member| member.sql_address.clone()));
@@ -82,7 +86,10 @@ fn update_backoffs(state: &mut State, at: Timestamp, call: &RollCall, looked: &L
 /// Decides whether the last roll call had enough witnesses, more members must be asked, or the run stops.
 pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
     let call = state.witnesses.roll_call();
+    // A poll that has not read the cluster needs no witnesses.
     let has_enough = looked.replies.is_empty() || state.has_enough_witnesses();
+    // If the witnesses were in doubt before this poll, it has asked every member. `judge` then updates that
+    // doubt.
     let has_asked_everyone = state.witnesses.are_in_doubt()
         || state.members().iter().all(|member| call.role(member.node).is_some());
 
@@ -93,6 +100,7 @@ pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight
 
     let Some(since) = state.witnesses.too_few_since() else { return Sight::Enough };
     let limit = state.policy().stall_after;
+    // There are too few, but it is too early to give up.
     if at.duration_since(since) < limit {
         return Sight::Enough;
     }
@@ -109,7 +117,8 @@ pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight
     })
 }
 
-/// Describes the wait if there are too few witnesses. The step's own reason would hide that.
+/// Returns the words that follow "waiting for" if too few members answer reliably, which the step's own
+/// reason would hide.
 pub(super) fn describe_silence(state: &State, looked: &Looked) -> Option<String> {
     let since = state.witnesses.too_few_since()?;
     if looked.replies.iter().any(|reply| reply.result.is_ok()) {
@@ -154,7 +163,8 @@ fn describe_missing_members(state: &State) -> String {
     parts.join("; ")
 }
 
-/// Returns a poll as the steps see it: each answer of a member that is no witness has become an error.
+/// Returns a poll in which each answer of a member that is no witness has become an error. Such a member is
+/// cut off from its peers, and answers from outdated gossip.
 pub(super) fn believed<'a>(state: &State, call: &RollCall, looked: &'a Looked) -> Cow<'a, Looked> {
     let mut believed = Cow::Borrowed(looked);
     for member in state.members() {
@@ -172,7 +182,8 @@ pub(super) fn believed<'a>(state: &State, call: &RollCall, looked: &'a Looked) -
     believed
 }
 
-/// Builds the observation of a poll, through the first witness.
+/// Builds the observation of a poll through the first witness, which is a member that is live for its peers
+/// and sees them live.
 ///
 /// Its other views include those of members that are no witnesses, because any of them may see a gone node
 /// live.
@@ -184,6 +195,7 @@ pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
     let mut obs = if let Some(witness) = looked.replies.iter().find(is_believed) {
         Observation::build(&witness.gateway, &looked.replies, looked.hosts.clone())
     } else {
+        // Without a witness, the members' answers become errors, so that their facts are unknown.
         let replies = &believed(state, &call, looked).replies;
         let first =
             replies.first().map_or_else(|| Address::new("(no gateway)"), |reply| reply.gateway.clone());
@@ -193,6 +205,7 @@ pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
     obs.means.clone_from(&looked.means);
     obs.owned.clone_from(&looked.owned);
 
+    // A repair is checked as if the operations that block it were undone already.
     if state.stage == Stage::Preflight {
         for other in state.others.displaced() {
             other.assume_gave_way(&mut obs);

@@ -15,7 +15,8 @@ use crate::ports::ProcessState;
 const ASKED_EVERY: SignedDuration = SignedDuration::from_secs(15);
 const SHORT_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Omits or shortens the search for the processes on silent hosts.
+/// Keeps the silent hosts of gone nodes from slowing every poll: their processes are looked for only at
+/// intervals, and with a short deadline.
 pub(super) fn limit_searches(state: &State, at: Timestamp, look: &mut Look) {
     look.processes.retain(|target| {
         state.gone.last_silence(target.node).is_none_or(|asked| at.duration_since(asked) >= ASKED_EVERY)

@@ -51,8 +51,8 @@ impl Machine {
         }
     }
 
-    /// Returns the failure of the journal or of the lock. An outage counts only if nothing worse has
-    /// happened.
+    /// Returns the failure of the journal or of the lock. If both have failed, prefers one that is not a mere
+    /// outage of their store.
     fn find_failure(
         &mut self,
         at: Timestamp,
@@ -60,6 +60,7 @@ impl Machine {
         urgency: Urgency,
     ) -> Option<Failure> {
         let mut failures = Vec::from_iter(self.permit.check_journal(urgency).err());
+        // A run that has ended needs no lease, unless it still waits for the store.
         if !self.state.has_ended() || self.outage.is_some() {
             failures.extend(self.permit.check_lease(at, lapses, urgency).err());
         }
@@ -90,10 +91,12 @@ impl Machine {
         }
     }
 
-    /// Ends the wait because the store is back, or because the guard has work that cannot wait.
+    /// Ends the wait for the journal's store, because it is back, or because the guard has work that cannot
+    /// wait.
     fn end_outage(&mut self, at: Timestamp) {
         let Some(outage) = self.outage.take() else { return };
         self.state.timers.excuse_outage(outage.since, at);
+        // Discard a pending poll, whose facts must not lead to an action after the outage.
         self.answer.take_if(|answer| matches!(answer, Event::Looked(_)));
 
         // A step decides again on a hook that was held, because a pause may have fallen due since.
@@ -101,6 +104,7 @@ impl Machine {
             self.state.hooks.cancel_all();
         }
 
+        // The store is back only if the lease is held, and no failed append waits to be repeated.
         if !self.permit.is_lease_expired() && !self.permit.may_repeat_append() {
             self.notify_now(Progress::Note { text: "the store is back".to_owned() });
         }
@@ -130,6 +134,8 @@ impl Machine {
             Extension::Failed(error) => {
                 let failure = Failure::of_lock(error);
                 if outage::may_wait(&self.state, &failure) {
+                    // The lock's store is down, and the port has retried for long enough. The step decides
+                    // again later.
                     self.permit.end_lease_grace();
                     self.refuse_stale_action();
                 } else {
@@ -169,6 +175,8 @@ impl Machine {
         self.end_without_record(Stopped { evidence, ..failure.to_stop() });
     }
 
+    /// Ends a run whose guard has recommissioned nodes without a record in the journal. The advice depends on
+    /// who holds the lock now.
     fn end_after_unrecorded_recommission(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
         let failures = [
             self.permit.check_journal(Urgency::Normal),
@@ -199,12 +207,13 @@ impl Machine {
             ..Stopped::new(StopReason::Journal, message)
         });
 
-        // The stop's evidence has the recommission. Make the ledger agree with the journal, so that the
-        // caller is not advised to resume.
+        // `withdrawn` has served to name the recommissioned nodes in the stop's evidence. The journal does
+        // not have them, so forget them now, or the caller would be advised to resume.
         self.state.ledger.withdrawn.clear();
     }
 
-    /// Ends the run without a record.
+    /// Ends the run without writing to the journal. Drops the queued effects, and only notifies the
+    /// listeners.
     pub(super) fn end_without_record(&mut self, stopped: Stopped) {
         if let Some(warning) = warnings::missed_pause(&self.state, stopped.reason) {
             self.notify_now(Progress::Warning { warning });

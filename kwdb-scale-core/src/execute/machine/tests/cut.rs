@@ -17,6 +17,8 @@ fn cut_when_empty(heals_after: Option<usize>) -> (World, End, Vec<Record>) {
     run.run(&[])
 }
 
+/// Node 4, on host h4, is scaled in, and loses its network as soon as it is empty. Its liveness expires, but
+/// its process keeps running, so the run must stop for lack of proof.
 #[test]
 fn a_partitioned_node_is_not_reported_as_removed() {
     let never_heals = None;
@@ -32,10 +34,14 @@ fn a_partitioned_node_is_not_reported_as_removed() {
     assert!(advice.contains("make host h4 reachable") && !advice.contains("do nothing"), "{advice}");
 }
 
+/// Node 4 is scaled in, and loses its network for a while as soon as it is empty.
 #[test]
 fn a_partitioned_node_is_stopped_once_it_is_reachable_again() {
     let heals_after_polls = Some(5);
     let (world, end, _) = cut_when_empty(heals_after_polls);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    assert_world_matches_end(&world, &[4], &[], &end);
+
+    let stopped_nodes = [4];
+    let joined_hosts = [];
+    assert_world_matches_end(&world, &stopped_nodes, &joined_hosts, &end);
 }

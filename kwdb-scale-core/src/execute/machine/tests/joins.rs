@@ -61,6 +61,8 @@ fn undo_during_join_script(joining: Fact<String>, looks: usize, left: &[&str]) -
     (end, count_restores(&records), seconds)
 }
 
+/// Each case undoes a scale-out whose node on host h8 is a member already. The host reports the script as
+/// running for the given number of polls, and the given files as left behind.
 #[test]
 fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
     let leftovers = ["/etc/kaiwudb/before-join on host h8"];
@@ -87,15 +89,17 @@ fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
     assert!(stopped.message.contains("deploy.sh join on host h8 (process 17) to end"), "{stopped:?}");
 }
 
+/// A scale-out is undone while host h8 cannot tell whether `deploy.sh join` still runs. Every poll finds a
+/// file that the script has left.
 #[test]
 fn undo_waits_before_restoring_if_the_join_script_cannot_be_checked() {
-    let for_ever = 9999;
+    let unknown_for_polls = 9999;
     let leftovers = ["/x on host h8"];
 
     let (end, restore_count, seconds) =
-        undo_during_join_script(Fact::unknown("its /proc is hidden"), for_ever, &leftovers);
-    // The script's state stays unknown, so the undo waits, restores once, and then stops without claiming
-    // success.
+        undo_during_join_script(Fact::unknown("its /proc is hidden"), unknown_for_polls, &leftovers);
+    // The undo gives the script 20 s (`JOIN_CLEANUP`) to clean up, and then restores the certificates once.
+    // The file is still there afterwards, so it stops without claiming success.
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
     assert!(restore_count == 1 && seconds >= 20, "{restore_count} after {seconds} s");
 }
@@ -108,7 +112,8 @@ fn undo_restores_certificates_after_a_failed_start() {
         let mut world = World::new(4);
         let mut run = interrupted_start(&world, Certificates::Issue);
 
-        // The start has failed after the certificates were installed.
+        // The journal has installed certificates on host h8, and ends with the intent to start its node.
+        // Record that this start has failed.
         let last = run.store.records.len() - 1;
         let failed = ActResult::Failed { kind: PortErrorKind::CommandFailed, message: "KeyMismatch".into() };
         let Record::Intent { step, .. } = run.store.records[last] else { panic!("{:?}", run.store.records) };
@@ -121,6 +126,7 @@ fn undo_restores_certificates_after_a_failed_start() {
         world.certificates = vec![installed];
         run.world = world;
 
+        // The caller cancels the resumed run, and asks for an undo.
         let (_, end, records) = run.run(&[Mishap::CancelUndo]);
         let End::Undone(lines) = end else { panic!("{end:?}") };
 
@@ -147,7 +153,7 @@ fn executes_alternating_joins_and_removals() {
     let options = Options { batch: NonZeroU32::new(1), ..Options::default() };
     let mut plan = make_plan_with(options, &world, Goal::Replace { nodes, hosts: vec![host(8), host(9)] });
 
-    // Move the second join behind the first stop.
+    // The planner puts both joins first. Move the second behind the first stop.
     let second_join = plan.steps.iter().rposition(|step| matches!(step, Step::Join { .. })).unwrap();
     let join = plan.steps.remove(second_join);
     let first_stop = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
@@ -156,7 +162,10 @@ fn executes_alternating_joins_and_removals() {
     let (world, end, records) = Run::new(world, plan).run(&[]);
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    assert_world_matches_end(&world, &[4, 5], &[8, 9], &end);
+    let stopped_nodes = [4, 5];
+    let joined_hosts = [8, 9];
+    assert_world_matches_end(&world, &stopped_nodes, &joined_hosts, &end);
+
     let acts = records.iter().filter_map(|record| match record {
         Record::Intent { act: Act::Start { .. }, .. } => Some("start"),
         Record::Intent { act: Act::Stop { .. }, .. } => Some("stop"),
