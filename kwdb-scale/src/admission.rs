@@ -14,7 +14,7 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Fails if the handle is closed. Otherwise, closing it waits until the guard is dropped.
+    /// Fails if `close` has been called. Otherwise returns a guard, and `close` waits until that is dropped.
     pub(crate) async fn enter(&self) -> Result<RwLockReadGuard<'_, ()>, Error> {
         let guard = self.passing.read().await;
         if !*self.is_closed.borrow() {

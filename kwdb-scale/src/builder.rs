@@ -336,7 +336,8 @@ impl ClusterBuilder {
             let fallback_seeds = last_members(&*journals, self.extras.store.as_ref(), &configured).await;
 
             if !self.extras.wrap.is_empty() {
-                // The caller's ports may replace all access to hosts. This transport knows no host.
+                // Custom ports may reach the hosts by themselves, so a missing transport must not be an
+                // error. Supply a placeholder that knows no host.
                 self.supplied
                     .transport
                     .get_or_insert_with(|| Arc::new(LocalTransport::new(Vec::<HostName>::new())));

@@ -222,8 +222,8 @@ impl Cluster {
         Ok(self.customize_ports(self.0.access.acting_ports(gateways, journal).await?))
     }
 
-    /// Observes the cluster. With a request, also reads the facts that its checks need. `awaited` keeps the
-    /// transient errors.
+    /// Observes the cluster. With a request, also reads the facts that its checks need. `awaited` collects
+    /// the hosts that have not answered, and the errors that may pass by themselves.
     pub(crate) fn observe_with<'a>(
         &'a self,
         request: Option<&'a Request>,

@@ -55,7 +55,8 @@ impl Cure {
         Self::of_unassessed(finding, observation, request)
     }
 
-    /// Returns the cures for a finding whose assessment is not at hand, by running the checks again.
+    /// Returns the cures for a finding alone. Cures are made from the remedies in an `Assessment`, so this
+    /// runs the checks again, and takes the remedies of the matching finding.
     pub(crate) fn of_unassessed(
         finding: &Finding,
         observation: &Observation,
@@ -79,9 +80,9 @@ impl Cure {
         Self::of_remedies(assessment.remedies(finding), finding, observation, request)
     }
 
-    /// Converts the remedies of a finding to cures. If the finding passes by itself, a wait replaces them. A
-    /// detour, which removes the dead nodes without the new hosts that the finding concerns, is always kept,
-    /// and comes last.
+    /// Turns a check's advice, `remedies`, into the cures for `finding`. If the finding passes by itself, the
+    /// cure is to wait. A refusal without a direct cure gets a text for a person. `RemoveDeadInstead` comes
+    /// last in any case: if a repair's new host is unfit, the dead nodes can be removed without it.
     fn of_remedies(
         remedies: &[Remedy],
         finding: &Finding,
@@ -89,7 +90,7 @@ impl Cure {
         request: &Request,
     ) -> Vec<Self> {
         let as_cure = |remedy: &Remedy| Self::of_remedy(remedy, observation, request);
-        let (detours, direct): (Vec<&Remedy>, Vec<&Remedy>) =
+        let (workarounds, direct): (Vec<&Remedy>, Vec<&Remedy>) =
             remedies.iter().partition(|remedy| matches!(remedy, Remedy::RemoveDeadInstead(_)));
 
         let mut cures: Vec<Self> = match finding.retry {
@@ -101,12 +102,13 @@ impl Cure {
         if cures.is_empty() && finding.severity == Severity::Refuse {
             cures.push(Self::Person(finding.cure.clone().unwrap_or_else(|| finding.message.clone())));
         }
-        cures.extend(detours.into_iter().filter_map(as_cure));
+        cures.extend(workarounds.into_iter().filter_map(as_cure));
         cures
     }
 
-    /// Converts a remedy to a cure. Returns `None` if it needs a person, lacks a free host, or changes
-    /// nothing.
+    /// Turns a check's general advice into a cure that the caller can run. For example, `Remedy::Replace`
+    /// becomes a `Change::replace` with hosts that have no node. Returns `None` if the advice needs a person,
+    /// lacks a free host, or changes nothing.
     fn of_remedy(remedy: &Remedy, observation: &Observation, request: &Request) -> Option<Self> {
         let goal = &request.operation;
         let map = HostMap::new(observation, &request.inventory);

@@ -99,7 +99,8 @@ impl Cluster {
         Err(Error::refused("store", &message, cure, vec![Cure::Person(cure.to_owned())]))
     }
 
-    /// Determines which cluster owns the store, and caches that. Returns `None` while it is unknown.
+    /// Finds out whether the journals in the shared store are this cluster's or another's, and caches that.
+    /// Returns `None` without a shared store, or while it is unknown.
     pub(crate) fn identify_store(&self) -> BoxFuture<'_, Option<&Owner>> {
         Box::pin(async move {
             let store = self.0.extras.store.as_ref()?;
@@ -112,8 +113,9 @@ impl Cluster {
         })
     }
 
-    /// Finds out whose journals a store holds. One journal of this cluster makes it the owner, and otherwise
-    /// the cluster of the newest journal is. Returns `None` if there is none, or if a read fails.
+    /// Finds out to which cluster the `journals` of a shared store belong. They are this cluster's if any has
+    /// its id or one of its addresses, and otherwise belong to the cluster of the newest. Returns `None` if
+    /// there are no journals, or if the store or the cluster cannot be read.
     async fn find_owner(&self, journals: &dyn Journals) -> Option<Owner> {
         let configured = self.configured_addresses();
         let mut own_id = None;

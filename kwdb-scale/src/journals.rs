@@ -56,8 +56,8 @@ impl Cluster {
         Ok(self.with_running(self.read_recent_history().await?).await)
     }
 
-    /// Reads the recent journals, and caches the finished operations. It does not mark a running operation,
-    /// so it suits a caller that holds the lock.
+    /// Reads the recent journals, and caches the finished operations. A running operation looks interrupted
+    /// in the result, so this suits a caller that holds the lock.
     pub(crate) fn read_recent_history(&self) -> BoxFuture<'_, Result<History, Error>> {
         Box::pin(async move {
             let cache = || self.0.finished.lock().unwrap_or_else(PoisonError::into_inner);
@@ -73,7 +73,8 @@ impl Cluster {
         })
     }
 
-    /// Marks the running operation, whose journal looks like that of an interrupted one.
+    /// Finds out which operation of `history` is running, and records that in it. By its journal alone, a
+    /// running operation looks interrupted.
     pub(crate) fn with_running(&self, history: History) -> BoxFuture<'_, History> {
         Box::pin(async move {
             if history.operations().all(|past| past.ledger().ended.is_some()) {
@@ -119,8 +120,8 @@ impl Cluster {
         Err(Error::port("the decision is outdated", error.with_tag(ErrorReason::Outdated)))
     }
 
-    /// Adds the event log, which shows more precisely when an operation was interrupted. It is optional, so
-    /// errors are ignored.
+    /// Updates the times in `history` from the local and the shared event log, which show better than a
+    /// journal when an operation was interrupted. Logs that cannot be read are ignored.
     async fn with_last_events(&self, history: History) -> History {
         let last = self.journal_directory().and_then(|dir| Reader::last_seen(dir).ok().flatten());
         let history = history.with_last_event(last);

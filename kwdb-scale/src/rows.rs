@@ -74,14 +74,16 @@ impl Cluster {
         })
     }
 
-    /// Counts and compares the rows of time-series replicas, for at most `budget` if that is given.
+    /// Counts and compares the rows of time-series replicas. `budget` limits the time of the first count, but
+    /// not of the recounts that confirm a short replica.
     pub(crate) async fn compare_rows_within(
         &self,
         observation: &Observation,
         budget: Option<SignedDuration>,
         on_progress: OnProgress<'_>,
     ) -> Comparison {
-        // This future sets the control port up only if the comparison awaits it.
+        // `control` asks the leaders of ranges. It is a future, so that it is set up only if a replica seems
+        // short.
         let control = Box::pin(async {
             let inventory = self.inventory();
             let members = observation.of_class(NodeClass::Member);

@@ -270,8 +270,9 @@ impl Cluster {
         None
     }
 
-    /// Asks a host whether its node runs, and inspects it at the same time. Only the inspection shows whose
-    /// machine has answered, so it is awaited in full after a clear answer, and briefly after an unclear one.
+    /// Asks a host whether its node runs, and at the same time inspects it, which shows whether the right
+    /// machine has answered. After a yes or a no, waits for the whole inspection. After an unclear answer it
+    /// waits `HOST_DEADLINE`, and for a host that does not answer, not at all.
     async fn ask_and_inspect_host(
         &self,
         node: &NodeStatus,
@@ -425,8 +426,8 @@ impl Status {
     }
 }
 
-/// Returns the leaving nodes, except drained ones, that neither the last operation nor an unfinished one
-/// has marked.
+/// Returns the leaving nodes that neither the last operation nor an unfinished one has marked, for example
+/// after a decommission by hand. Omits those that are already empty (`is_drained`).
 fn nodes_leaving_without_record(history: &History, observation: &Observation) -> Vec<NodeId> {
     let mut operations = history.unfinished();
     operations.extend(history.last());
@@ -498,9 +499,9 @@ fn whether_process_runs(clue: Option<Clue>) -> Option<bool> {
     }
 }
 
-/// Returns the argument with which the lifecycle port is asked whether a node's process runs. That has the
-/// same type as for a stop. Returns `None` if an address is unknown, or if a newer node has the same address
-/// and may answer in its place.
+/// Builds the argument of `NodeLifecycle::process`, which asks whether the node `id` runs. Despite its type,
+/// nothing is stopped. Returns `None` if an address is unknown, or if a newer node has the same address and
+/// may answer in its place.
 fn probe_target(observation: &Observation, hosts: &HostMap<'_>, id: NodeId) -> Option<StopNode> {
     let node = observation.nodes.get(&id)?;
     let address = node.address.known()?;
@@ -519,11 +520,12 @@ fn probe_target(observation: &Observation, hosts: &HostMap<'_>, id: NodeId) -> O
     Some(StopNode { node: id, address: address.clone(), host, via, deadline: HOST_DEADLINE })
 }
 
+/// Builds one node's part of the status. Each fact that is unknown becomes `None`, and is noted in `unknown`.
 fn node_status(node: &Node, obs: &Observation, hosts: &HostMap<'_>, unknown: &mut Unknowns) -> NodeStatus {
     // Facts about a removed node are expected to be unknown, so they are not reported.
     let removed = node.class == NodeClass::Removed;
-    let mut silent = Unknowns::default();
-    let unknown = if removed { &mut silent } else { unknown };
+    let mut discarded = Unknowns::default();
+    let unknown = if removed { &mut discarded } else { unknown };
     let id = Some(node.id);
 
     let address = unknown.value_of(id, "address", node.address.clone());

@@ -22,7 +22,8 @@ use crate::operation::{HeldLock, Operation, ResumeOptions};
 use crate::review::SharedRows;
 
 impl Controller {
-    /// Resumes an operation. If a controller was undoing it, the undo does not wait for hopeless new hosts.
+    /// Resumes an operation. If that continues a withdrawal, new hosts that do not answer, or whose process
+    /// does not join, are declared gone, so that the undo does not wait for them.
     pub(super) async fn resume(&self, appraisal: &Appraisal, id: &str) -> Result<Operation, Error> {
         let past = appraisal.operation(id)?;
         let mut options = appraisal.resume_options();
@@ -32,8 +33,8 @@ impl Controller {
         self.cluster.resume_with(past, options).await
     }
 
-    /// Undoes the operation `id`, whose new node does not start, if one of the hosts `others` would do
-    /// instead.
+    /// Undoes the operation `id`, whose new node does not start. Fails instead unless the same change passes
+    /// the checks with one of the hosts `others`.
     pub(super) async fn withdraw(
         &self,
         appraisal: &Appraisal,
@@ -51,15 +52,15 @@ impl Controller {
                 self.cluster.review_once(&request, rows).await?.into_plan()
             }
         });
-        // The plan only proves that another host passes the checks. A later round begins the change.
+        // The plan is only a test, and a later round begins the change.
         drop(self.unless_outdated(appraisal, planned.await).await?);
 
         let options = appraisal.resume_options().gone(self.hosts_to_give_up(appraisal, past).await);
         self.cluster.undo_with(past, options).await
     }
 
-    /// Returns the new hosts for which an undo would wait in vain: they are silent, or their process runs and
-    /// does not join.
+    /// Returns the new hosts of `past` that its undo should declare gone, so that it does not wait for them.
+    /// They have not joined, and either do not answer or may have a process on the node's ports.
     async fn hosts_to_give_up(&self, appraisal: &Appraisal, past: &Past) -> Vec<HostName> {
         let plan = &past.ledger().plan;
         let hosts = HostMap::new(&appraisal.observation, &plan.request.inventory);
@@ -87,8 +88,8 @@ impl Controller {
         let plan = self.unless_outdated(appraisal, plan).await?;
         self.reporter.report_warnings(&plan);
 
-        // A removal of dead nodes that is signed `CONTROLLER` counts as proof of a fence, so this one is
-        // signed otherwise.
+        // Controllers take a repair by `controller:…` in the history as proof that the machine is off.
+        // Nothing is fenced here, so a repair is recorded as by `controller-unfenced:…`.
         let role = if plan.marks_dead_nodes() { CONTROLLER_WITHOUT_FENCE } else { CONTROLLER };
         cluster
             .start_after(plan.by(initiator(role)), |_| cluster.must_have_revision(&appraisal.revision))
@@ -124,7 +125,8 @@ impl Controller {
         starting.await
     }
 
-    /// Switches off the silent machine of an emptied node, and resumes the removal `id` without it.
+    /// Finishes the scale-in `id`, which has emptied `node` but cannot reach its host to confirm that it has
+    /// stopped. Fences that machine, and resumes the operation with the node declared gone.
     pub(super) async fn finish_removal(
         &self,
         appraisal: &Appraisal,
@@ -132,7 +134,7 @@ impl Controller {
         node: NodeId,
         host: &HostName,
     ) -> Result<Operation, Error> {
-        // `Route::Trusted` says that the host's configured login is taken to lead to its own machine.
+        // `Route::Trusted` assumes that the host's `transport` and `ssh` keys lead to the right machine.
         let fence = |lock: Arc<HeldLock>| {
             async move { self.fence_under_lock(&*lock, appraisal, node, host, Route::Trusted).await }.boxed()
         };

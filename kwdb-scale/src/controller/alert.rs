@@ -178,7 +178,9 @@ impl Alert {
         Error::port("the repair has not begun", error.with_source(Cause(self)).with_tag(reason))
     }
 
-    /// Returns the alert that [`into_error`](Self::into_error) has put into the error, or else `Failing`.
+    /// Returns the alert for a failed `action`, or for a failure to read the facts if that is `None`. It is
+    /// the general `Failing`, unless [`into_error`](Self::into_error) has wrapped a more specific alert in
+    /// `error`.
     pub(super) fn of_failure(action: Option<&Decision>, error: &Error) -> Self {
         match error.source().and_then(|port| port.source()?.downcast_ref()) {
             Some(Cause(alert)) => alert.clone(),

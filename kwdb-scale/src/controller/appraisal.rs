@@ -37,7 +37,8 @@ impl Appraisal {
 }
 
 impl Controller {
-    /// Decides. If the result is an action, decides again on a fresh scan of all ranges.
+    /// Reads the facts, and decides what this round should do. The replica counts may be cached, so if the
+    /// result is an action, reads all ranges anew and decides again.
     pub(super) fn appraise(&mut self) -> BoxFuture<'_, Result<Appraisal, Error>> {
         Box::pin(async move {
             let appraisal = self.appraise_once().await?;
@@ -61,12 +62,13 @@ impl Controller {
     async fn appraise_once(&mut self) -> Result<Appraisal, Error> {
         self.cluster = self.handle.switch_to_newest();
 
-        // The journals are read first. If an operation then outdates any later reading, their revision
-        // differs, which is checked before an action.
+        // Read the journals before the nodes. An operation that changes the cluster after this also changes
+        // the journals' `revision`, which is compared before the controller acts.
         let history = self.reader.read_history(&self.cluster).await;
         let observation = self.reader.read_nodes(&self.cluster, self.now()).await;
 
-        // A node is watched even while the store or the platform is down.
+        // Count the time for which nodes are down, even if the journals or the desired members cannot be
+        // read.
         self.memory.watch(observation.as_ref().ok(), self.now(), &self.limits);
         let observation = observation?;
         let (mut history, revision, unknown) = match history {
@@ -91,7 +93,7 @@ impl Controller {
             }
         };
 
-        // The service may have passed a new handle just before it listed a new host.
+        // The service may just have called `set_cluster`, to configure a host that it now lists.
         self.cluster = self.handle.switch_to_newest();
         let inventory = self.cluster.inventory();
         self.memory.maintenance.clone_from(&desired.maintenance);

@@ -91,7 +91,7 @@ impl Decision {
         }
     }
 
-    /// Returns the kind of an action, and what it acts on.
+    /// Returns the kind of the decision and its host, node or operation, such as `add:n5`.
     pub(super) fn key(&self) -> String {
         let subject = match self {
             Self::Nothing | Self::Wait(_) | Self::CallPerson(_) => String::new(),

@@ -40,7 +40,7 @@ impl Downtime {
         self.spells.push(Spell { expired, length, last_seen: now });
     }
 
-    /// Keeps only the last `period` of the spells.
+    /// Forgets the outages that ended more than `period` ago, and shortens one that began before then.
     pub(super) fn keep_last(&mut self, period: Duration, now: Timestamp) {
         self.spells.retain(|spell| now < later(spell.last_seen, period));
 

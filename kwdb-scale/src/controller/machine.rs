@@ -18,7 +18,7 @@ pub(super) enum Route {
     Wrong,
 }
 
-/// Returns an objection to a fence if the machine of the `lost` node also runs another node, or this process.
+/// Returns a reason not to fence the `lost` node's machine: it also runs another node, or this controller.
 pub(super) async fn find_other_user(
     cluster: &Cluster,
     observation: &Observation,
@@ -28,7 +28,7 @@ pub(super) async fn find_other_user(
     let inventory = cluster.inventory();
     let hosts = HostMap::new(observation, &inventory);
     let mut machine = MachineSigns::of(cluster, &hosts, observation.nodes.get(&lost)?).await;
-    // A login that is known to lead to another machine does not identify this one.
+    // If the host's `transport` and `ssh` keys lead to another machine, compare only names and addresses.
     if route == Route::Wrong {
         machine = MachineSigns { login: None, is_local: false, ..machine };
     }

@@ -94,13 +94,14 @@ impl Memory {
     /// exactly one node was down, and the length of the current outage, after which its node counts as lost.
     /// `observation` is `None` if the cluster could not be read.
     pub(super) fn watch(&mut self, observation: Option<&Observation>, now: Timestamp, limits: &Limits) {
-        // Nobody has watched the cluster during a long pause, so only a part of that counts.
+        // If the last reading was long ago, nobody has watched the cluster meanwhile, so only a few intervals
+        // count.
         let gap = Duration::try_from(now.duration_since(self.now)).unwrap_or_default();
         let gap = gap.min(limits.interval.saturating_mul(MOST_INTERVALS_PER_GAP));
         self.now = now;
 
         let Some(observation) = observation else { return self.note_blindness() };
-        let was_blind = self.blind_since.take().is_some();
+        let last_reading_failed = self.blind_since.take().is_some();
         self.count_downtimes(observation, gap, limits);
 
         let earlier = self.watch.take();
@@ -109,7 +110,7 @@ impl Memory {
 
         // The count of the current outage pauses while readings fail, and restarts for another outage.
         let watched = match earlier.filter(|earlier| earlier.death == death) {
-            Some(earlier) if was_blind => earlier.watched,
+            Some(earlier) if last_reading_failed => earlier.watched,
             Some(earlier) => earlier.watched + gap,
             None => Duration::ZERO,
         };
@@ -134,14 +135,16 @@ impl Memory {
         self.downtimes.get(&node)
     }
 
-    /// Records that the cluster could not be read. If that lasts, a node's time down is counted anew.
+    /// Records that the cluster could not be read. After `LONGEST_BLINDNESS`, the countdown until a node
+    /// counts as lost starts again.
     fn note_blindness(&mut self) {
         let since = *self.blind_since.get_or_insert(self.now);
         if self.now > later(since, LONGEST_BLINDNESS) {
             self.watch = None;
         }
 
-        // Any node may be rebooting, and unlisted only for that reason, so the grace periods begin anew.
+        // A service may omit a host from the desired members just because it reboots. That cannot be seen
+        // now, so the countdowns of `remove_after` start again.
         self.unlisted_since.clear();
     }
 
@@ -187,7 +190,8 @@ impl Memory {
         self.failures.retain(|failure| failure.action.as_ref() != action);
     }
 
-    /// Counts a failure of `action`, or of reading if that is `None`. Returns its alert if that is due.
+    /// Counts a failure of `action`, or of reading the facts if that is `None`, and schedules the retry.
+    /// Returns an alert if the error is not transient, or the failures have gone on for `alert_after`.
     pub(super) fn note_failure(
         &mut self,
         action: Option<&Decision>,

@@ -161,9 +161,9 @@ impl Desired {
     /// The controller never gives up data, and decides itself which machines are gone. So `old_data`,
     /// `short_replicas`, `gone` and `take_over` have no effect here.
     pub fn options(self, set: impl FnOnce(Change) -> Change) -> Self {
-        let model = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
-        let options = Options { old_data: OldData::default(), ..model.options };
-        Self { options, extra_options: model.goal.extra_options(), ..self }
+        let template = set(Change::add(Vec::<HostName>::new())).short_replicas(ShortReplicas::Refuse);
+        let options = Options { old_data: OldData::default(), ..template.options };
+        Self { options, extra_options: template.goal.extra_options(), ..self }
     }
 
     /// Releases what a person has paused, stopped or undone. Each token comes from an

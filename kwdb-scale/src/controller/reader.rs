@@ -120,8 +120,9 @@ fn unknown_fact_error(what: &str, why: &str) -> Error {
     Error::unreadable(PortErrorKind::Unreachable, format!("{what} is unknown: {why}"))
 }
 
-/// Completes `light`, an observation of the nodes alone, with the zones, classes and replica counts of
-/// `scan`, an earlier full one. Returns `None` if the nodes have changed since.
+/// Copies the costly facts from `scan`, an earlier full observation, into `light`, a new one of the nodes
+/// alone. They are the zones, and each node's replica count and class, such as member or leaving. Returns
+/// `None` if a node has joined, gone down or returned since, or its mark has changed.
 fn complete_from_scan(mut light: Observation, scan: &Observation) -> Option<Observation> {
     if light.cluster_id != scan.cluster_id || light.nodes.len() != scan.nodes.len() {
         return None;

@@ -87,7 +87,7 @@ impl Loss<'_> {
             review.into_plan()?
         };
 
-        // This machine has been fenced before, and its node has outlived that.
+        // An earlier fence of this machine has not stopped its node.
         if still_runs && self.fences.include_own {
             return Err(ineffective_fence_error(self.host));
         }
@@ -146,7 +146,8 @@ pub(super) async fn fence(
 ) -> Result<(), Error> {
     let what = format!("{host} is not fenced");
 
-    // No other operation may begin while a fence of this process can still arrive.
+    // Keep the lock for as long as the fence may take, so that no other operation begins while the machine
+    // may still be switched off.
     match lock.extend(FENCE_DEADLINE).await {
         Err(error) if error.kind() != PortErrorKind::Unsupported => return Err(Error::port(what, error)),
         _ => {}

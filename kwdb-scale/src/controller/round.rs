@@ -50,7 +50,8 @@ impl Controller {
         })
     }
 
-    /// Decides, brings the alerts up to date, and clears the way for a repair.
+    /// Reads the facts, decides, and raises or clears alerts. If a repair is due, shuts down any other
+    /// operation that this controller's `Cluster` handles run.
     async fn appraise_and_alert(&mut self) -> Result<Appraisal, Error> {
         let appraisal = self.appraise().await;
         self.handle.state().last_round = Some(self.now());
@@ -59,8 +60,8 @@ impl Controller {
 
         let memory = &mut self.memory;
         memory.members_alert.clone_from(&conclusion.members_alert);
-        // A failure without an action is one of reading. It lasts while `unknown` has the error that hides
-        // the journals or the desired members.
+        // Forget the failures that are over. One without an action was a failure to read, and is kept while
+        // the journals or the desired members are still unreadable.
         memory.failures.retain(|failure| match &failure.action {
             Some(action) => conclusion.still_failing.contains(action),
             None => appraisal.unknown.is_some(),
@@ -157,11 +158,11 @@ impl Controller {
             }
 
             if self.now() >= next_appraisal && operation.snapshot().end.is_none() {
-                // Once the preflight has passed, earlier failures to start this action are over.
+                // The operation has passed its first checks, so forget earlier failures to start it.
                 if operation.ledger().admitted {
                     self.memory.forget_failure(Some(action));
                 }
-                // This reports its own failure, which does not concern the operation.
+                // Update the alerts. An error is reported inside the call, and must not affect the operation.
                 let _ = self.appraise_and_alert().await;
                 next_appraisal = later(self.now(), interval);
             }

@@ -43,7 +43,8 @@ pub(super) async fn switch_off(fence: &dyn Fence, host: &HostName) -> Result<(),
     })
 }
 
-/// Awaits a call. The service's errors have no kind, so all count as transient.
+/// Awaits a callback of the user's service, such as its fence. An error, a panic and a timeout all become
+/// transient errors, because the service cannot say whether a retry may help.
 async fn call<T>(
     deadline: Duration,
     call: impl Future<Output = Result<T, Box<dyn std::error::Error + Send + Sync>>>,

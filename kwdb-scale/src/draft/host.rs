@@ -274,6 +274,7 @@ impl HostDraft {
         self.notes.push("exec_prefix = [\"docker\", \"exec\", \"-i\", \"NAME\"]".to_owned());
     }
 
+    /// Writes the `kwbase` program into the drafted host. For a node in a container, it is only suggested.
     fn apply_program(&mut self, program: &str) {
         if program.contains('/') {
             self.set_path(program, |host, path| host.program = Some(path));
@@ -378,8 +379,8 @@ impl HostDraft {
         self.set_or_suggest(None, change);
     }
 
-    /// Applies a change to the configuration. It becomes a comment instead if `why` is given, or if it would
-    /// make the host invalid.
+    /// Applies `change` to the host in the drafted cluster.toml. If `why` gives a reason against it, or the
+    /// host would be invalid, the changed keys are only suggested in TOML comments, with the reason.
     fn set_or_suggest(&mut self, why: Option<&str>, change: impl FnOnce(&mut HostSpec)) {
         let mut changed = self.host.clone();
         change(&mut changed);
@@ -397,7 +398,8 @@ impl HostDraft {
         }
     }
 
-    /// Sets the advertised addresses, unless they follow from the other flags.
+    /// Makes the drafted host advertise the RPC `address` and the `sql` address that its node reports. A key
+    /// is written only if needed: `advertise_addr` is dropped if `listen_addr` gives the same address.
     fn set_advertised_addresses(&mut self, address: &Address, sql: Option<&Address>) {
         let without_advertise_addr = HostSpec { advertise_addr: None, ..self.host.clone() };
         if without_advertise_addr.as_kwbase().rpc_address().as_ref() == Some(address) {

@@ -75,12 +75,12 @@ impl ClusterBuilder {
         let local_addresses = addresses_of_this_machine(&observation).await;
         let is_here = |address: &Address| local_addresses.contains(address);
 
-        // What the nodes report is enough to reach their hosts.
+        // A first draft, from what the nodes report, is enough to log in to their hosts and inspect them.
         let first = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
         observation.hosts = inspect_hosts(inspector.with_host_access_only().with_spec(first.clone())).await;
 
-        // The CA's key can be found only now: it needs sudo, and the certificate directory of a container on
-        // its machine.
+        // Inspect the hosts again to find the CA's key. That needs a second draft, because only the first
+        // inspection shows whether sudo works, and where a container's certificates are on its machine.
         let mut second = Draft::of(spec.clone(), &observation, &commands, is_here).into_spec();
         keep_inspected_hosts(&mut second.host, first.host, &observation);
         if second.cluster.secure && second.certificates.is_none() && !second.host.is_empty() {
@@ -116,9 +116,9 @@ async fn addresses_of_this_machine(observation: &Observation) -> BTreeSet<Addres
     addresses
 }
 
-/// Keeps those hosts of the second draft whose inspection succeeded. That draft may have renamed them after
-/// their machines, so they get the names and SSH destinations of the first draft back, under which they were
-/// inspected. Both drafts list the hosts in the same order.
+/// Drops the `hosts` that could not be inspected. cluster.toml is drafted twice, before and after the
+/// inspection, and the second draft may rename a host, such as `n1` to `db1`. `observation` has the old
+/// names, so each host first gets its name and SSH destination back from `first_draft`, by position.
 fn keep_inspected_hosts(hosts: &mut Vec<HostSpec>, first_draft: Vec<HostSpec>, observation: &Observation) {
     for (host, first) in hosts.iter_mut().zip(first_draft) {
         host.name = first.name;
@@ -259,8 +259,8 @@ impl fmt::Display for Draft {
     }
 }
 
-/// Drafts a host for each node that is not removed. Also returns the nodes that are left out because they
-/// have no address of their own.
+/// Drafts a `[[host]]` table for each node that is not removed. Also returns the nodes that get none, because
+/// their address is unknown or now belongs to another node.
 fn draft_hosts(
     observation: &Observation,
     commands: &[StartCommand],
@@ -278,7 +278,8 @@ fn draft_hosts(
         let command = commands.iter().find(|command| command.node_id == node.id);
         let is_here = node.address.known().is_some_and(&is_here);
 
-        // A host is inspected before the name of its machine is known.
+        // The inspection ran before the machine's name was known, so its facts are under the provisional
+        // name.
         let provisional_name = names.get(&node.id).cloned().unwrap_or_else(|| name_from_id(node.id));
         let facts = observation.hosts.get(&provisional_name);
         let name = machine_names.get(&node.id).cloned().unwrap_or(provisional_name);
@@ -329,8 +330,8 @@ fn name_from_id(id: NodeId) -> HostName {
     HostName::new(format!("n{}", id.0))
 }
 
-/// Returns the name that each node's machine gives itself, or its provisional name in `names` if that is
-/// unknown. Omits a node if another host has or wants the same name.
+/// Picks each node's final host name: the one that its machine reports, or else its provisional one in
+/// `names`. Omits a node whose name would clash, for example if two machines both report `db`.
 fn machine_names(
     names: &BTreeMap<NodeId, HostName>,
     observation: &Observation,
@@ -340,15 +341,15 @@ fn machine_names(
         .map(|name| reported_machine_name(name, observation).unwrap_or_else(|| name.clone()))
         .collect();
 
-    let mut granted = BTreeMap::new();
+    let mut chosen = BTreeMap::new();
     for (id, name) in names.keys().zip(&wanted) {
         let is_unique = wanted.iter().filter(|other| *other == name).count() == 1;
         let is_taken = names.iter().any(|(other_id, other_name)| other_id != id && other_name == name);
         if is_unique && !is_taken {
-            granted.insert(*id, name.clone());
+            chosen.insert(*id, name.clone());
         }
     }
-    granted
+    chosen
 }
 
 fn reported_machine_name(host: &HostName, observation: &Observation) -> Option<HostName> {
@@ -365,8 +366,8 @@ fn first_dns_label(name: &str) -> Option<String> {
     (is_name && is_word).then_some(label)
 }
 
-/// Names the hosts by the first label of their DNS names if all have one and they differ. Otherwise each is
-/// `n` and its node's id.
+/// Names each host by the first part of its DNS name, such as `db1` for `db1.example.com`. If a node has no
+/// such name, or two would get the same, all are named by their ids instead, such as `n3`.
 fn provisional_names(nodes: &[&Node]) -> BTreeMap<NodeId, HostName> {
     let label_of = |node: &&Node| first_dns_label(node.address.known()?.host());
     let labels: BTreeSet<String> = nodes.iter().filter_map(label_of).collect();
@@ -405,8 +406,7 @@ fn extract_defaults(hosts: Vec<HostSpec>) -> (HostSpec, Vec<HostSpec>) {
     }
 }
 
-/// Returns the most common value of a key, if it can be the default. `tables` are the hosts that it would
-/// affect.
+/// Returns the most common value of `key` among the `[[host]]` `tables`, if it can move into `[defaults]`.
 fn choose_default(key: &str, tables: &[&mut Table]) -> Option<toml::Value> {
     let values: Vec<&toml::Value> = tables.iter().filter_map(|table| table.get(key)).collect();
     let occurrences = |value: &toml::Value| values.iter().filter(|other| **other == value).count();
@@ -415,7 +415,8 @@ fn choose_default(key: &str, tables: &[&mut Table]) -> Option<toml::Value> {
         return None;
     }
 
-    // A default `env` is merged with the host's, and a new host must not inherit the zone of some members.
+    // These two must be equal on all hosts. A default `env` is added to each host's own, and a default
+    // `locality` would put a new host into a zone that only some members have.
     if matches!(key, "env" | "locality") && occurrences(most_common) != tables.len() {
         return None;
     }

@@ -23,13 +23,14 @@ const LEADING_KEYS: [&str; 12] = [
     "brpc_addr",
 ];
 
-/// Returns the keys and values that are not at their default.
+/// Serializes part of a configuration as a TOML table, and shortens `stores = [{ path = "/data" }]` to
+/// `stores = ["/data"]`.
 pub(super) fn to_table(value: &impl Serialize) -> Table {
     // This fails only for a value that TOML cannot represent, and a configuration has none.
     let mut table = Table::try_from(value).unwrap_or_default();
     if let Some(Value::Array(stores)) = table.get_mut("stores") {
         for store in stores {
-            // A store without attributes and size is written as its path.
+            // A store with attributes or a size needs the long form.
             let path = store.as_table().filter(|store| store.len() == 1).and_then(|store| store.get("path"));
             if let Some(path) = path.cloned() {
                 *store = path;
@@ -55,7 +56,7 @@ pub(super) fn changed_settings(before: &HostSpec, now: &HostSpec) -> Vec<String>
     setting_lines(&now)
 }
 
-/// Appends a table with its comments.
+/// Appends a TOML table to `text`: its header such as `[[host]]`, its keys, and then `notes` as comments.
 pub(super) fn push_section(text: &mut String, head: &str, table: &Table, notes: &[String]) {
     let _ = writeln!(text, "\n{head}");
     for line in setting_lines(table) {

@@ -35,7 +35,8 @@ pub(crate) fn truncate_name(by: &str) -> String {
     by.chars().take(LONGEST_NAME).collect()
 }
 
-/// Returns a name as a journal id has it. Ids stay in ASCII, which every file system and database can hold.
+/// Percent-encodes the name of whoever starts an operation, and cuts it to fit into the journal's id. Ids
+/// stay in ASCII, which every file system and database can hold.
 fn encode_name(by: &str) -> String {
     let mut name = truncate_name(by);
     loop {

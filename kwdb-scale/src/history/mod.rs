@@ -155,16 +155,16 @@ impl History {
         })
     }
 
-    /// Returns the operations that did not end and may have left changes behind. Omits those that never
-    /// passed their preflight if a newer operation has ended.
+    /// Returns the operations that have not ended and may have left changes behind, newest first. One that
+    /// never got past the checks before its first step is omitted once a newer operation has ended.
     pub(crate) fn not_ended(&self) -> Vec<&Past> {
-        let mut superseded = false;
+        let mut has_newer_ended = false;
         let mut list = Vec::new();
-        // The newest come first. An admitted operation is one that has passed its preflight.
+        // `admitted` is set when those checks have passed.
         for past in self.operations() {
             match past.completion() {
-                Completion::Over => superseded = true,
-                Completion::Unfinished if !superseded || past.ledger.admitted => list.push(past),
+                Completion::Over => has_newer_ended = true,
+                Completion::Unfinished if !has_newer_ended || past.ledger.admitted => list.push(past),
                 Completion::Unfinished | Completion::Refused => {}
             }
         }
@@ -201,8 +201,8 @@ impl History {
         names
     }
 
-    /// Returns the operations after `id` whose changes an undo of `ledger` would revert, or the first newer
-    /// journal that cannot be read.
+    /// Returns the newer operations whose work would be reverted by undoing the operation `id`, whose state
+    /// is `ledger`. For example, both have changed the same setting. Fails if a newer journal is damaged.
     pub(crate) fn overlaps(&self, id: &str, ledger: &Ledger) -> Result<Vec<Overlap>, &Damaged> {
         let mut overlaps = Vec::new();
         for entry in self.newer_than(id) {

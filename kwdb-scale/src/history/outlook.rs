@@ -57,8 +57,9 @@ impl History {
         self.outlook_of(past.id(), past.ledger(), past.why(), observation)
     }
 
-    /// Like [`outlook`](Self::outlook), for a ledger that may be newer than the history's. `why` is `None` if
-    /// the operation has ended or was refused.
+    /// Says how the operation `id` can go on, like [`outlook`](Self::outlook), but from a ledger that may be
+    /// newer than the history's. `why` is the reason why it is unfinished, and `None` if it has ended or was
+    /// refused.
     pub(crate) fn outlook_of(
         &self,
         id: &str,
@@ -150,8 +151,8 @@ fn marked_nodes(ledger: &Ledger, observation: Option<&Observation>) -> Vec<NodeI
     recommissionable.into_iter().filter(|node| may_be_marked(ledger, observation, *node)).collect()
 }
 
-/// Returns `true` if the journal says that the node is still marked. If the operation has asked to
-/// recommission it, what the members show takes precedence.
+/// Returns `true` if the operation may have left `node` marked. The journal decides, unless the operation has
+/// asked to recommission the node for a while, as in a pause. Then the observed mark does, if it is known.
 fn may_be_marked(ledger: &Ledger, observation: Option<&Observation>, node: NodeId) -> bool {
     let seen = observation.and_then(|observation| observation.nodes.get(&node)?.decommissioning.known());
     match seen {

@@ -40,8 +40,8 @@ pub enum Why {
 impl Why {
     /// Returns why an operation that is not running has not ended. `None` if it has ended or was refused.
     pub(crate) fn from_ledger(ledger: &Ledger) -> Option<Self> {
-        // `Suspended` means that a request to move no more data is complete. `Paused` follows a plain request
-        // to stop, which is `Cancel::Leave`.
+        // The names differ from the commands: `Suspended` is a completed `kwscale pause`, after which no data
+        // moves. `Paused` is a plain stop such as Ctrl-C, whose request is `Cancel::Leave`.
         let is_suspended =
             ledger.suspended.is_some() && !ledger.is_suspending() && ledger.cancel != Some(Cancel::Undo);
 
@@ -258,7 +258,8 @@ impl Past {
         self.hold_token.clone()
     }
 
-    /// Updates its times from an event at `at`, which may be newer than the journal.
+    /// Updates the operation's last progress and running time from an event that it logged at `at`. The event
+    /// log can show that it ran on after the last record in its journal.
     pub(super) fn note_event(&mut self, at: Timestamp, last_progress: Option<Timestamp>) {
         if let Some(last_progress) = last_progress {
             self.last_progress = self.last_progress.max(last_progress);
@@ -361,8 +362,8 @@ fn running_time_and_steps(ledger: &Ledger, records: &[JournalRecord]) -> (Signed
     (ran, steps)
 }
 
-/// Returns until when the operation is known to have run before a record that was written at `at`. Before a
-/// resume, that is when the earlier run was last seen, if the record says so.
+/// Returns the end of the running time that precedes `record`. That is usually `at`, when it was written. For
+/// a resume it is the last sign of life of the earlier run, or `None` if that was not recorded.
 fn ran_until(record: &Record, at: Timestamp) -> Option<Timestamp> {
     match record {
         Record::ResumedBy { seen, .. } | Record::ResumedTo { seen, .. } => *seen,
@@ -371,6 +372,7 @@ fn ran_until(record: &Record, at: Timestamp) -> Option<Timestamp> {
     }
 }
 
+/// Returns when and by whom an operation was resumed, if this journal record is that of a resume.
 fn as_resumption(entry: &JournalRecord) -> Option<Resumption> {
     if !entry.record.resumes() {
         return None;

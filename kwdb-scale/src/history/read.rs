@@ -34,8 +34,9 @@ impl History {
         Ok(Self(entries))
     }
 
-    /// Returns `true` if this partial history needs the journal `id` to tell whether an older operation
-    /// counts as [unfinished](Self::unfinished). `not_ended` are its operations that have not ended.
+    /// Returns `true` if the unread journal `id` may show that an older operation in `not_ended` no longer
+    /// counts as [unfinished](Self::unfinished). It may if it has the same plan, or if it could be the only
+    /// newer operation that has ended.
     fn needs_journal(&self, id: &str, not_ended: &[&Past]) -> bool {
         not_ended.iter().filter(|past| past.id() < id).any(|older| {
             // The id of a journal contains that of its plan.
@@ -90,7 +91,7 @@ impl History {
         self
     }
 
-    /// Marks the newest operation without an end for which `is_running` returns `true`.
+    /// Records that an operation is running: the newest that has not ended and that `is_running` accepts.
     pub(crate) fn with_running(mut self, now: Timestamp, is_running: impl Fn(&Past) -> bool) -> Self {
         for entry in &mut self.0 {
             if let Entry::Operation(past) = entry

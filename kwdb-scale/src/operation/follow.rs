@@ -73,9 +73,9 @@ impl Cluster {
         reader.follow().map_err(|e| self.event_log_error(&e))
     }
 
-    /// Returns what the store has, or else what `local` finds. The store comes first, because an operation of
-    /// this machine may have lost the lock. Its error counts only if nothing is found, and it is not
-    /// bypassed.
+    /// Returns the progress that the shared store has reported, or else what `local` finds on this machine.
+    /// The store comes first, because a local operation may have lost the lock. An error of the store is
+    /// returned only if `local` finds nothing, and the caller has not chosen to work without the store.
     fn shared_or_local<T>(
         &self,
         shared: Result<Option<T>, PortError>,

@@ -77,11 +77,11 @@ impl LockGuard for HeldLock {
 }
 
 impl Cluster {
-    /// Takes the operation lock, which other processes see under `label`. If the last holder has died, a
-    /// repair does not wait until that holder's last action must have ended.
+    /// Takes the operation lock, which other processes see under `label`. If its last holder has died during
+    /// an action, others must wait for that action's deadline, but a repair need not.
     pub(crate) async fn lock(&self, label: &str, is_repair: bool) -> Result<Arc<HeldLock>, Error> {
         if is_repair {
-            // A repair must neither wait for the lock of another cluster, nor take it.
+            // If the shared store belongs to another cluster, this makes the repair use this machine's lock.
             self.identify_store().await;
         } else {
             self.check_store().await?;

@@ -80,8 +80,8 @@ impl Cluster {
         self.await_pause_record(past).await
     }
 
-    /// Waits until the journal has the request or an end. Each action of the operation has a deadline, so
-    /// this needs none.
+    /// Waits until the journal of `past` shows the request to pause, or the end of its run. Fails if it no
+    /// longer runs without either. This needs no deadline, because each action of the operation has one.
     async fn await_pause_record(&self, past: &Past) -> Result<(), Error> {
         loop {
             // Ask before reading the journal, so that the last records of an operation are not missed.

@@ -63,9 +63,9 @@ pub(super) fn remove_request_file(directory: &Path) -> bool {
     fs::remove_file(directory.join(FILE_NAME)).is_ok()
 }
 
-/// Polls for pause requests, and suspends the operation at once when one appears. A process on this machine
-/// asks with a file in `directory`, whose removal confirms the request. Other machines ask through the store,
-/// for which `ask_store_now` forces a poll.
+/// Pauses the operation as soon as another process asks for that, and never returns. A process on this
+/// machine creates a file in `directory`, which this deletes to confirm the request. Other machines ask
+/// through the shared store, which is read every `STORE_POLL`, or when `ask_store_now` is notified.
 pub(super) async fn listen_for_requests(
     directory: Option<&Path>,
     store: Option<&dyn SharedStore>,

@@ -161,8 +161,8 @@ impl Cluster {
         self.run_again_after(past, purpose, options, Box::new(|_| Box::pin(async { Ok(()) })))
     }
 
-    /// Takes the lock, does `work`, and runs an unfinished operation again as a task: for `purpose`, or else
-    /// to continue it. If `work` fails, nothing is recorded.
+    /// Takes the lock, does `work`, and runs an unfinished operation again as a task. `purpose` asks to undo
+    /// or pause it, and `None` to continue it. If `work` fails, nothing is recorded.
     pub(crate) fn run_again_after<'a>(
         &'a self,
         past: &'a Past,
@@ -187,8 +187,8 @@ impl Cluster {
                 self.check_again(&request, &[], compares_configuration).await?;
             }
 
-            // An undo that bypasses the store locks like a repair, because a recommission needs that undo
-            // even while the store is down.
+            // A repair with a local journal can take the lock while the shared store is down. An undo may do
+            // the same, because a recommission needs it.
             let is_repair = ledger.plan.request.operation.is_repair()
                 || (self.bypasses_store() && purpose == Some(Purpose::Undo));
             let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;

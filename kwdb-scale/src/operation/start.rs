@@ -195,8 +195,9 @@ impl Cluster {
         })
     }
 
-    /// Reads the history, and fails if an older operation must be dealt with first. A repair is never
-    /// held back.
+    /// Reads the history before an operation starts. Fails if an unfinished operation must still restore a
+    /// setting or is missing from the shared store, or if a damaged journal may hide one. A repair skips
+    /// these tests.
     async fn check_history(&self, cluster: &ClusterId, is_repair: bool) -> Result<History, Error> {
         let history = self.read_recent_history().await?.only(cluster);
         if is_repair {
@@ -223,9 +224,9 @@ impl Cluster {
         Some(format!("the plan's hooks ({planned}) differ from the configured ones ({configured})"))
     }
 
-    /// Repeats the caller's checks and those of the configuration, and returns their refusals as an error.
-    /// `planned` are the plan's findings, whose warnings the caller may have declared refusals. If the caller
-    /// has no such rules, the configuration is checked only with `compares_configuration`.
+    /// Repeats the user's custom checks and the checks of the configuration, and fails if one refuses.
+    /// `planned` are the plan's findings, whose warnings `ClusterBuilder::refuse` may turn into refusals.
+    /// Without custom checks or such refusals, this does nothing unless `compares_configuration` is set.
     pub(super) async fn check_again(
         &self,
         request: &Request,
@@ -244,7 +245,8 @@ impl Cluster {
         {
             (observation, Vec::new())
         } else {
-            // There is nothing to check, or the cluster cannot be read, which the preflight refuses.
+            // There is nothing to check, or the cluster cannot be read. In that case the executor refuses
+            // before its first step.
             return Ok(());
         };
 
@@ -263,7 +265,8 @@ impl Cluster {
         self.0.extras.store.as_ref().is_some_and(|store| store.is_bypassed)
     }
 
-    /// Refuses while this machine has an unfinished operation that the others cannot see.
+    /// Refuses while an unfinished operation has its journal on this machine instead of in the shared store,
+    /// because other machines cannot see it.
     async fn must_have_no_local_operation(&self, history: &History) -> Result<(), Error> {
         let Some(store) = &self.0.extras.store else { return Ok(()) };
         for past in history.unfinished() {
@@ -290,19 +293,19 @@ impl Cluster {
         past: &Past,
         settings: &dyn SettingsControl,
     ) -> Result<(), Error> {
-        let mut left = Vec::new();
+        let mut unrestored = Vec::new();
         for (name, saved) in past.ledger().restorable() {
             // An operator may have restored it by hand.
             if setting_still_equals(&name, &saved.ours, settings, &past.ledger().gateways).await {
                 let old = saved.old.as_deref().unwrap_or("what it was");
-                left.push(format!("{name} is {} and must be restored to {old}", saved.ours));
+                unrestored.push(format!("{name} is {} and must be restored to {old}", saved.ours));
             }
         }
 
-        if left.is_empty() {
+        if unrestored.is_empty() {
             return Ok(());
         }
-        Err(Error::Unfinished { id: past.id().to_owned(), settings: left })
+        Err(Error::Unfinished { id: past.id().to_owned(), settings: unrestored })
     }
 }
 

@@ -101,7 +101,8 @@ impl Task {
         }
     }
 
-    /// Advances the operation, and publishes its events and its ledger.
+    /// Runs the executor for a slice of time, `budget`. Sends its events to the subscribers meanwhile, and
+    /// then updates the ledger that the `Operation` handles show.
     async fn advance(&mut self, budget: Duration, events: &mut EventStream) -> Advance {
         let advance = {
             let mut advancing = pin!(self.operation.advance(budget));

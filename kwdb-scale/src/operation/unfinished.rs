@@ -38,7 +38,8 @@ impl Cluster {
         self.identify_store().await;
         let mut history = self.recent_history().await?.only(&cluster);
         if history.has_abandoned_join() {
-            // Any newer operation may have removed its node again. Resuming must not be among the cures then.
+            // An old operation that adds a node is unfinished. Read all journals: if a later one has removed
+            // that node again, a resume must not be offered.
             history = self.journalled().await?.only(&cluster);
         }
 

@@ -78,7 +78,8 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Creates the snapshot for the start of a run.
+    /// Creates the snapshot for the start of a run. The operation first started at `began`, and this run at
+    /// `since`.
     pub(crate) fn new(id: String, plan: &Plan, began: Timestamp, since: Timestamp) -> Self {
         Self {
             id,

@@ -84,8 +84,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends an event, and first restarts a log that is full. The snapshot is kept current for that
-    /// restart.
+    /// Appends an event to the log file. A full file is first emptied, and then begins with a snapshot of the
+    /// operation's progress, so each event also updates that snapshot.
     fn write(&mut self, event: &Event) {
         match event {
             Event::Snapshot(snapshot) => self.snapshot = snapshot.clone(),

@@ -150,8 +150,8 @@ fn outage_warning(error: &PortError) -> [Event; 2] {
 }
 
 impl Source for Reader {
-    /// Returns the new events, and `true` if more may come. If the store is down, warns once, and goes on for
-    /// as long as the patience lasts.
+    /// Returns the new events in the shared store, and `true` if more may come. If the store is down, returns
+    /// a warning event once, and keeps returning `true` for `self.patience`.
     async fn poll(&mut self) -> (Vec<Event>, bool) {
         let (events, is_running) = match self.try_poll().await {
             Ok(polled) => polled,
@@ -164,7 +164,8 @@ impl Source for Reader {
         };
 
         if self.failing_since.take().is_some() {
-            // The holder's lease may have expired in the outage. Give it time to renew.
+            // The operation's lock may have expired while the store was down, so that it seems not to run.
+            // Give it time to renew the lock.
             sleep(2 * RETRY_PAUSE).await;
             return (events, true);
         }

@@ -61,7 +61,7 @@ impl Cluster {
         config.missing_hooks.extend(spec.hooks.iter().flat_map(|hooks| hooks.missing()));
         config.client_certificates = real
             .client_certificates()
-            .map(|own| (own.common_name.unwrap_or(own.subject), own.not_after))
+            .map(|cert| (cert.common_name.unwrap_or(cert.subject), cert.not_after))
             .collect();
         for host in &spec.hosts {
             config.hosts.insert(host.name.clone(), configured_host(host, spec, observation));

@@ -10,9 +10,9 @@ use crate::error::{Error, Refusal};
 use crate::history::Why;
 
 impl Cluster {
-    /// Turns a refusal into an error, and adjusts its cures to other operations. If one is running, waiting
-    /// replaces recommissioning its nodes. If an unfinished one caused the refusal, resuming or undoing it
-    /// comes first.
+    /// Turns a refusal into an error whose cures allow for other operations. For example, a check advises
+    /// recommissioning the marked n5. While an operation runs, the cure becomes to wait instead. If one has
+    /// stopped, resuming or undoing it comes first. That also holds if it was adding a host of `request`.
     pub(crate) async fn refusal_error(
         &self,
         mut refusal: Refusal,

@@ -48,7 +48,8 @@ impl Cluster {
         select(pin!(reading), ports.clock.await_deadline(deadline)).await;
     }
 
-    /// Returns the measurements of recent removals, newest first. Skips unreadable journals.
+    /// Returns what the journals of recent scale-ins have measured, newest first, for estimating the duration
+    /// of the next. Skips unreadable journals.
     async fn recent_removals(&self, cluster: &ClusterId) -> Vec<Former> {
         let journals = &self.0.journals;
         let ids = journals.recent(RECENT_JOURNALS).await.unwrap_or_default();

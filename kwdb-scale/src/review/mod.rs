@@ -160,7 +160,7 @@ impl Cluster {
         })
     }
 
-    /// Adds the configuration to a change.
+    /// Builds the planner's request from a change and the configured hosts and hooks.
     pub(crate) fn request_for(&self, change: Change) -> Result<Request, Error> {
         let Change { goal, options } = change;
         let mut extra = goal.extra_options();
@@ -174,7 +174,8 @@ impl Cluster {
         Ok(request)
     }
 
-    /// Observes the cluster, the hosts that will join, and the means of decommissioning.
+    /// Observes the cluster, the hosts that will join, and whether nodes are marked by admin RPC or by
+    /// commands.
     pub(crate) async fn observe_request(
         &self,
         request: &Request,
@@ -184,14 +185,16 @@ impl Cluster {
             return self.observe_with(Some(request), awaited).await;
         }
 
-        // If unlisted nodes are dead, the request becomes a removal of dead nodes, which needs other facts.
+        // With `Change::members(…).gone()`, dead nodes that are not in the list turn the request into a
+        // repair, which needs other facts. A first observation shows whether there are any.
         let observation = self.observe().await?;
         let request = for_observation(request, &observation);
         self.observe_with(Some(&request), awaited).await
     }
 
-    /// Observes, checks and plans once. Leaves out the parts that [`plan`](Self::plan) does not need. Reviews
-    /// with the same `rows` share one comparison of the replicas' rows.
+    /// Observes, checks and plans, without waiting for a refusal to pass. Leaves `first`, `gives_way` and
+    /// `forecast` empty, which [`plan`](Self::plan) does not need. `rows` caches the search for short
+    /// replicas between calls.
     pub(crate) fn review_once<'a>(
         &'a self,
         request: &'a Request,

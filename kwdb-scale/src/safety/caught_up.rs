@@ -33,8 +33,9 @@ const LONGEST_ELECTION: Duration = Duration::from_secs(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// Objects unless every range of the nodes in `answer` keeps a quorum of replicas that have caught up.
-    /// Returns `Some` if that cannot be tested.
+    /// Adds objections to stopping the nodes in `answer`, unless each of their ranges keeps a quorum of other
+    /// replicas that have caught up. Returns `Some` if the test is skipped, because the call is unsupported
+    /// or denied.
     pub(super) async fn prove_caught_up(
         &self,
         answer: &mut Answer,
@@ -42,8 +43,8 @@ impl Cluster {
     ) -> Option<Untested> {
         let stores = LiveStores::new(observation, &answer.nodes);
 
-        // A node that has just restarted votes before its liveness is renewed, so one that seems down counts
-        // too.
+        // Include nodes that seem down. One that has just restarted already counts for quorums before it has
+        // renewed its liveness.
         let stopping: Vec<&Node> = answer.nodes.iter().filter_map(|id| observation.nodes.get(id)).collect();
         let all_ranges = observation.ranges.known().into_iter().flatten();
         let ranges: Vec<&RangeRow> =
@@ -59,7 +60,7 @@ impl Cluster {
                     .push("their leaders confirm that enough other replicas have caught up".to_owned());
             }
             Ok(lag) => {
-                // The evidence so far has counted every live replica.
+                // The evidence for a yes has counted lagging replicas too, so it no longer holds.
                 answer.evidence.clear();
                 answer.objections.extend(lag.objections());
             }
@@ -170,8 +171,9 @@ struct PendingRange<'a> {
 }
 
 impl PendingRange<'_> {
-    /// Records a report of the leader. Returns `true` if a quorum of remaining replicas has reached the
-    /// target, which is the commit index of the first report.
+    /// Notes which replicas of this range lag, by its leader's report `progress`. Returns `true` if those
+    /// that stay up and have caught up form a quorum. They need only the writes that were committed at the
+    /// first report, so new writes do not move the target.
     fn record(&mut self, progress: &RaftProgress, stores: &LiveStores<'_>) -> bool {
         let target = *self.target.get_or_insert(progress.commit);
 
@@ -206,8 +208,8 @@ impl LagSurvey<'_> {
         Ok(())
     }
 
-    /// Touches the ranges without a leader, because an idle one elects none by itself. Returns `false` if
-    /// there are none, or if that fails.
+    /// Sends a query to the ranges without a leader, because an idle range elects none until it is used.
+    /// Returns `false` if there are no such ranges, or if a query fails.
     async fn wake_leaderless(&self, gateway: &Address) -> bool {
         let leaderless = Vec::from_iter(self.lag.leaderless.iter().copied());
         for batch in leaderless.chunks(RANGES_PER_BATCH) {
@@ -223,8 +225,8 @@ impl LagSurvey<'_> {
         !leaderless.is_empty()
     }
 
-    /// Reads the ranges until each has a quorum that has caught up, or the pauses run out. Adds the rest to
-    /// `lag`.
+    /// Asks the leaders of `ranges` until each has a quorum of replicas that have caught up, retrying after
+    /// the delays in `REREAD_PAUSES_MS`. Ranges that still lack one are recorded in `self.lag`.
     async fn test_batch(&mut self, ranges: &[&RangeRow]) -> Result<(), ReadFailure> {
         let mut pending: Vec<PendingRange<'_>> =
             ranges.iter().map(|range| PendingRange { range, target: None, behind: Vec::new() }).collect();
@@ -254,8 +256,8 @@ impl LagSurvey<'_> {
         Ok(())
     }
 
-    /// Returns the leader's report for each range that has one. Asks every live holder of the ranges, because
-    /// any of them may be the leader.
+    /// Reads from the leader of each `pending` range how far its replicas have caught up. Asks every live
+    /// node that has a replica, because any of them may be the leader.
     async fn read_leaders(
         &mut self,
         pending: &[PendingRange<'_>],
@@ -319,10 +321,11 @@ impl Lag {
         self.by_node.is_empty() && self.leaderless.is_empty() && self.moved == 0
     }
 
-    /// Counts a range without a proven quorum by its cause: no leader, moved replicas, or lagging nodes.
+    /// Records why a range has too few replicas that have caught up: no leader has reported, a replica has
+    /// moved away, or some nodes lag.
     fn add(&mut self, range: PendingRange<'_>) {
-        // The target comes from the leader's first report. If a quorum is missing although no replica is
-        // behind, one of the listed replicas has moved away.
+        // `target` is unset until a leader reports. If one has, and no replica lags, the quorum can be
+        // missing only because a replica has moved away.
         if range.target.is_none() {
             self.leaderless.insert(range.range.range_id);
         } else if range.behind.is_empty() {
@@ -333,6 +336,8 @@ impl Lag {
         }
     }
 
+    /// Returns the reasons against stopping nodes now: one for each lagging node, one for ranges without a
+    /// leader, and one for ranges that have moved.
     fn objections(&self) -> Vec<Finding> {
         let mut objections = Vec::new();
         for (node, count) in &self.by_node {

@@ -22,7 +22,8 @@ pub struct SharedMachine {
 }
 
 impl SharedMachine {
-    /// Returns the other nodes on the machines of `named`, if any. `is_yes` is the answer for `named` alone.
+    /// Finds the other nodes on the machines of `named`, and whether all of them may stop together. Returns
+    /// `None` if there are no others. `is_yes` says whether `named` alone may stop.
     pub(super) fn find(observation: &Observation, named: &[NodeId], is_yes: bool) -> Option<Self> {
         let other_nodes = observation.others_on_machines_of(named);
         if other_nodes.is_empty() {

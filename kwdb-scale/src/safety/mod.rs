@@ -104,7 +104,8 @@ impl fmt::Display for Answer {
 }
 
 impl Cluster {
-    /// Returns the ids of the nodes that a question is about.
+    /// Resolves `names`, which are host names or node ids, to the ids for an `ok_to_stop` or a
+    /// `safe_to_wipe`.
     fn nodes_in_question(
         &self,
         question: Question,

@@ -129,7 +129,9 @@ impl Cluster {
         }
     }
 
-    /// Answers once, without waiting. Each further test runs only while the answer is still yes.
+    /// Answers whether the nodes `names` may stop now, without retrying. Each further test runs only while
+    /// the answer is yes. With `requires_proof`, the answer is also no if the test for a vacuum or for
+    /// lagging replicas could not run.
     fn ok_to_stop_now<'a>(
         &'a self,
         names: &'a [NodeRef],
@@ -184,10 +186,10 @@ impl Cluster {
         objections.into_iter().flatten().collect()
     }
 
-    /// Objects while `VACUUM TS DATABASES` is known to run. A node that shuts down cannot read a table's
-    /// descriptor, so its vacuum takes the table for dropped, and erases the rows (kwdb_resolve.go,
-    /// ts_vgroup.cpp). Returns `Untested::Vacuum` if the query fails, unless the source of facts does not
-    /// support it.
+    /// Adds an objection to stopping the nodes of `answer` while `VACUUM TS DATABASES` runs. A node that
+    /// shuts down cannot read a table's descriptor, so its vacuum takes the table for dropped, and erases the
+    /// rows (KWDB's kwdb_resolve.go and ts_vgroup.cpp). Returns `Untested::Vacuum` if the query for running
+    /// statements is supported but fails.
     async fn object_to_vacuum(&self, answer: &mut CoreAnswer, observation: &Observation) -> Option<Untested> {
         let may_run = |id| observation.nodes.get(id).is_some_and(|node| node.class != NodeClass::Removed);
         let has_series =

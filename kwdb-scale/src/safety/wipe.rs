@@ -85,8 +85,9 @@ impl Cluster {
         Ok(to_keep.map(fuller_copy_objection).collect())
     }
 
-    /// Checks that the removed nodes are not running, and that no process uses their directories. A node that
-    /// is cut off from the network may run although the cluster considers it removed.
+    /// Asks the hosts of the removed nodes in `answer` whether their disks may be wiped. Adds an objection to
+    /// the wipe if, for example, a node still runs or a process uses its directories. The members cannot
+    /// tell, because a node that is cut off looks down to them.
     async fn confirm_on_hosts(
         &self,
         mut answer: CoreAnswer,

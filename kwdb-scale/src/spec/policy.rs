@@ -66,8 +66,8 @@ fn known_keys() -> Vec<String> {
     fields.as_object().into_iter().flatten().map(|(key, _)| key.clone()).collect()
 }
 
-/// Validates one entry by applying it alone to the default policy. The error is the rest of a sentence that
-/// the caller begins with `key = value`.
+/// Validates one entry of `[policy]`, by applying it alone to the defaults. An error such as "is out of
+/// range" continues a sentence that the caller begins with `samples = 1`.
 fn check_value(key: &str, value: &toml::Value) -> Result<(), String> {
     let alone = toml::Table::from_iter([(key.to_owned(), normalize(value))]);
     let policy: Policy = alone.try_into().map_err(|error| explain_unusable_value(key, &error))?;

@@ -101,8 +101,8 @@ impl Resolved {
         Self::with_credentials(spec, base, file, false)
     }
 
-    /// Like [`from_spec`](Self::from_spec). If `has_credentials` is `true`, the caller supplies credentials
-    /// in memory, so the configuration need not name any.
+    /// Validates the whole configuration, applies its defaults, and resolves relative paths against `base`.
+    /// If `has_credentials` is `true`, the caller supplies credentials in memory, so it need not name any.
     pub(crate) fn with_credentials(
         spec: &ClusterSpec,
         base: &Path,
@@ -190,10 +190,10 @@ impl Resolved {
     /// Returns another host that uses the same certificate directory on the same machine. New certificates
     /// for one would overwrite the other's.
     pub(crate) fn host_sharing_certificates(&self, name: &HostName) -> Option<&HostName> {
-        let own = self.hosts.iter().find(|host| host.name == *name)?;
-        let location = self.certificate_location(own)?;
+        let named = self.hosts.iter().find(|host| host.name == *name)?;
+        let location = self.certificate_location(named)?;
 
-        let mut others = self.hosts.iter().filter(|host| host.name != own.name);
+        let mut others = self.hosts.iter().filter(|host| host.name != named.name);
         let other = others.find(|host| self.certificate_location(host).as_ref() == Some(&location))?;
         Some(&other.name)
     }

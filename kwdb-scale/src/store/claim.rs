@@ -21,7 +21,8 @@ impl Claim {
         Self { label: label.to_owned(), guard: Mutex::new(guard) }
     }
 
-    /// Takes the lock unless the repair has it. Fails if other machines are not kept out now.
+    /// Takes the shared store's lock for a repair with a local journal, unless the repair has it already.
+    /// Fails if the lock cannot be taken, has expired, or was lost to another process.
     pub(crate) async fn hold_lock(&self, store: &dyn SharedStore) -> Result<(), PortError> {
         // `lapses` fails while the lease is expired, and with `Denied` once someone else has taken the lock.
         let lease = self.guard().as_ref().map(|guard| guard.lapses());

@@ -76,7 +76,8 @@ impl Store {
         self.claim.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
 
-    /// Returns the sorted ids of both lists. An error of the shared store is ignored while that is bypassed.
+    /// Merges and sorts the ids of the local journals and of those in the shared store. If the store could
+    /// not be listed, this fails, unless the caller has chosen to work without it.
     fn merge_ids(
         &self,
         local: Vec<String>,
@@ -111,7 +112,8 @@ impl Journals for Store {
             return self.local.open(id).await;
         }
 
-        // While the store is bypassed, it is used only for the journals that it already has.
+        // If the caller has chosen local journals, a new one is created here. The store serves only those
+        // that it has already.
         if self.is_bypassed && !matches!(shared.first(id).await, Ok(Some(_))) {
             return self.local.open(id).await;
         }
@@ -142,8 +144,9 @@ impl OperationLock for Lock {
         Ok(Box::new(Tagged(guard)))
     }
 
-    /// Takes the store's lock. If the store is bypassed, takes this machine's lock first, and does without
-    /// the store's if that fails for another reason than a holder.
+    /// Takes the shared store's lock. If the caller has chosen a local journal, takes this machine's lock
+    /// first. The repair then goes on even if the store is down, but not if someone else holds the store's
+    /// lock.
     async fn acquire_for_repair(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
         let Some(local) = &self.fallback else {
             let guard = self.shared.acquire_for_repair(label).await.map_err(with_way_out)?;
@@ -160,7 +163,7 @@ impl OperationLock for Lock {
             }
         };
 
-        // Through the claim, the running repair keeps trying to take or hold the store's lock.
+        // `claim` lets the running repair watch the store's lock, and take it once the store is back.
         let claim = Arc::new(Claim::new(label, shared));
         *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&claim);
         Ok(Box::new(RepairGuard { local, claim }))

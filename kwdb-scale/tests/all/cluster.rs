@@ -68,12 +68,12 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     assert!(matches!(last.end, Some(End::Done(_))) && late.next().await.is_none());
     assert_eq!(operation.ledger().joined.values().copied().collect::<Vec<_>>(), [NodeId(6)]);
 
-    let signed_plan = plan(&cluster, Change::remove([NodeId(6)])).await.by("张伟 / night shift");
-    let operation = cluster.start(signed_plan).await.unwrap();
+    let named_plan = plan(&cluster, Change::remove([NodeId(6)])).await.by("张伟 / night shift");
+    let operation = cluster.start(named_plan).await.unwrap();
     operation.wait().await.unwrap();
     assert!(cluster.unfinished().await.unwrap().is_empty());
 
-    // The history names the signer, or else `user@machine`.
+    // The history shows the name that was passed to `by`, or else `user@machine`.
     let history = cluster.history().await.unwrap();
     let [newest, oldest] = history.operations().collect::<Vec<_>>().try_into().unwrap();
     assert_eq!(newest.by(), Some("张伟 / night shift"));
@@ -133,9 +133,9 @@ fn service_runtime() -> tokio::runtime::Runtime {
 #[test]
 fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
     let cluster = Cluster::simulated(&five_members_and_empty_n6());
-    let first_life = service_runtime();
-    let operation = first_life.block_on(start_removing_n5(&cluster));
-    drop(first_life);
+    let runtime_before_crash = service_runtime();
+    let operation = runtime_before_crash.block_on(start_removing_n5(&cluster));
+    drop(runtime_before_crash);
 
     service_runtime().block_on(async {
         let stopped = operation.wait().await.unwrap_err();
@@ -152,14 +152,14 @@ fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
     });
 }
 
-/// The host's node, even if only partly started, belongs to the interrupted operation. The cure must not be
-/// to clear or stop it.
+/// The service crashes while it adds n6. A new plan for n6 is refused, and its only cure is to resume. It
+/// must not advise stopping or clearing the node that the interrupted operation has started.
 #[test]
 fn crash_during_a_join_is_cured_by_resuming() {
     let world = five_members_and_empty_n6();
-    let first_life = service_runtime();
+    let runtime_before_crash = service_runtime();
 
-    first_life.block_on(async {
+    runtime_before_crash.block_on(async {
         let cluster = Cluster::simulated(&world);
         let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
         let mut events = operation.events();
@@ -171,7 +171,7 @@ fn crash_during_a_join_is_cured_by_resuming() {
         wait_until_n6_listens(&world, &operation).await;
     });
 
-    drop(first_life);
+    drop(runtime_before_crash);
     service_runtime().block_on(async {
         // A new handle simulates the restarted service.
         let cluster = Cluster::simulated(&world);
@@ -368,8 +368,8 @@ async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     assert!(stopped.to_string().contains("restart it with its existing store; then resume"), "{stopped}");
 
     // The undo clears the way for the repair, and after that the scale-in works.
-    let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    paused.undo().await.unwrap().wait().await.unwrap();
+    let [scale_in] = cluster.unfinished().await.unwrap().try_into().unwrap();
+    scale_in.undo().await.unwrap().wait().await.unwrap();
 
     for change in [Change::replace(["n2"], ["n6"]).gone(), Change::remove(["n5"])] {
         cluster.start(plan(&cluster, change).await).await.unwrap().wait().await.unwrap();
@@ -438,11 +438,11 @@ async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
 
     // While the first removal is stopped, the cure for a second one is to resume it.
     start_removing_n5(&cluster).await.stop().await.unwrap_err();
-    let [left] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    assert_eq!(cures().await[0], Cure::Resume(left.past().id().to_owned()));
+    let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
+    assert_eq!(cures().await[0], Cure::Resume(unfinished.past().id().to_owned()));
 
     // While it runs, the cure is to wait.
-    let operation = left.resume().await.unwrap();
+    let operation = unfinished.resume().await.unwrap();
     assert_eq!(cluster.running().unwrap().unwrap().id, operation.id());
     assert!(cluster.unfinished().await.unwrap().is_empty());
     let cures = cures().await;
@@ -479,8 +479,8 @@ async fn planning_a_replacement_waits_until_the_node_counts_as_dead() {
     assert_eq!(plan.gone(), [NodeId(3)]);
 }
 
-/// A node that starts after a death learns of it only after `server.time_until_store_dead`. The finding
-/// `gone-known` names that delay, which a removal without a new node does not have.
+/// n6 starts after n3 has died, and so takes n3 for dead only after `server.time_until_store_dead`. The plan
+/// of the replacement reports that delay as `gone-known`. A plain removal has no such delay.
 #[tokio::test]
 async fn plan_says_that_only_the_new_node_can_delay_a_repair() {
     let world = five_members_and_empty_n6();

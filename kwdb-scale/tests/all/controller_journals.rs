@@ -102,7 +102,7 @@ async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() 
     let scene = Scene::after("60d1aeaa/controller/repair", world).await;
     let members = || Desired::members(["n1", "n2", "n3", "n4"]);
 
-    // n3 is still listed, and n5 stands for it.
+    // n3 is still a desired member, and its replacement n5 counts as it.
     assert_eq!(scene.decide(members()).await, Decision::Nothing);
 
     // The old fence has used up the budget of one a day.
@@ -152,7 +152,8 @@ async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
     assert_eq!(scene.decide(without_n4().released([RELEASE_TOKEN])).await, removal);
 }
 
-/// In the recorded journals, an older release began to replace n3 with n5, and gave that up.
+/// The journals come from an older build, whose controller began to replace n3 with n5 and withdrew that
+/// repair. That undo must not be taken for a person's, which would hold the repair.
 #[tokio::test]
 async fn old_withdrawal_is_no_hold_and_its_spare_is_not_tried_again() {
     let world = four_nodes_and_three_free_hosts();
@@ -179,7 +180,8 @@ async fn reused_machine_of_an_old_repair_stands_for_the_host_that_it_has_replace
 
     let scene = Scene::after("f3ebab84/controller/reused-spare", world).await;
 
-    // A list may name a lost host or its successor.
+    // Nodes now run on n1, n3, n4 and n5. The one on n3 also counts as n2, and the one on n5 as n3, so each
+    // of these lists of desired members is met.
     for list in [["n1", "n2", "n3", "n4"], ["n1", "n2", "n4", "n5"], ["n1", "n3", "n4", "n5"]] {
         assert_eq!(scene.decide(Desired::members(list)).await, Decision::Nothing, "{list:?}");
     }

@@ -202,8 +202,8 @@ async fn lines_of_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
     lines
 }
 
-/// n2 fails in each way during a scale-in of four members. At least two of its messages (notes, waits and the
-/// final error) have the diagnosis that is possible without asking the host.
+/// For each way in which n2 can fail during a scale-in from four members, at least two of the operation's
+/// messages name the cause, as far as the cluster alone shows it.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn operation_names_the_same_cause() {
@@ -225,8 +225,8 @@ impl Platform for NoList {
     fn report(&self, _: &Report) {}
 }
 
-/// For each failure of n2, the controller's alert has the words of the diagnosis that is possible without
-/// asking the host. With `NoList` the controller only reports, and repairs nothing.
+/// For each way in which n2 can fail, the controller's alert names the cause, as far as the cluster alone
+/// shows it. `NoList` is a service that gives no desired members, so the controller repairs nothing.
 #[tokio::test(start_paused = true)]
 async fn controller_names_the_same_cause() {
     for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
@@ -329,7 +329,7 @@ async fn no_live_node_is_marked_while_a_new_one_keeps_restarting() {
     assert!(stopped.to_string().contains("n5 (node 5) keeps restarting"), "{stopped}");
     assert!(stopped.warnings().iter().any(|warning| warning.kind == WarningKind::NodeRestarted));
 
-    // A resume has not seen those restarts.
+    // A resumed run notices the restarts too, and still does not mark n4.
     let stopped =
         cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap().wait().await.unwrap_err();
     assert!(stopped.to_string().contains("keeps restarting"), "{stopped}");

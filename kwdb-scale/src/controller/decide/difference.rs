@@ -28,8 +28,9 @@ impl Situation<'_> {
     /// Matches each desired host with a node, and returns the hosts and the nodes that are left over.
     pub(super) fn compare_members(&self) -> Difference {
         let mut hosts = Vec::from_iter(BTreeSet::from_iter(&self.desired.members));
-        // An entry is a listed host with the nodes that may stand for it: its own, or their replacements. If
-        // entries compete for a node, the host that had a node last gets it.
+        // Each desired host gets an `Entry` with the nodes that may count as it: the one on it, or the one on
+        // a spare that has replaced it. If two hosts want the same node, the one whose last node is newer
+        // wins.
         hosts.sort_by_cached_key(|host| Reverse(self.nodes_ever_on(host).first().map(|node| node.id)));
         let mut entries = Vec::from_iter(hosts.into_iter().map(|host| self.entry_for(host)));
         entries.extend(self.repeated_entries());
@@ -49,23 +50,24 @@ impl Situation<'_> {
         Difference { missing, unlisted }
     }
 
-    /// Returns a host with the nodes that can stand for it: each node that it has had or, if that has left,
-    /// its latest replacement.
+    /// Returns `host` with the nodes that may count as it: each node that it has had or, if that has left,
+    /// its latest replacement. For example, the node on the spare n5 counts as n3 once it has replaced n3.
     fn entry_for<'a>(&self, host: &'a HostName) -> Entry<'a> {
         let ever_there = self.nodes_ever_on(host).into_iter();
         Entry { host, nodes: ever_there.filter_map(|node| Some(self.succession(node)?.pop()?.id)).collect() }
     }
 
-    /// Returns an entry for each repetition of a host in the list, which only replacements can fill. A reused
-    /// machine can be listed once for itself, and again for the spare that has replaced it earlier.
+    /// Returns one more entry for each repetition of a host in the desired members. For example, the spare n5
+    /// has replaced n3, and now counts as n3. If the machine n3 is used again, naming n3 twice keeps both
+    /// nodes. The second entry can match only a replacement on another host, here the node on n5.
     fn repeated_entries(&self) -> Vec<Entry<'_>> {
         let mut seen = BTreeSet::new();
         let repeated = self.desired.members.iter().filter(|host| !seen.insert(*host));
 
         let mut entries = Vec::from_iter(repeated.map(|host| self.entry_for(host)));
         for entry in &mut entries {
-            let own = self.nodes_ever_on(entry.host);
-            entry.nodes.retain(|node| own.iter().all(|own| own.id != *node));
+            let on_host = self.nodes_ever_on(entry.host);
+            entry.nodes.retain(|node| on_host.iter().all(|other| other.id != *node));
         }
         entries
     }
@@ -77,8 +79,8 @@ impl Situation<'_> {
         nodes
     }
 
-    /// Returns a node and its replacements in turn, up to one that has not left. `None` if there is no such
-    /// one.
+    /// Follows the replacements of `node` up to one that is still in the cluster. If node 5 has replaced node
+    /// 3, and node 6 has replaced node 5, returns 3, 5 and 6. Returns `None` if the last has left too.
     fn succession<'a>(&'a self, mut node: &'a Node) -> Option<Vec<&'a Node>> {
         let mut nodes = vec![node];
         while has_left(node) {
@@ -90,8 +92,9 @@ impl Situation<'_> {
         Some(nodes)
     }
 
-    /// Returns `true` if a host and the spare that has replaced it count as one member. They do unless that
-    /// spare is now listed as a member only.
+    /// Returns `true` if `host` is covered by its newest node, or by the spare that has replaced it. For
+    /// example, n5 has replaced n3, and both are desired members. They count as one while n5 is also listed
+    /// as a spare. Once it is not, this returns `false` for n3, which then needs a node of its own.
     fn shares_a_spare(&self, host: &HostName) -> bool {
         let Some(nodes) = self.nodes_ever_on(host).first().and_then(|node| self.succession(node)) else {
             return false;
@@ -101,9 +104,9 @@ impl Situation<'_> {
     }
 }
 
-/// Matches an entry of the list with the first of its nodes that is free, or whose current entry can move to
-/// another node. Returns `false` if there is none. This is the augmenting step of a bipartite matching, and
-/// `tried` keeps it from visiting a node twice.
+/// Gives the desired host of `entry` one of the nodes that may count as it, or returns `false`. If A can have
+/// only node 5, and B has that but could have node 6, then B moves to 6 and A gets 5. This is one step of a
+/// bipartite matching. `tried` keeps it from visiting a node twice.
 fn assign<'a>(
     entry: &'a Entry<'a>,
     assigned: &mut BTreeMap<NodeId, &'a Entry<'a>>,
@@ -123,6 +126,7 @@ fn assign<'a>(
     false
 }
 
+/// Returns `true` if the node is marked and empty, whether it is down or still runs.
 fn has_left(node: &Node) -> bool {
     node.class == NodeClass::Removed || node.is_drained()
 }

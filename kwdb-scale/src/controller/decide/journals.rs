@@ -58,8 +58,8 @@ pub(super) fn came_to_nothing(past: &Past) -> bool {
 }
 
 impl Situation<'_> {
-    /// Returns an alert if a person has paused, stopped or undone the newest operation that has tried the
-    /// task, and has not released it.
+    /// Returns an alert if `task`, such as adding n5, is held: a person has paused, stopped or undone the
+    /// newest operation that tried it, and its token has not been released.
     pub(super) fn hold_on(&self, task: Task<'_>) -> Option<Alert> {
         let mut attempts = self.history.operations().filter(|past| task.is_part_of(&past.ledger().plan));
         let newest = attempts.find(|past| !came_to_nothing(past))?;
@@ -78,8 +78,9 @@ impl Situation<'_> {
         expiration.is_some_and(|end| *end > past.last_record())
     }
 
-    /// Returns `true` if `node` needs no new spare, because that of an undone repair is still a member. That
-    /// spare no longer counts once the list names it and `node` has run again.
+    /// Returns `true` if a member has already joined in place of `node`, so that its repair needs no spare.
+    /// For example, n5 joined to replace n3, and that repair was undone. n5 stops counting as the replacement
+    /// once it is itself a desired member and n3 has run again.
     pub(super) fn has_stand_in(&self, node: NodeId) -> bool {
         let members = self.observation.members();
         let unlisted = self.compare_members().unlisted;

@@ -19,7 +19,8 @@ impl Situation<'_> {
         }
     }
 
-    /// Returns the additions or the removal that the list asks for, or the alert that forbids them.
+    /// Returns the additions, or else the one removal, that lead towards the desired members. The error is an
+    /// alert that forbids them.
     fn next_changes(&self) -> Result<Vec<Decision>, Alert> {
         if let Some(damage) = self.damage() {
             return Err(damage);
@@ -69,7 +70,8 @@ impl Situation<'_> {
             return vec![Decision::Wait(Wait::Budget)];
         }
 
-        // Try the hosts in order, up to and including the first whose failures have not become an alert.
+        // Usually only the first host is tried. If adding n5 has failed so that it raised an alert, n6 is
+        // tried too, and so on.
         let mut additions = Vec::from_iter(usable.into_iter().map(Decision::Add));
         let keeps_failing = |addition: &&Decision| {
             self.memory.failure_of(Some(addition)).is_some_and(|failure| failure.alert().is_some())
@@ -78,6 +80,8 @@ impl Situation<'_> {
         additions
     }
 
+    /// Returns the wait or alert that keeps `host` from being added: it is in maintenance, its addition was
+    /// withdrawn in the last day, or a person holds it. Returns `None` if it may be added.
     pub(super) fn why_not_added(&self, host: &HostName) -> Option<Decision> {
         if self.memory.maintenance.contains(host) {
             return Some(Decision::Wait(Wait::Maintenance(host.clone())));
@@ -88,6 +92,8 @@ impl Situation<'_> {
         self.hold_on(Task::Add(host)).map(Decision::CallPerson)
     }
 
+    /// Decides to remove a node once it has been missing from the desired members for `remove_after`, and to
+    /// wait until then.
     fn remove_when_due(&self, node: NodeId, host: HostName) -> Decision {
         let since = self.memory.unlisted_since.get(&node).copied().unwrap_or(self.memory.now);
         let until = later(since, self.limits.remove_after);
@@ -98,20 +104,22 @@ impl Situation<'_> {
         }
     }
 
-    /// Returns the wait that is left after the last operation, or after attempts that have changed nothing.
+    /// Returns the wait before the next addition or removal, if any. The controller waits `between_changes`
+    /// after an operation, and a retry delay after its own attempts were refused or have yielded.
     fn wait_before_change(&self) -> Option<Wait> {
         let effective = self.history.operations().filter(|past| !came_to_nothing(past));
         if let Some(ended) = effective.map(|past| past.last_record()).max() {
-            let rested = later(ended, self.limits.between_changes);
-            if self.now < rested {
-                return Some(Wait::BetweenChanges(rested));
+            let wait_ends = later(ended, self.limits.between_changes);
+            if self.now < wait_ends {
+                return Some(Wait::BetweenChanges(wait_ends));
             }
         }
 
-        // The delay runs from the newest attempt in vain, and grows with the number of those before it.
-        let mut in_vain =
+        // The delay runs from the newest failed attempt, and grows with the number of failures in a row.
+        let mut failed_attempts =
             self.history.operations().take_while(|past| is_by_controller(past) && came_to_nothing(past));
-        let due = later(in_vain.next()?.last_record(), self.limits.retry_delay(in_vain.count()));
+        let due =
+            later(failed_attempts.next()?.last_record(), self.limits.retry_delay(failed_attempts.count()));
         (self.now < due).then_some(Wait::Retry(due))
     }
 }

@@ -160,7 +160,7 @@ impl Situation<'_> {
         Needs { decisions, on_nodes, on_members, difference: self.compare_members(), is_running }
     }
 
-    /// Collects every cause that needs a person now.
+    /// Collects the alerts of this round, from the decisions in `needs` and from faults that last.
     fn alerts(&self, needs: &Needs) -> Vec<Alert> {
         let mut alerts = Vec::from_iter(needs.decisions.iter().filter_map(alert_of));
         alerts.extend(self.members_alert(needs));
@@ -175,19 +175,20 @@ impl Situation<'_> {
             alerts.extend(self.fenced_without_repair());
         }
 
-        // A repair that is due does not begin while another process has the lock.
-        let is_held_up = needs.is_running && needs.on_nodes.is_action();
-        let on_nodes = if is_held_up { &Decision::Wait(Wait::Running) } else { &needs.on_nodes };
+        // Last come the alerts for nodes that stay down. A repair that is due makes those needless, unless it
+        // cannot begin because another operation runs.
+        let is_repair_blocked = needs.is_running && needs.on_nodes.is_action();
+        let on_nodes = if is_repair_blocked { &Decision::Wait(Wait::Running) } else { &needs.on_nodes };
         alerts.extend(self.alerts_for_silence(on_nodes, &alerts));
         alerts
     }
 
-    /// Returns the alert about the list of members. If this round has not decided on the list, the earlier
-    /// alert stands.
+    /// Returns the alert that blocks additions and removals, such as `TooManyRemovals`. If this round has
+    /// skipped them, for example because a node is down, the earlier alert stays.
     fn members_alert(&self, needs: &Needs) -> Option<Alert> {
         match (&needs.on_members, &self.memory.members_alert) {
             (Some(decision), _) => alert_of(decision),
-            // A list that names every node has been corrected, whatever else goes on.
+            // Every node is desired again, so this alert can clear at once.
             (None, Some(Alert::TooManyRemovals { .. })) if needs.difference.unlisted.is_empty() => None,
             (None, earlier) => earlier.clone(),
         }
@@ -195,8 +196,8 @@ impl Situation<'_> {
 
     /// Returns the actions that have failed and may still be needed, so that their failures are remembered.
     fn still_failing(&self, needs: &Needs) -> Vec<Decision> {
-        // If this round has not decided on the list of members, a change that the list asks for is still
-        // needed, although it is not among the decisions.
+        // While a node is down, for example, a round decides on no addition or removal. A failed addition of
+        // n5 is still needed then, as long as n5 is desired and has no node.
         let is_list_postponed = needs.on_members.is_none();
         let may_be_needed = |action: &&Decision| match action {
             _ if needs.is_running || needs.decisions.contains(action) => true,

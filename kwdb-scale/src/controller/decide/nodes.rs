@@ -29,21 +29,21 @@ impl Situation<'_> {
         }
 
         // Take the node that has been down longest, but one in maintenance only if no other is down.
-        let Some(first) =
+        let Some(longest_down) =
             down.iter().min_by_key(|death| (self.host_in_maintenance(death.node).is_some(), death.expired))
         else {
             return self.unknown_decommission().map_or(Decision::Nothing, Decision::CallPerson);
         };
-        if let Some(host) = self.host_in_maintenance(first.node) {
+        if let Some(host) = self.host_in_maintenance(longest_down.node) {
             return Decision::Wait(Wait::Maintenance(host.clone()));
         }
         if let Some(death) = only_death(self.observation) {
             return self.decide_on_death(death).unwrap_or_else(Decision::CallPerson);
         }
 
-        // It is not down alone among a live majority, so its time until it counts as lost has not begun to
-        // run.
-        Decision::Wait(Wait::NodeDown { node: first.node, left: self.limits.lost_after })
+        // Another node is down too, or the cluster has fewer than three nodes. The countdown of `lost_after`
+        // does not run then.
+        Decision::Wait(Wait::NodeDown { node: longest_down.node, left: self.limits.lost_after })
     }
 
     pub(super) fn host_in_maintenance(&self, node: NodeId) -> Option<&HostName> {
@@ -61,7 +61,8 @@ impl Situation<'_> {
         Some(Alert::Decommissioning(node.id))
     }
 
-    /// Decides whether to wait for the one node that is down, or to remove it. `Err` needs a person.
+    /// Decides whether to wait for the only node that is down, or to repair it. Returns an alert as the error
+    /// if a person must decide.
     fn decide_on_death(&self, death: Death) -> Result<Decision, Alert> {
         let node = self.observation.nodes.get(&death.node).ok_or(Alert::UnknownHost(death.node))?;
         if self.is_left_to_an_operation(node) {
@@ -123,7 +124,8 @@ impl Situation<'_> {
         self.fenced_within(DAY).len() < self.limits.repairs_per_day
     }
 
-    /// Returns an alert for each machine that is switched off while nothing replaces it.
+    /// Returns an alert for each fenced machine whose node no operation is removing. There is none while a
+    /// person holds the repair, or just after a withdrawal, when the next spare is about to be tried.
     pub(super) fn fenced_without_repair(&self) -> Vec<Alert> {
         let mut alerts = Vec::new();
         for death in deaths(self.observation) {

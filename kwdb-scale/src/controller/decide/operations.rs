@@ -37,7 +37,9 @@ impl Situation<'_> {
         decisions.iter().any(is_ours) || matches!(self.history.newest_unfinished(), Ok(Some(_)))
     }
 
-    /// Returns an alert if the controller must not resume this operation by itself.
+    /// Returns an alert if the controller must not resume this operation by itself. For example, a person
+    /// holds it, it clears old data, its lost node has returned, or it is a person's and a newer one has run
+    /// since.
     fn why_left_to_a_person(&self, past: &Past) -> Option<Alert> {
         let why = past.why().filter(|why| *why != Why::Running)?;
 
@@ -49,14 +51,14 @@ impl Situation<'_> {
         }
 
         let ledger = past.ledger();
-        let would_go_forward = ledger.cancel != Some(Cancel::Undo) && !ledger.is_suspending();
+        let would_continue_plan = ledger.cancel != Some(Cancel::Undo) && !ledger.is_suspending();
         let is_newest =
             matches!(self.history.newest_unfinished(), Ok(Some(newest)) if newest.id() == past.id());
         let is_abandoned = !is_newest && !is_by_controller(past);
         let needs_consent = ledger.plan.consent().is_some();
 
         let mut cures = self.history.outlook(past, Some(self.observation)).cures;
-        if would_go_forward && self.has_lost_node_returned(past) {
+        if would_continue_plan && self.has_lost_node_returned(past) {
             cures.retain(|cure| matches!(cure, Cure::Undo(_)));
         }
 
@@ -65,7 +67,7 @@ impl Situation<'_> {
         let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
         if can_resume
             && !ledger.has_guard_given_up()
-            && !(would_go_forward && (is_abandoned || needs_consent))
+            && !(would_continue_plan && (is_abandoned || needs_consent))
         {
             return None;
         }
@@ -75,10 +77,10 @@ impl Situation<'_> {
     /// Returns `true` if a node that the repair `past` takes for lost has run since that began, and is not
     /// marked. If the repair were resumed, it would remove the node at its next reboot.
     pub(super) fn has_lost_node_returned(&self, past: &Past) -> bool {
-        // Convert the start to the cluster's clock, which may be ahead of ours. A lag is ignored, because a
-        // slow reading looks the same.
-        let lead = self.observation.server_time.known().map(|time| time.duration_since(self.now));
-        let began = later(past.began(), lead.and_then(|lead| lead.try_into().ok()).unwrap_or_default());
+        // Liveness records use the cluster's clock, so shift the repair's start if that is ahead of ours. If
+        // it seems behind, the reading may just have been slow, so nothing is shifted.
+        let ahead_by = self.observation.server_time.known().map(|time| time.duration_since(self.now));
+        let began = later(past.began(), ahead_by.and_then(|time| time.try_into().ok()).unwrap_or_default());
 
         let gone = past.ledger().plan.gone();
         gone.iter().filter_map(|id| self.observation.nodes.get(id)).any(|node| {
@@ -87,7 +89,8 @@ impl Situation<'_> {
         })
     }
 
-    /// Resumes an operation. If it has stopped by itself, each resume without progress lengthens the delay.
+    /// Decides whether to resume an operation now or later. One that has stopped by itself waits for a delay,
+    /// which grows with each resume that made no progress.
     fn resume_when_due(&self, past: &Past) -> Decision {
         let resume = Decision::Resume(past.id().to_owned());
         match past.why() {
@@ -100,8 +103,9 @@ impl Situation<'_> {
         }
     }
 
-    /// Returns a node, and the decision to switch its machine off, if a controller's removal has emptied that
-    /// node and lacks only the proof that its process has exited.
+    /// Decides to fence the machine of a node that a controller's scale-in has emptied, if the node is down
+    /// and the scale-in still waits for its host to confirm that the process has exited. Returns that node
+    /// too.
     pub(super) fn fence_for_silent_node(&self) -> Option<(NodeId, Decision)> {
         let past = self.history.unfinished().into_iter().next().filter(|past| is_by_controller(past))?;
         let ledger = past.ledger();
@@ -109,8 +113,8 @@ impl Situation<'_> {
         let host = ledger.plan.leaving(node)?.host.clone()?;
 
         let is_removed = self.observation.nodes.get(&node)?.class == NodeClass::Removed;
-        let is_awaited = ledger.cancel.is_none() && !ledger.awaited_machines(&[node].into()).is_empty();
-        if !is_removed || !is_awaited || self.hold_of(past).is_some() || self.damage().is_some() {
+        let waits_for_host = ledger.cancel.is_none() && !ledger.awaited_machines(&[node].into()).is_empty();
+        if !is_removed || !waits_for_host || self.hold_of(past).is_some() || self.damage().is_some() {
             return None;
         }
 
@@ -128,7 +132,9 @@ impl Situation<'_> {
         (self.memory.now >= later(*since, self.limits.lost_after)).then_some(fence)
     }
 
-    /// Returns `true` if the controller is about to end the operation by itself.
+    /// Returns `true` if the controller can end the stuck operation `past` without a person: by fencing the
+    /// unreachable machine of an emptied node, or by withdrawing the operation. An action that has failed
+    /// does not count, nor does the fence once `past` has made no progress for `longest_silence`.
     fn has_way_out(&self, past: &Past) -> bool {
         let is_overdue = self.now >= later(past.last_progress(), self.limits.longest_silence());
         let way_out = match self.fence_for_silent_node() {
@@ -138,7 +144,8 @@ impl Situation<'_> {
         way_out.is_some_and(|action| self.memory.failure_of(Some(&action)).is_none())
     }
 
-    /// Returns an alert if the newest unfinished operation has been resumed in vain for long enough.
+    /// Returns an alert if the newest unfinished operation has made no progress for `alert_after`, although
+    /// it was resumed. There is none if it has another alert, or if a fence or a withdrawal will end it.
     pub(super) fn stuck_operation(&self) -> Option<Alert> {
         let past = self.history.unfinished().into_iter().next()?;
         let has_lasted = self.now >= later(past.last_progress(), self.limits.alert_after);
@@ -156,8 +163,8 @@ impl Situation<'_> {
             }
             // Another attempt does not clear the alert, unless it makes progress.
             Why::Running | Why::Interrupted => {
-                let is_its_own = |alert: &&Alert| matches!(alert, Alert::Stuck { operation, .. } if operation == past.id());
-                self.memory.raised.iter().find(is_its_own).cloned()
+                let is_its_alert = |alert: &&Alert| matches!(alert, Alert::Stuck { operation, .. } if operation == past.id());
+                self.memory.raised.iter().find(is_its_alert).cloned()
             }
             _ => None,
         }

@@ -36,8 +36,9 @@ impl Situation<'_> {
         alerts
     }
 
-    /// Returns the one alert for members that fail in turn. It stands until they have all stayed up for a
-    /// while. With `is_dealt_with`, an action or another alert covers the outage, so no new alert is raised.
+    /// Returns one alert for members that go down in turn, such as n2, then n3, then n2 again. By default it
+    /// is raised when such outages fill 90 minutes of the last two hours, and clears after 15 minutes without
+    /// one. With `is_dealt_with`, an action or another alert covers the outage, so no new alert is raised.
     fn alert_for_turns(&self, is_dealt_with: bool) -> Option<Alert> {
         let mut time_down_alone = self.memory.lone_outages.by_node();
         time_down_alone
@@ -50,15 +51,14 @@ impl Situation<'_> {
             return None;
         }
 
-        // The node is part of the alert's key, so keep the one that a standing alert names. Only an alert for
-        // failures in turn has `others`.
+        // Keep naming the node of an earlier `Down` alert, so that the key for the pager stays the same. That
+        // alert came from this function if it lists `others`.
         let (node, was_raised) =
             match self.memory.raised.iter().find(|alert| matches!(alert, Alert::Down { .. })) {
                 Some(Alert::Down { node, others, .. }) => (*node, !others.is_empty()),
                 _ => (last_node, false),
             };
-        // The outages are kept for `longest_silence`. The alert is due if they fill three quarters of that
-        // time.
+        // `lone_outages` reaches back as far as `longest_silence`.
         let is_due = !is_dealt_with
             && time_down_alone.values().sum::<Duration>() >= self.limits.longest_silence() / 4 * 3;
         if time_down_alone.len() < 2 || !(is_due || was_raised) {
@@ -97,8 +97,11 @@ impl Situation<'_> {
         (is_due || still_stands).then_some(alert)
     }
 
+    /// Returns `true` if a node's downtime needs an alert. By default that is two hours without a break, or
+    /// several outages that fill more than one of the last two hours.
     fn has_been_down_too_long(&self, death: &Death, downtime: &Downtime) -> bool {
-        // After an outage of the site, a machine that boots slowly has been down for hours.
+        // The controller itself must have seen the node down for a while. After a long outage of all nodes,
+        // one that merely boots slowly has been down for hours.
         if downtime.total() < self.limits.alert_after {
             return false;
         }

@@ -15,24 +15,24 @@ impl Situation<'_> {
             return Some(Vec::new());
         }
 
-        // A node that is still listed needs a spare. So does an unlisted one if too many members have
-        // vanished from the list, which is then not believed.
+        // A node that is still desired needs a spare. So does any other if the desired members omit more
+        // nodes than may be removed, because that list is probably wrong.
         let difference = self.compare_members();
         let is_unlisted = difference.unlisted.contains(&lost.id);
         if !is_unlisted || difference.unlisted.len() > self.removals_left().max(1) {
             return Some(self.free_spares(lost)).filter(|spares| !spares.is_empty());
         }
 
-        // The list no longer wants the lost node, so a listed host without a node takes its place. If the
-        // list shrinks the cluster, it is fine to have none.
+        // The lost node was to be removed anyway. If n7 was to take its place, the repair uses n7. If the
+        // cluster is meant to shrink, it may do without a host.
         let mut hosts = self.sorted_by_zone(self.usable_hosts(&difference.missing), lost);
-        let would_be_too_few = difference.missing.len() >= difference.unlisted.len();
-        if !would_be_too_few {
+        let needs_a_host = difference.missing.len() >= difference.unlisted.len();
+        if !needs_a_host {
             return Some(hosts);
         }
 
-        // Spares follow, because a missing host may itself be a lost machine, if the journal of its repair
-        // was deleted.
+        // Offer the spares too. A desired host without a node may be a machine that was lost earlier, if the
+        // journal of its repair was deleted.
         hosts.extend(self.free_spares(lost).into_iter().filter(|spare| !difference.missing.contains(spare)));
         (!hosts.is_empty()).then_some(hosts)
     }
@@ -62,8 +62,8 @@ impl Situation<'_> {
         hosts
     }
 
-    /// Returns the number of live members that share each tier of a locality, from the widest to the
-    /// narrowest.
+    /// Counts the live members at each level of `locality`. For `region=north,zone=a`, `[5, 2]` means five in
+    /// the region north, of which two are in zone a.
     fn zone_sizes(&self, locality: &Locality) -> Vec<usize> {
         let members = self.observation.of_class(NodeClass::Member).filter_map(|node| node.locality.known());
         let common = Vec::from_iter(members.map(|other| count_common_tiers(locality, other)));

@@ -24,7 +24,7 @@ fn failing_host(past: &Past) -> Option<&HostName> {
         return None;
     };
 
-    // It has passed its preflight, and nobody has paused, stopped or undone it.
+    // The operation has passed the checks before its first step, and nobody has paused, stopped or undone it.
     let goes_on = ledger.admitted && ledger.cancel.is_none() && past.hold_token().is_none();
     (is_by_controller(past) && goes_on && past.failures >= MIN_FAILED_RUNS).then_some(host)
 }
@@ -47,8 +47,8 @@ impl Situation<'_> {
         let past = self.history.unfinished().into_iter().next()?;
         let host = failing_host(past)?;
 
-        // `failing_host` has required `MIN_FAILED_RUNS`. Failures that follow each other quickly need one
-        // more.
+        // Two runs have failed by now. That is enough after `alert_after` without progress, and until then a
+        // third must fail.
         let has_lasted = past.failures > MIN_FAILED_RUNS
             || self.now >= later(past.last_progress(), self.limits.alert_after);
         let has_budget = hosts_left_out(self.history, self.now).count() < WITHDRAWALS_PER_DAY;
@@ -71,14 +71,15 @@ impl Situation<'_> {
         })
     }
 
-    /// Returns the hosts with which the controller would begin the operation anew. Returns `None` if it would
-    /// not begin it now.
+    /// Returns the hosts that could be tried if the addition or repair `past` were withdrawn. Returns `None`
+    /// if the controller would not begin that change now.
     fn candidates_for(&self, past: &Past) -> Option<Vec<HostName>> {
         let Some(lost) = past.ledger().plan.gone().pop() else {
             let difference = self.compare_members();
-            // This is an addition. A list that asks for more removals than the budget allows is not believed.
-            let is_believed = difference.unlisted.len() <= self.removals_left();
-            return is_believed.then(|| self.usable_hosts(&difference.missing));
+            // This is an addition. None begins while the desired members ask for more removals than the
+            // budget allows.
+            let may_add = difference.unlisted.len() <= self.removals_left();
+            return may_add.then(|| self.usable_hosts(&difference.missing));
         };
 
         // This is a repair, whose lost node must still be the only one that is down.
@@ -96,8 +97,9 @@ impl Situation<'_> {
         newest.is_some_and(|past| self.now < later(past.last_record(), self.limits.alert_after))
     }
 
-    /// Returns an alert for each node that has joined after the controller had given its host up. The service
-    /// clears the alert by releasing the operation's id as a token.
+    /// Returns an alert for each node that has joined although the controller had withdrawn the operation
+    /// that started it. The alert clears when the node is marked and empty, or the service releases its
+    /// token.
     pub(super) fn late_joins(&self) -> Vec<Alert> {
         let mut alerts = Vec::new();
         for host in self.inventory.hosts.keys() {

@@ -14,8 +14,8 @@ const ZONE_WARNINGS: [&str; 2] = ["locality-majority", "locality-restored"];
 impl Situation<'_> {
     /// Returns an alert if a repair has left a cluster that would not survive the loss of one zone.
     pub(super) fn zone_majority(&self) -> Option<Alert> {
-        // Find the last operation that has given one zone a majority. Unless it is a repair, the service has
-        // asked for that.
+        // Find the last operation that went ahead despite a warning about zones. Only a repair raises the
+        // alert, because any other change was asked for.
         let repair =
             self.history.operations().find(|past| has_given_majority(past)).filter(|past| is_repair(past))?;
         // The service accepts the risk by releasing the repair's id as a token.

@@ -40,8 +40,8 @@ impl Cluster {
     /// decommissioning at the policy's deadline for actions. It also returns that if the hook fails or cannot
     /// be run, and the nodes are recommissioned then.
     pub async fn recommission(&self, nodes: &[NodeId]) -> Result<(), Error> {
-        // The lock is taken as for a repair, and a broken one must not prevent a recommission. A running
-        // operation stops when it sees the cleared mark.
+        // Only a lock that another operation holds prevents a recommission. If locking fails otherwise, go on
+        // without it: a running operation stops when it sees the cleared mark.
         let is_repair = true;
         let lock = match self.lock("recommission", is_repair).await {
             Err(busy @ Error::Busy(_)) => return Err(busy),
@@ -71,7 +71,8 @@ impl Cluster {
                 return Err(Error::port("recommission", PortError::new(PortErrorKind::Unreachable, why)));
             };
 
-            // Like the lock, the journals must not prevent a recommission.
+            // Record the recommission in unfinished operations that could not notice it. A failure to do so
+            // must not prevent it.
             if has_lock && let Err(error) = self.stop_unanswered_marks(&observation, nodes).await {
                 tracing::warn!(%error, "recommissioning without a record, so a resume may mark the nodes again");
             }
@@ -95,7 +96,8 @@ impl Cluster {
         })
     }
 
-    /// Refuses nodes that would become dead members. Returns the last observation.
+    /// Refuses to recommission nodes that are marked, empty and down, because they would become dead members.
+    /// Begins with the observation `first`, and returns the last one that it has made.
     ///
     /// A node that has just died still counts as live, so an emptied one must first renew its liveness
     /// record.
@@ -109,13 +111,13 @@ impl Cluster {
         let until = clock.now().checked_add(policy.act_deadline).unwrap_or(Timestamp::MAX);
 
         let named = nodes.iter().filter_map(|id| first.nodes.get(id));
-        let mut unproven = Vec::from_iter(named.filter(|node| node.is_drained()).cloned());
+        let mut awaiting_heartbeat = Vec::from_iter(named.filter(|node| node.is_drained()).cloned());
         let mut observation = first;
         loop {
             refuse_removed_or_unknown(&observation, &self.inventory(), nodes)?;
-            unproven.retain(|before| !has_renewed_liveness(before, &observation));
+            awaiting_heartbeat.retain(|before| !has_renewed_liveness(before, &observation));
 
-            let Some(node) = unproven.first() else { return Ok(observation) };
+            let Some(node) = awaiting_heartbeat.first() else { return Ok(observation) };
             if clock.now() >= until {
                 return Err(refuse_as_unknown(&format!(
                     "whether the emptied {} still runs is unknown",
@@ -193,7 +195,8 @@ impl Cluster {
     }
 }
 
-/// Ends the last run of an operation as if it had seen that `node` was recommissioned.
+/// Appends a stop to the journal of an operation that is not running, which says that someone has
+/// recommissioned its `node`. A running operation would record that by itself.
 async fn record_recommission(
     journal: &dyn Journal,
     ledger: &Ledger,

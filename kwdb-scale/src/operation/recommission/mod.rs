@@ -63,7 +63,8 @@ pub struct Recommissioned {
 }
 
 impl Recommission {
-    /// Works out how to keep the nodes. Changes nothing.
+    /// Plans the recommission of `nodes`: which marks to clear, and whether to undo the operation that has
+    /// set them. Changes nothing.
     ///
     /// # Errors
     /// Returns [`Error::Refused`] for an emptied node that is down, and [`Error::Port`] for an unknown node
@@ -103,8 +104,9 @@ impl Recommission {
         Ok(planned)
     }
 
-    /// Chooses to undo the operation that has marked the named nodes. If it has marked others too, it is not
-    /// undone, although it cannot continue: it goes into `strands`, with a warning.
+    /// Decides whether this recommission undoes the operation that has marked the nodes. Suppose that it has
+    /// marked n4 and n5. Naming both undoes it. Naming only n4 leaves it unable to continue, which is
+    /// recorded in `strands` and in a warning.
     fn choose_undo(&mut self, history: &History, observation: &Observation) -> Result<(), Error> {
         let named = &self.marked | &self.not_marked;
         let Some(past) = find_operation(history, &named)? else { return Ok(()) };
@@ -149,8 +151,8 @@ impl Recommission {
         if let Some(past) = &self.undoes
             && self.undo.is_none()
         {
-            // An undo keeps the marks that were set before its operation took the nodes over, so those are
-            // cleared here.
+            // The undo of a take-over keeps the marks, because someone else has set them. So clear those
+            // first.
             let ledger = past.ledger();
             let is_adopted = |id: &NodeId| ledger.plan.adopts(*id) && !ledger.stopped.contains(id);
             let adopted = Vec::from_iter(self.marked.iter().copied().filter(is_adopted));
@@ -232,8 +234,8 @@ fn drained_warning(id: NodeId) -> Warning {
     Warning::new(WarningKind::NodeDrained, text).with_node(id)
 }
 
-/// Returns the unfinished operation that marked only `nodes` and can be undone, or else the newest one if
-/// that is unfinished.
+/// Finds the operation that a recommission of `nodes` may have to undo. Prefers an unfinished one that has
+/// marked no other nodes and can be undone. Otherwise returns the newest operation, if it is unfinished.
 fn find_operation<'a>(history: &'a History, nodes: &BTreeSet<NodeId>) -> Result<Option<&'a Past>, Error> {
     let newest = history.newest_unfinished().map_err(damage_error)?;
     let undoable = history.unfinished().into_iter().find(|past| {

@@ -27,8 +27,9 @@ fn detects_hosts_that_share_a_certificate_directory() {
 #[test]
 fn local_ca_key_is_resolved_against_the_file_but_not_assumed_to_be_there() {
     let config = parse(&format!("{SECURE}[certificates]\nca_key = \"safe/ca.key\"\n")).unwrap();
-    // The inventory neither names a host with the CA's key (`authority`), nor claims that no host has it
-    // (`authority_elsewhere`). It claims that only for an insecure cluster, such as `MINIMAL`.
+    // Without `ca_host`, no host is named as having the CA's key, so `authority` is `None`. The checks must
+    // still look for it on the hosts, so `authority_elsewhere` is `false`. That is `true` only for an
+    // insecure cluster, such as `MINIMAL`.
     let inventory = config.inventory();
     assert_eq!((inventory.authority, inventory.authority_elsewhere), (None, false));
     assert!(parse(MINIMAL).unwrap().inventory().authority_elsewhere, "it has no authority");

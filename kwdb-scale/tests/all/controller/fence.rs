@@ -86,8 +86,9 @@ async fn running_node_is_fenced_but_only_one_in_seven_days() {
 
 #[tokio::test(start_paused = true)]
 async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
-    // n3 is in zone c, and each letter is the zone of a spare. Either no spare is in zone c, or the sync
-    // period means that n3 may have the only copy of recent rows.
+    // n3 is the only member of zone c. In the first case the spares are in the zones a and b, so a repair
+    // would lose that zone. In the second a spare is in zone c, but time-series writes reach the disks only
+    // every 10 s, so n3 may have the only copy of recent rows.
     for (spare_zones, sync_period, check) in [("ab", "0s", "locality-kept"), ("c", "10s", "gone-last-copy")] {
         let mut scene = Scene::with_spares_in_zones(spare_zones).await;
         scene.world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
@@ -105,7 +106,7 @@ async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
 
 #[tokio::test(start_paused = true)]
 async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
-    // The site's fence reports success, but ends no node.
+    // The test's fence reports success, but switches nothing off.
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.cut_off("n3");
     scene.run_for(80 * MINUTE).await;
@@ -174,7 +175,8 @@ async fn controller_cannot_ignore_short_replicas() {
     create_meters(&scene.world);
     scene.world.cluster().lose_rows(NodeId(2));
 
-    // The test's site always asks to ignore short replicas. The addition of n7 is refused all the same.
+    // The test's service sets `ShortReplicas::Ignore` for every change. The addition of n7 is refused all the
+    // same.
     scene.site.state().members.push("n7");
     scene.next_failure().await;
     assert_eq!(scene.count_operations().await, 0);
@@ -217,7 +219,8 @@ impl NodeLifecycle for N2AnswersForN3 {
 
 #[tokio::test(start_paused = true)]
 async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
-    // With a sync period, a running node may have the only copy of recent rows, and is not fenced.
+    // If time-series writes are synced only every 10 s, a running node may have the only copy of recent rows,
+    // and is not fenced.
     for (sync_period, fenced, alerts) in [("0s", "n3", ""), ("10s", "", "+not-fenced")] {
         let host =
             |n| SimHost { address: format!("192.0.2.{n}:26257").as_str().into(), ..SimHost::numbered(n) };
@@ -240,6 +243,8 @@ async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
     }
 }
 
+/// A fenced node boots again before its repair has marked it. If it then dies a second time, the first fence
+/// no longer counts: it must be down for another hour, and is fenced again.
 #[tokio::test(start_paused = true)]
 async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
     // The cluster and its list have n1 to n3, and n5 is the spare.

@@ -264,10 +264,12 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
 
     assert_eq!(scene.site.state().since_last_addition, None, "a repair is no addition");
 
-    // That n6 stands for n3 is known from the journals, and ends when n3 is no longer listed.
+    // The desired members still name n3. A restarted controller learns from the journals that n6 counts as
+    // n3.
     scene.restart_controller();
     assert_eq!(scene.controller.decide().await.unwrap(), Decision::Nothing);
-    // One decision starts the count of `remove_after`. Then n6, which has joined as node 5, is due to go.
+    // Without n3 in the list, n6 (node 5) is surplus. The first decision notices that, and the removal is due
+    // `remove_after` later.
     scene.unlist("n3");
     scene.controller.decide().await.unwrap();
     scene.world.advance(limits().remove_after);
@@ -279,6 +281,8 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
     assert_eq!(scene.count_operations().await, 1);
 }
 
+/// All nodes are down for two hours, and n4 does not return. Its hour until a fence begins only when the
+/// cluster can be read again.
 #[tokio::test]
 async fn outage_of_the_site_does_not_count_towards_a_loss() {
     let mut scene = Scene::four_members_and_two_spares().await;
@@ -304,8 +308,7 @@ async fn two_dead_nodes_are_left_to_a_person_but_a_brief_lapse_is_no_alert() {
     scene.world.kill("n3");
     scene.run_for(30 * MINUTE).await;
 
-    // A second node that is down for less than a minute is only a lapse, so the controller still waits. Later
-    // it calls a person.
+    // Healthy nodes can seem down for some seconds, so a second node raises the alert only after a minute.
     scene.world.kill("n4");
     scene.world.advance(MINUTE / 2);
     assert!(matches!(scene.controller.round().await.unwrap(), Decision::Wait(Wait::NodeDown { .. })));
@@ -425,8 +428,8 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     );
     assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
 
-    // n4 is listed again, but still has its old data. The test's site always asks to delete such data, but a
-    // controller never does, so the addition fails.
+    // n4 is listed again, but still has its old data. The test's service sets `OldData::Delete`, but a
+    // controller never deletes data, so the addition fails.
     scene.site.state().members.push("n4");
     scene.run_for(HOUR).await;
     assert_eq!(scene.alert_log(), "+failing");
@@ -458,7 +461,7 @@ async fn mistyped_spare_is_an_alert_before_it_is_needed() {
 
 #[tokio::test]
 async fn half_a_list_removes_nothing() {
-    // The list lacks two of the six members, and the budget is one removal a day.
+    // The desired members omit n5 and n6. Two removals exceed the budget of one a day, so neither begins.
     let mut scene = Scene::listing_n1_to_n4(World::started(6)).await;
     let hosts = ["n5", "n6"].map(HostName::from).into();
     assert_eq!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::TooManyRemovals { hosts, allowed: 1 }));
@@ -471,7 +474,7 @@ async fn half_a_list_removes_nothing() {
 
 #[tokio::test]
 async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
-    // The list lacks two of the six members, and the budget is one removal a day.
+    // The desired members omit n5 and n6, but the budget is one removal a day.
     let mut scene = Scene::listing_n1_to_n4(World::started(6)).await;
     scene.run_for(HOUR).await;
     scene.world.kill("n2");
@@ -497,7 +500,7 @@ async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
         assert_eq!(scene.alert_log(), "+held");
         assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4");
 
-        // The site releases the token of the alert, so the controller may remove n4.
+        // The service releases the token of the alert, so the controller may remove n4.
         scene.release();
         assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
         assert_eq!(scene.alert_log(), "+held -held");
@@ -520,7 +523,8 @@ async fn pause_outlasts_the_repair_that_displaces_it() {
     operation.suspend().unwrap();
     operation.wait().await.unwrap_err();
 
-    // The repair of n2 undoes the removal. n5 is not listed, but the controller leaves it alone.
+    // The repair of n2 undoes the paused removal. n5 is not a desired member, but the person's hold still
+    // keeps the controller from removing it.
     scene.world.kill("n2");
     assert!(matches!(scene.run_for(3 * HOUR).await, Decision::CallPerson(Alert::Held { .. })));
     assert_eq!(scene.hosts_with_nodes().await, "n1 n3 n4 n5 n6");
@@ -542,7 +546,7 @@ async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inven
     assert!(delays.len() > 2 && delays.windows(2).all(|pair| pair[0] < pair[1]), "{delays:?}");
     assert_eq!(scene.alert_log(), "+stuck");
 
-    // Now the hook works, and the inventory fails instead.
+    // Now the hook works, but the service fails to list the desired members. The addition is still finished.
     scene.site.state().broken = Some("inventory");
     scene.run_for(2 * HOUR).await;
     assert!(scene.cluster.unfinished().await.unwrap().is_empty());
@@ -614,6 +618,7 @@ impl FactSource for Scans {
     }
 }
 
+/// A scan is the costly query that lists all ranges.
 #[tokio::test]
 async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
     let mut scene = Scene::four_members_and_two_spares().await;

@@ -31,11 +31,11 @@ async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     assert_eq!(handle.alerts(), [Alert::NoSpare("n3".into())]);
     assert_eq!(handle.last_round(), Some(scene.world.now()));
 
-    // Another seed gives another cluster id, and a handle of that cluster is rejected.
+    // Another random seed gives the simulation another cluster id, so `set_cluster` rejects it.
     let other = World::started_with(Config { seed: 99, ..Config::default() }, StartMode::MultiReplica, 3);
     assert_eq!(handle.set_cluster(Cluster::simulated(&other)).await.unwrap_err().kind(), "other-cluster");
 
-    // With the new handle and a spare, the repair begins without another hour of waiting.
+    // With a new `Cluster` and a spare, the repair begins without another hour of waiting.
     handle.set_cluster(scene.cluster_with(|ports| ports).await).await.unwrap();
     scene.cluster.close().await;
     scene.site.state().spares.push("n7");

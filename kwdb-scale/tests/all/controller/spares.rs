@@ -48,8 +48,8 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
     assert!(matches!(scene.run_for(58 * MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
 
-    // An older release (60d1aeaa) takes a repair that is signed "controller:" as proof of a fence, so this
-    // removal must be signed otherwise.
+    // Controllers, also of older builds (60d1aeaa), take a repair by `controller:…` as proof of a fence. So
+    // the history must show this removal under another name.
     let history = scene.cluster.history().await.unwrap();
     assert!(!history.last().unwrap().by().unwrap().starts_with("controller:"));
 
@@ -58,8 +58,8 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
     scene.run_for(70 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n2 n4 n3 n5");
 
-    // The spare n5 has replaced n1, and now returns as a new node too. That still stands for the listed n1,
-    // so no further fence or alert follows.
+    // The spare n5 has replaced n1, and now returns as a new node too. That node still counts as the desired
+    // n1, so no further fence or alert follows.
     scene.return_with_empty_disk("n5");
     assert_eq!(scene.run_for(2 * HOUR).await, Decision::Nothing);
     assert_eq!(scene.fenced_hosts(), "n1");

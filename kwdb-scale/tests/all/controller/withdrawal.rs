@@ -90,6 +90,8 @@ async fn only_two_operations_are_withdrawn_in_a_day() {
     assert_eq!(scene.count_operations().await, 3);
 }
 
+/// The controller withdraws the failing addition of n5 only when another desired host, n8, passes the checks.
+/// If the node on n5 later joins after all, an alert reports it.
 #[tokio::test]
 async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_named() {
     let mut scene = Scene::with_bad_hosts(&["n5"], AtStart::NodeFails).await;
