@@ -86,7 +86,7 @@ impl Connector {
         let name = self.tls.as_ref().map_or(host, |(_, secure)| secure.name_of(address));
         let mut config = self.base.clone();
         config.port(port);
-        // The driver connects to `hostaddr`, and verifies the certificate against `host`.
+        // `tokio_postgres` connects to `hostaddr`, and verifies the certificate against `host`.
         for ip in &ips {
             config.host(name).hostaddr(*ip);
         }

@@ -37,7 +37,8 @@ impl Peer<'_> {
             None => self.explain_security_failure(&error).unwrap_or_else(|| explain_network_failure(&error)),
         };
 
-        // The driver's own message would only repeat that it cannot connect.
+        // Give the system's error as the cause. That of `tokio_postgres` would only repeat that it cannot
+        // connect.
         if kind == PortErrorKind::Unreachable
             && let Some(cause) = find_cause::<io::Error>(&error)
             && let Some(code) = cause.raw_os_error()

@@ -67,13 +67,13 @@ struct NodeState {
 
 type Slot = tokio::sync::Mutex<NodeState>;
 
-/// Closes the slot's connection if no query has used it between two checks. Each query clears `is_idle`. Ends
-/// when the source is dropped.
+/// Closes a node's connection after a whole `IDLE_TIMEOUT` without a query. Each pass sets `is_idle`, and
+/// each query clears it. Ends when the `SqlSource` is dropped.
 async fn close_when_idle(slot: Weak<Slot>) {
     loop {
         tokio::time::sleep(IDLE_TIMEOUT).await;
         let Some(slot) = slot.upgrade() else { return };
-        // A locked slot is in use. Otherwise set the flag, and close if it was still set from the last check.
+        // If the mutex is locked, the connection is in use.
         if let Ok(mut state) = slot.try_lock()
             && std::mem::replace(&mut state.is_idle, true)
         {
@@ -185,9 +185,9 @@ impl SqlSource {
         Ok(Answer { gateway: gateway.clone(), server_time, rows: Rows::Leases(leases) })
     }
 
-    /// Connects to a node. If it is one of the configured addresses (a seed) and is slow, also connects to
-    /// the other seeds. The first query of an observation then gives up after `FIRST_QUERY_WAIT` if one of
-    /// them responds.
+    /// Connects to `gateway`. If it is a seed and is slow to answer, also starts to connect to the other
+    /// seeds, so that their timeouts overlap. The first query of an observation can use any seed: for it,
+    /// this fails after `FIRST_QUERY_WAIT` if another seed is connected, so that the caller moves on.
     async fn connect(&self, gateway: &Address, is_first_query: bool) -> Result<Connection, PortError> {
         let connector = &self.inner.connector;
         let mut connecting = std::pin::pin!(connector.connect(gateway));
@@ -224,7 +224,7 @@ impl SqlSource {
     fn connect_to_others(&self, gateway: &Address) -> mpsc::UnboundedReceiver<()> {
         let (sender, answers) = mpsc::unbounded_channel();
         for seed in self.inner.seeds.iter().filter(|seed| *seed != gateway) {
-            // A locked slot is already running a query.
+            // `slot` is the mutex around this seed's connection. Skip the seed if another task is using it.
             let Ok(mut state) = self.slot(seed).try_lock_owned() else { continue };
             if state.connection.as_ref().is_some_and(Connection::is_usable) {
                 let _ = sender.send(());
@@ -321,8 +321,8 @@ impl FactSource for SqlSource {
 
     async fn fetch(&self, gateway: &Address, query: &Query) -> Result<Answer, PortError> {
         let what = statement::name(query);
-        // Only `Query::Touch` has such a statement. It lists the ranges, whose leaseholders are then asked
-        // for one by one.
+        // `Query::Touch` needs several statements: `keys_sql` lists the ranges, and one more for each range
+        // asks for its lease holder. Every other query is one statement.
         if let Some(keys_sql) = statement::touch::keys_sql(query) {
             return self.within_deadline(gateway, what, self.touch(gateway, what, &keys_sql)).await;
         }

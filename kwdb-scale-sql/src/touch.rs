@@ -18,8 +18,9 @@ const MOST_CONNECTIONS: usize = 8;
 /// Number of ranges for which it is worth opening a connection.
 const FEWEST_PER_CONNECTION: usize = 4;
 
-/// Returns the leaseholder of each range, or none if the range does not answer at once. Each row of `keys`
-/// has a range's id and start key. The ranges are divided among several connections.
+/// Asks `gateway` for the lease holder of each range. A range that does not answer at once gets a row without
+/// a holder. Each row of `keys` has a range's id and start key. The ranges are divided among several
+/// connections.
 pub(crate) async fn touch_ranges(
     connector: &Connector,
     gateway: &Address,
@@ -35,12 +36,14 @@ pub(crate) async fn touch_ranges(
 
     let wanted = keys.len().div_ceil(FEWEST_PER_CONNECTION).min(MOST_CONNECTIONS);
     let connections = connect_up_to(wanted, connector, gateway).await?;
-    let shares = keys.chunks(keys.len().div_ceil(connections.len()));
+    let keys_per_connection = keys.chunks(keys.len().div_ceil(connections.len()));
 
     let peer = connector.peer(gateway);
-    let touches =
-        connections.into_iter().zip(shares).map(|(connection, keys)| touch_in_turn(connection, peer, keys));
-    Ok(try_join_all(touches).await?.concat())
+    let lookups = connections
+        .into_iter()
+        .zip(keys_per_connection)
+        .map(|(connection, keys)| touch_in_turn(connection, peer, keys));
+    Ok(try_join_all(lookups).await?.concat())
 }
 
 /// Opens up to `wanted` connections. Fails only if none opens, because the node may have few to spare.

@@ -122,10 +122,10 @@ impl client::Handler for Client {
         _: &mut client::Session,
     ) -> Result<(), HandshakeError> {
         let text = sanitize(description, MAX_REASON_CHARS);
-        let (_taken, taken) = oneshot::channel();
+        let (_taken, reason_dropped) = oneshot::channel();
         if self.refusal_sender.send(RefusalReason { text, _taken }).is_ok() {
             // Resolves (with an error) once the receiver has dropped the `RefusalReason`.
-            let _ = timeout(REASON_TIMEOUT, taken).await;
+            let _ = timeout(REASON_TIMEOUT, reason_dropped).await;
         }
         Ok(())
     }
@@ -156,6 +156,7 @@ impl client::Handler for Client {
         Ok(())
     }
 
+    /// Refuses the channel by dropping its `ChannelOpenHandle`.
     async fn server_channel_open_forwarded_streamlocal(
         &mut self,
         _: Channel<Msg>,
@@ -166,6 +167,7 @@ impl client::Handler for Client {
         Ok(())
     }
 
+    /// Refuses the channel by dropping its `ChannelOpenHandle`.
     async fn server_channel_open_agent_forward(
         &mut self,
         _: Channel<Msg>,
@@ -189,6 +191,7 @@ impl client::Handler for Client {
         Ok(())
     }
 
+    /// Refuses the channel by dropping its `ChannelOpenHandle`.
     async fn server_channel_open_direct_streamlocal(
         &mut self,
         _: Channel<Msg>,

@@ -116,7 +116,9 @@ async fn forecast_fits_two_nodes_removed_together() {
     assert_within_factor_of_two(forecast_seconds(&forecast), took, "two of six");
 }
 
-/// This cluster copies data eight times slower than its settings allow.
+/// This cluster copies data eight times slower than its settings allow, so the forecast for removing node 6
+/// is far too short. The forecast for node 5 gets the measurements of that removal (`former`), and must be
+/// about right.
 #[tokio::test]
 #[ignore = "slow"]
 async fn forecast_uses_the_speed_of_an_earlier_removal() {
@@ -150,8 +152,9 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
     assert_within_factor_of_two(forecast_seconds(&second), took, "the second removal");
 }
 
-/// Durations measured on a real V3.2.1 with small rows: `kwbase node decommission` at the servers' pace, and
-/// `kwscale` at its fastest (docs/performance.md). 57 of the ranges are KWDB's own.
+/// Each row is a removal that was timed on a real V3.2.1 with little data (see docs/performance.md). The
+/// forecast for a simulated cluster of the same size must be within a factor of two. `ranges` includes the
+/// system ranges.
 #[tokio::test]
 #[ignore = "slow"]
 async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
@@ -183,27 +186,28 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
     }
 }
 
-/// On a real V3.2.1, emptying the sixth node took 34 s. Removing the fifth, which drops half of its replicas
-/// without copying, took 28 s in total.
+/// A forecast learns from earlier removals. A real V3.2.1 took 34 s to empty one of six nodes, and then 28 s
+/// to remove one of five, where half of the node's replicas are dropped instead of copied. Given the first
+/// figure, the forecast must come near the second.
 #[tokio::test]
 async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
     let world = settled_world(Config::default(), Size { nodes: 6, ranges: 40, bytes_per_range: 1000 });
     let (_, first_plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
-    let (_, mut former) = run_and_measure(&world, first_plan).await;
+    let (_, mut first_removal) = run_and_measure(&world, first_plan).await;
     // Give the first removal the real duration. `samples` is the part of it that confirmed the empty node.
-    former.took = SignedDuration::from_secs(34);
-    former.samples = SignedDuration::from_secs(4);
+    first_removal.took = SignedDuration::from_secs(34);
+    first_removal.samples = SignedDuration::from_secs(4);
     world.advance(Duration::from_secs(3600));
 
     let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
-    let forecast = forecast(&observation, &plan, Some(&Measured::by(vec![former])));
+    let forecast = forecast(&observation, &plan, Some(&Measured::by(vec![first_removal])));
 
     assert!(forecast.basis.starts_with("the removal of"), "{forecast}");
     assert_within_factor_of_two(forecast_seconds(&forecast), 28.0, "the fifth node");
 }
 
-/// Durations measured on labs with `--speed`, which speeds up the servers' clocks but not the waits of
-/// `kwscale`.
+/// Each row is a removal of one node that was timed on a lab. The lab's `--speed` makes the servers' clocks
+/// run that many times faster, but not the waits of `kwscale`. The forecast must allow for that.
 #[tokio::test]
 #[ignore = "slow"]
 async fn forecast_matches_recorded_runs_of_sped_up_labs() {
@@ -304,7 +308,7 @@ async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
         "{estimate}"
     );
 
-    // The operation does not request moves of time-series ranges, and the forecast must allow for that.
+    // The duration must be about right even so.
     let (took, _) = run_and_measure(&world, plan).await;
     assert_within_factor_of_two(forecast_seconds(&estimate), took, "time-series ranges");
 }
@@ -344,7 +348,7 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     else {
         panic!()
     };
-    // The logical bytes of node 4, which leaves.
+    // The size of the data in the replicas of node 4, which leaves.
     let logical = sizes[3].logical_bytes.unwrap();
     measured.sizes = sizes;
 

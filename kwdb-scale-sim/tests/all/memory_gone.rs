@@ -177,8 +177,9 @@ async fn removes_a_dead_node_from_clusters_of_four_and_five() {
     }
 }
 
-/// Failed copies reveal the stall early. Otherwise it is reported only after 40 minutes, when every node
-/// considers the stores dead and the scanner has finished a cycle.
+/// No member can receive the dead node's time-series ranges. The repair must notice the failing copies, and
+/// stop early. It would otherwise wait 40 minutes: until every node considers the store dead, and the scanner
+/// has then offered each range once.
 #[tokio::test]
 #[ignore = "slow"]
 async fn repair_with_failing_copies_is_reported_as_stalled() {
@@ -313,8 +314,8 @@ async fn removal_is_refused_if_ranges_have_lost_two_of_three_replicas() {
     assert!(lost.evidence.iter().any(|line| line.contains("(app.kv) on")), "{lost}");
 }
 
-/// The operation enables the repair setting temporarily. Otherwise time-series replicas would never leave the
-/// dead node.
+/// While `REPAIR_SETTING` is off, KWDB leaves time-series replicas on a dead node. The repair must switch it
+/// on, and off again afterwards.
 #[tokio::test]
 async fn repairs_time_series_ranges_and_restores_the_setting() {
     let world = cluster_of(Nodes { total: 4, dead: 1 });
@@ -346,8 +347,9 @@ fn live_replicas_up_to_three(cluster: &Cluster) -> BTreeMap<RangeId, usize> {
     ranges.iter().map(|r| (r.range_id, r.replicas.iter().filter(|s| lives(s)).count().min(3))).collect()
 }
 
-/// A member that started after the death has never heard of the dead store, and would remove live replicas
-/// instead.
+/// Node 5 is dead, and node 2 restarts, so that it no longer knows for how long. Marking node 5 makes ranges
+/// shrink from five replicas to three. If that came too early, node 2 would drop live replicas and keep the
+/// dead one.
 #[tokio::test]
 #[ignore = "slow"]
 async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
@@ -360,11 +362,11 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     world.cluster().start_node(start).unwrap();
     let started = world.now();
     world.advance(Duration::from_secs(60));
-    let before = live_replicas_up_to_three(&world.cluster());
+    let live_before = live_replicas_up_to_three(&world.cluster());
     let has_lost_live_replica = flag_when(&world, move |cluster| {
         live_replicas_up_to_three(cluster)
             .iter()
-            .any(|(range, live)| before.get(range).is_some_and(|had| live < had))
+            .any(|(range, live)| live_before.get(range).is_some_and(|had| live < had))
     });
 
     let ports = world.ports();
@@ -375,8 +377,8 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     assert!(!*has_lost_live_replica.lock().unwrap(), "a range lost a live replica that it needed");
 
     let records = journal.records().await.unwrap();
-    let mark = |r: &&JournalRecord| matches!(r.record, Record::Intent { act: Act::MarkGone { .. }, .. });
-    let marked = records.iter().find(mark).unwrap().at.duration_since(started);
+    let is_mark = |r: &&JournalRecord| matches!(r.record, Record::Intent { act: Act::MarkGone { .. }, .. });
+    let marked = records.iter().find(is_mark).unwrap().at.duration_since(started);
     // The repair lowers `server.time_until_store_dead` to two minutes, which node 2 counts from its restart.
     assert!(marked >= SignedDuration::from_mins(2), "marked {marked:#} after the start");
     assert!(marked <= SignedDuration::from_mins(3), "marked {marked:#} after the start");
@@ -442,7 +444,8 @@ async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
 #[ignore = "slow"]
 async fn repair_waits_for_another_member_that_goes_down_without_recommissioning() {
     let world = cluster_of(Nodes { total: 5, dead: 1 });
-    // Node 3 dies halfway through the repair, and returns ten minutes after its start.
+    // Node 3 dies when the dead node 5 has lost half of its replicas. It returns ten minutes after the repair
+    // began.
     let half = world.cluster().replica_count(NodeId(5)) / 2;
     world.when(
         move |cluster| cluster.replica_count(NodeId(5)) < half,
@@ -458,9 +461,9 @@ async fn repair_waits_for_another_member_that_goes_down_without_recommissioning(
 
     assert_repaired(&world, 5);
     let records = journal.records().await.unwrap();
-    let taken_back =
+    let is_recommission =
         |r: &JournalRecord| matches!(r.record, Record::Intent { act: Act::Recommission { .. }, .. });
-    assert!(!records.iter().any(taken_back));
+    assert!(!records.iter().any(is_recommission));
 }
 
 #[tokio::test]
@@ -490,7 +493,8 @@ async fn mark_is_not_repeated_after_its_answer_is_lost() {
 #[tokio::test]
 async fn undo_recommissions_the_dead_node_and_reports_it() {
     let world = cluster_of(Nodes { total: 5, dead: 1 });
-    // The repair switches this setting on, so the undo must switch it off again.
+    // This setting lets KWDB replace the time-series replicas of a dead store. The repair switches it on, so
+    // the undo must switch it off again.
     world.cluster().set_setting(REPAIR_SETTING, "false").unwrap();
     let mut operation = plan_and_begin(&world, world.ports(), scale_in_gone(&[5])).await;
     let canceller = operation.canceller();

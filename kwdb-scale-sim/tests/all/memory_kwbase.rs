@@ -302,12 +302,12 @@ async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> E
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 
-/// `RPC` and `BRPC` are the addresses of two ports of the new node, which a member probes.
+/// A member probes the TCP ports of the new node; `RPC` and `BRPC` are two of its addresses. Once a probe has
+/// found one blocked, only a probe that finds it open lets the scale-out finish.
 #[tokio::test]
 async fn scale_out_stops_unless_a_blocked_port_of_the_new_node_is_seen_open() {
     let untested = Fact::unknown("the host does not answer");
-    // Each list has the results of successive probes. A port that was seen blocked still counts as blocked if
-    // it cannot be tested later.
+    // Each list has the results of successive probes.
     for (port, state) in [(BRPC, PortState::NoAnswer), (RPC, PortState::NoAnswer), (RPC, PortState::Closed)] {
         let end = scale_out_behind_firewall(port, &[Fact::Known(state), untested.clone()]).await;
         assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(port)), "{end:?}");

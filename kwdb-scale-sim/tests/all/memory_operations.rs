@@ -133,8 +133,8 @@ async fn adds_and_removes_the_same_host_twice() {
     assert!(took.as_secs() < 3600, "{took:?}");
 }
 
-/// Gossip forgets a node's address after two hours, but its last status row keeps it. So the machine's old
-/// data can still be attributed, and the machine can rejoin.
+/// Gossip forgets a stopped node's address after two hours, but the last status that the node wrote still has
+/// it. So the plan can tell that the old data on n4 belongs to the removed node 4, and can move it aside.
 #[tokio::test]
 async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
     let world = settled_cluster(4);
@@ -214,7 +214,8 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
     }
 }
 
-/// An empty node is noticed within a second at any pace. Three samples, five seconds apart, then confirm it.
+/// At any pace, a scale-in sees within a second that the last replica has left. It believes that only after
+/// three readings that are five seconds apart, so about ten seconds later.
 #[tokio::test]
 async fn empty_node_is_noticed_within_a_second() {
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
@@ -298,7 +299,8 @@ async fn repeatedly_failing_copy_is_a_stall() {
     assert_eq!(world.cluster().replica_count(NodeId(5)), 0);
 }
 
-/// The count is reported separately because relational ranges alone can even out the totals.
+/// A new node can reach its share of replicas with relational ranges alone. So the report says how many
+/// time-series ranges it has, and warns here when it has none.
 #[tokio::test]
 async fn scale_out_reports_the_new_nodes_time_series_ranges() {
     for is_rebalancing_on in [true, false] {
@@ -320,8 +322,9 @@ async fn scale_out_reports_the_new_nodes_time_series_ranges() {
     }
 }
 
-/// When the fifth node joins, ranges with a factor of five grow from three replicas to five. Copying them
-/// takes longer than the join's deadline of 15 minutes, which must therefore be extended.
+/// The table is configured for five replicas, but has only three until the fifth node joins. Copying the
+/// others takes longer than the 15 minutes that a join may normally take, and the scale-out must keep
+/// waiting.
 #[tokio::test]
 #[ignore = "slow"]
 async fn join_waits_as_long_as_ranges_are_being_copied() {
@@ -445,7 +448,7 @@ async fn scale_in_finishes_if_the_answer_to_mark_or_stop_is_lost() {
 async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     let world = settled_cluster(4);
     let ports = world.ports();
-    // One gateway answers every count with zero.
+    // Node 1 claims that every store has zero replicas.
     let report_no_replicas: kwdb_scale_sim::memory::Edit = Arc::new(|_, answer| {
         if answer.gateway == address(1)
             && let Rows::ReplicaCounts(rows) = &mut answer.rows
@@ -591,8 +594,8 @@ async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
         match (end, miscount) {
             (End::Done(_), None) => {}
             (End::Stopped(stopped), Some((node, _))) => {
-                let words = format!("{} reports 1", address(u16::try_from(node.0).unwrap()));
-                assert!(stopped.message.contains(&words), "{stopped:?}");
+                let expected_text = format!("{} reports 1", address(u16::try_from(node.0).unwrap()));
+                assert!(stopped.message.contains(&expected_text), "{stopped:?}");
             }
             (end, miscount) => panic!("{miscount:?}: {end:?}"),
         }
@@ -665,6 +668,8 @@ async fn next_count(operation: &mut Operation) -> (u64, u64) {
     }
 }
 
+/// Progress says how many replicas are left of a total. After a resume, the total must still be that of the
+/// first run, and not the number that was left.
 #[tokio::test]
 async fn progress_keeps_its_total_after_a_resume() {
     let world = settled_cluster(5);

@@ -65,8 +65,8 @@ async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timelin
     }
 }
 
-/// After the node is empty, three samples confirm that in 10 s. The rest is the stop, and the wait until the
-/// node has stayed down and its liveness has expired, 15 s after its last heartbeat.
+/// The scale-in takes 10 s to confirm, by three readings, that the node is empty. It then stops the node, and
+/// waits until it has stayed down and its liveness has expired, 15 s after its last heartbeat.
 #[tokio::test]
 async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
     let nodes = 5;
@@ -78,8 +78,8 @@ async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
     }
 }
 
-/// The next node is stopped while the first one's liveness is still expiring. Stopping them in sequence takes
-/// 55 s.
+/// A stopped node still counts as live until its liveness record expires. Node 6 must be stopped during that
+/// wait for node 5. One after the other, the two stops take 55 s.
 #[tokio::test]
 async fn nodes_that_leave_together_are_stopped_concurrently() {
     let nodes = 6;

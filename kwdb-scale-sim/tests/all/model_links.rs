@@ -61,8 +61,8 @@ fn assert_replies_as_recorded(
     compared
 }
 
-/// Each line of the recording has the seconds since node 1 was cut off, the node that was asked, the query
-/// and the real reply.
+/// Node 1 of a real cluster was cut off from the others. Each line of `cut-off.csv` has the seconds since
+/// then, the node that was asked, the query and the reply. The model must give the same replies.
 #[test]
 fn node_that_is_cut_off_answers_like_a_real_one() {
     // Until the cluster has noticed the cut, replies depend on which leases node 1 held. So skip all replies
@@ -76,8 +76,9 @@ fn node_that_is_cut_off_answers_like_a_real_one() {
     assert_eq!(replies_compared, 35);
 }
 
-/// Each line of the recording has the seconds since nodes 1 and 2 were split from the other three, the node
-/// that was asked, the query and the real reply.
+/// In a real cluster, nodes 1 and 2 were split from the other three, and both sides were queried. Each line
+/// of `split.csv` has the seconds since the split, the node, the query and the reply. The model must give the
+/// same replies.
 #[test]
 fn both_sides_of_a_split_answer_like_real_ones() {
     // The larger side needs half a minute to find other gossip peers, and to take the leases over. Node 1, on
@@ -90,9 +91,9 @@ fn both_sides_of_a_split_answer_like_real_ones() {
     assert_eq!(replies_compared, 25);
 }
 
-/// Real nodes with a stalled disk were recorded in two states. One still gossips, and the other is as silent
-/// as a frozen process. The expected counts are those of the recorded lines that are selected for the
-/// comparison.
+/// When the disk of a real node stalled, the node either kept gossiping or fell as silent as a frozen
+/// process. Each CSV file has the cluster's replies in one of these cases, and the model must give the same.
+/// The counts show that no reply was skipped by mistake.
 #[test]
 fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
     // For the first state, compare only which nodes are live in the gossip of node 2.

@@ -34,7 +34,8 @@ fn seconds_until(cluster: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> b
     })
 }
 
-/// Observed: from 0 to 40 replicas in 48 s and to 49 in 60 s on the fourth node of a cluster of 78 ranges.
+/// A fourth node that joined a real cluster of 78 ranges had 40 replicas after 48 s, and 49 after 60 s. The
+/// model must reach 45 in a similar time.
 #[test]
 fn fourth_node_gets_its_replicas_in_about_a_minute() {
     let mut cluster = settled_cluster(3);
@@ -51,7 +52,8 @@ fn fourth_node_gets_its_replicas_in_about_a_minute() {
     assert!((20..=120).contains(&took), "{took} s");
 }
 
-/// Observed: 40 to 55 small replicas leave in 60 to 140 s. The model is random, so its bounds are wider.
+/// A real node with 40 to 55 small replicas became empty in 60 to 140 s. The model is random, so its bounds
+/// are wider.
 #[test]
 fn decommission_of_a_small_node_takes_one_or_two_minutes() {
     let mut cluster = settled_cluster(4);

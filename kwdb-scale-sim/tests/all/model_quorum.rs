@@ -42,8 +42,8 @@ fn five_nodes() -> (Cluster, BTreeSet<u64>) {
     (cluster, with_five)
 }
 
-/// Node 5 is marked by hand, and the remaining node 4 dies a second later. Observed: two minutes later, 46 to
-/// 51 of 57 ranges had two live replicas and the dead one.
+/// Node 5 is marked, and node 4 dies a second later. In a real cluster, 46 to 51 of 57 ranges had then shrunk
+/// to two live replicas and the dead one within two minutes. The model must imitate this fault.
 #[test]
 fn kwdb_removes_live_replicas_if_a_member_dies_while_ranges_shrink() {
     let (mut cluster, five_replica_ranges) = five_nodes();
@@ -83,8 +83,8 @@ fn recommission_restores_the_removed_replicas() {
 
     let dead = store_of(&cluster, 4);
     assert_eq!(count_below_three_live(&cluster, &five_replica_ranges, &[dead]), 0);
-    // A range that already dropped the dead replica stays at three: a fourth alone would not help, and no
-    // store can take a fifth.
+    // A range may stay at three replicas only if all are live. It cannot return to five on four live nodes,
+    // and four would tolerate no more failures than three.
     assert!(
         ranges_with_voters(&cluster, 3)
             .iter()
@@ -110,8 +110,8 @@ fn decommission_with_two_members_down_loses_the_quorum() {
     assert!(lost.is_some(), "the ranges of the system kept their quorum");
 }
 
-/// A process that started after a node died has never heard of its stores, and counts their silence only from
-/// its own start.
+/// KWDB calls a store dead after 30 minutes of silence, but a restarted node counts them from its own start.
+/// Until then it does not know which replica is dead, so a range that shrinks may drop live ones.
 #[test]
 fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     let (mut cluster, five_replica_ranges) = five_nodes();
@@ -145,8 +145,8 @@ fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     assert_eq!(replicas_on(&cluster, 4), 0, "half an hour after their start they know");
 }
 
-/// Observed: while `kv.allocator.ts_store_dead_rebalance.enabled` is off, time-series replicas stay on a dead
-/// node, even if it is marked. They do leave a marked node that is running or not yet considered dead.
+/// As on real servers: while `kv.allocator.ts_store_dead_rebalance.enabled` is off, time-series replicas stay
+/// on a dead node, even if it is marked. They do leave a marked node that is running.
 #[test]
 fn time_series_replicas_stay_on_a_dead_node_while_repair_is_disabled() {
     let mut cluster = settled_cluster(4);

@@ -74,7 +74,8 @@ fn decommission_on_three_nodes_hangs_silently_until_a_fourth_joins() {
     assert!(empties_within(&mut cluster, NodeId(3), seconds(120)), "{} left", replicas_on(&cluster, 3));
 }
 
-/// KWDB moves leases not only off an overfull store but also to an underfull one, which is the case here.
+/// KWDB moves a lease not only if its store has too many, but also if another store, like the new one here,
+/// has too few.
 #[test]
 fn a_new_node_gets_leases_until_it_is_within_five_of_the_mean() {
     for seed in 0..5 {
@@ -122,10 +123,10 @@ fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
     assert!((30 * 60..40 * 60).contains(&took), "{took}");
 
     // The 30 minutes are a setting.
-    let mut quick = settled_cluster(4);
-    quick.set_setting("server.time_until_store_dead", "75s").unwrap();
-    quick.kill_node(&address(4));
-    assert!(empties_within(&mut quick, NodeId(4), seconds(400)));
+    let mut with_short_wait = settled_cluster(4);
+    with_short_wait.set_setting("server.time_until_store_dead", "75s").unwrap();
+    with_short_wait.kill_node(&address(4));
+    assert!(empties_within(&mut with_short_wait, NodeId(4), seconds(400)));
 }
 
 /// System ranges want five replicas, but KWDB gives them only three on fewer than five nodes.
@@ -209,14 +210,14 @@ fn single_replica_cluster_neither_rebalances_nor_decommissions() {
 #[test]
 fn two_stores_of_a_node_never_hold_the_same_range() {
     let mut cluster = settled_cluster(3);
-    let stores_of_4 = vec!["a".to_owned(), "b".to_owned()];
-    join_node(&mut cluster, NodeStart { stores: stores_of_4, ..start_joining(4, &[1]) });
+    let directories = vec!["a".to_owned(), "b".to_owned()];
+    join_node(&mut cluster, NodeStart { stores: directories, ..start_joining(4, &[1]) });
     cluster.create_table(TableSpec::new("app", "kv", 40)).unwrap();
     cluster.advance(seconds(900));
 
     let own: Vec<_> = stores_via(&cluster, 1).into_iter().filter(|s| s.node_id == NodeId(4)).collect();
     assert_eq!(own.len(), 2);
-    // Both stores are in use, so the check below means something.
+    // `own` has the two stores of node 4. Each holds replicas, or the check below would prove nothing.
     assert!(own.iter().all(|s| s.range_count.unwrap() > 5), "{own:?}");
     for r in ranges_via(&cluster, 1) {
         assert!(own.iter().filter(|s| r.replicas.contains(&s.store_id)).count() < 2, "{r:?}");
@@ -251,8 +252,8 @@ fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
     assert!(matches!(refused, Err(StartError::StartMode { .. })), "{refused:?}");
 }
 
-/// Every node starts in epoch 1. After all have died, the first to restart finds no quorum, but it must reach
-/// epoch 2 like the others. A node's leases end with its old epoch.
+/// A liveness record has a counter, the epoch, which starts at 1 and rises when its node restarts. After all
+/// nodes have died, the first to restart finds no quorum, but it must reach epoch 2 like the others.
 #[test]
 fn a_restart_begins_a_new_liveness_epoch_even_before_there_is_a_quorum() {
     let mut cluster = settled_cluster(4);
@@ -495,14 +496,15 @@ fn init_on_a_joining_node_keeps_it_out_of_the_cluster() {
     let mut cluster = settled_cluster(3);
     assert_eq!(cluster.init(&address(1)), Err(RpcError::AlreadyInitialised));
 
-    // The fourth host is initialised while it waits for the ninth, which joins the cluster only later.
+    // Host 4 tries to join through host 9, where no node runs yet. Meanwhile, someone runs `init` on it. Host
+    // 9 then joins the cluster.
     cluster.start_node(start_joining(4, &[9])).unwrap();
     cluster.advance(seconds(2));
     cluster.init(&address(4)).unwrap();
     cluster.start_node(start_joining(9, &[1])).unwrap();
     cluster.advance(seconds(600));
 
-    // The fourth host never gets an id in this cluster, so the ninth gets the next free one.
+    // Host 4 never gets a node id in this cluster, so id 4 goes to host 9.
     assert_eq!(cluster.process(&address(4)).unwrap().node, None);
     assert_eq!(cluster.process(&address(9)).unwrap().node, Some(NodeId(4)));
 }

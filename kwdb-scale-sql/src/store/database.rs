@@ -109,8 +109,9 @@ impl Database {
         self.holds_lock.store(holds_lock, Ordering::Relaxed);
     }
 
-    /// Returns the kind of an error that either a wrong setup or a failover causes. The holder of the lock
-    /// has written to the store, so its setup is right.
+    /// Classifies an error such as "the server is read-only", which either a wrong configuration or a
+    /// failover causes. If this process holds the lock, it has already written to the database, so it must be
+    /// a failover, which is worth a retry.
     fn failover_or_config(&self) -> PortErrorKind {
         if self.holds_lock.load(Ordering::Relaxed) {
             PortErrorKind::Unreachable
@@ -142,7 +143,8 @@ impl Database {
         self.query(sql, parameters).await
     }
 
-    /// Runs a statement, which must be safe to repeat.
+    /// Runs a statement on an idle connection. If there is none or that fails, runs it on a new one, so it
+    /// must be safe to repeat.
     pub(super) async fn query(&self, sql: &str, parameters: &Parameters<'_>) -> Result<Vec<Row>, PortError> {
         let idle = locked(&self.idle).pop();
         if let Some(connection) = idle {
@@ -171,7 +173,8 @@ impl Database {
         Ok(rows)
     }
 
-    /// Limits a call to [`DEADLINE`]. A time-out is remembered, and closes the idle connections.
+    /// Limits a call to [`DEADLINE`]. A time-out closes the idle connections, and makes `query_or_fail_fast`
+    /// fail at once for a while.
     async fn with_deadline<T>(&self, call: impl Future<Output = T>) -> Result<T, PortError> {
         let result = timeout(DEADLINE, call).await;
         *locked(&self.timed_out_at) = result.is_err().then(Instant::now);
@@ -297,7 +300,7 @@ impl Database {
                 self.error(PortErrorKind::Authentication, "it asks for a password, and none is configured")
             }
             None if !text.contains("TLS") => self.error(PortErrorKind::Other, text),
-            // TLS has failed, by an error of rustls or by the driver's own message.
+            // TLS has failed, according to rustls or to the message of `tokio_postgres`.
             _ => {
                 let cure = "configure the server's CA and a name in its certificate, or switch TLS off";
                 self.error(PortErrorKind::Tls, format!("{text}; {cure}"))
@@ -308,7 +311,7 @@ impl Database {
     /// Classifies a server's error by its SQLSTATE, whose first two characters are its class, and adds
     /// advice.
     fn explain_server_error(&self, db: &DbError) -> PortError {
-        // This is KWDB's code for errors without a category. It shows that the store's address leads to KWDB.
+        // This code is KWDB's, so the shared store's address leads to KWDB instead of PostgreSQL.
         if db.code().code() == "XXUUU" {
             return self.error(PortErrorKind::Config, super::NOT_POSTGRESQL);
         }

@@ -100,8 +100,8 @@ impl StoredJournal {
         })
     }
 
-    /// Makes one attempt to append record `seq`. Fails unless `token` holds the lock and the record follows
-    /// the last one.
+    /// Makes one attempt to append `line` to the journal as record number `seq`. Fails unless the record
+    /// follows the last one, and the lock still has `token`, the random id with which this process took it.
     async fn try_append(&self, token: &str, seq: i64, line: &str, is_final: bool) -> Result<(), PortError> {
         let parameters = [
             self.store.name_parameter(),

@@ -95,8 +95,9 @@ impl PostgresStore {
         self.db().error(PortErrorKind::Denied, "another process has taken over the lock")
     }
 
-    /// Takes the lock if it is free or has expired, and starts to renew it. A holder that died during an
-    /// action has extended the lock to cover that action. Only a repair need not wait for this extension.
+    /// Takes the lock if it is free or has expired, and starts to renew it. `label` tells others who holds
+    /// it. A holder extends the lock before an action, which may go on even if the holder dies. Only a repair
+    /// may take the lock of a dead holder before that extension ends.
     async fn take_lock(&self, label: &str, is_repair: bool) -> Result<Box<dyn LockGuard>, PortError> {
         if let Some(warning) = self.encoding_warning().await? {
             tracing::warn!("{warning}");
@@ -154,8 +155,8 @@ impl PostgresStore {
     /// previous attempt.
     fn replace_token(&self, token: &str) -> Result<String, PortError> {
         let mut claim = locked(&self.inner.claim);
-        // The label is set while a guard of this store exists. Refuse even if that guard has lost the lock,
-        // because its operation would otherwise append to its journal with the new token.
+        // The label is set until this process releases the lock. Refuse even if the lock was lost meanwhile,
+        // because the old operation would otherwise append to its journal with the new token.
         if let Some(holder) = &claim.label {
             return Err(busy_error(&format!("{holder}, in this process")));
         }
@@ -246,7 +247,7 @@ impl Lease {
         let asked_at = Instant::now();
         let lease_seconds = LEASE.as_secs_f64();
         // Renewals are numbered, so that one that arrives late does not overwrite a newer extension.
-        let (extension, number) = {
+        let (extension, renewal_number) = {
             let mut state = locked(&self.state);
             state.renewals += 1;
             (state.extended_until.saturating_duration_since(asked_at).as_secs_f64(), state.renewals)
@@ -257,7 +258,7 @@ impl Lease {
             (&self.token, Type::TEXT),
             (&lease_seconds, Type::FLOAT8),
             (&extension, Type::FLOAT8),
-            (&number, Type::INT8),
+            (&renewal_number, Type::INT8),
         ];
         let renewed = self.store.db().query(RENEW, &parameters).await;
 
@@ -276,10 +277,11 @@ impl Lease {
         Ok(())
     }
 
-    /// Notes in this process that the lease is no longer held. Returns `false` if that was done already.
+    /// Notes in this process that it no longer holds the lock. Returns `true` only the first time, when the
+    /// caller must also release the lock on the server.
     fn end_claim(&self) -> bool {
         let mut claim = locked(&self.store.inner.claim);
-        // A later attempt to take the lock has replaced this claim.
+        // This process has since tried to take the lock again, with a new token.
         if claim.token != self.token {
             return false;
         }
@@ -301,8 +303,8 @@ impl Lease {
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl LockGuard for Guard {
-    /// Returns the end of the lease or of its extension, whichever is later. For a lost lock, that is in the
-    /// past.
+    /// Returns when the lock expires unless it is renewed, including any time that `extend` has added. If
+    /// another process has taken the lock, that is in the past.
     fn held_until(&self) -> Option<Timestamp> {
         let state = locked(&self.lease.state);
         if state.is_lost {
@@ -323,7 +325,8 @@ impl LockGuard for Guard {
         .await
     }
 
-    /// Gives up the extension, and has the renewing task tell the server at once.
+    /// Cancels `extend`, so that the lock ends with its normal lease if this process dies. The renewing task
+    /// tells the server at once.
     fn shorten(&self) {
         locked(&self.lease.state).extended_until = Instant::now();
         self.lease.renew_now.notify_one();

@@ -37,6 +37,7 @@ impl Password {
     }
 }
 
+/// Reads the password again from its file. Returns `None` if that is empty, unreadable or not a regular file.
 fn read_first_line(file: &Path) -> Option<Secret> {
     // A pipe can be read only once.
     if !file.is_file() {

@@ -30,6 +30,7 @@ const LOCATION: &str = "
 
 #[async_trait]
 impl SharedStore for PostgresStore {
+    /// Stores progress events in the shared store. Only the holder of the lock may do so.
     async fn append_events(&self, lines: &[String]) -> Result<(), PortError> {
         let token = self.held_token()?;
         let mut stored = Vec::new();

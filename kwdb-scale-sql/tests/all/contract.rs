@@ -50,11 +50,15 @@ async fn run_contract_suites(security: Security, certs: Option<&Path>) {
     contract::fact_source(&fixture).await;
 }
 
+/// The contracts are the tests that every adapter for facts and settings must pass. Here the SQL adapter runs
+/// them against four simulated nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_contracts_hold_on_an_insecure_cluster() {
     run_contract_suites(Security::Insecure, None).await;
 }
 
+/// The contracts are the tests that every adapter for facts and settings must pass. Here the SQL adapter runs
+/// them over TLS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_contracts_hold_on_a_secure_cluster() {
     let dir = tempfile::tempdir().unwrap();

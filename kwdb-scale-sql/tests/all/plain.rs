@@ -94,7 +94,8 @@ async fn an_idle_connection_is_closed() {
     let node = healthy_node().await;
     let source = source(&node.address);
 
-    // The limit is 120 s since the last use, so the three short pauses do not add up.
+    // A task looks every 120 s, and closes a connection that was not used since its last look. So pauses of
+    // 100 s never close it, and one of over 240 s always does.
     for (idle_seconds, connections_so_far) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
 

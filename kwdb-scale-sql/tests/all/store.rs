@@ -84,7 +84,8 @@ async fn append_and_lease_outlast_an_outage() {
 
     server.down();
     assert!(store.list().await.unwrap_err().kind().is_transient());
-    // Wait until the lease has expired for lack of renewals, which the guard reports as a transient error.
+    // `lapses` counts how often the lock's lease has expired. While it is expired, that is a transient error
+    // instead.
     wait_for_lapses(&*held, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;
 
     let appending = tokio::spawn(async move { journal.append(&record(1)).await });
@@ -127,22 +128,26 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
 
     // Restart the server with TLS.
     let certificate = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-    let own = certificate("127.0.0.1");
-    server.put("server.crt", &own.cert.pem());
-    server.put("server.key", &own.signing_key.serialize_pem());
+    let server_identity = certificate("127.0.0.1");
+    server.put("server.crt", &server_identity.cert.pem());
+    server.put("server.key", &server_identity.signing_key.serialize_pem());
     server.configure("ssl = on");
     server.down();
     server.up();
 
     let trusting = |secure: Secure| server.builder("north").tls(secure);
-    trusting(Secure::ca_pem(own.cert.pem())).build().unwrap().list().await.unwrap();
+    trusting(Secure::ca_pem(server_identity.cert.pem())).build().unwrap().list().await.unwrap();
     assert_refused(server.builder("north"), "configure the server's CA").await;
     assert_refused(
         trusting(Secure::ca_pem(certificate("127.0.0.1").cert.pem())),
         "configure the server's CA",
     )
     .await;
-    assert_refused(trusting(Secure::ca_pem(own.cert.pem()).server_name("other")), "not valid for name").await;
+    assert_refused(
+        trusting(Secure::ca_pem(server_identity.cert.pem()).server_name("other")),
+        "not valid for name",
+    )
+    .await;
 
     // This release knows only version 1 of the tables.
     server.sql("UPDATE kwscale_schema SET version = 2");
@@ -185,8 +190,9 @@ async fn call_on_a_connection_that_hangs_is_repeated_on_a_new_one() {
     }
 }
 
-/// A read-only session, a locked table and a standby can each mean a wrong setup or a failover. The holder
-/// has already written to the store, so its setup is right.
+/// A read-only session, a locked table and a standby can each mean a wrong configuration or a failover. A
+/// process that holds the lock has already written to the database, so for it they mean a failover, which is
+/// worth a retry.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
@@ -267,7 +273,8 @@ async fn description_names_the_schema_that_holds_the_lock() {
     assert!(location("North").await.ends_with("schema kwscale, name \"North\""));
 }
 
-/// The store warns about an encoding that lacks characters, and writes those outside ASCII as JSON escapes.
+/// LATIN1 and EUC_CN lack some characters. In such a database the shared store warns, and writes `é` as the
+/// JSON escape `\u00e9`, so that nothing is lost.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn database_in_another_encoding_holds_every_character() {

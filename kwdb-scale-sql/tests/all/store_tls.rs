@@ -78,12 +78,13 @@ async fn handshake(
 async fn trusted_certificate_is_accepted_only_with_its_own_key() {
     let key = KeyPair::generate().unwrap();
     let wrong_key = KeyPair::generate().unwrap();
-    let own = self_signed(&key, |_| {});
+    let server_cert = self_signed(&key, |_| {});
 
-    // The server presents `own`, which the client trusts, and signs the handshake with the given key.
+    // The client trusts the certificate. The server signs the handshake with the given key.
     for version in [&TLS12, &TLS13] {
-        handshake(&own, &key, version, Secure::ca_pem(&own)).await.unwrap();
-        let error = handshake(&own, &wrong_key, version, Secure::ca_pem(&own)).await.unwrap_err();
+        handshake(&server_cert, &key, version, Secure::ca_pem(&server_cert)).await.unwrap();
+        let error =
+            handshake(&server_cert, &wrong_key, version, Secure::ca_pem(&server_cert)).await.unwrap_err();
         assert!(error.contains("BadSignature"), "{error}");
     }
 }
@@ -91,27 +92,28 @@ async fn trusted_certificate_is_accepted_only_with_its_own_key() {
 #[tokio::test]
 async fn other_certificate_or_other_name_is_refused() {
     let key = KeyPair::generate().unwrap();
-    let own = self_signed(&key, |_| {});
+    let server_cert = self_signed(&key, |_| {});
     let other = self_signed(&KeyPair::generate().unwrap(), |_| {});
 
-    // The server presents `own`, which is for 127.0.0.1. The client trusts another one, or expects another
-    // name.
-    for (secure, words) in [
+    // The server's certificate is for 127.0.0.1. The client trusts another one, or expects another name.
+    for (secure, expected_error) in [
         (Secure::ca_pem(other), "not among the trusted"),
-        (Secure::ca_pem(&own).server_name("other"), "not valid for name"),
+        (Secure::ca_pem(&server_cert).server_name("other"), "not valid for name"),
     ] {
-        let error = handshake(&own, &key, &TLS13, secure).await.expect_err(words);
-        assert!(error.contains(words), "{error}");
+        let error = handshake(&server_cert, &key, &TLS13, secure).await.expect_err(expected_error);
+        assert!(error.contains(expected_error), "{error}");
     }
 }
 
+/// The client has the server's self-signed certificate as its CA. That must not excuse wrong dates, a wrong
+/// purpose or an old format.
 #[tokio::test]
 async fn trusted_certificate_with_a_fault_is_refused() {
     let key = KeyPair::generate().unwrap();
     let for_clients =
         self_signed(&key, |it| it.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth));
 
-    for (own, words) in [
+    for (server_cert, expected_error) in [
         (self_signed(&key, |it| it.not_after = date_time_ymd(2001, 1, 1)), "expired"),
         (self_signed(&key, |it| it.not_before = date_time_ymd(3001, 1, 1)), "not valid yet"),
         (for_clients, "InvalidPurpose"),
@@ -121,8 +123,10 @@ async fn trusted_certificate_with_a_fault_is_refused() {
             "version 1; reissue it with the extension subjectAltName=IP:127.0.0.1",
         ),
     ] {
-        let error = handshake(&own, &key, &TLS13, Secure::ca_pem(&own)).await.expect_err(words);
-        assert!(error.contains(words), "{error}");
+        let error = handshake(&server_cert, &key, &TLS13, Secure::ca_pem(&server_cert))
+            .await
+            .expect_err(expected_error);
+        assert!(error.contains(expected_error), "{error}");
     }
 }
 

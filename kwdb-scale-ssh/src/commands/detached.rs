@@ -36,6 +36,7 @@ pub(crate) async fn spawn(
         )));
     }
 
+    // The line prints this random token and the process id just before it starts the command.
     let mark = script::mark();
     let line = script::spawn(&mark, &host.privilege, argv, &detached.command.env, output_file)?;
 
@@ -54,9 +55,9 @@ pub(crate) async fn spawn(
 
     let lost_error = || link.lost_error(&format!("starting '{program}'"));
 
-    // sshd counts a session until its process exits, even if the channel is closed. Retire the connection, so
-    // that long-lived processes do not use up its sessions. Create the guard before the start, in case the
-    // caller drops this future.
+    // sshd counts a session towards `MaxSessions` until its process exits, even if the channel is closed. So
+    // if the process may still run, dropping `guard` makes later commands use a new connection. Create it
+    // before the start, in case the caller drops this future.
     let mut guard = RetireGuard { link: &link, process_may_run: true };
     let mut exchange = Exchange::start(session, request).await.map_err(|_| lost_error())?;
 

@@ -92,8 +92,8 @@ impl Exchange {
     /// the line.
     pub(crate) async fn start(session: Session, request: ExecRequest) -> Result<Self, russh::Error> {
         let sudo = SudoDialogue::new(request.sudo_offer);
-        // If the password is held back after a rejection, sudo must not ask for it. The host would count the
-        // unanswered prompt as a failed attempt.
+        // `HeldBack` means that this password was rejected lately, so it is not sent again. Then sudo must
+        // not ask for it, because the host would count the unanswered prompt as a failed attempt.
         let line = match sudo {
             SudoDialogue::HeldBack(_) => without_prompt(&request.line, &request.mark),
             _ => request.line,
@@ -101,8 +101,8 @@ impl Exchange {
 
         let terminal = request.terminal.is_some();
         let (messages, input) = Messages::start(session, line, terminal).await?;
-        let (feed, fed) = mpsc::unbounded_channel();
-        let writer = tokio::spawn(write_input(input, fed));
+        let (feed, input_to_write) = mpsc::unbounded_channel();
+        let writer = tokio::spawn(write_input(input, input_to_write));
         let mut answers = request.terminal.unwrap_or_default().into_iter();
 
         Ok(Self {
@@ -172,7 +172,6 @@ impl Exchange {
             }
             Some(ChannelMsg::Failure) => self.server_refused = true,
             Some(ChannelMsg::Close) | None => {
-                // No data arrives after a channel is closed.
                 return ChannelState::Closed;
             }
             Some(ChannelMsg::Eof) => {
@@ -185,8 +184,8 @@ impl Exchange {
         if self.server_refused { ChannelState::Closed } else { ChannelState::Open }
     }
 
-    /// Returns the last line of login output, which may be a prompt, if there is no sign that the command
-    /// started.
+    /// Returns the last line that login scripts or sudo have printed (`noise`). It may be a question that
+    /// blocks the login, such as `Which site?`. Returns `None` once our script on the host has started.
     pub(crate) fn possible_login_prompt(&self, privilege: &Privilege) -> Option<String> {
         if self.wrapper_status.is_some() || self.wrapper_has_started() {
             return None;
@@ -197,8 +196,8 @@ impl Exchange {
         })
     }
 
-    /// Stores the exit status. Also releases the deadline's watcher on the host, if that waits for the input
-    /// to close.
+    /// Stores the exit status. A process on the host, the watcher, enforces the command's deadline. If it is
+    /// blocked on the session's input, this closes the input, so that it can exit.
     fn record_exit(&mut self, end: CommandEnd) {
         self.end = Some(end);
         // OpenSSH closes the input itself when the command exits, but other servers may not.
@@ -207,8 +206,9 @@ impl Exchange {
         }
     }
 
-    /// Reacts to `received` new bytes on either stream. Before the command has started, looks for the wrapper
-    /// script's marker line. Afterwards, answers the prompts in `output`, the new bytes of standard output.
+    /// Reacts to `received` new bytes on either stream. Until the command starts, looks for the line with
+    /// which our script on the host announces it. Afterwards, answers the prompts in `output`, the new bytes
+    /// of standard output.
     fn scan_output(&mut self, output: &[u8], received: usize) {
         if self.wrapper_status.is_none() {
             self.scan_login_output(received);
@@ -216,7 +216,8 @@ impl Exchange {
             self.answer_prompts(output);
         }
 
-        // Standard error has a marker line of its own, which ends the login's output there.
+        // The script prints its random token on standard error too. What follows there is the command's
+        // output.
         let (offset, tail) = self.err.noise_tail(received);
         if self.err.awaits_mark
             && let Some(line_end) = find_stderr_mark(tail, &self.mark)
@@ -249,8 +250,9 @@ impl Exchange {
         }
     }
 
-    /// Sends the command's input once, and closes it. If closing starts the deadline's watcher on the host,
-    /// it is delayed, so that a short command ends first.
+    /// Sends the command's input, unless that was done, and closes it. With `watcher_awaits_eof`, closing
+    /// makes a process on the host count towards the deadline. It is then delayed, so that a short command
+    /// ends first and the host need not run `sleep`.
     fn send_stdin(&mut self) {
         let Some(bytes) = self.stdin.take() else { return };
         if !bytes.is_empty() {
@@ -295,8 +297,8 @@ impl Exchange {
         self.server_refused || self.sudo.refusal().is_some() || self.password_expired
     }
 
-    /// Returns `true` if the output shows that the wrapper script started, even without a complete marker
-    /// line.
+    /// Returns `true` if our script on the host has begun to announce the command, which it does by printing
+    /// the random token `mark` on both streams. A line that is cut short counts too.
     fn wrapper_has_started(&self) -> bool {
         !self.err.awaits_mark
             || [&self.out.noise, &self.err.noise]
@@ -304,8 +306,8 @@ impl Exchange {
                 .any(|noise| ends_in_partial_start_line(noise, &self.mark))
     }
 
-    /// Returns an error if the wrapper script has started on the host, but the output ended before its marker
-    /// line was complete. That line precedes the command, which may therefore have run.
+    /// Returns an error if the host began to announce the command's start, but the output ended before that
+    /// line was complete. The command may then have run.
     fn cut_short_error(&self, host: &str, program: &str) -> Option<PortError> {
         if self.wrapper_status.is_some() || self.was_refused() || !self.wrapper_has_started() {
             return None;
@@ -328,7 +330,8 @@ impl Exchange {
         }
 
         let end = self.end.map(|end| format!(" ({end})")).unwrap_or_default();
-        // On a terminal, standard error is merged into standard output, so check both.
+        // `noise` is what login scripts or sudo have printed. Check both streams, because a terminal merges
+        // standard error into standard output.
         let printed = [&self.err.noise, &self.out.noise]
             .into_iter()
             .find_map(|noise| explanation_line(noise, &prompt(&self.mark), privilege.password()));
@@ -451,8 +454,9 @@ impl Capture {
         }
     }
 
-    /// Stores the command's output up to the cap, and returns all of `bytes`. Before the marker line that
-    /// announces the command, stores them as the login's noise instead, and returns nothing.
+    /// Stores new bytes of the stream. Before the command has started, they come from login scripts or sudo:
+    /// they go to `noise`, and nothing is returned. Afterwards, up to `cap` bytes are kept, and all of
+    /// `bytes` are returned.
     fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
         if self.awaits_mark {
             self.noise.extend_from_slice(bytes);
@@ -467,8 +471,8 @@ impl Capture {
         bytes.to_vec()
     }
 
-    /// Returns the offset and the part of the login output that may hold a marker line completed by the last
-    /// `received` bytes.
+    /// Returns the end of the login's output, and its offset: the last `received` bytes, and one line's
+    /// length before them. The line that announces the command may have arrived in two pieces.
     fn noise_tail(&self, received: usize) -> (usize, &[u8]) {
         let offset = self.noise.len().saturating_sub(received + MAX_MARKER_LINE);
         (offset, self.noise.get(offset..).unwrap_or_default())

@@ -64,8 +64,9 @@ pub(crate) async fn run(
     run_supervised(pool, host, command, terminal, Backstop::Watcher(command.deadline), what).await
 }
 
-/// Runs a command, and terminates it at its deadline or if this future is dropped. `backstop` ends it if the
-/// connection is lost. `what` names it in errors.
+/// Runs a command, and terminates it at its deadline or if this future is dropped. `backstop` says how it
+/// ends on the host if the connection is lost. With `terminal`, it runs on a terminal and gets those answers
+/// to its prompts. `what` names it in errors.
 async fn run_supervised(
     pool: &Arc<Pool>,
     host: &SshHost,
@@ -108,6 +109,7 @@ async fn run_supervised(
         until,
         pool: pool.clone(),
     };
+    // `wait_idle` waits until this is dropped.
     let counted = pool.running.begin();
     let task = tokio::spawn(async move {
         let _counted = counted;
@@ -164,7 +166,7 @@ impl Supervisor {
             // pipes open forever.
             StopReason::Exited => drop(timeout(PIPE_GRACE, read_until_closed(&mut exchange)).await),
             StopReason::Deadline | StopReason::CallerGone => {
-                // Without a status from the wrapper script, the command's process id is not known yet.
+                // The host has not reported the command's process id yet.
                 if why == StopReason::CallerGone && exchange.wrapper_status.is_none() {
                     // The host runs the line even if we close the channel, so wait for the process id and
                     // then terminate it.
@@ -172,9 +174,9 @@ impl Supervisor {
                     drop(timeout(START_GRACE, read_until_started(&mut exchange)).await);
                 }
 
-                let ended = self.terminate(&mut exchange).await;
+                let was_terminated = self.terminate(&mut exchange).await;
                 // Dropping the exchange also closes it, without waiting on a stuck connection.
-                return Err(self.report_interruption(why, ended, &exchange));
+                return Err(self.report_interruption(why, was_terminated, &exchange));
             }
         }
 
@@ -253,8 +255,9 @@ impl Supervisor {
         }
     }
 
-    /// Builds the error for a command that was cancelled or timed out. Records a cancelled one that may still
-    /// run. `ended` is `true` if the host has confirmed that the command was terminated.
+    /// Builds the error for a command that was cancelled or timed out. `ended` is `true` if the host has
+    /// confirmed that the command was terminated. If a cancelled command may still run, records its host, so
+    /// that `wait_idle` reports it.
     fn report_interruption(&self, why: StopReason, ended: bool, exchange: &Exchange) -> PortError {
         let Self { program, what, deadline, .. } = self;
 
@@ -284,7 +287,8 @@ impl Supervisor {
 
     /// Terminates the process group through a second session. Returns `false` if that could not be confirmed.
     async fn signal_group(&self, process: Process) -> bool {
-        // `script::end` builds a shell line that sends SIGTERM and then SIGKILL. Its output is not kept.
+        // `script::end` builds a shell line that sends SIGTERM and then SIGKILL. `mark` is a random token
+        // that the line prints to show that it has started. `cap: 0` discards all other output.
         let mark = script::mark();
         let Ok(line) = script::end(&mark, &self.host.privilege, process) else { return false };
         let until = Instant::now() + TERMINATE_TIMEOUT;
@@ -299,7 +303,7 @@ impl Supervisor {
             cap: 0,
         };
 
-        let ending = async {
+        let send_signals = async {
             let session = self.link.spare_session().await.ok()?;
             let mut exchange = Exchange::start(session, request).await.ok()?;
             read_until_closed(&mut exchange).await;
@@ -308,7 +312,7 @@ impl Supervisor {
             exchange.close().await;
             Some(ended)
         };
-        timeout_at(until, ending).await.ok().flatten().unwrap_or(false)
+        timeout_at(until, send_signals).await.ok().flatten().unwrap_or(false)
     }
 }
 
@@ -343,7 +347,8 @@ pub(crate) async fn run_transfer(
     deadline: Duration,
 ) -> Result<Finished, PortError> {
     let argv = ["sh", "-c", text, "sh"].into_iter().chain(args.iter().copied()).map(str::to_owned).collect();
-    // An upload needs a watcher: it would wait for input forever if the host never notices a lost connection.
+    // An upload would wait for input for ever if the host never notices a lost connection. So it gets a
+    // watcher: a process on the host that ends it at the deadline.
     let backstop = if stdin.is_some() { Backstop::Watcher(deadline) } else { Backstop::ExitsOnDisconnect };
     let command = Command { argv, env: BTreeMap::new(), stdin, deadline, output_cap: cap };
     run_supervised(pool, host, &command, None, backstop, what).await

@@ -22,7 +22,8 @@ pub(crate) enum SudoDialogue {
 }
 
 impl SudoDialogue {
-    /// Starts without having been asked. Without an `offer` there is no password, and so nothing to follow.
+    /// Returns the state before sudo has run. `offer` has the password and the right to send it, or is `None`
+    /// if no password is configured.
     pub(crate) fn new(offer: Option<Offer>) -> Self {
         let Some(offer) = offer else { return Self::Over };
         offer.why_held_back().map_or(Self::Unasked(offer), Self::HeldBack)
@@ -46,9 +47,9 @@ impl SudoDialogue {
         };
     }
 
-    /// Returns the password once, after sudo has asked for it. May wait while another host tries the same
-    /// password. If it is held back after a rejection, returns `None` and marks the command as refused.
-    /// Cancel safe.
+    /// Returns the password to type if sudo is waiting for it. May wait while another host tries the same
+    /// password. One that was rejected lately is not sent, lest the account be locked: this then returns
+    /// `None`, and the state becomes `Refused`. Cancel safe.
     pub(crate) async fn answer(&mut self) -> Option<Secret> {
         let Self::Asked(offer) = self else { return None };
         let password_or_reason = offer.await_turn().await;
@@ -72,7 +73,7 @@ impl SudoDialogue {
         }
     }
 
-    /// Sends no password from now on. The verdict on one that was sent still counts.
+    /// Sends no password from now on. If one was already sent, it is still recorded whether sudo accepts it.
     pub(crate) fn withhold(&mut self) {
         if matches!(self, Self::Unasked(_) | Self::Asked(_)) {
             *self = Self::Over;

@@ -118,7 +118,8 @@ impl Messages {
 }
 
 impl Drop for Messages {
-    /// A channel that is neither read nor closed would eventually block the whole connection.
+    /// Closes the SSH channel in the background. One that is neither read nor closed would eventually block
+    /// the whole connection.
     fn drop(&mut self) {
         if let Self::Ssh { write, .. } = self
             && let Some(write) = write.take()
@@ -129,7 +130,8 @@ impl Drop for Messages {
     }
 }
 
-/// Runs a line as the leader of a new session, which has no terminal for sudo to prompt on.
+/// Runs a shell line on this machine, and reports its output and exit status as an SSH channel would. The
+/// shell gets a new Unix session, so that sudo has no terminal to prompt on.
 fn start_shell(line: &str) -> io::Result<(Messages, InputPipe)> {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", line]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

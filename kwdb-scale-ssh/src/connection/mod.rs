@@ -105,16 +105,17 @@ impl Connection {
         let client = Client { check, refusal_sender, lost: Arc::clone(&lost) };
 
         let endpoint = host.endpoint();
+        // Keep the server's first bytes, so that an error can quote them if it is not an SSH server.
         let first_bytes = FirstBytes::default();
         // Give a blocked write as much time as unanswered keepalives get.
-        let time_limit = limits.keepalive.saturating_mul(MAX_UNANSWERED_KEEPALIVES as u32 + 1);
+        let write_timeout = limits.keepalive.saturating_mul(MAX_UNANSWERED_KEEPALIVES as u32 + 1);
         let handshake = match stream {
             Stream::Tcp(stream) => {
-                let stream = RecordingStream::new(stream, first_bytes.clone(), time_limit);
+                let stream = RecordingStream::new(stream, first_bytes.clone(), write_timeout);
                 client::connect_stream(config, stream, client).await
             }
             Stream::Through(channel) => {
-                let stream = RecordingStream::new(channel.into_stream(), first_bytes.clone(), time_limit);
+                let stream = RecordingStream::new(channel.into_stream(), first_bytes.clone(), write_timeout);
                 client::connect_stream(config, stream, client).await
             }
         };

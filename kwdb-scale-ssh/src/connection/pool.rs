@@ -67,8 +67,8 @@ struct State {
     is_idle: bool,
 }
 
-/// Closes the slot's connection if nobody has requested it between two checks. Each request clears `is_idle`.
-/// Ends when the pool is dropped.
+/// Closes a host's connection after a whole `IDLE_TIMEOUT` in which nobody has requested it. Each pass sets
+/// `is_idle`, and each request clears it. Ends when the pool is dropped.
 async fn close_when_idle(slot: Weak<Slot>) {
     loop {
         sleep(IDLE_TIMEOUT).await;
@@ -133,8 +133,8 @@ impl Pool {
         }
 
         *state = State::default();
-        // `last_rejection` tells callers that time out why the server turns us away. It is valid only during
-        // the retries of one attempt.
+        // While we retry an overloaded server, callers that time out report `last_rejection`. Clear that of
+        // an earlier attempt.
         *slot.last_rejection() = None;
         match self.connect_with_timeout(host, &slot).await {
             Ok(connection) => {
@@ -149,11 +149,11 @@ impl Pool {
         }
     }
 
-    /// Connects within the host's time limit. On a timeout, reports the server's last rejection if there was
-    /// one.
+    /// Connects within the host's time limit. If the time runs out after an overloaded server has turned an
+    /// attempt away, returns that error, which `slot` keeps.
     async fn connect_with_timeout(&self, host: &SshHost, slot: &Slot) -> Result<Arc<Connection>, PortError> {
-        // Connect to the jump host before taking a handshake permit. It needs one too, and must not wait for
-        // ours.
+        // A semaphore limits the concurrent handshakes. Connect to the jump host before taking a permit,
+        // because that connection needs one too.
         let via = match &host.via {
             Some(jump) => Some(Box::pin(self.connection(jump)).await?),
             None => None,
@@ -280,6 +280,7 @@ impl Pool {
             match connection.session().await {
                 Ok(session) => return Ok((Link::Ssh(connection), session)),
                 Err(OpenError::Refused(error)) => return Err(error),
+                // The connection is lost. `retire` makes the next pass open a new one.
                 Err(OpenError::Gone) => connection.retire(),
             }
         }

@@ -27,10 +27,11 @@ impl Running {
 
     /// Waits until no command runs. Fails, only once, if a cancelled command could not be terminated.
     pub(crate) async fn wait_idle(&self) -> Result<(), PortError> {
-        // Each running command holds a receiver of this channel, so it closes when the last one ends.
+        // `leftover_hosts` is a watch channel. Each running command holds a receiver, so it closes when the
+        // last one ends.
         self.leftover_hosts.closed().await;
-        // The channel's value lists the hosts with such a command. Taking it keeps them from being reported
-        // again.
+        // Its value lists the hosts where a cancelled command may still run. Empty it, so that they are not
+        // reported again.
         let hosts = Vec::from_iter(self.leftover_hosts.send_replace(BTreeSet::new()));
         if hosts.is_empty() {
             return Ok(());

@@ -46,7 +46,8 @@ const ALGORITHMS: [Algorithm; 6] = [
 impl HostCheck {
     /// Reads the known_hosts and revocation files. Blocks the thread.
     pub(crate) fn load(host: &SshHost) -> Result<Self, PortError> {
-        // `principal` is the host's name in certificates, and `name` the one in known_hosts files.
+        // A certificate names the host as `db1` (the principal). A known_hosts file names it as `[db1]:2222`
+        // if its port is not 22. The alias `known_as` replaces either.
         let principal = host.known_as.as_ref().unwrap_or(&host.address).to_ascii_lowercase();
         let name = match &host.known_as {
             Some(name) => name.to_ascii_lowercase(),
@@ -78,13 +79,14 @@ impl HostCheck {
     /// Returns the host key algorithms to offer. The types of the host's known keys come first, so that the
     /// server presents a key that we know.
     pub(crate) fn algorithms(&self) -> Vec<Algorithm> {
+        // `known` has the known_hosts entries such as `[host]:2222`, and `portless` those for plain `host`.
         let known: Vec<Algorithm> = self.known.algorithms().chain(self.portless.algorithms()).collect();
         let is_known = |algorithm: &Algorithm| match algorithm {
             Algorithm::Rsa { .. } => known.iter().any(|k| matches!(k, Algorithm::Rsa { .. })),
             other => known.contains(other),
         };
-        let (first, then): (Vec<_>, Vec<_>) = ALGORITHMS.into_iter().partition(is_known);
-        first.into_iter().chain(then).collect()
+        let (first, others): (Vec<_>, Vec<_>) = ALGORITHMS.into_iter().partition(is_known);
+        first.into_iter().chain(others).collect()
     }
 
     /// Returns `true` if a CA is known for the host, so that asking for a certificate is useful.
@@ -103,7 +105,8 @@ impl HostCheck {
         self.check_key(presented.public_key().key_data())
     }
 
-    /// Applies the policy to a bare key. Under `AcceptNew`, also writes an unknown key to the file.
+    /// Decides whether to trust a host key, without regard to any certificate. Under `AcceptNew`, also writes
+    /// an unknown key to the known_hosts file.
     fn check_key(&self, key: &KeyData) -> Result<(), PortError> {
         match (self.known.verdict_on(key), &self.policy) {
             (KeyStatus::Revoked(place), _) => {
@@ -206,6 +209,8 @@ impl HostCheck {
         Some(fault)
     }
 
+    /// Appends the host's key to a known_hosts file. With `hashed`, the line has a hash instead of the host's
+    /// name.
     fn record_new_key(&self, file: &Path, hashed: bool, key: &KeyData) -> Result<(), PortError> {
         let line = known_hosts::format_line(&self.name, hashed, key)
             .ok_or_else(|| self.rejected_key_error(key, "which cannot be written to a known_hosts file"))?;

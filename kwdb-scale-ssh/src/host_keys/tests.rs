@@ -322,16 +322,16 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
     let key = random_key();
     let (_file, policy) =
         strict(&format!("@cert-authority *.example.com,[*.example.com]:* {}\n", public_text(&authority)));
-    let check = node_verifier(&policy);
-    assert!(check.has_known_ca());
+    let verifier = node_verifier(&policy);
+    assert!(verifier.has_known_ca());
 
     // The default is a host certificate for `node.example.com`, valid from yesterday until tomorrow.
-    check.check(&Cert::default().sign(&authority, &key)).unwrap();
-    check
+    verifier.check(&Cert::default().sign(&authority, &key)).unwrap();
+    verifier
         .check(&Cert { principals: vec!["x", "node.example.com"], ..Cert::default() }.sign(&authority, &key))
         .unwrap();
 
-    let wrong = [
+    let invalid_certificates = [
         (Cert { kind: CertType::User, ..Cert::default() }, "not a host certificate"),
         (Cert { principals: vec!["other.example.com"], ..Cert::default() }, "other.example.com"),
         (Cert { principals: vec!["*.example.com", "node.example.co?"], ..Cert::default() }, "is not for"),
@@ -341,14 +341,14 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
         (Cert { from_day: 1, to_day: 2, ..Cert::default() }, "not valid now"),
         (Cert { critical: true, ..Cert::default() }, "critical option"),
     ];
-    for (certificate, expected) in wrong {
-        let error = check.check(&certificate.sign(&authority, &key)).unwrap_err();
+    for (certificate, expected) in invalid_certificates {
+        let error = verifier.check(&certificate.sign(&authority, &key)).unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(expected), "{error}");
     }
 
     // The CA's own key is not accepted as a host key.
-    assert!(check.check(&bare_key(&authority)).is_err());
+    assert!(verifier.check(&bare_key(&authority)).is_err());
 }
 
 #[test]

@@ -102,12 +102,12 @@ async fn list_identities(
     };
 
     // `only` restricts the keys, so its files must be readable. `first` merely puts keys at the front.
-    let files = agent.clone();
+    let settings = agent.clone();
     let (only, first, mut certificates) = blocking(move || {
-        let only = files.only.iter().map(|path| public_key(path)).collect::<Result<Vec<_>, _>>()?;
-        let first: Vec<KeyData> = files.first.iter().filter_map(|path| public_key(path).ok()).collect();
+        let only = settings.only.iter().map(|path| public_key(path)).collect::<Result<Vec<_>, _>>()?;
+        let first: Vec<KeyData> = settings.first.iter().filter_map(|path| public_key(path).ok()).collect();
         let certificates: Vec<Certificate> =
-            files.certificates.iter().filter_map(|path| certificate(path).ok()).collect();
+            settings.certificates.iter().filter_map(|path| certificate(path).ok()).collect();
         Ok((only, first, certificates))
     })
     .await?;
@@ -127,7 +127,8 @@ async fn list_identities(
     Ok((client, identities, certificates))
 }
 
-/// Moves the `preferred` and the certified keys to the front, and inserts each certificate before its key.
+/// Moves the `preferred` keys and those with a certificate to the front, and inserts each certificate before
+/// its key. With a certificate for `b`, the keys `[a, b]` become `[b's certificate, b, a]`.
 fn arrange_identities(
     identities: &mut Vec<AgentIdentity>,
     mut preferred: Vec<KeyData>,

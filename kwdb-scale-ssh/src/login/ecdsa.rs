@@ -53,12 +53,12 @@ fn parse_with_padded_scalar(mut section: &[u8]) -> Option<PrivateKey> {
 
     let curve = String::decode(section).ok()?;
     let point = Vec::<u8>::decode(section).ok()?;
-    let short = Vec::<u8>::decode(section).ok()?;
+    let short_scalar = Vec::<u8>::decode(section).ok()?;
     let comment = String::decode(section).ok()?;
 
-    let missing_zeros = SCALAR_BYTES.checked_sub(short.len()).filter(|zeros| *zeros > 0)?;
+    let missing_zeros = SCALAR_BYTES.checked_sub(short_scalar.len()).filter(|zeros| *zeros > 0)?;
     let mut scalar = vec![0; missing_zeros];
-    scalar.extend(short);
+    scalar.extend(short_scalar);
 
     let mut keypair = Vec::new();
     CURVE.encode(&mut keypair).ok()?;
@@ -74,8 +74,8 @@ mod tests {
 
     const SHORT: &str = include_str!("../../tests/data/ecdsa-short");
 
-    /// `SHORT` is a key file whose scalar starts with a zero byte, which OpenSSH omits. russh rejects such a
-    /// file.
+    /// An ECDSA private key is a number, the scalar. In the key file `SHORT` it starts with a zero byte,
+    /// which OpenSSH omits. russh rejects such a file.
     #[test]
     fn a_short_private_scalar_is_padded_with_zeros() {
         assert!(
@@ -89,6 +89,8 @@ mod tests {
         assert_eq!(key.comment().to_string(), "only for tests");
     }
 
+    /// `parse_short_scalar_key` exists only for ECDSA key files that omit a leading zero byte, such as
+    /// `SHORT`.
     #[test]
     fn the_workaround_ignores_other_key_types_and_invalid_files() {
         let pem = |key: PrivateKey| key.to_openssh(Default::default()).unwrap().to_string();

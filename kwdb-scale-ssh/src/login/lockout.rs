@@ -118,7 +118,7 @@ impl Offer {
         // lock. That host may have died, so proceed without the lock after `LONGEST_TRIAL`.
         if self.needs_trial() {
             let trial = timeout(LONGEST_TRIAL, self.lockout.trial.clone().lock_owned()).await;
-            // Another host may have given its verdict during the wait.
+            // Another host may have accepted or rejected the password during the wait.
             if self.needs_trial() {
                 self.trial = trial.ok();
             }
@@ -132,7 +132,8 @@ impl Offer {
         self.accounts_with(Verdict::Accepted, TRUSTED_FOR).is_empty() && self.why_held_back().is_none()
     }
 
-    /// Returns why the password must not be sent to this host now, or `None` if it may be.
+    /// Returns why the password must not be sent to this host now, or `None` if it may be. It is held back if
+    /// this host has rejected it, or if two others have and none accepts it.
     pub(crate) fn why_held_back(&self) -> Option<String> {
         // A rejection counts for `SUSPENSION`, which is 15 minutes. An acceptance counts however old it is.
         let rejecting = self.accounts_with(Verdict::Rejected, SUSPENSION);
@@ -150,15 +151,16 @@ impl Offer {
         ))
     }
 
-    /// Returns the accounts of this transport that have given a verdict within `period`.
+    /// Returns the accounts (`user@host`) that have accepted, or rejected, this password within `period`. The
+    /// answers are kept for the whole process, so those of other transports' hosts are left out.
     fn accounts_with(&self, wanted: Verdict, period: Duration) -> Vec<Account> {
         let mut verdicts = all_verdicts().get(&self.id).cloned().unwrap_or_default();
         verdicts.retain(|_, (verdict, at)| *verdict == wanted && at.elapsed() < period);
         verdicts.into_keys().filter(|account| self.lockout.hosts.contains_key(account)).collect()
     }
 
-    /// Stores whether the host accepted the password. Consuming the offer releases its locks, so that the
-    /// next one can proceed.
+    /// Stores whether the host accepted the password. This releases the locks in `self`, so that the next
+    /// attempt with a password can proceed.
     pub(crate) fn record(self, verdict: Verdict) {
         let mut all = all_verdicts();
         let verdicts = all.entry(self.id).or_default();
@@ -235,12 +237,13 @@ mod tests {
         assert_eq!(passwords_sent_in_two_rounds("local", &accepting_hosts).await, accepted_attempts);
     }
 
-    /// All five hosts first accept the password, and later reject it. Once their acceptance is older than
-    /// `TRUSTED_FOR`, they get it one at a time, and two rejections hold it back from the rest.
+    /// Five hosts accept the password. Then it is changed on all of them, and each is asked twice more. Only
+    /// two of those ten attempts may send the old password, or the account could be locked.
     #[tokio::test(start_paused = true)]
     async fn password_that_is_changed_later_fails_only_twice() {
         let all_hosts = [0, 1, 2, 3, 4];
         passwords_sent_in_two_rounds("rotated", &all_hosts).await;
+        // For this long after an acceptance, all hosts would get the password at once.
         sleep(TRUSTED_FOR).await;
 
         assert_eq!(passwords_sent_in_two_rounds("rotated", NO_HOST_ACCEPTS).await, 2);

@@ -38,8 +38,9 @@ const PASSWORD_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the connection's task to finish after a disconnect. No network is involved.
 const TASK_END_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Logs in. If this fails, nothing was done on the host. A server may require several logins in a row, each
-/// of which is a *stage*.
+/// Logs in with the host's methods, in order. If this fails, nothing was done on the host. A server may
+/// require several logins in a row, such as a key and then a password; each is a *stage*. `lost` tells why
+/// the connection ended, if it does, and `lockout` keeps a rejected password from being sent again.
 pub(crate) async fn log_in(
     handle: &mut Handle<Client>,
     lost: &SharedLoss,
@@ -121,8 +122,9 @@ struct Attempts<'a> {
 }
 
 impl Attempts<'_> {
-    /// Tries each login method until the server accepts one. Clears the flag of a method that turns out to be
-    /// unusable.
+    /// Tries each login method until the server accepts one. A server may demand several, such as a key and
+    /// then a password, and each takes one call. The flag beside a method is cleared if it is unusable, so
+    /// that later calls skip it.
     async fn run_stage(
         &mut self,
         methods: &mut [(&Login, bool)],
@@ -141,8 +143,8 @@ impl Attempts<'_> {
 
     /// Tries one login method, if the server offers it. An error ends the whole login.
     async fn try_method(&mut self, method: &Login, keys: &KeyCache) -> Result<Outcome, PortError> {
-        // Ask for the server's methods first, or the refusal of a method would look like that of the
-        // password.
+        // A login without credentials makes the server list its methods. Do that first, or a server that
+        // takes no passwords would seem to have rejected this one.
         if self.offered.is_none() && matches!(method, Login::Password(_) | Login::KeyboardInteractive(_)) {
             match self.handle.authenticate_none(&self.host.user).await {
                 Ok(AuthResult::Failure { remaining_methods, .. }) if !self.handle.is_closed() => {
@@ -265,7 +267,8 @@ impl Attempts<'_> {
                     return Ok(Outcome::Declined);
                 }
 
-                // A new stage begins, in which the server may accept what it rejected before.
+                // The server has accepted this login, but demands another, such as a password after a key. It
+                // may now accept what it rejected before.
                 self.rejected_keys.clear();
                 self.rejected_certificates.clear();
                 self.rejected.clear();
@@ -343,8 +346,8 @@ impl Attempts<'_> {
         Ok(outcome)
     }
 
-    /// Sends the password, unless it is held back after a rejection, and records whether the host accepted
-    /// it.
+    /// Sends the password, and records whether the host accepted it. One that was rejected lately is not sent
+    /// again, because that could lock the account.
     async fn try_password(&mut self, password: &Secret) -> Result<Outcome, PortError> {
         let Some(offer) = self.await_turn(Purpose::Login, password).await else {
             return Ok(Outcome::Declined);
@@ -359,7 +362,9 @@ impl Attempts<'_> {
         result
     }
 
-    /// Waits until a password may be sent. Returns `None` if it is held back.
+    /// Waits for the right to send the password to this host. An untested password goes to one host at a
+    /// time, so that a wrong one cannot lock the account. Returns `None`, and keeps the reason for the error,
+    /// if recent rejections forbid sending it.
     async fn await_turn(&mut self, purpose: Purpose, password: &Secret) -> Option<Offer> {
         let mut offer = self.lockout.offer(self.host, purpose, password).await;
         if let Err(why) = offer.await_turn().await {
@@ -395,8 +400,10 @@ impl Attempts<'_> {
         }
     }
 
+    /// Tries a login in which the server sends prompts, unless the same answers were rejected lately.
     async fn try_keyboard_interactive(&mut self, answers: &[Answer]) -> Result<Outcome, PortError> {
-        // The protection against a locked account treats all prompts and answers together as one password.
+        // Wrong answers can lock the account like a wrong password. So join all prompts and answers into one
+        // text, whose rejections are counted like those of a password.
         let all = Secret::new(String::from_iter(
             answers.iter().flat_map(|answer| [answer.prompt.as_str(), answer.secret.expose()]),
         ));
@@ -556,6 +563,8 @@ impl Attempts<'_> {
         }
     }
 
+    /// Tries to log in with one key or certificate of the SSH agent. `hash` chooses the signature's hash for
+    /// an RSA key.
     async fn offer_identity(
         &mut self,
         identity: &AgentIdentity,
@@ -610,7 +619,8 @@ struct Dialogue {
 }
 
 impl Dialogue {
-    /// Notes the prompt and returns the response to it.
+    /// Returns the configured answer to a prompt of a keyboard-interactive login. Also keeps the prompt's
+    /// text, for the error if the login fails.
     fn respond(&mut self, prompt: &str, answers: &[Answer]) -> String {
         let answer = answers.iter().find(|answer| prompt.contains(&answer.prompt));
 
@@ -623,7 +633,7 @@ impl Dialogue {
         answer.map(|answer| answer.secret.expose().to_owned()).unwrap_or_default()
     }
 
-    /// Names this login for an error message, such as `the answers to 'Password:'`.
+    /// Names a keyboard-interactive login by its prompts, for an error message: `the answers to 'Password:'`.
     fn describe(&self) -> String {
         let mut what = "the answers".to_owned();
         if !self.answered.is_empty() {

@@ -156,6 +156,7 @@ impl SshConfig {
     /// Returns the settings of `target`, with its jump hosts. `depth` counts the jumps that led here, to
     /// detect a cycle.
     async fn resolve(&self, target: &Target, depth: usize) -> Result<SshHost, PortError> {
+        // The caller has given the login and the host keys, so no ssh_config is read.
         if let Some((login, host_keys)) = &self.in_memory {
             let Target { user, host, port } = target;
             let user = user.as_ref().ok_or_else(|| {
@@ -219,7 +220,8 @@ impl SshConfig {
             target.host
         ));
 
-        // Resolve another name, to learn whether `ssh` rejects only this name or the whole file.
+        // If `ssh` rejects `localhost` too, the whole file is broken. `SshFault::SshConfig` then tells the
+        // caller that every host is affected.
         let other = Target { user: None, host: "localhost".to_owned(), port: None };
         if self.run_ssh_g(&other).await?.status.success() {
             return Err(error);
@@ -234,10 +236,11 @@ impl SshConfig {
         self.file.is_none() && self.program == Path::new(SSH) && !files.any(|file| file.exists())
     }
 
-    /// Runs `ssh -G` for the target.
+    /// Runs `ssh -G`, which prints the settings that apply to the target without connecting to it.
     async fn run_ssh_g(&self, target: &Target) -> Result<Output, PortError> {
         let mut command = Command::new(&self.program);
-        // `ssh -G` prints the ControlPath expanded, which reveals the values of the percent tokens.
+        // Paths in an ssh_config may contain tokens such as `%u`, the local user. To learn their values, pass
+        // them as the ControlPath, which `ssh -G` prints expanded.
         let tokens: String = TOKENS.iter().map(|token| format!("{SEPARATOR}%{token}")).collect();
         command.arg("-G").arg("-o").arg(format!("ControlPath=/{tokens}"));
         if let Some(file) = &self.file {
@@ -281,7 +284,7 @@ impl Target {
         })
     }
 
-    /// Splits a destination into its parts. Returns `None` if one is invalid.
+    /// Parses `[ssh://][user@]host[:port]`. Returns `None` if a part is invalid.
     fn split(text: &str) -> Option<Self> {
         let rest = text.strip_prefix("ssh://").unwrap_or(text);
         let (user, rest) = match rest.rsplit_once('@') {
@@ -636,7 +639,8 @@ mod tests {
         assert!(error.contains("write USER@h"), "{error}");
     }
 
-    /// If `ssh` cannot be found, built-in defaults take its place, but only if `is_absent` holds.
+    /// If `ssh` is not installed, built-in defaults take the place of its settings. `is_absent` allows that
+    /// only if the user has configured nothing that would then be ignored.
     #[test]
     fn defaults_do_not_replace_a_config_file_or_a_chosen_ssh() {
         let home = tempfile::tempdir().unwrap();

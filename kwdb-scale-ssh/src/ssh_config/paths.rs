@@ -7,9 +7,9 @@ use kwdb_scale_core::ports::PortError;
 
 use crate::error::config_error;
 
-/// Splits a line of `ssh -G` into paths. It separates paths with spaces and does not quote spaces within
-/// them, so a line can be ambiguous. An existing file is preferred. Otherwise a path that starts with `/` or
-/// `~` extends to the next such path, and any other path is one word.
+/// Splits a line of `ssh -G` into paths. Spaces within a path are not quoted, so a line can be ambiguous. An
+/// existing file is preferred. Otherwise `/a b/c ~/d` gives `/a b/c` and `~/d`: a path that starts with `/`
+/// or `~` extends to the next such path. Any other path is one word.
 pub(crate) fn split_paths<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
     let mut paths = Vec::new();
     let mut rest = line.trim_start();
@@ -113,6 +113,7 @@ pub(crate) fn expand(
 mod tests {
     use super::*;
 
+    /// `ssh -G` separates paths by spaces and does not quote them, so `one two` may be one file or two.
     #[test]
     fn a_line_is_split_into_paths_that_may_contain_spaces() {
         // Each case has the line, the files that exist, and the expected paths.

@@ -38,7 +38,8 @@ async fn an_idle_connection_is_closed() {
     limits.keepalive = Duration::from_secs(3600);
     let ssh = SshTransport::with_limits([(n1(), sshd.host())], limits).unwrap();
 
-    // The limit is 120 s since the last use, so the three short pauses do not add up.
+    // A task looks every 120 s, and closes a connection that was not used since its last look. So pauses of
+    // 100 s never close it, and one of over 240 s always does.
     for (idle_seconds, logins) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
         sh(&ssh, "true").await;
         tokio::time::pause();
@@ -96,7 +97,8 @@ async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.to_string().contains("'sh'"), "{error}");
 
-    // The client can no longer terminate the command, so its watcher does at the deadline.
+    // The client can no longer terminate the command. A process that was started with it on the host, the
+    // watcher, does so at the deadline.
     until("the watcher ends it", async || (!is_alive(pid)).then_some(())).await;
 
     // The next call reconnects without an error.
@@ -290,7 +292,7 @@ async fn detached_commands_do_not_exhaust_the_session_limit() {
         assert!(matches!(spawned, Spawned::Running(_)), "{spawned:?}");
     }
 
-    // A session is still free.
+    // Commands still run, because each detached one has made the transport switch to a new connection.
     sh(&ssh, "true").await;
 }
 
@@ -431,8 +433,8 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     }
 }
 
-/// The fake sudo accepts the password `hunter2`, and appends wrong ones to `sudo.failures`. The arguments of
-/// `sudo` are the target user and the password.
+/// The fake sudo accepts the password `hunter2`, and appends wrong ones to `sudo.failures`. `sudo(user,
+/// password)` configures whom to run as, and which password to give.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn failures_under_sudo_are_reported_without_the_password() {
@@ -595,9 +597,9 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     let path = dir.join("file").to_str().unwrap().to_owned();
     let content = vec![7; 64 << 20];
 
-    // Freeze the connection in the middle of the upload, and see that the watchdog on the host counts towards
-    // the deadline. That is five minutes away, so send its SIGTERM by hand. The upload must then remove its
-    // temporary file.
+    // Freeze the connection in the middle of the upload. A process on the host, the watcher, would end the
+    // upload at its deadline. That is five minutes away, so only check that the watcher runs, and send its
+    // SIGTERM by hand. The upload must then remove its temporary file.
     let hang = async {
         until("it has begun", async || (count_files(&dir) > 0).then_some(())).await;
         send_signal("-STOP", connection_pid.trim());

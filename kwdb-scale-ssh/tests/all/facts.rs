@@ -118,8 +118,9 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     assert_eq!(port_states, [Fact::Known(PortState::Open)]);
 }
 
-/// Connecting seems to take a day, because the operator's clock jumps while the server hangs. If that time
-/// counted as uncertainty, it would hide the host's offset of one hour.
+/// A host's clock is compared with ours by a command, and the result is uncertain by that command's duration.
+/// The time to connect must not count. Here it seems to be a day, which would hide the host's offset of one
+/// hour.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn the_time_to_connect_does_not_blur_the_clock_offset() {

@@ -494,11 +494,11 @@ async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
 
     // A stalled probe does not hold up other probes on the same connection.
     // This server never answers a probe of the host `silent`.
-    let forward = Server::start(Host::new(Behaviour::StallForward)).await;
-    let ssh = forward.transport();
+    let probing_server = Server::start(Host::new(Behaviour::StallForward)).await;
+    let ssh = probing_server.transport();
     let host = n1();
-    let nobody = "silent:1".into();
-    let mut silent = std::pin::pin!(ssh.probe(&host, &nobody, Duration::from_secs(600)));
+    let silent_address = "silent:1".into();
+    let mut silent = std::pin::pin!(ssh.probe(&host, &silent_address, Duration::from_secs(600)));
     let others = async {
         for _ in 0..3 {
             ssh.probe(&n1(), &"h:1".into(), Duration::from_secs(60)).await.unwrap();
@@ -511,7 +511,7 @@ async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
 
     let state = ssh.probe(&n1(), &"silent:1".into(), Duration::from_millis(300)).await.unwrap();
     assert_eq!(state, PortState::NoAnswer);
-    assert_eq!(forward.connections.load(Ordering::SeqCst), 1, "it is as good as before");
+    assert_eq!(probing_server.connections.load(Ordering::SeqCst), 1, "it is as good as before");
 }
 
 /// Runs a command that never exits, with `stdin` as its input, and returns the error.
@@ -608,6 +608,7 @@ async fn a_probe_that_fails_without_a_reason_does_not_report_a_closed_port() {
     assert_eq!(state, PortState::NoAnswer);
 }
 
+/// Before a command runs, our script on the host prints a start line with its process id and process group.
 #[tokio::test]
 async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
     // A shell that exits without the start line has not run the command, which counts as a refusal too.

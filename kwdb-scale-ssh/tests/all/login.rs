@@ -469,16 +469,16 @@ fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
 
     let policy = HostKeyPolicy::Strict { files: vec![pipe.clone()] };
-    let unknown = SshHost::new("127.0.0.1", user(), policy).port(sshd.port);
+    let pipe_as_known_hosts = SshHost::new("127.0.0.1", user(), policy).port(sshd.port);
     let hosts = [
         sshd.bare_host().login(KeyFile::new(&pipe)),
-        unknown.login(KeyFile::new(sshd.path("id"))),
+        pipe_as_known_hosts.login(KeyFile::new(sshd.path("id"))),
         sshd.host().revoked_keys(&pipe),
         host_accepting_new_keys(&sshd, &pipe),
     ];
 
     // If only the certificate is a pipe, the key is used without it.
-    let key = sshd.bare_host().login(KeyFile::new(sshd.path("id")).certificate(&pipe));
+    let pipe_as_certificate = sshd.bare_host().login(KeyFile::new(sshd.path("id")).certificate(&pipe));
 
     // Log in on another thread, so that a blocked read fails the test and does not hang it.
     let host_count = hosts.len();
@@ -488,7 +488,7 @@ fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
         for host in hosts {
             let _ = sender.send(Some(runtime.block_on(login_error(host))));
         }
-        runtime.block_on(log_in(key)).unwrap();
+        runtime.block_on(log_in(pipe_as_certificate)).unwrap();
         // Dropping the runtime waits for its blocking threads.
         drop(runtime);
         let _ = sender.send(None);

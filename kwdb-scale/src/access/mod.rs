@@ -71,8 +71,10 @@ pub(crate) fn no_journal() -> Arc<dyn Journal> {
 }
 
 impl Access {
-    /// Reads the files that the configuration names, and the `ssh_config`. Does not connect. `last_members`
-    /// lists the SQL addresses of the last operation's members.
+    /// Builds the adapters for SQL and for the hosts of a real cluster. Reads files, but does not connect.
+    /// `resolved` is the validated configuration, and `supplied` has the secrets and adapters with which the
+    /// caller overrides it. `last_members`, the SQL addresses of the last operation's members, are tried if
+    /// no seed answers.
     pub(crate) async fn build(
         resolved: Resolved,
         supplied: Supplied,
@@ -123,13 +125,13 @@ impl Access {
         }
     }
 
-    /// Returns a warning if a run must do without the admin RPC, although the configuration and the
-    /// credentials allow it. `means` says which interface the run uses, if that is known.
+    /// Returns a warning if a run has fallen back from the admin RPC to running `kwbase` on the hosts.
+    /// `means` says which of the two it uses, if that is known.
     pub(crate) fn fallback_warning(&self, means: Option<&Means>) -> Option<Warning> {
         let Means::CommandLine { why, .. } = means? else { return None };
         let real = self.real()?;
-        // The command line is no surprise if the user chose it, or if the RPC's certificates are unusable. An
-        // insecure cluster needs none.
+        // Do not warn if the user chose the command line, or has no usable certificate for the RPC. An
+        // insecure cluster needs no certificate.
         if real.resolved.control != Control::Auto
             || !real.rpc_credentials().as_ref().is_none_or(can_configure_tls)
         {
@@ -241,7 +243,8 @@ impl Real {
             .filter_map(|secure| secure?.client_certificate())
     }
 
-    /// Returns ports that perform every action with the command line on hosts.
+    /// Returns ports that act on nodes by running commands on their hosts, without the admin RPC. Facts and
+    /// settings go through SQL.
     fn command_line_ports(&self, journal: Arc<dyn Journal>) -> Ports {
         Ports {
             facts: Arc::new(self.sql.clone()),
@@ -434,7 +437,8 @@ fn build_commands(
     DeployScript::new(kwbase, resolved.deploy.clone()).map_err(|e| format!("[[host]] {e}"))
 }
 
-/// Fails if this user may not read the certificates in `dir`, as with those of KWDB's installer.
+/// Fails if this user may not read the certificates in `dir`, as happens with those that KWDB's installer
+/// creates. The error has a command that makes readable copies.
 fn must_be_permitted(dir: &Path, sql: &Sql) -> Result<(), String> {
     let mut files = vec![dir.join("ca.crt")];
     if sql.client_certificate {
@@ -512,6 +516,7 @@ mod tests {
 
     use crate::{Cluster, ClusterSpec, HostSpec, Secure};
 
+    /// A run that uses `kwbase` instead of the admin RPC warns, unless the configuration asks for just that.
     #[tokio::test]
     async fn fallback_is_a_warning_only_if_the_rpc_could_have_been_used() {
         let base = tempfile::tempdir().unwrap();
@@ -528,6 +533,8 @@ mod tests {
         }
     }
 
+    /// The admin RPC needs root's certificate. It comes from the directory that the configuration names. If
+    /// that is missing, the credentials that were given to the builder are used, but only if they are root's.
     #[tokio::test]
     async fn rpc_uses_the_given_certificate_of_root_if_the_directory_has_none() {
         let base = tempfile::tempdir().unwrap();

@@ -164,7 +164,8 @@ mod ssh {
     }
 
     impl SshHosts {
-        /// Looks every SSH host up in the `ssh_config`.
+        /// Looks every SSH host up in the `ssh_config`. The error of a single host is kept in `unusable`, so
+        /// that the others still work.
         pub(super) async fn look_up(resolved: &Resolved, supplied: &Supplied) -> Result<Self, PortError> {
             let config = &choose_config(&resolved.ssh, supplied);
             let password = supplied.sudo_password.as_ref().or(resolved.sudo_password.as_ref());
@@ -200,6 +201,8 @@ mod ssh {
         }
     }
 
+    /// Returns the SSH configuration that the caller has supplied, or else the file that `[ssh]` names, or
+    /// else the user's. Adds the user, port and key of `[ssh]`.
     fn choose_config(spec: &SshSpec, supplied: &Supplied) -> SshConfig {
         let mut config = match (&supplied.ssh, &spec.config) {
             (Some(config), _) => config.clone(),

@@ -150,8 +150,9 @@ fn saved(together: f64, in_turn: f64) -> f64 {
     1.0 - together / in_turn
 }
 
-/// `TWO_IN_TURN` and `TWO_TOGETHER` describe real removals, with their replica moves and durations. The model
-/// repeats both, and must come within a factor of 1.5.
+/// Two of six nodes were removed from a real cluster: once one after the other, and once together. The
+/// constants hold how many replicas moved, and how long that took. The model repeats both removals, and must
+/// come within a factor of 1.5.
 #[test]
 #[ignore = "slow"]
 fn removing_two_of_six_nodes_matches_measurements() {
@@ -169,15 +170,17 @@ fn removing_two_of_six_nodes_matches_measurements() {
     );
 }
 
-/// The two real runs shared one machine, whose speed limited them more than KWDB's scanner did.
+/// Three of six nodes were removed from two real clusters: one after the other from the first, and together
+/// from the second. The model must match their replica moves and durations within a factor of 1.5.
 #[test]
 #[ignore = "slow"]
 fn removing_three_of_six_nodes_matches_measurements() {
-    // Three replicate queues of one cluster and, on average, four of the other shared the machine's rate.
-    // That gives the time for one change of a replica.
+    // Both clusters ran at once on one overloaded machine, which managed four moves a second in all. About
+    // seven replicate queues were busy at a time (three in one cluster, four in the other), so each needed 7
+    // / 4 s for a move.
     let busy_queues = 7.0;
     let change = Duration::from_secs_f64(busy_queues / MACHINE_MOVES_PER_SECOND);
-    // The real nodes ran with `KWBASE_SCAN_MAX_IDLE_TIME=50ms`.
+    // The scanners of the real nodes paused for at most 50 ms (`KWBASE_SCAN_MAX_IDLE_TIME`).
     let timings =
         Timings { scan_idle: Duration::from_millis(50), change: (change, change), ..Timings::default() };
 
@@ -189,8 +192,9 @@ fn removing_three_of_six_nodes_matches_measurements() {
     assert_near("moves saved, %", saved(together.moves, in_turn.moves) * 100.0, measured * 100.0);
 }
 
-/// Nothing hurries the ranges, so each waits for KWDB's periodic scan. Dividing by `RUNS` averages over the
-/// seeds.
+/// One of four real nodes was decommissioned without nudges, and its remaining replicas were counted at fixed
+/// times. The model must match those counts, the moves and the duration. It is random, so the test takes the
+/// mean of `RUNS` runs.
 #[test]
 #[ignore = "slow"]
 fn removal_at_the_scanners_pace_matches_measurements() {
@@ -256,8 +260,8 @@ fn enqueue_three_at_a_time(cluster: &mut Cluster, stores: &[StoreId]) {
     }
 }
 
-/// In the measured run, every range of the leaving node was sent to KWDB's replicate queue, instead of
-/// waiting for its scanner. The model's time is averaged over the seeds.
+/// One of four real nodes was marked, and then all its ranges were nudged, three at a time. The model must
+/// empty the node in a similar time. It is random, so the test takes the mean of `RUNS` runs.
 #[test]
 #[ignore = "slow"]
 fn removal_with_enqueued_ranges_matches_measurements() {
@@ -275,6 +279,7 @@ fn removal_with_enqueued_ranges_matches_measurements() {
 
         let began = cluster.now();
         mark(&mut cluster, leaving);
+        // The real run took this long to send its first nudge.
         cluster.advance(Duration::from_secs_f64(SECONDS_TO_FIRST_ENQUEUE));
         while replicas_on(&cluster, leaving) > 0 {
             enqueue_three_at_a_time(&mut cluster, &stores);
@@ -292,8 +297,9 @@ fn is_balanced(cluster: &Cluster, nodes: &[u32], tolerance: f64) -> bool {
     nodes.iter().all(|node| (replicas_on(cluster, &[*node]) as f64 - mean).abs() <= mean * tolerance)
 }
 
-/// `NEW_NODE_BALANCE` has the seconds after which all real nodes were within a shrinking fraction of the mean
-/// replica count. The model's times are averaged over the seeds.
+/// A fifth node joined a real cluster. `NEW_NODE_BALANCE` has the seconds until every node was within 50 %,
+/// 20 % and 10 % of the mean replica count. The model's times, as the mean of `RUNS` random runs, must come
+/// near them.
 #[test]
 #[ignore = "slow"]
 fn rebalancing_onto_a_new_node_matches_measurements() {

@@ -57,7 +57,7 @@ pub(crate) async fn put(
     let mode = format!("{:o}", mode & 0o7777);
     let size = content.len().to_string();
     let sum = sha256_hex(content);
-    // A mark is a random word, so concurrent uploads do not collide.
+    // `mark` returns a random word, so concurrent uploads do not collide.
     let temporary_name = mark();
     let args = [path, &mode, owner.unwrap_or_default(), &size, &sum, &temporary_name];
     let what = format!("the transfer of '{path}'");

@@ -123,9 +123,10 @@ pub(crate) enum Backstop {
     ExitsOnDisconnect,
 }
 
-/// Builds the shell line that runs a command inside the wrapper script. The script starts a *watcher*, a
-/// subshell that terminates the command at its deadline. The returned flag is `true` if the watcher starts
-/// counting only when the session's input is closed.
+/// Builds the shell line that runs `argv` on a host. The line is a script, the *wrapper*: it sets the
+/// environment, prints the random token `mark` with its process id, and then becomes the command. If
+/// `backstop` has a deadline, it also starts a *watcher*, a subshell that terminates the command then. The
+/// returned flag is `true` if the caller must close the session's input to make the watcher start counting.
 pub(crate) fn run(
     mark: &str,
     privilege: &Privilege,
@@ -139,7 +140,8 @@ pub(crate) fn run(
     let inlined = inlinable_script(argv, env);
 
     let seconds = watcher_seconds(backstop);
-    // Zero seconds mean no watcher. It can wait on the input only if neither the command nor sudo reads that.
+    // Zero seconds mean no watcher. Waiting for the input to close spares a short command the watcher's
+    // `sleep`, but works only if neither the command nor sudo reads that input.
     let watcher_awaits_eof = seconds > 0 && input == Input::Empty && privilege.password().is_none();
     // In the script files, `HELD` is the placeholder for that wait, and `WATCH` for the whole watcher.
     let watcher = if seconds == 0 {
@@ -182,8 +184,9 @@ pub(crate) fn run(
     Ok((line, watcher_awaits_eof))
 }
 
-/// Returns the script and the arguments of an `sh -c` command that can run in the wrapper's own shell, which
-/// saves starting another.
+/// If `argv` is `sh -c SCRIPT ARGS…`, returns the script and the arguments, so that the shell that starts
+/// each command can run them without a second `sh`. Returns `None` if `env` sets a variable that affects how
+/// `sh` starts, such as `PATH`.
 fn inlinable_script<'a>(
     argv: &'a [String],
     env: &BTreeMap<String, String>,
@@ -215,7 +218,8 @@ pub(crate) fn spawn(
     let mut text = format!("{FIND_GROUP}{}", ENVIRONMENT.replace("WATCH", ""));
     let path_export = append_exports(env, &mut text)?;
     text += &program_check(env);
-    // `$1` is the mark, `$3` the output file, and the command starts at `$4`.
+    // `$1` is `mark`, the random token by which the client finds the script's messages. `$3` is the output
+    // file, and the command starts at `$4`.
     text += r#"[ -d "${3%/*}/" ] || { printf '%s no-directory\n' "$1"; exit 0; }
 (umask 077; : >>"$3") 2>/dev/null || { printf '%s no-output\n' "$1"; exit 0; }
 "#;
@@ -252,9 +256,9 @@ pub(crate) fn program(argv: &[String]) -> Result<&str, PortError> {
     }
 }
 
-/// Appends the exports for `env` to `text`. The export of `PATH` is returned instead, to be added last, so
-/// that the wrapper does not use it to find its own tools. Rejects names whose assignment could fail, since
-/// the command would then seem to have started.
+/// Appends `NAME=value; export NAME` to the script `text` for each variable. The line for `PATH` is returned
+/// instead, to be added last, so that the script finds its own tools on the login's `PATH`. Rejects names
+/// such as `UID`, whose assignment could fail.
 fn append_exports(env: &BTreeMap<String, String>, text: &mut String) -> Result<String, PortError> {
     let mut path = String::new();
     for (name, value) in env {
@@ -289,8 +293,9 @@ fn program_check(env: &BTreeMap<String, String>) -> String {
     PROGRAM.replacen("PATH", &path, 1)
 }
 
-/// Builds the line for the login shell. It runs the script `text`, through sudo if needed, with `name` as
-/// `$0`. The script gets `mark` as `$1`, the login shell's process id as `$2`, and then `args`.
+/// Builds the line that sshd passes to the login shell: `exec [sudo …] sh -c TEXT NAME MARK "$$" ARGS…`. So
+/// the script `text` gets `name` as `$0`, the command's random token `mark` as `$1`, the login shell's
+/// process id as `$2`, and then `args`.
 fn login_shell_line(
     name: &str,
     mark: &str,
@@ -339,9 +344,10 @@ pub(crate) enum WrapperStatus {
     Invalid,
 }
 
-/// Parses the line `<mark> <status>` that the wrapper script prints. Returns the status and the offset after
-/// the line, or `None` if it is not complete yet. Skips sudo's [`prompt`], in which no space follows the
-/// mark.
+/// Finds the line with which our script on the host says whether it starts the command, such as `<mark> start
+/// 812 812` or `<mark> no-program`. `mark` is the command's random token. Returns the status and the offset
+/// after the line, or `None` if it is not complete yet. Skips sudo's [`prompt`], in which no space follows
+/// the token.
 pub(crate) fn find_status(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
     let begin = format!("{mark} ");
     let at = bytes.windows(begin.len()).position(|w| w == begin.as_bytes())?;
@@ -365,8 +371,9 @@ pub(crate) fn find_status(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, us
     Some((status, at + mark.len() + length + 1))
 }
 
-/// Returns `true` if the output ends partway through a start line, which shows that the wrapper ran. The mark
-/// does not count elsewhere, such as in a restricted shell's error that quotes the command line.
+/// Returns `true` if the output ends partway through the line `<mark> start <pid> <group>`, which shows that
+/// our script ran on the host. The random token `mark` does not count elsewhere, such as in a restricted
+/// shell's error that quotes the command line.
 pub(crate) fn ends_in_partial_start_line(bytes: &[u8], mark: &str) -> bool {
     let tail = bytes.rsplit(|b| *b == b'\n').next().unwrap_or_default();
     let tail = tail.get(tail.len().saturating_sub(mark.len() + START_LENGTH)..).unwrap_or_default();
@@ -375,7 +382,7 @@ pub(crate) fn ends_in_partial_start_line(bytes: &[u8], mark: &str) -> bool {
     // `MARK` is the fixed prefix of every mark, and `mark` is this command's whole random one.
     let Some(at) = tail.rfind(MARK) else { return false };
     let candidate = tail.get(at..).unwrap_or_default();
-    // A start line is `<mark> start <pid> <group>`. It may be cut after the mark, or inside it.
+    // The line may be cut after the token, or inside it.
     match candidate.strip_prefix(mark) {
         Some(rest) => {
             let numbers = rest.strip_prefix(" start ");

@@ -75,7 +75,8 @@ fn the_command_becomes_the_process_of_the_login_shell() {
     }
 }
 
-/// The wrapper's shell runs an `sh -c` script itself, and the script must see no difference.
+/// Every command is started by a shell script, the wrapper. To save starting a second shell, the wrapper runs
+/// the script of `sh -c SCRIPT` itself. That script must see no difference.
 #[test]
 fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
     let watched = |argv: &[&str]| {
@@ -84,7 +85,7 @@ fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
     };
 
     for shell in shells() {
-        // The script sees its own arguments, but no job, variable or input of the wrapper.
+        // The script sees its own arguments, but no background job or input of the wrapper.
         let script = r#"wait; echo "$0 $# $1 $2:${n-}${l-}${g-}${w-}${p-}:$(cat)"; exit 7"#;
         let (line, watcher_waits_for_eof) = watched(&["sh", "-c", script, "name", "a b", "-n"]);
         assert!(watcher_waits_for_eof);
@@ -250,7 +251,8 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
     }
 }
 
-/// The command's variables must not affect the wrapper, and the wrapper's must not leak into the command.
+/// Each command is started by a shell script, the wrapper. The command's variables must not affect that
+/// script, and the script's (`_kwdb_…`) must not leak into the command.
 #[test]
 fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
     // A shell script might use such short names for variables of its own.
@@ -302,19 +304,19 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         }
 
         // `IFS`, `PWD` and `PATH` must affect only the command, not the wrapper.
-        let mut special = env.clone();
+        let mut with_shell_variables = env.clone();
         let empty = tempfile::tempdir().unwrap();
-        special.insert("IFS".to_owned(), "MARK 0123456789".to_owned());
-        special.insert("PWD".to_owned(), "/nowhere".to_owned());
-        special.insert("PATH".to_owned(), empty.path().display().to_string());
+        with_shell_variables.insert("IFS".to_owned(), "MARK 0123456789".to_owned());
+        with_shell_variables.insert("PWD".to_owned(), "/nowhere".to_owned());
+        with_shell_variables.insert("PATH".to_owned(), empty.path().display().to_string());
 
         let env_program = "/usr/bin/env";
         let cases = [
             (&env, run_line(&["env"], &env)),
             (&env, run_line(&["sh", "-c", "env"], &env)),
             (&env, spawn_line(&["env"], &env)),
-            (&special, run_line(&[env_program], &special)),
-            (&special, spawn_line(&[env_program], &special)),
+            (&with_shell_variables, run_line(&[env_program], &with_shell_variables)),
+            (&with_shell_variables, spawn_line(&[env_program], &with_shell_variables)),
         ];
         for (env, line) in cases {
             let out = output_of(&line);
@@ -323,9 +325,10 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
 
         // The program is looked up on the command's `PATH`.
         std::os::unix::fs::symlink(env_program, empty.path().join("only-there")).unwrap();
-        assert_has_variable(&output_of(&run_line(&["only-there"], &special)), "n", "5");
+        assert_has_variable(&output_of(&run_line(&["only-there"], &with_shell_variables)), "n", "5");
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
-            let output = run_in_login_shell("sh", &format!("{select_sh}{}", run_line(argv, &special)));
+            let output =
+                run_in_login_shell("sh", &format!("{select_sh}{}", run_line(argv, &with_shell_variables)));
             assert_eq!(split_output(&output).0, WrapperStatus::NoProgram, "{shell}");
         }
     });
@@ -371,6 +374,7 @@ fn the_command_line_is_prefixed_with_sudo_and_omits_the_password() {
     assert!(!with_password.contains("hunter2"));
 }
 
+/// `mark` makes the random token that separates a login's output from the command's.
 #[test]
 fn output_markers_are_unique_and_need_no_quoting() {
     let a = mark();
@@ -379,11 +383,12 @@ fn output_markers_are_unique_and_need_no_quoting() {
     assert_eq!(quote::quote(&a), a);
 }
 
+/// Before a command runs, our script on the host prints the start line `<mark> start <pid> <group>`, where
+/// `mark` is a random token.
 #[test]
 fn a_truncated_start_line_is_distinguished_from_other_output() {
     let mark = mark();
-    // A start line has the mark, a process id and a group id. It is recognized wherever it is cut after
-    // `MARK`, the fixed prefix of all marks.
+    // The line is recognized wherever it is cut after `MARK`, the fixed prefix of all such tokens.
     let start = format!("{mark} start 4194304 4194304");
     for length in MARK.len()..=start.len() {
         let cut = &start[..length];
@@ -416,9 +421,11 @@ fn a_truncated_start_line_is_distinguished_from_other_output() {
     );
 }
 
+/// Before a command starts, our script on the host prints `<token> start <pid> <process group>`. Here the
+/// token is `MARK`.
 #[test]
 fn an_invalid_start_line_yields_no_process_id() {
-    // The numbers are the process and its group. Signalling process 0 or group 1 would hit other processes.
+    // A signal to process 0 or 1, or to group 1, would hit unrelated processes.
     for line in [
         "MARK start 1 1\n",
         "MARK start 0 0\n",
@@ -431,7 +438,7 @@ fn an_invalid_start_line_yields_no_process_id() {
     }
     assert_eq!(find_status(b"noise MARK start 5 5", "MARK"), None, "not complete");
 
-    // The password prompt contains the mark too, but is not a status.
+    // sudo's password prompt contains the token too, and must be skipped.
     let after_prompt = format!("{}\r\nMARK start 5 5\r\nrest", prompt("MARK"));
     let (status, rest_at) = find_status(after_prompt.as_bytes(), "MARK").unwrap();
     assert_eq!(

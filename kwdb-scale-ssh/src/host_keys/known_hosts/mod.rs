@@ -143,7 +143,8 @@ impl KnownKeys {
         Ok(())
     }
 
-    /// Checks a plain key against the entries.
+    /// Says whether a host key is revoked or trusted. Otherwise it is `Changed` if known_hosts lists another
+    /// key for the host, and `Unknown` if it lists none.
     pub(crate) fn verdict_on(&self, key: &KeyData) -> KeyStatus {
         if let Some(place) = self.revocation_of(key) {
             return KeyStatus::Revoked(place.clone());
