@@ -204,7 +204,8 @@ impl Address {
 
         let (host, port) = with_port(&address);
         let normalized = format!("{host}:{port}");
-        // The second field caches the normalized form, but only if that differs from the text.
+        // The normalized form of `DB1` is `db1:26257`. The second field caches it if it differs from the
+        // text.
         if normalized != address.as_str() {
             address.1 = Some(normalized.into());
         }
@@ -368,6 +369,7 @@ impl From<Locality> for String {
 }
 
 impl fmt::Display for Locality {
+    /// Writes the locality as `--locality` takes it: `region=north,zone=a`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, (k, v)) in self.tiers.iter().enumerate() {
             if i > 0 {

@@ -56,8 +56,8 @@ fn format_two_units(large: i64, large_unit: &str, small: i64, small_unit: &str) 
 /// Formats a rounded estimate: `about 40 s`, `about 2 min`, `about 3 h 10 min`.
 pub fn about(estimate: SignedDuration) -> String {
     let seconds = estimate.as_secs();
-    // The longer the estimate, the coarser the number of seconds to which it is rounded. A value just below a
-    // minute, an hour or a day already takes the next step, and so becomes that whole unit.
+    // Round to a multiple of `step` seconds, which grows with the estimate. The limits lie just below a
+    // minute, an hour and a day, so that 57 s becomes 1 min, and not 55 s.
     let step = match seconds {
         ..15 => 1,
         15..56 => 5,

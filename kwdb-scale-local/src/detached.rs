@@ -66,9 +66,9 @@ fn launch_and_reap(
         }
         Ok(mut child) => {
             let _ = started.send(Ok(child.id()));
-            // Wait for the command alone. If this process is PID 1 of a container, it adopts the command's
-            // descendants, such as a node that went into the background, and the wrapper would wait for those
-            // too.
+            // `inner_mut().wait()` waits for the command alone. If this process is PID 1 of a container, it
+            // adopts the command's descendants, such as a node that went into the background, and
+            // `child.wait()` would wait for those too.
             let _ = ended.send(child.inner_mut().wait());
         }
     }

@@ -157,7 +157,8 @@ fn lock_file_error(path: &Path, error: io::Error) -> PortError {
     denied_to_authentication(file_error(format!("the lock file '{}' cannot be used", path.display()), error))
 }
 
-/// Turns a permission error into `Authentication`, because for a lock `Denied` means that it is held.
+/// Changes the kind of a file permission error from `Denied` to `Authentication`. Callers would take `Denied`
+/// to mean that another operation holds the lock.
 fn denied_to_authentication(error: PortError) -> PortError {
     match error.kind() {
         PortErrorKind::Denied => {

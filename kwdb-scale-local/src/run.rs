@@ -38,7 +38,8 @@ pub(crate) struct Finished {
     pub(crate) stderr: Capture,
 }
 
-/// Runs a command. Holds `running` until the command has ended, so that `wait_idle` waits for it.
+/// Runs a command on this machine and collects its output. `running` is held until the command has ended: the
+/// transport's `wait_idle` returns only once all such receivers have been dropped.
 pub(crate) async fn run(command: &Command, running: watch::Receiver<()>) -> Result<CommandOutput, PortError> {
     let Finished { end, stdout, stderr } =
         run_prepared(command, build_command(command)?, Keep::Start, Some(running)).await?;
@@ -215,9 +216,12 @@ impl ProcessGroup {
         }
     }
 
+    /// Sends SIGTERM to the process group, and SIGKILL once the command has exited or `TERM_GRACE` has
+    /// passed.
     async fn terminate(&mut self) {
-        // Save the id, because `id()` returns `None` once the leader is reaped, while other group members may
-        // still run. The group id is not reused while any of them lives.
+        // `leader` is the command's process, whose id is that of the group. Save it, because `id()` returns
+        // `None` after `wait`, while child processes may still run. The id is not reused while any of them
+        // lives.
         let id = self.leader.id();
         self.signal(id, Signal::TERM);
         let _ = timeout(TERM_GRACE, self.leader.wait()).await;

@@ -219,8 +219,8 @@ impl AdminRpc {
         }
     }
 
-    /// Returns the node's channel, opening it if needed. The flag is `true` if an existing channel was
-    /// reused.
+    /// Returns the cached gRPC connection to `node` and `true`, or else opens a new one and returns it with
+    /// `false`.
     pub(crate) async fn channel(&self, node: &Address) -> Result<(Channel, bool), PortError> {
         let slot = self.slot(node);
         let mut slot = slot.lock().await;
@@ -244,8 +244,8 @@ impl AdminRpc {
         }
     }
 
-    /// Returns the place that holds the node's channel. Evicts the least recently used one if there are too
-    /// many.
+    /// Returns the cache entry for the connection to `node`, which may be empty. If the cache is then too
+    /// large, drops its least recently used entry.
     fn slot(&self, node: &Address) -> Arc<Slot> {
         let mut slots = self.inner.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = slots.touch(node);
@@ -461,9 +461,9 @@ impl DecommissionControl for AdminRpc {
         self.verify_and_mark(&via.address, nodes, deadline).await
     }
 
-    /// Marks dead nodes without first verifying their ids by a status request. `DecommissionStatus` fails for
-    /// a dead node that is missing from the gateway's liveness cache, whereas setting the flag reads the
-    /// stored record (`GetLiveness` and `SetDecommissioning`, `node_liveness.go`).
+    /// Marks gone nodes. Unlike `mark`, it does not first check the ids with a status request: KWDB answers
+    /// that from a cache, which may lack a dead node. Setting the mark reads the stored liveness record, and
+    /// so still works (`GetLiveness` and `SetDecommissioning` in KWDB's `node_liveness.go`).
     async fn mark_gone(
         &self,
         via: &Gateway,

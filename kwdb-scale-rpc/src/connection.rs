@@ -200,7 +200,8 @@ pub(crate) fn is_refused(error: &PortError) -> bool {
         && find_cause::<io::Error>(error).is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
 }
 
-/// Explains a failed handshake: either TLS itself has objected, or the connection just ended.
+/// Builds the error for a failed TLS handshake. The cause is either a TLS error, such as a rejected
+/// certificate, or a connection that ended without one.
 fn tls_handshake_error(peer: &Peer<'_>, error: io::Error) -> PortError {
     if find_cause::<rustls::Error>(&error).is_some() {
         return peer.transport_error(Stage::Connecting, error);

@@ -137,9 +137,8 @@ impl AdminRpc {
         }
     }
 
-    /// Makes one drain call. Repeats it if a reused channel turns out to be dead, or while the server is
-    /// overloaded.
-    /// Without `do_drain`, the call only asks for the progress.
+    /// Asks `node` to drain, or only for its progress if `do_drain` is false. Within `limit`, retries while
+    /// the server is overloaded, and once if a reused connection turns out to be broken.
     pub(crate) async fn drain_once(
         &self,
         node: &Address,

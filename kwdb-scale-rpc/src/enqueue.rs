@@ -134,7 +134,8 @@ impl EnqueueError {
         Self { kind: EnqueueErrorKind::classify(words), text: one_line(words) }
     }
 
-    /// Converts this into the result of the [`ReplicateQueue`] port.
+    /// Converts KWDB's error into the result that [`ReplicateQueue`] returns. For example, "does not have the
+    /// range lease" becomes `Stale`, which tells the caller to look the lease holder up again.
     ///
     /// # Errors
     /// Fails if the run was aborted or the node was unreachable. The state of the range is then unknown.
@@ -164,6 +165,7 @@ impl EnqueueErrorKind {
 
 #[async_trait]
 impl ReplicateQueue for AdminRpc {
+    /// Nudges `range`: asks the replicate queue of `node` to handle it now.
     async fn enqueue(
         &self,
         via: &Gateway,
@@ -178,8 +180,8 @@ impl ReplicateQueue for AdminRpc {
 }
 
 impl AdminRpc {
-    /// Runs a range through a queue immediately, and returns when it has been processed. The allocator makes
-    /// its usual decisions; this only triggers it sooner. It is safe to repeat.
+    /// Makes one of KWDB's queues, such as the replicate queue, handle a range now, and returns when it has
+    /// done so. KWDB still decides whether and where a replica moves. The call is safe to repeat.
     ///
     /// A run that moves a replica takes as long as its snapshot. At the deadline the server aborts the run,
     /// and no data is lost. The call succeeds even if a node did nothing: see [`Enqueued::error`].

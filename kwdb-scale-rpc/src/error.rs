@@ -174,12 +174,12 @@ impl Peer<'_> {
         }
 
         let (kind, advice) = classify_status(status.code(), status.message());
-        let said = ServerSaid { code: code_name(status.code()), message: one_line(status.message()) };
+        let server_error = ServerSaid { code: code_name(status.code()), message: one_line(status.message()) };
         let what = match advice {
             Some(advice) => advice.to_owned(),
-            None => format!("the server failed: {} [{}]", said.message, said.code),
+            None => format!("the server failed: {} [{}]", server_error.message, server_error.code),
         };
-        self.error(kind, what).with_source(said)
+        self.error(kind, what).with_source(server_error)
     }
 
     /// Converts an error from TCP, TLS or HTTP/2.

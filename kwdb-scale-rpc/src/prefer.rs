@@ -110,7 +110,8 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
         Self::over_commands(self.commands, None, Means::CommandLine { why: why.to_owned(), refused: None })
     }
 
-    /// Builds the ports that use commands on hosts. They use `rpc` only to read Raft progress.
+    /// Returns adapters that run commands on hosts. They use `rpc` only to ask how far replicas have caught
+    /// up, which no command can tell.
     fn over_commands(commands: Arc<C>, rpc: Option<AdminRpc>, means: Means) -> Chosen {
         Chosen {
             control: Arc::new(RoutedControl { rpc, commands: commands.clone(), means: means.clone() }),
@@ -120,7 +121,8 @@ impl<C: DecommissionControl + NodeLifecycle + 'static> Prefer<C> {
         }
     }
 
-    /// Builds the ports that use the RPC. `why` is the reason for that choice.
+    /// Returns adapters that use the admin RPC, with `self.commands` for what must run on a host, such as
+    /// starting a node. `why` tells the operator why the RPC was chosen.
     fn over_rpc(self, rpc: AdminRpc, why: String) -> Chosen {
         let means = Means::AdminRpc { why, marks_on_hosts: self.marks_on_hosts };
         let control =
@@ -164,7 +166,8 @@ async fn first_accepting_gateway(
         Ok(None) | Err(_) => {}
     }
 
-    // Keep the first lasting error: a rejection explains more than silence.
+    // If all fail, prefer an error that a retry would not cure: a rejected certificate explains more than a
+    // timeout.
     probes.extend(others.iter().map(|gateway| probe(&rpc, gateway)));
     while let Some(answer) = probes.next().await {
         match answer {
@@ -223,8 +226,8 @@ impl<C: DecommissionControl + 'static> DecommissionControl for RoutedControl<C> 
         self.control_for_marks().mark(via, nodes, deadline).await
     }
 
-    /// Marks nodes whose machines are lost. Uses the RPC if it was chosen, even where live nodes are marked
-    /// by a script on their hosts, because a lost machine can run no script.
+    /// Marks gone nodes. Uses the RPC if it was chosen, even where live nodes are marked by a script on their
+    /// hosts, because the machine of a gone node can run no script.
     async fn mark_gone(
         &self,
         via: &Gateway,
@@ -246,6 +249,7 @@ impl<C: DecommissionControl + 'static> DecommissionControl for RoutedControl<C> 
         self.control_for_marks().recommission(via, nodes, deadline).await
     }
 
+    /// Asks through the admin RPC if that was chosen, and otherwise through commands on a host.
     async fn status(
         &self,
         via: &Gateway,

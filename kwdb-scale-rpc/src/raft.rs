@@ -9,7 +9,8 @@ use crate::client::AdminRpc;
 use crate::messages::{RANGES, RaftState, RangeInfo, RangesRequest, RangesResponse, ReplicaDescriptor};
 
 impl AdminRpc {
-    /// Returns the progress of those `ranges` that `node` leads.
+    /// Asks `node` how far the replicas of `ranges` have caught up. Omits the ranges whose leader is not on
+    /// that node.
     pub(crate) async fn led_ranges(
         &self,
         node: &Address,
@@ -29,8 +30,8 @@ impl AdminRpc {
     }
 }
 
-/// Returns how far each replica of the range has acknowledged the Raft log. Only the leader knows that, so
-/// the result is `None` for any other replica.
+/// Returns the index of the last write that each replica of the range has acknowledged. Only the leader knows
+/// that, so the result is `None` if `replica` is not the leader.
 fn leader_progress(replica: &RangeInfo) -> Option<RaftProgress> {
     let raft = &replica.raft_state;
     if raft.state != "StateLeader" {
@@ -62,7 +63,9 @@ mod tests {
 
     #[test]
     fn a_real_reply_gives_the_progress_of_each_store_in_the_led_ranges() {
-        // The node leads one of the two ranges. Store 3 was down, so it has acknowledged nothing.
+        // `RECORDED` is a real node's reply about two ranges, and the node is the leader only of range 71.
+        // Stores 1 and 2 have acknowledged its writes up to number 13. Store 3 was down, and has acknowledged
+        // none.
         let response = RangesResponse::decode(RECORDED).unwrap();
         assert_eq!(response.ranges.len(), 2);
 

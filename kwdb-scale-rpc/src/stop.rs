@@ -209,8 +209,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.rpc.drain(&node.address, node.deadline, |progress| self.report_progress(node, progress)).await
     }
 
-    /// Checks that the node is empty, drains it and shuts it down. Leaves the node of a systemd unit or a
-    /// container to `inner`.
+    /// Checks that the node is empty, and then drains it and shuts it down through the admin RPC. If a
+    /// systemd unit or a container owns the node, the wrapped adapter `inner` stops it instead.
     async fn stop(&self, node: &StopNode) -> Result<(), PortError> {
         if self.is_owned(node) {
             return self.inner.stop(node).await;
@@ -266,9 +266,9 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
         self.inner.looks_on(host)
     }
 
-    /// Probes the node's port directly. Asks the wrapped lifecycle instead if a systemd unit or a container
-    /// owns the node, if the probe is inconclusive, or if the port is closed and the node's host can be
-    /// inspected.
+    /// Tells whether the node runs, by connecting to its port. Asks the wrapped adapter `inner` instead if a
+    /// systemd unit or a container owns the node, if the connection is neither accepted nor refused, or if it
+    /// is refused and the node's host can be inspected.
     async fn process(&self, node: &StopNode) -> Result<ProcessState, PortError> {
         if self.is_owned(node) {
             return self.inner.process(node).await;
@@ -281,9 +281,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
     }
 }
 
-/// Passes on `found`, the result of searching hosts for a command that an earlier run left running. Without
-/// any known host, the search fails with `Config`. That becomes `Ok(None)`, because no command can have been
-/// started then.
+/// Returns `found`, the result of searching hosts for a command that an earlier run left running. If
+/// `no_host_known`, a `Config` error becomes `Ok(None)`: without a host, no command can have been started.
 pub(crate) fn leftover_command(
     found: Result<Option<String>, PortError>,
     no_host_known: bool,

@@ -52,8 +52,8 @@ fn read_escaped(chars: &mut impl Iterator<Item = char>) -> Option<char> {
     chars.next().filter(|c| *c != '\n')
 }
 
-/// Reads the value after `NAME=` in an environment file, up to the end of its line. At first, blanks are
-/// skipped and quotes are removed. After the first character outside quotes, both are ordinary characters.
+/// Reads the value after `NAME=` in an environment file, up to the end of its line. Quotes and blanks are
+/// special only before the first unquoted character: `"a b" c` gives `a bc`, but `c "a b"` stays as it is.
 fn read_value(chars: &mut impl Iterator<Item = char>) -> String {
     let mut value = String::new();
     let mut has_unquoted_text = false;
@@ -124,8 +124,8 @@ impl Environment {
 
     /// Expands the variables of a command as systemd does, or as the shell that runs kwbase does.
     ///
-    /// If the shell runs other commands first, they may set any variable, and the words are returned
-    /// unchanged.
+    /// If the shell runs other commands first, as in `. /etc/db; kwbase $A`, they may set any variable. The
+    /// words are then returned unchanged, and also if the result could become huge.
     pub(crate) fn expand(&self, words: Vec<String>) -> Vec<String> {
         let in_shell = is_in_shell(&words);
         let only_invokes_shell =
@@ -140,8 +140,8 @@ impl Environment {
         words.into_iter().flat_map(|word| self.expand_word(word, in_shell)).collect()
     }
 
-    /// Returns the words that one word becomes, by the rules of a shell if `in_shell`, and otherwise of
-    /// systemd.
+    /// Replaces the variables in `word`, as a shell does if `in_shell`, and otherwise as systemd does. If `A`
+    /// is `-x -y`, then `$A` gives two words. `${A}` gives two in a shell, but one in systemd.
     fn expand_word(&self, word: String, in_shell: bool) -> Vec<String> {
         if !word.contains('$') {
             return vec![word];
@@ -205,10 +205,13 @@ mod tests {
 
     #[test]
     fn commands_are_split_like_in_a_shell() {
+        // Quotes, the operators `;` and `>`, and the comment `# j` are removed.
         assert_eq!(
             split("a 'b c' d=\"e \\\"f\" \\\n g; h>i # j\nk"),
             ["a", "b c", "d=e \"f", "g", "h", "i", "k"]
         );
+        // A quote that is never closed is kept, because `systemctl show` prints arguments without their
+        // quotes.
         assert_eq!(split("--store=/it's --max-offset=1s"), ["--store=/it's", "--max-offset=1s"]);
     }
 

@@ -50,7 +50,8 @@ impl Mapping {
         self.mounts.iter().find_map(|(outside, inside)| rebase_path(name, value, outside, inside))
     }
 
-    /// Translates a container's start command, so that its flags have the paths and ports of the machine.
+    /// Rewrites a container's start command with the paths and ports of its machine. For example, if the
+    /// machine's `/data` is mounted at `/kw`, then `--store=/kw` becomes `--store=/data`.
     pub(crate) fn command(&self, words: &[String]) -> Vec<String> {
         let arguments = Arguments::parse(words);
 
@@ -59,7 +60,8 @@ impl Mapping {
         for (name, value) in &arguments.flags {
             command.push(format!("--{name}={}", self.on_machine(name, value)));
         }
-        // Keep unexpanded variables, so that the result still shows that it may lack flags.
+        // A variable such as `$FLAGS` may stand for more flags. Keep it, so that the result does not look
+        // complete.
         if arguments.has_variables {
             command.extend(words.iter().filter(|word| word.starts_with(['$', '`'])).cloned());
         }

@@ -86,7 +86,7 @@ impl StartCommand {
     }
 }
 
-/// Parses the answer to [`SQL`].
+/// Parses the rows that [`SQL`] returns into the start command of each node.
 ///
 /// # Errors
 /// [`Malformed`](PortErrorKind::Malformed) if a column is missing, or is not a node id or a JSON list of

@@ -49,7 +49,8 @@ impl SharedFlags {
         Self::from_arguments(&Arguments::parse(command)).map_or_else(Fact::unknown, Fact::Known)
     }
 
-    /// Reads the flags from parsed arguments. The error says why they are unknown, without quoting a value.
+    /// Extracts `--max-offset`, `--cluster-name` and the other shared flags from a start command. Fails if
+    /// one is invalid or may depend on a variable such as `$FLAGS`. The error never quotes a value.
     pub(crate) fn from_arguments(arguments: &Arguments) -> Result<Self, &'static str> {
         if arguments.mode.is_none() {
             return Err("the command is not kwbase start");

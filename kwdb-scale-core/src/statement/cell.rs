@@ -37,8 +37,8 @@ impl<'a> Table<'a> {
         Ok(Cells { table: self, row })
     }
 
-    /// Converts each row with `parse_row`. Skips the placeholder row of an empty answer, in which `present`
-    /// is NULL.
+    /// Converts each row with `parse_row`. A query that finds nothing still returns one row, to carry the
+    /// server's time. That row has NULL in the column `present`, and is skipped.
     pub(super) fn parse_rows<T>(
         &self,
         parse_row: impl Fn(&Cells<'_>) -> Result<T, StatementError>,
@@ -157,7 +157,8 @@ impl Cells<'_> {
     }
 }
 
-/// Parses `SECONDS.NANOSECONDS,LOGICAL`. The optional logical counter must be a number, but is ignored.
+/// Parses the time at which a liveness record expires, such as `1795438488.808905183,0`: seconds since 1970,
+/// and optionally a comma and a counter. The counter must be a number, but is ignored.
 fn parse_expiration(text: &str) -> Option<Timestamp> {
     let wall = match text.split_once(',') {
         Some((wall, logical)) => {

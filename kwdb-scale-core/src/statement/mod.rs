@@ -379,6 +379,8 @@ fn select_replica_counts(stores: &[StoreId]) -> String {
     )
 }
 
+/// Selects up to `limit` ranges with a replica or a learner on one of `stores`. Those with a learner come
+/// first.
 fn select_ranges_on(stores: &[StoreId], limit: u32) -> String {
     let stores = format_id_array(stores.iter().map(|store| store.0));
     format!(
@@ -402,6 +404,8 @@ fn select_leases_on(stores: &[StoreId], limit: u32) -> String {
     )
 }
 
+/// Selects the lease holder's store for each of `ranges`. `QUEUEABLE` omits time-series ranges and those with
+/// a learner.
 fn select_leases_of(ranges: &[RangeId]) -> String {
     let ranges = format_id_array(ranges.iter().map(|range| range.0));
     format!(
@@ -429,7 +433,7 @@ fn select_touch(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
 }
 
 /// Selects up to `limit` ranges: first those that are being copied, then `ranges`, then those on `stores`.
-/// Idle ranges of a dropped time-series database come last.
+/// Ranges of a dropped time-series database come last, unless they are being copied.
 fn select_listed_ranges(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> String {
     let stores = format_id_array(stores.iter().map(|store| store.0));
     let ranges = format_id_array(ranges.iter().map(|range| range.0));
@@ -442,6 +446,8 @@ fn select_listed_ranges(stores: &[StoreId], ranges: &[RangeId], limit: u32) -> S
     )
 }
 
+/// Selects how many bytes of a time-series database each node has: compressed (`bytes`) and uncompressed
+/// (`logical_bytes`).
 fn select_blocks(database: &str) -> String {
     let database = identifier(database);
     format!(
@@ -495,8 +501,9 @@ pub fn query_of(text: &str) -> Option<Query> {
     candidates.into_iter().find(|query| sql(query) == text)
 }
 
-/// Extracts arguments from a statement, and returns each query that they could belong to. The guesses may be
-/// wrong: the caller keeps only the one whose SQL equals `text`.
+/// Returns the queries from which the SQL `text` may have been built, with the ids, names and limit that
+/// occur in it. For example, a list of ids and a `LIMIT` suggest both `RangesOn` and `LeasesOn`. The caller
+/// keeps only the query whose SQL equals `text`.
 fn guess_queries_with_arguments(text: &str) -> Vec<Query> {
     let mut candidates = Vec::new();
 
@@ -713,7 +720,7 @@ fn parse_literals(text: &str) -> Option<Vec<String>> {
     Some(values)
 }
 
-/// Returns the value of the literal with which `text` begins, and the text after it.
+/// Splits off the SQL string with which `text` begins. For `'it''s', 'b'`, returns `it's` and `, 'b'`.
 fn split_first_literal(text: &str) -> Option<(String, &str)> {
     let mut rest = text.strip_prefix('\'')?;
     let mut value = String::new();

@@ -353,7 +353,8 @@ pub(super) fn start_flags_cells(row: &StartFlagsRow) -> Vec<Option<String>> {
     vec![Some(row.node_id.0.to_string()), json]
 }
 
-/// Returns a start command with the row's flags, or `None` if they are unknown.
+/// Builds a `kwbase` command with the flags in `row`, for a simulated server to report. Returns `None` if the
+/// flags are unknown.
 fn start_arguments(row: &StartFlagsRow) -> Option<Vec<String>> {
     let mut args = row.flags.known()?.command();
     if let Some(store) = &row.store {

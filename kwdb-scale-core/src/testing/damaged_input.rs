@@ -38,6 +38,7 @@ fn mutated_journals_and_plans_cause_no_panic() {
     });
 }
 
+/// `survives` damages the command at random, and calls the closure with each result.
 #[test]
 fn mutated_start_commands_cause_no_panic() {
     let command = "sh -c exec /usr/bin/kwbase start $A --max-offset=0s250ms --cluster-name 'a' -s path=/d,attrs=ssd:x \
@@ -51,6 +52,8 @@ fn mutated_start_commands_cause_no_panic() {
     });
 }
 
+/// `survives` damages the zone configurations of a real cluster at random, and calls the closure with each
+/// result.
 #[test]
 fn mutated_zone_configurations_cause_no_panic() {
     let mut observed = csv::Reader::from_reader(&include_bytes!("../../tests/data/observed/zones.csv")[..]);

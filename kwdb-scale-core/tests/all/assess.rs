@@ -1454,6 +1454,8 @@ fn admin_rpc_with_marks_on_hosts() -> Means {
     Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts: true }
 }
 
+/// The note `means` tells the operator whether the operation will use the admin RPC or `kwbase` commands, and
+/// why.
 #[test]
 fn reports_how_nodes_are_decommissioned_and_stopped() {
     let mut cluster = Cluster::new(4);
@@ -1471,7 +1473,8 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
     let text = "new nodes report their readiness through the admin RPC (node 1 takes it)";
     assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
 
-    // The evidence names a node that is marked or stopped in its own way.
+    // Host h4 has KWDB's script `deploy.sh`, and a service manager runs its node. The note's evidence lists
+    // these two exceptions.
     cluster.host_mut(4).script = usable_deploy_sh(&address(4));
     cluster.hosts_run_by_service = [host(4)].into();
     let evidence: Vec<String> = cluster
@@ -1567,6 +1570,8 @@ case! {
     warned_by: ["ts-rebalance-off"],
 }
 
+/// Two nodes on one machine fail together. KWDB can know that only from a shared locality, such as
+/// `machine=a`.
 #[test]
 fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
     // Nodes 2 and 3 share `host`. Without `locality`, each keeps a region of its own.

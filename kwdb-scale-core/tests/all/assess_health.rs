@@ -62,6 +62,8 @@ fn a_replica_on_a_leaving_live_node_is_live() {
     assert!(health_for_members(&cluster, 5).is_good());
 }
 
+/// The stores of leaving nodes are passed as ignored. A range with a replica there is never reported as
+/// under-replicated, but may be reported as unavailable.
 #[test]
 fn ranges_on_ignored_stores_are_checked_only_for_quorum() {
     let mut cluster = Cluster::new(5);
@@ -117,6 +119,8 @@ fn single_replica_ranges_can_be_unavailable_but_not_under_replicated() {
     assert_eq!(found.unavailable.len(), 3, "node 2 held three of the nine ranges");
 }
 
+/// `page_health` is the health query from KWDB's manual. It adds up the counts of unavailable and
+/// under-replicated ranges that the stores report.
 #[test]
 fn health_query_sums_only_live_members_and_requires_fresh_rows() {
     let max_age = SignedDuration::from_secs(30);
@@ -126,7 +130,7 @@ fn health_query_sums_only_live_members_and_requires_fresh_rows() {
     let sums = *page_health(&cluster.observe(), max_age).known().unwrap();
     assert_eq!((sums.unavailable, sums.under_replicated), (1, 2));
 
-    // KWDB keeps the last gauges of a removed node for ever, so they must be ignored.
+    // KWDB keeps the last counts of a removed node for ever, so they must be ignored.
     let mut removed = Cluster::new(5);
     removed.store_row(5).ranges_underreplicated = Some(40);
     removed.remove(5);
@@ -170,7 +174,8 @@ fn replicas_on_a_replaced_disk_count_as_lost() {
         "{refusal}"
     );
 
-    // If a node has no status row, the unreported store may be its own, and so does not count as lost.
+    // Now the stores of node 1 are unknown. Store 141 may be one of them, so its replicas no longer count as
+    // lost.
     cluster.stores.retain(|store| store.node_id.0 != 1);
     assert!(health_for_members(&cluster, 4).under_replicated.is_empty());
 }
@@ -221,7 +226,8 @@ fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
     }
 }
 
-/// A plan is valid as long as the cluster's fingerprint shows no drift from the one that it was made with.
+/// A `Fingerprint` has the facts that a plan depends on. `drift` lists the changes since then that invalidate
+/// the plan.
 #[test]
 fn a_leaving_node_becoming_removed_does_not_invalidate_a_plan() {
     let fingerprint = |cluster: &Cluster| Fingerprint::of(&cluster.observe(), &[]);

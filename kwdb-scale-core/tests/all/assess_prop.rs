@@ -391,8 +391,8 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
     let accepted = std::cell::Cell::new(0);
     let refused = std::cell::Cell::new(0);
 
-    // A `spec` is a random cluster with a request. The comparison fails if a check disagrees with the oracle,
-    // or if an unsafe change is accepted.
+    // A `spec` is a random cluster with a request. The oracle is this file's own version of the rules for
+    // refusing. The comparison fails if a check disagrees with it, or if an unsafe change is accepted.
     let outcome = runner.run(&spec(), |spec| {
         match compare_with_oracle(&spec)? {
             Outcome::Accepted => accepted.set(accepted.get() + 1),

@@ -85,18 +85,19 @@ fn a_name_with_several_ips_is_refused_for_a_leaving_node_and_warns_for_others() 
     assert_eq!(alias_findings("pool:1", Access::Remote, &TWO_NODES, &[]), expected);
 }
 
-/// Host h is configured at the first argument of `alias_findings`. The last two are the addresses of the
-/// nodes, and those of the other hosts. Node 1 leaves.
+/// Host h is configured as `localhost:1`, and the leaving node 1 advertises `127.0.0.1:1`. They are certainly
+/// the same only if h is this machine. `alias_findings` takes the address of h, how h is reached, the
+/// addresses of the nodes, and those of the other hosts.
 #[test]
 fn a_loopback_address_identifies_a_node_only_on_the_local_machine() {
-    let local = ["127.0.0.1:1"];
+    let node_addresses = ["127.0.0.1:1"];
     assert!(
-        alias_findings("localhost:1", Access::Local, &local, &[])
+        alias_findings("localhost:1", Access::Local, &node_addresses, &[])
             .concat()
             .contains("which is another name of node 1")
     );
     assert!(
-        alias_findings("localhost:1", Access::Remote, &local, &[])
+        alias_findings("localhost:1", Access::Remote, &node_addresses, &[])
             .concat()
             .contains("which may be another name of node 1")
     );

@@ -78,7 +78,8 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     assert_eq!(facts.machine.unwrap().user, Fact::Known("ops".into()));
     assert!(facts.archive_only && facts.by_service);
 
-    // The facts that are specific to deploy.sh.
+    // The facts about deploy.sh. `unusable` says why it cannot run at all, and `unfit` why its `join` cannot
+    // add the node as configured.
     let script = facts.script.unwrap().known().unwrap().clone();
     assert_eq!(script.address.as_deref(), Some("10.0.0.4"));
     assert!(script.unusable.len() == 1 && script.unusable[0].contains("/opt/k/deploy.sh"), "{script:?}");
@@ -94,6 +95,8 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     assert_eq!((script.archive, script.archive_fault, script.archive_authority), (None, None, None));
 }
 
+/// The output of an inspection has a part about the installation by `deploy.sh`, and then one about the host.
+/// `|` ends each field.
 #[tokio::test]
 async fn installation_is_unknown_if_the_inspection_is_cut_off_or_fails() {
     for (answer, words) in [
@@ -107,6 +110,6 @@ async fn installation_is_unknown_if_the_inspection_is_cut_off_or_fails() {
         assert!(script.why_unknown().unwrap().contains(words), "{words}: {script:?}");
     }
 
-    let gone = inspect(certs(), Err(PortError::new(PortErrorKind::Unreachable, "no route"))).await;
-    assert_eq!(gone.unwrap_err().kind(), PortErrorKind::Unreachable);
+    let unreachable = inspect(certs(), Err(PortError::new(PortErrorKind::Unreachable, "no route"))).await;
+    assert_eq!(unreachable.unwrap_err().kind(), PortErrorKind::Unreachable);
 }

@@ -12,8 +12,8 @@ use kwdb_scale_core::topology::NodeId;
 
 use crate::support::{self, Cluster, checks_with, healthy_details, scale_in, scale_out};
 
-/// The check `host-flags` compares a new host's start flags with the members', which only the details have.
-/// The deprecated `assess` takes no details.
+/// The check `host-flags` compares a new host's start flags with those of the members. These are not in the
+/// observation, but in `Details`, an argument that the deprecated `assess` lacks.
 #[test]
 fn assess_skips_only_the_checks_that_need_details() {
     let mut cluster = Cluster::new(3);
@@ -49,7 +49,8 @@ fn safe_to_wipe_allows_only_a_removed_node() {
     assert!(!safe_to_wipe(&cluster.observe(), &[NodeId(4)]).is_yes());
 }
 
-/// `is_count` is true for a wait whose progress is a count of replicas, and false for any other wait.
+/// The deprecated `is_count` tells from a text such as `31 replicas to move` that an operation waits for
+/// replicas. It must still recognise the texts that `WaitReason` prints.
 #[test]
 fn is_count_recognises_the_text_of_each_wait_reason() {
     for reason in [

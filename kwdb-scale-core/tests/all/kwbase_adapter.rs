@@ -114,15 +114,20 @@ async fn runs_decommission_on_the_gateways_host() {
 #[tokio::test]
 async fn parses_recorded_decommission_and_recommission_output() {
     let mut mock = MockHostTransport::new();
-    let marked = "kwbase node decommission 4 --wait=none --format=csv --host=n1:26257 --insecure";
+    let decommission = "kwbase node decommission 4 --wait=none --format=csv --host=n1:26257 --insecure";
     expect_run(
         &mut mock,
         "n1",
-        marked,
+        decommission,
         recorded_output("43-decommission-finish/06-decommission-4-again-none.txt"),
     );
-    let back = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
-    expect_run(&mut mock, "n1", back, recorded_output("40-decommission-none/05-recommission-4-again.txt"));
+    let recommission = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
+    expect_run(
+        &mut mock,
+        "n1",
+        recommission,
+        recorded_output("40-decommission-none/05-recommission-4-again.txt"),
+    );
     let kwbase = kwbase(mock);
     let via = gateway_on(Some("n1"));
 
@@ -230,25 +235,29 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
     }
 }
 
+/// `kwbase` commands normally run on the gateway's host. `with_control_host` names a host to use instead if
+/// that one is unknown or not configured.
 #[tokio::test]
 async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
     let line = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
-    for named in [None, Some("not-described")] {
+    for gateway_host in [None, Some("not-described")] {
         let without_control = kwbase(MockHostTransport::new());
-        let error =
-            without_control.recommission(&gateway_on(named), &[NodeId(4)], DEADLINE).await.unwrap_err();
+        let error = without_control
+            .recommission(&gateway_on(gateway_host), &[NodeId(4)], DEADLINE)
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Config);
 
         let mut mock = MockHostTransport::new();
         expect_run(&mut mock, "n4", line, exited(0, &format!("{CSV_HEADER}4,true,1,false,false\n"), ""));
         let with_control = kwbase(mock).with_control_host("n4".into()).unwrap();
-        with_control.recommission(&gateway_on(named), &[NodeId(4)], DEADLINE).await.unwrap();
+        with_control.recommission(&gateway_on(gateway_host), &[NodeId(4)], DEADLINE).await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn an_unconfigured_host_cannot_be_the_control_host() {
-    // Only n1 and n4 are configured.
+    // The control host runs commands if the gateway has no configured host. Only n1 and n4 are configured.
     assert!(kwbase(MockHostTransport::new()).with_control_host("n9".into()).is_err());
 }
 
@@ -350,10 +359,12 @@ async fn a_failed_start_reports_the_cause_from_its_output() {
 
 #[tokio::test]
 async fn a_failed_start_reports_its_signal_if_its_output_is_unreadable() {
-    let mut unread = MockHostTransport::new();
-    expect_start(&mut unread, Spawned::Ended(CommandEnd::Signal(9)));
-    unread.expect_get().return_once(|_, _, _| Err(PortError::new(PortErrorKind::NotFound, "no such file")));
-    let StartOutcome::Failed(text) = kwbase(unread).start(&start_request()).await.unwrap() else {
+    let mut transport = MockHostTransport::new();
+    expect_start(&mut transport, Spawned::Ended(CommandEnd::Signal(9)));
+    transport
+        .expect_get()
+        .return_once(|_, _, _| Err(PortError::new(PortErrorKind::NotFound, "no such file")));
+    let StartOutcome::Failed(text) = kwbase(transport).start(&start_request()).await.unwrap() else {
         panic!("no failure")
     };
     assert!(text.starts_with("signal 9") && text.contains("no such file"), "{text}");
@@ -721,6 +732,8 @@ fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
     Kwbase::new(Arc::new(mock), [inside]).unwrap()
 }
 
+/// An inspection runs partly on the machine, and partly in the container, through an `exec_prefix` such as
+/// `docker exec`. Its output is a list of records, each with a letter for its kind and a NUL at its end.
 #[tokio::test]
 async fn inspects_a_container_through_its_exec_prefix() {
     // The machine prints `outer`, and the container `inner`. `C-` is a missing certificate file, `L` a
@@ -781,8 +794,9 @@ async fn described_for(owner: Owner, prefix: &[&str]) -> Option<Described> {
     kwbase.inspect(&"n4".into()).await.unwrap().machine.unwrap().described
 }
 
-/// The plan must compare a unit with the same configuration as the start does. That includes the stores, but
-/// not the time-series directories, although those are inspected like stores.
+/// A unit or container has its own start command, which planning compares with the host's configuration. So
+/// the inspection returns that configuration, as `Described`. Its `stores` must not include the time-series
+/// directories.
 #[tokio::test]
 async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
     let unit = Owner::Systemd { unit: "kw".into() };
@@ -803,8 +817,8 @@ async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
 
     // Without an `exec_prefix`, the paths on a container's command line are internal to it and cannot be
     // compared.
-    let without = Described { stores: Vec::new(), certs_dir: None, ..whole };
-    assert_eq!(described_for(container(), &[]).await, Some(without));
+    let without_paths = Described { stores: Vec::new(), certs_dir: None, ..whole };
+    assert_eq!(described_for(container(), &[]).await, Some(without_paths));
 }
 
 /// Inspects a machine that has the address 10.0.0.8, but is configured to listen on 10.0.0.7.
@@ -828,22 +842,23 @@ async fn unbindable_addresses(owner: Owner, prefix: &[&str]) -> Vec<Address> {
     machine.cannot_bind().into_iter().cloned().collect::<Vec<_>>()
 }
 
-/// An advertised address may be behind NAT, but a listen address must belong to the machine. The machine has
-/// only 10.0.0.8 and loopback, but its node is configured to listen on 10.0.0.7. The second argument is the
-/// `exec_prefix`.
+/// The machine has only 10.0.0.8 and loopback, but its node is configured to listen on 10.0.0.7. Its
+/// advertised address is not reported, because that may be behind NAT. The helper takes the node's owner and
+/// the `exec_prefix`, which runs a command inside the container.
 #[tokio::test]
 async fn finds_listen_addresses_that_the_machine_does_not_have() {
     let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
-    let foreign = [Address::new("10.0.0.7:26257")];
+    let not_on_machine = [Address::new("10.0.0.7:26257")];
 
-    assert_eq!(unbindable_addresses(Owner::Quit, &[]).await, foreign);
-    assert_eq!(unbindable_addresses(Owner::Systemd { unit: "kw".into() }, &[]).await, foreign);
-    assert_eq!(unbindable_addresses(container(), &["docker", "exec", "-i", "kw"]).await, foreign);
+    assert_eq!(unbindable_addresses(Owner::Quit, &[]).await, not_on_machine);
+    assert_eq!(unbindable_addresses(Owner::Systemd { unit: "kw".into() }, &[]).await, not_on_machine);
+    assert_eq!(unbindable_addresses(container(), &["docker", "exec", "-i", "kw"]).await, not_on_machine);
     // Without an `exec_prefix`, the container's addresses were not inspected.
     assert_eq!(unbindable_addresses(container(), &[]).await, []);
 }
 
-/// Gateways without a configured host are skipped, because no command can have run there.
+/// If the outcome of a decommission command is unknown, `mark_under_way` looks for its process on the hosts
+/// of the possible gateways. It skips hosts that are not configured, because no command can have run there.
 #[tokio::test]
 async fn searches_only_configured_gateway_hosts_for_a_running_decommission() {
     let mark = |via: &[Option<&str>]| BegunMark {

@@ -143,7 +143,8 @@ fn passes_brpc_addr_only_since_v3() {
     assert_eq!(flag(None).as_deref(), Some("--brpc-addr=:27257"));
 }
 
-/// If `--brpc-addr` names no particular host, `--listen-addr` must have one, if only `0.0.0.0`.
+/// If `--brpc-addr` has no host or has `0.0.0.0`, the start command needs a host in `--listen-addr`. For
+/// example, `:26300` then becomes `0.0.0.0:26300`.
 #[test]
 fn listen_addr_has_a_host_whenever_brpc_needs_it() {
     for (listen, brpc, expected) in [

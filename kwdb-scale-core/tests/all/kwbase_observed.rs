@@ -140,6 +140,7 @@ fn verb_of(command: &str) -> &str {
     if words[0] == "node" { words[1] } else { words[0] }
 }
 
+/// A recording is a file with a command of the real `kwbase` and its output.
 #[test]
 fn every_recording_parses_or_is_a_listed_exception() {
     // The exceptions are failed commands, and formats that only people read. Each is removed from its list
@@ -259,12 +260,12 @@ fn a_removed_node_stays_in_the_decommission_view() {
 
 #[test]
 fn parses_decommission_progress_tables_and_the_final_message() {
-    let out =
+    let finished =
         parse::decommission(&recorded_stdout("43-decommission-finish/01-decommission-4-wait-all-csv.txt"))
             .unwrap();
-    let replicas: Vec<u64> = out.tables.iter().map(|t| t[0].replicas).collect();
+    let replicas: Vec<u64> = finished.tables.iter().map(|t| t[0].replicas).collect();
     assert_eq!(replicas, [4, 3, 2, 1, 0]);
-    assert!(out.no_more_data);
+    assert!(finished.no_more_data);
 
     let marked =
         parse::decommission(&recorded_stdout("40-decommission-none/01-decommission-4-wait-none.txt"))
@@ -279,10 +280,10 @@ fn parses_decommission_progress_tables_and_the_final_message() {
     assert_eq!(marked.tables, [vec![expected]]);
     assert!(!marked.no_more_data);
 
-    let both =
+    let two_nodes =
         parse::decommission(&recorded_stdout("62-five-nodes/09-decommission-4-and-5-wait-all-via-node5.txt"))
             .unwrap();
-    assert_eq!(both.last().iter().map(|s| (s.node.0, s.replicas)).collect::<Vec<_>>(), [(4, 0), (5, 0)]);
+    assert_eq!(two_nodes.last().iter().map(|s| (s.node.0, s.replicas)).collect::<Vec<_>>(), [(4, 0), (5, 0)]);
 
     // In a cluster of three nodes, the replicas have nowhere to go, so the count never changes.
     let hanging =
@@ -391,9 +392,9 @@ fn rejects_malformed_or_incomplete_output() {
     let head = "id,is_live,replicas,is_decommissioning,is_draining\n";
     let null = parse::decommission(&format!("{head}4,true,NULL,true,false\n")).unwrap_err();
     assert_eq!(null, ParseError::Missing { line: 2, column: "replicas" });
-    let gone =
+    let no_column =
         parse::decommission("id,is_live,is_decommissioning,is_draining\n4,true,true,false\n").unwrap_err();
-    assert_eq!(gone, ParseError::Missing { line: 2, column: "replicas" });
+    assert_eq!(no_column, ParseError::Missing { line: 2, column: "replicas" });
 
     assert!(parse::node_ls("").is_err());
     assert!(output::version("kwbase\n").is_err());

@@ -55,6 +55,8 @@ fn parse_everything(text: &str) {
 proptest! {
     #![proptest_config(property::config(96))]
 
+    /// `hostile()` generates arguments full of special characters, and `words` lets `sh` split the quoted
+    /// line.
     #[test]
     fn quoted_arguments_round_trip_through_a_real_shell(args in proptest::collection::vec(hostile(), 1..8)) {
         prop_assert_eq!(words(&quote::line(&args)), args);

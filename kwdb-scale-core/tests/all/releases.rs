@@ -42,6 +42,8 @@ fn settings_have_the_defaults_that_we_assume() {
     }
 }
 
+/// In the answers recorded from each KWDB release, a liveness record expires `liveness_expiry_secs` after its
+/// heartbeat.
 #[test]
 fn liveness_lasts_as_long_as_we_assume() {
     for release in RELEASES {

@@ -37,7 +37,8 @@ fn assert_refused(answer: &Answer, objection: &str) {
     assert!(answer.objections.iter().any(|o| o.message.contains(objection)), "{answer}");
 }
 
-/// Node 5 is marked, empty and stopped. Besides the main gateway, two other members were asked about it.
+/// The data of node 5 may be deleted: the gateway reports it as marked, empty and down, and two other members
+/// confirm that it is removed.
 #[test]
 fn a_removed_node_is_safe_to_wipe_with_evidence() {
     let answer = safe_to_wipe_after(|_| {});
@@ -50,13 +51,14 @@ fn a_removed_node_is_safe_to_wipe_with_evidence() {
 
 #[test]
 fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
-    let count = safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().replicas = Fact::Known(3));
-    assert_refused(&count, "3 ranges have a replica on node 5");
+    let has_replicas =
+        safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().replicas = Fact::Known(3));
+    assert_refused(&has_replicas, "3 ranges have a replica on node 5");
 
-    let unknown = safe_to_wipe_after(|o| {
+    let count_unknown = safe_to_wipe_after(|o| {
         o.nodes.get_mut(&REMOVED_NODE).unwrap().replicas = Fact::unknown("nobody counted")
     });
-    assert_refused(&unknown, "nobody counted");
+    assert_refused(&count_unknown, "nobody counted");
 
     let stores = safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().stores.clear());
     assert_refused(&stores, "which stores node 5 had");
@@ -65,14 +67,14 @@ fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
     assert_refused(&ranges, "the scan failed");
 
     // The node's replica count is zero, but a range still has a learner on its store.
-    let named = safe_to_wipe_after(|o| {
+    let has_learner = safe_to_wipe_after(|o| {
         let store = *o.nodes[&REMOVED_NODE].stores.keys().next().unwrap();
         let Fact::Known(ranges) = &mut o.ranges else { return };
         ranges[0].learners.push(store);
     });
-    assert_refused(&named, "1 ranges have a replica on node 5");
+    assert_refused(&has_learner, "1 ranges have a replica on node 5");
 
-    for answer in [count, unknown, stores, ranges, named] {
+    for answer in [has_replicas, count_unknown, stores, ranges, has_learner] {
         assert!(!has_evidence(&answer, EMPTY_EVIDENCE), "{answer}");
     }
 }
@@ -98,8 +100,9 @@ fn wipe_is_refused_if_liveness_contradicts_the_removal() {
     }
 }
 
-/// Besides the main gateway, two others report their view of the removed node 5. The first two cases change
-/// one of these views, and the last removes both.
+/// Before the data of node 5 may be deleted, other members must confirm the gateway's word that the node is
+/// removed. `other_views` has their answers. Here one of them sees no mark, then it does not list the node,
+/// and then none answers.
 #[test]
 fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
     let disagrees = safe_to_wipe_after(|o| {
@@ -161,6 +164,8 @@ fn safe_to_wipe_with_host(change: impl FnOnce(&mut HostFacts)) -> Answer {
     answer.with_directories(&observation, &host)
 }
 
+/// Node 5 is removed. `users` lists the processes that use its directory, and `DirectoryHold` says how they
+/// use it.
 #[test]
 fn wipe_is_refused_if_a_process_uses_the_directory() {
     let free = safe_to_wipe_with_host(|_| {});
@@ -184,7 +189,7 @@ fn wipe_is_refused_if_a_process_uses_the_directory() {
         "it was not inspected",
     );
 
-    // An empty directory has no data to lose, so unknown users do not matter.
+    // An empty directory has no data to lose, so it does not matter which processes use it.
     let empty = safe_to_wipe_with_host(|h| {
         h.stores[0].content = Fact::Known(StoreContent::Empty);
         h.users = Fact::unknown("a network file system");
@@ -192,6 +197,8 @@ fn wipe_is_refused_if_a_process_uses_the_directory() {
     assert!(empty.is_yes(), "{empty}");
 }
 
+/// A store records the address that its node last advertised. The directory of the removed node 5 must not be
+/// deleted if that address is another node's, or cannot be read.
 #[test]
 fn wipe_is_refused_if_another_node_last_used_the_directory() {
     let last_used_by = |address: &str| {

@@ -652,6 +652,8 @@ fn assert_schema_has_variants(of_type: BTreeSet<String>, name: &str, pointer: &s
     assert_eq!(of_type, schema_variants(name, pointer), "{name}{pointer}");
 }
 
+/// Each enum must have the same variants in Rust as in the JSON schema. The last two arguments name the
+/// schema and the enum's place in it.
 #[test]
 fn variants_of_types_and_schemas_agree() {
     assert_schema_has_variants(variants::<Step>(), "plan", "/$defs/step");
@@ -816,7 +818,7 @@ fn schemas_reject_invalid_documents() {
     // This sample is a scale-in, whose first step marks the nodes.
     let good = serde_json::to_value(&sample_plans()[2]).unwrap();
     type Edit = fn(&mut Value);
-    let wrong: [(&str, Edit); 8] = [
+    let breaking_edits: [(&str, Edit); 8] = [
         ("no known ids", |v| drop(v.as_object_mut().unwrap().remove("known_ids"))),
         ("an id that is no id", |v| v["id"] = json!("xyz")),
         ("a negative node", |v| v["leaving"][0]["node"] = json!(-4)),
@@ -828,9 +830,9 @@ fn schemas_reject_invalid_documents() {
     ];
 
     assert_valid("plan", &good);
-    for (what, how) in wrong {
+    for (what, edit) in breaking_edits {
         let mut value = good.clone();
-        how(&mut value);
+        edit(&mut value);
         assert!(!faults("plan", &value, LENIENT).is_empty(), "{what} fits");
     }
 

@@ -12,7 +12,8 @@ fn assert_send<T: Send>(_: T) {}
 
 #[test]
 fn operations_can_be_spawned() {
-    // The closures are never called. The test is that they compile.
+    // `tokio::spawn` needs futures that are `Send`. The closures are never called: the test is that they
+    // compile.
     let _run = |mut operation: Operation| {
         assert_spawnable(operation.events());
         assert_spawnable(operation.canceller());

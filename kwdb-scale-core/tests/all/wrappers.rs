@@ -29,6 +29,8 @@ impl DecommissionControl for Wrapper {
     }
 }
 
+/// `Wrapper` implements only the trait's required methods, and `wrapped`, which returns `inner`. The default
+/// bodies of all other methods must pass their calls on to `inner`.
 #[test]
 fn wrapper_of_the_control_port_forwards_every_provided_method() {
     // When it is dropped, the mock fails the test unless each method was called once.

@@ -216,7 +216,8 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
     }
 }
 
-/// Other variables are passed on, except that the locale is always `C`.
+/// A command inherits our environment without the `KWBASE_*` variables, and with the locale `C`. The test
+/// runs itself again as a child process that has such variables.
 #[tokio::test]
 async fn kwbase_variables_of_the_caller_are_cleared() {
     if std::env::var_os(CHILD_DIR_VARIABLE).is_some() {

@@ -160,7 +160,8 @@ const LATE: Reply = Reply::Code(Code::DeadlineExceeded, "context deadline exceed
 
 #[tokio::test]
 async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
-    // `BUSY` and `LATE` are two timeouts that the server reports. The text of `BUSY` names `DistSender`.
+    // The server answers with two kinds of timeout, and then succeeds. `DistSender` below is a word from the
+    // text of `BUSY`.
     let fake = Fake::start(vec![BUSY, LATE, Reply::Node4IsEmpty]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
@@ -211,8 +212,8 @@ async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
     let rpc = insecure();
     let via = gateway(1, &fake.address);
 
-    // The status check succeeds. The decommission call is then cut off twice: on the reused channel and on a
-    // new one.
+    // The status check succeeds. The decommission call then loses its connection twice: first the existing
+    // one, and then a new one.
     let error = fails(rpc.mark(&via, &[NodeId(4)], DEADLINE).await);
 
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
@@ -244,8 +245,8 @@ async fn shutdown_treats_a_closed_connection_as_success() {
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
 }
 
-/// The messages are from KWDB V3.2.1. They include some that only a busy cluster gives, and the simulator
-/// does not.
+/// The messages are answers of KWDB V3.2.1 to a nudge. "stale" means that the range or its lease has left the
+/// node, "raced" that another change of the range interfered, and "cut off" that the time ran out.
 #[tokio::test]
 async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
     let no_place =
@@ -313,7 +314,8 @@ async fn the_number_of_cached_channels_is_limited() {
 
 #[tokio::test]
 async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
-    // The cases: an HTTP/1 server, a silent server, and a server that lacks the method.
+    // The cases: an HTTP/1 server, a silent server, and a server that lacks the method. `hasty()` is a client
+    // with short timeouts.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let http = Address::new(listener.local_addr().unwrap().to_string());
     tokio::spawn(async move {

@@ -506,8 +506,8 @@ async fn decommissioning_is_refused_while_a_node_is_upgrading() {
     assert!(error.chain().contains(said), "{}", error.chain());
 }
 
-/// Both calls try to remove the same replica from node 4, whose store is s14. The later one no longer finds
-/// it.
+/// Two calls nudge the same range at once. Both try to remove its replica from the marked node 4, whose store
+/// is s14. The later call no longer finds that replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_loser_of_two_concurrent_enqueues_reports_target_not_found() {
     let sim = SimCluster::plain(4, Pace::Times(0.5)).await;

@@ -121,25 +121,26 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     assert!(chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
     chosen.control.recommission(&via, &[four], DEADLINE).await.unwrap();
     assert_eq!(chosen.lifecycle.process(&stop_request(&sim, 4, None)).await.unwrap(), ProcessState::Running);
-    let gone = StopNode { address: nobody.address.clone(), ..stop_request(&sim, 4, None) };
-    assert_eq!(chosen.lifecycle.process(&gone).await.unwrap(), ProcessState::Stopped);
-    let on_unknown_host = StopNode { host: Some(HostName::new("n5")), ..gone.clone() };
+    let at_closed_port = StopNode { address: nobody.address.clone(), ..stop_request(&sim, 4, None) };
+    assert_eq!(chosen.lifecycle.process(&at_closed_port).await.unwrap(), ProcessState::Stopped);
+    let on_unknown_host = StopNode { host: Some(HostName::new("n5")), ..at_closed_port.clone() };
     assert_eq!(chosen.lifecycle.process(&on_unknown_host).await.unwrap(), ProcessState::Stopped);
     assert_eq!(commands.take_calls(), Vec::<&str>::new());
 
     // `Commands` can inspect only `n4`. There, a closed port is not enough: the host itself is checked.
-    let on_configured_host = StopNode { host: Some(HostName::new("n4")), ..gone };
+    let on_configured_host = StopNode { host: Some(HostName::new("n4")), ..at_closed_port };
     assert_eq!(chosen.lifecycle.process(&on_configured_host).await.unwrap(), ProcessState::Unknown);
     assert_eq!(commands.take_calls(), ["process"]);
 
-    // The fake's search for a running command always fails. That is ignored if no host is known, because an
-    // earlier run cannot have left a command on one.
+    // The `…_under_way` calls look on hosts for a command that an earlier run has left running. In
+    // `Commands`, they always fail. That failure is ignored if no host is known, because no command can have
+    // run then.
     let mark = BegunMark { nodes: vec![four], hosts: Vec::new(), via: vec![via.clone()] };
     assert_eq!(chosen.control.mark_under_way(&mark).await.unwrap(), None);
     let work = BegunWork::Stop { node: stop_request(&sim, 4, None), via: vec![via.clone()] };
     assert_eq!(chosen.lifecycle.work_under_way(&work).await.unwrap(), None);
-    let known = BegunMark { hosts: vec![HostName::new("n4")], ..mark };
-    assert!(chosen.control.mark_under_way(&known).await.is_err());
+    let with_known_host = BegunMark { hosts: vec![HostName::new("n4")], ..mark };
+    assert!(chosen.control.mark_under_way(&with_known_host).await.is_err());
     assert_eq!(commands.take_calls(), Vec::<&str>::new());
 }
 
@@ -213,16 +214,19 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
     }
 }
 
+/// Only the RPC can tell how far replicas have caught up. If commands are used because the RPC is
+/// unreachable, that question must fail. It gives `None`, for "not supported", only if the user has chosen
+/// commands.
 #[tokio::test]
 async fn raft_progress_fails_in_an_outage_and_is_absent_only_if_commands_were_asked_for() {
-    let (_taken, nobody) = refusing_address().unwrap();
+    let (_taken, closed_port) = refusing_address().unwrap();
     let prefer = || Prefer::new(Ok(hasty()), Arc::new(Commands::default()));
     let ranges = [RangeId(1)];
 
-    let fallback = prefer().choose(&[gateway(9, &nobody)]).await;
-    let error = fails(fallback.control.raft_progress(&nobody, &ranges, DEADLINE).await);
+    let fallback = prefer().choose(&[gateway(9, &closed_port)]).await;
+    let error = fails(fallback.control.raft_progress(&closed_port, &ranges, DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable);
 
     let configured = prefer().by_commands("a test");
-    assert_eq!(configured.control.raft_progress(&nobody, &ranges, DEADLINE).await.unwrap(), None);
+    assert_eq!(configured.control.raft_progress(&closed_port, &ranges, DEADLINE).await.unwrap(), None);
 }

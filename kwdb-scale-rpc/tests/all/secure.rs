@@ -38,12 +38,12 @@ fn read_file(dir: &Path, file: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_client_certificate_is_used_after_a_refusal() {
-    let ours = CLUSTER_CERTS.path();
-    let dir = certs_of_new_ca(&["127.0.0.1"]);
-    let sim = SimCluster::secure(3, ours).await;
-    let install = |file| std::fs::copy(ours.join(file), dir.path().join(file)).unwrap();
+    let cluster_certs = CLUSTER_CERTS.path();
+    let client_certs = certs_of_new_ca(&["127.0.0.1"]);
+    let sim = SimCluster::secure(3, cluster_certs).await;
+    let install = |file| std::fs::copy(cluster_certs.join(file), client_certs.path().join(file)).unwrap();
     install("ca.crt");
-    let rpc = rpc(Secure::certs_dir(dir.path(), "root"));
+    let rpc = rpc(Secure::certs_dir(client_certs.path(), "root"));
     let via = sim.via(1);
 
     // The client's certificate is still that of another CA.
@@ -59,12 +59,12 @@ async fn a_renewed_client_certificate_is_used_after_a_refusal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_certificates_of_root_and_node_are_accepted() {
-    let ours = &*CLUSTER_CERTS;
-    let sim = SimCluster::secure(4, ours.path()).await;
+    let cluster_certs = &*CLUSTER_CERTS;
+    let sim = SimCluster::secure(4, cluster_certs.path()).await;
     let via = sim.via(1);
 
     for user in ["root", "node"] {
-        let rpc = rpc(Secure::certs_dir(ours.path(), user));
+        let rpc = rpc(Secure::certs_dir(cluster_certs.path(), user));
         assert_eq!(rpc.ready(&via.address, DEADLINE).await.unwrap(), Readiness::Ready);
         let marked = rpc.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
         assert!(marked[0].decommissioning);
@@ -73,13 +73,13 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
     }
 
     // The certificates may also be given as text.
-    let pem = |file: &str| read_file(ours.path(), file);
+    let pem = |file: &str| read_file(cluster_certs.path(), file);
     let by_text = Secure::ca_pem(pem("ca.crt"))
         .client_cert_pem(pem("client.root.crt"), Secret::new(pem("client.root.key")))
         .server_name("localhost");
     assert!(rpc(by_text).status(&via, &[NodeId(4)], DEADLINE).await.unwrap().is_some());
 
-    let theirs = certs_of_new_ca(&["127.0.0.1"]);
+    let other_ca_certs = certs_of_new_ca(&["127.0.0.1"]);
     let error_of_every_call = async |secure: Secure| {
         let rpc = rpc(secure);
         let errors = [
@@ -95,27 +95,31 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
         first
     };
 
-    let alice = error_of_every_call(Secure::certs_dir(ours.path(), "alice")).await;
+    let alice = error_of_every_call(Secure::certs_dir(cluster_certs.path(), "alice")).await;
     assert_eq!(alice.kind(), PortErrorKind::Denied, "{alice}");
     assert!(alice.to_string().contains("root or node"), "{alice}");
     assert!(alice.chain().contains("user [alice] is not allowed to perform this RPC"), "{}", alice.chain());
 
     let root_files = |dir: &Path| (dir.join("client.root.crt"), dir.join("client.root.key"));
-    let (cert, key) = root_files(theirs.path());
-    let foreign =
-        error_of_every_call(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(cert, key)).await;
+    let (cert, key) = root_files(other_ca_certs.path());
+    let foreign = error_of_every_call(
+        Secure::ca_file(cluster_certs.path().join("ca.crt")).client_cert_files(cert, key),
+    )
+    .await;
     assert_eq!(foreign.kind(), PortErrorKind::Authentication, "{}", foreign.chain());
     assert!(foreign.to_string().contains("refused the client certificate"), "{foreign}");
 
-    let (cert, key) = root_files(ours.path());
-    let wrong_ca =
-        error_of_every_call(Secure::ca_file(theirs.path().join("ca.crt")).client_cert_files(cert, key)).await;
+    let (cert, key) = root_files(cluster_certs.path());
+    let wrong_ca = error_of_every_call(
+        Secure::ca_file(other_ca_certs.path().join("ca.crt")).client_cert_files(cert, key),
+    )
+    .await;
     assert_eq!(wrong_ca.kind(), PortErrorKind::Tls, "{}", wrong_ca.chain());
     assert!(wrong_ca.to_string().contains("not signed by the given CA"), "{wrong_ca}");
 
     for secure in [
-        Secure::certs_dir(ours.path(), "root").server_name("kw9.example"),
-        Secure::certs_dir(ours.path(), "root").server_name_of(via.address.clone(), "kw9.example"),
+        Secure::certs_dir(cluster_certs.path(), "root").server_name("kw9.example"),
+        Secure::certs_dir(cluster_certs.path(), "root").server_name_of(via.address.clone(), "kw9.example"),
     ] {
         let name = error_of_every_call(secure).await;
         assert_eq!(name.kind(), PortErrorKind::Tls, "{}", name.chain());
@@ -125,23 +129,24 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
         );
     }
     let invalid_name =
-        error_of_every_call(Secure::certs_dir(ours.path(), "root").server_name("no name")).await;
+        error_of_every_call(Secure::certs_dir(cluster_certs.path(), "root").server_name("no name")).await;
     assert_eq!(invalid_name.kind(), PortErrorKind::Config, "{invalid_name}");
 
     let plaintext = fails(insecure().mark(&via, &[NodeId(4)], DEADLINE).await);
     assert_eq!(plaintext.kind(), PortErrorKind::Tls, "{}", plaintext.chain());
     assert!(plaintext.to_string().contains("secure"), "{plaintext}");
 
-    let status = rpc(Secure::certs_dir(ours.path(), "root")).status(&via, &[NodeId(4)], DEADLINE).await;
+    let status =
+        rpc(Secure::certs_dir(cluster_certs.path(), "root")).status(&via, &[NodeId(4)], DEADLINE).await;
     let status = status.unwrap().unwrap();
     assert!(!status[0].decommissioning && !status[0].draining, "none of them did anything: {status:?}");
 }
 
 #[tokio::test]
 async fn tls_to_an_insecure_node_reports_that_it_lacks_tls() {
-    let ours = &*CLUSTER_CERTS;
+    let certs = &*CLUSTER_CERTS;
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
-    let secure = rpc(Secure::certs_dir(ours.path(), "root"));
+    let secure = rpc(Secure::certs_dir(certs.path(), "root"));
 
     let error = fails(secure.status(&sim.via(1), &[NodeId(1)], DEADLINE).await);
 
@@ -197,15 +202,15 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
     const GRPC_UNKNOWN: &str = "2";
     const GRPC_UNIMPLEMENTED: &str = "12";
 
-    let ours = &*CLUSTER_CERTS;
-    let sim = SimCluster::secure(3, ours.path()).await;
-    let ca = ours.path().join("ca.crt");
+    let cluster_certs = &*CLUSTER_CERTS;
+    let sim = SimCluster::secure(3, cluster_certs.path()).await;
+    let ca = cluster_certs.path().join("ca.crt");
 
     for method in ["Health", "DecommissionStatus", "Decommission", "Drain", "EnqueueRange"] {
         let path = format!("/kwbase.server.serverpb.Admin/{method}");
-        let said = call_without_certificate(&sim.addresses[0], Some(&ca), &path).await;
+        let reply = call_without_certificate(&sim.addresses[0], Some(&ca), &path).await;
         let text = "no client certificates in request";
-        assert_eq!(said, (GRPC_UNKNOWN.to_owned(), text.to_owned()), "{method}");
+        assert_eq!(reply, (GRPC_UNKNOWN.to_owned(), text.to_owned()), "{method}");
     }
 
     let plain = SimCluster::plain(3, Pace::Times(20.0)).await;
@@ -220,24 +225,24 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
 
 #[test]
 fn missing_or_invalid_credentials_are_rejected_before_connecting() {
-    let ours = &*CLUSTER_CERTS;
+    let certs = &*CLUSTER_CERTS;
     let build_error = |secure: Secure| AdminRpc::builder().security(secure).build().unwrap_err();
 
-    let no_certificate = build_error(Secure::ca_file(ours.path().join("ca.crt")));
+    let no_certificate = build_error(Secure::ca_file(certs.path().join("ca.crt")));
     assert_eq!(no_certificate.kind(), PortErrorKind::Config, "{no_certificate}");
     assert!(no_certificate.to_string().contains("client.root.crt"), "{no_certificate}");
 
-    let missing_file = build_error(Secure::certs_dir(ours.path(), "bob"));
+    let missing_file = build_error(Secure::certs_dir(certs.path(), "bob"));
     assert_eq!(missing_file.kind(), PortErrorKind::NotFound, "{missing_file}");
     assert!(missing_file.to_string().contains("client.bob.crt"), "{missing_file}");
 
-    let cert = ours.path().join("client.root.crt");
+    let cert = certs.path().join("client.root.crt");
     let certificate_as_key =
-        build_error(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(&cert, &cert));
+        build_error(Secure::ca_file(certs.path().join("ca.crt")).client_cert_files(&cert, &cert));
     assert_eq!(certificate_as_key.kind(), PortErrorKind::Config, "{certificate_as_key}");
 
-    let key_of_alice = ours.path().join("client.alice.key");
+    let key_of_alice = certs.path().join("client.alice.key");
     let wrong_key =
-        build_error(Secure::ca_file(ours.path().join("ca.crt")).client_cert_files(&cert, key_of_alice));
+        build_error(Secure::ca_file(certs.path().join("ca.crt")).client_cert_files(&cert, key_of_alice));
     assert_eq!(wrong_key.kind(), PortErrorKind::Config, "{wrong_key}");
 }

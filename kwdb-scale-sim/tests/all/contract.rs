@@ -154,7 +154,8 @@ async fn kwbase_decommission_control_meets_its_contract() {
 async fn in_memory_lifecycle_meets_its_contract() {
     let world = World::started(4);
     let added_hosts = add_fresh_and_broken_hosts(&world);
-    // This port also stops unmarked nodes, so the suite needs nothing to mark them with.
+    // The contract's tests use `control` to mark a node before they stop it. This adapter also stops unmarked
+    // nodes, so it needs none.
     let control = None;
     check_lifecycle_contract(&world, &*world.ports().lifecycle, control, added_hosts).await;
 }

@@ -289,13 +289,13 @@ fn connector(ca_dir: &std::path::Path, client_dir: Option<&std::path::Path>) -> 
 #[tokio::test]
 async fn secure_node_requires_a_certificate_or_a_password() {
     let tmp = tempfile::tempdir().unwrap();
-    let ours = tmp.path().join("ours");
-    let theirs = tmp.path().join("theirs");
-    certs::create(&ours, &["127.0.0.1"], &["root"]).unwrap();
-    certs::create(&theirs, &["127.0.0.1"], &["root"]).unwrap();
+    let cluster_certs = tmp.path().join("ours");
+    let other_ca_certs = tmp.path().join("theirs");
+    certs::create(&cluster_certs, &["127.0.0.1"], &["root"]).unwrap();
+    certs::create(&other_ca_certs, &["127.0.0.1"], &["root"]).unwrap();
 
-    let security = Security::Ca(std::fs::read_to_string(ours.join("ca.crt")).unwrap());
-    let nodes = three_nodes(security, Pace::Manual, Some(&ours)).await;
+    let security = Security::Ca(std::fs::read_to_string(cluster_certs.join("ca.crt")).unwrap());
+    let nodes = three_nodes(security, Pace::Manual, Some(&cluster_certs)).await;
     let is_admin = true;
     nodes.listeners.set_user("alice", "Alice_12345", is_admin);
 
@@ -307,10 +307,13 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     // Root's certificate authenticates root and no other user.
     // `connector` takes the directory of the CA to trust, and that of root's certificate to present.
     let (client, connection) =
-        tokio_postgres::connect(&as_user("root", ""), connector(&ours, Some(&ours))).await.unwrap();
+        tokio_postgres::connect(&as_user("root", ""), connector(&cluster_certs, Some(&cluster_certs)))
+            .await
+            .unwrap();
     tokio::spawn(connection);
     client.simple_query("SELECT 1").await.unwrap();
-    let Err(error) = tokio_postgres::connect(&as_user("alice", ""), connector(&ours, Some(&ours))).await
+    let Err(error) =
+        tokio_postgres::connect(&as_user("alice", ""), connector(&cluster_certs, Some(&cluster_certs))).await
     else {
         panic!("root's certificate authenticated alice")
     };
@@ -318,16 +321,21 @@ async fn secure_node_requires_a_certificate_or_a_password() {
 
     // Passwords.
     let alice = as_user("alice", "password=Alice_12345");
-    assert!(tokio_postgres::connect(&alice, connector(&ours, None)).await.is_ok());
-    let Err(error) = tokio_postgres::connect(&as_user("alice", "password=no"), connector(&ours, None)).await
+    assert!(tokio_postgres::connect(&alice, connector(&cluster_certs, None)).await.is_ok());
+    let Err(error) =
+        tokio_postgres::connect(&as_user("alice", "password=no"), connector(&cluster_certs, None)).await
     else {
         panic!("a wrong password was accepted")
     };
     assert_eq!(code_and_message(&error).1, "password authentication failed for user alice");
 
     // Reject a client that trusts another CA, and one whose certificate is from another CA.
-    assert!(tokio_postgres::connect(&alice, connector(&theirs, None)).await.is_err());
-    assert!(tokio_postgres::connect(&as_user("root", ""), connector(&ours, Some(&theirs))).await.is_err());
+    assert!(tokio_postgres::connect(&alice, connector(&other_ca_certs, None)).await.is_err());
+    assert!(
+        tokio_postgres::connect(&as_user("root", ""), connector(&cluster_certs, Some(&other_ca_certs)))
+            .await
+            .is_err()
+    );
 
     // A plaintext connection is accepted, but needs a password.
     let plain = format!("host=127.0.0.1 port={port} sslmode=disable user=alice password=Alice_12345");

@@ -14,8 +14,9 @@ pub(crate) struct Mount<'a> {
 }
 
 impl<'a> Mount<'a> {
-    /// Parses the short form `[SOURCE:]TARGET[:OPTIONS]`, or the long form, which is a map. `None` if that
-    /// has no target.
+    /// Parses an item of a Compose file's `volumes`. In `/data:/kw:ro`, `/data` is the machine's path
+    /// (`outside`) and `/kw` the container's (`inside`). The item may also be a map, which gives `None` if it
+    /// has no `target`.
     pub(super) fn parse(node: &'a Node) -> Option<Self> {
         let Some(short) = node.text() else {
             return Some(Self {
@@ -59,7 +60,8 @@ impl<'a> Port<'a> {
         }
     }
 
-    /// Returns `None` unless this publishes one TCP port under a fixed number.
+    /// Parses an item of a Compose file's `ports`, such as `8081:8080`. Returns `None` unless it maps one
+    /// fixed TCP port of the machine (`outside`) to one of the container (`inside`).
     pub(super) fn parse(node: &'a Node) -> Option<Self> {
         let (inside, outside, address) = match node.text() {
             Some(short) => {
@@ -76,8 +78,9 @@ impl<'a> Port<'a> {
     }
 }
 
-/// Returns a service's `command` as one line for a shell. Returns `None` if an item is not text, or if a
-/// shell would read the line differently.
+/// Returns the `command` of a Compose service as one line for a shell. Both `[kwbase, start]` and
+/// `sh -c "exec kwbase start"` give `kwbase start`. Returns `None` if an item is not text, or if joining the
+/// items would change their meaning.
 pub(super) fn command_line(command: &Node) -> Option<String> {
     let words = match command.text() {
         Some(line) => split(line),
@@ -89,7 +92,8 @@ pub(super) fn command_line(command: &Node) -> Option<String> {
             let line = script.replace("\\\n", "");
             Some(line.trim().trim_start_matches("exec ").to_owned())
         }
-        // These words run without a shell, which would split them, remove their quotes or expand `$$NAME`.
+        // Compose passes these words on without a shell. In a shell's line, a word such as `a b` would be
+        // split, quotes would be removed, and `$$NAME` would be expanded.
         _ if words.iter().any(|word| word.contains([' ', '"', '\'']) || word.contains("$$")) => None,
         _ => Some(words.join(" ")),
     }

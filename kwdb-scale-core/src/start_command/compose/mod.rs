@@ -95,7 +95,8 @@ impl Compose {
 
     /// Returns the mounts and the ports that translate between the container and its machine.
     pub(crate) fn mapping(&self) -> Mapping {
-        // A mount hides those above it, so the deepest must be found first.
+        // Longest path first: with mounts at `/kw` and `/kw/certs`, the file `/kw/certs/ca.crt` comes from
+        // the second.
         let mut mounts = Vec::from_iter(self.mounts().filter(Mount::has_known_source));
         mounts.sort_by_key(|mount| Reverse(mount.inside.len()));
 
@@ -116,9 +117,9 @@ impl Compose {
 
     /// Returns the words of the start command.
     ///
-    /// docker-compose replaces `$NAME` from `unit`, its own environment. Only `$$NAME` reaches the
-    /// container's shell, which has the variables of `file`, the environment file. Without that text they
-    /// stay unexpanded.
+    /// `$NAME` takes its value from `unit`, the environment of the unit that runs docker-compose. `$$NAME`
+    /// takes it from the container's environment, which includes `file`, the text of the service's
+    /// `env_file`. If that text is needed but unknown, `$$NAME` becomes `$NAME`.
     pub(crate) fn command(&self, unit: &Environment, file: Option<&str>) -> Vec<String> {
         let line = self.command_line();
         // An expansion that could become huge is skipped.
@@ -193,9 +194,10 @@ impl Compose {
         self.edit(script, edit)
     }
 
-    /// Returns the file with one of its scalars edited in place, so that comments and layout stay.
+    /// Returns the Compose file's text with `edit` applied to the YAML value `scalar`. Comments and layout
+    /// stay.
     ///
-    /// Fails unless the result reads as intended, and may still be copied.
+    /// Fails unless the new text parses to the intended value, and is still safe to copy to another host.
     pub(crate) fn edit(&self, scalar: &Node, edit: impl Fn(&str) -> String) -> Result<String, String> {
         self.try_edit(scalar, &edit).ok_or_else(|| {
             format!(
@@ -206,8 +208,9 @@ impl Compose {
         })
     }
 
-    /// Returns the file's text with `edit` applied to `scalar`. Parses the result again, and returns `None`
-    /// unless only that value has changed, as intended, and the file is still safe to copy to another host.
+    /// Returns the file's text with `edit` applied to the YAML value `scalar`. Returns `None` if the new text
+    /// does not parse as intended, as when a comma splits an item of `[a]` in two, or if the file is no
+    /// longer safe to copy to another host.
     fn try_edit(&self, scalar: &Node, edit: &dyn Fn(&str) -> String) -> Option<String> {
         let place = scalar.place_in(&self.source)?;
         let mut source = self.source.clone();
@@ -251,8 +254,9 @@ pub(crate) struct ComposeCommand<'a> {
 }
 
 impl<'a> ComposeCommand<'a> {
-    /// Parses `docker-compose [-f FILE] ACTION`, or the same with `docker compose`. The program's path must
-    /// be absolute.
+    /// Parses a command such as `/usr/bin/docker-compose up` or `/usr/bin/docker compose stop`. The path must
+    /// be absolute, and the action `up`, `stop` or `down`. The only options allowed are `--compatibility`,
+    /// and `-f` with the installer's Compose file.
     pub(crate) fn parse(command: &'a str) -> Option<Self> {
         let words = Vec::from_iter(command.split_whitespace().filter(|word| *word != "--compatibility"));
         let (program, rest) = match words.as_slice() {

@@ -58,7 +58,8 @@ fn paths_and_ports_are_those_of_the_machine() {
     );
 }
 
-/// The installer's command begins with `kwbase start $KAIWUDB_START_ARG --certs-dir=/kaiwudb/certs`. So
+/// docker-compose replaces `$NAME` from the environment of the unit that runs it, and leaves `$$NAME` to the
+/// container's shell. The installer's command begins with `kwbase start $KAIWUDB_START_ARG --certs-dir=…`, so
 /// `--certs-dir` is the first flag if the variable is empty.
 #[test]
 fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() {
@@ -143,6 +144,8 @@ fn further_mounts_and_rights_are_understood_but_not_copied() {
     }
 }
 
+/// A Compose file is refused if it has something, such as an `entrypoint`, that may start the node
+/// differently from what its `command` says. The refusal names the line, as in `:31`.
 #[test]
 fn what_can_change_the_start_is_doubted_with_its_line() {
     let deep = format!("tty: {}{}", "[".repeat(100), "]".repeat(100));
@@ -175,7 +178,8 @@ fn what_can_change_the_start_is_doubted_with_its_line() {
     }
 }
 
-/// The expansion would have 10 MB, and the limit is 2 MiB. So the word after `kwbase start` stays a variable.
+/// The command uses `$A` 1000 times, and `A` has 10 kB. Expanding it would give 10 MB, above the limit of 2
+/// MiB. So the word after `kwbase start` stays `$A`.
 #[test]
 fn a_command_that_would_expand_without_reason_keeps_its_variables() {
     let text = edited("$KAIWUDB_START_ARG", &"$$A ".repeat(1000));
@@ -183,6 +187,8 @@ fn a_command_that_would_expand_without_reason_keeps_its_variables() {
     assert_eq!(Compose::parse(&text).command(&Environment::default(), Some(&file))[2], "$A");
 }
 
+/// `edit` replaces one value in the text of a Compose file. It must fail unless parsing the result gives the
+/// intended value.
 #[test]
 fn an_edit_that_would_read_otherwise_is_refused_with_its_line() {
     // The edit below inserts a comma, which would split the unquoted item of the first list in two. The item
@@ -286,8 +292,8 @@ fn extended() -> String {
         .replace("    tty: true", "    mem_limit: 4g\n    logging:\n      driver: none\n    tty: true")
 }
 
-/// `extended` adds two mounts in lines 22 and 23, and `logging` in line 34. Its child `driver: none` in line
-/// 35 is not named separately.
+/// `extended()` is the installer's Compose file with further mounts in lines 22 and 23, and `logging:` in
+/// line 34. The refusal does not also name `driver: none`, which is nested below that.
 #[test]
 fn one_refusal_names_every_unsupported_line_without_its_children() {
     assert_eq!(
@@ -299,16 +305,18 @@ fn one_refusal_names_every_unsupported_line_without_its_children() {
     );
 }
 
+/// `settings` returns the values that a copy of a Compose file on another host would inherit. This compares
+/// those of the installer's file with those of edited files.
 #[test]
 fn settings_differ_in_everything_but_the_hosts_own_values() {
-    let ours = Compose::parse(INSTALLERS).settings();
+    let original = Compose::parse(INSTALLERS).settings();
     let differing_keys = |text: &str| {
-        let theirs = Compose::parse(text).settings().into_iter();
-        Vec::from_iter(theirs.filter(|(key, value)| ours.get(key) != Some(value)).map(|(key, _)| key))
+        let changed = Compose::parse(text).settings().into_iter();
+        Vec::from_iter(changed.filter(|(key, value)| original.get(key) != Some(value)).map(|(key, _)| key))
             .join(" ")
     };
 
-    // The data directory and the port are the host's own.
+    // Each host chooses its data directory and its port, so these are not compared.
     assert_eq!(differing_keys(&INSTALLERS.replace("/data/kw", "/disk").replace("26258", "26300")), "");
 
     // `extended` adds two mounts, and the keys `mem_limit` and `logging`.

@@ -102,7 +102,8 @@ impl Node {
             .try_fold(self, |node, key| Some(&node.fields().iter().find(|field| field.key == key)?.node))
     }
 
-    /// Returns each value below this one that is neither a list nor a map, with the keys that lead to it.
+    /// Returns all nested values that are neither lists nor maps, each with the keys that lead to it. For
+    /// `a: {b: [x, y]}`, these are `x` and `y`, each with the keys `[a, b]`.
     pub(super) fn leaves(&self) -> Vec<(Vec<&str>, &Self)> {
         match &self.value {
             Value::List(items) => items.iter().flat_map(Self::leaves).collect(),
@@ -128,8 +129,8 @@ impl Node {
         })
     }
 
-    /// Returns the bytes of `source` that spell this scalar, without quotes. `None` if they contain an
-    /// escape.
+    /// Returns the byte range of this value in `source`, the text of the YAML file. For `a: "x y"`, that is
+    /// the place of `x y`. Returns `None` for a list, a map, or a value that is written with an escape.
     pub(super) fn place_in(&self, source: &str) -> Option<Range<usize>> {
         let Value::Scalar(text, style) = &self.value else { return None };
 
@@ -193,8 +194,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the next value. Returns `None` at the end of the enclosing list, map or file. Aliases and tags
-    /// are not resolved, so such a value is marked as unclear.
+    /// Reads the next YAML value. Returns `None` at the end of the enclosing list, map or file. An alias such
+    /// as `*a`, or a value with a tag such as `!!bool`, is not interpreted and becomes `Value::Unclear`.
     fn node(&mut self, depth: usize) -> Result<Option<Node>, Fault> {
         let (event, start) = self.event()?;
         if depth > DEEPEST_NESTING {
@@ -215,8 +216,8 @@ impl<'a> Reader<'a> {
         std::iter::from_fn(|| self.node(depth).transpose()).collect()
     }
 
-    /// Reads the entries of a map up to its end. The value of a repeated key or of a merge is marked as
-    /// unclear.
+    /// Reads the entries of a YAML map up to its end. A repeated key and the merge key `<<` get the value
+    /// `Unclear`, because Compose may read them differently.
     fn fields(&mut self, depth: usize) -> Result<Vec<Field>, Fault> {
         let mut fields = Vec::new();
         let mut keys = BTreeSet::new();

@@ -275,8 +275,9 @@ fn host_with_the_only_ca_key_may_not_leave_until_another_has_a_copy() {
     assert!(scene.assess(scale_in(&[1, 5])).refused(), "not both");
 }
 
-/// The leaving host 5 has the key. A copy on the control host counts although that has no node. The mere
-/// claim that the key is elsewhere, such as on the operator's machine, does not.
+/// The leaving host 5 has the CA's key. It may leave if a copy is seen on the control host, which runs
+/// commands when no member's host can. A configuration that merely says that the key is elsewhere is not
+/// enough.
 #[test]
 fn a_copy_of_the_ca_key_counts_on_the_control_host_but_not_on_an_uninspected_machine() {
     let mut scene = Scene::secure();
@@ -326,7 +327,7 @@ fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
 #[test]
 fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
     let mut scene = Scene::secure();
-    // The configuration names host 5 as the holder of the CA's key, but no key was found there.
+    // The configuration names host 5 as the holder of the CA's key, but its inspection reports no key.
     scene.cluster.inventory.authority = Some(host(5));
     assert!(!scene.assess(scale_in(&[5])).refused(), "it was looked at, and has none");
 
@@ -355,7 +356,8 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
     assert!(checks_with(&scene.assess(scale_in(&[5])), Severity::Refuse).iter().any(|c| c == "ca-key-last"));
 }
 
-/// The key is not where the configuration says, but it may be in another directory of the leaving host.
+/// The configuration says that the CA's key is on h5, but the file is not there. The only copy may be in
+/// another directory of h5, so h5 may leave only once the key is found on another host.
 #[test]
 fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found() {
     let mut scene = Scene::secure();
@@ -385,7 +387,8 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
     assert_eq!(refusals_if_ca_is(Fact::Known(elsewhere)), [""; 0], "it was found on h1");
 }
 
-/// The check for the last copy of the CA's key also covers the list of nodes that KWDB's installer keeps.
+/// KWDB's installer lists the cluster's machines in the file `NODE`. If only the leaving host has that file,
+/// the scale-in is refused, by the same check that protects the last copy of the CA's key.
 #[test]
 fn refuses_to_remove_the_last_host_with_the_installers_list_of_peers() {
     let peers = Peers { addresses: vec!["10.0.0.2".into()], ssh_port: Some(22), ssh_user: None };
@@ -416,8 +419,8 @@ fn with_host_5_uninspected(mut scene: Scene) -> Scene {
     scene
 }
 
-/// The inspection of host 5 has failed with "the host's key is another one", and no other host has the CA's
-/// key.
+/// No inspected host has the CA's key, so it may be on host 5. The inspection of that host has failed with
+/// "the host's key is another one", which is not about the CA's key.
 #[test]
 fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
     let scene = with_host_5_uninspected(Scene::secure());
@@ -447,6 +450,8 @@ fn an_uninspected_host_may_leave_if_a_remaining_host_has_the_ca_key() {
     assert!(last_key_finding(&scene).is_some(), "it is another authority's");
 }
 
+/// The leaving host 5 cannot be inspected, so it may have the only copy of the CA's key. `last_key_finding`
+/// returns the refusal for that, if there is one.
 #[test]
 fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
     let mut scene = with_host_5_uninspected(Scene::secure());
@@ -487,8 +492,9 @@ fn no_ca_key_is_suspected_if_the_cluster_is_insecure_or_no_inspection_was_attemp
     assert!(last_key_finding(&scene).is_some());
 }
 
-/// A dead node's machine may be lost for good, so the refusal `ca-key-last` gives way to a warning. That ends
-/// once a remaining host has a key.
+/// Host 5 cannot be inspected, so it may have the only copy of the CA's key. For a live node, `ca-key-last`
+/// would refuse. A dead node's machine may never come back, so there is only a warning, and none if a
+/// remaining host has a key.
 #[test]
 fn only_warns_that_the_uninspected_host_of_a_dead_node_may_hold_the_ca_key() {
     let mut scene = with_host_5_uninspected(Scene::secure());
@@ -560,7 +566,8 @@ fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
 #[test]
 fn refuses_if_the_ca_cannot_issue_certificates() {
     type Change = fn(&mut AuthorityFacts);
-    // Each case has the refusal for issued certificates, then that for the archive method.
+    // Each case has a fault of the CA and two expected refusals: if certificates are made on the CA's host
+    // (`Issue`), and if the new host makes them from an archive with the CA's key (`Archive`).
     let cases: [(Change, [Option<&str>; 2]); 5] = [
         (|_| {}, [None, None]),
         (
@@ -624,8 +631,9 @@ fn only_a_repair_may_use_a_ca_that_expires_soon() {
     }
 }
 
-/// Host 5 leaves, and has or may have the CA's key. The operator's machine has a CA too. Each case changes
-/// the facts about that CA, and names the refusal that follows, if any.
+/// Host 5 has or may have the CA's key, and may leave only if there is a copy. A key on the operator's
+/// machine counts if it is readable, matches its certificate, and is of the CA that the cluster trusts. Each
+/// case changes one fact about it, and has the expected refusal, if any.
 #[test]
 fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
     type Change = fn(&mut AuthorityFacts);
@@ -723,15 +731,15 @@ fn warns_about_an_unusable_root_client_certificate() {
     }
 }
 
-/// `gone-needed` warns if a repair needs a machine that is stated to be gone. The CA's key is on host 1, so
-/// that is the case only if host 1 is lost and certificates must be issued.
+/// The CA's key is on host 1. If that host is declared gone, and certificates must be issued for its
+/// replacement, the repair still needs the machine. The check `gone-needed` warns of that.
 #[test]
 fn repair_warns_to_keep_the_machine_of_the_ca_on() {
     let mut scene = Scene::secure();
-    for (lost, method, warns) in
+    for (gone, method, warns) in
         [(1, Certificates::Issue, true), (2, Certificates::Issue, false), (1, Certificates::Present, false)]
     {
-        let goal = Goal::ReplaceGone { nodes: vec![host(lost).into()], hosts: vec![host(NEW_HOST)] };
+        let goal = Goal::ReplaceGone { nodes: vec![host(gone).into()], hosts: vec![host(NEW_HOST)] };
         let mut request = scene.cluster.request(goal);
         request.options.certificates = method;
 

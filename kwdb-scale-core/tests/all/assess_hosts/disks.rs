@@ -110,7 +110,8 @@ fn reports_an_unmeasured_disk_only_if_the_cluster_has_time_series_data() {
     );
 }
 
-/// Node 5 has no separate time-series disk. That of node 4 is exactly at its limit of 925 GiB.
+/// The leaving node 5 has no separate time-series disk, so it keeps such data in its store. Node 4 has one,
+/// which is exactly at its limit of 925 GiB, and cannot take its share.
 #[test]
 fn time_series_data_from_a_leaving_nodes_store_also_needs_room() {
     let mut scene = Scene::five_members();
@@ -209,6 +210,7 @@ fn a_time_series_disk_that_receives_nothing_may_be_full() {
     assert_eq!(ts_disk_full_messages(&scene, scale_in_gone(5)), [""; 0], "its replicas were replaced");
 }
 
+/// The disk of gone node 5 cannot be measured, so it is assumed to hold as much as each of the other four.
 #[test]
 fn estimates_time_series_data_of_a_lost_machine_from_its_peers() {
     let severity_if_peers_use = |used| {
@@ -222,7 +224,7 @@ fn estimates_time_series_data_of_a_lost_machine_from_its_peers() {
         severity_of_check(&scene, scale_in_gone(5), "ts-disk-full")
     };
 
-    // Each peer receives a quarter of what it holds itself, and may be filled to 925 GiB.
+    // Each of the four receives a quarter of that: 730 GiB grow to 912.5, and 750 to 937.5. The limit is 925.
     assert_eq!(severity_if_peers_use(730), None);
     assert_eq!(severity_if_peers_use(750), Some(Severity::Refuse));
 }
@@ -244,15 +246,15 @@ fn stores_of_100_gib_using(used: &[u64]) -> Scene {
 fn relational_data_must_fit_into_the_stores_that_can_take_it() {
     // Node 1, the first in each list, leaves. The check warns if an even share of its data would fill a store
     // above 92.5 GiB, and refuses if the data does not fit below 95 GiB at all.
-    let verdict =
+    let severity_for =
         |used: &[u64]| severity_of_check(&stores_of_100_gib_using(used), scale_in(&[1]), "disk-projected");
     // Each of the other three receives 20 GiB.
-    assert_eq!(verdict(&[60, 60, 60, 60]), None);
-    assert_eq!(verdict(&[60, 74, 60, 60]), Some(Severity::Warn));
+    assert_eq!(severity_for(&[60, 60, 60, 60]), None);
+    assert_eq!(severity_for(&[60, 74, 60, 60]), Some(Severity::Warn));
     // With four members, each range can move to only one node. With five, another node can take it instead.
-    assert_eq!(verdict(&[60, 76, 10, 10]), Some(Severity::Refuse));
-    assert_eq!(verdict(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
-    assert_eq!(verdict(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
+    assert_eq!(severity_for(&[60, 76, 10, 10]), Some(Severity::Refuse));
+    assert_eq!(severity_for(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
+    assert_eq!(severity_for(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
 }
 
 #[test]
@@ -560,7 +562,7 @@ fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
         severity_of_check(&new_host_and_five_using_gib(930), scale_out(&[NEW_HOST]), "ts-disk-slows"),
         Some(Severity::Info)
     );
-    // These members have every range already.
+    // Each of three members already has a replica of every range, so none of them can receive one.
     assert_eq!(
         severity_of_check(
             &three_and_a_new_host(UsedGib { per_member: 930, on_new_host: 0 }),
@@ -571,17 +573,18 @@ fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
     );
 }
 
-/// Each range of node 5 can go to the new node or to one of two members. KWDB picks two of them at random and
-/// takes the emptier, so the new node gets two thirds, and each of the four members a twelfth. With that, 853
-/// GiB stay below the limit of 925 GiB, and 855 GiB exceed it on all four.
+/// Node 5 is replaced. Each of its replicas can go to the new node, or to one of the two members that lack
+/// that range. KWDB picks two of these three at random and takes the emptier. So the new node gets two
+/// thirds, and each of the four members a twelfth: 853 GiB grow to 924, and 855 to 926. The limit is 925.
 #[test]
 fn a_new_node_gets_two_thirds_if_there_are_three_candidates() {
     assert_eq!(ts_disk_full_messages(&new_host_and_five_using_gib(853), replace(&[5], &[NEW_HOST])).len(), 0);
     assert_eq!(ts_disk_full_messages(&new_host_and_five_using_gib(855), replace(&[5], &[NEW_HOST])).len(), 4);
 }
 
-/// The members' disks are close to their limit of 925 GiB. That is only a warning while KWDB repairs the
-/// time-series ranges of dead nodes by itself.
+/// The members' disks are close to their limit of 925 GiB. By default, KWDB copies a dead node's time-series
+/// ranges to them anyway, so refusing the new host would only fill them further. With that setting off, KWDB
+/// waits, and a refusal does protect them.
 #[test]
 fn full_members_do_not_block_the_replacement_of_a_lost_machine_unless_kwdb_would_wait() {
     let mut scene = new_host_and_five_using_gib(900);
@@ -593,9 +596,9 @@ fn full_members_do_not_block_the_replacement_of_a_lost_machine_unless_kwdb_would
     assert_eq!(severity_of_check(&scene, goal, "ts-disk-full"), Some(Severity::Refuse));
 }
 
-/// The members are in zones 0 and 1. KWDB spreads the three replicas of a range over the zones, so the only
-/// host of zone 2 would get a third of all data. Its disks are too small for that. It would get 1200 GiB of
-/// time-series data on a disk of 1000 GiB, and 2000 GiB in a store of 1500 GiB.
+/// Six members in zones 0 and 1 each have 600 GiB of time-series data and 1000 GiB in their store. KWDB
+/// spreads the three replicas of a range over the zones, so the only host of zone 2 would get a third of all
+/// that: 1200 GiB for its time-series disk of 1000 GiB, and 2000 GiB for its store of 1500 GiB.
 #[test]
 fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
     let severities_if_joining = |zone: &str| {
@@ -627,7 +630,7 @@ fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
 
 #[test]
 fn scale_out_promises_free_space_only_for_relational_data() {
-    for (kind, has_own_disk, frees) in [
+    for (kind, has_ts_disk, usage_falls) in [
         (RangeKind::Relational, false, true),
         (RangeKind::TimeSeries, false, false),
         (RangeKind::TimeSeries, true, false),
@@ -637,7 +640,7 @@ fn scale_out_promises_free_space_only_for_relational_data() {
         for node in 1..NEW_HOST {
             scene.machine(node).file_systems[0].space = root_disk(DiskGib { size: 100, free: 40 });
             report_store(&mut scene, node, StoreGib { capacity: 100, available: 40, used: 60 });
-            if has_own_disk {
+            if has_ts_disk {
                 add_ts_disk_using_gib(&mut scene, node, "/ts", 800);
             }
         }
@@ -650,6 +653,6 @@ fn scale_out_promises_free_space_only_for_relational_data() {
 
         // The forecast must show a lower usage on an existing member only if the data is relational.
         let old = disks.iter().find(|disk| disk.role == Role::Stays).unwrap();
-        assert_eq!(old.after < old.now, frees, "{kind:?}: {old:?}");
+        assert_eq!(old.after < old.now, usage_falls, "{kind:?}: {old:?}");
     }
 }

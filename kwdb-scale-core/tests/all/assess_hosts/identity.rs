@@ -36,13 +36,13 @@ fn judge(wanted: &str, ip: &str, store: StoreFacts) -> Verdict {
     }
 }
 
-/// A machine is believed to be the wanted host, is recognized as that of another node (`Of`), or is unrelated
-/// to the cluster.
+/// Commands for a host may reach the wrong machine. The machine that answers is accepted as the right one
+/// (`Believed`), recognized as that of another node (`Of`), or found to belong to no node (`Unrelated`).
 #[test]
 fn machine_is_judged_by_its_store_and_its_addresses() {
     use Verdict::{Believed, Of, Unrelated};
-    const OWN: &str = "10.0.0.4:26257";
-    const MEMBER: &str = "10.0.0.2:26257";
+    const NODE_4: &str = "10.0.0.4:26257";
+    const NODE_2: &str = "10.0.0.2:26257";
     const PRIVATE: &str = "192.168.0.9";
 
     let no_store = || StoreFacts::new(STORE, Fact::Known(StoreContent::Absent));
@@ -52,22 +52,28 @@ fn machine_is_judged_by_its_store_and_its_addresses() {
         store
     };
 
-    // We want the host at `wanted`, and a machine with `ip` and `store` answers. `OWN` is the address of node
-    // 4, and `MEMBER` that of node 2. The suffix of a store that was moved aside begins with its node's id.
+    // We want the host at `wanted`, and a machine with `ip` and `store` answers. The suffix of a store that
+    // was moved aside begins with its node's id.
     for (setup, wanted, ip, store, verdict) in [
-        ("a successor at the address", OWN, "10.0.0.4", no_store(), Believed),
-        ("NAT", OWN, PRIVATE, store_last_used_by(OWN), Believed),
-        ("NAT, with the store moved aside", OWN, PRIVATE, store_moved_aside("4-2"), Believed),
+        ("a successor at the address", NODE_4, "10.0.0.4", no_store(), Believed),
+        ("NAT", NODE_4, PRIVATE, store_last_used_by(NODE_4), Believed),
+        ("NAT, with the store moved aside", NODE_4, PRIVATE, store_moved_aside("4-2"), Believed),
         ("a second node on a machine", "10.0.0.2:26258", "10.0.0.2", no_store(), Believed),
-        ("the same behind NAT", "10.0.0.2:26258", PRIVATE, store_last_used_by(MEMBER), Believed),
+        ("the same behind NAT", "10.0.0.2:26258", PRIVATE, store_last_used_by(NODE_2), Believed),
         ("a lab", "127.0.0.4:26257", PRIVATE, no_store(), Believed),
-        ("a name that does not resolve", "db4:26257", "10.0.0.2", store_last_used_by(MEMBER), Believed),
-        ("an unreadable store", OWN, "10.0.0.2", StoreFacts::new(STORE, Fact::unknown("denied")), Believed),
-        ("a member's address", OWN, "10.0.0.2", no_store(), Of(NodeId(2))),
-        ("a member's store", OWN, PRIVATE, store_last_used_by(MEMBER), Of(NodeId(2))),
-        ("a bare machine", OWN, PRIVATE, no_store(), Unrelated),
-        ("another node's old store", OWN, PRIVATE, store_moved_aside("3-4"), Unrelated),
-        ("another cluster", OWN, PRIVATE, store_last_used_by("10.9.0.1:26257"), Unrelated),
+        ("a name that does not resolve", "db4:26257", "10.0.0.2", store_last_used_by(NODE_2), Believed),
+        (
+            "an unreadable store",
+            NODE_4,
+            "10.0.0.2",
+            StoreFacts::new(STORE, Fact::unknown("denied")),
+            Believed,
+        ),
+        ("a member's address", NODE_4, "10.0.0.2", no_store(), Of(NodeId(2))),
+        ("a member's store", NODE_4, PRIVATE, store_last_used_by(NODE_2), Of(NodeId(2))),
+        ("a bare machine", NODE_4, PRIVATE, no_store(), Unrelated),
+        ("another node's old store", NODE_4, PRIVATE, store_moved_aside("3-4"), Unrelated),
+        ("another cluster", NODE_4, PRIVATE, store_last_used_by("10.9.0.1:26257"), Unrelated),
     ] {
         assert_eq!(judge(wanted, ip, store), verdict, "{setup}");
     }

@@ -198,10 +198,11 @@ fn new_host_installed_with(change: impl FnOnce(&mut Installed)) -> Scene {
     scene
 }
 
-/// The cluster is multi-replica and insecure, and its commands run outside containers.
+/// KWDB's installer leaves a file on the new host that says how it installed KWDB. That must fit the cluster,
+/// which is multi-replica and insecure, and runs commands outside containers.
 #[test]
 fn reports_an_installation_with_another_mode_security_or_method() {
-    // The line numbers in the messages are those of the installer's record on the host.
+    // The messages name lines of that file.
     let single = new_host_installed_with(|i| i.start_mode = StartMode::SingleReplica);
     single.assert_join_refused("host-mode", &["h6", "start-single-replica", "line 2"]);
 
@@ -413,8 +414,8 @@ fn compares_clocks_with_the_members_allowing_for_uncertainty() {
     scene.machine(NEW_HOST).clock = clock_ahead(450, 10);
     scene.assert_join_refused("host-clock-far", &["h6", "from 5 of 5 others", "425 ms from host h1"]);
 
-    // Only a warning if fewer than half of the members' clocks are known to differ, because the node would
-    // keep running.
+    // Three members are as far ahead as the new host. A node keeps running if its clock differs from fewer
+    // than half of the members, so this is only a warning.
     let mut mostly_agreeing = Scene::five_members();
     mostly_agreeing.machine(NEW_HOST).clock = clock_ahead(450, 10);
     for node in 1..=3 {
@@ -540,8 +541,9 @@ fn refuses_a_certificate_archive_of_another_ca() {
     assert_archive_is_unusable(scene, "to another CA (eeeeeeeeeeeeeeee) than the cluster's");
 }
 
-/// The archive's CA cannot be read. That is only reported as long as the new host has valid certificates. It
-/// is refused once the request asks for certificates from the archive, which is never replaced.
+/// The new host has the archive from which `deploy.sh join` makes certificates, but the CA in it cannot be
+/// read. That is only a note if the host has valid certificates, and a refusal if they must be made from the
+/// archive.
 #[test]
 fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
     let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::unknown("no tar")));
@@ -603,6 +605,7 @@ fn fill_store_of_node_2(scene: &mut Scene, files: &[&str]) {
     store.advertised = Fact::Known(Some(address(2)));
 }
 
+/// Without the file `kwbase.start_mode` in its store, a running node cannot be started again.
 #[test]
 fn warns_about_a_member_whose_store_lacks_the_start_mode_file() {
     let mut scene = Scene::five_members();
@@ -720,7 +723,8 @@ fn reports_all_unknown_facts_of_a_host_in_one_finding() {
     );
 }
 
-/// A partition needs one replica in `region=NODE5`, and the only member there is the leaving node 5.
+/// A zone constraint demands one replica in `region=NODE5`, where the leaving node 5 is the only member. So
+/// its replacement must be in that region too.
 #[test]
 fn a_new_host_counts_for_the_constraints_that_it_meets() {
     let refusals_with_locality = |locality: &str| {

@@ -38,8 +38,8 @@ fn store_objections(scene: &Scene, node: u32, old_data: OldData) -> String {
     of_store.map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// Host 5 joins again, and still has the store `/data/n5` of its removed node. An empty text means that
-/// nothing objects.
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node. `store_objections` returns the
+/// findings of the check `host-store-empty`. It is empty if the store can be cleared in the given way.
 #[test]
 fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     let mut scene = scene_with_node_5_removed();
@@ -128,8 +128,8 @@ fn old_data_is_moved_aside_to_the_first_free_name() {
     assert_eq!(planned_aside_path(&mut scene), "/data/n5.node-5");
 }
 
-/// Host 5 joins again, and still has the store `/data/n5` of its removed node. An empty text means that
-/// nothing objects.
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node. `store_objections` returns the
+/// findings of the check `host-store-empty`. It is empty if the store can be cleared in the given way.
 #[test]
 fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     let mut scene = scene_with_node_5_removed();
@@ -170,7 +170,8 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     assert!(text.contains("mounted below it: /data/n5/tsdb"), "{text}");
 }
 
-/// `CURRENT` is a file of a KWDB store, and `precious` is someone else's.
+/// A joining host's store is not empty. `CURRENT` is a file of KWDB, and `precious` is someone else's.
+/// `store_objections` returns the findings of the check `host-store-empty` as text.
 #[test]
 fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     let mut scene = Scene::five_members();
@@ -186,7 +187,7 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
         assert_eq!(text.lines().filter(|l| l.contains("host-store-empty")).count(), 1, "{text}");
     }
 
-    // The data's owner is unknown, so clearing it would be refused and is not suggested.
+    // It is unknown which node wrote this data, so clearing it would be refused and is not suggested.
     fill_store(&mut scene, NEW_HOST, &["CURRENT", "precious"]);
     let text = store_objections(&scene, NEW_HOST, OldData::Refuse);
     assert_contains_all(
@@ -255,8 +256,9 @@ fn findings_about_old_data_do_not_contradict_each_other() {
     assert!(cures(&found).ends_with("or move the directory aside"), "{found:?}");
     assert_eq!(check_names(&old_data_findings(&scene, OldData::MoveAside)), ["old-data"]);
 
-    // The other method is not suggested if it would be refused too, for whatever reason.
-    // The reasons: a mount point, a mount below the store, an odd file name, and no second gateway.
+    // A refusal to delete must not suggest moving aside, or the reverse, if that would be refused too. The
+    // obstacles: a mount point, a mount below the store, an odd file name, and no second member to confirm
+    // the removal.
     let obstacles: [fn(&mut Scene); 4] = [
         |scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5".into()]),
         |scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]),
@@ -285,7 +287,8 @@ fn store_objections_without_connections(scene: &Scene, node: u32, old_data: OldD
 
 #[test]
 fn never_suggests_clearing_a_store_that_a_node_uses() {
-    // The new host's store holds a node's files.
+    // The new host's store holds a node's files. This returns the findings of the check `host-store-empty`
+    // for each way to treat them.
     let findings_for_each_method = |change: fn(&mut Cluster)| {
         let mut scene = Scene::five_members();
         scene.cluster.host_mut(NEW_HOST).stores[0].content =
@@ -315,12 +318,14 @@ fn never_suggests_clearing_a_store_that_a_node_uses() {
     }
 }
 
-/// If `ts.raft_log.sync_period` is set, a node that died may hold time-series rows that no other node has.
+/// The host of removed node 5 joins again, and still has its old store. If `ts.raft_log.sync_period` is set,
+/// that store may hold time-series rows that no other node has.
 #[test]
 fn a_possible_last_copy_of_time_series_rows_may_be_moved_but_not_deleted() {
     let mut scene = Scene::five_members();
     scene.cluster.remove(5);
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    // The helper returns the findings of the check `host-store-empty` as text.
     assert_eq!(store_objections_without_connections(&scene, 5, OldData::Delete), "");
 
     scene.cluster.set("ts.raft_log.sync_period", "10s");

@@ -24,13 +24,17 @@ fn scene_with_unit_on_new_host() -> Scene {
 #[test]
 fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
     let mut scene = scene_with_unit_on_new_host();
-    let own = address(NEW_HOST);
-    let own = own.as_str();
+    let new_host = address(NEW_HOST);
+    let new_host = new_host.as_str();
     let member = address(2);
 
     // An address that the cluster does not know may be another name of a member.
-    for good in [&[member.as_str()][..], &[own, member.as_str()], &["db.example:26257"], &[own, "10.0.0.77"]]
-    {
+    for good in [
+        &[member.as_str()][..],
+        &[new_host, member.as_str()],
+        &["db.example:26257"],
+        &[new_host, "10.0.0.77"],
+    ] {
         set_unit_command(&mut scene, start_line_joining(good));
         assert!(!scene.assess(scale_out(&[NEW_HOST])).refused(), "{good:?}");
     }
@@ -38,8 +42,8 @@ fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
     assert_command_refused(&mut scene, start_line_joining(&[]), &["has no --join", "list live members"]);
     assert_command_refused(
         &mut scene,
-        start_line_joining(&[own, "0.0.0.0:26257"]),
-        &["where no member is alive", own],
+        start_line_joining(&[new_host, "0.0.0.0:26257"]),
+        &["where no member is alive", new_host],
     );
 }
 
@@ -89,8 +93,8 @@ fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
     );
 }
 
-/// The plan refuses every unit that the start would refuse, because both compare it with the same
-/// configuration. That configuration has the store `/data/n6`.
+/// A new node is not started if the command in its unit contradicts the host's configuration. Planning must
+/// already refuse such a unit. The configured store is `/data/n6`.
 #[test]
 fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     let mut scene = Scene::secure();
@@ -183,10 +187,10 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     let machine = scene.machine(LEAVING);
     machine.owner = Owner::Systemd { unit: "kwbase-5".into() };
     // At first the configured unit is active and runs the leaving node, so it can stop it.
-    let own = process("/data/n5");
-    let unit = unit("active", Some(own.pid));
+    let leaving_process = process("/data/n5");
+    let unit = unit("active", Some(leaving_process.pid));
     machine.unit = Fact::Known(Some(unit.clone()));
-    machine.processes = Fact::Known(vec![own.clone()]);
+    machine.processes = Fact::Known(vec![leaving_process.clone()]);
     assert_eq!(owner_refusal(&scene), None);
 
     scene.machine(LEAVING).unit =
@@ -200,17 +204,17 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     scene.cluster.host_mut(LEAVING).script = None;
 
     // The configured unit runs another node on the same machine.
-    let other = NodeProcess { pid: 99, ..process("/data/other") };
-    let by_other = Fact::Known(Some(Unit { main_pid: Some(other.pid), ..unit }));
-    scene.machine(LEAVING).unit = by_other;
-    scene.machine(LEAVING).processes = Fact::Known(vec![own, other.clone()]);
+    let other_process = NodeProcess { pid: 99, ..process("/data/other") };
+    let unit_of_other_node = Fact::Known(Some(Unit { main_pid: Some(other_process.pid), ..unit }));
+    scene.machine(LEAVING).unit = unit_of_other_node;
+    scene.machine(LEAVING).processes = Fact::Known(vec![leaving_process, other_process.clone()]);
     assert!(owner_refusal(&scene).unwrap().contains("runs another node, that of --store=/data/other"));
 
     // No refusal if no process has the configured store, because its path may just be spelled differently.
-    scene.machine(LEAVING).processes = Fact::Known(vec![other]);
+    scene.machine(LEAVING).processes = Fact::Known(vec![other_process]);
     assert_eq!(owner_refusal(&scene), None);
 
-    // A unit owns the container, and would start it again.
+    // The node runs in a container. `returns` names what would start that again after its stop: here a unit.
     let machine = scene.machine(LEAVING);
     machine.owner = Owner::Container { engine: "docker".into(), name: "kw5".into() };
     let returns = Some("unit kw5.service owns it; name that unit".into());
@@ -225,7 +229,8 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     assert!(owner_refusal(&scene).unwrap().contains("again after its stop: unit kw5.service owns it"));
 }
 
-/// A node that is stopped by a signal must have a process that can be found.
+/// With `Owner::Pid`, a node is stopped by a signal. Its process must be found among `users`, the processes
+/// that use its store.
 #[test]
 fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
     let refusals = |users: Fact<Vec<DirectoryUser>>| {
@@ -236,11 +241,15 @@ fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
         let refused = found.findings.into_iter().filter(|f| f.check == "process-owner");
         refused.map(|f| f.message).collect::<Vec<_>>().join("; ")
     };
-    // A process uses the store either as a node, or only through an open file.
-    let user = |hold| Fact::Known(vec![DirectoryUser::new(hold, 17, "root", "kwbase")]);
+    // `Node` means that the process runs a node on the store. `File` means that it only has a file open
+    // there.
+    let one_process = |hold| Fact::Known(vec![DirectoryUser::new(hold, 17, "root", "kwbase")]);
 
-    assert_eq!(refusals(user(DirectoryHold::Node)), "");
-    assert!(refusals(user(DirectoryHold::File)).contains("is not found on host h5, so it cannot be stopped"));
+    assert_eq!(refusals(one_process(DirectoryHold::Node)), "");
+    assert!(
+        refusals(one_process(DirectoryHold::File))
+            .contains("is not found on host h5, so it cannot be stopped")
+    );
     assert!(refusals(Fact::unknown("denied")).ends_with("denied"));
 }
 
@@ -251,6 +260,7 @@ fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
         let mut scene = Scene::five_members();
         scene.machine(5).owner = owner;
         let facts = scene.cluster.host_mut(5);
+        // A node's process, with the id 17, is using the store.
         facts.users = Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "root", "kwbase")]);
         // The store was last used with the address of node 1.
         facts.stores[0].advertised = Fact::Known(Some("10.0.0.1:26257".into()));

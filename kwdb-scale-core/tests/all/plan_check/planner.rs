@@ -324,8 +324,8 @@ fn plans_for_healthy_clusters_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
-    // The helper plans for 3000 random clusters with up to three oddities each, and panics if the checker
-    // rejects a plan.
+    // The helper plans for 3000 random clusters, and panics if the checker rejects a plan. Each cluster has
+    // up to three oddities, such as a dead node or a second store.
     let seen = check_plans_and_count_kinds(recipes_with_oddities(3), 3000);
     // The random cases must cover each kind of change, and refusals.
     for kind in ["out", "in", "replace", "refused"] {

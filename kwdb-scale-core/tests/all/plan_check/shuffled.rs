@@ -121,6 +121,7 @@ fn apply(steps: &mut Vec<Step>, edit: &Edit) {
 proptest! {
     #![proptest_config(property::config(256))]
 
+    /// Steps of a valid plan are swapped, moved, removed, doubled or given another node, at random.
     #[test]
     fn shuffled_plans_that_pass_the_checker_are_safe(
         // The first seven valid plans, or number 12, which replaces nodes one by one.
@@ -133,7 +134,7 @@ proptest! {
         }
         world.seal();
 
-        // Whatever the checker accepts must also be safe by the oracle, which shares no code with it.
+        // If the checker accepts the result, so must `first_unsafe_step`, which shares no code with it.
         if check(&world.plan, None).is_empty() {
             prop_assert_eq!(first_unsafe_step(&world.plan), None, "{} after {:?}: {:?}", name, edits, world.plan.steps);
         }
@@ -149,6 +150,7 @@ fn checker_rejects_a_stop_before_the_node_is_empty() {
             let stop = world.plan.steps.iter().position(|s| *s == Step::Stop { node: NodeId(node) }).unwrap();
             let stop = world.plan.steps.remove(stop);
             world.plan.steps.insert(at, stop);
+            // Recompute the plan's id after the edit.
             world.seal();
 
             let rules: Vec<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
@@ -157,8 +159,8 @@ fn checker_rejects_a_stop_before_the_node_is_empty() {
     }
 }
 
-/// Tests the oracle `first_unsafe_step`, by which the other tests judge the checker. `WORLDS` has the valid
-/// plans.
+/// Other tests compare the plan checker with `first_unsafe_step`, an independent judge of the order of steps.
+/// This tests the judge itself, on the valid plans in `WORLDS`.
 #[test]
 fn oracle_accepts_valid_plans_and_rejects_those_missing_a_step() {
     for (name, world) in WORLDS.iter() {

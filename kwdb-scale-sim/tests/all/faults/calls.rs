@@ -45,6 +45,8 @@ pub(crate) async fn assert_survives_fault(scene: &Scene, call: Call, which: Whic
     trial.assert_done(&end, &what);
 }
 
+/// Each scene is a simulated cluster with a plan. It runs once to count its calls, and then again and again
+/// with a fault in one of them, such as an error, a lost answer or a delay.
 #[tokio::test]
 #[ignore = "slow"]
 async fn operations_finish_despite_one_fault_in_any_action() {
@@ -206,8 +208,8 @@ async fn hanging_stop_call_times_out_and_a_resume_finishes() {
     trial.assert_done(&end, "answers again");
 }
 
-/// If gossip lacks a member, the number of nodes and so the needed replicas are too low. No node may be
-/// stopped on that basis.
+/// After the mark, the liveness answers omit node 3. The replicas that a range needs depend on the number of
+/// members, so ranges could look healthy with too few. The leaving node must not be stopped then.
 #[tokio::test]
 async fn no_node_is_stopped_while_gossip_lacks_a_member() {
     let scene = Scene::remove_one_of_five().await;

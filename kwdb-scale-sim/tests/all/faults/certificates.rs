@@ -56,7 +56,8 @@ async fn scale_out_survives_one_fault_in_any_certificate_call() {
     }
 }
 
-/// An interrupted installation is finished if the operation continues, and rolled back if it is undone.
+/// The installation of certificates on a new host breaks off halfway. It is finished if the operation
+/// continues, and rolled back if that is undone.
 #[tokio::test]
 async fn interrupted_installation_is_finished_or_rolled_back() {
     for old in [OldCertificates::None, OldCertificates::RootOnly] {
@@ -149,12 +150,12 @@ async fn undo_ends_without_a_new_host_once_that_is_stated_to_be_gone() {
     let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
     let mut trial = scene.new_trial();
     let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
-    let lost = [(Call::RestoreCertificates, Which::All, Fault::Fail(PortErrorKind::Unreachable))];
-    let end = trial.run_with_faults(&journal, &lost).await.unwrap();
+    let restore_fails = [(Call::RestoreCertificates, Which::All, Fault::Fail(PortErrorKind::Unreachable))];
+    let end = trial.run_with_faults(&journal, &restore_fails).await.unwrap();
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
 
     trial.gone = vec!["n5".into()];
-    let end = trial.run_with_faults(&journal.reopened(), &lost).await.unwrap();
+    let end = trial.run_with_faults(&journal.reopened(), &restore_fails).await.unwrap();
     let End::Undone(report) = end else { panic!("{end:?}") };
     assert!(report.iter().any(|line| line.contains("host n5") && line.contains("gone")), "{report:?}");
 }
@@ -265,7 +266,8 @@ impl CertificateControl for AbandonedHost {
     }
 }
 
-/// Temporary files of an abandoned operation are removed. Anything else is only reported.
+/// An operation has put certificates on host n5, and no longer runs. `clean_certificates` removes its
+/// temporary files there, and only reports anything else. `AbandonedHost` is a fake of that host.
 #[tokio::test]
 async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
@@ -297,7 +299,7 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
         why: why.to_owned(),
     };
     let denied = Some(PortErrorKind::Denied);
-    let lost = Some(PortErrorKind::Unreachable);
+    let unreachable = Some(PortErrorKind::Unreachable);
     let host_with =
         |facts: &CertificateFacts| AbandonedHost { facts: facts.clone(), ..AbandonedHost::default() };
 
@@ -309,7 +311,7 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
         // The archive is kept for the host's join.
         (host_with(&archive), 0, left(&["kaiwudb_certs.tar.gz on host n5"], "join")),
         (
-            AbandonedHost { look_error: lost, ..host_with(&temporary) },
+            AbandonedHost { look_error: unreachable, ..host_with(&temporary) },
             0,
             left(&[], "could not be inspected: "),
         ),

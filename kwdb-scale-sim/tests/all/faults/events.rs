@@ -81,8 +81,8 @@ async fn scale_in_finishes_if_a_remaining_node_restarts() {
     }
 }
 
-/// While a gateway is down, the leaving node is not stopped. Once the gateway is back, a resume finishes.
-/// Node 1 is a gateway: a member through which the operation makes its calls.
+/// While the gateway, node 1, is down, the leaving node is not stopped. Once node 1 is back, a resume
+/// finishes.
 #[tokio::test]
 #[ignore = "slow"]
 async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
@@ -174,8 +174,9 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     }
 }
 
-/// A frozen node's port is open while its liveness has expired, so the operation cannot prove that the
-/// listener is that node.
+/// The process of the leaving node 5 hangs: its port is open, but it sends no heartbeats. Another node might
+/// be listening there, so the operation sends no stop. It ends with `GateClosed`: a condition for going on is
+/// not met.
 #[tokio::test]
 async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
     let scene = Scene::remove_one_of_five().await;

@@ -80,19 +80,20 @@ async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() 
 
         assert_eq!((stopped.reason, minutes_taken), (reason, expected_minutes), "{stopped:?}");
         assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
-        // A round asks each remaining member once. Growing pauses keep the rounds few.
-        let round_limit = 15;
-        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ROUND * round_limit, "the pauses grow");
+        // Each attempt makes `CALLS_PER_ROUND` calls, one through each remaining member. The waits between
+        // attempts grow, so there are few of them.
+        let attempt_limit = 15;
+        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ROUND * attempt_limit, "the pauses grow");
     }
 }
 
-/// The guard tries its recommission in rounds, through each remaining member. It gives up after a round in
-/// which all members that answered have rejected its credentials.
+/// One attempt of the guard to recommission calls each remaining member in turn. It gives up after an attempt
+/// in which all members that answered have rejected its credentials.
 #[tokio::test]
 async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() {
-    // An unreachable member has not answered, so the first round decides. `CommandFailed` is an answer other
-    // than a rejection, so it takes a second round.
-    for (first_error, rounds) in [(Unreachable, 1), (CommandFailed, 2)] {
+    // Only the very first call fails for another reason. `Unreachable` is no answer, so one attempt is
+    // enough. `CommandFailed` is an answer but no rejection, so a second attempt follows.
+    for (first_error, attempts) in [(Unreachable, 1), (CommandFailed, 2)] {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let faults = [
             (Call::Recommission, Which::Nth(1), Fault::Fail(first_error)),
@@ -100,15 +101,15 @@ async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() 
         ];
         run_to_stop(&mut trial, &TestJournal::default(), &faults).await;
 
-        assert_eq!(trial.calls[&Call::Recommission], CALLS_PER_ROUND * rounds);
+        assert_eq!(trial.calls[&Call::Recommission], CALLS_PER_ROUND * attempts);
     }
 }
 
-/// While a member is down, the guard must recommission the leaving node, and so must an undo. Both keep
-/// trying after `Denied`, although that error is not transient.
+/// While a member is down, the leaving node must be recommissioned, or KWDB may drop live replicas. So the
+/// guard and an undo retry even after `Denied`, an error that a retry does not usually cure.
 #[tokio::test]
 async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
-    // The first nine recommissions are denied, which is more than two rounds of the four remaining members.
+    // The first nine calls are denied, so each of the four remaining members is tried at least twice in vain.
     let faults =
         Vec::from_iter((1..=9).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))));
 
@@ -125,7 +126,8 @@ async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
     trial.assert_undone(&end, "the undo");
 }
 
-/// After a cancel, the guard retries its failing recommission for two minutes, not for the whole stall time.
+/// A member stays down, and the guard's attempts to recommission the leaving node all fail. After Ctrl-C, it
+/// keeps trying only for two minutes, and not until `stall_after`.
 #[tokio::test]
 async fn pending_stop_bounds_the_attempts_to_two_minutes() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
@@ -137,8 +139,9 @@ async fn pending_stop_bounds_the_attempts_to_two_minutes() {
     assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
-/// The user cancels while a member is down and the guard cannot clear the mark. The member is back after 15
-/// s, so the ranges can shrink safely. The operation waits for that, and has nothing to warn of.
+/// Node 5 of five leaves, node 3 is down, and every attempt to recommission node 5 fails. The user presses
+/// Ctrl-C. Node 3 is back after 15 s, so ranges can safely shrink from five replicas to three. The operation
+/// waits for that, and has nothing to warn of.
 #[tokio::test]
 async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommission() {
     let mut trial = scale_in_with_member_down(Duration::from_secs(15)).await;
@@ -149,8 +152,9 @@ async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommis
     assert!(!is_shrinking(&trial) && !warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
-/// A first cancel waits until the ranges have shrunk. A second one exits at once, and warns that they are
-/// unguarded.
+/// When one of five nodes leaves, system ranges shrink from five replicas to three. If a member fails
+/// meanwhile, KWDB may drop live ones. So a first Ctrl-C (`Cancel::Leave`) keeps the guard running until they
+/// have shrunk. A second one exits at once, and must warn of that risk.
 #[tokio::test]
 async fn second_stop_names_the_danger() {
     let mut trial = Scene::remove_one_of_five().await.new_trial();
@@ -173,7 +177,8 @@ async fn rejected_mark_is_no_danger() {
     assert!(!warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
-/// The recommission takes effect, but its call times out. The remaining members show that the mark is gone.
+/// Node 3 is down, so the guard recommissions the leaving node. That takes effect, but the call times out.
+/// The other members show that the mark is cleared, so the ending reports the recommission and no danger.
 #[tokio::test]
 async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
@@ -233,8 +238,8 @@ async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
     }
 }
 
-/// The guard has recommissioned node 5, which then dies too. The report advises a repair, unless someone else
-/// has marked the node meanwhile.
+/// Node 3 stays down, so the guard recommissions the leaving node 5, which then dies too. The ending advises
+/// a repair of node 5, unless someone else has marked it meanwhile.
 #[tokio::test]
 async fn recommissioned_node_that_dies_is_named_unless_a_repair_has_marked_it() {
     for is_repaired in [false, true] {

@@ -105,8 +105,8 @@ async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
     trial.assert_runs_to_done("reach").await;
 }
 
-/// Ranges with a factor of five need three replicas on four nodes, and five on five. So they grow when one of
-/// the spare hosts 11 and 12 joins, and shrink again when node 1 or 2 is marked.
+/// A range that is configured for five replicas has only three while there are four members. So it grows to
+/// five when host 11 or 12 joins, and shrinks again when node 1 or 2 is marked.
 #[tokio::test]
 async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
     let world = cluster_with_spares(4, 2);
@@ -118,7 +118,8 @@ async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
     trial.assert_runs_to_done("factor of five").await;
 }
 
-/// The next node to leave dies while the previous one is leaving. No node is stopped until it is back.
+/// Nodes 1 to 3 are replaced one by one. Node 3 dies when node 2 is marked, so node 2 must keep running until
+/// node 3 is back.
 #[tokio::test]
 async fn no_node_is_stopped_while_another_member_is_down() {
     let scene = replacing_all_of_three().await;

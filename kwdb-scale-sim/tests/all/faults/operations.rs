@@ -180,16 +180,17 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
             assert!(matches!(begun, Err(ExecuteError::Consent { .. })), "{consent:?}");
         }
 
-        // A trial passes the plan's own token.
-        let mut back = scene.new_trial();
-        back.assert_runs_to_done("back").await;
-        let cluster = back.world.cluster();
-        let host = back.world.host(&host_names(&[5])[0]).unwrap();
+        // `assert_runs_to_done` passes the correct token, `plan.consent()`.
+        let mut rejoin = scene.new_trial();
+        rejoin.assert_runs_to_done("back").await;
+        let cluster = rejoin.world.cluster();
+        let host = rejoin.world.host(&host_names(&[5])[0]).unwrap();
         assert_eq!(cluster.process(&host.address).unwrap().node, Some(NodeId(6)), "it got an id of its own");
     }
 }
 
-/// Data is not cleared if it belongs to a member, or if its owner is unknown.
+/// A joining host's old data is not cleared if it belongs to a member, or if it is unknown which node wrote
+/// it.
 #[tokio::test]
 async fn data_of_a_member_or_an_unknown_owner_is_not_cleared() {
     let world = cluster_of(5);

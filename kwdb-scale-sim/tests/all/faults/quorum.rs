@@ -156,16 +156,16 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
     assert!(runs_with_recommission > 0, "the mark was never taken back: this shows nothing");
 }
 
-/// Removing one of five nodes shrinks the system ranges from five replicas to three. Each run kills one
-/// remaining member, a second later than the run before. The operation can use the replicate queue.
+/// Removing one of five nodes shrinks the system ranges from five replicas to three. Each case kills one
+/// remaining member meanwhile, and every second is tried. `Queue::Available` lets the operation nudge ranges.
 #[tokio::test]
 async fn ranges_keep_three_live_replicas_if_a_member_dies_while_they_shrink() {
     let seconds_between_cases = 1;
     assert_ranges_survive_any_death(Queue::Available, seconds_between_cases).await;
 }
 
-/// Each run kills one remaining member while ranges shrink from five replicas to three. Without requests to
-/// the replicate queue, they wait for the servers' slow scanner, so the times of death are further apart.
+/// One of five nodes leaves, and each case kills another member at some time while ranges shrink from five
+/// replicas to three. Without nudges (`Queue::Missing`) that takes long, so only every ninth second is tried.
 #[tokio::test]
 #[ignore = "slow"]
 async fn ranges_keep_three_live_replicas_if_a_member_dies_at_the_scanners_pace() {
@@ -197,20 +197,20 @@ async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
     }
 }
 
-/// The operator's process crashes before and after each record while the node is recommissioned and marked
-/// again.
+/// Node 5 of five leaves, and node 4 is down for a while. So the guard recommissions node 5, and later marks
+/// it again. Wherever the operator's process crashes in this, a resume must finish with three live replicas
+/// in each range that had five.
 #[tokio::test]
 #[ignore = "slow"]
 async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     const MARK_INTENT: usize = 3;
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    let (marked, _) = time_undisturbed_run(&scene, Queue::Available).await;
-    // Node 4 is down for 70 s after the mark, so the guard recommissions node 5 until it is back.
+    let (mark_time, _) = time_undisturbed_run(&scene, Queue::Available).await;
     let trial_with_outage = || {
         let trial = scene.new_trial();
-        let back = trial.restart_event(4);
-        trial.world.at(marked + Duration::from_millis(300), |cluster| kill(cluster, 4));
-        trial.world.at(marked + Duration::from_secs(70), back);
+        let restart_node_4 = trial.restart_event(4);
+        trial.world.at(mark_time + Duration::from_millis(300), |cluster| kill(cluster, 4));
+        trial.world.at(mark_time + Duration::from_secs(70), restart_node_4);
         trial
     };
 
@@ -221,8 +221,8 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     let all = timed_records(&journal).await;
     assert!(has_recommission(&all), "{all:#?}");
 
-    // Skip crashes before the record of the mark's intent: there is nothing to guard yet, and the plan would
-    // be out of date.
+    // Record `MARK_INTENT` announces the mark. Skip earlier crashes: there is nothing to guard yet, and the
+    // plan would be out of date.
     for n in MARK_INTENT..=all.len() {
         for how in [Crash::Before, Crash::After] {
             if n == MARK_INTENT && how == Crash::Before {
@@ -251,10 +251,11 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
 #[tokio::test]
 async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    // A rehearsal gives the time of the mark. Node 2 dies just after it, while ranges drop replicas.
-    let (marked, _) = time_undisturbed_run(&scene, Queue::Available).await;
+    // A first run without faults gives the time of the mark. Node 2 dies just after it, while system ranges
+    // shrink from five replicas to three.
+    let (mark_time, _) = time_undisturbed_run(&scene, Queue::Available).await;
     let mut trial = scene.new_trial();
-    trial.world.at(marked + Duration::from_millis(300), |cluster| kill(cluster, 2));
+    trial.world.at(mark_time + Duration::from_millis(300), |cluster| kill(cluster, 2));
 
     let journal = TestJournal::default();
     let end = trial.run(&journal).await.unwrap();
@@ -278,16 +279,17 @@ async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
 #[tokio::test]
 async fn dead_leaving_node_is_not_recommissioned() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    // A rehearsal gives the time of the mark. Without the queue, ranges still shrink at both deaths.
-    let (marked, _) = time_undisturbed_run(&scene, Queue::Missing).await;
+    // A first run without faults gives the time of the mark. Without nudges (`Queue::Missing`), ranges are
+    // still shrinking from five replicas to three when the two nodes die.
+    let (mark_time, _) = time_undisturbed_run(&scene, Queue::Missing).await;
     let trial = scene.new_trial();
-    trial.world.at(marked + Duration::from_secs(1), |cluster| kill(cluster, 5));
-    trial.world.at(marked + Duration::from_secs(12), |cluster| kill(cluster, 4));
+    trial.world.at(mark_time + Duration::from_secs(1), |cluster| kill(cluster, 5));
+    trial.world.at(mark_time + Duration::from_secs(12), |cluster| kill(cluster, 4));
 
     let journal = TestJournal::default();
     let mut operation =
         Operation::begin(trial.plan.clone(), ports(&trial, &journal, Queue::Missing)).await.unwrap();
-    run_until(&mut operation, &trial.world, marked + Duration::from_secs(100)).await;
+    run_until(&mut operation, &trial.world, mark_time + Duration::from_secs(100)).await;
 
     assert!(!has_recommission(&timed_records(&journal).await));
     assert!(is_marked(&trial.world.cluster(), NodeId(5)));
@@ -315,17 +317,18 @@ async fn cancel_after_mark(scene: &Scene, queue: Queue, times: u32) -> (Trial, T
     (trial, journal, end)
 }
 
-/// The first cancel waits until all ranges have shrunk. A second one exits immediately.
+/// When one of five nodes leaves, system ranges shrink from five replicas to three, and need the guard
+/// meanwhile. So a first Ctrl-C waits until they have shrunk. A second one exits immediately.
 #[tokio::test]
 async fn first_cancel_waits_for_shrinking_ranges_and_second_exits_immediately() {
     let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
-    // With the replicate queue, the ranges shrink before a second cancel could arrive.
+    // With nudges (`Queue::Available`), the ranges shrink before a second cancel could arrive.
     for (queue, cancels) in [(Queue::Available, 1), (Queue::Missing, 1), (Queue::Missing, 2)] {
         let case = format!("queue {queue:?}, asked {cancels} times");
         let (mut trial, journal, end) = cancel_after_mark(&scene, queue, cancels).await;
 
         assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{case}: {end:?}");
-        // With four nodes left, the system ranges go from five voters to three.
+        // Count the ranges that still have more than three replicas. A voter is a replica that is no learner.
         let shrinking = live_and_total_voters(&trial.world).values().filter(|(_, all)| *all > 3).count();
         assert_eq!(shrinking == 0, cancels == 1, "{case}: {shrinking} ranges are left alone");
 

@@ -142,8 +142,9 @@ async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
     }
 }
 
-/// Operator 0 removes node 5, and operator 1 node 6. The lower node id wins, whichever operator is killed
-/// right after its mark and resumed later. The loser clears its mark.
+/// Two operators without a common lock mark nodes 5 and 6 at the same moment. The removal of the lower id
+/// goes on, and the other yields. That holds even if either process is killed right after its mark, and
+/// resumed `away` seconds later.
 #[tokio::test]
 async fn same_operation_wins_if_either_crashes_and_resumes() {
     for killed in [0, 1] {
@@ -206,18 +207,18 @@ fn mark_node_6_after_node_5(world: &World, delay: i64) {
     world.when(is_due, move |cluster| drop(cluster.decommission(&via, &[NodeId(6)])));
 }
 
-/// Another user marks node 6 by hand while node 5 is being removed. Unlike a rival operation, that user never
-/// takes the mark back, so the operation stops and names node 6.
+/// Another user marks node 6 by hand while node 5 is being removed. A second operation would yield, but this
+/// mark stays. So the operation stops and names node 6.
 #[tokio::test]
 async fn stops_and_names_a_node_that_another_user_decommissions() {
-    // Mark it at the same time as ours, or in the middle of the operation.
+    // Node 6 is marked together with node 5, or in the middle of the operation.
     for second in [0, 130] {
         let case = format!("marked {second} s after ours");
         let world = cluster_with_slow_gossip(7);
         world.cluster().create_table(TableSpec::new("app", "large", 300)).unwrap();
         world.advance(Duration::from_secs(900));
         let plan = plan_of(&world, scale_in(&[5])).await;
-        // With many ranges and no requests for moves, the operation still runs at the later mark.
+        // With many ranges and no nudges, the operation is still running after 130 s.
         let ports = Ports { queue: None, ..world.ports() };
         let mut operation = Operation::begin(plan, ports).await.unwrap();
         mark_node_6_after_node_5(&world, second);
@@ -234,12 +235,12 @@ async fn stops_and_names_a_node_that_another_user_decommissions() {
     }
 }
 
-/// Both remove the same node. Neither has to yield, and both finish.
+/// Two operators without a common lock remove node 5 at the same time. Neither yields: the second either
+/// finishes too, or is refused before it marks.
 #[tokio::test]
 async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
     let mut both_marked = 0;
-    // Each run starts 1.3 s later, to vary the timing. In some, the second operation may see the first one's
-    // mark early enough to be refused.
+    // Each case starts 1.3 s later, to vary when the second operation sees the first one's mark.
     for delay in 0..8 {
         let world = cluster_with_slow_gossip(5);
         world.advance(Duration::from_millis(delay * 1300));

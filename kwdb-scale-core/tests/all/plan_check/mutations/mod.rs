@@ -121,8 +121,9 @@ fn valid_plans_break_no_rule() {
     }
 }
 
-/// `constrain` adds a partition with these constraints and a replica on each leaving node. `seal` recomputes
-/// the id of an edited plan.
+/// Each `world` is a valid plan with its observation. `constrain` adds a table partition with these zone
+/// constraints and a replica on each leaving node. A plan's `fingerprint` has the facts that it depends on,
+/// and `seal` recomputes its id after an edit.
 #[test]
 fn harmless_variations_of_a_plan_break_no_rule() {
     let mut world = scale_in();
@@ -189,6 +190,8 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     assert_breaks_no_rule(&world);
 }
 
+/// Each case damages a valid plan or its observation, and lists the rules of the plan checker that must then
+/// be broken. Here a `world` is a plan with its observation.
 #[test]
 fn each_mutation_violates_exactly_the_expected_rules() {
     let mut wrong = Vec::new();
@@ -212,7 +215,8 @@ fn each_mutation_violates_exactly_the_expected_rules() {
 #[test]
 fn every_rule_is_covered_by_a_mutation() {
     let all_rules: BTreeSet<&str> = rules().map(|r| r.name).collect();
-    // These four tables hold all mutations.
+    // A mutation is a test case that damages a valid plan, and lists the rules of the plan checker that this
+    // violates. These four tables hold all of them.
     let violated_by_mutations: BTreeSet<&str> = DOCUMENT
         .iter()
         .chain(STEPS)
@@ -225,10 +229,11 @@ fn every_rule_is_covered_by_a_mutation() {
 
 #[test]
 fn rules_that_need_an_observation_are_skipped_without_one() {
-    // These mutations make a plan contradict its observation, which `check` is not given here.
+    // Each case makes a valid plan contradict its observation. `check` is given no observation here.
     for case in FACTS {
         let mut world = (case.valid)();
         (case.mutate)(&mut world);
+        // Recompute the plan's id, so that the edit itself is no violation.
         world.seal();
 
         let violated: BTreeSet<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
@@ -256,8 +261,8 @@ fn a_violation_names_step_and_source() {
     );
 }
 
-/// The cluster reports an address as its node was started with it, and the configuration may spell it
-/// differently.
+/// The cluster may report `10.0.0.1:26257` where the configuration has `[::ffff:10.0.0.1]:26257`. Each
+/// `world` is a valid plan with its observation, and must stay valid with that spelling.
 #[test]
 fn checker_accepts_equivalent_spellings_of_an_address() {
     for (name, mut world) in all() {
@@ -266,6 +271,7 @@ fn checker_accepts_equivalent_spellings_of_an_address() {
             let port = host.address.port().unwrap();
             host.address = Address::new(format!("[::ffff:{ip}]:{port}"));
         }
+        // Recompute the plan's id after the edit.
         world.seal();
         assert!(world.broken().is_empty(), "{name}:{}", world.verdict());
     }
