@@ -105,21 +105,22 @@ async fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    /// The mock loses the connection once, and expects a second call, which succeeds. `main` shares the body.
+    /// The mock loses the connection once, and expects a second call, which succeeds. The assertions are in a
+    /// function of their own, so that `main` can run them too.
     #[tokio::test]
     async fn recommission_is_retried_after_a_lost_connection() {
         super::a_lost_connection_is_tried_again().await.unwrap();
     }
 
-    /// The mock allows one call and answers `UnknownNode`, which must reach the caller. `main` shares the
-    /// body.
+    /// The mock answers `UnknownNode`, and panics at a second call. The assertions are in a function of their
+    /// own, so that `main` can run them too.
     #[tokio::test]
     async fn recommission_is_not_retried_for_an_unknown_node() {
         super::an_unknown_node_is_not_tried_again().await.unwrap();
     }
 
-    /// The mock answers `Ok` with a node that is still marked, which must become an error. `main` shares the
-    /// body.
+    /// The mock answers `Ok` with a node that is still marked, which must become an error. The assertions are
+    /// in a function of their own, so that `main` can run them too.
     #[tokio::test]
     async fn recommission_fails_if_the_node_is_still_decommissioning() {
         super::success_is_not_taken_at_its_word().await.unwrap();

@@ -124,8 +124,9 @@ pub(crate) fn describe_loss(short: &[ShortReplica]) -> String {
 /// One count of each live voter of a range.
 pub(crate) type Counts = BTreeMap<NodeId, u64>;
 
-/// Returns the replicas of a range that lack rows, given two counts of each. A replica is short only if both
-/// its counts are below both of another, because writers and expiry change the counts while they are read.
+/// Returns the replicas of a range that lack rows. Each was counted twice, because rows are written and
+/// expire meanwhile. A replica is short only if its higher count is below another's lower count: 98 and 99 is
+/// short beside 100 and 102, but 98 and 101 is not.
 pub(crate) fn find_short(range: &RangeRow, first: &Counts, second: &Counts) -> Vec<ShortReplica> {
     let pairs = first.iter().filter_map(|(node, one)| Some((*node, *one, *second.get(node)?)));
     // Expect as many rows as the fullest replica had in the lower of its two counts.
@@ -173,8 +174,8 @@ pub(crate) fn needed_for_quorum(obs: &Observation) -> BTreeSet<NodeId> {
     needed
 }
 
-/// Returns the time-series ranges in an order whose beginning covers every node, and as many tables as
-/// possible.
+/// Orders the time-series ranges so that a comparison which runs out of time has still covered every node,
+/// and as many tables as possible.
 pub(crate) fn sample_first(obs: &Observation) -> Vec<RangeId> {
     let tables_in_turn = take_turns(series_ranges(obs).map(|range| (range.table_id, range.range_id)));
     let voters =
@@ -235,8 +236,9 @@ mod tests {
         short.iter().map(|replica| (replica.node.0, replica.rows, replica.expected)).collect()
     }
 
-    /// A replica is short only if both its counts are below both of another. The arrays are the first and the
-    /// second count of the rows on nodes 1 to 3.
+    /// Counts that differ only because rows come or go meanwhile must not be reported. A replica is short
+    /// only if its higher count is below another's lower count. The arrays are the first and the second count
+    /// on nodes 1 to 3.
     #[test]
     fn writers_and_expiry_make_no_replica_short() {
         // Rows are being written. Node 1 reaches the 120 that node 3 had at first.
@@ -245,6 +247,8 @@ mod tests {
         assert_eq!(short_of([150, 140, 130], [130, 110, 100]), []);
     }
 
+    /// Rows are counted twice, because clients may write meanwhile. Node 2, with 99 rows both times, is short
+    /// beside nodes with 100. So is a node that grows from 10 to 40 rows while another has at least 1130.
     #[test]
     fn replica_is_short_if_both_its_counts_are_below_both_of_another() {
         // The arrays are the first and the second count of the rows on nodes 1 to 3. A result has the short
@@ -253,6 +257,8 @@ mod tests {
         assert_eq!(short_of([10, 20, 1130], [40, 50, 1160]), [(1, 40, 1130), (2, 50, 1130)]);
     }
 
+    /// `take_turns` takes one range from each of the groups a, b and c, and then starts again at a. Range 1
+    /// is in two groups, and must appear only once.
     #[test]
     fn every_group_has_a_turn_before_one_has_its_second() {
         let ranges = [('a', 1), ('a', 2), ('a', 3), ('b', 1), ('b', 4), ('c', 5)];

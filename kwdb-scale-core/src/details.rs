@@ -137,11 +137,12 @@ fn predates_streams(observation: &Observation) -> bool {
     observation.version().known().is_some_and(|version| *version < STREAMS_SINCE)
 }
 
-/// Returns the answer to a query, or `None` if the query is unsupported and so has no reply. A query that was
-/// skipped after another one failed has no reply either, but its answer is unknown.
+/// Finds the reply to `query`, and extracts its rows with `pick`. Without a reply, the answer is unknown if
+/// another query has failed, because this one was then skipped. Otherwise the query is not supported, and the
+/// result is `None`.
 fn find_answer<T>(replies: &[&Reply], query: &Query, pick: impl Fn(&Rows) -> Option<T>) -> Option<Fact<T>> {
-    let own_reply = replies.iter().find(|reply| reply.query == *query);
-    let reply = own_reply.or_else(|| replies.iter().find(|reply| reply.result.is_err()))?;
+    let matching_reply = replies.iter().find(|reply| reply.query == *query);
+    let reply = matching_reply.or_else(|| replies.iter().find(|reply| reply.result.is_err()))?;
 
     Some(match &reply.result {
         Ok(answer) => Fact::from_option(pick(&answer.rows), "the answer has rows of another query"),

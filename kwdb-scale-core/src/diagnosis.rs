@@ -74,13 +74,14 @@ pub enum Clue {
 }
 
 impl Clue {
-    /// Returns the clue for a node whose process has ended on a host with these facts.
+    /// Returns what a host's disks show about a node whose process has ended: that a data disk is read-only
+    /// or full, or else only that the process has ended.
     #[doc(hidden)]
     pub fn of_ended_process(host: &HostFacts) -> Self {
         let file_systems = host.machine.iter().flat_map(|machine| &machine.file_systems);
-        let of_data = file_systems.filter(|system| system.purpose != DirectoryUse::External);
+        let data_file_systems = file_systems.filter(|system| system.purpose != DirectoryUse::External);
 
-        for space in of_data.filter_map(|system| system.space.known()) {
+        for space in data_file_systems.filter_map(|system| system.space.known()) {
             if host.setup.read_only.contains(&space.mount) {
                 return Self::DiskReadOnly;
             }

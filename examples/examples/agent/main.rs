@@ -36,6 +36,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
+/// Runs the simulator's tests for any `NodeLifecycle` against this example's adapter.
 #[tokio::test]
 async fn port_meets_the_contract() {
     use kwdb_scale::NodeId;
@@ -49,8 +50,8 @@ async fn port_meets_the_contract() {
     world.add_host(fresh.clone());
     world.add_host(with_taken_port.clone());
 
-    // The contract suite panics if the port misbehaves. A start must succeed on `fresh`, and fail on
-    // `broken`.
+    // This panics if the adapter misbehaves. A node must start on host 4 (`fresh`), and fail to start on host
+    // 5 (`broken`), whose address is taken.
     node_lifecycle(&LifecycleFixture {
         lifecycle: &AgentLifecycle(AgentClient::simulated(&world)),
         facts: &world.facts(),

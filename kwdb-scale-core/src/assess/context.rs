@@ -214,7 +214,8 @@ impl<'a> Context<'a> {
     }
 
     /// Estimates the bytes that a new host will hold once the cluster is balanced, given that `peers` now
-    /// hold `bytes` in total.
+    /// hold `bytes` in total. If they have 300 replicas with 30 GB, and the host will get 75 replicas, that
+    /// is 7.5 GB.
     pub(super) fn bytes_on_new_host(&self, host: &HostName, peers: &[&Node], bytes: u64) -> Option<u64> {
         // These are the replicas on each member of the balanced cluster, before and after the change.
         let [before, after] = self.settled.get_or_init(|| {
@@ -227,8 +228,8 @@ impl<'a> Context<'a> {
         });
 
         let peer_replicas: f64 = peers.iter().filter_map(|peer| before.get(&Member::Node(peer.id))).sum();
-        let own_replicas = after.get(&Member::Host(host.clone()))?;
-        (peer_replicas > 0.0).then(|| (bytes as f64 * own_replicas / peer_replicas).round() as u64)
+        let new_host_replicas = after.get(&Member::Host(host.clone()))?;
+        (peer_replicas > 0.0).then(|| (bytes as f64 * new_host_replicas / peer_replicas).round() as u64)
     }
 
     pub(crate) fn disks(&self) -> Disks<'_> {

@@ -111,7 +111,8 @@ impl<'a> Disks<'a> {
 
     /// Returns each store of a node with its disk, which is `None` if a figure is unknown.
     pub(crate) fn of_stores(self, node: &Node) -> Vec<(StoreId, Option<Disk>)> {
-        // KWDB's figures need a correction only if they may include a separate time-series disk.
+        // KWDB's size and free space of a store may include a separate time-series disk. In that case, cap
+        // them at what the host reports for the store's file system.
         let inspected = if self.has_own_series_disk(node) { self.inspected_host(node).ok() } else { None };
         let mut file_systems =
             inspected.into_iter().flat_map(|(_, _, all)| used_for(all, DirectoryUse::Store));
@@ -146,22 +147,22 @@ impl<'a> Disks<'a> {
     /// # Errors
     /// Returns the reason if the disk is unknown.
     pub(crate) fn of_series(self, node: &Node) -> Result<Option<SeriesDisk<'a>>, String> {
-        let (host, facts, all) = self.inspected_host(node)?;
-        let first = facts.stores.first();
+        let (host, facts, file_systems) = self.inspected_host(node)?;
+        let first_store = facts.stores.first();
 
         // If the configured store is not this node's, the host's figures are for the wrong disk.
-        if let Some(store) = first.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
+        if let Some(store) = first_store.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
             return Err(format!("host {host}: its configured store {} does not exist", store.path));
         }
         if let Some(other) =
-            first.and_then(|store| node_of(self.obs, store)).filter(|other| other.id != node.id)
+            first_store.and_then(|store| node_of(self.obs, store)).filter(|other| other.id != node.id)
         {
             return Err(format!("host {host}: its configured store is that of {}", other.id));
         }
 
         // KWDB writes time-series data only to the first directory (server/config.go).
-        let Some(series) = used_for(all, DirectoryUse::TimeSeries).next() else {
-            return match first.and_then(StoreFacts::series_mount) {
+        let Some(series) = used_for(file_systems, DirectoryUse::TimeSeries).next() else {
+            return match first_store.and_then(StoreFacts::series_mount) {
                 Some(mount) => {
                     Err(format!("host {host}: {mount} is a separate disk, whose free space was not read"))
                 }
@@ -173,7 +174,7 @@ impl<'a> Disks<'a> {
             Fact::Unknown(why) => return Err(format!("{} of host {host}: {why}", series.directory)),
         };
 
-        let stores_there: Vec<&FileSystem> = used_for(all, DirectoryUse::Store)
+        let stores_there: Vec<&FileSystem> = used_for(file_systems, DirectoryUse::Store)
             .filter(|store| store.space.known().is_some_and(|other| other.mount == space.mount))
             .collect();
         // KWDB's figures include a directory that is inside a store and on its file system.
@@ -189,8 +190,10 @@ impl<'a> Disks<'a> {
     /// # Errors
     /// Returns the reason if the disk is unknown.
     pub(crate) fn of_new_host(self, host: &'a HostName) -> Result<SeriesDisk<'a>, String> {
-        let (_, all) = self.file_systems(host)?;
-        let first = used_for(all, DirectoryUse::TimeSeries).chain(used_for(all, DirectoryUse::Store)).next();
+        let (_, file_systems) = self.file_systems(host)?;
+        let first = used_for(file_systems, DirectoryUse::TimeSeries)
+            .chain(used_for(file_systems, DirectoryUse::Store))
+            .next();
         let FileSystem { directory, space, .. } =
             first.ok_or_else(|| format!("the disks of host {host} were not inspected"))?;
         let space = match space {
@@ -198,7 +201,7 @@ impl<'a> Disks<'a> {
             Fact::Unknown(why) => return Err(format!("{directory} of host {host}: {why}")),
         };
 
-        let mut stores = used_for(all, DirectoryUse::Store).filter_map(|store| store.space.known());
+        let mut stores = used_for(file_systems, DirectoryUse::Store).filter_map(|store| store.space.known());
         Ok(SeriesDisk { host, directory, space, is_own: stores.all(|store| store.mount != space.mount) })
     }
 

@@ -95,8 +95,9 @@ impl Flow {
             let takers = layout.len().saturating_sub(holders.len());
             let placed = missing.min(sources.len()).min(takers);
 
-            // Ranges whose holders are of the same classes have the same chances. Dividing by `placed` turns
-            // the chance of receiving any of the new replicas into that of receiving a given one.
+            // A class is a set of nodes that KWDB treats alike, so the chances can be cached by the classes
+            // of the holders. They are for receiving any of the `placed` new replicas; divide to get the
+            // chance for one.
             let mut classes: Vec<Class> = holders.iter().map(|(_, class)| *class).collect();
             classes.sort_unstable();
             let chances = cache.entry((classes, placed)).or_insert_with_key(|(classes, _)| {
@@ -130,7 +131,8 @@ impl Flow {
         replicas.filter(|replica| kinds.contains(&replica.data)).collect()
     }
 
-    /// Distributes `loads` among the nodes that can take them.
+    /// Estimates how many bytes each remaining or new node receives. Each of `loads` is the data of one
+    /// leaving node.
     pub(crate) fn inflow(&self, loads: impl IntoIterator<Item = Load>) -> Inflow<'_> {
         let offered = vec![Sum::default(); self.layout.classes().count()];
         let mut inflow = Inflow { layout: &self.layout, total: 0.0, offered, excluded: BTreeMap::new() };
@@ -227,8 +229,9 @@ pub(crate) struct Share {
 }
 
 impl Inflow<'_> {
-    /// Adds a moving replica to what each class of nodes is offered. A node that has its range already cannot
-    /// take it, so the same amount is noted in `excluded`, to be subtracted from that node's share.
+    /// Spreads the `bytes` of one moving replica over the nodes, by their chance to receive it. `offered` has
+    /// one sum for each class, a set of nodes that KWDB treats alike. A node that already has the range
+    /// cannot take the replica, so its part is also noted in `excluded`, and subtracted later.
     fn add(&mut self, replica: &Replica, bytes: f64) {
         self.total += bytes;
         for (sum, chance) in self.offered.iter_mut().zip(replica.chances.iter()) {
@@ -246,10 +249,11 @@ impl Inflow<'_> {
         self.total.round() as u64
     }
 
-    /// Returns the share of a remaining or a new node, or `None` if it can take no replica.
+    /// Returns how many bytes of the leaving nodes arrive on a remaining or a new node, or `None` if it can
+    /// take no replica.
     pub(crate) fn onto(&self, member: &Member) -> Option<Share> {
-        // The share is what any node of its class is offered, less the replicas of ranges that this one has
-        // already.
+        // Start from the sum for its class, the nodes that KWDB treats alike. Then subtract the ranges that
+        // this node has already, because it cannot take a second replica of them.
         let offered = self.offered.get(self.layout.class_of(member)?.index())?;
         let excluded = match member {
             Member::Node(node) => self.excluded.get(node).copied().unwrap_or_default(),

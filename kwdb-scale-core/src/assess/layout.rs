@@ -100,7 +100,9 @@ struct Group {
 }
 
 impl Group {
-    /// Scores how much two groups' localities differ, like `DiversityScore` in roachpb/metadata.go.
+    /// Scores how much the localities of two groups differ, like KWDB's `DiversityScore`
+    /// (roachpb/metadata.go). With the tiers region and zone, another region scores `MOST_DIVERSE`, another
+    /// zone of the same region half of that, and the same zone 0.
     fn diversity(&self, other: &Self) -> u64 {
         let depth = self.depth.min(other.depth) as u64;
         match depth.saturating_sub(common_tiers(&self.shared, &other.shared) as u64) {
@@ -117,10 +119,11 @@ pub(crate) fn common_tiers(a: &[Tier], b: &[Tier]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a.1 == b.1).count()
 }
 
-/// Returns the largest number of leading tiers that a majority of these localities have in common.
+/// Returns the largest number of leading tiers that a majority of these localities have in common. With the
+/// tiers region and zone, it is 2 if most are in one zone, 1 if most are only in one region, and otherwise 0.
 pub(crate) fn majority_tiers(localities: &[&[Tier]]) -> usize {
-    let shared_with_majority = |own: &&[Tier]| {
-        let mut common: Vec<usize> = localities.iter().map(|other| common_tiers(own, other)).collect();
+    let shared_with_majority = |locality: &&[Tier]| {
+        let mut common: Vec<usize> = localities.iter().map(|other| common_tiers(locality, other)).collect();
         common.sort_unstable();
         common.into_iter().nth_back(localities.len() / 2)
     };
@@ -135,8 +138,9 @@ fn tier_values(tiers: &[Tier]) -> Vec<&str> {
 type GroupIndexes<'a> = BTreeMap<(Vec<&'a str>, usize), usize>;
 
 impl Layout {
-    /// Groups the nodes and the new hosts. An unknown locality is treated as unique, unless all other members
-    /// form one group.
+    /// Sorts the nodes and the new hosts into groups with equivalent localities, such as the members of one
+    /// zone, and scores how much each pair of groups differs. An unknown locality is treated as unique,
+    /// unless all other members form one group.
     pub(crate) fn new<'a>(
         obs: &'a Observation,
         nodes: impl IntoIterator<Item = &'a Node>,
@@ -171,13 +175,15 @@ impl Layout {
         }
 
         layout.count_group_members();
-        for own in &layout.groups {
-            layout.diversity.push(layout.groups.iter().map(|other| own.diversity(other)).collect());
+        for one in &layout.groups {
+            layout.diversity.push(layout.groups.iter().map(|other| one.diversity(other)).collect());
         }
         layout
     }
 
-    /// Returns the index of the group whose localities have `depth` tiers, and begin with `shared`.
+    /// Returns the index of the group of members whose localities begin with `shared` and have `depth` tiers,
+    /// and adds the group if it is new. For example, `region=north,zone=a` and `region=north,zone=b` have two
+    /// tiers and share `region=north`.
     fn find_or_add_group<'a>(
         &mut self,
         indexes: &mut GroupIndexes<'a>,
@@ -265,7 +271,9 @@ impl Layout {
             .collect()
     }
 
-    /// Returns the classes that may receive the next replica of a range, each with its probability.
+    /// Returns the classes that may receive the next replica of a range, each with its probability. A class
+    /// is the old, or the new, members of a group with equivalent localities. `holders` has the classes of
+    /// the range's other replicas.
     fn next_receivers(&self, holders: &[Class]) -> Vec<(Class, f64)> {
         let groups: Vec<usize> = holders.iter().map(|holder| holder.group).collect();
         let best = self.most_diverse_groups(&groups);
@@ -289,8 +297,10 @@ impl Layout {
         receivers
     }
 
-    /// Recursively places `count` replicas, and adds each class's expected number to `replicas`. `weight` is
-    /// the probability of the placements so far, and `paths` limits how many continuations are explored.
+    /// Places `count` more replicas of a range, and adds to `replicas` how many each class can expect. A
+    /// class is a set of members that KWDB treats alike, and `holders` has those of the replicas placed so
+    /// far. Each choice affects the next, so this recurses: `weight` is the probability of the choices so
+    /// far, and `paths` limits the number of branches.
     fn distribute(
         &self,
         holders: &mut Vec<Class>,
@@ -327,8 +337,9 @@ impl Layout {
         }
     }
 
-    /// Places the replicas of a new range, and returns their groups. `loads` is the number of replicas that
-    /// each group already has.
+    /// Places the replicas of a new range as KWDB would, and returns the group of each. A group is a set of
+    /// members with equivalent localities. Each replica goes to the emptiest of the groups that differ most
+    /// from those chosen so far. `loads` is the number of replicas that each group already has.
     fn place_new_range(&self, replicas: u32, loads: &[f64]) -> Vec<usize> {
         // Replicas for each member. The added half makes the larger of two empty groups count as emptier.
         let load = |group: &usize| (loads.get(*group).unwrap_or(&0.0) + 0.5) / self.group_size(*group) as f64;
@@ -342,7 +353,8 @@ impl Layout {
     }
 
     /// Returns the highest diversity that a range with this many replicas can have, or `None` if there are
-    /// fewer members.
+    /// fewer members. Diversity is KWDB's score of how much two localities differ, summed over all pairs of
+    /// replicas.
     pub(super) fn best_diversity(&self, replicas: u32) -> Option<u64> {
         let holders = self.place_new_range(replicas, &[]);
         if holders.len() != replicas as usize {
@@ -351,8 +363,8 @@ impl Layout {
 
         // Score each replica against the earlier ones, so that each pair counts once.
         let mut total = 0;
-        for (at, group) in holders.iter().enumerate() {
-            total += self.added_diversity(*group, holders.get(..at).unwrap_or_default());
+        for (index, group) in holders.iter().enumerate() {
+            total += self.added_diversity(*group, holders.get(..index).unwrap_or_default());
         }
         Some(total)
     }
@@ -365,8 +377,9 @@ impl Layout {
         majority_tiers(&groups.map(|group| group.shared.as_slice()).collect::<Vec<_>>())
     }
 
-    /// Estimates the number of replicas on each member once KWDB has finished rebalancing. `counted` is the
-    /// number of nodes that the allocator counts.
+    /// Estimates the number of replicas on each member once KWDB has finished rebalancing. `factors` has the
+    /// number of ranges for each replication factor. `counted` is the cluster size from which KWDB derives
+    /// how many replicas a range needs.
     pub(crate) fn settled(&self, factors: &Factors, counted: usize) -> BTreeMap<Member, f64> {
         // Each sample places one range of each factor, which stands for all ranges with that factor. It
         // prefers the groups that the earlier samples have left emptiest. The result is the average of the

@@ -203,7 +203,8 @@ pub(crate) fn run_checks(
         _ => resolve::resolve_with_remedies(obs, request),
     };
     let due = catalogue().iter().filter(|check| check.runs(when));
-    // Resolving reports under the names of checks, which may not be due now.
+    // Findings about the request itself, such as an unknown host, carry the name of a check too. Drop them if
+    // that check is not due.
     all.retain(|(finding, _)| due.clone().any(|check| check.name == finding.check));
 
     let mut context = Context::new(obs, details, request, policy, &change);
@@ -226,7 +227,8 @@ pub(crate) fn run_checks(
     Assessment { change, findings, rows, remedies: all, time_budget }
 }
 
-/// Adds a second cure to each refusal of a repair, if it would be accepted without its new hosts.
+/// If the replacement of gone nodes is refused, but merely removing them would pass the checks, adds that as
+/// a second cure to each refusal in `all`.
 fn offer_repair_without_hosts(when: When, cx: &Context<'_>, all: &mut [(Finding, Vec<Remedy>)]) {
     let is_refusal = |finding: &Finding| finding.severity == Severity::Refuse;
     let has_hosts = !cx.request.operation.joining().is_empty();
@@ -273,7 +275,7 @@ fn run_check(check: &Check, cx: &Context<'_>) -> Vec<(Finding, Vec<Remedy>)> {
 fn passes_once_dead_members_return(check: &Check, cx: &Context<'_>) -> bool {
     let mut down =
         cx.obs.of_class(NodeClass::Dead).filter(|node| !cx.change.remove.contains(&node.id)).peekable();
-    // If some machines are lost, the other dead nodes may be lost too, so do not suggest restarting them.
+    // In a repair the other dead nodes may be gone too, so do not suggest restarting them.
     if cx.is_repair() || !check.is_about(Subject::Members) || down.peek().is_none() {
         return false;
     }

@@ -257,8 +257,8 @@ impl<'a> Resolver<'a> {
             NodeClass::Dead => {
                 ("a member that is down", format!("bring {id} back, or give the host another address"))
             }
-            // It was left running, or restarted on its old store after removal. Waiting does not help,
-            // because it never stops by itself.
+            // The node is marked and empty, but was left running or restarted on its old store. Waiting does
+            // not help, because it never stops by itself.
             NodeClass::Leaving if first.is_drained() => (
                 "decommissioned and empty, but still running",
                 format!("stop it with a scale-in of {id} first, or recommission it"),
@@ -280,7 +280,8 @@ impl<'a> Resolver<'a> {
         Occupant::Refused
     }
 
-    /// Refuses a joining host whose address a node uses for SQL only.
+    /// Refuses a joining host whose address is already the SQL address of a node. Otherwise returns that the
+    /// address is free.
     fn occupant_for_sql(&mut self, host: &HostName, address: &Address) -> Occupant<'a> {
         let stays = |node: &&Node| node.class != NodeClass::Removed && !self.gone.contains(&node.id);
         let mut nodes = self.obs.nodes.values().filter(stays);
@@ -301,7 +302,9 @@ impl<'a> Resolver<'a> {
         self.refuse(check, message, Some(cure), Retry::NeedsPerson);
     }
 
-    /// Returns the named nodes that still have to be removed, and reports the others.
+    /// Returns the named nodes that still have to be removed, and reports the others. A node that is marked,
+    /// empty and still running (`is_drained`) only needs its stop, so it is done if the request leaves nodes
+    /// running.
     fn nodes_to_remove(&mut self, refs: &[NodeRef]) -> Vec<NodeId> {
         let mut remove = Vec::new();
         for id in self.distinct_nodes(refs) {
@@ -343,6 +346,8 @@ impl<'a> Resolver<'a> {
         named.into_iter().map(|(id, _)| id).collect()
     }
 
+    /// Returns the node that a request names by its id or its host. Records a refusal if there is none, or
+    /// several.
     fn look_up_node(&mut self, reference: &NodeRef) -> Option<&'a Node> {
         let obs = self.obs;
         match reference {
@@ -357,13 +362,13 @@ impl<'a> Resolver<'a> {
             }
             NodeRef::Host(host) => {
                 let address = self.look_up_address(host)?;
-                let mut there = self.hosts.nodes_on(host);
-                if self.is_repair && there.iter().any(|n| is_down(obs, n)) {
+                let mut on_host = self.hosts.nodes_on(host);
+                if self.is_repair && on_host.iter().any(|n| is_down(obs, n)) {
                     // A new machine may have taken over the address, so consider only the dead nodes.
-                    there.retain(|n| is_down(obs, n));
+                    on_host.retain(|n| is_down(obs, n));
                 }
 
-                match there.as_slice() {
+                match on_host.as_slice() {
                     [one] => Some(*one),
                     [] => self.former_node(host, address),
                     several => {
@@ -379,7 +384,7 @@ impl<'a> Resolver<'a> {
     /// records a refusal.
     fn former_node(&mut self, host: &HostName, address: &Address) -> Option<&'a Node> {
         let obs = self.obs;
-        let unnamed: Vec<String> = obs
+        let without_address: Vec<String> = obs
             .nodes
             .values()
             .filter(|n| n.class != NodeClass::Removed && n.address.known().is_none())
@@ -388,13 +393,13 @@ impl<'a> Resolver<'a> {
 
         // A node whose address is unknown might be on this host.
         let removed = self.hosts.removed_from(host).pop();
-        if unnamed.is_empty() && removed.is_some() {
+        if without_address.is_empty() && removed.is_some() {
             return removed;
         }
 
         let mut message = format!("no node advertises {address}, the address of host {host}");
-        if !unnamed.is_empty() {
-            message.push_str(&format!("; the address of {} is unknown", list_or_none(&unnamed)));
+        if !without_address.is_empty() {
+            message.push_str(&format!("; the address of {} is unknown", list_or_none(&without_address)));
         }
         let cure = format!(
             "configure the host with the address that its node advertises, or name the node by its id: {}",

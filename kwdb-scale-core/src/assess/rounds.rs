@@ -15,7 +15,8 @@ pub(crate) struct Round {
     pub(crate) leave: Vec<NodeId>,
 }
 
-/// Splits a change into rounds. Returns at least one unless the change is empty.
+/// Splits a change into rounds, in each of which some hosts join and then one batch of nodes leaves. These
+/// are not a controller's rounds. Returns at least one unless the change is empty.
 ///
 /// Normally all hosts join in the first round, because nodes that leave later would otherwise receive data
 /// only to pass it on. In a one-by-one replacement, each round has as many hosts as nodes, until one of the
@@ -74,7 +75,7 @@ mod tests {
 
     #[test]
     fn all_hosts_join_in_the_first_round_unless_replacing_one_by_one() {
-        // Both return, for each round, how many hosts join and how many nodes leave. `batch` is how many
+        // Each result has one pair for each round: (hosts that join, nodes that leave). `batch` is how many
         // nodes leave at a time: by default all of them, or one in a one-by-one replacement.
         let replace =
             |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| round_sizes(false, batch, hosts, nodes);

@@ -66,15 +66,15 @@ fn aliases_of_host<'a>(
         .collect();
 
     let is_local = config.hosts.get(host).is_some_and(|host| host.is_local);
-    let own = resolved_ips(config, address);
+    let host_ips = resolved_ips(config, address);
     let mut found = Vec::new();
     for &(node, advertised) in &candidates {
-        let theirs = resolved_ips(config, advertised);
-        if !own.is_disjoint(&theirs) {
+        let node_ips = resolved_ips(config, advertised);
+        if !host_ips.is_disjoint(&node_ips) {
             found.push(Alias::Of {
                 node,
                 advertised,
-                doubt: why_machines_may_differ(&(&own | &theirs), is_local),
+                doubt: why_machines_may_differ(&(&host_ips | &node_ips), is_local),
             });
         }
     }
@@ -102,8 +102,8 @@ fn is_loopback_name(config: &Configuration, address: &Address) -> bool {
     literal_ip(address).is_none() && resolved_ips(config, address).iter().any(IpAddr::is_loopback)
 }
 
-/// Returns a reason why a host and a node that share an IP address may still be different machines. `all`
-/// contains the IP addresses of both.
+/// Returns a reason why a host and a node whose names resolve to a common IP address may still be different
+/// machines. `all` has every address to which either name resolves.
 fn why_machines_may_differ(all: &BTreeSet<IpAddr>, is_local: bool) -> Option<&'static str> {
     if all.iter().any(IpAddr::is_loopback) && !is_local {
         return Some(LOOPBACK_DOUBT);
@@ -118,12 +118,13 @@ pub(super) fn check_aliases(cx: &Context<'_>) -> Vec<Problem> {
     aliases(cx).into_iter().map(|(host, address, alias)| alias_problem(cx, host, address, alias)).collect()
 }
 
-/// Reports that `address`, which is configured for `host`, is or may be another name of a node. It refuses
-/// only if the change concerns that host or node.
+/// Reports that `address`, which is configured for `host`, leads or may lead to a node that advertises
+/// another address, such as `db1` for a node at `10.0.0.1`. This is only a warning unless the change concerns
+/// that host or node.
 fn alias_problem(cx: &Context<'_>, host: &HostName, address: &Address, alias: Alias<'_>) -> Problem {
     let subject = format!("host {host} has the address {address}");
     match alias {
-        // A name resolves to a loopback address, so the host cannot be told from these nodes.
+        // A name resolves to a loopback address, so it is unknown which of these nodes runs on the host.
         Alias::Hidden(nodes) => {
             let one_leaves = nodes.iter().any(|node| cx.change.remove.contains(&node.id));
             Problem::new(format!("{subject}, which may be that of a member: {LOOPBACK_DOUBT}"))

@@ -81,7 +81,8 @@ fn insecure_hosts_problem(cx: &Context<'_>) -> Option<Problem> {
     Some(Problem::new(message).cure("request no certificates, or configure the hosts as secure"))
 }
 
-/// Returns a problem if certificates are to be issued for hosts that can only make them from the archive.
+/// Returns a problem if the request issues certificates for hosts that join by `deploy.sh`. That script makes
+/// its own, from an archive with the CA's private key.
 fn archive_only_problem(cx: &Context<'_>) -> Option<Problem> {
     if cx.request.options.certificates != Certificates::Issue {
         return None;

@@ -79,8 +79,8 @@ pub(super) fn stored_bytes(node: &Node) -> u64 {
     node.stores.values().filter_map(|store| store.status.used).fold(0, u64::saturating_add)
 }
 
-/// Reduces the `bytes` of a dead node in proportion to the replicas that KWDB has replaced since the node's
-/// last status.
+/// Returns how many of a dead node's `bytes` KWDB still has to copy to other nodes. If the node last reported
+/// 100 replicas and 40 are not yet replaced, that is 40 %. For a live node it is all of them.
 pub(super) fn unreplaced_bytes(node: &Node, bytes: u64) -> u64 {
     let reported: u64 = node.stores.values().filter_map(|store| store.status.range_count).sum();
     match (&node.is_live, &node.replicas) {
@@ -148,7 +148,8 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
     receivers.iter().filter_map(|receiver| check_share_fits(cx, receiver)).collect()
 }
 
-/// Returns the remaining members and new hosts that can take a part of `inflow`.
+/// Returns the remaining members and new hosts that can take a part of `inflow`, the data of the leaving
+/// nodes. Each comes with its share, and with the sum of its stores' disks.
 fn receivers(cx: &Context<'_>, inflow: &Inflow<'_>) -> Vec<Receiver> {
     let mut receivers = Vec::new();
     for node in &cx.staying {
@@ -169,8 +170,9 @@ fn room_until_full(disk: Disk) -> u64 {
     ((disk.room as f64 * FULL) as u64).saturating_sub(disk.used)
 }
 
-/// Refuses if a node has no room for the data that only it can take. Warns if its expected
-/// share nearly fills it.
+/// Checks the disk of one node that receives data from the leaving nodes. Refuses if the bytes that no other
+/// node can take (`forced`) do not fit. Warns if the bytes that it will probably get (`expected`) nearly fill
+/// it.
 fn check_share_fits(cx: &Context<'_>, receiver: &Receiver) -> Option<Problem> {
     let Receiver { name, disk, share } = receiver;
     // The check `disk-full` reports stores that are already full.

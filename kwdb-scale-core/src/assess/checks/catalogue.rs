@@ -2071,11 +2071,12 @@ mod tests {
         }
     }
 
+    /// A repair is urgent, so no check may block it by accident. Each check that can refuse must choose in
+    /// its `repair` field: it `Refuses` a repair too, only `Warns`, or is `Skipped`. `Same` is for checks
+    /// that never refuse.
     #[test]
     fn every_check_that_can_refuse_states_whether_it_refuses_a_repair() {
         for check in CATALOGUE {
-            // `Same` states nothing about repairs. `Refuses` and `Warns` say what becomes of a refusal in a
-            // repair.
             match check.repair {
                 Same => assert!(!can_refuse(check), "{} has to state it", check.name),
                 Refuses(_) | Warns => assert!(can_refuse(check), "{} refuses nothing", check.name),
@@ -2086,8 +2087,9 @@ mod tests {
 
     #[test]
     fn resumed_decommission_skips_the_stop_trial_and_custom_checks() {
-        // A resumed operation runs the checks of `When::Mark` before it marks nodes. No check of that moment
-        // may need the dry run of the stop, or the findings of the caller's custom checks.
+        // Before a resumed operation marks nodes, it repeats some checks (`When::Mark`). They must not
+        // include the dry run of stopping the nodes (`StopTrial`), nor the checks that the library's user has
+        // added (`Caller`).
         assert!(!Input::StopTrial.is_needed(When::Mark) && !Input::Caller.is_needed(When::Mark));
     }
 }

@@ -258,7 +258,8 @@ pub(super) fn root_faults(cx: &Context<'_>, dir: &CertificateDirectory) -> Vec<S
     client_faults(cx, dir, "client.root")
 }
 
-/// Returns the reasons why the client certificate `STEM.crt` cannot be used.
+/// Returns the reasons why a client certificate cannot be used. `stem` is its file name without `.crt`, such
+/// as `client.root`.
 fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Vec<String> {
     let file = format!("{stem}.crt");
     let mut lines = dir.damage(&[stem]);
@@ -377,7 +378,8 @@ fn authority_key_modes(facts: &HostFacts) -> Vec<(String, u32)> {
     keys
 }
 
-/// Describes the leftover CA keys whose own mode does not protect them.
+/// Returns a line for each CA key among the stray files on a host whose mode lets every user read it. The
+/// line says so if only a directory above it keeps them out.
 fn open_leftover_keys(host: &HostName, leftovers: &[Leftover]) -> Vec<String> {
     let keys = leftovers.iter().filter(|file| file.path.rsplit('/').next().is_some_and(is_authority_key));
 

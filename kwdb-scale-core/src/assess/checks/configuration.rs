@@ -137,8 +137,8 @@ fn container_mapping(cx: &Context<'_>, host: &HostName) -> Option<Mapping> {
 /// Returns the node's start flag if it puts time-series data in a different place than the host's
 /// configuration says.
 fn differing_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &Mapping) -> Option<String> {
-    // `runs` is the path that the node runs with, which `mapping` translates from its container to the
-    // machine. A relative path cannot be compared.
+    // `runs` is the path in the running node's flag. If the node is in a container, `mapping` gives the same
+    // directory's path on the machine. A relative path cannot be compared.
     let differs = |runs: &str, configured: &str| {
         runs.starts_with('/') && Path::new(&mapping.on_machine("ts-store", runs)) != Path::new(configured)
     };
@@ -154,8 +154,8 @@ fn differing_series_flag(host: &ConfiguredHost, row: &StartFlagsRow, mapping: &M
     }
 }
 
-/// Finds new hosts whose locality keys differ from those of most members. KWDB compares localities tier by
-/// tier, in order, when it spreads replicas.
+/// Finds new hosts whose locality keys differ from those of most members, such as `zone` alone beside
+/// `region,zone`. KWDB compares localities tier by tier, in order, when it spreads replicas.
 pub(super) fn check_locality_tiers(cx: &Context<'_>) -> Vec<Problem> {
     let mut members_by_keys: BTreeMap<String, usize> = BTreeMap::new();
     for node in cx.obs.of_class(NodeClass::Member) {
@@ -170,13 +170,13 @@ pub(super) fn check_locality_tiers(cx: &Context<'_>) -> Vec<Problem> {
 
     let mut found = Vec::new();
     for (name, host) in joining_hosts(cx) {
-        let own = host.locality.as_ref().map(tier_keys).unwrap_or_default();
+        let host_keys = host.locality.as_ref().map(tier_keys).unwrap_or_default();
         // Members that were given no locality have the single tier `region`, which KWDB has generated.
-        let is_usual = own == *usual || (usual.is_empty() && own == "region");
+        let is_usual = host_keys == *usual || (usual.is_empty() && host_keys == "region");
         if !is_usual && !host.uses_deploy_script {
             let message = format!(
                 "host {name} has {}, but {whose} have {}",
-                describe_tiers(&own),
+                describe_tiers(&host_keys),
                 describe_tiers(usual)
             );
             let cure = "give it the same tiers in the same order, because KWDB spreads replicas by them";

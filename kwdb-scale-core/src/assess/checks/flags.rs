@@ -55,11 +55,11 @@ pub(super) fn required_cluster_name<'a>(cx: &Context<'a>) -> Option<&'a str> {
     strict?.cluster_name.as_deref()
 }
 
-/// Returns the reasons not to start a node on `host`. Empty if the caller's port implementations do not
-/// report start flags.
+/// Returns the start flags of the new node on `host` that conflict with the members' flags or release. Empty
+/// if the adapters do not report start flags.
 pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFacts) -> Vec<FlagConflict> {
     let name = &host.host;
-    let (own, members) = match (&host.start_flags, member_flags(obs, details)) {
+    let (new_flags, members) = match (&host.start_flags, member_flags(obs, details)) {
         (Some(Fact::Unknown(why)), _) => {
             let message = format!("the start flags of host {name} are unknown: {why}");
             let cure = if host.setup.needs_reload {
@@ -73,14 +73,14 @@ pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFa
             return vec![FlagConflict::Host { message, cure: cure.to_owned() }];
         }
         (Some(_), Some(Fact::Unknown(why))) => return vec![FlagConflict::MembersUnknown(why)],
-        (Some(Fact::Known(own)), Some(Fact::Known(members))) => (own, members),
+        (Some(Fact::Known(new_flags)), Some(Fact::Known(members))) => (new_flags, members),
         (None, _) | (_, None) => return Vec::new(),
     };
 
     let mut conflicts = Vec::new();
-    conflicts.extend(max_offset_conflict(host, own, &members));
-    conflicts.extend(cluster_name_conflict(host, own, &members));
-    if own.use_raft_store
+    conflicts.extend(max_offset_conflict(host, new_flags, &members));
+    conflicts.extend(cluster_name_conflict(host, new_flags, &members));
+    if new_flags.use_raft_store
         && let Fact::Known(version) = obs.version()
         && version < RAFT_STORE_SINCE
     {
@@ -92,6 +92,8 @@ pub(crate) fn flag_conflicts(obs: &Observation, details: &Details, host: &HostFa
     conflicts
 }
 
+/// Returns a conflict if `own`, the flags of the new node on `host`, have another `--max-offset` than a
+/// member's.
 fn max_offset_conflict(
     host: &HostFacts,
     own: &SharedFlags,
@@ -114,6 +116,8 @@ fn max_offset_conflict(
     Some(FlagConflict::Host { message, cure })
 }
 
+/// Returns a conflict if `own`, the flags of the new node on `host`, have a `--cluster-name` that does not
+/// fit a member's.
 fn cluster_name_conflict(
     host: &HostFacts,
     own: &SharedFlags,

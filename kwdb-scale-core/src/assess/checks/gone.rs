@@ -36,7 +36,8 @@ pub(super) fn remedies(cx: &Context<'_>) -> Vec<Remedy> {
     remedies
 }
 
-/// Returns the remedy for a change that leaves too few members.
+/// Returns the cure, as a value that a program can act on, for a change that leaves too few members: to
+/// replace the nodes instead, or in a take-over to recommission them.
 pub(super) fn too_few_members_remedy(cx: &Context<'_>) -> Option<Remedy> {
     if cx.is_repair() {
         return Some(Remedy::ReplaceDead(dead_nodes(cx)));
@@ -85,13 +86,13 @@ pub(super) fn check_really_down(cx: &Context<'_>) -> Vec<Problem> {
         let sightings = alive.iter().filter(|(id, _)| *id == node.id);
         let mut signs_of_life: Vec<String> =
             sightings.map(|(_, gateway)| format!("alive according to {gateway}")).collect();
-        let is_expired = signs_of_life.is_empty() && is_down(cx.obs, node);
+        let is_down_for_all_gateways = signs_of_life.is_empty() && is_down(cx.obs, node);
         signs_of_life.extend(running_process_evidence(cx, node));
 
         if !signs_of_life.is_empty() {
             let message =
                 format!("{} is still running, although its machine is stated to be gone", name(node));
-            let cure = if is_expired {
+            let cure = if is_down_for_all_gateways {
                 diagnosis_of(cx, node).advise(&[node.id])
             } else {
                 "if it has just died, try again in 15 s; if it is running, do not state that it is gone"
@@ -167,8 +168,9 @@ fn is_passed_over(cx: &Context<'_>, node: &Node) -> bool {
     cx.obs.other_views.iter().all(|view| view.gateway != *address)
 }
 
-/// Reports that a repair lowers `server.time_until_store_dead`, or may wait for that time. A member that has
-/// never heard of the lost stores counts them as dead only that long after its own start.
+/// Reports that a repair lowers `server.time_until_store_dead`, or may have to wait for that time. A member
+/// that started after a node died is "unaware" of its stores, and counts them as dead only that long after
+/// its own start.
 pub(super) fn find_unaware_members(cx: &Context<'_>) -> Vec<Problem> {
     if !cx.is_repair() || cx.leaving.is_empty() {
         return Vec::new();

@@ -48,8 +48,9 @@ fn missing_key_path(facts: &HostFacts) -> Option<&str> {
     is_missing.then_some(configured.path.as_str())
 }
 
-/// Returns `None` if a leaving host's key has a verified copy on a machine that remains, and otherwise the
-/// evidence that it has none. A file with the same name counts only if its contents are equal.
+/// Looks for a copy of the CA's private `key`, which is on a leaving host: at the configured CA, and then by
+/// checksum on the hosts in `others`. Returns `None` if there is one, and otherwise why each candidate does
+/// not count.
 fn missing_copy_evidence(
     cx: &Context<'_>,
     key: &Key<'_>,
@@ -63,7 +64,7 @@ fn missing_copy_evidence(
     for (host, facts) in others {
         for other in authority_keys(facts) {
             match (&other.sum, &key.sum) {
-                (Fact::Known(theirs), Fact::Known(own)) if theirs == own => return None,
+                (Fact::Known(theirs), Fact::Known(wanted)) if theirs == wanted => return None,
                 (Fact::Known(_), Fact::Known(_)) => {
                     lines.push(format!("host {host}: {} is another file", other.path));
                 }
@@ -104,8 +105,9 @@ fn staying_hosts<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a HostFacts)> {
     stay.filter_map(|(host, facts)| Some((host, facts.known()?))).collect()
 }
 
-/// Succeeds if the inspected CA has the cluster's key on a machine that is not leaving, in a file other than
-/// `path`. Otherwise returns the reasons. There are none if no CA was inspected.
+/// Succeeds if the configured CA has the cluster's private key on a machine that remains. `path` is that of
+/// the key on a leaving host, which must not be mistaken for its own copy. The error has the reasons, and is
+/// empty if no CA was inspected.
 fn verify_issuer_keeps_key(cx: &Context<'_>, path: Option<&str>) -> Result<(), Vec<String>> {
     let facts = match &cx.obs.authority {
         None => return Err(Vec::new()),
@@ -241,7 +243,8 @@ fn unseen_holder_problem(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
     Some(Problem::new(message).cure(cure).retry(retry_when_changed()))
 }
 
-/// Returns a problem if the key is not at its configured path on a leaving host, nor known to survive.
+/// Returns a problem if the CA's private key is missing from its configured path on a leaving host, and no
+/// copy is known on a machine that remains.
 fn missing_key_problem(cx: &Context<'_>, host: &HostName, facts: &HostFacts) -> Option<Problem> {
     let path = missing_key_path(facts)?;
     let Err(lines) = verify_key_survives(cx) else { return None };

@@ -42,7 +42,8 @@ fn is_gone(cx: &Context<'_>, host: &HostName) -> bool {
     cx.is_repair() && cx.leaving.iter().any(|node| cx.hosts.host_of(node) == Some(host))
 }
 
-/// Warns of hosts whose inspection may have reached the wrong machine.
+/// Warns of hosts whose login may lead to the wrong machine, for example if that of host n4 reaches the
+/// machine of node 2.
 pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (host, mismatch) in &cx.mismatches {
@@ -60,7 +61,7 @@ pub(super) fn find_mismatches(cx: &Context<'_>) -> Vec<Problem> {
 
 /// Checks that each new host that is installed already has a release which some running node has too.
 pub(super) fn check_joining_version(cx: &Context<'_>) -> Vec<Problem> {
-    // A repair may find several releases.
+    // The members may run different releases during a repair.
     let builds: Vec<&String> = cx.running_nodes().filter_map(|node| node.build.known()).collect();
     let newest = builds.iter().max_by_key(|build| Version::parse(build).ok());
 
@@ -254,19 +255,21 @@ pub(super) fn check_listen_address(cx: &Context<'_>) -> Vec<Problem> {
     // A node that deploy.sh starts listens on all addresses.
     for new in joining_machines(cx).into_iter().filter(|new| new.facts.script.is_none()) {
         let Fact::Known(networks) = &new.machine.addresses else { continue };
-        let foreign = new.machine.cannot_bind();
-        if foreign.is_empty() {
+        let missing_addresses = new.machine.cannot_bind();
+        if missing_addresses.is_empty() {
             continue;
         }
 
         let host = new.host;
         let message = format!(
             "the node on host {host} would listen at {}, but that machine has no such address",
-            comma_separated(foreign)
+            comma_separated(missing_addresses)
         );
-        let own = networks.iter().filter(|network| !network.ip.is_loopback());
-        let evidence =
-            super::truncated_list(own.map(|network| format!("it has {network}")), cx.policy.list_ranges);
+        let machine_networks = networks.iter().filter(|network| !network.ip.is_loopback());
+        let evidence = super::truncated_list(
+            machine_networks.map(|network| format!("it has {network}")),
+            cx.policy.list_ranges,
+        );
         let cure = "correct the address (behind NAT, advertise the public address and listen at the \
                     private one), or check that commands reach the right machine";
         let retry = Retry::WhenFactChanges(format!("addresses of host {host}"));

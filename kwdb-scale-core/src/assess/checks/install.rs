@@ -26,8 +26,8 @@ fn os_release(facts: &HostFacts) -> Option<String> {
     Some(format!("{} {}", id.as_ref()?, version.as_deref().unwrap_or_default()).trim_end().to_owned())
 }
 
-/// Returns the members that can be copied to a bare host, the best first, or the reason why there is none and
-/// its cure.
+/// Returns the members whose installation can be copied to the host `new`, the best first. If there is none,
+/// the error has the reason and its cure.
 pub(crate) fn models<'a>(
     hosts: &HostMap<'a>,
     request: &Request,
@@ -206,15 +206,15 @@ pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
             problems.push(problem.cure("choose the member to copy with --install=HOST"));
         }
 
-        for (theirs, ours) in model.stores.iter().zip(&new.facts.stores) {
-            if !is_plain_directory(theirs) && is_plain_directory(ours) {
-                let kind = match &theirs.leads_to {
+        for (model_store, new_store) in model.stores.iter().zip(&new.facts.stores) {
+            if !is_plain_directory(model_store) && is_plain_directory(new_store) {
+                let kind = match &model_store.leads_to {
                     Some(target) => format!("is a link to {target}"),
                     None => "is or holds a mount point".to_owned(),
                 };
                 let message = format!(
                     "{} of host {model_name} {kind}, but {} of host {host} will be a plain directory",
-                    theirs.path, ours.path
+                    model_store.path, new_store.path
                 );
                 let cure = format!("mount or link the data disk of host {host} first, if it has one");
                 problems.push(Problem::new(message).cure(cure));
@@ -227,13 +227,14 @@ pub(super) fn find_copy_differences(cx: &Context<'_>) -> Vec<Problem> {
 /// Returns a line for each remaining member whose unit has other settings than the model's.
 fn describe_differing_members(cx: &Context<'_>, model: &HostFacts) -> Vec<String> {
     let members = cx.staying.iter().filter_map(|node| known_facts(cx.obs, cx.hosts.host_of(node)?));
-    let ours = &model.setup.settings;
+    let model_settings = &model.setup.settings;
 
     let mut lines = Vec::new();
     for member in members.filter(|member| running_unit(member).is_some()) {
-        let theirs = &member.setup.settings;
-        let mut names: BTreeSet<&str> = ours.keys().chain(theirs.keys()).map(String::as_str).collect();
-        names.retain(|name| ours.get(*name) != theirs.get(*name));
+        let member_settings = &member.setup.settings;
+        let mut names: BTreeSet<&str> =
+            model_settings.keys().chain(member_settings.keys()).map(String::as_str).collect();
+        names.retain(|name| model_settings.get(*name) != member_settings.get(*name));
 
         let differing = Vec::from_iter(names).join(", ");
         if !differing.is_empty() {

@@ -22,8 +22,9 @@ fn zone_name(locality: Option<&Locality>, tiers: usize) -> String {
     }
 }
 
-/// Returns the number of members in each zone before and after the change. Zones are formed by the widest
-/// tier that gives several zones, one of which has several members.
+/// Returns the number of members in each zone before and after the change. A zone is named by the fewest
+/// leading tiers that give several zones, one of which has several members. For example, if all members are
+/// in one region, `region` alone does not suffice, so `zone` counts too.
 fn zone_sizes(cx: &Context<'_>) -> Option<BTreeMap<String, (usize, usize)>> {
     let members = Member::list(cx.obs, cx.members_before(), &cx.change.add);
     let known: Vec<&Locality> = members.iter().filter_map(|(_, locality)| *locality).collect();
@@ -90,11 +91,12 @@ pub(super) fn report_zone_sizes(cx: &Context<'_>) -> Vec<Problem> {
     ))]
 }
 
-/// Returns `true` if the first `tiers` tiers give several zones, one of which has several members.
+/// Returns `true` if grouping the members by their first `tiers` locality tiers gives several zones, one of
+/// which has several members. So a, a, b forms zones, but a, a, a and a, b, c do not.
 fn forms_zones(localities: &[&Locality], tiers: usize) -> bool {
     let zones: BTreeSet<String> =
         localities.iter().map(|locality| zone_name(Some(locality), tiers)).collect();
-    // Members without a locality share a name, but not a zone.
+    // Members without a locality all get the same name, but each counts as a zone of its own.
     let without_locality = localities.iter().filter(|locality| locality.tiers().is_empty()).count();
     let zone_count = zones.len() + without_locality.saturating_sub(1);
     zones.len() > 1 && zone_count < localities.len()
@@ -112,8 +114,8 @@ fn replication_factors(cx: &Context<'_>) -> BTreeSet<u32> {
 pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(ranges) = &cx.obs.ranges else { return Vec::new() };
     let Fact::Known(zone_configs) = &cx.zones else { return Vec::new() };
-    // For each replication factor, this is how many leading locality tiers most replicas of a range will
-    // share.
+    // For each replication factor: how many leading locality tiers most replicas of a range will share. With
+    // the tiers region and zone, 1 means the same region, and 2 the same zone.
     let shared_tiers_by_factor = majority_tiers_after(cx);
     if shared_tiers_by_factor.is_empty() {
         return Vec::new();
@@ -146,8 +148,9 @@ pub(super) fn check_zone_failure_tolerance(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure)]
 }
 
-/// Maps replication factors to the number of leading tiers that most replicas of a range share after the
-/// change. Omits a factor if all members share that many already.
+/// Returns the replication factors whose ranges will have most replicas in one zone after the change, each
+/// with the number of leading locality tiers that those replicas share. Tiers that all members share already,
+/// such as a single region, do not make a zone.
 fn majority_tiers_after(cx: &Context<'_>) -> BTreeMap<u32, usize> {
     let members = Vec::from_iter(cx.members_before().filter_map(|node| Some(node.locality.known()?.tiers())));
     if members.is_empty() {
@@ -164,9 +167,11 @@ fn majority_tiers_after(cx: &Context<'_>) -> BTreeMap<u32, usize> {
         .collect()
 }
 
-/// Finds a repair that leaves most replicas in one zone, where KWDB has put them since the death.
+/// Finds a repair after which the cluster no longer survives the loss of a zone, as it did before the node
+/// died. For example, the only node of zone c is replaced by a host in zone a.
 pub(super) fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
-    // If the zone of a dead node is no longer known, warn only if its successor seems to be in another one.
+    // Gossip forgets the locality of a dead node. In that case, warn only if the new host seems to be in
+    // another zone.
     let is_forgotten = cx.leaving_localities().len() < cx.leaving.len();
     if !cx.is_repair() || (is_forgotten && check_zones_kept(cx).is_empty()) {
         return Vec::new();
@@ -216,8 +221,8 @@ fn store_localities<'a>(cx: &Context<'a>) -> BTreeMap<StoreId, &'a Locality> {
     localities
 }
 
-/// Reports replica moves that improve locality diversity. KWDB makes them even while balancing is off
-/// (`rebalanceCandidates`, allocator_scorer.go).
+/// Reports if KWDB will move replicas to spread ranges over more zones, for example to the first node of a
+/// third zone. It does that even while balancing is off (`rebalanceCandidates`, allocator_scorer.go).
 pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
     let with_old_and_new_nodes = Layout::new(cx.obs, cx.members_before(), &cx.change.add);
     let counted = cx.counted_before().min(cx.counted_after());
@@ -227,7 +232,7 @@ pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
         replication_factors(cx).into_iter().map(|factor| needed(factor, counted)).any(|replicas| {
             layout
                 .best_diversity(replicas)
-                .is_some_and(|own| Some(own) < with_old_and_new_nodes.best_diversity(replicas))
+                .is_some_and(|diversity| Some(diversity) < with_old_and_new_nodes.best_diversity(replicas))
         })
     };
 
@@ -264,15 +269,16 @@ pub(super) fn find_shared_machines(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let mut problems = Vec::new();
-    for (machine, own) in machines.iter().filter(|(_, own)| own.len() > 1) {
+    for (machine, on_machine) in machines.iter().filter(|(_, on_machine)| on_machine.len() > 1) {
         let elsewhere = machines.iter().filter(|(other, _)| *other != machine).flat_map(|(_, tiers)| tiers);
-        let everywhere = Vec::from_iter(own.iter().chain(elsewhere).copied());
-        // A machine is set apart only if its nodes share more leading tiers than all nodes do.
-        if tiers_shared_by_all(own) <= tiers_shared_by_all(&everywhere) {
+        let everywhere = Vec::from_iter(on_machine.iter().chain(elsewhere).copied());
+        // KWDB can tell the machine from the others only if its nodes share more leading tiers than all nodes
+        // do, such as `rack=1` when the others have `rack=2`.
+        if tiers_shared_by_all(on_machine) <= tiers_shared_by_all(&everywhere) {
             let message = format!(
                 "{} nodes share the machine {machine}, and their localities do not say so: a range can have its \
                  majority there",
-                own.len()
+                on_machine.len()
             );
             let cure =
                 "start the nodes of each machine with the same --locality, and another one on each machine";

@@ -157,6 +157,7 @@ pub(super) fn check_not_running(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Returns one line for each `kwbase` process that already runs on the stores of a new host.
 fn describe_node_processes(new: Joining<'_>) -> Vec<String> {
     let processes = new.machine.processes.known().map_or(&[][..], Vec::as_slice);
     let mut lines = Vec::new();
@@ -397,6 +398,8 @@ pub(super) fn check_limits(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Returns a line for each limit of a new host that is lower than KWDB wants: open files, locked memory and
+/// memory maps. If a service starts the node, its limits count instead of the login's.
 fn describe_low_limits(new: &Joining<'_>) -> Vec<String> {
     let limits = &new.machine.limits;
     let setup = &new.facts.setup;
@@ -409,7 +412,7 @@ fn describe_low_limits(new: &Joining<'_>) -> Vec<String> {
     }
 
     let recommended = open_files_needed(new, FILES_RECOMMENDED);
-    // The check `host-open-files` reports a session's limit that is below the minimum.
+    // The check `host-open-files` reports a login whose limit is below even the minimum.
     if let Some(hard) = open_files_limit_below(new, recommended)
         && (by_service || hard >= open_files_needed(new, FILES_REQUIRED))
     {
@@ -456,14 +459,16 @@ fn skewed_hosts<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
 
     let mut found = Vec::new();
     for new in joining_machines(cx) {
-        let Fact::Known(own) = &new.machine.clock else { continue };
+        let Fact::Known(new_clock) = &new.machine.clock else { continue };
         // The operator's clock does not matter to the cluster. Use it only if no member's clock is known.
         let operator = [("the operator's machine".to_owned(), ClockOffset::OPERATOR)];
         let others = if peers.is_empty() { &operator[..] } else { &peers[..] };
         let far: Vec<String> = others
             .iter()
-            .filter(|(_, other)| own.surely_from(*other) > max_skew)
-            .map(|(name, other)| format!("{} from {name}, or more", milliseconds(own.surely_from(*other))))
+            .filter(|(_, other)| new_clock.surely_from(*other) > max_skew)
+            .map(|(name, other)| {
+                format!("{} from {name}, or more", milliseconds(new_clock.surely_from(*other)))
+            })
             .collect();
 
         if !far.is_empty() {

@@ -38,7 +38,8 @@ pub(super) fn report_how_nodes_are_controlled(cx: &Context<'_>) -> Vec<Problem> 
     vec![Problem::new(message).evidence(describe_special_cases(cx, means))]
 }
 
-/// Lists the nodes that `deploy.sh` or a service manager handles, and a pace that `means` cannot keep.
+/// Lists the exceptions to `means`, the usual way to control nodes (the admin RPC or the command line): nodes
+/// that `deploy.sh` or a service manager handles, and a full pace that is impossible without the admin RPC.
 fn describe_special_cases(cx: &Context<'_>, means: &Means) -> Vec<String> {
     let uses_script = |host: &HostName| script::facts_for(cx, host).is_some();
     let mut lines = Vec::new();
@@ -135,7 +136,7 @@ pub(super) fn check_hosts_can_stop(cx: &Context<'_>) -> Vec<Problem> {
                 let Some(why) = why_cannot_run_kwbase(cx, facts) else { continue };
                 found.push(stop_problem(node.id, host, &why, &cure_for_kwbase(facts)));
             }
-            // A node that is down does not need to be stopped, and its host may be lost.
+            // A node that is down does not need to be stopped, and its machine may be gone.
             _ if node.is_live == Fact::Known(false) => {}
             Some(Fact::Unknown(why)) => {
                 found.push(stop_problem(node.id, host, why, "fix that error").caused_by(why))
@@ -172,7 +173,7 @@ fn stop_problem(node: NodeId, host: &HostName, why: &str, cure: &str) -> Problem
         .retry(Retry::WhenFactChanges(format!("kwbase of host {host}")))
 }
 
-/// Reports the leaving nodes for which a trial has shown that their stop would fail.
+/// Reports the leaving nodes for which a dry run, the read-only part of stopping them, has failed.
 pub(super) fn report_stop_errors(cx: &Context<'_>) -> Vec<Problem> {
     let Some(details) = cx.details else { return Vec::new() };
 

@@ -63,8 +63,8 @@ pub(super) fn check_alive(cx: &Context<'_>) -> Vec<Problem> {
         }
     }
 
-    // With nothing to change, only warn. The exception is `Goal::Reach`, which is not met while a listed
-    // member is down.
+    // With nothing to change, only warn. But a request that lists the desired members is not fulfilled while
+    // one of them is down.
     let is_fulfilled = cx.change.kind == OperationKind::Nothing && cx.request.operation.members().is_none();
     found.into_iter().map(|problem| problem.warn_if(is_fulfilled)).collect()
 }
@@ -132,12 +132,13 @@ pub(super) fn check_target_alive(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Finds running nodes that are draining, or of which that is unknown.
 pub(super) fn check_none_draining(cx: &Context<'_>) -> Vec<Problem> {
     cx.running_nodes()
         .filter(|n| matches!(n.class, NodeClass::Member | NodeClass::Leaving))
         .filter_map(|n| match &n.draining {
             Fact::Known(false) => None,
-            // The check `drained-still-running` reports an empty node that still runs after its scale-in.
+            // `is_drained` means marked, empty and still running, which `drained-still-running` reports.
             Fact::Known(true) if n.is_drained() => None,
             Fact::Known(true) => Some(
                 Problem::new(format!("{} is draining", name(n)))
@@ -189,6 +190,7 @@ pub(super) fn check_none_leaving(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
+/// Finds nodes that are marked, empty and still running (`is_drained`), unless this change removes them.
 pub(super) fn find_drained_but_running(cx: &Context<'_>) -> Vec<Problem> {
     cx.obs
         .of_class(NodeClass::Leaving)

@@ -14,7 +14,7 @@ type Members<'a> = [(&'a HostName, MemoryFlags)];
 
 /// Finds new nodes whose memory flags differ from those of every member, or exceed their machine's memory.
 pub(super) fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
-    let members =
+    let members_flags =
         Vec::from_iter(cx.obs.of_class(NodeClass::Member).filter_map(|node| running_flags(cx, node)));
 
     let mut problems = Vec::new();
@@ -22,7 +22,7 @@ pub(super) fn check_sizes(cx: &Context<'_>) -> Vec<Problem> {
         let cure = format!(
             "correct cache and max_sql_memory of host {host}, or the command of its unit if it has one"
         );
-        for what in describe_unfit_sizes(facts, &members) {
+        for what in describe_unfit_sizes(facts, &members_flags) {
             problems.push(Problem::new(format!("the node on host {host} would {what}")).cure(&cure));
         }
     }

@@ -20,9 +20,10 @@ fn stores_on_root(machine: &Machine) -> Option<Vec<&str>> {
 
 /// Finds new hosts whose data disk is not mounted, judging by /etc/fstab or by what the members have.
 pub(super) fn check_mounted(cx: &Context<'_>) -> Vec<Problem> {
-    let members =
+    let root_stores_by_member =
         Vec::from_iter(member_machines(cx).into_iter().filter_map(|(_, machine)| stores_on_root(machine)));
-    let members_have_data_disks = !members.is_empty() && members.iter().all(Vec::is_empty);
+    let members_have_data_disks =
+        !root_stores_by_member.is_empty() && root_stores_by_member.iter().all(Vec::is_empty);
 
     let mut found = Vec::new();
     for new in joining_machines(cx) {

@@ -14,19 +14,20 @@ use crate::topology::Address;
 
 /// Finds hosts that cannot resolve the name of a node to which their own node has to connect.
 pub(super) fn find_unresolvable_names(cx: &Context<'_>) -> Vec<Problem> {
-    let unknown: Vec<_> = cx.obs.reach.iter().filter_map(|connection| unknown_name(cx, connection)).collect();
-    if unknown.is_empty() {
+    let unresolved: Vec<_> =
+        cx.obs.reach.iter().filter_map(|connection| unknown_name(cx, connection)).collect();
+    if unresolved.is_empty() {
         return Vec::new();
     }
 
-    let lines: BTreeSet<String> = unknown
+    let lines: BTreeSet<String> = unresolved
         .iter()
         .map(|(facts, name)| format!("host {} cannot resolve the name {name}", facts.host))
         .collect();
-    // Docker resolves further names inside containers that the user has connected, so only warn for those.
-    // That does not apply to the installer's containers, which are those with a `mapping`.
+    // In a container that the user has set up, Docker may resolve names that the host cannot, so only warn. A
+    // `mapping` means that KWDB's installer made the container, where that does not apply.
     let may_docker_resolve_them =
-        unknown.iter().all(|(facts, _)| facts.runs_in_container() && facts.setup.mapping.is_none());
+        unresolved.iter().all(|(facts, _)| facts.runs_in_container() && facts.setup.mapping.is_none());
 
     let problem = Problem::new("new hosts and members cannot resolve all of each other's names")
         .evidence(super::truncated_list(lines, cx.policy.list_ranges))

@@ -92,10 +92,10 @@ pub(super) fn check_brpc(cx: &Context<'_>) -> Vec<Problem> {
     let is_dropped = |connection: &Reach| {
         connection.service == Service::Brpc && connection.state == Fact::Known(PortState::NoAnswer)
     };
-    let is_mild = !cx.obs.reach.iter().any(is_dropped);
+    let only_warns = !cx.obs.reach.iter().any(is_dropped);
     connection_problems(cx, |connection| connection.service == Service::Brpc)
         .into_iter()
-        .map(|problem| problem.warn_if(is_mild))
+        .map(|problem| problem.warn_if(only_warns))
         .collect()
 }
 

@@ -68,7 +68,8 @@ pub(super) fn note_single_replica(cx: &Context<'_>) -> Vec<Problem> {
     )
 }
 
-/// Notes what the removal means for the node's SQL clients. "The page" is that of KWDB's manual on scaling.
+/// Notes what the removal means for the node's SQL clients. In the message, "the page" means the page on
+/// scaling in KWDB's manual.
 pub(super) fn note_clients_must_leave(cx: &Context<'_>) -> Vec<Problem> {
     let stop = match cx.request.options.finish {
         Finish::Stop => {

@@ -29,7 +29,8 @@ struct OwnerState<'a> {
     restarted_by: Option<&'a str>,
 }
 
-/// Returns the configured unit or container of a host, if there is one.
+/// Returns the unit or container that is configured to run a host's node, with its state. Returns `None` if
+/// the node is a plain process, or the machine was not inspected.
 fn configured_owner(facts: &HostFacts) -> Option<ConfiguredOwner<'_>> {
     let machine: &Machine = facts.machine.as_deref()?;
     let status = match &machine.owner {
@@ -56,8 +57,9 @@ fn configured_owner(facts: &HostFacts) -> Option<ConfiguredOwner<'_>> {
     Some(ConfiguredOwner { owner: &machine.owner, status })
 }
 
-/// Returns the stores of `main`, the main process of the configured unit, if it is another node on the same
-/// machine, and the host's own node runs as a separate process.
+/// Detects a configured unit that runs the wrong one of two nodes on a machine. `main` is the id of the
+/// unit's main process. Returns that process's stores if they are not the host's, and another process runs
+/// the host's node.
 fn stores_of_other_node(facts: &HostFacts, main: u32) -> Option<&[String]> {
     let machine = facts.machine.as_deref().filter(|m| !m.inside)?;
     let processes = machine.processes.known()?;
@@ -90,12 +92,13 @@ fn why_process_not_found(facts: &HostFacts) -> Option<String> {
 fn find_undeclared_owner(facts: &HostFacts, node: &Node) -> Option<(String, String)> {
     // `Owner::Quit` is what a host has if no owner is configured.
     let machine = facts.machine.as_deref().filter(|machine| machine.owner.is_quit())?;
-    let own = facts.process_at(node.address.known()?)?;
+    let process = facts.process_at(node.address.known()?)?;
 
     // The inspection may have reported only the installer's unit, and not the unit of each process.
     let unit = machine.unit.known().and_then(Option::as_ref);
-    let runs_in_installers_unit = !machine.inside && unit.is_some_and(|unit| unit.main_pid == Some(own.pid));
-    let unit_name = if runs_in_installers_unit { Some(UNIT) } else { own.unit.as_deref() };
+    let runs_in_installers_unit =
+        !machine.inside && unit.is_some_and(|unit| unit.main_pid == Some(process.pid));
+    let unit_name = if runs_in_installers_unit { Some(UNIT) } else { process.unit.as_deref() };
     if let Some(unit) = unit_name {
         let more = if unit == UNIT { String::new() } else { format!(" and unit = \"{unit}\"") };
         return Some((format!("unit {unit}"), format!("owner = \"systemd\"{more}")));
@@ -103,13 +106,15 @@ fn find_undeclared_owner(facts: &HostFacts, node: &Node) -> Option<(String, Stri
 
     let short_id_length: usize = 12;
     let by_container = "owner = \"container\", its engine and its name (container = \"NAME\")";
-    match &own.container {
+    match &process.container {
         Some(id) => {
             Some((format!("container {}", id.get(..short_id_length).unwrap_or(id)), by_container.to_owned()))
         }
         // If `exec_prefix` leads into a container and the node is process 1 there, the container exists to
         // run the node.
-        None if machine.inside && own.pid == 1 => Some(("the container".to_owned(), by_container.to_owned())),
+        None if machine.inside && process.pid == 1 => {
+            Some(("the container".to_owned(), by_container.to_owned()))
+        }
         None => None,
     }
 }
@@ -258,8 +263,8 @@ fn uninspected_host_problem(node: &Node, host: &HostName, why: &str) -> Problem 
     Problem::unknown(&what, why).cure(cure).retry(Retry::WhenFactChanges(format!("facts of host {host}")))
 }
 
-/// Checks that a leaving node's host has no store of another node, that the process can be found, and that no
-/// undeclared owner would restart it.
+/// Checks that a leaving node's host has no store of another node, that its process can be found, and that no
+/// unit or container which is missing from the configuration would restart it.
 fn check_leaving_process(cx: &Context<'_>, node: &Node, host: &HostName, facts: &HostFacts) -> Vec<Problem> {
     let retry_on = |fact: &str| Retry::WhenFactChanges(format!("{fact} of host {host}"));
 
@@ -338,8 +343,8 @@ fn check_leaving_owner(node: &Node, host: &HostName, facts: &HostFacts) -> Vec<P
     problems
 }
 
-/// Finds leaving nodes whose unit or container the lifecycle does not report, so that its stop is not
-/// verified.
+/// Finds leaving nodes that run in a unit or container, but whose host `NodeLifecycle::owned` does not list.
+/// The operation would then not check that the unit or container has stopped.
 pub(super) fn find_unreported_owners(cx: &Context<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for host in cx.leaving.iter().filter_map(|node| cx.hosts.host_of(node)) {

@@ -54,14 +54,15 @@ pub(super) fn find_unmatched_processes(cx: &Context<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Finds leaving nodes that run in a service which their stop leaves alone.
+/// Finds leaving nodes that run in a service, such as a systemd unit, which is not configured as their owner.
+/// The scale-in would stop only the process, and the service might start it again.
 pub(super) fn find_restarting_services(cx: &Context<'_>) -> Vec<Problem> {
     if cx.request.options.finish != Finish::Stop {
         return Vec::new();
     }
 
-    let unowned = leaving_processes(cx).filter(|(_, facts, _)| !facts.by_service);
-    let problems = unowned.filter_map(|(node, facts, process)| {
+    let without_configured_service = leaving_processes(cx).filter(|(_, facts, _)| !facts.by_service);
+    let problems = without_configured_service.filter_map(|(node, facts, process)| {
         let service = facts.surroundings(process?).service?;
         let message = format!(
             "{} runs in {service} of host {}, which may start it again after its stop",

@@ -136,8 +136,8 @@ pub(super) fn report_unclear_factors(cx: &Context<'_>) -> Vec<Problem> {
     );
     let mut lines = describe_under_replicated(cx, &health.unclear);
     lines.push(match page_health(cx.obs, cx.policy.max_status_age) {
-        Fact::Known(page) => {
-            format!("the query in KWDB's manual counts {} under-replicated", page.under_replicated)
+        Fact::Known(metrics) => {
+            format!("the query in KWDB's manual counts {} under-replicated", metrics.under_replicated)
         }
         Fact::Unknown(why) => format!("the query in KWDB's manual: unknown ({why})"),
     });
@@ -189,8 +189,8 @@ pub(super) fn check_health_metrics(cx: &Context<'_>) -> Vec<Problem> {
         }
     };
 
-    // Under-replication is expected in single-replica mode and while dead nodes are removed. The
-    // gauges cannot show whether only the dead nodes' replicas are missing.
+    // Under-replication is expected in single-replica mode and during a repair. The metrics cannot show
+    // whether only the gone nodes' replicas are missing.
     let under = if cx.single_replica() || cx.is_repair() { 0 } else { sums.under_replicated };
     if sums.unavailable == 0 && under == 0 {
         return Vec::new();

@@ -49,8 +49,8 @@ pub(super) fn report_values_to_restore(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(format!("the operation restores {} at its end", list_settings(&values)))]
 }
 
-/// Warns if the settings that the requested rate changes, and the operation later restores, are not at their
-/// defaults.
+/// Warns if the request sets a rate, and KWDB's settings for it already differ from their defaults. The
+/// operation restores the values that it finds, even if another operation has set them only for a while.
 pub(super) fn warn_not_default(cx: &Context<'_>) -> Vec<Problem> {
     let mut values = restored_values(cx);
     values.retain(|(name, value)| !is_default(name, value, cx.obs.version().known().copied()));
@@ -66,8 +66,8 @@ pub(super) fn warn_not_default(cx: &Context<'_>) -> Vec<Problem> {
     ]
 }
 
-/// Returns a value for [`TIME_BUDGET`] that keeps the requested rate from shortening any timeout, or `None`
-/// if the current value suffices.
+/// Returns a value for [`TIME_BUDGET`], KWDB's shortest timeout for copying a range, that keeps the requested
+/// rate from shortening any timeout. Returns `None` if the current value suffices.
 ///
 /// KWDB derives a copy's timeout from the rate. Time-series copies ignore the rate, so with a shorter timeout
 /// they could fail on every attempt.

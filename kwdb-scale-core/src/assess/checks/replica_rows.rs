@@ -138,7 +138,8 @@ fn with_cure_for_one(problem: Problem, cx: &Context<'_>, rows: &Comparison, node
         ways.push(format!("plan `scale-in {}`", node.0));
         remedies.push(Remedy::RemoveShort(node));
     }
-    // If one more member makes a short range grow, KWDB could copy the short replica while its node runs.
+    // If a range with a short replica would get more replicas in a cluster with one more member, KWDB could
+    // copy the short one. Its node must then be down before the new one joins.
     let new_hosts = 1;
     if joins_add_replicas(cx, rows, new_hosts) {
         ways.push(format!("end its process with kill -9, and plan `replace {} --with HOST --gone`", node.0));

@@ -50,10 +50,10 @@ pub(super) fn check_can_join(cx: &Context<'_>) -> Vec<Problem> {
         let Some(script) = facts_or_report(cx, host, &mut found) else { continue };
         // `unusable` says why the script cannot run at all, and `unfit` why it cannot add the node as
         // configured.
-        let hindered: Vec<String> = script.unusable.iter().chain(&script.unfit).cloned().collect();
-        if !hindered.is_empty() {
+        let obstacles: Vec<String> = script.unusable.iter().chain(&script.unfit).cloned().collect();
+        if !obstacles.is_empty() {
             let message = format!("deploy.sh join cannot add a node on host {host}");
-            found.push(host_problem(message, hindered, host).cure("fix these problems"));
+            found.push(host_problem(message, obstacles, host).cure("fix these problems"));
         }
 
         if script.archive == Some(false) && !authority::creates_certificates(cx) {
@@ -71,8 +71,9 @@ pub(super) fn check_can_join(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns a problem if the archive that is already on a host cannot produce certificates for this cluster.
-/// An existing archive is always used and never replaced, even if the request asks for certificates.
+/// Returns a problem if the `kaiwudb_certs.tar.gz` that is already on a host cannot produce certificates for
+/// this cluster. `deploy.sh join` always uses that archive, and it is not replaced even if the request asks
+/// for certificates.
 fn archive_problem(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> Option<Problem> {
     let cure = if authority::creates_certificates(cx) {
         "move it away (installers before V3.1.0 leave one with the host's own CA there); the cluster's \
@@ -109,7 +110,8 @@ fn archive_problem(cx: &Context<'_>, host: &HostName, script: &ScriptFacts) -> O
     }
 }
 
-/// Describes the cluster's CA, if it is known and does not have this fingerprint.
+/// If the cluster's CA is known to have another fingerprint than this one, names it for a message: "the
+/// cluster's (…)" for the CA that signs the new certificates, or else "on host n1 (…)" for a member's.
 fn describe_differing_ca(cx: &Context<'_>, fingerprint: &str) -> Option<String> {
     if authority::creates_certificates(cx)
         && let Some(Fact::Known(ca)) = &cx.obs.authority

@@ -7,8 +7,8 @@ use crate::policy::DEDUP_RULE;
 use crate::version::Capabilities;
 use crate::words::SERIES_SPACE_RETURNS;
 
-/// Warns if duplicates are kept. A new replica gets the rows that are written during its copy twice: with the
-/// snapshot, and from the log (replica_raftstorage.go).
+/// Warns if the cluster is set to keep duplicate time-series rows. A row that is written while its range is
+/// copied reaches the new replica twice: with the copy, and from the Raft log (replica_raftstorage.go).
 pub(super) fn warn_moves_may_double_rows(cx: &Context<'_>) -> Vec<Problem> {
     let Some(rule) = rule_that_keeps_duplicates(cx) else { return Vec::new() };
     if !cx.moves_series() {
@@ -56,7 +56,7 @@ pub(super) fn warn_dropped_database(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(cure)]
 }
 
-/// Warns that a scale-out frees no space at first.
+/// Warns that a scale-out frees no disk space on the members at first.
 pub(super) fn warn_scale_out_frees_no_space(cx: &Context<'_>) -> Vec<Problem> {
     let grows = cx.change.add.len() > cx.change.remove.len();
     if !grows || !cx.moves_series() || !balances_series(cx.obs, cx.request) {

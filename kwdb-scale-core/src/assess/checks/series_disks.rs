@@ -81,7 +81,8 @@ impl ReceivingDisk {
         self.disk.room / 1000 * PROJECTED_PERMILLE
     }
 
-    /// Returns a problem if the disk has no room for `share` more bytes, which are a share of `what`.
+    /// Returns a problem if `share` more bytes would fill the disk beyond its limit. `owner` and `what` are
+    /// only for the message: the store or host that has the disk, and the data, such as "the moved data".
     fn check_room(&self, owner: &str, share: u64, what: &str) -> Option<Problem> {
         let Self { disk, place, source, .. } = self;
         let missing = disk.with_added(share).used.saturating_sub(self.limit());
@@ -158,7 +159,8 @@ fn check_members_have_room(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns a problem if `target`, the time-series disk of `node`, has no room for its share of `inflow`.
+/// Returns a problem if `target`, the time-series disk of `node`, has no room for its share of `inflow`, the
+/// data that moves off the leaving nodes.
 fn check_member_room(
     cx: &Context<'_>,
     node: &Node,
@@ -186,10 +188,10 @@ fn check_member_room(
 
     let whose = cx.hosts.host_of(node).map_or_else(|| node.id.to_string(), |host| format!("host {host}"));
     let retry = Retry::WhenFactChanges(format!("disk of {whose}"));
-    // A repair only warns if the disk has a store, which KWDB stops filling, or if a refusal would keep its
-    // new nodes from taking data off the members.
-    let is_mild = (target.is_shared && cx.is_repair()) || relieves_members(cx);
-    Some(problem.cure(cure).retry(retry).warn_if(is_mild))
+    // A repair only warns in two cases: the disk also has a store, so KWDB stops filling it in time; or the
+    // repair adds nodes, without which KWDB would put even more data on this disk.
+    let only_warns = (target.is_shared && cx.is_repair()) || relieves_members(cx);
+    Some(problem.cure(cure).retry(retry).warn_if(only_warns))
 }
 
 /// Finds members whose time-series disk is over the limit already, and that lack a replica of some
@@ -242,9 +244,9 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
 
     let problem = target.check_room("the new node", share, "the data")?;
     // Do not refuse a repair for a disk that also has a store, because KWDB stops filling such a disk.
-    let is_mild = target.is_shared && cx.is_repair();
+    let only_warns = target.is_shared && cx.is_repair();
     let retry = Retry::WhenFactChanges(format!("disk of host {host}"));
-    Some(problem.cure("free or add disk space there").retry(retry).warn_if(is_mild))
+    Some(problem.cure("free or add disk space there").retry(retry).warn_if(only_warns))
 }
 
 /// Estimates the bytes that a new node writes to its time-series disk, from those of the leaving nodes or
@@ -252,9 +254,9 @@ fn check_new_host_room(cx: &Context<'_>, host: &HostName) -> Option<Problem> {
 fn bytes_to_fit_on_new_host(cx: &Context<'_>, series: &SeriesDisk<'_>) -> Option<u64> {
     let mut peers: Vec<&Node> = cx.leaving.iter().copied().filter(|node| !cx.states_gone(node)).collect();
 
-    // A disk that also has a store rarely needs this check, because KWDB stops placing replicas on a full
-    // store, and other members take the rest. It does if live nodes leave, and so few members remain that
-    // each needs every range.
+    // `is_own` means that no store is on this disk. If one is, KWDB stops filling the disk in time, and other
+    // members take the rest. They cannot if live nodes leave and so few members remain that each needs every
+    // range, so only that case is checked.
     if !series.is_own && (peers.is_empty() || cx.live_after() > MIN_MEMBERS || !cx.has_series) {
         return None;
     }

@@ -236,14 +236,16 @@ fn locate_stale_join_list(cx: &Context<'_>, member: &Node, after: &[&Address]) -
 /// Finds members whose `--join` names only nodes that leave or have left.
 pub(super) fn check_join_lists(cx: &Context<'_>) -> Vec<Problem> {
     let new = cx.change.add.iter().filter_map(|host| Some(&cx.request.inventory.hosts.get(host)?.address));
-    let after: Vec<&Address> = cx.staying.iter().filter_map(|node| node.address.known()).chain(new).collect();
+    let addresses_after: Vec<&Address> =
+        cx.staying.iter().filter_map(|node| node.address.known()).chain(new).collect();
     let places: Vec<String> =
-        cx.staying.iter().filter_map(|node| locate_stale_join_list(cx, node, &after)).collect();
+        cx.staying.iter().filter_map(|node| locate_stale_join_list(cx, node, &addresses_after)).collect();
     if places.is_empty() {
         return Vec::new();
     }
 
-    let list: Vec<&str> = after.iter().take(MAX_JOIN_ADDRESSES).map(|address| address.as_str()).collect();
+    let list: Vec<&str> =
+        addresses_after.iter().take(MAX_JOIN_ADDRESSES).map(|address| address.as_str()).collect();
     vec![Problem::new("after the change, the --join of some members names no member").cure(format!(
         "write --join={} in {}, and run systemctl daemon-reload there; no restart is needed",
         list.join(","),

@@ -194,8 +194,8 @@ pub(crate) fn balances_series(observation: &Observation, request: &Request) -> b
         && setting_value(observation, TS_REBALANCE) != Ok(Some("false"))
 }
 
-/// Warns that the full pace hurries only relational ranges, on a release whose time-series moves are
-/// unreliable.
+/// Warns that before KWDB V3.2.0 the full pace speeds up only relational ranges, because those releases do
+/// not move time-series ranges reliably.
 pub(super) fn warn_pace_skips_series_on_old_release(cx: &Context<'_>) -> Vec<Problem> {
     let Options { pace, await_balance, .. } = cx.request.options;
     // Moves can be hurried only through the admin RPC.

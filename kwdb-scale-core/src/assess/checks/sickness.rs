@@ -35,7 +35,7 @@ fn clue_from_host(cx: &Context<'_>, node: &Node) -> Option<Clue> {
 }
 
 /// Returns evidence from the node's host that its process still runs. Empty if the host could not be
-/// inspected, in which case the caller's statement is trusted.
+/// inspected, so that a silent machine does not contradict `--gone`.
 pub(super) fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<String> {
     let Some(host) = believable_host(cx, node) else { return Vec::new() };
     // The host is a new machine that takes over the dead node's address.
@@ -49,7 +49,8 @@ pub(super) fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<Str
         listening.map(|address| format!("host {host}: something listens at {address}")).collect();
 
     let processes = facts.machine.as_deref().and_then(|m| m.processes.known());
-    let own = processes.into_iter().flatten().filter(|p| p.stores.iter().any(|s| facts.has_store(s)));
-    lines.extend(own.map(|p| format!("host {host}: process {} has its store", p.pid)));
+    let using_its_stores =
+        processes.into_iter().flatten().filter(|p| p.stores.iter().any(|s| facts.has_store(s)));
+    lines.extend(using_its_stores.map(|p| format!("host {host}: process {} has its store", p.pid)));
     lines
 }

@@ -35,7 +35,8 @@ pub(super) fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Returns `true` if an address is that of a node, in any spelling that its machine confirms.
+/// Returns `true` if `address` has the node's port, and is its advertised address, an IP address of its
+/// machine, or that machine's name. All loopback addresses count as equal.
 fn leads_to(cx: &Context<'_>, address: &Address, node: &Node) -> bool {
     let Some(advertised) = node.address.known() else { return false };
     let (name, port) = with_port(address);
@@ -49,7 +50,7 @@ fn leads_to(cx: &Context<'_>, address: &Address, node: &Node) -> bool {
     let Some(facts) = cx.hosts.host_of(node).and_then(|host| cx.host_facts(host)) else { return false };
     match address.ip() {
         Some(ip) => facts.signs().has_ip(ip),
-        None => facts.machine_name().is_some_and(|own| own.eq_ignore_ascii_case(&name)),
+        None => facts.machine_name().is_some_and(|machine_name| machine_name.eq_ignore_ascii_case(&name)),
     }
 }
 

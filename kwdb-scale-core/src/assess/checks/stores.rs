@@ -86,7 +86,7 @@ pub(super) fn report_exports(cx: &Context<'_>) -> Vec<Problem> {
     let hosts = cx.leaving.iter().filter_map(|node| cx.host_facts(cx.hosts.host_of(node)?));
     let mut found = Vec::new();
     for facts in hosts {
-        // On a lost machine, report only known exports. Unknown ones are expected.
+        // A gone machine often cannot be read, so a repair reports only the exports that are known to exist.
         for (path, why_unknown) in
             facts.exports().into_iter().filter(|(_, why)| why.is_none() || !cx.is_repair())
         {
@@ -123,7 +123,8 @@ fn running_node_problem(cx: &Context<'_>, host: &HostName, path: &str) -> Option
     Some(problem.retry(Retry::WhenFactChanges(format!("store of host {host}"))))
 }
 
-/// Describes a store that is not empty, if the request does not clear old data.
+/// Returns the refusal for a new host's store that is not empty, given that the request does not clear old
+/// data. `names` are the entries of its directory.
 fn nonempty_store_problem(
     cx: &Context<'_>,
     host: &HostName,
@@ -140,13 +141,13 @@ fn nonempty_store_problem(
         return foreign_files_problem(host, store, names);
     };
 
-    let mut what = vec![format!("found: {}", first_names(names))];
+    let mut evidence_lines = vec![format!("found: {}", first_names(names))];
     if !foreign_entries.is_empty() {
-        what.push(format!("not KWDB's files: {}", first_names(&foreign_entries)));
+        evidence_lines.push(format!("not KWDB's files: {}", first_names(&foreign_entries)));
     }
-    let below: Vec<String> = store.mounted_below().map(str::to_owned).collect();
-    if !below.is_empty() {
-        what.push(format!("mounted below it: {}", first_names(&below)));
+    let mounts_below: Vec<String> = store.mounted_below().map(str::to_owned).collect();
+    if !mounts_below.is_empty() {
+        evidence_lines.push(format!("mounted below it: {}", first_names(&mounts_below)));
     }
 
     let choice = allowed_clearing_choice(cx, host);
@@ -160,7 +161,7 @@ fn nonempty_store_problem(
             .to_owned(),
     };
     Problem::new(format!("store {} of host {host} holds a node's files", store.path))
-        .evidence(what)
+        .evidence(evidence_lines)
         .cure(format!("a node can only rejoin as a new one: {how}"))
         .choices(choice)
         .retry(Retry::WhenFactChanges(format!("store of host {host}")))
@@ -255,8 +256,8 @@ impl<'a> OldDataOf<'a> {
     }
 }
 
-/// Returns the reasons why the old data on a host must not be cleared by the method `fate`. Suggests the
-/// other method only if it would not be refused too.
+/// Returns the reasons why the old data on a host must not be deleted, or moved aside, whichever `fate` asks
+/// for. Suggests the other of the two only if it would not be refused too.
 fn clearing_refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fate: OldData) -> Vec<Problem> {
     let retry = |problem: Problem| problem.retry(Retry::WhenFactChanges(format!("store of host {host}")));
     let mut found: Vec<Problem> = unclearable_store_problems(cx, host, old).into_iter().map(retry).collect();
@@ -285,8 +286,8 @@ fn clearing_refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fat
     found
 }
 
-/// Finds stores that no method may clear: data that is not known to be a removed node's, system or shared
-/// directories, and symbolic links.
+/// Finds stores that may be neither deleted nor moved aside: data that is not known to be a removed node's,
+/// system or shared directories, and symbolic links.
 fn unclearable_store_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     if old.nodes.is_empty() {
@@ -314,7 +315,9 @@ fn unclearable_store_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf
     found
 }
 
-/// Reports whose data each store holds, for a host whose address no removed node had.
+/// Explains why the old stores on a new host cannot be cleared, given that no removed node had its address.
+/// Each store belongs to another node, is used by a running node, has no KWDB files at all, or is of unknown
+/// origin.
 fn ownership_problems(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut ownerless = Vec::new();
@@ -363,7 +366,7 @@ fn odd_names_problem(host: &HostName, store: &StoreFacts) -> Option<Problem> {
     Some(Problem::new(message).cure("move them away by hand"))
 }
 
-/// Converts the objections of [`assess_wipe_safety`] to problems.
+/// Returns a problem for each reason that [`assess_wipe_safety`] gives against clearing the old data.
 fn wipe_objections(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) -> Vec<Problem> {
     let problem = |o: Finding| Problem {
         evidence: o.evidence,
@@ -384,7 +387,8 @@ fn assess_wipe_safety(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) ->
     }
 }
 
-/// Returns the obstacles that apply only to the clearing method `fate`, each with a manual cure.
+/// Returns the reasons why the `old` stores cannot be deleted, or cannot be moved aside, whichever `fate`
+/// asks for. Each comes with a cure by hand.
 fn method_obstacles(
     cx: &Context<'_>,
     host: &HostName,

@@ -9,10 +9,11 @@ use crate::observation::gone::{barring_marks, time_until_dead};
 use crate::policy::TIME_UNTIL_DEAD;
 use crate::topology::NodeClass;
 
+/// Finds nodes that are being upgraded, or died during their upgrade. KWDB marks no node meanwhile.
 pub(super) fn check_none_upgrading(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::from_iter(cx.running_nodes().filter_map(upgrading_problem));
 
-    // A repair lowers the setting itself.
+    // A node that died blocks marks for `server.time_until_store_dead`, which a repair lowers itself.
     if !cx.leaving.is_empty() && !cx.is_repair() {
         found.extend(find_removed_nodes_that_bar_marks(cx));
     }
@@ -56,7 +57,7 @@ fn find_removed_nodes_that_bar_marks(cx: &Context<'_>) -> Vec<Problem> {
     found
 }
 
-/// Warns of what remains after the repair of a node that died during its upgrade.
+/// Warns that a gone node which died during its upgrade keeps KWDB's flag `upgrading`, even after the repair.
 pub(super) fn warn_flag_stays(cx: &Context<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in cx.leaving.iter().filter(|node| cx.states_gone(node) && node.upgrading == Fact::Known(true)) {

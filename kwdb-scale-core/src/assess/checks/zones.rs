@@ -17,7 +17,8 @@ use crate::shrinking::time_to_shrink;
 use crate::topology::{HostName, Locality, NodeClass};
 use crate::version::Version;
 
-/// Checks that enough live members remain for the replicas that each zone configuration needs.
+/// Checks that enough live members remain for the `num_replicas` of each `CONFIGURE ZONE` rule. Here a "zone"
+/// is such a rule, not a group of nodes.
 pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
     if cx.single_replica() {
         return Vec::new();
@@ -30,7 +31,7 @@ pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
     let live = cx.live_after();
     let counted = cx.counted_after();
     let mut found = Vec::new();
-    let mut short = Vec::new();
+    let mut unmet = Vec::new();
     for zone in zones.iter() {
         match &zone.num_replicas {
             Fact::Unknown(why) => {
@@ -39,16 +40,16 @@ pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
             Fact::Known(factor) => {
                 let need = needed(*factor, counted);
                 if usize::try_from(need).unwrap_or(usize::MAX) > live {
-                    short.push(format!("{}: num_replicas = {factor}, needs {need}", zone.target));
+                    unmet.push(format!("{}: num_replicas = {factor}, needs {need}", zone.target));
                 }
             }
         }
     }
-    if short.is_empty() {
+    if unmet.is_empty() {
         return found;
     }
 
-    let message = format!("zones that need more replicas than {live} live members can hold: {}", short.len());
+    let message = format!("zones that need more replicas than {live} live members can hold: {}", unmet.len());
     let cure = if cx.is_repair() {
         gone::replace_cure(cx)
     } else {
@@ -56,7 +57,7 @@ pub(super) fn check_enough_members(cx: &Context<'_>) -> Vec<Problem> {
     };
     found.push(
         Problem::new(message)
-            .evidence(short)
+            .evidence(unmet)
             .evidence([format!("the allocator would count {counted} members")])
             .cure(cure)
             .remedies(gone::too_few_members_remedy(cx))
@@ -105,8 +106,8 @@ pub(super) fn report_fewer_replicas(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message + &describe_shrink_time(cx).unwrap_or_default()).evidence(lines)]
 }
 
-/// Describes how long ranges take to drop their surplus replicas. The operation must keep running during that
-/// time, to react if a node fails.
+/// Describes how long ranges take to drop the replicas that the smaller cluster does not need, such as two of
+/// five. The operation must keep running during that time, to react if a node fails.
 fn describe_shrink_time(cx: &Context<'_>) -> Option<String> {
     if cx.is_repair() {
         return None;
@@ -114,10 +115,10 @@ fn describe_shrink_time(cx: &Context<'_>) -> Option<String> {
 
     let ranges = cx.obs.ranges.known()?;
     let zones = cx.zones.known()?;
-    let counted = cx.counted_after();
+    let members_after = cx.counted_after();
     let shrinking = ranges.iter().filter(|range| {
         let Fact::Known(zone) = zones.candidates(range) else { return false };
-        range.replicas.len() > needed(zone.max, counted) as usize
+        range.replicas.len() > needed(zone.max, members_after) as usize
     });
 
     // The operation can hurry the ranges only through the admin RPC.
@@ -162,8 +163,9 @@ pub(super) fn check_batch_size(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(format!("remove {most} nodes at a time (--batch {most})"))]
 }
 
-/// If batches of this size can leave a range stuck, returns that range's number of replicas. A range can get
-/// stuck if the batch lowers the number that it needs, and is large enough to hold all of its replicas.
+/// If batches of this size can leave a range stuck, returns that range's number of replicas. That takes a
+/// batch which lowers the number that the range needs, and can hold all its replicas. For example, if five of
+/// eight nodes leave at once, a range must go from five replicas to three, and all five may be leaving.
 fn stranded_replicas(cx: &Context<'_>, factors: &BTreeSet<u32>, batch_size: usize) -> Option<u32> {
     let to_be_marked: Vec<_> =
         cx.leaving.iter().filter(|node| node.class == NodeClass::Member || cx.adopts(node)).collect();
@@ -229,7 +231,8 @@ fn list_candidates(candidates: &[&Candidate<'_>]) -> String {
     comma_separated(candidates.iter().map(|candidate| &candidate.name))
 }
 
-/// Returns the reason, with evidence, why the members after the change cannot meet a zone's constraints.
+/// Returns the reason, with evidence, why the members after the change cannot meet a zone's constraints. Each
+/// of `groups` has constraints that a store must meet together, and `factor` is the zone's `num_replicas`.
 fn why_unsatisfiable(
     cx: &Context<'_>,
     groups: &[ConstraintGroup],
@@ -246,7 +249,7 @@ fn why_unsatisfiable(
         return Some((why, vec![format!("may hold its replicas: {}", list_candidates(&eligible))]));
     }
 
-    // A group may also demand a number of replicas on the members that satisfy it.
+    // A group with a count, such as `{+region=north: 2}`, needs that many members that meet it.
     for group in groups {
         let Some(count) = group.count else { continue };
         let remaining = Vec::from_iter(after.iter().filter(|candidate| candidate.satisfies(group)));
@@ -294,7 +297,8 @@ fn blocked_zones<'a>(cx: &Context<'_>, zones: &'a ZoneSet) -> Vec<Blocked<'a>> {
         .collect()
 }
 
-/// Returns a problem if the constraints of `zone` may keep replicas on the leaving nodes.
+/// Returns a problem if the constraints of one `CONFIGURE ZONE` rule may keep replicas on the leaving nodes.
+/// For example, `+region=north` cannot be met for three replicas if only two members remain in that region.
 fn constraint_problem(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> Option<Problem> {
     let (groups, factor) = match (&zone.constraints, &zone.num_replicas) {
         (Fact::Known(groups), _) if groups.is_empty() => return None,
@@ -355,8 +359,8 @@ fn leaving_localities_by_name(cx: &Context<'_>) -> BTreeMap<String, String> {
     cx.leaving.iter().filter_map(|n| Some((name(n), n.locality.known()?.to_string()))).collect()
 }
 
-/// Reports the constraints that do not block the change: those that KWDB gives up, and those that only name a
-/// leaving node.
+/// Reports zone constraints that are affected, but do not block the change: those of time-series partitions,
+/// which KWDB ignores if it cannot meet them, and those that name a leaving node but can still be met.
 pub(super) fn find_affected_constraints(cx: &Context<'_>) -> Vec<Problem> {
     let Fact::Known(zones) = &cx.zones else { return Vec::new() };
 

@@ -30,12 +30,12 @@ pub(crate) fn directory_objections(
     let name = &host.host;
     let is_empty =
         |s: &&StoreFacts| matches!(s.content, Fact::Known(StoreContent::Absent | StoreContent::Empty));
-    let held: Vec<&StoreFacts> = host.stores.iter().filter(|s| !is_empty(s)).collect();
-    if held.is_empty() {
+    let with_data: Vec<&StoreFacts> = host.stores.iter().filter(|s| !is_empty(s)).collect();
+    if with_data.is_empty() {
         return Vec::new();
     }
 
-    let paths = held.iter().map(|s| s.path.as_str()).collect::<Vec<_>>().join(", ");
+    let paths = with_data.iter().map(|s| s.path.as_str()).collect::<Vec<_>>().join(", ");
     let mut found = Vec::new();
     match &host.users {
         Fact::Unknown(why) => found.push((
@@ -54,7 +54,7 @@ pub(crate) fn directory_objections(
         })),
     }
 
-    for store in held {
+    for store in with_data {
         let path = &store.path;
         match &store.advertised {
             Fact::Known(Some(address)) => {
@@ -71,8 +71,8 @@ pub(crate) fn directory_objections(
     found
 }
 
-/// Returns an objection and its cure if a store may belong to a node other than `nodes`. `address` is what
-/// the store's last user advertised.
+/// Returns a reason not to clear the store at `path` on host `name`, with its cure, if the store may belong
+/// to a node other than `nodes`. `address` is that of the last node that ran on it, as the store records it.
 fn other_owner_objection(
     obs: &Observation,
     nodes: &[NodeId],
@@ -94,8 +94,9 @@ fn other_owner_objection(
     }
 
     // `nodes` are excluded here, because `safe_to_move` asks the members whether those are removed.
-    let owner = at_address.iter().find(|node| !nodes.contains(&node.id) && node.class != NodeClass::Removed);
-    if let Some(node) = owner {
+    let other_node =
+        at_address.iter().find(|node| !nodes.contains(&node.id) && node.class != NodeClass::Removed);
+    if let Some(node) = other_node {
         let message =
             format!("{path} of host {name} belongs to {}, which is {}", node.id, describe_class(node));
         return Some((message, IN_USE_CURE));

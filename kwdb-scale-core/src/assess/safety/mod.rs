@@ -80,8 +80,8 @@ impl Answer {
         self
     }
 
-    /// Adds objections if a process or another node now uses the directories of the nodes' host, if they
-    /// hold exports, or if a node would start there by itself. The members cannot know this.
+    /// Adds the reasons against wiping that only the nodes' host can show: a process or another node now uses
+    /// the store directories, they hold exports, or a node would start there by itself.
     #[must_use]
     pub fn with_directories(self, observation: &Observation, host: &HostFacts) -> Self {
         let mut answer = self.with_users(observation, host);
@@ -103,8 +103,9 @@ impl Answer {
         answer
     }
 
-    /// Adds objections if a process or another node uses the directories of the host. This part of
-    /// [`with_directories`](Self::with_directories) must hold even if the data is only moved aside.
+    /// Adds reasons not to touch the host's stores: a process still uses them, or they belong to another
+    /// node. Unlike the rest of [`with_directories`](Self::with_directories), this applies even if the stores
+    /// are only renamed.
     pub(crate) fn with_users(mut self, observation: &Observation, host: &HostFacts) -> Self {
         let objections = directory_objections(observation, &self.nodes, host);
         if objections.is_empty() {
@@ -134,7 +135,8 @@ impl Answer {
         );
     }
 
-    /// Looks up the nodes of the question. Adds an objection for each id that the cluster does not have.
+    /// Returns the nodes that this answer is about. Makes the answer no if the members are unknown, no node
+    /// was named, or the cluster never had one of the ids.
     fn look_up_nodes<'a>(&mut self, obs: &'a Observation) -> Vec<&'a Node> {
         if let Fact::Unknown(why) = &obs.membership {
             self.object_to_unknown("membership", why);

@@ -66,8 +66,9 @@ pub fn ok_to_stop(obs: &Observation, nodes: &[NodeId]) -> Answer {
     answer
 }
 
-/// Objects while a removal needs every remaining member. This goes by the marks, because the removal may be
-/// another operator's.
+/// Adds reasons not to stop a member now: a marked node is down and still has replicas, or ranges are
+/// dropping replicas because of a mark. This reads the marks instead of our journals, because someone else
+/// may have begun the removal.
 fn check_removals(answer: &mut Answer, obs: &Observation) {
     let leaving = Vec::from_iter(obs.of_class(NodeClass::Leaving));
     if leaving.is_empty() {
@@ -100,7 +101,7 @@ fn is_serving(node: &Node, now: Timestamp) -> bool {
     node.expiration.known().is_some_and(|expiration| *expiration > now) && node.draining == Fact::Known(false)
 }
 
-/// Objects if a range would have no quorum once the nodes of the question stop.
+/// Makes `answer` no if a range would have no quorum once the nodes in `answer.nodes` stop.
 fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], now: Timestamp) {
     let mut stopping: BTreeSet<StoreId> = BTreeSet::new();
     let mut up: BTreeSet<StoreId> = BTreeSet::new();
@@ -115,25 +116,26 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
         }
     }
 
-    let mut lost = Vec::new();
+    let mut without_quorum = Vec::new();
     let mut losing_a_replica = 0usize;
     for range in ranges {
         let left = range.replicas.iter().filter(|s| up.contains(s)).count();
         if left < range.replicas.len() / 2 + 1 {
-            lost.push(range.range_id);
+            without_quorum.push(range.range_id);
         } else if range.replicas.iter().any(|s| stopping.contains(s)) {
             losing_a_replica += 1;
         }
     }
 
-    if !lost.is_empty() {
-        let list: Vec<String> = lost.iter().take(MAX_LISTED_RANGES).map(ToString::to_string).collect();
-        let more = if lost.len() > MAX_LISTED_RANGES { ", …" } else { "" };
+    if !without_quorum.is_empty() {
+        let list: Vec<String> =
+            without_quorum.iter().take(MAX_LISTED_RANGES).map(ToString::to_string).collect();
+        let more = if without_quorum.len() > MAX_LISTED_RANGES { ", …" } else { "" };
         answer.add_objection(
             format!(
                 "{} of {} ranges would have no quorum among the nodes that are up and not draining: \
                  {}{more}",
-                lost.len(),
+                without_quorum.len(),
                 ranges.len(),
                 list.join(", ")
             ),
@@ -147,7 +149,7 @@ fn check_quorums(answer: &mut Answer, obs: &Observation, ranges: &[RangeRow], no
         }
     }
 
-    let kept = ranges.len() - lost.len();
+    let kept = ranges.len() - without_quorum.len();
     if kept > 0 {
         answer.evidence.push(format!(
             "{kept} of {} ranges keep their quorum; {losing_a_replica} of them have a replica there \

@@ -105,7 +105,8 @@ pub(crate) fn safe_to_move(obs: &Observation, nodes: &[NodeId]) -> Answer {
     answer
 }
 
-/// Objects unless a node is removed, has no replica, and the other gateways agree.
+/// Adds reasons against wiping a node to `answer`, unless it is removed, has no replica, and the other
+/// gateways agree.
 fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.class != NodeClass::Removed {
@@ -146,7 +147,8 @@ fn require_removed(answer: &mut Answer, obs: &Observation, node: &Node) {
     require_gateways_agree(answer, obs, id);
 }
 
-/// Objects unless both the node's replica count and the list of ranges show no replica on its stores.
+/// Adds a reason against wiping the node to `answer`, unless both the node's replica count and the list of
+/// ranges show no replica on its stores.
 fn require_no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
     let id = node.id;
     if node.stores.is_empty() {
@@ -156,8 +158,8 @@ fn require_no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
 
     let is_on_node =
         |range: &&RangeRow| range.replicas.iter().chain(&range.learners).any(|s| node.stores.contains_key(s));
-    let named = obs.ranges.as_ref().map(|all| all.iter().filter(is_on_node).count() as u64);
-    match (&node.replicas, named) {
+    let listed = obs.ranges.as_ref().map(|all| all.iter().filter(is_on_node).count() as u64);
+    match (&node.replicas, listed) {
         (Fact::Known(0), Fact::Known(0)) => {
             let stores: Vec<String> = node.stores.keys().map(|s| s.0.to_string()).collect();
             answer
@@ -166,15 +168,16 @@ fn require_no_replica(answer: &mut Answer, obs: &Observation, node: &Node) {
         }
         (Fact::Unknown(why), _) => answer.object_to_unknown(&format!("how many replicas {id} holds"), why),
         (_, Fact::Unknown(why)) => answer.object_to_unknown(&format!("how many replicas {id} holds"), &why),
-        (Fact::Known(counted), Fact::Known(named)) => answer.add_objection(
-            format!("{} ranges have a replica on {id}", named.max(*counted)),
+        (Fact::Known(counted), Fact::Known(listed)) => answer.add_objection(
+            format!("{} ranges have a replica on {id}", listed.max(*counted)),
             "wait until it holds no data",
             Retry::WhenFactChanges(format!("replicas of {id}")),
         ),
     }
 }
 
-/// Objects for each other gateway that answered, but does not see the node as marked and expired.
+/// Adds a reason against wiping the node for each other gateway that answered, but does not see it as marked
+/// and down.
 fn require_gateways_agree(answer: &mut Answer, obs: &Observation, id: NodeId) {
     for view in &obs.other_views {
         let Fact::Known(rows) = &view.liveness else { continue };

@@ -71,8 +71,9 @@ impl Ledger {
             .collect()
     }
 
-    /// Returns the settings that the undo of an older operation must leave alone: those that this one has
-    /// changed for good, and the one that it still needs as a repair.
+    /// Returns the settings that the undo of an older operation must leave alone. If this one is done, those
+    /// are the ones that it has changed for good. If it is unfinished, that is
+    /// `server.time_until_store_dead`, while it has that lowered for a repair.
     #[doc(hidden)]
     pub fn lasting_settings(&self) -> impl Iterator<Item = &String> {
         self.saved.keys().filter(|name| match &self.ended {

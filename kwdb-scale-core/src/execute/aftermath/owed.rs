@@ -23,8 +23,9 @@ pub enum Owed {
 }
 
 impl Owed {
-    /// Returns the hook for node `id`, from an observation of liveness and addresses. `address` is the node's
-    /// address, which the cluster may have forgotten.
+    /// Returns the hook that fits the present state of node `id`: `joined` if it is not marked, `removed` if
+    /// it is marked and down, and otherwise `leaving`. `address` is the node's address, which the cluster may
+    /// have forgotten.
     pub fn by(obs: &Observation, id: NodeId, address: &Address) -> Fact<Self> {
         let Some(node) = obs.nodes.get(&id) else {
             return Fact::unknown(obs.membership.why_unknown().unwrap_or("it has no liveness record"));

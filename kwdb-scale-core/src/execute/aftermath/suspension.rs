@@ -10,7 +10,8 @@ use crate::request::{ExtraOptions, Goal, NodeRef, Options, Request};
 use crate::topology::{NodeClass, NodeId};
 
 impl Plan {
-    /// Returns a warning if suspending this plan's operation can make ranges grow again.
+    /// Returns a warning if KWDB would still copy data during a pause of this plan: to restore replicas that
+    /// ranges have dropped, or to spread ranges over more zones.
     pub fn regrowth(&self) -> Option<&'static str> {
         let spreads_zones = self.findings.iter().any(|finding| finding.check == "locality-moves");
         match (self.drops_replicas(), spreads_zones) {
@@ -41,7 +42,7 @@ impl Ledger {
         }
 
         let nodes = self.leaving_next();
-        // A withdrawn node is recommissioned for the time being, so it does not count as marked.
+        // `withdrawn` has the nodes that a pause or the guard has recommissioned for the time being.
         if nodes.iter().any(|node| self.marked.contains(node) && !self.withdrawn.contains(node)) {
             return None;
         }
@@ -95,8 +96,8 @@ impl Ledger {
         done.any(|step| matches!(step, Step::AwaitEmpty { nodes } if nodes.contains(&node)))
     }
 
-    /// Changes `observation` to what it will be once the operation has given way to a repair: its settings
-    /// are restored, and the leaving nodes that the repair needs are members again.
+    /// Changes `observation` to what it will be once this operation has been undone to let a repair start:
+    /// its settings are restored, and its leaving nodes that can take replicas are members again.
     pub fn assume_gave_way(&self, observation: &mut Observation) {
         if let Fact::Known(settings) = &mut observation.settings {
             for (name, saved) in self.restorable() {

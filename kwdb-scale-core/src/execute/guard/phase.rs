@@ -141,7 +141,8 @@ impl Phase {
         Response::Nothing
     }
 
-    /// Returns the phase that follows a count of the ranges with surplus replicas.
+    /// Returns the guard's next phase, given a `count` of the ranges that have more replicas than the smaller
+    /// cluster needs, such as five instead of three.
     fn after_count(&self, count: Shrinking, at: Timestamp) -> Self {
         let left = count.ranges.len();
         match self {
@@ -150,8 +151,8 @@ impl Phase {
                 Self::Dropping { ranges: count.ranges, lowest: (*fewest, *since) }
             }
             _ if left > 0 => Self::Dropping { ranges: count.ranges, lowest: (left, at) },
-            // No range is left. Each member must now prove that it is live, unless the marks lower no zone's
-            // number of replicas. A proof that has begun goes on.
+            // No range is left. A member that has just died may still look live, so each must now send a
+            // heartbeat (`Proving`). That is needless if the marks have lowered no zone's number of replicas.
             _ if !count.concerns_a_zone => Self::Proving(LivenessProof::Needless),
             Self::Proving(LivenessProof::Lacks(_)) => self.clone(),
             _ => Self::Proving(LivenessProof::NotBegun),
@@ -206,20 +207,22 @@ impl Phase {
 }
 
 impl LivenessProof {
-    /// Returns `true` once every member has renewed its liveness since the first call.
+    /// Returns `true` once every member has renewed its liveness since the first call. `now` has the time at
+    /// which each member's liveness expires, which every heartbeat moves forward.
     fn note_heartbeats(&mut self, now: Expirations) -> bool {
-        // `Lacks` keeps each member's expiration from the first call, until a later one shows a renewal.
-        let mut unproven =
+        // `Lacks` lists the members that still owe a heartbeat, with their expirations at the first call.
+        let mut not_renewed =
             if let Self::Lacks(earlier) = self { std::mem::take(earlier) } else { now.clone() };
-        unproven.retain(|member, earlier| now.get(member).is_none_or(|now| now <= earlier));
+        not_renewed.retain(|member, earlier| now.get(member).is_none_or(|now| now <= earlier));
 
-        let is_complete = unproven.is_empty();
-        *self = Self::Lacks(unproven);
+        let is_complete = not_renewed.is_empty();
+        *self = Self::Lacks(not_renewed);
         is_complete
     }
 
-    /// Returns `true` if ranges may have dropped replicas while the member was down. One that only drains
-    /// does no harm now.
+    /// Returns `true` if the member in `trouble` is down, and has sent no heartbeat since the last range
+    /// dropped its surplus replicas. It may then have been down already while they were dropped. A member
+    /// that only drains does not count.
     fn is_broken_by(&self, trouble: Trouble) -> bool {
         match self {
             Self::Needless => false,

@@ -73,8 +73,8 @@ impl Recovering {
             return Recovery::RecordMark;
         }
 
-        // Give up after too many recommissions (retreats), but only once the marks are cleared: a stop would
-        // leave a node that is still marked without its guard.
+        // `retreats` counts the guard's recommissions. Give up after too many, but only once the marks are
+        // cleared: a stop would leave a node that is still marked without its guard.
         if self.is_confirmed && health.retreats.are_too_many() {
             return Recovery::GiveUp;
         }
@@ -85,11 +85,11 @@ impl Recovering {
             return Recovery::AwaitHealth(vec!["one member sees another down or draining".to_owned()]);
         }
 
-        // After a retreat, the members must stay healthy for the probation. A recommission for a pause needs
-        // none.
-        let is_proven =
+        // If the guard has recommissioned, the members must stay healthy for the time `probation`. After a
+        // mere pause they need not.
+        let is_calm_long_enough =
             self.calm_since.is_some_and(|since| health.at.duration_since(since) >= health.probation);
-        if health.retreats.count() > 0 && !is_proven {
+        if health.retreats.count() > 0 && !is_calm_long_enough {
             let problem = format!("the members have not yet stayed healthy for {:#}", health.probation);
             return Recovery::AwaitHealth(vec![problem]);
         }

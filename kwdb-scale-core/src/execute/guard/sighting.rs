@@ -92,8 +92,8 @@ pub(in crate::execute) fn find_troubles(ledger: &Ledger, call: &RollCall) -> Vec
     troubles
 }
 
-/// Returns `true` if a leaving node may have its mark now. The journal counts before the roll call, because
-/// the members see an action only after a moment.
+/// Returns `true` if a leaving node may be marked now. If the journal says that we have just marked or
+/// recommissioned it, that overrides the roll call, because the members see the change only after a moment.
 fn may_be_marked(ledger: &Ledger, call: &RollCall, node: NodeId, timing: Timing) -> bool {
     let has_just_acted = timing.since_action.is_some_and(|time| time < ACT_SHOWS_WITHIN);
     let is_emptying = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::AwaitEmpty { .. }));
@@ -101,7 +101,7 @@ fn may_be_marked(ledger: &Ledger, call: &RollCall, node: NodeId, timing: Timing)
     match &ledger.last {
         _ if ledger.has_just_marked() => true,
         Some((Act::Recommission { .. }, ActResult::Done(_))) if has_just_acted => false,
-        // A node that is being emptied is marked, unless we have withdrawn the mark for the time being.
+        // A node that is being emptied is marked, unless a pause or the guard has recommissioned it.
         _ if is_emptying && !ledger.withdrawn.contains(&node) => true,
         _ => call.sightings().any(|(id, seen)| id == node && seen.is_marked == Some(true)),
     }

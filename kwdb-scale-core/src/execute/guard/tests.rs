@@ -136,8 +136,9 @@ fn all_inputs<'a>(sightings: &'a [Sighting], healths: &'a [Health]) -> Vec<Input
     all
 }
 
-/// Feeds every input to every phase that can be reached, breadth first. [`Danger`] is an independent model of
-/// what the guard must do.
+/// If a member fails while ranges drop replicas, the guard must recommission the leaving node, and otherwise
+/// it must not. [`Danger`] states that rule a second time, independently. The test feeds every input to the
+/// guard and to `Danger`, compares them, and repeats that from each new pair of states.
 #[test]
 fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
     let sightings = all_sightings();
@@ -151,7 +152,8 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
     let mut next = 0;
     while let Some((before, danger)) = reached.get(next).cloned() {
         for input in all_inputs(&sightings, &healths) {
-            // The model says what must happen. It gives up once the third recommission has cleared the marks.
+            // Work out what must happen. The guard gives up once its third recommission has cleared the
+            // marks.
             let must_recommission =
                 matches!(input, Input::RollCall(sighting) if danger.needs_recommission(sighting));
             let may_mark = matches!(input, Input::Health(health) if allows_mark(health));
@@ -193,8 +195,9 @@ fn ends_attempts(health: &Health) -> bool {
     health.retreats.count() == 3 && health.marks == Marks::Cleared
 }
 
-/// `healthy_at` is a poll at that second, with a probation of 30 s. Each interruption breaks the probation
-/// that began at 0 s. It begins again with the poll at 30 s, and so ends at 60 s.
+/// After a recommission, the guard marks the node again only when all members have been healthy for 30 s.
+/// They are healthy at 0 s, but then one is in trouble, or they disagree about the mark, or one goes down. So
+/// the 30 s start again with the healthy poll at 30 s, and the mark comes at 60 s.
 #[test]
 fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
     let troubled = Health { has_trouble: true, ..healthy_at(20) };
@@ -211,13 +214,14 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
         phase.advance(interruption);
 
         let responses = [30, 59, 60].map(|second| phase.advance(Input::Health(&healthy_at(second))));
-        let marks = responses.map(|response| response == Response::Recovery(Recovery::MarkAgain));
-        assert_eq!(marks, [false, false, true]);
+        let marks_again = responses.map(|response| response == Response::Recovery(Recovery::MarkAgain));
+        assert_eq!(marks_again, [false, false, true]);
     }
 }
 
-/// Members must stay healthy for a while only after a retreat, which is a recommission by the guard. One for
-/// a pause leaves the count of retreats at zero, so the first healthy poll allows the mark.
+/// If the guard has recommissioned a node (a "retreat"), the members must stay healthy for a while (the
+/// "probation") before it is marked again. A pause recommissions too, but is no retreat, so the first healthy
+/// poll allows the mark.
 #[test]
 fn mark_after_a_pause_needs_no_probation() {
     let health = Health { retreats: Retreats::default(), ..healthy_at(0) };
@@ -225,8 +229,8 @@ fn mark_after_a_pause_needs_no_probation() {
     assert_eq!(response, Response::Recovery(Recovery::MarkAgain));
 }
 
-/// The guard counts the ranges that have surplus replicas left, and keeps the time of its last progress in
-/// `lowest`.
+/// Each second the guard counts the ranges that still have to drop replicas, and finds 3, 2, 2 and 3. Only
+/// the fall to 2 is progress, so `lowest` keeps that count and its time.
 #[test]
 fn only_a_lower_count_is_progress() {
     let range =
@@ -236,7 +240,6 @@ fn only_a_lower_count_is_progress() {
         let count = Shrinking { concerns_a_zone: true, ranges: vec![range.clone(); left] };
         phase.advance(Input::Count(count, time(second)));
     }
-    // The lowest count is 2, and it was first seen at 1 s.
     assert!(matches!(phase, Phase::Dropping { lowest, .. } if lowest == (2, time(1))));
 }
 

@@ -32,7 +32,8 @@ impl Awaited {
         self.calls().transient_errors.clone()
     }
 
-    /// Awaits a request to `host`, and lists the host until the request completes.
+    /// Awaits a request to `host`. Counts it as open meanwhile, so that a timeout can name the hosts that
+    /// have not answered.
     pub(super) async fn track<T>(&self, host: &HostName, request: impl Future<Output = T>) -> T {
         *self.calls().open.entry(host.clone()).or_default() += 1;
         let answer = request.await;

@@ -100,7 +100,8 @@ impl<'a> Compare<'a> {
     }
 }
 
-/// Lists the ranges through a gateway, and compares them. Both fit into the budget.
+/// Lists the time-series ranges through a gateway, and compares the rows of their replicas. The time for the
+/// listing counts against `budget`.
 pub(super) async fn compare_through_gateway(
     ports: &Ports,
     gateway: &Address,
@@ -133,26 +134,26 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// Compares each range once. If it cannot go on, all remaining ranges are skipped for the same reason as
-    /// the current one.
+    /// Counts and compares the rows of each range once. If time runs out, counting is not supported, or a
+    /// node may have crashed (`is_halted`), all remaining ranges are skipped for that reason.
     async fn count_all(&mut self, on_progress: &mut (dyn FnMut(usize, usize) + Send)) {
         let order = sample_first(&self.obs);
         for (index, range) in order.iter().enumerate() {
-            let mut standing = self.judge(*range).await;
+            let mut result = self.judge(*range).await;
 
             // A replica may have moved since the ranges were listed.
-            if matches!(standing, Standing::Skipped(Skip::Failed))
+            if matches!(result, Standing::Skipped(Skip::Failed))
                 && !self.is_halted
                 && self.has_other_voters_now(*range).await
             {
-                standing = self.judge(*range).await;
+                result = self.judge(*range).await;
             }
 
-            if matches!(standing, Standing::Skipped(Skip::Unsupported | Skip::NoTime)) || self.is_halted {
-                self.standings.extend(order.iter().skip(index).map(|range| (*range, standing.clone())));
+            if matches!(result, Standing::Skipped(Skip::Unsupported | Skip::NoTime)) || self.is_halted {
+                self.standings.extend(order.iter().skip(index).map(|range| (*range, result.clone())));
                 return;
             }
-            self.standings.insert(*range, standing);
+            self.standings.insert(*range, result);
             on_progress(index + 1, order.len());
         }
     }
@@ -164,8 +165,8 @@ impl<'a> Counter<'a> {
         voters(&self.obs) != earlier
     }
 
-    /// Recounts the suspects, which are the ranges with a replica that seems short, in up to three rounds.
-    /// The first round follows at once, because it clears most suspects that writers have caused.
+    /// Counts the ranges with a replica that seems short (the "suspects") up to three more times. The first
+    /// recount follows at once, because it clears most differences that came only from concurrent writes.
     async fn confirm_suspects(&mut self, control: BoxFuture<'_, Arc<dyn DecommissionControl>>) {
         let control = control.shared();
         let mut earlier_reports = BTreeMap::new();
@@ -210,7 +211,8 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// Returns the report of the leader of each suspect range, as far as the port can ask.
+    /// For each range that seems to have a short replica, asks the leader how far the replicas have caught
+    /// up. Asks all live nodes, and omits a range for which no leader answers.
     async fn ask_leaders(
         &self,
         control: impl Future<Output = Arc<dyn DecommissionControl>>,
@@ -228,13 +230,14 @@ impl<'a> Counter<'a> {
         let answers = until_deadline(self.ports, until, asking).await.unwrap_or_default();
         let mut reports = Vec::from_iter(answers.into_iter().filter_map(|answer| answer.ok()?).flatten());
 
-        // The report of the newest leader replaces the others.
+        // If two nodes claim to lead a range, the higher Raft term is the newer one, and wins in the map.
         reports.sort_by_key(|report| report.term);
         reports.into_iter().map(|report| (report.range, report)).collect()
     }
 
-    /// Stops suspecting each replica that has not acknowledged the Raft entries which were committed a round
-    /// ago. It may lack rows only because it is still catching up.
+    /// Takes replicas that have not caught up off the list of short ones, because their missing rows may
+    /// still arrive. A replica has caught up if it has `now` acknowledged every write that the leader had
+    /// committed at the `earlier` reading.
     fn excuse_replicas_behind(
         &mut self,
         earlier: &BTreeMap<RangeId, RaftProgress>,
@@ -312,8 +315,8 @@ impl<'a> Counter<'a> {
         nodes.iter().map(count_of).collect::<Option<_>>().ok_or(Skip::Unsupported)
     }
 
-    /// Remembers why a count failed. Halts the counting if the error is transient, or unless each node that
-    /// was `asked` still answers: a count can crash a damaged node.
+    /// Remembers why counting a range's rows failed. A count can crash a damaged node, so stops all counting
+    /// if the error is transient, or if a node that was `asked` is not known to answer still.
     async fn note_failure(&mut self, error: &PortError, asked: &[NodeId]) {
         self.last_error = error.chain();
         self.is_halted = error.kind().is_transient();
@@ -359,6 +362,8 @@ impl<'a> Counter<'a> {
         until_deadline(self.ports, until, read).await
     }
 
+    /// Sums up the results of all ranges: how many were compared, which replicas are short, and why the other
+    /// ranges were skipped.
     fn into_comparison(self) -> Comparison {
         let mut comparison = Comparison { ranges: Some(self.standings.len()), ..Comparison::default() };
         let mut skipped: BTreeMap<Skip, usize> = BTreeMap::new();
@@ -400,20 +405,20 @@ impl Standing {
         if let Self::Short(replicas) = self { replicas } else { &[] }
     }
 
-    /// Returns the standing of a suspect range after one more round. Only a replica that fails again stays
-    /// short.
+    /// Combines the result so far for a range with short replicas, and `round`, the result of counting its
+    /// rows again. A replica stays short only if it is short in both.
     fn followed_by(&self, round: Self) -> Self {
         if matches!(round, Self::Skipped(_)) {
             return Self::Skipped(Skip::Unconfirmed);
         }
 
-        let mut again = Vec::new();
+        let mut still_short = Vec::new();
         for replica in round.short_replicas() {
             if let Some(earlier) = self.short_replicas().iter().find(|earlier| earlier.node == replica.node) {
-                again.push(ShortReplica { is_caught_up: earlier.is_caught_up, ..replica.clone() });
+                still_short.push(ShortReplica { is_caught_up: earlier.is_caught_up, ..replica.clone() });
             }
         }
-        if again.is_empty() { Self::Equal } else { Self::Short(again) }
+        if still_short.is_empty() { Self::Equal } else { Self::Short(still_short) }
     }
 }
 

@@ -85,7 +85,8 @@ impl Driver {
         }
     }
 
-    /// Runs the machine for about `budget`. A panic of a port ends the run, and any end releases the lock.
+    /// Runs the state machine for about `budget`. A panic in a port ends the run, and any end releases the
+    /// lock.
     pub(super) fn advance(&mut self, budget: Duration) -> BoxFuture<'_, Advance> {
         Box::pin(async move {
             let advance = match AssertUnwindSafe(self.run_with_background(budget)).catch_unwind().await {
@@ -100,7 +101,7 @@ impl Driver {
         })
     }
 
-    /// Runs the machine while the hook and the appends make progress.
+    /// Runs the state machine, and lets a running hook and the writes to the journal proceed beside it.
     async fn run_with_background(&mut self, budget: Duration) -> Advance {
         let hook = self.hook.clone();
         let recorder = self.recorder.clone();
@@ -125,7 +126,8 @@ impl Driver {
         }
     }
 
-    /// Performs one output of the machine. Breaks when the run has ended, or the budget is used up.
+    /// Does the one thing that the state machine has asked for. Returns `Break` when the run has ended, or
+    /// when it would have to wait beyond `budget_ends`, the time at which the caller wants control back.
     async fn perform(&mut self, output: Output, budget_ends: Timestamp) -> ControlFlow<Advance> {
         let is_idle =
             matches!(output, Output::Yield | Output::AwaitHook | Output::Effect(Effect::Sleep { .. }));
@@ -219,8 +221,8 @@ impl Driver {
         self.report(Input::Lease(self.lock.lapses()));
     }
 
-    /// Extends the lease of the operation lock. Reports the result to the machine, and then how often the
-    /// lease has expired.
+    /// Makes the lock's lease last for `length`. Tells the state machine whether that worked, and then how
+    /// often the lease has expired, from which it learns whether the lock was held without a gap.
     async fn extend_lease(&mut self, length: SignedDuration) {
         let extension = match self.requests.drive_during(self.lock.extend(length.unsigned_abs())).await {
             Ok(()) => Extension::Granted,
@@ -233,7 +235,8 @@ impl Driver {
         self.report(Input::Lease(self.lock.lapses()));
     }
 
-    /// Sleeps until `until`, a request of the caller, or the answer to a request for a move.
+    /// Sleeps until `until`. Wakes early if the caller asks for something, such as a stop, or a nudge is
+    /// answered.
     async fn sleep(&mut self, until: Timestamp) {
         let answered = poll_fn(|cx| self.requests.poll(cx));
         select(
@@ -243,17 +246,19 @@ impl Driver {
         .await;
     }
 
-    /// Performs a poll and reports its results. Abandons it if the caller asks to cancel, pause or shut down.
+    /// Performs a poll, and passes its results to the state machine. Abandons it if the caller asks to
+    /// cancel, pause or shut down.
     async fn poll(&mut self, look: Look) {
-        // Nudges are requests to move ranges, which run in the background. Wait briefly for a first answer,
-        // so that this poll can schedule the next request.
+        // Send the nudges in the background. Wait briefly for a first answer, so that the step can already
+        // send the next nudge after this poll.
         self.requests.start(&self.ports, &look);
         if !look.nudges.is_empty() {
             self.sleep(later(self.now(), FIRST_ANSWER)).await;
         }
 
         let polling = poll_and_check(&self.ports, &self.machine, self.caller.as_deref(), look);
-        // If the guard must act meanwhile, the answers that show why take the place of the poll's results.
+        // The guard watches the members during a slow poll. If it sees one fail, the poll is abandoned, and
+        // the state machine gets the guard's answers instead.
         let polling = unless_emergency(&self.ports, &self.machine, polling)
             .map(|polled| polled.unwrap_or_else(|answers| Input::Event(Event::Looked(*answers))));
         let mut input =
@@ -270,8 +275,8 @@ impl Driver {
         self.report(input);
     }
 
-    /// Compares the rows of time-series replicas. If the caller has a request or a pause falls due first,
-    /// abandons that and only wakes the machine.
+    /// Compares the rows of time-series replicas, and passes the result to the state machine. If `pause_at`
+    /// or a request such as Ctrl-C comes first, abandons the comparison and only wakes the state machine.
     async fn compare(&mut self, gateway: &Address, budget: SignedDuration, pause_at: Option<Timestamp>) {
         let comparing = async {
             let comparing = compare_through_gateway(&self.ports, gateway, budget);
@@ -289,6 +294,8 @@ impl Driver {
         self.report(input);
     }
 
+    /// Performs an action, and tells the state machine its result and the state of the journal. The guard's
+    /// recommission may go to several members, and `unanswered` has those that have not replied.
     async fn act(&mut self, order: &Order) {
         let (result, unanswered) = self.requests.drive_during(act(&self.ports, &self.machine, order)).await;
         let result =
@@ -307,7 +314,8 @@ impl Driver {
         }
     }
 
-    /// Performs the last outputs after a panic. Any port may panic again, even the clock.
+    /// Tells the state machine of a panic, and then only writes its last records and sends its last events.
+    /// Any port may panic again, even the clock.
     async fn end_after_panic(&mut self, message: String) -> End {
         // This placeholder avoids a call of the clock.
         let at = Timestamp::MIN;
@@ -382,15 +390,16 @@ async fn act(ports: &Ports, machine: &Machine, order: &Order) -> (Result<ActResu
         return (acting.await, Vec::new());
     }
 
-    // The server sets the mark before it counts the replicas, so ranges may drop theirs while the call hangs.
+    // KWDB sets the mark before it answers, so ranges may already drop replicas while the call hangs. The
+    // guard therefore watches the members meanwhile, and abandons the call if one fails.
     let result = unless_emergency(ports, machine, acting).await.unwrap_or_else(|_| {
         Err(PortError::new(PortErrorKind::Deadline, "the call was abandoned, because a member is down"))
     });
     (result, Vec::new())
 }
 
-/// Performs an action, and repeats it through further members while our credentials are rejected, as by the
-/// sudo of one host. That is safe, because a rejected call has done nothing.
+/// Performs an action. If our credentials are rejected, for example by sudo on that member's host, tries the
+/// other members in turn. That is safe, because a rejected call has done nothing.
 async fn act_through_accepting_member(
     ports: &Ports,
     machine: &Machine,

@@ -51,8 +51,8 @@ pub trait Caller: Send + Sync {
     fn refuses(&self, check: &str) -> bool;
 }
 
-/// Gathers the remaining inputs for an observation that was made for `request`, and runs the checks of
-/// planning.
+/// Runs the checks that precede a plan for `request`. First reads what they need beyond `observation`, such
+/// as the cluster's `Details`.
 #[doc(hidden)]
 pub async fn check_for_plan(
     ports: &Ports,
@@ -89,8 +89,9 @@ pub(super) async fn check_in_poll(
     gather_and_check(ports, observation, Details::build(observation, replies), checks, policy, caller).await
 }
 
-/// Runs the checks that are due, and repeats them with each costly input that it then gathers. Returns the
-/// findings, including the caller's own.
+/// Runs the checks that are due. Unless they refuse, gathers two slow inputs where needed, and checks again:
+/// a dry run of the nodes' stops, and a comparison of the replicas' rows. Then adds the findings of the
+/// caller's own checks.
 async fn gather_and_check(
     ports: &Ports,
     observation: &Observation,

@@ -47,7 +47,8 @@ pub async fn clean_certificates(
     futures_util::future::join_all(cleanups).await.into_iter().collect()
 }
 
-/// Removes the temporary files of one host's certificates, and inspects again to confirm that.
+/// Removes the temporary files that installing certificates has left on one host, and inspects it again to
+/// confirm that. Removes nothing if that installation is only half done.
 async fn clean_host(
     certification: &Certification,
     job: &CertifyHost,

@@ -196,7 +196,9 @@ pub async fn observe_through(
     Ok(observation)
 }
 
-/// Reads everything that SQL shows through the primary gateway, and the membership through others.
+/// Reads everything that SQL shows through `primary`, the seed that was chosen as the gateway. As a
+/// cross-check, asks up to `views_wanted` other nodes for their view: the cluster id and the liveness of all
+/// nodes.
 async fn survey(
     facts: &dyn FactSource,
     rules: &SeedRules,
@@ -213,8 +215,8 @@ async fn survey(
         replies.push(fetch_reply(facts, &primary, query).await);
     }
 
-    let first = Observation::build(&primary, &replies, BTreeMap::new());
-    let (mut members, mut seeds) = other_gateways(facts, &first, &primary, avoided);
+    let seen_by_primary = Observation::build(&primary, &replies, BTreeMap::new());
+    let (mut members, mut seeds) = other_gateways(facts, &seen_by_primary, &primary, avoided);
     // The skipped seeds belong to another cluster.
     for gateways in [&mut members, &mut seeds] {
         gateways.retain(|gateway| skipped.iter().all(|reply| reply.gateway != *gateway));
@@ -225,8 +227,8 @@ async fn survey(
     let mut views = read_views(facts, rules, members, views_wanted).await;
     let missing = views_wanted.saturating_sub(count_views(&views));
     let is_member_unheard = views.iter().any(|reply| !is_usable(rules, reply))
-        || first.of_class(NodeClass::Member).any(|node| node.sql_address.known().is_none());
-    if missing > 0 && (is_member_unheard || may_be_stranger(facts, rules, &first)) {
+        || seen_by_primary.of_class(NodeClass::Member).any(|node| node.sql_address.known().is_none());
+    if missing > 0 && (is_member_unheard || may_be_stranger(facts, rules, &seen_by_primary)) {
         views.extend(read_views(facts, rules, seeds, missing).await);
     }
 
@@ -264,8 +266,8 @@ pub async fn observe_nodes(facts: &dyn FactSource, rules: &SeedRules) -> Result<
     Ok(Observation::build(&primary, &replies, BTreeMap::new()))
 }
 
-/// Takes a roll call of all live members. Returns `true` if most members are witnesses, each of them sees
-/// `lost` alone down, and no answer sees it live.
+/// Asks all live members whether `lost` is the only node that is down. Returns `true` if most members are
+/// witnesses, each witness sees `lost` down and all other members live, and nobody sees `lost` live.
 #[doc(hidden)]
 pub async fn confirm_sole_loss(facts: &dyn FactSource, observation: &Observation, lost: NodeId) -> bool {
     let members = observation.of_class(NodeClass::Member);
@@ -328,7 +330,7 @@ enum Greeting {
     Failed(PortError),
 }
 
-/// Prepares to [`greet`] the seeds in turn.
+/// Prepares to ask one seed after another for its cluster id and liveness (see [`greet`]).
 fn greet_seeds<'a>(
     facts: &'a dyn FactSource,
     rules: &'a SeedRules,
@@ -340,7 +342,8 @@ fn greet_seeds<'a>(
     Turns::new(seeds, rules, move |seed| async move { greet(facts, rules, avoided, &seed).await })
 }
 
-/// Returns the first seed that answers, is not avoided and is not cut off.
+/// Chooses the seed through which the cluster is read: the first that answers, and is neither leaving nor cut
+/// off. If there is none, takes the best of those that answered.
 async fn choose_primary(turns: &mut Turns<'_, Greeting>, rules: &SeedRules) -> Result<Primary, ObserveError> {
     let mut answered = Vec::new();
     let mut skipped = Vec::new();
@@ -366,8 +369,7 @@ async fn choose_primary(turns: &mut Turns<'_, Greeting>, rules: &SeedRules) -> R
         }
     }
 
-    // This falls back to a node that leaves or is cut off. The checks then report that no remaining member
-    // answered.
+    // If only leaving or cut-off nodes have answered, the checks report that later.
     match answered.into_iter().min_by_key(|(fitness, ..)| *fitness) {
         Some((_, address, replies)) => Ok(Primary { address, replies, skipped }),
         None => Err(ObserveError::new(failures, rules)),
@@ -531,19 +533,19 @@ fn hosts_to_compare_with_ca(observation: &Observation, request: &Request) -> Vec
         .collect()
 }
 
-/// Plans the installation for each host without KWDB, and adds it to the host's facts. If no model can be
-/// copied, adds the first model's error.
+/// Plans how `--install` copies KWDB from a member to each new host that lacks it, and stores the result in
+/// the host's facts. Tries up to `MODELS` members, and stores the first error if all fail.
 async fn plan_installations(lifecycle: &dyn NodeLifecycle, request: &Request, observation: &mut Observation) {
     let believed = observation.without_other_machines(&Mismatch::find_all(observation, &request.inventory));
     let map = &HostMap::new(&believed, &request.inventory);
     let (change, _) = &resolve(observation, request);
-    let bare = change
+    let without_kwdb = change
         .add
         .iter()
         .filter_map(|host| believed.hosts.get(host)?.known())
         .filter(|facts| is_installed_by(request, facts));
 
-    let planning = bare.map(|facts| async move {
+    let planning = without_kwdb.map(|facts| async move {
         let mut first_error = None;
         for model in models(map, request, change, facts).unwrap_or_default().into_iter().take(MODELS) {
             match lifecycle.plan_install(&facts.host, model).await {
@@ -634,8 +636,8 @@ impl AvoidedGateways {
     }
 }
 
-/// Returns further SQL addresses to query: those that members advertise, and the seeds that no node
-/// advertises.
+/// Returns two lists of SQL addresses to query besides `primary`: those of the members, and the seeds that
+/// belong to no known node. `first` is what `primary` has reported.
 fn other_gateways(
     facts: &dyn FactSource,
     first: &Observation,
@@ -670,8 +672,8 @@ struct HostsOfInterest {
     others: BTreeSet<HostName>,
 }
 
-/// Returns the hosts to inspect: those that join, and apart from them the control host and the hosts of the
-/// nodes.
+/// Returns the hosts to inspect. `joining` has those that get a new node. `others` has the hosts of all nodes
+/// that are not removed, and the control host, which runs commands if no member's host can.
 fn hosts_of_interest(observation: &Observation, request: &Request) -> HostsOfInterest {
     let mut found = HostsOfInterest { joining: BTreeSet::new(), others: BTreeSet::new() };
     let inventory = &request.inventory;

@@ -329,6 +329,8 @@ fn describe_final_end(end: &End) -> String {
     }
 }
 
+/// Rejects a plan that breaks a rule of the plan checker. The rules about its id and its policy are skipped,
+/// because a program may adjust the policy after planning.
 fn validate(plan: &Plan) -> Result<(), ExecuteError> {
     let mut violations = check(plan, None);
     violations.retain(|violation| !LEFT_TO_THE_CALLER.contains(&violation.rule));

@@ -63,8 +63,9 @@ fn is_quick(query: &Query) -> bool {
 }
 
 /// Runs one query. Once another member has answered all its queries (`others_answered`), a query that should
-/// be fast fails after a short timeout. That grows with the gateway's `round_trip`, and for a lookup of lease
-/// holders also with the `longest_scan` of the ranges so far.
+/// be fast fails after a short timeout, so that one hanging member does not hold up the poll. The timeout
+/// grows with the gateway's `round_trip`. For queries that ask lease holders, it also grows with
+/// `longest_scan`, the longest time that listing the ranges has taken.
 async fn fetch(
     ports: &Ports,
     gateway: &Address,
@@ -86,8 +87,8 @@ async fn fetch(
     let timeout = timeout.saturating_add(round_trip.saturating_mul(2));
 
     loop {
-        let pause = ports.clock.await_deadline(later(ports.clock.now(), timeout));
-        match select(fetch, pause).await {
+        let timer = ports.clock.await_deadline(later(ports.clock.now(), timeout));
+        match select(fetch, timer).await {
             Either::Left((result, _)) => return result,
             Either::Right(_) if others_answered.load(Ordering::Relaxed) => {
                 let text =
@@ -148,7 +149,7 @@ pub(super) async fn perform_poll(ports: &Ports, look: &Look) -> Looked {
     looked.means = ports.control.means();
     looked.owned = ports.lifecycle.owned();
 
-    // Status requests also scan the meta ranges, so their time counts as that of a scan.
+    // For a decommission status, KWDB also reads the list of all ranges, so that time counts as a scan.
     let began = ports.clock.now();
     looked.statuses = read_statuses(ports, look, &looked.replies).await;
     if looked.statuses.iter().all(|(_, statuses)| statuses.is_ok()) {
@@ -304,7 +305,8 @@ async fn inspect_certificates(ports: &Ports, look: &Look) -> BTreeMap<HostName, 
     join_all(inspections).await.into_iter().collect()
 }
 
-/// Asks for each action that was begun whether it is still running.
+/// For each action that was begun but whose outcome is unknown, asks the port that started it whether it is
+/// still running.
 async fn find_running_actions(ports: &Ports, look: &Look) -> Vec<(Act, Fact<Option<String>>)> {
     let requests = look.begun.iter().map(|(act, begun)| async move {
         let running = match begun {
@@ -478,7 +480,8 @@ fn start_result(outcome: StartOutcome) -> ActResult {
     }
 }
 
-/// Counts the replicas on marked nodes, through two members if the order names a second one.
+/// Asks the gateway how many replicas the marked `nodes` still have. If `order.also` names a second member,
+/// asks that one too and combines the answers.
 async fn recount_replicas(ports: &Ports, order: &Order, nodes: &[NodeId]) -> Result<ActResult, PortError> {
     let deadline = order.deadline.unsigned_abs();
     let Some(first) = ports.control.status(&order.via, nodes, deadline).await? else {

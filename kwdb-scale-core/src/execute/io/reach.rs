@@ -80,8 +80,8 @@ fn names_to_resolve(facts: &HostFacts, connections: &[Reach]) -> BTreeSet<String
     let outgoing = connections.iter().filter(|connection| connection.from == facts.host);
     let peers: Vec<&Address> = outgoing.map(|connection| &connection.to).collect();
 
-    // Facts without the machine's name come from a caller's own port. That may be a mock, which would panic
-    // at an unexpected lookup.
+    // Without the machine's name, the facts come from a `NodeLifecycle` that the library's user has written.
+    // That may be a mock, which would panic if it were asked to resolve names.
     if peers.is_empty() || facts.machine_name().is_none() {
         return BTreeSet::new();
     }

@@ -55,7 +55,8 @@ impl Recorder {
         }
     }
 
-    /// Drives the appends. Ready when all records are durable, or when an append has failed.
+    /// Appends the queued records to the journal, one at a time and in order. Ready when all are written, or
+    /// when an append has failed.
     pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let queue = &mut *self.queue();
         // After a failure, go on only if `repeat` has started that append again.

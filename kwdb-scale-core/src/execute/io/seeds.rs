@@ -102,8 +102,8 @@ impl<'a, T> Turns<'a, T> {
         self.unasked.clear();
     }
 
-    /// Runs `work`, and keeps driving the unanswered questions meanwhile. Their answers are discarded, and
-    /// those that remain are cancelled afterwards.
+    /// Runs `work`, and lets the queries to seeds that have not answered yet run on meanwhile. Their answers
+    /// are discarded, and the queries that remain are cancelled afterwards.
     ///
     /// A cancelled query loses its connection. After a death, a new login can take so long that a healthy
     /// member seems silent.

@@ -43,8 +43,8 @@ impl Answers {
     }
 }
 
-/// Awaits `work` while watching the members. If their answers show an emergency first, abandons `work` and
-/// returns them.
+/// Awaits `work`, and meanwhile asks the members for their liveness if the guard needs that. If their answers
+/// call for a recommission first (an "emergency"), abandons `work` and returns them as the error.
 ///
 /// Work that ends within the first interval causes no further query.
 pub(super) async fn unless_emergency<T>(
@@ -149,8 +149,9 @@ pub(super) async fn recommission_through_any(
     }
 }
 
-/// Ranks the errors of one round. The member that is down always gives a transient one, which says the least.
-/// Rejected credentials count only if no member has given another answer, because they end the attempts.
+/// Ranks the errors that the members have given for the guard's recommission. The highest is reported. A
+/// transient one says the least, because the member that is down always gives one. Rejected credentials rank
+/// below other permanent errors, because reporting them ends the attempts.
 fn error_rank(error: &PortError) -> u8 {
     match error.kind() {
         kind if kind.is_transient() => 0,

@@ -30,7 +30,8 @@ pub fn step(state: &State, at: Timestamp, event: Event) -> (State, Vec<Effect>) 
             }
             Output::AwaitHook | Output::End(_) => break,
 
-            // The caller holds the lock, and stops if a record fails.
+            // The caller of `step` must hold the lock, and stop if it cannot write a record. So answer that
+            // the journal is written, and that the lease has never expired.
             Output::Sync { .. } => {
                 machine.handle(at, Input::Journal(JournalState::Durable));
                 machine.handle(at, Input::Lease(Ok(lease_lapses)));

@@ -16,8 +16,9 @@ use crate::execute::steps::vocabulary::verdict::{Ctx, Verdict};
 use crate::journal::{Act, StopReason};
 use crate::topology::NodeId;
 
-/// Returns `true` if the run may leave its step instead of following the verdict `next`, because no range
-/// needs the guard.
+/// Returns `true` if the run may stop, pause or repeat its checks now, instead of doing what the step has
+/// decided (`next`). It may not skip a recommission, nor leave a live node marked (`exposed_nodes`) while
+/// ranges may drop replicas, because no guard would watch them.
 pub(super) fn may_leave(state: &State, next: &Verdict, at: Timestamp) -> bool {
     match next {
         Verdict::Act(Act::Recommission { .. }) => false,
@@ -33,8 +34,8 @@ fn exposed_nodes(state: &State, at: Timestamp) -> Vec<NodeId> {
     nodes
 }
 
-/// Keeps the run from leaving its step while marked nodes need the guard, because ranges may drop replicas.
-/// If waiting would not end that, replaces the step's `verdict` with a recommission of those nodes.
+/// Returns the step's `verdict`, unless the run is about to leave live nodes marked without the guard, while
+/// ranges may drop replicas. In the two cases below, it recommissions those nodes first.
 pub(super) fn clear_the_way(ctx: &mut Ctx<'_>, verdict: Verdict) -> Verdict {
     if ctx.state.stage != Stage::Step {
         return verdict;
@@ -47,7 +48,7 @@ pub(super) fn clear_the_way(ctx: &mut Ctx<'_>, verdict: Verdict) -> Verdict {
     let exposed = exposed_nodes(ctx.state, ctx.at);
     let has_mark_failed = exposed.iter().any(|node| ctx.state.ledger.mark_failed(*node));
     match verdict {
-        // A mark has failed, but is set nevertheless. Take it back before the stop.
+        // The call to mark has failed, but KWDB has set the mark. Put the stop off until that is undone.
         Verdict::Stop(stopped) if has_mark_failed && stopped.reason != StopReason::Recommissioned => {
             ctx.state.deferred_stop = Some(stopped);
         }

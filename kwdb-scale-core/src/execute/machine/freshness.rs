@@ -15,8 +15,8 @@ use crate::ports::PortErrorKind;
 const FRESH_FOR: SignedDuration = SignedDuration::from_secs(5);
 
 impl Machine {
-    /// Begins an action that has its record and its lease. If it rests on liveness that was read too long
-    /// ago, holds it instead, and returns a poll that asks the members again.
+    /// Begins an action, once the journal and the lock allow it. If it needs witnesses, and they were asked
+    /// more than `FRESH_FOR` ago, keeps it in `held_order` instead, and returns a new roll call.
     pub(super) fn begin_action_if_fresh(&mut self, at: Timestamp, order: Box<Order>) -> Output {
         let witnesses = &self.state.witnesses;
         let is_fresh = witnesses.asked_at().is_some_and(|asked| at.duration_since(asked) <= FRESH_FOR);
@@ -31,12 +31,13 @@ impl Machine {
         Output::Effect(Effect::Look(look))
     }
 
-    /// Decides on an action that was held because its facts were old. Releases it if enough members have
-    /// confirmed in `looked` that nothing has changed, and otherwise refuses it.
+    /// Decides on an action that was put off because the poll behind it was too old. `looked` is a new roll
+    /// call. The action goes ahead if that has enough witnesses and shows no change, and is refused
+    /// otherwise.
     pub(super) fn judge_held_order(&mut self, at: Timestamp, order: Box<Order>, looked: &Looked) {
-        let call = RollCall::new(&self.state.members(), &looked.replies);
-        if call.count_witnesses() < self.state.views_needed()
-            || call.has_changed_since(self.state.witnesses.roll_call())
+        let roll_call = RollCall::new(&self.state.members(), &looked.replies);
+        if roll_call.count_witnesses() < self.state.views_needed()
+            || roll_call.has_changed_since(self.state.witnesses.roll_call())
         {
             return self.refuse_outdated_action();
         }

@@ -60,11 +60,12 @@ impl Machine {
         }
     }
 
-    /// Keeps the results of a poll for the current step, unless the poll was made for a held action, or only
-    /// watches the members during an outage of the store.
+    /// Keeps the results of a poll for the current step. Two kinds of poll are handled here instead: one that
+    /// confirms the facts for a waiting action (`held_order`), and one that only watches the members while
+    /// the shared store is down (`outage`).
     fn accept_poll(&mut self, at: Timestamp, mut looked: Looked) {
-        // Nudges are requests for moves. A stale poll must lead to no new ones, but its answers to earlier
-        // ones are kept.
+        // If the lock's lease has expired during the poll, send no new nudges. Still keep the answers to
+        // earlier ones.
         looked.can_nudge &= !self.permit.is_poll_stale();
         self.nudged.append(&mut looked.nudged);
         self.state.checked = None;
@@ -82,16 +83,16 @@ impl Machine {
         }
     }
 
-    /// Keeps the result of an action for the current step. A success that the journal has no record of ends
-    /// the run instead.
+    /// Keeps the result of an action for the current step. If the action has succeeded although the journal
+    /// could not be written, makes the run end instead.
     fn accept_outcome(&mut self, result: ActResult) {
         if self.permit.are_records_durable() || matches!(result, ActResult::Failed { .. }) {
             self.answer = Some(Event::Acted(result));
             return;
         }
 
-        // Only the guard's recommission can run before its record is durable. This flag ends the run once the
-        // lease has been read.
+        // Only the guard's recommission runs without waiting for the journal. `accept_lease` sees this flag,
+        // and ends the run.
         self.has_acted_unrecorded = true;
         if let Some(Act::Recommission { nodes }) = &self.state.ledger.pending {
             self.state.ledger.cleared_marks.extend(nodes);
@@ -106,14 +107,15 @@ impl Machine {
         self.state.enter(Stage::Step, at);
     }
 
-    /// Abandons the current poll or sleep for a request of the caller. The outcome of an action is recorded
-    /// first. Returns the transition in which to handle the request.
+    /// Abandons the current poll or sleep, because the caller has asked to stop, pause or undo. The outcome
+    /// of a finished action is recorded first. Returns the `Transition` through which the request then
+    /// changes the state.
     fn interrupt(&mut self, at: Timestamp) -> Transition<'_> {
         self.turn = Turn::Sync;
         self.sleep = None;
 
-        // Fail any action that has not begun: one that waits for the journal's store to return, or one that
-        // is held until the members have confirmed its facts.
+        // Fail any action that has not begun: one that waits for the shared store to return, or for a fresh
+        // roll call (`held_order`).
         if self.queued_action().is_some() {
             self.refuse_stale_action();
         }
@@ -137,11 +139,12 @@ impl Machine {
         }
     }
 
-    /// Ends the run, and records that unless the journal lacks an earlier record.
+    /// Ends the run because a port has panicked. Records that in the journal only if all earlier records are
+    /// written, so that it gets no gap.
     fn stop_after_panic(&mut self, at: Timestamp, message: &str) {
-        let unreleased = mem::take(&mut self.effects);
+        let queued_effects = mem::take(&mut self.effects);
         let has_gap = !self.permit.are_records_durable()
-            || unreleased.iter().any(|effect| matches!(effect, Effect::Record(_)));
+            || queued_effects.iter().any(|effect| matches!(effect, Effect::Record(_)));
 
         // The panic replaces any end that was decided before it.
         self.state.ledger.ended = None;

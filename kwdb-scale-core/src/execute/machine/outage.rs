@@ -28,7 +28,9 @@ pub(super) struct Outage {
     pub next_poll: Timestamp,
 }
 
-/// Returns `true` if the run may wait for the shared store to return, instead of stopping at `failure`.
+/// Returns `true` if `failure` only means that the shared store is down, and the run may wait for it. It may
+/// not before its first checks have passed (`admitted`), if that would delay a repair, or if it is stopping
+/// anyway, other than for a pause.
 pub(super) fn may_wait(state: &State, failure: &Failure) -> bool {
     let delays_repair = state.is_repair() || state.ending.gives_way();
     let is_stopping = match &state.ledger.ended {
@@ -45,9 +47,10 @@ pub(super) fn add_liveness_queries(state: &State, at: Timestamp, look: &mut Look
     }
 }
 
-/// Describes a member that has died, or a mark that someone else has changed.
+/// Describes a change that ends the wait for the shared store: a member has died, or someone else has marked
+/// or recommissioned a node.
 ///
-/// This compares with the ledger and not with an earlier poll, because an outage is noticed late.
+/// This compares with the ledger and not with an earlier poll, because the store's failure is noticed late.
 pub(super) fn find_death_or_foreign_mark(state: &State, obs: &Observation) -> Option<String> {
     obs.nodes.values().find_map(|node| {
         let is_ours = state.ledger.marked.contains(&node.id);

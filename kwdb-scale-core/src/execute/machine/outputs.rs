@@ -60,8 +60,8 @@ impl Machine {
         Output::Listen
     }
 
-    /// Alternates between sleeping and polling the members' liveness, while the queued effects wait for the
-    /// journal's store to return.
+    /// While the shared store is down, nothing can be recorded or begun. Alternates between sleeping and
+    /// polling the members' liveness during that time.
     fn watch_during_outage(&mut self, at: Timestamp) -> Option<Output> {
         let outage = self.outage.as_mut()?;
         let purpose = if self.state.ending.is_pausing() { ", for the pause that is due" } else { "" };
@@ -103,11 +103,11 @@ impl Machine {
         }
     }
 
-    /// Hands a poll to the driver, without its requests for moves (`nudges`) if the lock's lease has lapsed
-    /// or the journal's store is down.
+    /// Hands a poll to the driver. Leaves out its nudges if the lock's lease has expired or the shared store
+    /// is down.
     fn release_poll(&mut self, at: Timestamp, mut look: Look) -> Output {
-        // A repair first undoes the operations that block it, but only once it has passed its preflight. The
-        // poll waits for that.
+        // A repair undoes the operations that block it (`MakeWay`) before the first poll of its steps, when
+        // its checks have passed.
         if self.state.stage == Stage::Step && mem::take(&mut self.must_make_way) {
             self.effects.push_front(Effect::Look(look));
             return Output::MakeWay;
@@ -125,7 +125,8 @@ impl Machine {
         Output::Effect(Effect::Look(look))
     }
 
-    /// Begins an action, or first asks for a lease that outlasts it.
+    /// Tells the driver to extend the lock's lease by the action's time limit, and keeps the action until
+    /// that is done. An action that needs no extension, such as the guard's recommission, begins at once.
     fn release_action(&mut self, order: Box<Order>) -> Output {
         if self.may_outlast_lease(&order.act) {
             return self.begin_action(order);
@@ -222,10 +223,11 @@ impl Machine {
             && !has_unrecorded_outcome
     }
 
-    /// Passes the answer to the last effect on to the step. If that queues an action, keeps the earlier
-    /// ledger, in case the run ends before the action begins.
+    /// Passes the result of the last poll, action or sleep to the current step. If the step queues an action,
+    /// keeps a copy of the earlier ledger, so that a run which fails before the action begins does not report
+    /// it.
     fn evaluate_answer(&mut self, at: Timestamp, mut answer: Event) {
-        // Add the answers to requests for moves, which were kept apart in case a poll is discarded.
+        // Add the answers to nudges. They were kept apart, so that a discarded poll does not lose them.
         if let Event::Looked(looked) = &mut answer {
             looked.nudged = mem::take(&mut self.nudged);
         }

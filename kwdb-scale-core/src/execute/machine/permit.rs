@@ -46,7 +46,9 @@ impl Urgency {
         (self != Self::Normal).then_some(GUARD_DELAY)
     }
 
-    /// Returns `true` if work of this urgency goes on although an append has failed with `kind`.
+    /// Returns `true` if this kind of work goes on although a write to the journal has failed with `kind`.
+    /// Normal work never does. The guard keeps polling after a transient error, and still recommissions after
+    /// any error that does not point to another process.
     fn outlasts_journal_error(self, kind: PortErrorKind) -> bool {
         // Someone else has taken the lock, or has changed the journal.
         let is_conflict =
@@ -156,8 +158,9 @@ impl Permit {
         }
     }
 
-    /// Notes the state of the lease: `lapses` is how often it has expired so far, or an error if it is not
-    /// held now. Fails if the lock is lost, or if normal work has waited too long for it.
+    /// Notes whether we still hold the lock. `lapses` is how often the lock's lease has expired so far, or an
+    /// error if it is not held now. A permanent error fails at once. A transient one fails after `GRACE`, but
+    /// never while the guard is at work.
     pub(super) fn check_lease(
         &mut self,
         at: Timestamp,
@@ -166,7 +169,7 @@ impl Permit {
     ) -> Result<(), Failure> {
         let error = match lapses {
             Ok(lapses) => {
-                // If the lease has expired in between, the last poll can no longer be acted on.
+                // Another operation may have run while the lease was expired, so do not act on the last poll.
                 self.is_poll_stale |= lapses != self.lapses;
                 self.lapses = lapses;
                 self.expired_since = None;

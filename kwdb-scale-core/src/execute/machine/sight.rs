@@ -51,12 +51,13 @@ pub(super) fn add_roll_call(state: &State, at: Timestamp, look: &mut Look) {
 /// Works out from a poll which members see each other live (the roll call), and updates the choice of
 /// gateways. Returns the members that are live again.
 pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) -> BTreeSet<NodeId> {
-    let call = RollCall::new(&state.members(), &looked.replies);
-    update_backoffs(state, at, &call, looked);
-    // An unanswered mark or recommission counts as over once its member has been a witness for this deadline.
-    state.late_calls.update(at, &call, &state.roster, state.ledger.plan.policy.act_deadline);
+    let roll_call = RollCall::new(&state.members(), &looked.replies);
+    update_backoffs(state, at, &roll_call, looked);
+    // A mark or recommission that a member has not answered may still take effect. Stop expecting that once
+    // the member has been a witness for `act_deadline`.
+    state.late_calls.update(at, &roll_call, &state.roster, state.ledger.plan.policy.act_deadline);
 
-    let returned = state.witnesses.hear(call);
+    let returned = state.witnesses.hear(roll_call);
     let returned_members = state.members().into_iter().filter(|member| returned.contains(&member.node));
     for address in Vec::from_iter(returned_members.map(|member| member.sql_address.clone())) {
         state.witnesses.trust_again(&address);
@@ -64,8 +65,8 @@ pub(super) fn take_roll_call(state: &mut State, at: Timestamp, looked: &Looked) 
     returned
 }
 
-/// Avoids a member as a gateway for a while if the roll call does not believe it, or if it cannot read the
-/// ranges. Clears the backoff of the others that were asked.
+/// Stops using a member as a gateway for a while if it was no witness in this roll call, or failed to read
+/// the ranges or stores. The other members that were asked may be used again at once.
 fn update_backoffs(state: &mut State, at: Timestamp, call: &RollCall, looked: &Looked) {
     let asked = state.members().into_iter().filter(|member| call.role(member.node).is_some());
     let asked = BTreeSet::from_iter(asked.map(|member| member.sql_address.clone()));
@@ -85,13 +86,13 @@ fn update_backoffs(state: &mut State, at: Timestamp, call: &RollCall, looked: &L
 
 /// Decides whether the last roll call had enough witnesses, more members must be asked, or the run stops.
 pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight {
-    let call = state.witnesses.roll_call();
+    let roll_call = state.witnesses.roll_call();
     // A poll that has not read the cluster needs no witnesses.
     let has_enough = looked.replies.is_empty() || state.has_enough_witnesses();
-    // If the witnesses were in doubt before this poll, it has asked every member. `judge` then updates that
-    // doubt.
+    // "In doubt" means that the witnesses were too few or disagreed, after which a poll asks every member.
+    // Read that flag before `judge` sets it anew for this poll.
     let has_asked_everyone = state.witnesses.are_in_doubt()
-        || state.members().iter().all(|member| call.role(member.node).is_some());
+        || state.members().iter().all(|member| roll_call.role(member.node).is_some());
 
     state.witnesses.judge(has_enough, at);
     if state.witnesses.are_in_doubt() && !has_asked_everyone {
@@ -117,8 +118,8 @@ pub(super) fn assess(state: &mut State, at: Timestamp, looked: &Looked) -> Sight
     })
 }
 
-/// Returns the words that follow "waiting for" if too few members answer reliably, which the step's own
-/// reason would hide.
+/// If there are too few witnesses, returns the words that follow "waiting for", such as "2 members that see
+/// each other live: …". The step's own reason for waiting would not show this cause.
 pub(super) fn describe_silence(state: &State, looked: &Looked) -> Option<String> {
     let since = state.witnesses.too_few_since()?;
     if looked.replies.iter().any(|reply| reply.result.is_ok()) {
@@ -188,15 +189,15 @@ pub(super) fn believed<'a>(state: &State, call: &RollCall, looked: &'a Looked) -
 /// Its other views include those of members that are no witnesses, because any of them may see a gone node
 /// live.
 pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
-    let call = RollCall::new(&state.members(), &looked.replies);
+    let roll_call = RollCall::new(&state.members(), &looked.replies);
     let is_believed =
-        |reply: &&Reply| reply.query == Query::Liveness && !is_doubted(state, &call, &reply.gateway);
+        |reply: &&Reply| reply.query == Query::Liveness && !is_doubted(state, &roll_call, &reply.gateway);
 
     let mut obs = if let Some(witness) = looked.replies.iter().find(is_believed) {
         Observation::build(&witness.gateway, &looked.replies, looked.hosts.clone())
     } else {
         // Without a witness, the members' answers become errors, so that their facts are unknown.
-        let replies = &believed(state, &call, looked).replies;
+        let replies = &believed(state, &roll_call, looked).replies;
         let first =
             replies.first().map_or_else(|| Address::new("(no gateway)"), |reply| reply.gateway.clone());
         Observation::build(&first, replies, looked.hosts.clone())

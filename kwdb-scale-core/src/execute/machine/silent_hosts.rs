@@ -27,7 +27,8 @@ pub(super) fn limit_searches(state: &State, at: Timestamp, look: &mut Look) {
     }
 }
 
-/// Notes for each gone node whether its host has answered, if this poll has asked it.
+/// Notes for each gone node whether its host has answered, if this poll has asked it. A silent host is then
+/// asked only now and then, so that it does not delay every poll.
 pub(super) fn record_answers(state: &mut State, at: Timestamp, looked: &Looked) {
     let mut gone = state.ledger.plan.change.remove.clone();
     gone.retain(|node| state.is_repair() || state.is_node_gone(*node));

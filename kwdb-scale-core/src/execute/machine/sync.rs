@@ -18,8 +18,9 @@ use crate::util::time::later;
 use crate::warning::{Warning, WarningKind};
 
 impl Machine {
-    /// Continues the turn that has waited for the state of the lease. `lapses` is how often it has expired so
-    /// far, or an error if it is not held now.
+    /// Receives the state of the lock's lease from the driver, and continues what waited for it: the check of
+    /// the journal and the lock (`Turn::Sync`), or an action that needed a longer lease (`Turn::Extend`).
+    /// `lapses` is how often the lease has expired so far, or an error if the lock is not held now.
     pub(super) fn accept_lease(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
         match mem::take(&mut self.turn) {
             Turn::Sync if self.has_acted_unrecorded => self.end_after_unrecorded_recommission(at, lapses),
@@ -29,8 +30,9 @@ impl Machine {
         }
     }
 
-    /// Allows the next effect, waits out an outage or ends the run, by the state of the journal and the
-    /// lease.
+    /// Decides how the run goes on, now that the state of the journal and of the lock is known. If neither
+    /// has failed, the next effect may leave (`Turn::Release`) once all records are written, or at once for
+    /// the guard. Otherwise the run waits for the shared store, or ends.
     fn finish_sync(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
         let urgency = self.urgency();
         match self.find_failure(at, lapses, urgency) {
@@ -44,15 +46,15 @@ impl Machine {
             }
         }
 
-        // Members may have changed while the lease was expired. Check them again, as after a resume. Doing
-        // that before the lease is back would repeat the checks without a pause.
+        // The members may have changed while the lock's lease was expired, so have the checks repeated, as
+        // after a resume. Wait for the lease first, or they would repeat in a busy loop.
         if self.permit.is_poll_stale() && !self.permit.is_lease_expired() && self.outage.is_none() {
             self.state.clearance.note_gap();
         }
     }
 
-    /// Returns the failure of the journal or of the lock. If both have failed, prefers one that is not a mere
-    /// outage of their store.
+    /// Returns the failure of the journal or of the lock, if any. If each has failed, prefers a failure that
+    /// says more than that the shared store is down, such as that another process has taken the lock.
     fn find_failure(
         &mut self,
         at: Timestamp,
@@ -91,7 +93,7 @@ impl Machine {
         }
     }
 
-    /// Ends the wait for the journal's store, because it is back, or because the guard has work that cannot
+    /// Ends the wait for the shared store, because it is back, or because the guard has work that cannot
     /// wait.
     fn end_outage(&mut self, at: Timestamp) {
         let Some(outage) = self.outage.take() else { return };
@@ -99,7 +101,8 @@ impl Machine {
         // Discard a pending poll, whose facts must not lead to an action after the outage.
         self.answer.take_if(|answer| matches!(answer, Event::Looked(_)));
 
-        // A step decides again on a hook that was held, because a pause may have fallen due since.
+        // Drop the hooks that waited for the store. The step decides on them again, because a pause may have
+        // fallen due since.
         if self.state.stage == Stage::Step && self.is_hook_due() {
             self.state.hooks.cancel_all();
         }

@@ -61,8 +61,9 @@ fn undo_during_join_script(joining: Fact<String>, looks: usize, left: &[&str]) -
     (end, count_restores(&records), seconds)
 }
 
-/// Each case undoes a scale-out whose node on host h8 is a member already. The host reports the script as
-/// running for the given number of polls, and the given files as left behind.
+/// A scale-out is undone while `deploy.sh join` still runs on host h8, whose node is a member already. The
+/// undo must wait for the script before it restores the host's old certificates. The cases differ in how many
+/// polls the script lasts, and in the files that it leaves behind.
 #[test]
 fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
     let leftovers = ["/etc/kaiwudb/before-join on host h8"];
@@ -70,7 +71,8 @@ fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
     let for_ever = 9999;
     let joining = || Fact::Known("deploy.sh join on host h8 (process 17)".to_owned());
 
-    // The model panics if certificates are restored while the script still runs.
+    // The script ends and leaves files, so the certificates are restored. The test's world would panic if
+    // that happened while the script still runs.
     let (end, restore_count, _) = undo_during_join_script(joining(), a_few_polls, &leftovers);
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert_eq!(restore_count, 1);
