@@ -240,7 +240,8 @@ impl Installation {
         }
     }
 
-    /// Lists what is created, one kind a line. The programs of a directory are counted if they are many.
+    /// Describes what the installation creates, with one line for each kind, such as `links: …`. A long line
+    /// names only its first paths, and counts the rest.
     pub(crate) fn listing(&self) -> Vec<String> {
         let mut lines = Vec::new();
         // The plan has a home only if it creates the user.

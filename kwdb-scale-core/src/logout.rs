@@ -21,7 +21,8 @@ pub enum Logout {
 }
 
 impl Logout {
-    /// Parses the output of `at_logout`.
+    /// Parses the word by which the shell function `at_logout` says what a logout does to a process on its
+    /// host. An unknown word counts as `Survives`.
     pub fn parse(word: &str) -> Self {
         match word.trim() {
             "system" => Self::SystemScope,

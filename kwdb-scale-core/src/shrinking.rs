@@ -40,8 +40,8 @@ pub struct Shrinking {
     pub ranges: Vec<ShrinkingRange>,
 }
 
-/// Describes how long ranges of these kinds take to drop their surplus replicas. `is_hurried` is `true` if
-/// servers can be asked to process ranges ahead of their scanner.
+/// Returns a text, such as "up to 20 minutes, because …", for the time that ranges take to drop their surplus
+/// replicas. `kinds` has one entry for each range. `is_hurried` is `true` if they can be nudged.
 pub(crate) fn time_to_shrink(kinds: impl Iterator<Item = RangeKind>, is_hurried: bool) -> String {
     /// Measured on KWDB V3.2.1, with all nodes sharing two cores.
     const RANGES_A_SECOND: i64 = 5;
@@ -62,7 +62,8 @@ pub(crate) fn time_to_shrink(kinds: impl Iterator<Item = RangeKind>, is_hurried:
     }
 }
 
-/// Finds the ranges that have more voters than they need now that nodes are marked.
+/// Finds the ranges that have more replicas, not counting learners, than they need now that nodes are marked.
+/// For example, marking one of five members lowers the need of a range from 5 replicas to 3.
 ///
 /// Ranges that are over-replicated for another reason, such as a lowered replication factor, are not
 /// included. Removed nodes are ignored, because they lowered the required number long ago. The result is
@@ -79,8 +80,9 @@ pub fn shrinking(obs: &Observation) -> Fact<Shrinking> {
     shrinking_from(obs, obs.counted_members() + obs.of_class(NodeClass::Leaving).count())
 }
 
-/// Finds the ranges that must drop replicas because the cluster, which had `before` members, now has fewer
-/// unmarked ones. KWDB lowers the number of replicas that a range needs when there are too few members.
+/// Finds the ranges that must drop replicas because the cluster, which had `before` members, now has fewer.
+/// For example, a range with replication factor 5 needs 5 replicas with five members, but only 3 once one of
+/// them is marked.
 pub(crate) fn shrinking_from(obs: &Observation, before: usize) -> Fact<Shrinking> {
     if let Fact::Unknown(why) = &obs.membership {
         return Fact::unknown(format!("which nodes are marked: {why}"));
@@ -110,7 +112,7 @@ pub(crate) fn shrinking_from(obs: &Observation, before: usize) -> Fact<Shrinking
 
     for range in ranges {
         let factor = match zones.candidates(range) {
-            // Of the zones that may apply to the range, the highest replication factor counts.
+            // Of the zone configurations that may apply to the range, the highest replication factor counts.
             Fact::Known(zone) => zone.max,
             Fact::Unknown(why) => return Fact::unknown(format!("zones: {why}")),
         };

@@ -273,7 +273,7 @@ impl Ledger {
                 self.last = None;
             }
             Record::Continued => {
-                // The suspension is over, and the settings that it changed are as before.
+                // The pause is over, and the settings that it changed are as before.
                 for name in std::mem::take(&mut self.switched_off) {
                     self.saved.remove(&name);
                     self.restored.remove(&name);
@@ -328,8 +328,8 @@ impl Ledger {
     /// Returns `true` if the operation has stopped because members keep failing while its nodes are marked.
     /// Each further mark can cost live replicas, so let a person resume it.
     pub fn has_guard_given_up(&self) -> bool {
-        // The guard has withdrawn the marks too often, the last time with success, and no undo or suspension
-        // is waiting to be completed.
+        // The guard has had to recommission the leaving nodes too often, and its last recommission has
+        // succeeded. No undo or pause is waiting to be completed.
         let has_stopped =
             matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::GateClosed);
         has_stopped
@@ -347,13 +347,14 @@ impl Ledger {
         )
     }
 
-    /// Returns the nodes that the operation may have marked, except those that it is known to have
-    /// recommissioned, temporarily or to yield.
+    /// Returns the nodes that may still have this operation's mark. Omits those that a pause or the guard is
+    /// known to have recommissioned. After a yield, returns only the nodes that the operation may have
+    /// stopped.
     pub fn left_marked(&self) -> Vec<NodeId> {
         let has_yielded =
             matches!(&self.ended, Some(End::Stopped(stopped)) if stopped.reason == StopReason::Yielded);
-        let returned = &self.withdrawn & &self.cleared_marks;
-        let marked = self.marked.difference(&returned);
+        let recommissioned = &self.withdrawn & &self.cleared_marks;
+        let marked = self.marked.difference(&recommissioned);
         marked.filter(|node| !has_yielded || self.stopped.contains(node)).copied().collect()
     }
 
@@ -434,7 +435,7 @@ impl Ledger {
             .collect()
     }
 
-    /// Returns `true` if a suspension has changed the setting, or the plan has a step that restores it.
+    /// Returns `true` if a pause has changed the setting, or the plan has a step that restores it.
     fn is_changed_temporarily(&self, setting: &str) -> bool {
         self.switched_off.contains(setting)
             || self
@@ -461,7 +462,8 @@ impl Ledger {
 
     /// Notes that a stopped or interrupted operation runs again.
     fn resume(&mut self) {
-        // If it stopped because the guard had to withdraw its marks too often, a resume allows one more mark.
+        // If it stopped because the guard had to recommission its nodes too often, a resume allows one more
+        // mark.
         if self.has_guard_given_up() {
             self.retreats.acknowledge();
         }
@@ -487,10 +489,11 @@ impl Ledger {
         let End::Stopped(stopped) = end else { return };
 
         match stopped.reason {
-            // A requested suspension is no longer due: after these two stops, only a person resumes.
+            // The pause is complete, or the caller has stopped the run. Either way, the next resume has no
+            // pause to complete.
             StopReason::Suspended | StopReason::Cancelled => self.suspension_due = false,
-            // Someone else has cleared our mark, which proves that it was set, even if it had no answer.
-            // Those nodes no longer count as withdrawn, that is, as recommissioned by us.
+            // Someone else has recommissioned a node. So our mark did arrive, even if its call had no answer.
+            // `withdrawn` lists only nodes that we have recommissioned ourselves.
             StopReason::Recommissioned => {
                 self.confirmed_marks.extend(self.unanswered_marks());
                 self.withdrawn.retain(|node| !self.confirmed_marks.contains(node));
@@ -540,8 +543,8 @@ impl Ledger {
             self.begun.retain(|begun| *begun != act);
         }
 
-        // Outside a suspension, a recommission counts as the guard's. The guard sends it to several members
-        // and records only the first answer, so the other requests may still arrive.
+        // Outside a pause, a recommission counts as the guard's. The guard sends it to several members and
+        // records only the first answer, so the other requests may still arrive.
         let is_by_guard = matches!(act, Act::Recommission { .. }) && self.suspended.is_none();
         if is_by_guard || matches!(result, ActResult::Failed { kind, .. } if kind.may_arrive_late()) {
             self.note_unanswered(&act);
@@ -595,21 +598,22 @@ impl Ledger {
             self.saved.remove(name);
         }
 
-        // A setting that only a suspension changes is noted, so that it is forgotten when that ends.
+        // Note a setting that only the pause changes. Its saved value is dropped when the pause ends.
         let is_planned = self.saved.contains_key(name) || RATE_SETTINGS.contains(&name);
         if self.suspended.is_some() && !is_planned {
             self.switched_off.insert(name.to_owned());
         }
 
-        // An earlier attempt has no outcome. If the setting lacks our value now, the original that was saved
-        // then may be outdated, so `old` replaces it.
+        // An earlier attempt to set it may have failed. Say that it saved 8 to write 64, and the setting is
+        // 16 now. Someone has changed it in between, so 16 is the value to restore.
         let is_in_doubt =
             self.begun.iter().any(|act| matches!(act, Act::SetSetting { name: set, .. } if set == name));
         if is_in_doubt && old.is_some_and(|old| old != value) {
             self.saved.remove(name);
         }
 
-        // The previous record may have the setting's row in `system.settings`. Keep it with the original.
+        // A `SettingFound` record before this one has the setting's row in `system.settings`. Save that row
+        // only when the original value is saved.
         let found = self.found.take().filter(|(found, _)| found == name);
         if !self.saved.contains_key(name) {
             self.stored.remove(name);
@@ -655,8 +659,8 @@ impl Ledger {
                 self.confirmed_marks.retain(|node| !nodes.contains(node));
                 self.cleared_marks.retain(|node| !nodes.contains(node));
 
-                // Except in an undo, the marks are only withdrawn for a while. Outside a suspension that is a
-                // retreat of the guard, which counts once however often it is attempted.
+                // Except in an undo, the nodes will be marked again later. Outside a pause, it is the guard
+                // that recommissions them. `retreats` counts how often, without retries.
                 if self.cancel != Some(Cancel::Undo) {
                     if self.withdrawn.is_empty() && self.suspended.is_none() {
                         self.retreats.add();
@@ -674,8 +678,9 @@ impl Ledger {
             | Act::Drain { .. } => {}
         }
 
-        // `attempted` says that the current step has begun. The actions of a suspension do not count. Nor
-        // does this setting, which a repair takes over before its first step.
+        // `attempted` says that the current step has begun. The actions of a pause do not count. Nor does
+        // `server.time_until_store_dead`: a repair that replaces an older one may copy that change into its
+        // own journal.
         let is_dead_time = matches!(act, Act::SetSetting { name, .. } if name == TIME_UNTIL_DEAD);
         self.attempted |= self.suspended.is_none() && !is_dead_time;
         if !self.begun.contains(act) {

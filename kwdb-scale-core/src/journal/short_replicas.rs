@@ -14,9 +14,11 @@ use crate::topology::{NodeId, format_node_ids};
 use crate::warning::{Warning, WarningKind};
 
 impl Ledger {
-    /// Returns a record with a warning for each node whose replicas lack rows, according to a comparison.
+    /// Returns the journal records for a `comparison` of row counts: a warning for each node with a short
+    /// replica.
     pub(crate) fn short_replica_records(&self, comparison: &Comparison) -> Vec<Record> {
-        // Removing the one short node cures the loss, unless a new node can copy its replicas first.
+        // If the only node with short replicas is the one that leaves, they are replaced by complete copies,
+        // unless a new node can copy them first.
         let only_short_node_leaves =
             matches!(*self.plan.change.remove, [node] if comparison.short_nodes() == [node].into());
         let is_cure = only_short_node_leaves && self.are_joins_safe();
@@ -69,7 +71,9 @@ impl Ledger {
         warnings
     }
 
-    /// Returns `false` if a new node can copy a short replica before its node is marked.
+    /// Returns `true` if the new nodes are not expected to copy a short replica before its node is marked.
+    /// That holds if no node joins, if the rebalancing of time-series ranges is off, or if the check for
+    /// short replicas has found them and still let the plan pass, without being told to ignore them.
     fn are_joins_safe(&self) -> bool {
         let plan = &self.plan;
         let is_planned_cure =

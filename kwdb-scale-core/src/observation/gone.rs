@@ -124,8 +124,9 @@ pub(crate) fn unaware(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<T
     members
 }
 
-/// Returns the members that may have started too late to hear of the dead nodes' stores, each with the time
-/// from which it considers them dead anyway. Unlike in [`unaware`], that time may have passed.
+/// Returns the members that may have started after a `gone` node died, and so never heard of its stores. Each
+/// comes with its start time plus `server.time_until_store_dead`, when it counts those stores as dead anyway.
+/// Unlike in [`unaware`], that time may have passed.
 fn members_started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact<Timestamp>)> {
     if gone.is_empty() {
         return Vec::new();
@@ -150,8 +151,9 @@ fn members_started_late(obs: &Observation, gone: &[NodeId]) -> Vec<(NodeId, Fact
     late
 }
 
-/// Returns the time from which every remaining member considers the stores of the dead nodes dead. Unknown if
-/// a fact is missing.
+/// Returns the time from which every remaining member counts the stores of the `gone` nodes as dead. That is
+/// usually `server.time_until_store_dead` after the last of their liveness records expired. Unknown if a fact
+/// is missing.
 pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp> {
     let dead_after = match time_until_dead(obs) {
         Fact::Known(dead_after) => dead_after,

@@ -32,8 +32,8 @@ impl Mismatch {
         // The signs are the machine's own addresses, and those that its stores and processes advertise. The
         // old store of a node at `address`, moved aside, identifies the machine too.
         let signs = facts.signs();
-        let mut own_nodes = obs.nodes.values().filter(|node| node.address.known() == Some(address));
-        if signs.allow(address) || own_nodes.any(|node| has_moved_store(facts, node.id)) {
+        let mut nodes_at_address = obs.nodes.values().filter(|node| node.address.known() == Some(address));
+        if signs.allow(address) || nodes_at_address.any(|node| has_moved_store(facts, node.id)) {
             return None;
         }
 
@@ -92,7 +92,8 @@ fn has_moved_store(facts: &HostFacts, node: NodeId) -> bool {
 }
 
 impl Observation {
-    /// Makes the facts of a host unknown if the machine of another node has given them.
+    /// Returns the observation without host facts that were read from the wrong machine. For example, if the
+    /// login for host n4 has reached the machine of node 2, the facts of n4 become unknown.
     pub(crate) fn without_other_machines(&self, mismatches: &BTreeMap<HostName, Mismatch>) -> Cow<'_, Self> {
         let mut observation = Cow::Borrowed(self);
         for (host, mismatch) in mismatches.iter().filter(|(_, mismatch)| mismatch.is_other_node()) {

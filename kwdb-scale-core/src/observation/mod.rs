@@ -253,7 +253,9 @@ struct TimedFact<'a, T> {
     time: Fact<Timestamp>,
 }
 
-/// Returns a gateway's first usable answer to a query, or else the reason for its last failure.
+/// Searches `replies` for the first successful answer of `gateway` to the query that `is_query` accepts.
+/// `pick_rows` takes the expected kind of rows out of it. Without such an answer, the fact is unknown, with
+/// the last failure as its reason.
 fn find_answer<'a, T>(
     replies: &'a [Reply],
     gateway: &Address,
@@ -396,8 +398,9 @@ impl Observation {
         view.liveness.known().is_none() && ids.is_some_and(|(theirs, ours)| theirs != ours)
     }
 
-    /// Returns the other nodes that are up and advertise the host of one of `nodes`. A loopback address does
-    /// not count, because such a cluster has only one machine anyway.
+    /// Returns the other nodes that are up and share a machine with one of `nodes`, as `10.0.0.5:26258` does
+    /// with `10.0.0.5:26257`. Loopback addresses do not count, because such a cluster has only one machine
+    /// anyway.
     #[doc(hidden)]
     pub fn others_on_machines_of(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let named = nodes.iter().filter_map(|id| self.nodes.get(id));
@@ -405,12 +408,12 @@ impl Observation {
 
         let others =
             self.nodes.values().filter(|node| !nodes.contains(&node.id) && !gone::is_down(self, node));
-        let neighbours = others.filter(|node| node.machine().is_some_and(|own| machines.contains(&own)));
+        let neighbours = others.filter(|node| node.machine().is_some_and(|host| machines.contains(&host)));
         neighbours.map(|node| node.id).collect()
     }
 
     /// Returns the start mode that all nodes except removed ones share. Unknown if they differ. A dead node
-    /// is ignored once gossip has dropped its descriptor, two hours after its death.
+    /// is ignored once gossip has forgotten it, two hours after its death.
     pub fn start_mode(&self) -> Fact<StartMode> {
         let mut found: Option<&StartMode> = None;
         for node in self.nodes.values().filter(|n| n.class != NodeClass::Removed) {
@@ -544,8 +547,10 @@ fn build_view(primary: &Address, gateway: Address, replies: &[Reply]) -> View {
     }
 }
 
-/// Returns how far the clock of `gateway` is at least ahead of the primary's, or behind it if negative.
-/// Assumes that the queries ran one after another, in the order of `replies`.
+/// Returns how far the clock of `gateway` is at least ahead of that of the gateway `primary`, or behind it if
+/// negative. The queries must have run one after another, in the order of `replies`. For example, if
+/// `primary` reported the times 10 and 11, and `gateway` reported 15 in between, it is at least 4 seconds
+/// ahead.
 fn clock_skew(primary: &Address, gateway: &Address, replies: &[Reply]) -> Fact<SignedDuration> {
     let why = "the first gateway did not answer before and after";
     let position =
@@ -591,15 +596,15 @@ impl<'a> NodeSources<'a> {
         Self { now, gossip, stores, reported_stores, replica_counts }
     }
 
-    /// Combines a node's liveness record with its descriptor in gossip and the status rows of its stores.
+    /// Combines a node's liveness record with its entry in gossip and the status rows of its stores.
     fn build_node(&self, liveness: &LivenessRow) -> Node {
         let id = liveness.node_id;
-        let descriptor = self.gossip.known().and_then(|rows| rows.iter().find(|row| row.node_id == id));
+        let gossip_row = self.gossip.known().and_then(|rows| rows.iter().find(|row| row.node_id == id));
         let store_rows = self.stores.known().copied().unwrap_or_default();
         let own_stores: Vec<&StoreRow> = store_rows.iter().filter(|row| row.node_id == id).collect();
 
         let why_null = |column: &str| format!("{column} of {id} is NULL");
-        let why_missing = |column: &str| match (descriptor, self.gossip.why_unknown()) {
+        let why_missing = |column: &str| match (gossip_row, self.gossip.why_unknown()) {
             (Some(_), _) => why_null(column),
             (None, Some(why)) => why.to_owned(),
             (None, None) => format!("the gateway's gossip has no descriptor of {id}"),
@@ -607,7 +612,7 @@ impl<'a> NodeSources<'a> {
 
         // Gossip drops a node two hours after it stops, or when all other nodes restart. Its status row
         // remains.
-        let gossiped = descriptor.and_then(|d| d.address.clone());
+        let gossiped = gossip_row.and_then(|d| d.address.clone());
         let address = gossiped.or_else(|| own_stores.iter().find_map(|row| row.node_address.clone()));
 
         let replicas = self.count_node_replicas(id, &own_stores);
@@ -622,23 +627,23 @@ impl<'a> NodeSources<'a> {
             id,
             class: classify_node(liveness.decommissioning, expired, &replicas),
             is_available,
-            is_live: Fact::from_option(descriptor.and_then(|d| d.is_live), why_missing("is_live")),
+            is_live: Fact::from_option(gossip_row.and_then(|d| d.is_live), why_missing("is_live")),
             decommissioning: Fact::from_option(liveness.decommissioning, why_null("decommissioning")),
             draining: Fact::from_option(liveness.draining, why_null("draining")),
             upgrading: Fact::from_option(liveness.upgrading, why_null("upgrading")),
             expiration: Fact::from_option(liveness.expiration, why_null("expiration")),
             address: Fact::from_option(address, why_missing("address")),
             sql_address: Fact::from_option(
-                descriptor.and_then(|d| d.sql_address.clone()),
+                gossip_row.and_then(|d| d.sql_address.clone()),
                 why_missing("sql_address"),
             ),
-            locality: Fact::from_option(descriptor.and_then(|d| d.locality.clone()), why_missing("locality")),
+            locality: Fact::from_option(gossip_row.and_then(|d| d.locality.clone()), why_missing("locality")),
             start_mode: Fact::from_option(
-                descriptor.and_then(|d| d.start_mode.clone()),
+                gossip_row.and_then(|d| d.start_mode.clone()),
                 why_missing("start_mode"),
             ),
-            build: Fact::from_option(descriptor.and_then(|d| d.build.clone()), why_missing("build")),
-            started_at: Fact::from_option(descriptor.and_then(|d| d.started_at), why_missing("started_at")),
+            build: Fact::from_option(gossip_row.and_then(|d| d.build.clone()), why_missing("build")),
+            started_at: Fact::from_option(gossip_row.and_then(|d| d.started_at), why_missing("started_at")),
             stores: own_stores.into_iter().map(|row| (row.store_id, self.build_store(row))).collect(),
             replicas,
         }
@@ -650,14 +655,14 @@ impl<'a> NodeSources<'a> {
         Store { id, status: status.clone(), replicas }
     }
 
-    /// Counts a node's replicas in the range descriptors. For a node without a status row, the count is zero
-    /// only if every store in the descriptors is known to belong to another node. Otherwise it is unknown.
+    /// Counts the replicas that the range descriptors place on `own_stores`, the known stores of node `id`.
     fn count_node_replicas(&self, id: NodeId, own_stores: &[&StoreRow]) -> Fact<u64> {
         let counts = match (&self.stores, &self.replica_counts) {
             (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => return Fact::Unknown(why.clone()),
             (Fact::Known(_), Fact::Known(counts)) => counts,
         };
 
+        // If no store of this node is known, a store that no node has reported could be one of its stores.
         if own_stores.is_empty() && counts.keys().any(|store| !self.reported_stores.contains(store)) {
             return Fact::unknown(format!("no store of {id} is known"));
         }

@@ -65,8 +65,9 @@ impl Logical {
         Some(sum)
     }
 
-    /// Scales a sample up to the `total` of all replicas. If the sample has no data, all of it counts as
-    /// relational.
+    /// Scales sizes that were measured on some ranges so that they add up to `total` bytes. With a `total` of
+    /// 40, 1 relational and 3 time-series bytes become 10 and 30. If no data was measured, all of `total`
+    /// counts as relational.
     pub(crate) fn scale_to(&mut self, total: f64) {
         let sampled = self.relational + self.series.values().sum::<f64>();
         for bytes in self.series.values_mut() {
@@ -80,8 +81,10 @@ impl Logical {
         self.series.keys().flatten()
     }
 
-    /// Returns the bytes that are sent for each logical byte of a database, whose replicas are on `nodes`.
-    /// Returns `None` while all its rows are in memory.
+    /// Returns the share of a time-series database's uncompressed size that is sent when its replicas on
+    /// `nodes` move, such as 0.1 for data that is compressed to a tenth. `blocks` has the sizes of its
+    /// compressed data on each node. Returns `None` while all its rows are in memory, or if `self` has no
+    /// data of that database.
     pub(crate) fn sent_fraction(
         &self,
         database: &str,
@@ -105,7 +108,8 @@ impl Logical {
         }
     }
 
-    /// Returns the bytes that are sent, given the [`sent_fraction`](Self::sent_fraction) of each database.
+    /// Estimates the bytes that cross the network when these replicas move. Time-series data is sent
+    /// compressed: if `sent_fraction` returns 0.1 for a database, 100 MB of it count as 10 MB.
     ///
     /// A database whose fraction is unknown counts as uncompressed, so the result is then an upper bound.
     pub(crate) fn volume(&self, sent_fraction: impl Fn(&str) -> Option<f64>) -> Volume {
@@ -167,10 +171,13 @@ mod tests {
         logical.volume(|database| logical.sent_fraction(database, &blocks, &[NodeId(node)]))
     }
 
+    /// KWDB stores time-series rows in compressed blocks, and a move sends those. The estimate of the bytes
+    /// sent must include neither expired rows, which the sizes of ranges still count, nor ranges that have
+    /// moved away, whose blocks are still on disk.
     #[test]
     fn only_the_blocks_of_current_rows_are_sent() {
-        // In the recording, the ranges on node 2 report `LOGICAL_BYTES`, which are compressed to
-        // `BLOCK_BYTES`. Ranges still count expired rows, and blocks still hold the ranges that have left.
+        // `STORED` was recorded from a cluster whose node 2 has `LOGICAL_BYTES` of rows in `BLOCK_BYTES` of
+        // blocks. Each case has a node, the uncompressed size of its ranges, and the expected estimate.
         for (case, node, logical, sent) in [
             ("as recorded", 2, LOGICAL_BYTES, BLOCK_BYTES),
             ("half of the ranges have left", 2, LOGICAL_BYTES / 2.0, BLOCK_BYTES / 2),
@@ -188,8 +195,8 @@ mod tests {
 
     #[test]
     fn rows_in_memory_are_not_taken_as_no_data() {
-        // No block is written yet, so the compression is unknown, and the uncompressed size is the upper
-        // bound.
+        // `IN_MEMORY` is KWDB's answer about a database with no compressed rows on disk yet. The compression
+        // is thus unknown, and a move is estimated to send at most the uncompressed size.
         let node = 2;
         let uncompressed_bytes = 500.0;
 

@@ -103,7 +103,8 @@ impl fmt::Display for Drift {
 }
 
 impl Fingerprint {
-    /// Computes the fingerprint of an observation and of the findings of its checks.
+    /// Records the state on which a plan depends, so that a later change can be detected: the nodes, the zone
+    /// configurations, some settings, and the checks that refuse.
     pub fn of(observation: &Observation, findings: &[Finding]) -> Self {
         let nodes = observation.nodes.values().filter(|node| node.class != NodeClass::Removed);
         let refusals = findings.iter().filter(|finding| finding.severity == Severity::Refuse);

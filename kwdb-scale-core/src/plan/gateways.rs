@@ -46,7 +46,9 @@ impl Plan {
         found
     }
 
-    /// Returns the index of the step up to which marked nodes cannot be gateways for the step at `index`.
+    /// Returns the index of the last step whose mark rules a node out as a gateway for the step at `index`.
+    /// For example, a one-by-one replacement joins n4, marks node 1, joins n5 and marks node 2. For the join
+    /// of n4, the result is the mark of node 1, so node 2 can still be a gateway.
     ///
     /// While that step empties or stops nodes, it is `index` itself. Otherwise it is the next mark, because
     /// the nodes that leave next must not be gateways either.

@@ -316,15 +316,15 @@ impl Plan {
     /// assert!(matches!(Plan::from_json("{}"), Err(PlanError::Read(_))));
     /// ```
     pub fn from_json(text: &str) -> Result<Self, PlanError> {
-        let shape = |reason| ReadError::Shape { schema: SCHEMA, reason };
+        let shape_error = |reason| ReadError::Shape { schema: SCHEMA, reason };
         let plan: Self = schema::read(text, SCHEMA)?;
 
         // Hash the text, not the parsed plan, so that fields from a later minor version are included.
-        let mut without_id: serde_json::Value = serde_json::from_str(text).map_err(shape)?;
+        let mut without_id: serde_json::Value = serde_json::from_str(text).map_err(shape_error)?;
         if let Some(id) = without_id.get_mut("id") {
             *id = serde_json::Value::String(String::new());
         }
-        let actual = id_of(&without_id).map_err(shape)?;
+        let actual = id_of(&without_id).map_err(shape_error)?;
         if plan.id != actual {
             return Err(PlanError::Changed { id: plan.id, actual });
         }

@@ -163,8 +163,8 @@ fn build_plan(
     leaving.sort_by_key(|l| l.node);
 
     // Nodes whose decommission is taken over are marked already, but count as members before the plan.
-    let adopted = if request.operation.takes_over() { leaving.len() } else { 0 };
-    let members_before = observation.counted_members() + adopted;
+    let taken_over = if request.operation.takes_over() { leaving.len() } else { 0 };
+    let members_before = observation.counted_members() + taken_over;
     let members_after = count_members_after(observation, &change);
 
     let steps = match change.kind {
@@ -231,7 +231,8 @@ fn old_entries(obs: &Observation, host: &HostName, store: &StoreFacts) -> Vec<Ol
         .collect()
 }
 
-/// Returns the step that installs KWDB on `host`, if the request says so and the host is bare.
+/// Returns the step that installs KWDB on `host`, if the request has `--install` and the host has no unit
+/// yet.
 fn install_step(obs: &Observation, request: &Request, host: &HostName) -> Result<Option<Step>, String> {
     let Some(facts) =
         obs.hosts.get(host).and_then(Fact::known).filter(|facts| is_installed_by(request, facts))
@@ -240,7 +241,8 @@ fn install_step(obs: &Observation, request: &Request, host: &HostName) -> Result
     };
 
     let unread = || format!("what to install on host {host}: the observation was not made for this request");
-    // This fails if the installation was not planned, or was found to be impossible.
+    // The first `?` fails if the observation has not worked out what to install, and the second if it found
+    // the installation impossible.
     let installation = facts.setup.installation.clone().ok_or_else(unread)??;
     Ok(Some(Step::Install { host: host.clone(), installation }))
 }
@@ -266,10 +268,10 @@ pub fn gateways(observation: &Observation, request: &Request, removed: &BTreeSet
         .collect();
     found.sort_by_key(|(usable, gateway)| (!*usable, gateway.node));
 
-    // If only the control host can run commands, omit the gateways' hosts, so that commands run there. Also
-    // prefer the control host in a one-by-one replacement, where all other hosts may leave.
-    let others_fail = found.iter().all(|(usable, _)| !usable) || request.operation.is_one_by_one();
-    let only_control = others_fail && request.inventory.control.as_ref().is_some_and(can_mark);
+    // The commands for a gateway without a host run on the inventory's `control` host. Prefer that if no
+    // gateway's host can run them, and in a one-by-one replacement, where all those hosts may leave.
+    let prefers_control = found.iter().all(|(usable, _)| !usable) || request.operation.is_one_by_one();
+    let only_control = prefers_control && request.inventory.control.as_ref().is_some_and(can_mark);
     found
         .into_iter()
         .map(|(_, gateway)| if only_control { Gateway { host: None, ..gateway } } else { gateway })
@@ -367,8 +369,8 @@ fn repair_steps(nodes: &[NodeId], request: &Request, lowers_dead_time: bool) -> 
     steps.extend(hook_steps(request, Hook::Leaving, nodes));
     steps.push(Step::AwaitRepair { nodes: nodes.to_vec() });
 
-    // KWDB replaces a node's replicas once it has been down for this time. It is lowered only here, after the
-    // joins, because otherwise the data would go to the survivors instead of the new nodes.
+    // KWDB replaces a node's replicas once it has been down for `server.time_until_store_dead`. That is
+    // lowered only here, after the joins, or the data would go to the old members instead of the new nodes.
     if lowers_dead_time {
         let name = TIME_UNTIL_DEAD.to_owned();
         steps.insert(0, Step::SetSetting { name: name.clone(), value: LOW_TIME_UNTIL_DEAD_TEXT.to_owned() });
@@ -443,7 +445,8 @@ fn setting_changes(
     }
 
     let rate = request.operation.extra_options().rate.map(String::from);
-    // These are the time budget of a copy, the rate of rebalancing, and the rate of recovery.
+    // `RATE_SETTINGS` names the time allowed for copying a replica, the rate of rebalancing, and the rate of
+    // recovery, in that order.
     for (name, value) in RATE_SETTINGS.into_iter().zip([time_budget, rate.clone(), rate]) {
         if let Some(value) = value {
             changes.push(SettingChange { name, value, is_temporary: true });
@@ -452,7 +455,8 @@ fn setting_changes(
     Ok(changes)
 }
 
-/// Returns the steps that add and remove nodes. In each round, the joins come first.
+/// Returns the steps that add and remove nodes. Each `Round` first joins its hosts, and then removes its
+/// nodes. There are several if nodes leave in batches or one by one. The error names an unknown fact.
 fn membership_steps(
     observation: &Observation,
     request: &Request,
@@ -484,8 +488,8 @@ fn membership_steps(
                 steps.push(Step::Enable { host: host.clone() });
             }
 
-            // The hooks of a dead node would disable a new node at the same address, so the new node's hook
-            // runs after them.
+            // A dead node's hooks may, for example, take its address out of a load balancer. If the new node
+            // has the same address, its `joined` hook must therefore run after them.
             if leaving.iter().any(|node| node.address == entry.address) {
                 hosts_at_reused_addresses.push(host);
             } else {

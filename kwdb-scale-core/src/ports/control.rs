@@ -96,7 +96,7 @@ pub trait DecommissionControl: Debug + Send + Sync {
 
     /// Marks dead nodes whose machines will not return, in one call through a member that knows all of them.
     /// Does not contact their hosts. May be repeated. After an error the caller reads the state first,
-    /// because the bit may have been set anyway.
+    /// because the nodes may have been marked anyway.
     ///
     /// The default calls [`mark`](Self::mark). Override it if `mark` runs commands on the nodes' hosts. A
     /// [wrapper](Self::wrapped) that must see every mark overrides it too.
@@ -112,7 +112,8 @@ pub trait DecommissionControl: Debug + Send + Sync {
         self.mark(via, nodes, deadline).await
     }
 
-    /// Recommissions `nodes` by clearing the bit, even if they are down. Durable on `Ok`. May be repeated.
+    /// Recommissions `nodes` by clearing their marks, even if they are down. Durable on `Ok`. May be
+    /// repeated.
     async fn recommission(
         &self,
         via: &Gateway,
@@ -135,7 +136,8 @@ pub trait DecommissionControl: Debug + Send + Sync {
         Ok(None)
     }
 
-    /// Asks the node at the RPC address `node` for the progress of those `ranges` that it leads. Read-only.
+    /// Asks the node at the RPC address `node` how far each replica has received the writes of those `ranges`
+    /// whose leader it is. Read-only.
     ///
     /// The server's reply has over a kilobyte for each range, so ask for at most a few thousand at once.
     /// Fails with `Denied` or `Authentication` only if the server rejects the credentials. The default

@@ -191,9 +191,9 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Err(PortError::new(PortErrorKind::Unsupported, message))
     }
 
-    /// Looks up DNS names on a host that this crate's scripts have inspected. Read-only. A name that the host
-    /// does not know has no address. One that could not be looked up is left out, as the default does with
-    /// all.
+    /// Looks up DNS names on a host that this crate's scripts have inspected. Read-only. A name that does not
+    /// exist gets an empty list of addresses, and a name whose lookup fails is left out. The default returns
+    /// an empty map.
     #[doc(hidden)]
     async fn resolve(
         &self,
@@ -307,8 +307,8 @@ pub trait NodeLifecycle: Debug + Send + Sync {
         Ok(())
     }
 
-    /// Returns a short description of earlier work if it is still running, regardless of which process waits
-    /// for it. Read-only.
+    /// Returns a short description if an earlier start, stop or clearing of data is still running on its
+    /// host, even if another process began it. Read-only.
     ///
     /// Fails if this cannot be determined. The default always fails with `Unsupported`.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {

@@ -85,8 +85,8 @@ pub trait LockGuard: Debug + Send + Sync {
     /// Gives up the extension. Called after an action. Must not block: do it with the next renewal.
     fn shorten(&self) {}
 
-    /// Returns the number of times that the lease expired and was then renewed. When it rises, the operation
-    /// reads the cluster again before it acts. Called often, so it must not do I/O.
+    /// Returns the number of times that the lock's lease expired and was then renewed. When it rises, the
+    /// operation reads the cluster again before it acts. Called often, so it must not do I/O.
     ///
     /// The default returns 0.
     ///

@@ -33,7 +33,7 @@ impl Request {
 
     /// Returns how many of `leaving` nodes leave at a time, at least one.
     pub fn at_a_time(&self, leaving: usize) -> usize {
-        // Dead nodes are marked in one call, and adopted nodes are marked already.
+        // Dead nodes are marked in one call, and those of a take-over are marked already.
         if self.operation.is_repair() || self.operation.takes_over() {
             return leaving.max(1);
         }

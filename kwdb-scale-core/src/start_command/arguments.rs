@@ -114,7 +114,8 @@ impl Arguments {
         if stores.is_empty() { vec![with_node(None)] } else { stores }
     }
 
-    /// Merges flags such as `--host` and `--port` into those that have replaced them.
+    /// Rewrites kwbase's older address flags as the current ones. For example, `--host=a --port=1` becomes
+    /// `--listen-addr=a:1`.
     pub(crate) fn without_old_flags(mut self) -> Self {
         for names @ [current, old_host, old_port] in OLD_ADDRESS_FLAGS {
             if self.get(old_host).or(self.get(old_port)).is_none() {
@@ -206,16 +207,17 @@ mod tests {
         Arguments::parse(&line.split(' ').collect::<Vec<_>>())
     }
 
+    /// `--attrs` applies to every store of the node, and `attrs=` in a `--store` to that store only.
     #[test]
     fn each_store_has_its_own_attributes_and_the_nodes() {
-        let of = |line| {
+        let attributes_by_store = |line| {
             Vec::from_iter(parse(line).attributes().into_iter().map(|all| Vec::from_iter(all).join(" ")))
         };
         assert_eq!(
-            of("kwbase start --attrs gpu:x --store=path=/a,attrs=ssd:fast -s /b"),
+            attributes_by_store("kwbase start --attrs gpu:x --store=path=/a,attrs=ssd:fast -s /b"),
             ["fast gpu ssd x", "gpu x"]
         );
-        assert_eq!(of("kwbase start"), [""]);
+        assert_eq!(attributes_by_store("kwbase start"), [""]);
     }
 
     #[test]

@@ -67,7 +67,8 @@ pub struct ScriptOutput {
     pub last: String,
 }
 
-/// Parses the output of a run of `command`.
+/// Extracts the errors, the warnings and the success message from `text`, which KWDB's `deploy.sh` has
+/// printed for `command`.
 pub fn read(command: ScriptCommand, text: &str) -> ScriptOutput {
     let clean = clean(text);
     let mut output = ScriptOutput { last: last_lines(text, ERROR_LINES), ..ScriptOutput::default() };
@@ -345,6 +346,7 @@ mod tests {
         assert_eq!(judge(ScriptCommand::Join, OK, usage), Err(DeployError::Usage));
     }
 
+    /// KWDB's `deploy.sh` prints its errors as text. Each known message becomes a variant of `DeployError`.
     #[test]
     fn errors_on_standard_output_are_typed() {
         use ScriptCommand::{Decommission, Join};

@@ -63,8 +63,8 @@ fn parse_status_table(text: &str) -> Option<Vec<StatusRow>> {
     parse::node_status(text.get(header..)?.trim_end()).ok()
 }
 
-/// Converts a table with borders to TSV. kwbase draws borders on a terminal, which the script uses for
-/// containers.
+/// Converts rows such as `id | address` to tab-separated ones, and returns any other text unchanged. kwbase
+/// draws such a table on a terminal, which `deploy.sh` uses for containers.
 ///
 /// That terminal may echo the end of the input (`^@`) before the first word.
 fn bordered_table_to_tsv(text: &str) -> String {

@@ -5,10 +5,12 @@ use crate::start_command::compose::{CERTS, Compose, FILE, STORE};
 use crate::start_command::{Arguments, LISTENERS, store_field};
 use crate::topology::{Address, join_address, with_port};
 
-/// Mounts the host's directories and publishes its ports in the compose file `text`.
+/// Edits the Compose file `text`, so that it mounts the new host's directories and publishes its ports.
+/// Returns the flags to use in the container. For example, with `--store=/data`, it mounts /data at
+/// `STORE`, which becomes the value of that flag.
 ///
-/// `model` is the model's command in its container. `own` has the machine's paths and ports; the result has
-/// the container's.
+/// `model` is the model's command in its container. `own` has the new host's flags, with the paths and ports
+/// of its machine.
 pub(super) fn adapt(text: &mut String, model: &Arguments, mut own: Flags) -> Result<Flags, String> {
     for (flag, target) in [("store", STORE), ("certs-dir", CERTS)] {
         if let Some((_, values)) = own.iter().find(|(name, _)| name == flag) {
@@ -26,7 +28,7 @@ pub(super) fn adapt(text: &mut String, model: &Arguments, mut own: Flags) -> Res
                 *value = publish(text, name, model.get(name), value)?;
             } else if let Some(inside) = mapping.in_container(name, value) {
                 *value = inside;
-            } else if value.starts_with('/') && model.all(name).all(|theirs| theirs != value) {
+            } else if value.starts_with('/') && model.all(name).all(|of_model| of_model != value) {
                 // The path is below no mount, and the model does not use it either.
                 return Err(format!(
                     "its container would not see --{name}={value}; name a path in the new host's store"
@@ -37,7 +39,8 @@ pub(super) fn adapt(text: &mut String, model: &Arguments, mut own: Flags) -> Res
     Ok(own)
 }
 
-/// Returns the one directory that the values of a flag name.
+/// Returns the directory to mount for a flag, such as `/data` for `--store=path=/data,size=1GiB`. Fails
+/// unless the flag has exactly one value, whose path has no colon.
 fn directory_of<'a>(flag: &str, values: &'a [String]) -> Result<&'a str, &'static str> {
     let path = match values {
         [value] if flag == "store" => store_field(value, "path"),
@@ -57,8 +60,11 @@ fn mount(text: &mut String, directory: &str, target: &str) -> Result<(), String>
     Ok(())
 }
 
-/// Edits the compose file `text` to publish the listener of the flag `name` at the port of the address
-/// `wanted`. `model` is the flag's value in the model's container. Returns its value in the new one.
+/// Edits `ports` in the Compose file `text`, so that the flag `name`, such as `http-addr`, is served at the
+/// port of `wanted`. For `0.0.0.0:8081`, the entry `8080:8080` becomes `8081:8080`.
+///
+/// `model` is the flag's value in the model's container. Returns its value in the new container, which can
+/// differ only for `brpc-addr`.
 fn publish(text: &mut String, name: &str, model: Option<&str>, wanted: &str) -> Result<String, String> {
     let model = Address::new(model.ok_or_else(|| format!("its container has no --{name} to publish"))?);
     let (host, inside) = with_port(&model);

@@ -32,9 +32,11 @@ pub(super) struct Transfer<'a, H: ?Sized> {
 }
 
 impl<H: HostTransport + ?Sized> Transfer<'_, H> {
-    /// Copies chunks of programs. Verifies the files that end with them, and puts those in place.
+    /// Copies `chunks`, which are pieces of program files, from the model to temporary files on the new host.
+    /// A file whose last piece is among them is then verified, and gets its final name.
     pub(super) async fn copy_programs(&self, mut chunks: Vec<Chunk<'_>>) -> Result<(), PortError> {
-        // `begin` creates the partial files. Its `C` items name those that an earlier attempt has completed.
+        // `target.sh begin` creates the temporary files. It replies `C<path>` for a file that exists under
+        // its final name already, which is not copied again.
         let paths = BTreeSet::from_iter(chunks.iter().map(|chunk| chunk.path));
         let begin = Vec::from_iter(["begin"].into_iter().chain(paths));
         let begun = self.run_on_host(&begin, String::new()).await?;
@@ -70,8 +72,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
 
         let originals = Reply::read(&originals);
         let copies = Reply::read(&copies);
-        // The `H` items are the checksums, in the order of `chunks`. If all match, this index is past the
-        // end.
+        // Both hosts reply `H<checksum>` for each file, in the order of `chunks`. If all match, this index is
+        // past the end.
         let first_mismatch =
             originals.all('H').zip(copies.all('H')).take_while(|(original, copy)| original == copy).count();
         if let Some(file) = chunks.get(first_mismatch) {
@@ -93,7 +95,8 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
         Ok(())
     }
 
-    /// Copies part number `part`, from 1, of the image's archive, which is split into `of` equal parts.
+    /// Copies a part of the file to which the model has saved its container image. With `part` 2 and `of` 3,
+    /// that is the middle third. Does nothing if the new host has the image.
     pub(super) async fn copy_image_part(
         &self,
         container: &NewContainer,
@@ -157,7 +160,7 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
     /// Copies a range of bytes of each file from the model, in concurrent pieces. The action `begin` of
     /// `target.sh` must have created the partial files on the new host.
     async fn copy_ranges(&self, ranges: Vec<(&str, Range<u64>)>) -> Result<(), PortError> {
-        // Collected first, because a stream of an iterator could not be sent to another thread.
+        // Collected first, because a stream over a lazy iterator would not be `Send` here.
         let mut pieces = Vec::new();
         for (path, Range { mut start, end }) in ranges {
             while start < end {

@@ -16,7 +16,9 @@ pub(super) fn is_comment(line: &str) -> bool {
     line.trim_start().starts_with(['#', ';'])
 }
 
-/// Puts all values of each flag in the place of its first use, and removes its other uses. Adds no flag.
+/// Gives the flags in `text` the values that `flags` has for them. With the values `/x` and `/y` for `store`,
+/// the first `--store=/a` becomes `--store=/x --store=/y`, and any later `--store` is removed. A flag that
+/// `text` lacks is not added, and comments stay as they are.
 ///
 /// `short` lists further spellings, such as `("-s", "store")`.
 pub(super) fn replace(text: &str, flags: &Flags, short: &[(&str, &'static str)]) -> String {
@@ -49,7 +51,8 @@ pub(super) fn replace(text: &str, flags: &Flags, short: &[(&str, &'static str)])
     edited
 }
 
-/// If `text` starts with one of `flags`, returns its name, its new values, and the text after its old value.
+/// If `text` starts with one of `flags`, returns the flag's name, its new values from `flags`, and the rest
+/// of `text`. For `--cache=1GiB --insecure`, the name is `cache` and the rest is ` --insecure`.
 ///
 /// `short` pairs short spellings with the names of their flags, such as `("-s", "store")`.
 fn leading_flag<'a>(

@@ -64,7 +64,8 @@ fn paths_to_create(recipe: &Recipe, found: &Reply<'_>, equal_files: &[String]) -
     for (path, kind) in &recipe.paths {
         let is_left_alone = match kind {
             PathKind::Directory => has_directory(path),
-            // Any other data directory is listed even if it exists, because its owner may have to change.
+            // A data directory is listed even if it exists, because it may need a `chown`. The exception is
+            // the user's home below /home, if it or the user exists already.
             PathKind::DataDirectory => {
                 let is_home = *path == recipe.service.home && path.starts_with("/home/");
                 is_home && (has_user || has_directory(path))
@@ -85,7 +86,7 @@ fn account(installation: &Installation) -> Account<'_> {
 impl<H: HostTransport + ?Sized> Installer<'_, H> {
     /// Returns what has to be created on the host. Changes nothing. The error lists every obstacle.
     pub(crate) async fn plan(&self) -> Result<Installation, PortError> {
-        // The list of members is not known yet, and changes no path.
+        // The `--join` list is not known yet. It affects no path, so the model's address stands in for it.
         let recipe = self.derive_recipe(&Vec::from_iter(self.model.host.rpc_address())).await?;
         let Recipe { paths, service, missing, .. } = &recipe;
 
@@ -137,11 +138,11 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         })
     }
 
-    /// Returns the files and links that the new host has already, exactly as in the recipe. `found` is the
-    /// reply of `target.sh look`, which lists the paths that exist there.
+    /// Returns the files and links that need not be installed, because the new host has them with the right
+    /// content or target. `found` is the reply of `target.sh look`, which lists the paths that exist there.
     async fn equal_files(&self, recipe: &Recipe, found: &Reply<'_>) -> Result<Vec<String>, PortError> {
-        // Both maps give a path its checksum, or `link TARGET`. In the reply, `F` is a path and `=` that
-        // value.
+        // `on_host` and `in_recipe` map a path to its checksum, or to `link TARGET`. In the reply, an `F`
+        // item has the path, and an `=` item that value.
         let on_host = BTreeMap::from_iter(found.all('F').zip(found.all('=')));
         let mut in_recipe =
             BTreeMap::from_iter(recipe.texts.iter().map(|file| (file.path.as_str(), sha256_hex(&file.text))));
@@ -169,7 +170,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         Ok(equal.map(|(path, _)| path.to_owned()).collect())
     }
 
-    /// Returns the obstacles in the new host's Docker. If that has the image already, clears
+    /// Checks that Docker on the new host can run the model's container, and that both hosts have the disk
+    /// space to copy its image. Returns what is in the way. If the new host has the image already, clears
     /// `container.bytes`, which is the size to copy.
     async fn inspect_engine(
         &self,
@@ -186,9 +188,9 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             .await?;
         let reply = Reply::read(&reply);
 
-        let mut all = obstacles::from_reply(&reply, account);
+        let mut in_the_way = obstacles::from_reply(&reply, account);
         if let Some(file) = service.compose() {
-            all.extend(obstacles::unmet_settings(&file, &reply));
+            in_the_way.extend(obstacles::unmet_settings(&file, &reply));
         }
 
         let has_image = reply.has(IMAGE_IS_PRESENT);
@@ -199,10 +201,10 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         // The image is copied as an archive, which needs room on both hosts.
         let free = reply.items().iter().filter_map(|item| keyed(item)).find(|(key, _)| *key == "free");
         if let Some((bytes, (_, free))) = container.bytes.zip(free) {
-            all.extend(obstacles::no_room(self.host.host.name.as_str(), bytes, free.parse().ok()));
-            all.extend(obstacles::no_room(self.model.host.name.as_str(), bytes, service.free));
+            in_the_way.extend(obstacles::no_room(self.host.host.name.as_str(), bytes, free.parse().ok()));
+            in_the_way.extend(obstacles::no_room(self.model.host.name.as_str(), bytes, service.free));
         }
-        Ok(all)
+        Ok(in_the_way)
     }
 
     /// Performs one action, and returns a one-line summary.
@@ -249,7 +251,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         Ok(format!("what was installed on host {} is removed{except}", job.host))
     }
 
-    /// Reads the model, and derives the files of the new host from it.
+    /// Reads the model's service and files, and works out what to create on the new host, whose node will
+    /// have `join` as its `--join` list. Changes nothing.
     async fn derive_recipe(&self, join: &[Address]) -> Result<Recipe, PortError> {
         let refuse = |why| {
             PortError::new(
@@ -303,8 +306,9 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         self.planned_recipe(&job.installation, &job.join).await.map(drop)
     }
 
-    /// Derives the recipe from the model again. Fails if its account, files or container differ from the
-    /// planned ones, or if the new host lacks a program that the unit needs.
+    /// Reads the model again, and returns what to create on the new host. Fails if the account, a file or the
+    /// container no longer matches the planned `installation`, or if the new host lacks a program that the
+    /// unit needs.
     async fn planned_recipe(
         &self,
         installation: &Installation,
@@ -318,12 +322,12 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
             return Err(self.model.changed_error("the node's account"));
         }
 
-        let is_foreign_file = |new: &&NewPath| !is_directory(&new.kind) && !is_in_recipe(&recipe, new);
-        if let Some(new) = installation.paths.iter().find(is_foreign_file) {
+        let differs_from_model = |new: &&NewPath| !is_directory(&new.kind) && !is_in_recipe(&recipe, new);
+        if let Some(new) = installation.paths.iter().find(differs_from_model) {
             return Err(self.model.changed_error(&new.path.escape_debug().to_string()));
         }
 
-        // The size only says whether the new host needed a copy of the image.
+        // Ignore `bytes`, which is `None` if the new host has the image already.
         let without_size = |container: NewContainer| NewContainer { bytes: None, ..container };
         let current = container(&recipe.service).map(without_size);
         let planned = installation.container.as_deref().cloned().map(without_size);
@@ -358,7 +362,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         self.run_on_host(installation, &["account", home], lines(paths.map(line))).await.map(drop)
     }
 
-    /// Returns the configuration files to write. Fails unless they are exactly the planned ones.
+    /// Returns the configuration files to write: `texts`, without those that the new host has already. Fails
+    /// if their paths differ from those in the plan, which means that the model has changed since.
     fn planned_texts(
         &self,
         installation: &Installation,

@@ -136,8 +136,9 @@ impl Files {
             }
         }
 
-        // `top` is the directory of the installation, and may be a link to `real_top`. Its copy is a plain
-        // directory, so links must lead into `top`.
+        // `top` is the directory of the installation. It may be a link, such as /opt/kwdb to the `real_top`
+        // /opt/kwdb-3.2. Its copy is a plain directory, so a link to /opt/kwdb-3.2/x must lead to
+        // /opt/kwdb/x.
         if let Some((top, real_top)) = files.top.as_ref().zip(real_top) {
             for (_, target) in &mut files.links {
                 if let Some(below) = target.strip_prefix(&real_top) {

@@ -36,8 +36,8 @@ pub(crate) async fn before_start<H: HostTransport + ?Sized>(
     })
 }
 
-/// Returns a line `KIND PATH` for the program and for each directory that the node needs, as input of
-/// [`test_access`].
+/// Lists the paths that the node's user must be able to use, as input of [`test_access`]. Each line has a
+/// kind and a path, such as `store /var/lib/kaiwudb`. The other kinds are `program`, `certs` and `data`.
 pub(super) fn required_access(program: Option<&str>, arguments: &Arguments, in_container: bool) -> String {
     let mut needs = Vec::new();
     if let Some(program) = program {
@@ -57,8 +57,9 @@ pub(super) fn required_access(program: Option<&str>, arguments: &Arguments, in_c
     lines(needs)
 }
 
-/// Returns an obstacle for each path in `needs` that the node's user cannot use. `when` is `start`, or `plan`
-/// while directories may still be missing.
+/// Tests on `host` whether the node's user can use each path in `needs`, which `required_access` has listed.
+/// Returns an obstacle for each failure. `when` is `"start"` just before a start, or `"plan"` before the
+/// installation, when directories may still be missing.
 pub(super) async fn test_access<H: HostTransport + ?Sized>(
     host: &Remote<'_, H>,
     account: Account<'_>,
@@ -69,7 +70,8 @@ pub(super) async fn test_access<H: HostTransport + ?Sized>(
     Ok(from_reply(&Reply::read(&reply), account))
 }
 
-/// Returns the obstacles in a reply of `target.sh`.
+/// Turns the problems that `target.sh` has found on a new host into messages with cures. For example, the
+/// item `Kclosed /data` says that the node's user cannot enter /data.
 ///
 /// The script reports each as a key and a value, which is mostly a path.
 pub(super) fn from_reply(reply: &Reply<'_>, [user, group]: Account<'_>) -> Vec<Obstacle> {
@@ -170,8 +172,8 @@ pub(super) fn unmet_settings(file: &Compose, engine: &Reply<'_>) -> Vec<Obstacle
     obstacles
 }
 
-/// Returns an obstacle unless `free` bytes on `host` hold an image twice, as Docker needs it, and leave
-/// 1 GiB.
+/// Returns an obstacle unless `host` has the disk space to copy a container image of `image` bytes. `free`
+/// must be at least twice that size, plus 1 GiB. An unknown `free` is an obstacle too.
 pub(super) fn no_room(host: &str, image: u64, free: Option<u64>) -> Option<Obstacle> {
     let needed = image.saturating_mul(2).saturating_add(1 << 30);
     if free.is_some_and(|free| free >= needed) {
@@ -205,12 +207,12 @@ pub(super) fn conflicts(
 
     let mut different = Vec::new();
     for (path, kind) in paths {
-        let is_taken = if directories.contains(path.as_str()) {
+        let is_occupied = if directories.contains(path.as_str()) {
             !is_directory(kind)
         } else {
             files.contains(path.as_str())
         };
-        if is_taken && !equal.contains(path) {
+        if is_occupied && !equal.contains(path) {
             different.push(path.as_str());
         }
     }

@@ -35,8 +35,9 @@ pub(super) fn is_local(address: &Address) -> bool {
     is_wildcard_host(&host) || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Returns the flags that differ from host to host. The configuration decides, and the model fills in
-/// addresses that it leaves out.
+/// Returns the flags to set in the new host's copy of the `model` start command, such as `--store`,
+/// `--advertise-addr` and `--join`. Their values come from the configuration of `host`. A listen address that
+/// is not configured is derived from the model's.
 ///
 /// Fails only for a fault in the configuration of `host`.
 pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Result<Flags, String> {
@@ -52,7 +53,7 @@ pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) 
     // If an option already has the same value on the model host, keep the model's spelling.
     let options = options(host);
     for (name, _) in &options.flags {
-        if flags.iter().all(|(own, _)| own != name) && model.all(name).ne(options.all(name)) {
+        if flags.iter().all(|(listed, _)| listed != name) && model.all(name).ne(options.all(name)) {
             flags.push((name.clone(), options.all(name).map(str::to_owned).collect()));
         }
     }
@@ -80,8 +81,8 @@ fn identity_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) -> Res
     let rpc = host.rpc_address().ok_or("the new host has no advertise_addr")?;
     let port = rpc.port().unwrap_or(PORT);
 
-    // An address that is not configured is the model's, moved to the new host. Without a `port`, it keeps the
-    // model's port.
+    // An address that is not configured follows the model's: `--http-addr=10.0.0.1:8080` becomes
+    // `10.0.0.4:8080` on the host 10.0.0.4. A given `port` replaces the model's.
     let like_model =
         |flag, port| model.get(flag).map(|address| adapt_address(&Address::new(address), &rpc, port));
     let mut listen = host.listen_addr.clone().or_else(|| like_model("listen-addr", Some(port)));

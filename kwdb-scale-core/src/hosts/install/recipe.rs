@@ -49,9 +49,9 @@ pub(super) fn data_directories(arguments: &Arguments, in_container: bool) -> imp
     arguments.stores().chain(others.filter(is_separate_directory).map(|path| path.trim_end_matches('/')))
 }
 
-/// Returns the mode for the copy of a file that has `mode` on the model. The copy belongs to root, and only
-/// root may write it. Its group, through which the node's user reaches it, may read and run it if the
-/// original's owner could.
+/// Returns the mode for the copy of a file that has `mode` on the model. For example, 4700 becomes 750, and
+/// 666 becomes 644. The copy belongs to root, and only root may write it. The node's user reaches it through
+/// the group, which may read and run it if the original's owner could.
 fn permissions_of_copy(mode: u32) -> u32 {
     const READ_AND_EXECUTE: u32 = 0o5;
     const OWNER_SHIFT: u32 = 6;
@@ -63,7 +63,9 @@ fn permissions_of_copy(mode: u32) -> u32 {
     OWNER_WRITE | of_owner << OWNER_SHIFT | of_owner << GROUP_SHIFT | of_others
 }
 
-/// Returns the recipe for `host`, whose unit is called `unit`, or the reason why the model cannot be copied.
+/// Works out the files and directories that make `host` a copy of the model. `model` is the model's systemd
+/// service, and `files` has its programs and scripts. The copy's unit is called `unit`, and its node joins
+/// through `join`. The error says why the model cannot be copied.
 pub(super) fn recipe(
     model: &Service,
     files: &Files,
@@ -115,7 +117,9 @@ pub(super) fn recipe(
     Ok(Recipe { paths, texts, max_map_count, service, missing, compose_plugin, command })
 }
 
-/// Returns the helper scripts, the installer's records and the library path of the new host.
+/// Returns the new host's text files other than its service: the model's helper scripts and the records of
+/// KWDB's installer, each adapted to `host`, and a file that tells the dynamic linker where KWDB's libraries
+/// are.
 fn helper_files(files: &Files, service: &Service, host: &KwbaseHost, join: &[Address]) -> Vec<Text> {
     let mut texts =
         Vec::from_iter(files.texts.iter().map(|file| adapt_helper_file(file, service, host, join)));
@@ -176,7 +180,8 @@ fn has_path_below(paths: &BTreeMap<String, PathKind>, directory: &str) -> bool {
     paths.keys().any(|path| Path::new(path).starts_with(directory))
 }
 
-/// Adds the links to files that are copied.
+/// Adds the model's symbolic links to `paths`, which lists what to create on the new host. A link is added
+/// only if its target is copied too.
 ///
 /// Fails if a link beside the programs leads out of their directory, to something that is not copied.
 fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<(), String> {
@@ -199,7 +204,8 @@ fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<()
     Ok(())
 }
 
-/// Adds the directories that the node's user owns, and the parents of all paths.
+/// Adds to `paths`, which lists what to create on the new host, the node's data directories, its user's home,
+/// and the parents of all paths.
 fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) -> Result<(), String> {
     let arguments = service.arguments_on_machine();
     let directories = || data_directories(&arguments, service.compose_file.is_some());
@@ -229,10 +235,11 @@ fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) ->
     Ok(())
 }
 
-/// Adapts a helper script, or a record of the installer (`create_info_files` in kaiwudb_install.sh).
+/// Returns the new host's version of a file of the model: a helper script such as kw-sql.sh, or MODE or NODE,
+/// in which KWDB's installer records its choices (`create_info_files` in kaiwudb_install.sh).
 fn adapt_helper_file(file: &Text, service: &Service, host: &KwbaseHost, join: &[Address]) -> Text {
-    // In a container, paths and ports differ from the machine's. The records have the machine's, while a
-    // script runs kwbase beside the node, and needs the container's.
+    // MODE has the paths and ports of the machine. A script needs those inside the container, if there is
+    // one, because it runs kwbase there.
     let text = match file.path.as_str() {
         MODE_FILE => adapt_mode_record(&file.text, &service.arguments_on_machine(), host),
         NODE_FILE => {
@@ -245,7 +252,9 @@ fn adapt_helper_file(file: &Text, service: &Service, host: &KwbaseHost, join: &[
     Text { text, ..file.clone() }
 }
 
-/// Puts the host's store, ports and name into the text of [`MODE_FILE`].
+/// Adapts the model's [`MODE_FILE`], in which KWDB's installer records its choices, to the new host. Lines 4
+/// to 6 get its store, its node's port and its HTTP port, and the last line its name or IP address.
+/// `on_machine` is the new start command, with paths and ports as seen outside any container.
 fn adapt_mode_record(text: &str, on_machine: &Arguments, host: &KwbaseHost) -> String {
     let (name, port) = host.rpc_address().as_ref().map(with_port).unwrap_or_default();
     let store = on_machine.stores().next().unwrap_or_default().to_owned();
@@ -269,13 +278,13 @@ fn replace_lines(text: &str, replacements: &[(usize, String)]) -> String {
 /// Points the `--host` and `--certs-dir` of each command in a script at the new node.
 fn adapt_script(text: &str, arguments: &Arguments, host: &KwbaseHost) -> String {
     let sql = local_sql_address(arguments, host).map(|sql| sql.to_string());
-    let mut own = vec![("host".to_owned(), Vec::from_iter(sql))];
+    let mut new_flags = vec![("host".to_owned(), Vec::from_iter(sql))];
     if let Some(directory) = arguments.get("certs-dir") {
-        own.push(("certs-dir".to_owned(), vec![directory.to_owned()]));
+        new_flags.push(("certs-dir".to_owned(), vec![directory.to_owned()]));
     }
 
     // Line by line, because `replace` keeps only the first use of a flag.
-    text.split_inclusive('\n').map(|line| flags::replace(line, &own, &[])).collect()
+    text.split_inclusive('\n').map(|line| flags::replace(line, &new_flags, &[])).collect()
 }
 
 /// Returns the address at which a client on the node's own machine reaches it. That is 127.0.0.1 if the node

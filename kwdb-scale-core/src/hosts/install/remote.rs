@@ -53,14 +53,15 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
         fingerprint.map(str::to_owned).ok_or_else(|| self.changed_error("the image"))
     }
 
-    /// Runs `target.sh`, and returns its reply.
+    /// Runs `target.sh`, the script that inspects and changes a new host, and returns its output. `words` are
+    /// a subcommand, such as `look`, and its arguments. `input` is the standard input.
     pub(super) async fn run_target_script(
         &self,
         [user, group]: Account<'_>,
         words: &[&str],
         input: String,
     ) -> Result<String, PortError> {
-        // The script takes its verb first, then the unit and the account, then the arguments of the verb.
+        // The order is `SUBCOMMAND UNIT USER GROUP ARGUMENTS…`.
         let fixed = [self.unit(), user, group];
         let words = words.iter().take(1).chain(&fixed).chain(words.iter().skip(1));
 
@@ -79,7 +80,8 @@ impl<H: HostTransport + ?Sized> Remote<'_, H> {
         Ok(stdout)
     }
 
-    /// Returns the standard output. An error never quotes that, because it may hold an environment file.
+    /// Runs `command` on the host, and returns its standard output. An error quotes only the standard error,
+    /// because the output may hold an environment file with secrets.
     pub(super) async fn run(&self, command: Command) -> Result<String, PortError> {
         let output = self.transport.run(&self.host.name, &command.deadline(self.deadline)).await?;
         if output.end.success() {

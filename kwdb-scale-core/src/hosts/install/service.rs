@@ -176,7 +176,8 @@ impl Service {
         ))
     }
 
-    /// Returns the file and the line that contain `text`.
+    /// Returns `PATH:LINE` of the first line in the service's files that contains `text`, for an error
+    /// message. Skips comments. Without such a line, returns "its start command".
     pub(super) fn place_of(&self, text: &str) -> String {
         let files = self.units.iter().chain(&self.compose_file).chain(&self.environments);
         let place = files.chain(&self.container_environment).find_map(|file| {

@@ -207,6 +207,8 @@ fn a_link_may_not_leave_the_copied_tree() {
     assert!(is_link_copied("/var/lib/kaiwudb/x").unwrap_err().contains("outside"));
 }
 
+/// `model.sh files` lists what to copy from the model's installation. Here that must be only kwbase, a
+/// library and the link to it.
 #[test]
 fn data_logs_and_keys_are_not_listed() {
     let dir = tempfile::tempdir().unwrap();
@@ -375,8 +377,11 @@ fn a_container_gets_the_hosts_directories_and_ports() {
             .ends_with("=/kaiwudb/certs --host=127.0.0.1:26257\n")
     );
 
-    let owned = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
-    assert_eq!(Vec::from_iter(owned.map(|(path, _)| path)), ["/etc/kaiwudb/certs", "/var/lib/kaiwudb"]);
+    let data_directories = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
+    assert_eq!(
+        Vec::from_iter(data_directories.map(|(path, _)| path)),
+        ["/etc/kaiwudb/certs", "/var/lib/kaiwudb"]
+    );
 
     // These values are those of the model's compose file.
     let container = container(&recipe.service).unwrap();

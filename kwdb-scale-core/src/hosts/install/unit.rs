@@ -61,10 +61,9 @@ pub(super) fn adapt(
     }
 
     let mut service = model.clone();
-    // `own` has the flags whose values differ from host to host.
-    let mut own = own_flags(&model.arguments_on_machine(), host, join)?;
+    let mut host_flags = own_flags(&model.arguments_on_machine(), host, join)?;
     if let Some(file) = &mut service.compose_file {
-        own = container::adapt(&mut file.text, &arguments, own)?;
+        host_flags = container::adapt(&mut file.text, &arguments, host_flags)?;
     }
 
     // Replaces the model's host name or IP address with the new host's.
@@ -72,8 +71,8 @@ pub(super) fn adapt(
         (Some(old), Some(new)) if !is_local(&old) => flags::replace_host(text, old.host(), new.host()),
         _ => text.to_owned(),
     };
-    set_flags(&mut service, &own, &rename)?;
-    verify_flags(model, &service, &own, &rename)?;
+    set_flags(&mut service, &host_flags, &rename)?;
+    verify_flags(model, &service, &host_flags, &rename)?;
 
     if let Ok(of_copy) = SharedFlags::from_arguments(&service.arguments())
         && let Ok(of_model) = SharedFlags::from_arguments(&arguments)
@@ -85,18 +84,20 @@ pub(super) fn adapt(
         ));
     }
 
-    let command = redacted_command(&service, &own, &options(host));
+    let command = redacted_command(&service, &host_flags, &options(host));
     let mut adapted = Adapted { service, max_map_count: None, missing: BTreeSet::new(), command };
     adapted.adapt_directives(tools)?;
     Ok(adapted)
 }
 
-/// Replaces each of the flags where it is written, and appends the others to the start command.
+/// Gives a copy of the model's service the new host's flags. A flag such as `--store` is replaced wherever
+/// the model has it: in the unit, an environment file or the Compose file. One that the model lacks is
+/// appended to the start command.
 ///
 /// `own` has the new host's flags, and `rename` puts its name in place of the model's in a text.
 fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String) -> Result<(), String> {
     const SHORT: &[(&str, &str)] = &[("-s", "store"), ("-j", "join")];
-    // A unit takes `%` for the start of a specifier.
+    // A unit must spell `%` as `%%`, as in `--cache=25%%`.
     let escaped: Flags = own
         .iter()
         .map(|(name, values)| (name.clone(), values.iter().map(|value| value.replace('%', "%%")).collect()))
@@ -129,9 +130,11 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
     Ok(())
 }
 
-/// Checks the result of editing the model's start command. The command of `copy` must have the new host's
-/// flags, `own`, and otherwise equal the model's, without an empty word. `rename` puts the new host's name in
-/// place of the model's.
+/// Checks that the text edits of the start command have worked. They miss, for example, `-s /data` in an
+/// environment file.
+///
+/// `copy` must have the new host's flags, which `own` lists. Its other flags must equal those of `model` once
+/// `rename` has replaced the model's host name, and no argument may be empty.
 fn verify_flags(
     model: &Service,
     copy: &Service,
@@ -144,9 +147,9 @@ fn verify_flags(
         Vec::from_iter(others.map(|(name, value)| (name.clone(), rename(value))))
     };
 
-    let wrong_own_flag =
+    let unapplied_flag =
         own.iter().find(|(name, values)| copied.all(name).ne(values)).map(|(name, _)| name.as_str());
-    if wrong_own_flag.is_none()
+    if unapplied_flag.is_none()
         && other_flags(&copied) == other_flags(&model.arguments())
         && !copy.command().contains(&String::new())
     {
@@ -154,7 +157,7 @@ fn verify_flags(
     }
 
     // If no single flag is to blame, the message uses `--store` as its example.
-    let flag = format!("--{}", wrong_own_flag.unwrap_or("store"));
+    let flag = format!("--{}", unapplied_flag.unwrap_or("store"));
     Err(format!(
         "{} spells a flag in a way that cannot be adapted; write it as {flag}=VALUE, without quotes",
         model.place_of(&flag)
@@ -177,6 +180,7 @@ fn redacted_command(service: &Service, own: &Flags, options: &Arguments) -> Stri
 
     for (name, value) in arguments.flags.iter().filter(|(name, _)| name != "join") {
         let is_switch = value == "true";
+        // `is_written` means that the command has the value itself, and not a variable such as `$ARGS`.
         let is_configured = own.iter().any(|(own, _)| own == name) || options.get(name).is_some();
         let is_written = || written.all(name).any(|written| written == value);
         if is_switch || (!may_be_secret(name, value) && (is_configured || is_written())) {
@@ -193,8 +197,8 @@ fn may_be_secret(flag: &str, value: &str) -> bool {
 }
 
 impl Adapted {
-    /// Gives the commands of the unit the new host's programs, and refuses the directives that are not known
-    /// to be safe.
+    /// Rewrites the unit's calls of `sysctl` and Docker Compose to use their paths on the new host, which
+    /// `tools` lists. Fails if any other line is not known to be safe to copy.
     fn adapt_directives(&mut self, tools: &Tools) -> Result<(), String> {
         let Self { service, max_map_count, missing, .. } = self;
         // Returns the path of a program on the new host, and notes it as missing if there is none.
@@ -239,8 +243,8 @@ impl Adapted {
             unit.text = text;
         }
 
-        // If the model's unit does not set `vm.max_map_count`, the model gets it from elsewhere, such as
-        // /etc/sysctl.d.
+        // The model's kernel may have a raised `vm.max_map_count` that its unit does not set, for example
+        // from /etc/sysctl.d. The new unit then sets that value.
         if max_map_count.is_none()
             && let Some(count) = service.max_map_count
             && count > DEFAULT_MAP_COUNT
@@ -262,19 +266,21 @@ fn compose_tool_name(program: &str) -> &'static str {
     if file_name(program) == "docker" { "docker compose" } else { "docker-compose" }
 }
 
-/// Fails unless the directive at `place` may be copied as it is.
+/// Fails unless the line `key=value` of a systemd unit may be copied to a new host. The only commands that
+/// pass are `ExecStart` and a signal to the node, such as `ExecStop=/bin/kill $MAINPID`. `place` locates the
+/// line in the error.
 fn check_directive_is_safe(key: &str, value: &str, place: &str) -> Result<(), String> {
     if is_command(key, value) && key != "ExecStart" && !is_kill(value) {
         return Err(format!("{place} has a command that is not known to be safe: {key}={value}"));
     }
-    // A refused directive is harmless while it is switched off.
+    // For example, `DynamicUser=yes` is refused, but `DynamicUser=no` is harmless.
     if REFUSED_DIRECTIVES.contains(&key) && !["", "no", "false"].contains(&value) {
         return Err(format!("{place} has {key}, which is not copied to another host"));
     }
     Ok(())
 }
 
-/// Edits the text of the `ExecStart` that is in effect.
+/// Edits the last `ExecStart` line of the unit and its drop-in files, which is the one that systemd runs.
 fn edit_exec_start(service: &mut Service, edit: impl FnOnce(&mut String)) {
     for unit in service.units.iter_mut().rev() {
         let mut lines = Line::parse_all(&unit.text);
@@ -303,7 +309,8 @@ fn program_and_arguments(command: &str) -> Vec<&str> {
     words
 }
 
-/// Returns the value of `[sudo] sysctl -w vm.max_map_count=N`. On Debian the installer leaves `sysctl` out.
+/// Returns `N` if `command` is `[sudo] sysctl -w vm.max_map_count=N`. Also accepts `sudo -w …`, which KWDB's
+/// installer writes if it finds no sysctl.
 fn parse_max_map_count(command: &str) -> Option<u64> {
     let words = program_and_arguments(command);
     let (last, before) = words.split_last()?;

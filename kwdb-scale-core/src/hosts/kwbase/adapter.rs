@@ -185,7 +185,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
-    /// Returns the host on which a command through `via` runs.
+    /// Returns the host on which to run a kwbase command that contacts the gateway `via`: the gateway's own
+    /// host if it is configured, or else the `control` host.
     pub(crate) fn command_host(&self, via: &Gateway) -> Result<&KwbaseHost, PortError> {
         let host = via.host.iter().chain(&self.control).find_map(|h| self.hosts.get(h));
         host.ok_or_else(|| {
@@ -195,6 +196,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
+    /// Runs a command on `host`, and logs kwbase's warnings. A failed command becomes an error, whose kind
+    /// depends on what it has printed.
     pub(super) async fn run(
         &self,
         host: &KwbaseHost,
@@ -269,8 +272,9 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
     }
 
-    /// Searches a host for processes whose command line has one word of each of `groups`. If there are any,
-    /// returns a text with `what` and their ids.
+    /// Searches a host for processes whose command line has one word of each of `groups`. For example,
+    /// `[["node"], ["drain", "decommission"]]` matches `kwbase node drain`. If there are any, returns a
+    /// message with their process ids, which calls the command `what`.
     pub(crate) async fn find_running_command(
         &self,
         host: &KwbaseHost,
@@ -301,28 +305,28 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(Some(format!("{what} on host {} ({process} {})", host.name, list.join(", "))))
     }
 
-    /// Searches every host on which a command through one of the gateways may run. A match on any host wins;
-    /// otherwise a host that cannot be searched is an error.
+    /// Calls `find_running_command` on each host that runs the commands for a gateway in `via`. Returns the
+    /// first match. Without a match, fails if a host could not be searched.
     async fn find_running_command_via(
         &self,
         via: &[Gateway],
         what: &str,
         groups: &search::WordGroups,
     ) -> Result<Option<String>, PortError> {
-        let mut runners: BTreeMap<&HostName, &KwbaseHost> = BTreeMap::new();
+        let mut command_hosts: BTreeMap<&HostName, &KwbaseHost> = BTreeMap::new();
         // No command can have run through a gateway that has no known host.
         for host in via.iter().filter_map(|gateway| self.command_host(gateway).ok()) {
-            runners.insert(&host.name, host);
+            command_hosts.insert(&host.name, host);
         }
 
         // If there is nowhere to search, fail with the error of the first gateway.
-        if runners.is_empty()
+        if command_hosts.is_empty()
             && let Some(gateway) = via.first()
         {
             self.command_host(gateway)?;
         }
 
-        let searches = runners.into_values().map(|host| self.find_running_command(host, what, groups));
+        let searches = command_hosts.into_values().map(|host| self.find_running_command(host, what, groups));
         first_found(join_all(searches).await)
     }
 
@@ -385,16 +389,16 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let extra_items = found.also.clone();
         let mut facts = inspect::facts(host, found);
 
-        // Connect to the ports only if the machine lacks Linux's table of sockets. Not with a prefix: its
-        // container may have its own network, and a connection from outside would reach the engine's proxy
-        // instead.
+        // Without /proc/net/tcp, find the open ports by connecting to them. Skip that for a node in a
+        // container (`exec_prefix`): the connection could reach Docker's proxy instead of the node.
         if facts.listening.known().is_none() && host.exec_prefix.is_empty() {
             facts.listening = self.probe_open_addresses(host).await;
         }
         Ok((facts, extra_items))
     }
 
-    /// Runs the probe script on a host. If the script fails there, the facts of the report are unknown.
+    /// Runs the probe, the shell script that collects the facts of a host, together with the script `also`.
+    /// Fails if the host cannot be reached. If only the script fails, every fact in the report is unknown.
     pub(super) async fn probe(
         &self,
         host: &KwbaseHost,

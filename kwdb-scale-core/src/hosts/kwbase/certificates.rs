@@ -42,8 +42,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(CertificateDirectory { transport: &self.transport, host, dir: certs_dir, tag: &job.tag, deadline })
     }
 
-    /// Returns the order for a node's certificates. They must be valid for the names in the job, those in the
-    /// host's configuration, and the authority's `extra_names`.
+    /// Returns the request to issue a new node's certificates. They must be valid for `job.names`, for the
+    /// addresses in the host's configuration, and for the configured `extra_names`.
     pub(crate) fn issue_order(&self, job: &CertifyHost, deadline: Duration) -> Result<IssueOrder, PortError> {
         let host = self.require_host(&job.host)?;
         let names = node_names(
@@ -59,7 +59,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         })
     }
 
-    /// Obtains certificates from the issuer, stages them on the host, and verifies that they match the order.
+    /// Puts new certificates into a temporary directory on the host, without installing them yet. Fails
+    /// unless they have the certificate authority (CA) and the names that `order` asks for.
     async fn stage_certificates(
         &self,
         directory: &CertificateDirectory<'_, H>,
@@ -79,6 +80,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         };
 
         let staged = match job.method {
+            // The CA's key is copied to the host, which makes its certificates itself.
             Certificates::Archive => {
                 let archive = authority.issuer.archive(order).await?;
                 if archive.authority().fingerprint != order.authority {
@@ -134,7 +136,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         }
     }
 
-    /// Reads the `ca.crt` of a member, and returns its [`trusted_fingerprint`].
+    /// Returns the fingerprint of the certificate authority (CA) in a member's `ca.crt`. If the file has
+    /// several, prefers `issuing_ca`, the fingerprint of the CA that signs the new certificates.
     async fn read_trusted_ca(&self, host: &KwbaseHost, issuing_ca: &str) -> Fact<String> {
         let Security::Certs { certs_dir } = &host.security else {
             return Fact::unknown("it is configured insecure");
@@ -191,7 +194,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         let found = authority.issuer.authority(READ_TIMEOUT).await?;
         let issuing_ca = &found.certificate.fingerprint;
 
-        // Find out which CA each member and each other party trusts.
+        // Find out which certificate authority (CA) each member trusts. `authority.trusted` has further
+        // `ca.crt` files to compare, such as the operator's.
         let reads = members.iter().filter_map(|name| self.host(name)).map(|host| async move {
             let fingerprint = self.read_trusted_ca(host, issuing_ca).await;
             (format!("host {}", host.name), fingerprint)
@@ -256,7 +260,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for Kwbase<H> {
         })
     }
 
-    /// Issues certificates for a host, stages them there, and puts them in place of the old ones.
+    /// Issues certificates for a host, checks them in a temporary directory there, and puts them in place of
+    /// the old ones.
     async fn install(&self, job: &CertifyHost) -> Result<(), PortError> {
         // Several commands share the deadline. Those that generate keys get a larger part, because that is
         // slow on a busy machine.

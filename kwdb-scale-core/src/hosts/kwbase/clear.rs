@@ -63,7 +63,8 @@ fn script_argv(script: String) -> [String; 4] {
     ["sh".to_owned(), "-c".to_owned(), script, search::CLEAR.to_owned()]
 }
 
-/// Parses the reply, and returns what was done in one line.
+/// Parses the output of the script that clears old data, and returns what it has moved or deleted, in one
+/// line. An error also lists what was changed before the failure.
 pub(super) fn read_summary(host: &KwbaseHost, output: &CommandOutput) -> Result<String, PortError> {
     const CHANGE: char = 'C';
     const FAILURE: char = 'F';
@@ -179,9 +180,9 @@ mod tests {
         // A name that a shell would expand if it were not passed as an argument.
         let a = create_store(&dir, "a $(touch canary) '\"--x*;");
         let aside = dir.join("a.node-5");
-        let job = [old_directory(&a, Some(&aside))];
+        let consent = [old_directory(&a, Some(&aside))];
 
-        let report = clear(&host(&[&a]), &job).unwrap();
+        let report = clear(&host(&[&a]), &consent).unwrap();
 
         assert!(report.contains("was moved to"), "{report}");
         assert!(aside.join("kwbase.start_mode").is_file());
@@ -192,13 +193,13 @@ mod tests {
 
         // A second run does not overwrite the data that was moved aside.
         fs::write(a.join("CURRENT"), "x").unwrap();
-        let error = clear(&host(&[&a]), &job).unwrap_err();
+        let error = clear(&host(&[&a]), &consent).unwrap_err();
         assert!(error.contains("is there already"), "{error}");
         assert!(a.join("CURRENT").is_file());
 
         // A rerun recovers from a crash between the move and the `mkdir`.
         fs::remove_dir_all(&a).unwrap();
-        clear(&host(&[&a]), &job).unwrap();
+        clear(&host(&[&a]), &consent).unwrap();
         assert!(a.is_dir() && aside.join("kwbase.start_mode").is_file());
     }
 
@@ -228,11 +229,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let a = create_store(&dir.path().canonicalize().unwrap(), "a [*]");
         fs::create_dir_all(a.join("logs/lost+found/deep")).unwrap();
-        let job = [to_delete(&a)];
+        let consent = [to_delete(&a)];
         fs::create_dir_all(a.join("lost+found/#12")).unwrap();
         fs::write(a.join("lost+found/#13"), "recovered").unwrap();
 
-        clear(&host(&[&a]), &job).unwrap();
+        clear(&host(&[&a]), &consent).unwrap();
 
         // Only the lost+found at the top stays, with its content. The one in logs is deleted.
         assert_eq!(fs::read_dir(&a).unwrap().count(), 1);
@@ -261,8 +262,8 @@ mod tests {
             (&file, "no directory"),
             (&create_store(&dir, "two\nlines"), "line break"),
         ] {
-            let job = [old_directory(&a, Some(&dir.join("a.aside"))), to_delete(bad)];
-            let error = clear(&host(&[&a, bad]), &job).unwrap_err();
+            let consent = [old_directory(&a, Some(&dir.join("a.aside"))), to_delete(bad)];
+            let error = clear(&host(&[&a, bad]), &consent).unwrap_err();
             assert!(error.contains(why) && error.starts_with("host n5"), "{error}");
             assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
         }
@@ -283,12 +284,12 @@ mod tests {
 
         let mount = |at: &Path| format!("mount -t tmpfs none '{}'", at.display());
         let aside = dir.join("aside");
-        // The job deletes what is in `a`, and deletes or moves `b`.
-        let job = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
+        // The operator consents to deleting what is in `a`, and to deleting or moving `b`.
+        let consent = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
 
         for at in [b.join("ts db"), b.join("ts db/deep")] {
             for aside in [None, Some(&*aside)] {
-                let Some(done) = clear_after_mounting(&mount(&at), &host(&[&a, &b]), &job(aside)) else {
+                let Some(done) = clear_after_mounting(&mount(&at), &host(&[&a, &b]), &consent(aside)) else {
                     // This machine cannot create a mount namespace.
                     return;
                 };
@@ -302,7 +303,7 @@ mod tests {
 
         // A mount point in another directory is no obstacle, even if the store's name begins with its name.
         let unrelated = create_store(&dir, "b");
-        clear_after_mounting(&mount(&unrelated), &host(&[&a, &b]), &job(None)).unwrap().unwrap();
+        clear_after_mounting(&mount(&unrelated), &host(&[&a, &b]), &consent(None)).unwrap().unwrap();
         assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
     }
 
@@ -313,18 +314,21 @@ mod tests {
         let dir = dir.path().canonicalize().unwrap();
         let aside = dir.join("aside");
 
-        // A directory that is bind-mounted on itself has the same device as its parent.
+        // Store `b` is bind-mounted on itself. Such a mount point is easy to miss, because it has the same
+        // device as its parent.
         let a = create_store(&dir, "a");
         let b = create_store(&dir, "b c");
         let bind = format!("mount --bind '{0}' '{0}'", b.display());
-        let job = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
+        let consent = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
 
-        let Some(moved) = clear_after_mounting(&bind, &host(&[&a, &b]), &job(Some(&aside))) else { return };
+        let Some(moved) = clear_after_mounting(&bind, &host(&[&a, &b]), &consent(Some(&aside))) else {
+            return;
+        };
         let error = moved.unwrap_err();
         assert!(error.contains("is a mount point and cannot be moved"), "{error}");
         assert!(a.join("kwbase.start_mode").is_file());
 
-        clear_after_mounting(&bind, &host(&[&a, &b]), &job(None)).unwrap().unwrap();
+        clear_after_mounting(&bind, &host(&[&a, &b]), &consent(None)).unwrap().unwrap();
         assert_eq!(fs::read_dir(&b).unwrap().count(), 0);
     }
 
@@ -335,13 +339,13 @@ mod tests {
         let dir = dir.path().canonicalize().unwrap();
         let a = create_store(&dir, "a");
 
-        // A job lists the files that the store holds now. That list is what the operator consents to.
+        // Each consent lists the files that the store holds now, so it lacks precious.doc.
         let delete = [to_delete(&a)];
         let move_aside = [old_directory(&a, Some(&dir.join("a.aside")))];
 
-        for job in [delete, move_aside] {
+        for consent in [delete, move_aside] {
             fs::write(a.join("precious.doc"), "x").unwrap();
-            let error = clear(&host(&[&a]), &job).unwrap_err();
+            let error = clear(&host(&[&a]), &consent).unwrap_err();
             assert!(error.contains("does not hold what the consent was given for"), "{error}");
             assert!(a.join("precious.doc").is_file() && a.join("kwbase.start_mode").is_file());
             fs::remove_file(a.join("precious.doc")).unwrap();
@@ -374,9 +378,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let a = create_store(&dir.path().canonicalize().unwrap(), "a");
 
-        let mut job = [to_delete(&a)];
-        job[0].entries.reverse();
-        clear(&host(&[&a]), &job).unwrap();
+        let mut consent = [to_delete(&a)];
+        consent[0].entries.reverse();
+        clear(&host(&[&a]), &consent).unwrap();
     }
 
     #[test]
@@ -391,8 +395,8 @@ mod tests {
             clear(&host(&[first, second]), &[to_delete(first), to_delete(second)])
         };
         let open = |path: &Path| fs::File::options().create(true).append(true).open(path).unwrap();
-        let assert_refused = |said: Result<String, String>| {
-            let error = said.unwrap_err();
+        let assert_refused = |result: Result<String, String>| {
+            let error = result.unwrap_err();
             assert!(error.contains(&format!("process {} (", std::process::id())), "{error}");
             assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
         };

@@ -14,7 +14,8 @@ pub(super) struct ClusterName {
 }
 
 impl ClusterName {
-    /// Returns the name in the flags of `host`, or else the one with which the gateway was started.
+    /// Returns the `--cluster-name` in the `extra_flags` of `host`, or else the one with which the gateway
+    /// was started. The gateway's answer is cached.
     ///
     /// Returns `None` if the name cannot be read. If the cluster has one, kwbase then fails and names it, and
     /// a retry reads it again.

@@ -55,7 +55,8 @@ pub(super) fn question(
     }
 }
 
-/// Returns the directory of the file for a start's output. A service has no such file.
+/// Returns the directory of the file that receives the output of `kwbase start`. `None` if a unit or a
+/// container starts the node, because there is no such file then.
 fn output_dir(host: &KwbaseHost) -> Option<String> {
     if host.owner.is_service() {
         return None;
@@ -71,7 +72,7 @@ pub(super) fn command(host: &KwbaseHost, question: &Question) -> CommandLine {
     host.on_machine("inspect", question.argv())
 }
 
-/// Converts the result of the probe to the facts of the host.
+/// Combines `found`, which the inspection script has reported, with the configuration of `host`.
 pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     let version = found.build.known().and_then(|build| Version::parse(build).ok());
     found.machine.clashes = host.port_conflicts(version);
@@ -88,9 +89,10 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
         SharedFlags::parse(&configured)
     };
 
-    // A unit that is yet to be installed gets the configured values.
-    let has_own_command = host.owner.is_service() && !found.command.words.is_empty();
-    let command = if has_own_command { &found.command.words } else { &configured };
+    // Use the command of the unit or container. If that is not installed yet, it will get the configured
+    // values.
+    let has_service_command = host.owner.is_service() && !found.command.words.is_empty();
+    let command = if has_service_command { &found.command.words } else { &configured };
     let placement = Placement::from_command(command);
 
     // Only a host that uses `deploy.sh` adds a script to the probe, whose items are in `also`. `deploy.sh`
@@ -122,8 +124,8 @@ pub(super) fn facts(host: &KwbaseHost, mut found: Report) -> HostFacts {
     facts
 }
 
-/// Reports an `--external-io-dir` as unknown if the probe did not cover it, whether it is in the configured
-/// command or in the one that was found.
+/// Records the exports in an `--external-io-dir` as unknown if the inspection has not listed that directory.
+/// Takes the flag from the `configured` start command, and from the start command that was found on the host.
 fn add_unprobed_exports(found: &mut Report, configured: &[String]) {
     let exports = found.setup.exports.get_or_insert_default();
     for command in [configured, &found.command.words] {
@@ -155,8 +157,9 @@ pub(super) fn addresses_in_use(addresses: Vec<Address>, ports: &[Listener]) -> V
     addresses.into_iter().filter(|address| is_in_use(address, ports)).collect()
 }
 
-/// Returns `true` if a listener occupies `address`. Any listener on the port counts for a host name, and for
-/// a loopback address, which may stand for a wildcard.
+/// Returns `true` if a listening socket occupies `address`. For example, `10.0.0.5:26257` is occupied by
+/// `0.0.0.0:26257`, but not by `10.0.0.6:26257`. If `address` has a host name, or a loopback address that may
+/// stand for `0.0.0.0`, every socket on its port counts.
 fn is_in_use(address: &Address, listeners: &[Listener]) -> bool {
     let mut on_port = listeners.iter().filter(|listener| Some(listener.port) == address.port());
     match address.host().parse::<IpAddr>() {

@@ -47,11 +47,11 @@ fn tail_argv(file: String) -> [String; 5] {
     ["sh".to_owned(), "-c".to_owned(), SCRIPT.to_owned(), "sh".to_owned(), file]
 }
 
-/// Picks the last lines and the last warnings. KWDB logs statistics every few seconds, which would hide the
-/// cause.
+/// Picks the lines of a node's log that may explain a failure: the last few lines, and the last few warnings
+/// and errors. The end alone is not enough, because KWDB logs statistics every few seconds.
 fn excerpt(log: &str) -> Vec<String> {
     let text = output::last_lines(log, usize::MAX);
-    // These lines repeat the command line and the environment, which may contain secrets.
+    // Drop the `[config]` lines: they show the command line and the environment, which may contain secrets.
     let lines: Vec<&str> = text.lines().filter(|line| !line.contains("[config]")).collect();
 
     let mut warnings_left = EXCERPT_LINES;

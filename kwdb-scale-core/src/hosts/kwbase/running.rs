@@ -37,8 +37,9 @@ pub(super) fn check_argv(host: &KwbaseHost) -> Vec<String> {
     argv
 }
 
-/// Parses the reply. Returns `Some(false)` only if all evidence was available, and `None` if it is
-/// inconclusive.
+/// Decides from the output of the command of `check_argv` whether `node` runs on `host`. One sign proves that
+/// it does: its process, the lock on its store, or its listening socket. Returns `Some(false)` only if no
+/// sign can have been missed, and otherwise `None`.
 ///
 /// Hidden processes are an error, because the caller's fallback, a refused connection, would prove nothing.
 pub(super) fn read_is_running(
@@ -73,7 +74,7 @@ pub(super) fn read_is_running(
         return Ok(Some(true));
     }
 
-    // The machine's table does not cover a container that has its own network.
+    // The machine's table of sockets does not cover a container that has its own network.
     let same_network = host.exec_prefix.is_empty() && !matches!(host.owner, Owner::Container { .. });
     if same_network && has_listener_at_node_address(host, &reply) {
         return Ok(Some(true));
@@ -96,8 +97,9 @@ pub(super) fn read_is_running(
     Ok(if is_stopped { Some(false) } else { None })
 }
 
-/// Reads the evidence of which node the machine belongs to. The item `B` has the address that its store
-/// advertises, and is empty if the store does not say.
+/// Collects the addresses that show whether `reply` came from the right machine: those of its network
+/// interfaces, and those that its store and its running nodes advertise. The store's is the item
+/// `B<address>`, or just `B` if the store may have data but its address cannot be read.
 fn read_signs(host: &KwbaseHost, reply: &Reply<'_>) -> Signs {
     let facts = Facts::from_items(reply.items());
     let commands = command_lines(reply.items());
@@ -113,7 +115,8 @@ fn read_signs(host: &KwbaseHost, reply: &Reply<'_>) -> Signs {
     }
 }
 
-/// Returns whether the owner reports a process, or `None` if it was not asked or did not answer.
+/// Returns whether the node's owner, such as its unit, reports a running process. Its answer is the item `O`
+/// of `reply`. Returns `None` if it was not asked or did not answer.
 fn owner_has_process(host: &KwbaseHost, reply: &Reply<'_>) -> Option<bool> {
     match owner::read_process(&host.name, &host.owner, reply.first('O')?) {
         Ok(process) => process.pid.map(|pid| pid != 0),
@@ -145,8 +148,8 @@ fn is_command_of_node(host: &KwbaseHost, node: &StopNode, words: &[&str]) -> boo
     // Two containers may use the same path for different stores, so the address must match too.
     let address = arguments.address().filter(|address| !address.ip().is_some_and(|ip| ip.is_unspecified()));
     let has_prefix = !host.exec_prefix.is_empty();
-    let is_another = has_prefix && address.is_some_and(|address| address != node.address);
-    host.has_store_of(&arguments) && !is_another
+    let is_other_container = has_prefix && address.is_some_and(|address| address != node.address);
+    host.has_store_of(&arguments) && !is_other_container
 }
 
 #[cfg(test)]

@@ -22,8 +22,9 @@ const SCRIPT: &str = include_str!("search.sh");
 /// The words to search for. A process must have one word of each group.
 pub(crate) type WordGroups = Vec<Vec<String>>;
 
-/// Returns the command that searches for processes with one word of each group. It runs on the machine
-/// itself, which also sees the processes of its containers.
+/// Returns the command that searches for processes whose arguments have one word of each group. For example,
+/// `[["node"], ["drain", "decommission"]]` matches `kwbase node drain`. It runs on the machine itself, which
+/// also sees the processes of its containers.
 pub(crate) fn command(host: &KwbaseHost, groups: &WordGroups) -> CommandLine {
     let script = [SEES_ALL, SCRIPT].concat();
     let mut argv: Vec<String> = ["sh", "-c", &script, "kwdb-scale-look"].map(str::to_owned).to_vec();
@@ -36,7 +37,8 @@ pub(crate) fn command(host: &KwbaseHost, groups: &WordGroups) -> CommandLine {
     host.on_machine("search for running commands", argv)
 }
 
-/// Returns the ids of the processes that were found and whose words `accept` accepts.
+/// Parses the output of a search for processes, and returns the ids of those whose command line passes
+/// `accept`. Fails if the search was incomplete, or could not see all processes.
 pub(crate) fn read_pids(
     host: &KwbaseHost,
     output: &CommandOutput,

@@ -33,7 +33,7 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let output_file = host.start_output();
         self.empty_output_file(host, &output_file).await?;
 
-        // On some hosts the node needs a prefix to outlive the login session.
+        // Some hosts kill a user's processes at logout. There, `systemd-run --scope` keeps the node alive.
         let logout = self.logouts.lock().unwrap_or_else(PoisonError::into_inner).get(&host.name).copied();
         let prefix = logout.unwrap_or_default().prefix();
         let mut command = line.command(node.deadline);
@@ -112,6 +112,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         Ok(output::version(&output.stdout)?.build)
     }
 
+    /// Returns the message for a failed `kwbase start`: advice if the error is a known one, and the last
+    /// lines of its output, which is in `file` on the host. `end` is how the command ended.
     async fn explain_failed_start(&self, host: &KwbaseHost, file: &str, end: CommandEnd) -> String {
         let text = match self.transport.get(&host.name, file, OUTPUT_MAX).await {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),

@@ -35,11 +35,11 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         self.run_stop(node, StopMode::Stop).await
     }
 
-    /// Stops the node through its unit, container or process, or else with `kwbase quit`. A trial ends after
-    /// the read-only checks.
+    /// Stops the node through its unit, container or process, or else with `kwbase quit`. With
+    /// `StopMode::Trial`, runs only the read-only checks that precede the stop.
     async fn run_stop(&self, node: &StopNode, mode: StopMode) -> Result<(), PortError> {
-        if let Some(owned) = self.host_with_owner(node) {
-            return self.stop_through_owner(owned, node, mode).await;
+        if let Some(node_host) = self.host_with_owner(node) {
+            return self.stop_through_owner(node_host, node, mode).await;
         }
 
         let host = self.command_host(&node.via)?;
@@ -47,8 +47,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let quit = self.add_cluster_name(host, &node.via, quit).await;
 
         // Check again on the host, because the last proof that the node is empty may be a minute old.
-        let guard = self.stop_guard(host, node, mode).await?;
-        let line = host.on_machine("quit", owner::quit_argv(&guard, &quit));
+        let empty_check = self.stop_guard(host, node, mode).await?;
+        let line = host.on_machine("quit", owner::quit_argv(&empty_check, &quit));
         match self.run(host, &line, node.deadline).await {
             Ok(output) => owner::read_quit(&host.name, &output.stdout),
             // The node refused the connection, so it is down already, unless its host reports otherwise. A
@@ -126,8 +126,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
         let grace = drain_wait(node.deadline);
         let drain = host.node_drain(&node.address, Some(MAX_DRAIN_BEFORE_UNIT_STOP.min(grace / 2)))?;
         let drain = self.add_cluster_name(host, &node.via, drain).await;
-        let guard = self.stop_guard(host, node, mode).await?;
-        let stop = owner::stop_argv(host, &guard, &drain, grace.as_secs());
+        let empty_check = self.stop_guard(host, node, mode).await?;
+        let stop = owner::stop_argv(host, &empty_check, &drain, grace.as_secs());
 
         let output = self.run_script(host, stop, node.deadline).await?;
         let report = match owner::read_stop(&host.name, &host.owner, &output.stdout) {
@@ -140,8 +140,8 @@ impl<H: HostTransport + ?Sized> Kwbase<H> {
 
         tracing::debug!(host = %host.name, owner = %host.owner, was_down = report.was_down, "stopped");
         if let Some(policy) = report.kept {
-            // The container has kept its restart policy. That happens only with podman below 5.1, and without
-            // podman-restart.service, so it does not start at boot.
+            // Podman before 5.1 cannot remove a container's restart policy. There, only
+            // podman-restart.service applies the policy at boot.
             tracing::warn!(host = %host.name, owner = %host.owner, policy, "the engine cannot change the restart policy");
         }
         Ok(())

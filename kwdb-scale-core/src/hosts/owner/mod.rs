@@ -21,12 +21,13 @@ use crate::hosts::reply;
 use crate::ports::{PortError, PortErrorKind};
 use crate::topology::{Address, HostName, NodeId, StartMode};
 
-/// Returns the first three arguments of the scripts: the kind of owner, its name, and the container engine. A
-/// plain process has its store in place of the name, and the command that inspects that in place of the
-/// engine.
+/// Returns the three arguments that tell the start and stop scripts what manages the node's process, such as
+/// `["systemd", "kaiwudb", ""]` or `["container", "kwdb4", "docker"]`.
 fn owner_arguments(host: &KwbaseHost) -> [String; 3] {
     match &host.owner {
         Owner::Pid => {
+            // A plain process has no name, so it is found by its first store. The third argument is a shell
+            // command that identifies that directory.
             let store = host.stores.first().map_or("", |store| store.path.trim_end_matches('/'));
             ["pid".to_owned(), store.to_owned(), users::places(&[], [store])]
         }
@@ -38,8 +39,8 @@ fn owner_arguments(host: &KwbaseHost) -> [String; 3] {
 
 /// Returns the configured values that the start command of the host's unit or container must match.
 pub(crate) fn expected_start_values(host: &KwbaseHost) -> Described {
-    // Paths can be compared only if the command sees the same ones as the configuration names. In a container
-    // it may not.
+    // A container's command has paths inside the container. The configuration has those too only if the host
+    // has an `exec_prefix`, such as `docker exec`. Otherwise paths are not compared.
     let has_paths = host.owner.has_paths_of_host(!host.exec_prefix.is_empty());
     let stores =
         if has_paths { host.stores.iter().map(|store| store.path.clone()).collect() } else { Vec::new() };
@@ -81,6 +82,9 @@ pub(crate) struct Guard<'a> {
 }
 
 impl Guard<'_> {
+    /// Returns the arguments with which a script confirms that the node may be stopped: its id, its address,
+    /// the command that shows its status, and the command that counts its replicas, or an empty text to skip
+    /// that.
     fn arguments(&self) -> [String; 4] {
         [
             self.node.0.to_string(),
@@ -100,8 +104,9 @@ fn script_argv(parts: &[&str], arguments: impl IntoIterator<Item = String>) -> V
     fixed.into_iter().chain(arguments).collect()
 }
 
-/// Returns the command that stops a node through its owner. `grace` is the number of
-/// seconds that a container or process gets to end by itself.
+/// Returns the command that runs stop.sh, which stops a node through its owner. `guard` has the commands that
+/// first confirm that the node is marked and empty, and `drain` drains it. `grace` is the number of seconds
+/// that a container or process gets to end by itself.
 pub(crate) fn stop_argv(
     host: &KwbaseHost,
     guard: &Guard<'_>,
@@ -190,7 +195,8 @@ pub(crate) fn read_stop(
                 return fail(PortErrorKind::NotFound, format!("it does not exist ({rest}); check its name"));
             }
             "unclear" => return fail(PortErrorKind::CommandFailed, format!("nothing was stopped: {rest}")),
-            // The owner is in a passing state, such as starting or stopping.
+            // The state may pass: the owner is starting or stopping, or its process holds no store of the
+            // node.
             "passing" => {
                 return fail(PortErrorKind::ShuttingDown, format!("nothing was stopped: it is {rest}"));
             }
@@ -221,7 +227,8 @@ pub(crate) struct OwnerProcess {
     pub(crate) restarts: bool,
 }
 
-/// Parses the reply of the start script.
+/// Reads from the output of start.sh the process id of a unit or container, and whether systemd is about to
+/// restart it. Fails if it does not exist, if the script has failed, or if the last line, `end`, is missing.
 pub(crate) fn read_process(host: &HostName, owner: &Owner, stdout: &str) -> Result<OwnerProcess, PortError> {
     let fail = |kind, what: String| Err(PortError::new(kind, format!("{owner} on {host}: {what}")));
 

@@ -103,8 +103,9 @@ impl Launch {
         Self::new(environment.expand(words))
     }
 
-    /// Returns the command of the container that a unit runs. Unless `is_inside`, its paths and ports are the
-    /// machine's.
+    /// Returns the start command of a node whose unit runs the Compose `file`. With `is_inside`, paths and
+    /// ports are as the container sees them. Otherwise they are translated: with the volume `/data:/store`,
+    /// `--store=/store` becomes `--store=/data`.
     fn of_compose(file: &Compose, facts: &Facts<'_>, is_inside: bool) -> Self {
         let environment = unit_environment(facts);
         let other_file =
@@ -118,8 +119,9 @@ impl Launch {
         Self { words, doubt, directory: None }
     }
 
-    /// Reads the command of the unit from the probe's answer. `is_inside` is `true` if a prefix leads into
-    /// the node's container.
+    /// Returns the kwbase command that the host's unit runs, directly or through a Compose file. `is_inside`
+    /// is `true` if the host has an `exec_prefix`, such as `docker exec`. A container's paths then stay as
+    /// they are, instead of being translated to the machine's.
     pub(super) fn read_unit(facts: &Facts<'_>, is_inside: bool) -> Self {
         let mut launch = match compose_file(facts) {
             Some(file) => Self::of_compose(&file, facts, is_inside),
@@ -151,8 +153,10 @@ fn working_directory(facts: &Facts<'_>, command: &[String]) -> Option<String> {
     }
 }
 
-/// Returns the compose file, if the unit runs the installer's container.
+/// Returns the host's Docker Compose file, if its unit starts the node with that file, as in a container
+/// installation by KWDB's installer.
 fn compose_file(facts: &Facts<'_>) -> Option<Compose> {
+    // `systemctl show` prints `ExecStart={ path=… ; argv[]=COMMAND ; … }`.
     let (_, start) = facts.unit("ExecStart")?.split_once("argv[]=")?;
     let starts_node = ComposeCommand::starts_node(start.split(" ; ").next()?, facts.unit("WorkingDirectory"));
     if !starts_node {
@@ -161,7 +165,8 @@ fn compose_file(facts: &Facts<'_>) -> Option<Compose> {
     facts.one("compose").filter(|text| !text.is_empty()).map(Compose::parse)
 }
 
-/// Returns a digest of each setting that a copy of this host would inherit.
+/// Returns the SHA-256 of each setting that `--install` would copy from this host, by names such as `--cache`
+/// or `LimitNOFILE`. A check compares them to find members that are set up differently from the model.
 fn setting_digests(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) -> BTreeMap<String, String> {
     // Each host has its own values for these.
     const PER_HOST_FLAGS: [&str; 8] = [
@@ -205,7 +210,8 @@ fn setting_digests(facts: &Facts<'_>, command: &Launch, file: Option<&Compose>) 
     all
 }
 
-/// Reads what the probe reported about the unit and the login. `command` is the unit's.
+/// Collects the conditions under which a node would start on the inspected host, such as its memory, the
+/// limits of its systemd unit, and whether a logout kills processes. `command` is the unit's start command.
 pub(super) fn setup(facts: &Facts<'_>, command: &Launch) -> Setup {
     let file = compose_file(facts);
     let limit = |property| {

@@ -179,8 +179,8 @@ impl Question {
         self.directories.iter().filter(|(_, purpose)| *purpose != DirectoryUse::External).count()
     }
 
-    /// Returns the time-series directory of a host without `--ts-store`. A mount or a link may put it on a
-    /// separate disk.
+    /// Returns `FIRST_STORE/tsdb`, where KWDB keeps time-series data by default, or `None` if the host has a
+    /// `--ts-store`. A mount or a link may put that directory on another disk than the store.
     fn default_series(&self) -> Option<String> {
         let first = |wanted| self.directories.iter().find(|(_, purpose)| *purpose == wanted);
         if first(DirectoryUse::TimeSeries).is_some() {
@@ -198,8 +198,9 @@ impl Question {
         argv
     }
 
-    /// Returns the command for the part of the probe that inspects the machine itself. The caller appends the
-    /// command for the inner part. See [`OUTSIDE`] for the arguments.
+    /// Returns the command that runs outside.sh, which inspects the machine itself, after the shell functions
+    /// that it needs. The caller appends the command that inspects the place where kwbase runs, such as a
+    /// container. See [`OUTSIDE`] for the arguments.
     fn argv_on_machine(&self) -> Vec<String> {
         // `also` is a caller's extra script. It is joined with the probe's own pieces into one script.
         let also = self.also.as_ref().map(ExtraScript::embedded_text).unwrap_or_default();

@@ -57,11 +57,14 @@ pub(crate) fn all_unknown(question: &Question, why: &str) -> Report {
     read_items(question, &[], &[], None, why)
 }
 
-/// Parses the probe's reply. Its outer part ran on the machine, and its inner part where kwbase runs, which
-/// may be a container. If the inner part is missing, `stderr` provides the reason.
+/// Parses the output of the probe, the script that inspects a host. `question` says what it was asked, and
+/// `trip` when it was sent and answered.
+///
+/// The output is a list of items, each ending with NUL. The outer part, outside.sh, reports on the machine.
+/// The inner part, inside.sh, runs where kwbase does, which may be a container. If that part has failed, its
+/// facts are unknown, and `stderr` provides the reason.
 pub(crate) fn read(question: &Question, stdout: &str, stderr: &str, trip: Option<RoundTrip>) -> Report {
-    // `X` marks the items of an extra script. The last item, `Z`, has the exit code of the part that ran
-    // behind the prefix.
+    // `X` marks the items of an extra script. The last item, `Z`, has the exit code of the inner part.
     let (extra_items, items): (Vec<&str>, Vec<&str>) =
         Reply::read(stdout).items().iter().partition(|item| item.starts_with('X'));
     let Some(exit_code) = items.last().and_then(|last| last.strip_prefix('Z')) else {
@@ -106,8 +109,8 @@ fn why_inner_part_is_missing(question: &Question, exit_code: &str, stderr: &str)
     if last_error.is_empty() { ended } else { format!("{ended}: {}", text(&last_error)) }
 }
 
-/// Builds the result from the items of both parts. `why_missing` is the reason for facts whose items are
-/// absent.
+/// Builds the report on a host from the items that its inspection has printed. A fact without an item is
+/// unknown, for the reason `why_missing`.
 ///
 /// `outer_items` describe the machine, and `inner_items` the place where kwbase runs, which may be a
 /// container.
@@ -210,12 +213,13 @@ fn read_items(
     }
 }
 
-/// Notes in `setup` the release that the unit's `command` starts, and the address that it advertises by
-/// default. `configured` is the configured path of kwbase.
+/// Records in `setup` which release of KWDB the unit's start `command` runs, and which address the node
+/// advertises if no flag names one. `configured` is the path of kwbase in the host's configuration, and
+/// `inner` is what inside.sh has reported.
 fn add_what_unit_starts(setup: &mut Setup, configured: &str, command: &[String], inner: &Facts<'_>) {
     let Some(program) = command.first() else { return };
 
-    // The probe asks the unit's program for its version only if that differs from the configured one.
+    // inside.sh reports this item only if the unit's program has another path than `configured`.
     if inner.one("unit-version-state").is_some() {
         setup.unit_build = Some(kwbase_release(&text(program), inner, "unit-version", NOT_REPORTED));
     } else {
@@ -258,7 +262,7 @@ fn deploy_scripts(facts: &Facts<'_>, why_unreported: &str) -> Fact<Vec<String>> 
     }
 }
 
-/// Returns the reason why the output of a start cannot be written, if one is known.
+/// Returns the reason why the host cannot create the file for the output of `kwbase start`, if one is known.
 fn output_fault(question: &Question, facts: &Facts<'_>) -> Option<String> {
     let dir = question.output_dir.as_ref()?;
     match facts.one("output")? {
@@ -268,7 +272,8 @@ fn output_fault(question: &Question, facts: &Facts<'_>) -> Option<String> {
     }
 }
 
-/// Returns the nodes that were found. An empty list is known only if the probe could see every process.
+/// Returns `found`, the node processes on a host, as a fact. Finding none proves nothing if /proc hides the
+/// processes of other accounts, so the fact is then unknown.
 fn visible_processes(
     found: Vec<NodeProcess>,
     items: &[&str],
@@ -294,7 +299,8 @@ fn reserved_bytes_by_mount(facts: &Facts<'_>) -> BTreeMap<String, u64> {
         .collect()
 }
 
-/// Returns the facts of each store of the question. The probe reports them in the same order, without paths.
+/// Returns the facts of each store directory that `question` asks about. The host's reply has them in the
+/// same order, without their paths.
 fn store_facts(question: &Question, items: &[&str], why_missing: &str) -> Vec<StoreFacts> {
     let mut reported = parse_stores(items).into_iter();
     let unreported = || StoreFacts {
@@ -310,7 +316,8 @@ fn store_facts(question: &Question, items: &[&str], why_missing: &str) -> Vec<St
     stores
 }
 
-/// Parses the stores in the probe's reply. Each begins with its state, and its details follow.
+/// Parses what the inspection script reports about store directories. An item is a letter and a value. An `S`
+/// item begins a store, and the items after it describe that store: `NLOCK` says that it has a file `LOCK`.
 fn parse_stores(items: &[&str]) -> Vec<StoreFacts> {
     const STATE: &str = "S";
     const TOO_MANY_ENTRIES: &str = "M";
@@ -392,7 +399,8 @@ fn add_directory_entry(content: &mut Fact<StoreContent>, name: String) {
     }
 }
 
-/// Returns `true` if the three files with which commands log in are readable.
+/// Returns `true` if the host can read ca.crt, client.root.crt and client.root.key, with which kwbase
+/// commands log in to the cluster.
 fn are_credentials_readable(items: &[&str], why_missing: &str) -> Fact<bool> {
     // Each file has an item `C+NAME` if it is readable, and `C-NAME` otherwise.
     let mut readable = 0;
@@ -419,8 +427,9 @@ fn listening_sockets(items: &[&str], why_missing: &str) -> Fact<Vec<Listener>> {
     Fact::Known(sockets)
 }
 
-/// Parses the items of `probe::KEY_AND_VERSION_CHECKS`: the program's release, and the comparison of the key
-/// with the certificate if there is a key.
+/// Parses the output of the shell functions `version` and `pair` in looks.sh. Returns the release of
+/// `program`, such as `V3.2.1`, and whether a private key belongs to its certificate. The latter is `None` if
+/// no key was compared.
 pub(crate) fn parse_release_and_key_match(
     program: &str,
     items: &[&str],
@@ -460,7 +469,9 @@ fn kwbase_release(program: &str, facts: &Facts<'_>, key: &str, why_missing: &str
     }
 }
 
-/// Parses the installer's record `name` with `read`. It is `Known(None)` if the file does not exist.
+/// Parses with `read` a file in which KWDB's installer has recorded its choices. `name` is its key in the
+/// host's reply: `mode` for the file MODE, or `node` for NODE. Returns `Known(None)` if the file does not
+/// exist.
 fn installer_file<T>(
     facts: &Facts<'_>,
     name: &str,
@@ -539,7 +550,8 @@ fn container_state(
     }
 }
 
-/// Returns the file system of each directory of the question. The probe reports them in the same order.
+/// Returns the size and the free disk space for each of `question.directories`. The host's reply has one line
+/// of `df` for each, in the same order.
 fn file_systems(question: &Question, facts: &Facts<'_>, why_missing: &str) -> Vec<FileSystem> {
     let mut spaces = facts
         .all("space")
@@ -647,8 +659,9 @@ fn read_rights(value: &str, directory: &str) -> Option<Rights> {
     (path == directory).then(|| Rights { mode, owner: text(owner), group: text(group) })
 }
 
-/// Computes the clock offset from the machine's two readings. The first was taken after the probe was sent,
-/// and the second before it was answered, so together they bound the offset.
+/// Computes how far a host's clock is ahead of ours. `readings` are the host's times at the start and the end
+/// of a script. `trip` has our times of sending the script and of receiving its reply. If we sent it at 90
+/// and had the reply at 92, and the host read 100 and 101, the host is 9 to 10 seconds ahead.
 fn clock_offset(readings: &[&str], trip: Option<RoundTrip>, why_unreported: &str) -> Fact<ClockOffset> {
     let Some(trip) = trip else { return Fact::unknown("no clock to compare with was given") };
     let [first, .., last] = readings else { return Fact::unknown(why_unreported) };

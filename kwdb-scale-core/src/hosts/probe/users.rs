@@ -129,19 +129,20 @@ mod tests {
         }
         std::os::unix::fs::symlink(&store, &link).unwrap();
 
-        let both = [&*series, &*link];
-        assert_eq!(users_of(DIRECTLY, &both).unwrap(), Fact::Known(Vec::new()));
+        // Neither of these paths names the store itself: only the link leads to it.
+        let series_and_link = [&*series, &*link];
+        assert_eq!(users_of(DIRECTLY, &series_and_link).unwrap(), Fact::Known(Vec::new()));
 
         // kwbase takes a POSIX lock, and the simulated node a BSD lock.
         let lock = open(&store.join("LOCK"));
         fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
-        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &both).unwrap()), DirectoryHold::Lock);
+        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
         drop(lock);
 
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
         assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &[&store]).unwrap()), DirectoryHold::Lock);
-        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &both).unwrap()), DirectoryHold::Lock);
+        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
 
         // In another mount namespace, the directory has another path.
         let bind = format!("mount --bind \"$0\" {}; \"$@\"", quote::quote(series.to_str().unwrap()));
@@ -153,10 +154,11 @@ mod tests {
 
         // An open file counts without a lock.
         let log = open(&store.join("log"));
-        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &both).unwrap()), DirectoryHold::File);
+        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::File);
 
         drop(log);
-        assert_eq!(users_of(DIRECTLY, &both).unwrap(), Fact::Known(Vec::new()));
+        assert_eq!(users_of(DIRECTLY, &series_and_link).unwrap(), Fact::Known(Vec::new()));
+        // No shell has run the `$(touch canary)` in the store's name.
         assert!(!Path::new("canary").exists());
     }
 
@@ -287,6 +289,7 @@ mod tests {
         }
     }
 
+    /// The users of a directory are the processes that use it, not accounts.
     #[test]
     #[ignore = "needs root"]
     fn users_are_unknown_if_locks_may_be_invisible_or_the_reply_is_malformed() {
@@ -314,7 +317,7 @@ mod tests {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");
         }
 
-        // The prefix that should lead to the directory fails.
+        // The command that should enter the node's container, as `docker exec` does, fails.
         let nowhere = places(&["sh".into(), "-c".into(), "exit 1".into()], ["/d"]);
         assert!(
             run_users_script(DIRECTLY, &nowhere)

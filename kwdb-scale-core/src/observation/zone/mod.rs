@@ -190,9 +190,9 @@ impl Zone {
         self.constraints_literal.as_deref().and_then(unquote).unwrap_or_default()
     }
 
-    /// Returns a statement that removes the constraints that refer to one of `localities`, and one that
-    /// restores them. With `all`, every constraint is removed. Returns `None` if the zone has no constraints
-    /// of its own.
+    /// Returns two `CONFIGURE ZONE` statements. One removes the constraints that name a part of one of
+    /// `localities`, such as `+region=a` for `region=a,zone=1`, and the other restores them. With `all`,
+    /// every constraint is removed. Returns `None` if this configuration sets no constraints itself.
     ///
     /// The statements are only shown to the operator. This library never runs them.
     pub(crate) fn constraint_cure(&self, localities: &[&Locality], all: bool) -> Option<Cure> {
@@ -201,7 +201,8 @@ impl Zone {
         Some(self.alter_statements("constraints", &sql_literal(&format_groups(&kept)), old))
     }
 
-    /// Like [`Self::constraint_cure`], for lease preferences.
+    /// Returns two `CONFIGURE ZONE` statements for the operator. One removes the lease preferences for
+    /// `localities`, and the other restores them. Returns `None` if this configuration sets none itself.
     pub(crate) fn lease_cure(&self, localities: &[&Locality]) -> Option<Cure> {
         let old = self.lease_literal.as_deref()?;
         let kept = without_localities(self.lease_preferences.known()?, localities);
@@ -280,7 +281,8 @@ impl ZoneSet {
         self.zones.iter()
     }
 
-    /// Returns the zones that may apply to `range`, or the reason why they cannot be determined.
+    /// Returns the zone configurations that may apply to `range`, or the reason why they are unknown. There
+    /// are several if an index or a partition of the range's table has its own.
     ///
     /// The result also has the lowest and the highest of their replication factors.
     pub(crate) fn candidates(&self, range: &RangeRow) -> Fact<Candidates<'_>> {
@@ -315,7 +317,8 @@ impl ZoneSet {
         Fact::Known(Candidates { zones, min, max })
     }
 
-    /// Returns the most specific zone of a range, ignoring those of indexes and partitions.
+    /// Returns the zone configuration that applies to a range. For a table's range, that is the table's, else
+    /// its database's, else the default. Ignores the configurations of indexes and partitions.
     fn base_zone(&self, key_space: KeySpace, range: &RangeRow) -> Option<&Zone> {
         let specific = match key_space {
             KeySpace::Named(name) => self.named_range_zone(name),
@@ -367,7 +370,9 @@ enum KeySpace {
     Table(u64),
 }
 
-/// Derives from a range's start key which kind of zone applies to it. `None` if the key is not understood.
+/// Derives from a range's start key whose data it holds, which decides its zone configuration. For example,
+/// `/Table/78/1` belongs to table 78, and `/System/NodeLiveness` to `RANGE liveness`. `None` if the key is
+/// not understood.
 fn key_space_of(range: &RangeRow) -> Option<KeySpace> {
     let key = range.start_key.as_str();
     if key == "/Min" || key.starts_with("/Meta") {
@@ -389,7 +394,7 @@ fn key_space_of(range: &RangeRow) -> Option<KeySpace> {
     // The start key has the table's id. The row's own `table_id` is the fallback, where 0 means none.
     let by_key = key.strip_prefix("/Table/").and_then(|rest| rest.split('/').next()?.parse().ok());
     let id = by_key.or(range.table_id.filter(|id| *id != 0))?;
-    // These ids cannot have a zone of their own.
+    // These ids cannot have a zone configuration of their own.
     if id <= MAX_SYSTEM_CONFIG_ID || PSEUDO_TABLES.contains(&id) {
         Some(KeySpace::SystemDatabase)
     } else {
@@ -410,7 +415,9 @@ fn parse_num_replicas(row: &ZoneRow, target: &str) -> Fact<u32> {
     }
 }
 
-/// Parses the field `constraints` or `lease_preferences`. A zone that lacks the field has no groups.
+/// Parses the field `name`, which is `constraints` or `lease_preferences`, of the zone configuration for
+/// `target`, such as `RANGE default`. An absent field gives an empty list. `fields` is `None` if KWDB has
+/// returned NULL for the configuration.
 fn parse_constraint_field(
     fields: Option<&[(String, String)]>,
     name: &str,
@@ -526,8 +533,9 @@ fn parse_counted_group(entry: &str) -> Option<ConstraintGroup> {
     })
 }
 
-/// Removes the constraints that refer to one of `localities`. A group with a replica count is removed
-/// entirely if it has such a constraint.
+/// Removes the constraints that name a part of one of `localities`. For `region=a`, `[+region=a, +disk=ssd]`
+/// becomes `[+disk=ssd]`. A group with a replica count, such as `{"+region=a,+disk=ssd": 1}`, is removed
+/// entirely.
 fn without_localities(groups: &[ConstraintGroup], localities: &[&Locality]) -> Vec<ConstraintGroup> {
     let mut kept = Vec::new();
     for group in groups {

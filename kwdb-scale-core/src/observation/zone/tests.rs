@@ -80,7 +80,7 @@ fn parses_and_evaluates_recorded_constraints() {
     let set = ZoneSet::build(&observed_zones());
     let unknown_attributes = None;
 
-    // This partition wants one replica on a node with both tiers.
+    // This partition wants one replica on a node that has `region=NODE1` as well as `zone=x`.
     let joint = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
     let groups = joint.constraints.known().unwrap();
     assert_eq!(groups.len(), 1);
@@ -103,8 +103,8 @@ fn parses_and_evaluates_recorded_constraints() {
     assert_eq!(groups[0].allows(&"region=NODE2".into(), unknown_attributes), Some(true));
 }
 
-/// Each `restore` has the constraints that the zone has in the recording. `exclude` has those that are left
-/// without the given locality.
+/// A cure is a pair of SQL statements. `exclude` removes the constraints that name a locality, and `restore`
+/// sets them again as `observed_zones` has them.
 #[test]
 fn cure_statements_remove_a_constraint_and_restore_the_original() {
     let set = ZoneSet::build(&observed_zones());
@@ -133,7 +133,7 @@ fn cure_statements_remove_a_constraint_and_restore_the_original() {
     assert!(cure.exclude.ends_with("lease_preferences = '[]';"), "{cure:?}");
     assert!(cure.restore.ends_with("lease_preferences = '[[+region=NODE1]]';"), "{cure:?}");
 
-    // A zone without constraints of its own needs no cure.
+    // This configuration sets no constraints itself, so it needs no cure.
     assert_eq!(zone(&set, "DATABASE app").constraint_cure(&[&n1], all_constraints), None);
 }
 
@@ -161,6 +161,8 @@ fn removing_one_counted_constraint_keeps_the_others() {
     assert!(partition.num_replicas.why_unknown().is_some(), "no full configuration, no factor");
 }
 
+/// The ranges and the zone configurations were recorded from a real cluster. The test counts the ranges that
+/// are assigned to each configuration.
 #[test]
 fn maps_recorded_ranges_to_their_zones() {
     let zones = observed_zones();
@@ -173,23 +175,23 @@ fn maps_recorded_ranges_to_their_zones() {
         *by_target.entry(candidates.zones[0].target.clone()).or_default() += 1;
     }
 
-    // The counts match `system.replication_stats` of such a cluster: 33 + 2 ranges in database system (the
-    // two tables with their own configuration inherit its factor), 1 meta, 2 system, 1 liveness, and 18 in
-    // the default zone.
+    // KWDB's own `system.replication_stats` counts 35 ranges for the database system. Two of them are listed
+    // apart here, because their tables have a configuration of their own.
     assert_eq!(by_target["DATABASE system"], 33);
     assert_eq!(by_target["TABLE system.public.replication_stats"], 1);
     assert_eq!(by_target["TABLE system.public.replication_constraint_stats"], 1);
     assert_eq!(by_target["RANGE meta"], 1);
     assert_eq!(by_target["RANGE system"], 2);
     assert_eq!(by_target["RANGE liveness"], 1);
-    // These two tables of the recording have a zone of their own, and one range each.
+    // These two user tables have a configuration of their own, and one range each.
     assert_eq!(by_target["TABLE app.public.kv"], 1);
     assert_eq!(by_target["TABLE \"My DB\".public.\"T 1\""], 1);
 }
 
 #[test]
 fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
-    // In the recording, table 79 (app.pt) has no zone of its own, but its partitions a and b have.
+    // In `observed_zones`, table 79 (app.pt) has no zone configuration, so that of its database applies. Its
+    // partitions a and b each have one.
     let set = ZoneSet::build(&observed_zones());
     let range = RangeRow {
         range_id: RangeId(60),

@@ -88,7 +88,8 @@ fn check_certify_authority(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that the plan's CA is the inspected one, and that nobody is known to trust another.
+/// Checks that the plan makes certificates with the certificate authority (CA) that the observation has
+/// inspected. Also reports each party that is known to trust a different CA.
 fn check_observed_authority(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for (index, authority) in authorities(case) {
         match &observation.authority {

@@ -138,6 +138,8 @@ fn check_no_refusal(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that each duration of the policy is positive, that `samples` is at least 2, and that `stall_after`
+/// is not shorter than the time between two polls.
 fn check_policy_sane(case: &Case<'_>, report: &mut Report) {
     let policy = &case.plan.policy;
     for (name, value) in [
@@ -240,6 +242,7 @@ fn without_members(case: &Case<'_>, mut nodes: BTreeSet<NodeId>) -> BTreeSet<Nod
     nodes
 }
 
+/// Checks that no host joins and no node leaves unless the request asks for it.
 fn check_change_asked(case: &Case<'_>, report: &mut Report) {
     let (hosts, nodes) = requested_changes(case, &case.plan.request.operation);
     for host in case.plan.change.add.iter().filter(|h| !hosts.contains(h)) {
@@ -294,6 +297,7 @@ fn check_leaving_as_changed(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that a plan has steps if it changes the members, and none otherwise.
 fn check_empty_iff_nothing(case: &Case<'_>, report: &mut Report) {
     match (case.plan.change.kind, case.plan.steps.len()) {
         (OperationKind::Nothing, 0) => {}
@@ -331,13 +335,14 @@ fn check_start_mode_uniform(case: &Case<'_>, report: &mut Report) {
     for (id, node) in &case.fingerprint().nodes {
         match node.start_mode.known() {
             Some(known) if known == mode.as_str() => {}
-            // Gossip drops a dead node's descriptor after two hours, so its start mode may be unknown.
+            // Gossip forgets a dead node after two hours, so its start mode may be unknown.
             None if node.class == NodeClass::Dead || case.plan.gone().contains(id) => {}
             _ => report.in_plan(format!("node {} runs with {}, the plan says {mode}", id.0, node.start_mode)),
         }
     }
 }
 
+/// Checks that nodes leave only a multi-replica cluster.
 fn check_single_replica_stays(case: &Case<'_>, report: &mut Report) {
     if case.plan.start_mode != StartMode::MultiReplica && case.something_leaves() {
         report.in_plan(format!(
@@ -348,7 +353,8 @@ fn check_single_replica_stays(case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Checks that `known_ids` has every node that the plan names. A new node is recognised by an id outside it.
+/// Checks that `known_ids`, the ids of all nodes at planning time, has every node that the plan names. The
+/// executor would take a node that is missing there for one that has just joined.
 fn check_known_ids(case: &Case<'_>, report: &mut Report) {
     let plan = case.plan;
     let named: BTreeSet<NodeId> = plan
@@ -429,7 +435,8 @@ fn check_gateways_distinct(case: &Case<'_>, report: &mut Report) {
 /// Checks that no gateway is a leaving node, by its id or by its address.
 fn check_gateways_stay(case: &Case<'_>, report: &mut Report) {
     let first_step = 0;
-    // In a one-by-one replacement, nodes that leave in later rounds may serve as gateways until then.
+    // In a one-by-one replacement, only the first node to leave is ruled out. The others may serve as
+    // gateways until their turn.
     let ruled_out =
         if case.is_one_by_one() { case.left_or_leaving_next(first_step) } else { case.leaving_ids() };
 
@@ -492,8 +499,8 @@ fn check_members_before(case: &Case<'_>, report: &mut Report) {
 fn check_members_after(case: &Case<'_>, report: &mut Report) {
     let before = case.plan.members_before;
     let after = case.plan.members_after;
-    // A node that was marked before the plan is not in `members_before`, so it is not subtracted. The
-    // exception is an adopted node, whose decommission the plan takes over.
+    // A node that was marked before the plan is not in `members_before`, so it is not subtracted. A take-over
+    // is the exception: its nodes (`adopted_count`) do count there.
     let leaving = case.plan.leaving.iter().filter(|leaving| !case.was_leaving(leaving.node)).count()
         + case.adopted_count();
     let joins = case.joins().count();

@@ -194,7 +194,7 @@ fn check_observed_start_mode(case: &Case<'_>, observation: &Observation, report:
     if case.plan.steps.is_empty() {
         return;
     }
-    // Skip nodes that are down, because gossip drops their descriptors.
+    // Skip nodes that are down, because gossip forgets their start mode.
     let is_down = |node: &&Node| node.class == NodeClass::Dead || has_expired(node, observation);
     for node in unremoved_nodes(observation).filter(|node| !is_down(node)) {
         if node.start_mode.known() != Some(&case.plan.start_mode) {
@@ -212,7 +212,7 @@ fn check_observed_members_before(case: &Case<'_>, observation: &Observation, rep
         observation.nodes.values().filter(|n| n.decommissioning.known().copied() == is_marked).count()
     };
     let least = count(Some(false)) + case.adopted_count();
-    // A node whose decommissioning bit is unknown may or may not be marked.
+    // A node whose mark could not be read may count or not.
     let most = least + count(None);
 
     if !(least..=most).contains(&case.plan.members_before) {
@@ -249,7 +249,8 @@ fn check_observed_leaving(case: &Case<'_>, observation: &Observation, report: &m
     }
 }
 
-/// Compares the address, the stores and the start time of a leaving node with those that the plan pins.
+/// Checks that a leaving node has the address, the stores and the start time that the plan has recorded.
+/// Another start time means that the node has restarted.
 fn check_same_incarnation(case: &Case<'_>, leaving: &Leaving, node: &Node, report: &mut Report) {
     let id = leaving.node.0;
     if node.address.known() != Some(&leaving.address) {
@@ -362,7 +363,7 @@ fn zone_name(zone: &ZoneRow) -> &str {
 }
 
 /// If a node leaves, checks that the remaining and the new members can hold the replicas that each zone
-/// needs.
+/// configuration needs.
 fn check_observed_zone_need(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     if !case.something_leaves() {
         return;
@@ -405,8 +406,9 @@ impl Term {
     }
 }
 
-/// Parses a zone's own constraints into groups, each with its number of replicas, or `None` if it applies to
-/// all replicas. Ignores terms on store attributes, which do not concern localities.
+/// Parses the constraints that a zone configuration sets itself into groups, each with its number of
+/// replicas. `{"+region=a": 1, "+region=b": 2}` has two groups. `[+region=a]` has one, whose number is `None`
+/// because it applies to all replicas. Ignores store attributes such as `+ssd`.
 fn constraint_groups(zone: &ZoneRow) -> Vec<(Vec<Term>, Option<usize>)> {
     let sql = zone.raw_config_sql.as_deref().unwrap_or_default();
     let Some((_, rest)) = sql.split_once("constraints = ") else { return Vec::new() };
@@ -460,8 +462,9 @@ fn ignores_unmet_constraints(observation: &Observation, zone: &ZoneRow) -> bool 
         && ranges.any(|r| r.kind == RangeKind::TimeSeries && r.table_id == Some(zone.zone_id))
 }
 
-/// Checks that enough members remain for each zone constraint that a leaving node satisfies. A new node is
-/// assumed to satisfy all.
+/// Checks that the zone constraints can still be met after the nodes have left. For example, `{"+region=a":
+/// 2}` forbids removing one of the only two nodes in region a. A new node is assumed to meet every
+/// constraint.
 fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     let staying = remaining_members(case, observation);
     let joins = case.joins().count();
@@ -483,8 +486,8 @@ fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report
                 count.or_else(|| Some(needed_replicas(replication_factor(zone)?, case.plan.members_after)));
             let Some(need) = need else { continue };
             // Replicas for which there is already no matching node are placed elsewhere, and stay there.
-            let before = unremoved_nodes(observation).filter(|n| matches_terms(n)).count();
-            let need = need.min(before);
+            let matching_before = unremoved_nodes(observation).filter(|n| matches_terms(n)).count();
+            let need = need.min(matching_before);
 
             let left = staying.iter().filter(|n| matches_terms(n)).count() + joins;
             if left < need {
@@ -499,7 +502,8 @@ fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report
     }
 }
 
-/// Returns the number of replicas that the least demanding zone needs. Every range needs at least as many.
+/// Returns the lowest number of replicas that any zone configuration needs. Every range needs at least as
+/// many.
 fn fewest_replicas_needed(case: &Case<'_>, observation: &Observation) -> usize {
     observation
         .zones
@@ -524,7 +528,7 @@ fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mu
         Fact::Unknown(why) => return report.in_plan(format!("the ranges are not known: {why}")),
     };
 
-    let owner: BTreeMap<StoreId, &Node> =
+    let node_by_store: BTreeMap<StoreId, &Node> =
         observation.nodes.values().flat_map(|n| n.stores.keys().map(move |s| (*s, n))).collect();
     let least = fewest_replicas_needed(case, observation);
 
@@ -532,7 +536,7 @@ fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mu
         let holders: BTreeSet<NodeId> = range
             .replicas
             .iter()
-            .filter_map(|store| owner.get(store))
+            .filter_map(|store| node_by_store.get(store))
             .filter(|n| n.is_healthy() == Fact::Known(true))
             .map(|n| n.id)
             .collect();
@@ -548,6 +552,7 @@ fn check_observed_ranges(case: &Case<'_>, observation: &Observation, report: &mu
     }
 }
 
+/// Checks that no new node gets the address of an existing node, unless this plan removes that one as gone.
 fn check_observed_address_free(case: &Case<'_>, observation: &Observation, report: &mut Report) {
     for join in case.joins() {
         for node in unremoved_nodes(observation).filter(|node| !case.removes_as_dead(node.id)) {

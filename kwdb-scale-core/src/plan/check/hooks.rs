@@ -57,7 +57,8 @@ fn due_hooks(case: &Case<'_>) -> Vec<DueHook> {
         let shutdown =
             case.drains().chain(case.stops()).filter(|(_, it)| *it == node).map(|(index, _)| index).min();
 
-        // A dead node is never stopped, so both its hooks come one stage earlier.
+        // For a live node, `leaving` runs once it is empty, and `removed` once it is stopped. A dead node is
+        // never stopped, so `leaving` runs once it is marked, and `removed` once it is empty.
         let leaving_from = if case.is_repair() { marked } else { empty };
         if let Some(from) = leaving_from {
             let until = shutdown.unwrap_or(end);

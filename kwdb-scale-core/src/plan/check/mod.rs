@@ -284,7 +284,7 @@ impl<'a> Case<'a> {
             || self.drains().chain(self.stops()).next().is_some()
     }
 
-    /// Returns the live members in the fingerprint that do not leave.
+    /// Returns the nodes that were live members at planning time, and do not leave.
     fn survivors(&self) -> BTreeSet<NodeId> {
         let leaving = self.leaving_ids();
         let nodes = self.fingerprint().nodes.iter();
@@ -304,9 +304,9 @@ impl<'a> Case<'a> {
     }
 }
 
-/// Returns the number of replicas that KWDB's allocator wants for replication factor `factor` and `members`
-/// unmarked nodes. With enough members that is the factor. Otherwise it is the largest odd number up to
-/// `members`, but at least 3 and at most the factor.
+/// Returns the number of replicas that KWDB wants for replication factor `factor` and `members` unmarked
+/// nodes. With enough members that is the factor. Otherwise it is the largest odd number up to `members`, but
+/// at least 3 and at most the factor. For example, factor 5 with four members gives 3.
 fn needed_replicas(factor: u32, members: usize) -> usize {
     let factor = usize::try_from(factor).unwrap_or(usize::MAX);
     if members >= factor {

@@ -27,8 +27,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
-/// Checks that the number of members stays between those before and after the plan, or at most one batch
-/// above.
+/// Checks that a one-by-one replacement keeps the number of members between those before and after the plan,
+/// or at most one batch above. For example, replacing three members one at a time allows only 3 or 4.
 fn check_one_by_one_size(case: &Case<'_>, report: &mut Report) {
     if !case.is_one_by_one() {
         return;
@@ -66,9 +66,11 @@ fn check_one_by_one_order(case: &Case<'_>, report: &mut Report) {
 
     for join in case.joins() {
         let marked = case.marks().filter(|(i, _)| *i < join.index).flat_map(|(_, nodes)| nodes);
-        let still: Vec<&NodeId> = marked.filter(|node| !has_left_before(case, **node, join.index)).collect();
-        if !still.is_empty() {
-            report.in_step(join.index, format!("host {} joins while {} leave", join.host, list(still)));
+        let still_leaving: Vec<&NodeId> =
+            marked.filter(|node| !has_left_before(case, **node, join.index)).collect();
+        if !still_leaving.is_empty() {
+            report
+                .in_step(join.index, format!("host {} joins while {} leave", join.host, list(still_leaving)));
         }
     }
 }

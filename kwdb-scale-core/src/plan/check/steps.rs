@@ -342,6 +342,7 @@ fn check_install_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that a host's unit is enabled only in the step directly after its node has joined.
 fn check_enable_after_join(case: &Case<'_>, report: &mut Report) {
     for (index, step) in case.steps() {
         let Step::Enable { host } = step else { continue };
@@ -368,6 +369,7 @@ fn check_join_list(case: &Case<'_>, report: &mut Report) {
                 report.in_step(join.index, format!("the node is to join itself at {address}"));
                 continue;
             }
+            // A one-by-one replacement may also name a node that has joined earlier, or that leaves later.
             if case.is_one_by_one() && case.may_join_through(join.index, address) {
                 continue;
             }
@@ -619,22 +621,24 @@ fn is_work(step: &Step) -> bool {
     !matches!(step, Step::SetSetting { .. } | Step::RestoreSetting { .. } | Step::Verify { .. })
 }
 
-/// Checks that the rate of copies is set once before the work and restored after it, exactly if requested.
+/// Checks that a plan with `--rate` sets each rate setting once, before it adds or removes nodes, and
+/// restores it afterwards. A plan without a rate must not touch these settings.
 fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
     let requested = case.plan.request.operation.extra_options().rate;
     let rate = if case.plan.steps.is_empty() { None } else { requested.map(String::from) };
     let work: Vec<usize> = case.steps().filter(|(_, step)| is_work(step)).map(|(index, _)| index).collect();
 
     for setting in RATE_SETTINGS {
-        // The time budget may accompany a rate, with any value. The other settings must equal the rate.
-        let is_budget = setting == TIME_BUDGET;
+        // `TIME_BUDGET` is a timeout, not a speed. With a rate it is optional, and may have any value. The
+        // other settings must equal the rate.
+        let is_timeout = setting == TIME_BUDGET;
         let mut set = 0;
         let mut restored = 0;
         for (index, step) in case.steps() {
             match step {
                 Step::SetSetting { name, value } if name == setting => {
                     set += 1;
-                    let is_requested = rate.as_ref().is_some_and(|rate| is_budget || value == rate);
+                    let is_requested = rate.as_ref().is_some_and(|rate| is_timeout || value == rate);
                     let precedes_work = work.first().is_some_and(|first| index < *first);
                     if !is_requested || !precedes_work {
                         report.in_step(
@@ -653,15 +657,15 @@ fn check_rate_as_asked(case: &Case<'_>, report: &mut Report) {
             }
         }
 
-        let is_missing = set == 0 && rate.is_some() && !is_budget;
+        let is_missing = set == 0 && rate.is_some() && !is_timeout;
         if set > 1 || set != restored || is_missing {
             report.in_plan(format!("{setting} is set {set} times and restored {restored} times"));
         }
     }
 }
 
-/// Checks that the first step switches redistribution off exactly if requested, and that no unexpected
-/// setting changes.
+/// Checks that the first step switches the rebalancing of time-series ranges off if, and only if,
+/// `--redistribution` asks for that. No other setting may change, except those of a repair or a rate.
 fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
     let wants_off =
         case.plan.request.options.redistribution != Redistribution::Leave && !case.plan.steps.is_empty();
@@ -687,17 +691,18 @@ fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
         is_set = true;
     }
 
-    // The step may be omitted if the setting is already off. The fingerprint holds the value, so a later
-    // change is detected as drift.
+    // The step may be omitted if the setting was off at planning time. The plan records that value, so it no
+    // longer matches the cluster if someone changes the setting.
     let value = case.fingerprint().settings.get(REDISTRIBUTION).and_then(|v| v.known());
     if wants_off && !is_set && value.map(String::as_str) != Some("false") {
         report.in_plan("redistribution was to be switched off and is not");
     }
 }
 
-/// Checks that redistribution is restored exactly if requested, once, and after all the work.
+/// Checks that the setting for the rebalancing of time-series ranges is restored if, and only if, the request
+/// has `--redistribution off-during`. That must happen once, after all other work.
 fn check_restore_as_asked(case: &Case<'_>, report: &mut Report) {
-    // The settings of a repair and of a rate have their own rules, which leaves that of redistribution.
+    // Skip the settings that a repair or `--rate` changes, which other rules check.
     let set: Vec<&String> = case
         .steps()
         .filter_map(|(_, s)| if let Step::SetSetting { name, .. } = s { Some(name) } else { None })
@@ -737,6 +742,7 @@ fn check_restore_as_asked(case: &Case<'_>, report: &mut Report) {
     }
 }
 
+/// Checks that the last step, and no other, is the verification.
 fn check_verify_last(case: &Case<'_>, report: &mut Report) {
     let last = case.plan.steps.len().checked_sub(1);
     for (index, step) in case.steps() {
@@ -759,8 +765,8 @@ fn check_verify_complete(case: &Case<'_>, report: &mut Report) {
     };
 
     let as_set = |ids: &[NodeId]| ids.iter().copied().collect::<BTreeSet<_>>();
-    for twice in repeated(members).into_iter().chain(repeated(left)) {
-        report.in_step(index, format!("node {} is verified twice", twice.0));
+    for duplicate in repeated(members).into_iter().chain(repeated(left)) {
+        report.in_step(index, format!("node {} is verified twice", duplicate.0));
     }
     if as_set(members) != case.survivors() {
         report.in_step(

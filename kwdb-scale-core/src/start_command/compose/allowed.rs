@@ -5,8 +5,8 @@ use super::items::{Mount, Port};
 use super::yaml::{Fault, Field, Node, Value};
 use super::{CERTS, Compose, LIMITS, STORE, TIME_ZONE_MOUNT};
 
-/// Returns a fault for each line that is not on the list of what may be copied. The start command is checked
-/// elsewhere.
+/// Returns a fault for each part of the model's Compose file that `--install` cannot copy, such as a second
+/// service or a top-level `networks` section. The start command is checked elsewhere.
 pub(super) fn find_others(file: &Compose) -> Vec<Fault> {
     let Ok(root) = &file.root else { return Vec::new() };
     let mut faults = Vec::from_iter(root.find_unclear());
@@ -25,7 +25,8 @@ pub(super) fn find_others(file: &Compose) -> Vec<Fault> {
     faults
 }
 
-/// Returns the reasons why a key of the service may not be copied. Empty if it may.
+/// Checks one key of the service in the model's Compose file, such as `ports`. Returns the reasons why
+/// `--install` cannot copy it to a new host, or none if it can.
 fn check_field(field: &Field) -> Vec<Fault> {
     let Field { key, node, .. } = field;
     let is_allowed = match key.as_str() {
@@ -93,7 +94,8 @@ fn check_mount(mount: Mount<'_>) -> Option<Fault> {
     Some(Fault::new(mount.node.line(), what))
 }
 
-/// Returns a fault unless the port is written in the short form, and would mean the same on another host.
+/// Returns a fault unless an entry of `ports` in a Compose file can be copied to another host. `26257:26257`
+/// can. `10.0.0.4:26257:26257` cannot, because the new host lacks that address.
 fn check_port(port: Port<'_>) -> Option<Fault> {
     // `plain` is this port in the short form. `outside` is the machine's port, and `inside` the container's.
     let plain = port.spelled_with(port.outside, port.inside);

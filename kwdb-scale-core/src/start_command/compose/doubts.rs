@@ -21,8 +21,8 @@ const HARMLESS_KEYS: &str = "annotations blkio_config cap_add cap_drop cgroup_pa
 /// The keys of a network that can keep published ports from working.
 const KINDS_OF_NETWORK: &[&str] = &["internal", "external", "driver_opts"];
 
-/// Returns a fault for each line that may change the node's command, paths or ports in a way that is not
-/// understood.
+/// Returns a fault for each line of a Compose file that keeps us from knowing the node's command, paths or
+/// ports, such as an unknown key. The first service must also have the four keys that are listed below.
 pub(super) fn find(file: &Compose) -> Vec<Fault> {
     let root = match &file.root {
         Ok(root) => root,
@@ -47,12 +47,13 @@ pub(super) fn find(file: &Compose) -> Vec<Fault> {
     faults
 }
 
-/// Returns a fault if a top-level key may change how the node starts.
+/// Checks a top-level key of a Compose file. Returns a fault if its effect on the node is unknown. For
+/// example, a network with the key `internal` may keep the published ports from working.
 fn doubt_section(section: &Field) -> Option<Fault> {
     match section.key.as_str() {
         "services" => {
-            // A repeated or merged key can replace the node's service. The parser turns its value into an
-            // unclear one without fields, so each service, and the section itself, must have fields.
+            // A repeated key or a YAML merge (`<<`) can replace the node's service. Our parser gives such a
+            // map no fields, so the section and each service must have some.
             let mut maps = section.node.fields().iter().map(|service| &service.node).chain([&section.node]);
             maps.find(|map| map.fields().is_empty())
                 .map(|map| map.find_unclear().unwrap_or(section.odd_value()))
@@ -71,7 +72,8 @@ fn doubt_section(section: &Field) -> Option<Fault> {
     }
 }
 
-/// Returns the ways in which a key of the service may change how the node starts. Empty if it is understood.
+/// Checks one key of a service in a Docker Compose file, such as `volumes`. Returns a fault for each part
+/// whose effect on the node we cannot predict, such as an unknown key or `image: $IMAGE`.
 fn doubt_field(field: &Field) -> Vec<Fault> {
     let Field { key, node, .. } = field;
     // Compose ignores keys that begin with `x-`.
@@ -102,8 +104,9 @@ fn runs_only_kwbase(line: &str) -> bool {
         && !line.contains([';', '&', '|', '<', '>', '`', '(', '\\', '#', '\n'])
 }
 
-/// Returns a fault if a mount may hide the program, a shell or the node's files, or leaves it unknown where
-/// those files are.
+/// Checks one entry of `volumes` in a Compose file; `node` is its YAML node. Returns a fault if the mount may
+/// hide kwbase, a shell or the store, as one at `/bin` does. It is also a fault if the machine's directory
+/// behind the store or the certificates is unknown.
 fn doubt_mount(node: &Node) -> Option<Fault> {
     let Some(mount) = Mount::parse(node) else {
         return Some(Fault::new(node.line(), "a mount without a target"));

@@ -206,12 +206,12 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         assert!(faults.starts_with("its unit kaiwudb ") && faults.contains(words), "{words}: {faults}");
 
         // The inspection just before the join refuses it too.
-        let last = installation_with(|reply| reply.replace(from, to)).check_can_join(
+        let final_check = installation_with(|reply| reply.replace(from, to)).check_can_join(
             &host,
             &insecure,
             &StartMode::MultiReplica,
         );
-        assert!(last.unwrap_err().to_string().contains(words), "{words}");
+        assert!(final_check.unwrap_err().to_string().contains(words), "{words}");
     }
 
     // The installer's record says TLS, while the unit still has `--insecure`.
@@ -232,6 +232,8 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
     assert_eq!(unfit(&|reply| reply.replace(empty_environment, "Y"), &insecure), "");
 }
 
+/// `installation_with` edits the inspection reply of a faultless host. `unusable` lists why `deploy.sh`
+/// cannot run at all, and `unfit` why its `join` would not add the node as configured.
 #[test]
 fn reports_every_obstacle_to_running_deploy_sh() {
     let host = DeployHost::new("n4", "/opt/k");
@@ -262,7 +264,7 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     let others = installation_with(|reply| single(reply).replace("P0", "P17"));
     assert_eq!(others.facts(&host, &insecure).unfit, [""; 0]);
 
-    // Only a secure host needs the archive.
+    // Only a secure host needs the archive from which `deploy.sh` makes certificates.
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
     assert_eq!(sound_installation().facts(&host, &secure).archive, Some(false));
     let good = installation_with(add_archive).facts(&host, &secure);
@@ -285,8 +287,8 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     assert!(installation_with(|reply| reply.replace("Mbare", "M")).facts(&host, &secure).address.is_none());
 }
 
-/// Only its owner can read the certificate directory, and the script would delete a key that the
-/// inspection missed.
+/// The key `sm4.key` is in the certificate directory, which only its owner can read. If the inspection missed
+/// the key for that reason, KWDB's `deploy.sh` would delete it.
 #[test]
 fn the_key_of_an_encrypted_store_is_found_with_sudo() {
     let dir = tempfile::tempdir().unwrap();

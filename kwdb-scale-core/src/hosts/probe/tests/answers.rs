@@ -115,7 +115,8 @@ fn a_complete_reply_is_parsed() {
 
 #[test]
 fn listen_addresses_that_the_machine_lacks_are_found() {
-    // The reply also has malformed addresses, which are ignored.
+    // The machine has 127.0.0.0/8, 10.0.0.8 and ::1. The other items are malformed, and are ignored. `binds`
+    // are the addresses at which the node is to listen.
     let ipv4 = ["127.0.0.0/8", "10.0.0.8/32", "x", "10.0.0.9/33"].map(|n| format!("Kaddress {n}|")).concat();
     let ipv6 = "Kaddress6 00000000000000000000000000000001|Kaddress6 1|";
     let mut question = question();

@@ -199,14 +199,15 @@ fn temporary_files_of_certificates_are_leftovers() {
     question.certs_dir = Some(scratch.path("link"));
     assert_eq!(leftovers(&question, &["sh"]), expected);
 
-    // If the inner part is missing, the outer part's leftovers are reported, but an empty list is unknown.
+    // Both outside.sh and inside.sh list leftovers. If inside.sh fails, those of outside.sh are still
+    // reported. If that has found none, the result is unknown rather than empty.
     let (stdout, _) = probe_output(&["sh"], &question, &scratch.0);
-    // The inner part begins with the store's state, `Sabsent`. `Z1` ends a reply whose inner part failed.
+    // Cut the reply at `Sabsent`, the first item of inside.sh. `Z1` says that inside.sh has failed.
     let outer = stdout.split_once("Sabsent").unwrap().0;
-    let outside = |more: &str| parse_reply(&question, &format!("{outer}{more}Z1\0")).machine.leftovers;
+    let leftovers_with = |more: &str| parse_reply(&question, &format!("{outer}{more}Z1\0")).machine.leftovers;
     let archive = "Kleft 644 root /tmp/kaiwudb_certs.tar.gz\0";
-    assert!(outside(archive).known().unwrap().iter().any(|l| l.path == "/tmp/kaiwudb_certs.tar.gz"));
+    assert!(leftovers_with(archive).known().unwrap().iter().any(|l| l.path == "/tmp/kaiwudb_certs.tar.gz"));
     if !outer.contains("Kleft ") {
-        assert!(outside("").known().is_none());
+        assert!(leftovers_with("").known().is_none());
     }
 }

@@ -170,7 +170,7 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
             assert!(space.size >= space.free && space.mount.starts_with('/'), "{shell:?}: {space:?}");
         }
 
-        // The installation's directory, and one for each store.
+        // Write access is tested for the installation's directory, and for each of the two stores.
         assert_eq!(machine.writable.len(), 3, "{shell:?}");
         assert!(machine.writable.iter().all(|w| w.writable == Fact::Known(true)), "{shell:?}");
 
@@ -295,18 +295,19 @@ fn mount_points_in_stores_are_found_in_every_shell() {
 
         let found: Vec<Vec<String>> = stores.iter().map(|s| s.mounts.known().unwrap().clone()).collect();
         // The odd name is reported with its tab and its backslash escaped. `used2` is no store.
-        let below = |at: &str| vec![format!("{at}/tsdb/deep"), format!("{at}/{}", "a b\\tc\\\\040d%s")];
+        let mounts_below =
+            |at: &str| vec![format!("{at}/tsdb/deep"), format!("{at}/{}", "a b\\tc\\\\040d%s")];
         let wanted = [
             vec![scratch.path("whole")],
-            below(&scratch.path("used")),
-            below(&scratch.path("link")),
+            mounts_below(&scratch.path("used")),
+            mounts_below(&scratch.path("link")),
             vec![],
             vec![],
         ];
         assert_eq!(found, wanted, "{shell:?}");
 
-        let leads: Vec<Option<&str>> = stores.iter().map(|s| s.leads_to.as_deref()).collect();
-        assert_eq!(leads, [None, None, Some(scratch.path("used").as_str()), None, None], "{shell:?}");
+        let link_targets: Vec<Option<&str>> = stores.iter().map(|s| s.leads_to.as_deref()).collect();
+        assert_eq!(link_targets, [None, None, Some(scratch.path("used").as_str()), None, None], "{shell:?}");
         assert!(stores[0].is_mounted() && stores[0].mounted_below().next().is_none());
         assert!(!stores[1].is_mounted() && stores[1].mounted_below().count() == 2);
     }
@@ -531,20 +532,21 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
     for shell in shells() {
         let found = probe(&shell, &question, &scratch.0);
         let all = found.machine.processes.known().unwrap();
-        let own: Vec<_> = all.iter().filter(|p| p.pid == child.id()).collect();
-        assert_eq!(own.len(), 1, "{shell:?}: {all:?}");
-        assert_eq!(own[0].start_mode, StartMode::MultiReplica);
-        assert_eq!(own[0].stores, [store.clone(), "/second".to_owned()]);
-        assert_eq!(own[0].listen_addr, Some("127.0.0.1:1".into()));
-        assert!(own[0].open_files.known().is_some() && own[0].locked_memory.known().is_some());
+        let reported: Vec<_> = all.iter().filter(|p| p.pid == child.id()).collect();
+        assert_eq!(reported.len(), 1, "{shell:?}: {all:?}");
+        assert_eq!(reported[0].start_mode, StartMode::MultiReplica);
+        assert_eq!(reported[0].stores, [store.clone(), "/second".to_owned()]);
+        assert_eq!(reported[0].listen_addr, Some("127.0.0.1:1".into()));
+        assert!(reported[0].open_files.known().is_some() && reported[0].locked_memory.known().is_some());
     }
 
     drop(child.stdin.take());
     child.wait().unwrap();
 }
 
-/// If `/proc` hides other users' processes, it usually hides process 1. In a container, that may be the
-/// user's own while the others are still hidden, unless the user has `CAP_SYS_PTRACE`.
+/// The shell function `sees_all` must notice when /proc hides the processes of other users. An invisible
+/// process 1 shows that. But in a container, process 1 may be the user's own, so the mount option `hidepid`
+/// must count too, unless the user has `CAP_SYS_PTRACE`.
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs root"]

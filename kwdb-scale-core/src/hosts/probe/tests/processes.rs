@@ -2,6 +2,8 @@
 
 use super::*;
 
+/// The script reads `/proc/PID/cgroup` to find the unit or container in which a node runs. Here a scratch
+/// directory stands in for /proc.
 #[test]
 fn control_groups_name_the_unit_or_the_container() {
     let scratch = Scratch::new("groups");
