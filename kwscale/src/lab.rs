@@ -130,6 +130,7 @@ fn write_cluster_file(lab: &Lab) -> Result<(), LabError> {
         .map_err(|source| LabError::Io { what: format!("{} cannot be written", path.display()), source })
 }
 
+/// Returns the content of a lab's `cluster.toml`.
 fn cluster_file_text(info: &LabInfo) -> String {
     let secure = info.certs_dir.is_some();
     let kind = if info.real { "a real kwbase" } else { "simulated nodes" };

@@ -65,7 +65,8 @@ impl fmt::Display for JournalPlace {
     }
 }
 
-/// Creates the journal directory, and checks that it is writable.
+/// Returns the journal directory: that of `given` (the value of `--journal`), or else the configured one.
+/// Creates it, and checks that it is writable.
 ///
 /// # Errors
 /// Fails with exit code 2 if it is not.
@@ -74,11 +75,11 @@ pub(crate) fn prepare_journal_dir(
     global: &Global,
     given: Option<&Path>,
 ) -> Result<PathBuf, Failure> {
-    let own = configured_journal_dir(cluster);
-    let dir = given.and_then(directory_of).unwrap_or(own).to_owned();
+    let configured = configured_journal_dir(cluster);
+    let dir = given.and_then(directory_of).unwrap_or(configured).to_owned();
 
     // The lock file is always in the configured directory, even if `--journal` names another.
-    for needed in [dir.as_path(), own] {
+    for needed in [dir.as_path(), configured] {
         create_writable_dir(needed).map_err(|e| {
             Failure::usage(format!(
                 "the journal directory {} cannot be used: {e}; nothing was done; give another with \

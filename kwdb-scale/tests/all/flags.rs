@@ -117,8 +117,8 @@ async fn flags_that_change_after_the_preflight_stop_the_join() {
 
     // n5 gets the members' value again, in another spelling.
     set_flags(&world, 5, "--max-offset=0.25s");
-    let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    paused.resume().await.unwrap().wait().await.unwrap();
+    let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
+    unfinished.resume().await.unwrap().wait().await.unwrap();
     assert!((1..=5).all(|host| world.cluster().listening(&address(host))));
 }
 
@@ -148,9 +148,9 @@ async fn zone_constraints_are_checked_against_the_remaining_members_attributes()
             .cluster()
             .create_table(TableSpec { partitions: vec!["p".into()], ..TableSpec::new("app", "kv", 20) })
             .unwrap();
-        let table =
+        let partition_zone =
             ZoneTarget::Partition { database: "app".into(), table: "kv".into(), partition: "p".into() };
-        world.cluster().configure_zone(table, Some(3), Some(constraint)).unwrap();
+        world.cluster().configure_zone(partition_zone, Some(3), Some(constraint)).unwrap();
         world.advance(PATIENCE);
         let cluster = Cluster::simulated(&world);
 

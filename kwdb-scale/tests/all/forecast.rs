@@ -78,7 +78,8 @@ async fn repair_is_estimated_at_the_pace_at_which_it_runs() {
         *review.forecast.unwrap().duration.known().unwrap()
     };
 
-    // A repair runs at the full pace, unless the caller leaves the pace to the servers.
+    // A repair treats the default, `Tail`, as `Full`. Only `Server`, which leaves the ranges to KWDB's
+    // scanner, is slower.
     assert_eq!(estimate(Pace::Tail).await, estimate(Pace::Full).await);
     assert!(estimate(Pace::Tail).await < estimate(Pace::Server).await);
 }

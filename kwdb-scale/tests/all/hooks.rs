@@ -179,7 +179,7 @@ async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
         assert_eq!(stopped.reason(), Some(StopReason::Hook), "{stopped}");
         assert!(stopped.to_string().contains(error), "{stopped}");
 
-        // A handle without hooks cannot skip the failed one.
+        // Resuming through a `Cluster` that has no hooks does not skip the failed one.
         let progressed = cluster.status().await.unwrap().last_progress.unwrap();
         world.advance(Duration::from_secs(60));
         let without_hooks = Cluster::simulated(&world);
@@ -355,15 +355,15 @@ async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
-    let scene = four_members_and_two_empty_hosts();
+    let original = four_members_and_two_empty_hosts();
     let change =
         replace_n4_with_n5().options(Options { await_balance: false, drain: true, ..Options::default() });
-    let (cluster, _) = cluster_with_hooks(Recorder::with_faults(&scene, &[])).await;
+    let (cluster, _) = cluster_with_hooks(Recorder::with_faults(&original, &[])).await;
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
 
-    let mut repeated = 0;
+    let mut repeated_hooks = 0;
     for (record, stores_last_record) in (2..).flat_map(|record| [(record, false), (record, true)]) {
-        let world = scene.fork();
+        let world = original.fork();
         let ports = world.ports();
         let recorder = Arc::new(Recorder::with_faults(&world, &[]));
 
@@ -387,12 +387,12 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
         let calls = &mut *recorder.calls.lock().unwrap();
 
         // A run without a crash calls three hooks.
-        repeated += calls.len() - 3;
+        repeated_hooks += calls.len() - 3;
         calls.dedup();
         assert_eq!(calls.join(", "), CALLS_OF_A_REPLACEMENT, "record {record}");
     }
 
-    assert_eq!(repeated, 3, "each hook runs again only if its end was not recorded");
+    assert_eq!(repeated_hooks, 3, "each hook runs again only if its end was not recorded");
 }
 
 #[tokio::test]
@@ -403,14 +403,14 @@ async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() 
 
     // The removal stops at its last hook, after it has stopped n4.
     start(&cluster, Change::remove(["n4"])).await.wait().await.unwrap_err();
-    let old = newest(&cluster).await;
+    let removal = newest(&cluster).await;
 
     // The host rejoins with a new store.
     recorder.faults.lock().unwrap().clear();
     world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
     start(&cluster, Change::add(["n4"])).await.wait().await.unwrap();
 
-    let report = cluster.resume(&old).await.unwrap().wait().await.unwrap().to_string();
+    let report = cluster.resume(&removal).await.unwrap().wait().await.unwrap().to_string();
     assert!(report.contains("removed hook for n4 (node 4) was skipped: node 5 has its address"), "{report}");
     assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
 }

@@ -133,7 +133,8 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
     let in_turn = Options { batch: std::num::NonZeroU32::new(1), ..Options::default() };
     let past = interrupted(&world, Change::remove(["n4", "n5"]).options(in_turn), After::Emptying).await;
 
-    // n5 is not marked yet. Once n3 has left too, only n1 and n2 would remain.
+    // The scale-in has emptied n4, and not yet marked n5. Someone else now removes n3, so removing n5 would
+    // leave only n1 and n2.
     run_with_other_journals(&world, Change::remove(["n3"])).await;
 
     let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
@@ -147,7 +148,7 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
 #[ignore = "slow"]
 async fn scale_in_with_drain_stops_for_a_dead_member_and_allows_its_replacement() {
     let drains = Change::remove(["n5"]).options(Options { drain: true, ..Options::default() });
-    // The member is lost before the drain, or after it.
+    // n2 dies before n5 is drained, or after that. In the first case, the resume must not drain n5.
     for after in [After::Emptying, After::Drain] {
         let world = World::started(5);
         world.add_host(SimHost::numbered(6));

@@ -31,7 +31,7 @@ async fn export_job_blocks_changes_until_all_members_report_that_it_has_ended() 
 
     // With all members up, it is known that none runs the export.
     assert_eq!(cluster.status().await.unwrap().jobs_running, Some(0));
-    // During the second change, the removed node does not answer.
+    // The removal of n5 also shows that the removed n6, which no longer answers, does not block a change.
     for host in ["n6", "n5"] {
         let plan = cluster.plan_within(Change::remove([host]), PATIENCE).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -84,8 +84,8 @@ async fn a_drain_and_a_stop_wait_for_an_export() {
         let jobs = observation.jobs.known().unwrap();
         let job = jobs.iter().find(|job| job.hinders()).unwrap().job_id;
         world.at(world.now() + Duration::from_secs(120), move |model| model.interrupt_export(job));
-        let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
-        cluster.resume(paused.past()).await.unwrap().wait().await.unwrap();
+        let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
+        cluster.resume(unfinished.past()).await.unwrap().wait().await.unwrap();
     }
 }
 

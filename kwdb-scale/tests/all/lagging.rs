@@ -105,17 +105,18 @@ async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
     start(builder, Change::remove([LEAVING]).gone()).await.wait().await.unwrap();
 }
 
+/// A scale-in stops nudging ranges when any member no longer shows the leaving node's mark.
 #[tokio::test(start_paused = true)]
 async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
-    for does_n4_differ in [false, true] {
+    for n4_hides_mark in [false, true] {
         let world = World::started(5);
         let requests = Arc::new(Mutex::new(Vec::new()));
 
-        // If n4 differs, it hides the mark from the first request on.
+        // In the second case, n4's answers lack the mark from the first nudge on.
         let so_far = requests.clone();
         let builder = with_edited_answers(&world, move |answer| {
-            let differs = does_n4_differ && answer.gateway == SimHost::numbered(4).address;
-            if differs
+            let is_hiding = n4_hides_mark && answer.gateway == SimHost::numbered(4).address;
+            if is_hiding
                 && !so_far.lock().unwrap().is_empty()
                 && let Some(mark) = mark_in(answer)
             {
@@ -123,7 +124,7 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
             }
         });
 
-        // The queue records the time of each request to move a range.
+        // The queue records the time of each nudge.
         let times = requests.clone();
         let clock = world.clone();
         let mut queue = MockReplicateQueue::new();
@@ -140,7 +141,7 @@ async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
         // The operation gets `LAG`, four seconds, to notice that n4 hides the mark.
         let requests = requests.lock().unwrap();
         let have_requests_ceased = requests.iter().all(|at| *at < requests[0] + LAG);
-        assert_eq!(have_requests_ceased, does_n4_differ, "{requests:?}");
+        assert_eq!(have_requests_ceased, n4_hides_mark, "{requests:?}");
     }
 }
 
@@ -168,7 +169,8 @@ async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_sta
 async fn repair_sends_no_mark_that_an_upgrade_bars() {
     let world = World::started(5);
 
-    // n5 dies during its upgrade. KWDB then rejects marks until it counts n5 as dead.
+    // n5 (`LEAVING`) dies during its upgrade. KWDB then rejects all marks until
+    // `server.time_until_store_dead` has passed.
     world.cluster().set_upgrading(LEAVING, true);
     world.kill("n5");
     let control = Arc::new(Faulty::new(&world, world.ports().control));
@@ -187,8 +189,8 @@ async fn repair_goes_on_if_someone_raises_the_dead_time_at_once() {
     world.kill("n3");
     world.advance(3 * MINUTE);
 
-    // The repair lowers the time after which KWDB counts a store as dead. At every query, a rival resets it
-    // to the higher default. The answers themselves stay unchanged.
+    // The repair lowers `server.time_until_store_dead`, and someone else keeps resetting it to the higher
+    // default. `with_edited_answers` serves only to run that reset at every query.
     let rival = world.clone();
     let builder = with_edited_answers(&world, move |_| drop(rival.cluster().reset_setting(TIME_UNTIL_DEAD)));
     let operation = start(builder, Change::replace(["n3"], ["n4"]).gone()).await;

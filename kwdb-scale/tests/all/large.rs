@@ -123,8 +123,8 @@ async fn least_seconds_to_empty(world: &World) -> f64 {
 #[tokio::test]
 #[ignore = "slow"]
 async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
-    // These are the seconds until n4 is empty, summed over five clusters. `Pace::Server` requests no moves,
-    // and `Pace::Tail` is the default.
+    // These are the seconds until n4 is empty, summed over five clusters. `lower_bound` is the least that the
+    // rate allows. `Pace::Server` sends no nudges, and `Pace::Tail` is the default.
     let mut lower_bound = 0.0;
     let mut server_pace = 0.0;
     let mut default_pace = 0.0;
@@ -307,8 +307,8 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
     assert!(estimates.iter().all(|eta| eta.as_secs() >= 10), "{estimates:?}");
 }
 
-/// The operation must see the progress of slow copies even if more ranges are left than it can list at once.
-/// Together, they take far longer than `empty_deadline`.
+/// Slow copies count as progress, even if more ranges are left than the 256 that the executor lists at once.
+/// So neither `stall_after` nor `empty_deadline` stops this scale-in within an hour.
 #[tokio::test]
 async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 400, range_mib: 512 }.settled();

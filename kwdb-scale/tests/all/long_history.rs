@@ -62,16 +62,16 @@ async fn remove(world: &World, host: &str) -> Removal {
 #[tokio::test]
 async fn old_finished_journals_are_read_only_where_they_matter() {
     let world = World::started(6);
-    let old = remove(&world, "n6").await;
-    let new = remove(&world, "n5").await;
+    let removal_of_n6 = remove(&world, "n6").await;
+    let removal_of_n5 = remove(&world, "n5").await;
 
     // The oldest journal is unfinished, and many finished ones follow it.
     let dir = tempfile::tempdir().unwrap();
     let journals = Arc::new(Watched { files: FileJournals::in_dir(dir.path()), opened: Mutex::default() });
     let write = |id: &str, text: &str| std::fs::write(journals.files.path(id), text).unwrap();
-    write("100", &old.interrupted);
+    write("100", &removal_of_n6.interrupted);
     for id in 102..130 {
-        write(&id.to_string(), &new.done);
+        write(&id.to_string(), &removal_of_n5.done);
     }
 
     // Everyday calls find the unfinished one, but do not open an old finished one such as 105.
@@ -83,8 +83,9 @@ async fn old_finished_journals_are_read_only_where_they_matter() {
     assert_eq!(cluster.unfinished().await.unwrap().len(), 1);
     assert!(!journals.opened.lock().unwrap().contains(&"105".to_owned()));
 
-    // Long ago, another operation carried out the same plan.
-    write(&format!("101-scale-in-{}", old.plan), &old.done);
+    // An old journal shows that another operation has finished the plan of journal 100. It must be read, so
+    // that 100 no longer counts as unfinished.
+    write(&format!("101-scale-in-{}", removal_of_n6.plan), &removal_of_n6.done);
     assert!(cluster.unfinished().await.unwrap().is_empty());
 
     // Now only an old finished journal records the stop of n6.

@@ -53,7 +53,8 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
         assert!(matches!(resume_stating_gone(&cluster, live_or_staying).await, Err(Error::Refused(_))));
     }
 
-    // Silence alone never ends the operation.
+    // The machine of n4 stops answering. A plain resume does not assume that it is gone, but suggests
+    // `--gone`.
     lose_machine(&world, 4);
     let operation = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
@@ -65,12 +66,15 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     let cure = Cure::ResumeIfGone { id: operation.id(), machines: vec![NodeRef::from("n4")] };
     assert!(stopped.outlook().cures.contains(&cure), "{:?}", stopped.outlook());
 
-    // The statement ends it. The raised rate is reset, and the `removed` hook is told that its node is gone.
+    // With `--gone n4`, the scale-in finishes. The raised rate is reset, and the `removed` hook is told that
+    // its node is gone.
     resume_stating_gone(&cluster, "n4").await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), None);
     assert_eq!(*removals.were_gone.lock().unwrap(), [true]);
 }
 
+/// The new machine of a scale-out is lost. `resume --gone n4` is refused, but `resume --undo --gone n4` ends
+/// the operation.
 #[tokio::test(start_paused = true)]
 async fn only_an_undo_accepts_the_loss_of_a_new_machine() {
     let world = World::started(3);

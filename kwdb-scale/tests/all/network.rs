@@ -114,7 +114,8 @@ fn time_of_first_line_with(lines: &[(Timestamp, String)], words: &str) -> Option
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn guard_acts_at_once_whichever_member_is_cut_off() {
-    // The victim loses its peers. A hidden member is healthy, but we cannot reach it.
+    // At the mark of n5, the member `victim` is cut off from the other nodes. The member `hidden` stays
+    // healthy, but the operation cannot reach it.
     for (victim, hidden) in [(1, None), (2, None), (4, None), (3, Some(1))] {
         let world = settled_members(5);
         let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
@@ -268,8 +269,9 @@ async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
     // The guard does not wait for that call, but clears the mark through another member.
     assert!(cleared.time() <= down.time() + seconds(6));
 
-    // n3 is back after 40 s, but the held recommission could still arrive and clear a new mark. So that mark
-    // waits for the 200 s of the cut, and 30 s more.
+    // n3 is back after 40 s, but the held recommission could still arrive and clear a new mark. So n5 is
+    // marked again only when the link has healed (200 s), and the member behind it has then been a witness
+    // for `act_deadline` (30 s).
     assert!(marked_again.time() >= marked.time() + seconds(230));
 }
 
@@ -421,6 +423,8 @@ impl FactSource for SlowScans {
     }
 }
 
+/// Listing all ranges (a "scan") can be slow. The operation must read the nodes' liveness between any two
+/// scans, so that it notices a failed member.
 #[tokio::test(start_paused = true)]
 async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
     for fails_once in [true, false] {
@@ -441,7 +445,7 @@ async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
                 .await;
         lines_until_done(start(&cluster, Change::add(["n4"])).await).await;
 
-        // A gap holds one scan of 20 or 30 s, but never two.
+        // Between two reads of liveness there is time for one scan of 20 or 30 s, but never for two.
         let reads = scans.liveness_reads.lock().unwrap();
         let longest_gap = reads.windows(2).map(|pair| pair[1].duration_since(pair[0]).as_secs()).max();
         assert!(longest_gap.is_some_and(|gap| (20..40).contains(&gap)), "{longest_gap:?}");

@@ -122,6 +122,8 @@ async fn any_other_failure_of_the_test_means_no() {
     }
 }
 
+/// Waiting cannot make an unknown node safe to stop, so the answer is no at once, and `on_wait` is never
+/// called.
 #[tokio::test]
 async fn wait_ends_at_once_if_time_cannot_help() {
     let cluster = Cluster::simulated(&World::started(3));
@@ -139,8 +141,8 @@ async fn idle_ranges_without_a_leader_are_woken() {
     world.advance(Duration::from_secs(20));
     assert!(world.cluster().sleeping_ranges() > 50);
 
-    // A sleeping range has no leader to confirm that its replicas have caught up. So yes means that it was
-    // woken.
+    // Unused ranges whose leader has died "sleep": they elect no new one until they are queried. Only a
+    // leader can confirm that replicas have caught up, so a yes proves that `ok_to_stop` has woken them.
     let answer = Cluster::simulated(&world).ok_to_stop(["n2"]).await.unwrap();
     assert!(answer.is_yes(), "{answer}");
 }
@@ -169,6 +171,8 @@ async fn node_that_seems_down_may_be_the_one_that_keeps_ranges_writable() {
     assert!(!answer.is_yes(), "{answer}");
 }
 
+/// With `require_proof`, anything that cannot be tested makes the answer no. Waiting would not help, so
+/// `on_wait` is never called.
 #[tokio::test]
 async fn required_proof_that_is_impossible_means_no_at_once() {
     let world = World::started(3);
@@ -176,7 +180,7 @@ async fn required_proof_that_is_impossible_means_no_at_once() {
         || StopRequest::new(["n2"]).require_proof().patience(PATIENCE).on_wait(|why| panic!("{why:?}"));
     assert!(Cluster::simulated(&world).ok_to_stop(request()).await.unwrap().is_yes());
 
-    // This port cannot read the status of ranges.
+    // This port cannot read the status of ranges, so it is unknown whether their replicas have caught up.
     let control = Arc::new(world.control().without_status());
     let builder =
         ClusterBuilder::simulated(&world).ports(move |ports| Ports { control: control.clone(), ..ports });
@@ -202,7 +206,8 @@ async fn answer_is_no_until_a_vacuum_has_ended() {
 
 #[tokio::test]
 async fn answer_is_no_while_a_removal_needs_every_member() {
-    // Either ranges shrink from five replicas to three, or they lack the replica of a dead node.
+    // The last node is marked. Of five members it is live, and the system ranges shrink from five replicas to
+    // three. Of four it is dead, and its ranges are under-replicated.
     for (members, is_dead) in [(5, false), (4, true)] {
         let world = Layout { members, kind: RangeKind::Relational, ranges: 20, range_mib: 1 }.settled();
         let cluster = Cluster::simulated(&world);
@@ -269,6 +274,9 @@ impl FactSource for HiddenStatements {
     }
 }
 
+/// No node may stop during a manual `VACUUM`. If the query that looks for one times out, the answer is yes
+/// but lists the vacuum as untested, which `require_proof` turns into no. An unsupported query leaves nothing
+/// untested.
 #[tokio::test]
 async fn failed_query_for_a_vacuum_is_untested_unless_it_is_unsupported() {
     let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 5, range_mib: 1 }.settled();

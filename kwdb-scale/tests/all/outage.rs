@@ -163,6 +163,7 @@ async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
     assert!(store.state().is_released);
 }
 
+/// The lock's lease must outlast each action, or a second operation could start in the middle of one.
 #[tokio::test]
 async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs() {
     // The longest action is the stop of the node. Its deadline is 12 minutes, with a margin of 30 s.
@@ -212,6 +213,8 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
     }
 }
 
+/// The journal becomes unreachable right after the mark. The operation must stop, but not while its guard is
+/// still needed.
 #[tokio::test]
 async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replicas() {
     let fails_after_mark: Script = |state, record, _| {
@@ -236,8 +239,8 @@ async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replica
 
 #[tokio::test]
 async fn operation_that_has_lost_the_lock_does_not_even_recommission() {
-    // n2 dies after the mark, so the guard wants to recommission n5. The journal answers that intent with
-    // `Denied`, which means that a rival has the lock.
+    // n2 dies after the mark, so the guard wants to recommission n5. It first writes that intent to the
+    // journal. The write fails with `Denied`, which means that another process has the lock.
     let (store, result) = remove_n5_with(|state, record, world| match record {
         _ if ends_mark_step(record) => drop(world.cluster().kill_node(&N2.into())),
         Record::Intent { act: Act::Recommission { .. }, .. } => {
@@ -273,10 +276,12 @@ async fn no_action_begins_while_the_lease_is_expired_or_lost() {
     }
 }
 
+/// If the lock's lease has expired and been renewed (a "lapse"), others may have changed the cluster
+/// meanwhile. So the operation must look again before it performs an action that it had decided on.
 #[tokio::test]
 async fn action_from_before_a_lapse_is_decided_again() {
-    // Just before the stop of n5, the lock's lease lapses: it expires and is renewed. Meanwhile, someone
-    // recommissions n5 through n2, so n5 must keep running.
+    // The lease lapses just before n5 is to be stopped. Meanwhile someone recommissions n5 through n2, so n5
+    // must keep running.
     let (store, result) = remove_n5_with(|state, record, world| {
         if announces_stop(record) && state.lapses == 0 {
             state.lapses = 1;
@@ -351,6 +356,8 @@ async fn status_reads_a_finished_journal_only_once() {
     assert_eq!(*journals.opened.lock().unwrap(), opened);
 }
 
+/// "Replica" here means an instance of a service. It shares the lock with another instance, but has no shared
+/// store, so it can neither follow nor pause that instance's operation.
 #[tokio::test]
 async fn replica_that_shares_only_the_lock_says_that_it_cannot_follow() {
     let world = World::started(4);
@@ -359,7 +366,7 @@ async fn replica_that_shares_only_the_lock_says_that_it_cannot_follow() {
     // The lock makes the operation look as if another machine ran it.
     let _elsewhere = world.lock().acquire(&past.ledger().plan.id).await.unwrap();
 
-    // A handle expects a lock that other machines share only if it has custom ports, even unchanged ones.
+    // Calling `ports`, even without a change, tells the `Cluster` that other machines may share its lock.
     let cluster = ClusterBuilder::simulated(&world).ports(|ports| ports).build().await.unwrap();
 
     assert!(cluster.follow().await.unwrap_err().to_string().contains("another machine"));

@@ -113,21 +113,25 @@ fn replace_n4_with_n5() -> Change {
     Change::replace(["n4"], ["n5"])
 }
 
+/// Before its first step, an operation runs the plan's checks again: the preflight. It must read everything
+/// that planning has read.
 #[tokio::test]
 async fn preflight_repeats_every_read_of_planning() {
     let (cluster, reads) = cluster_that_records_reads().await;
     let plan = cluster.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
-    let planned = std::mem::take(&mut *reads.seen.lock().unwrap());
-    assert!(planned.contains("check_stop node 4"), "{planned:?}");
+    let read_by_planning = std::mem::take(&mut *reads.seen.lock().unwrap());
+    assert!(read_by_planning.contains("check_stop node 4"), "{read_by_planning:?}");
 
     // The start of the new node always fails here, so the run ends right after its preflight.
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::ActFailed));
 
-    let not_repeated = &planned - &reads.seen.lock().unwrap();
+    let not_repeated = &read_by_planning - &reads.seen.lock().unwrap();
     assert_eq!(not_repeated, BTreeSet::new());
 }
 
+/// Before its first step, an operation runs the plan's checks again: the preflight. Here, since planning,
+/// either n4 can no longer be stopped, or a firewall has begun to drop connections.
 #[tokio::test]
 async fn preflight_refuses_if_stopping_or_connectivity_broke_after_planning() {
     for check in ["stop-works", "host-reach"] {

@@ -43,7 +43,8 @@ fn replace_n3() -> Change {
 
 #[tokio::test]
 async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
-    // n7 has the wrong release. Without it, three members remain only in a cluster of four.
+    // The new host n7 has the wrong release, so the replacement is refused. Removing n3 without a replacement
+    // is offered instead, if three members would remain.
     for (members, is_offered) in [(4, true), (3, false)] {
         let world = lose_n3(settled_members(members));
         world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(7) });
@@ -62,7 +63,8 @@ async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
     }
 }
 
-/// KWDB rejects every mark while a node is upgrading, unless that node has been down for the dead time.
+/// KWDB rejects every mark while a node is upgrading, unless that node has been down for
+/// `server.time_until_store_dead` (the "dead time"). An upgrade raises that setting to three hours.
 #[tokio::test]
 async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
     let world = settled_members(4);
@@ -113,6 +115,8 @@ async fn has_finding(cluster: &Cluster, check: &str) -> bool {
     cluster.plan(replace_n3()).await.unwrap().findings.iter().any(|finding| finding.check == check)
 }
 
+/// The "dead time" is `server.time_until_store_dead`: how long KWDB waits before it treats a node that is
+/// down as dead. A repair lowers it while it runs.
 #[tokio::test]
 async fn plan_warns_of_a_dead_time_that_was_left_low_or_cannot_be_lowered() {
     let world = lose_n3(settled_members(4));
@@ -147,8 +151,8 @@ async fn with_first_queries_failing(world: &World, kind: PortErrorKind) -> Clust
 async fn patient_plan_outlasts_silent_members_but_not_wrong_credentials() {
     let world = lose_n3(settled_members(3));
 
-    // Only the first 20 queries fail. A patient plan retries past timeouts, but never repeats a rejected
-    // login.
+    // Only the first 20 queries fail. `plan` gives up, whereas `plan_within` tries again after timeouts. It
+    // does not try again after a rejected login.
     let silent = with_first_queries_failing(&world, PortErrorKind::Deadline).await;
     assert!(matches!(silent.plan(replace_n3()).await, Err(Error::Unreadable(_))));
     assert!(silent.plan_within(replace_n3(), PATIENCE).await.is_ok());
@@ -200,11 +204,13 @@ impl ReplicateQueue for Requests {
     }
 }
 
+/// KWDB keeps the ranges of a dropped time-series database for a day, but cannot copy them to a new node.
+/// They must not hold up the nudges for other ranges.
 #[tokio::test]
 async fn ranges_of_a_dropped_database_are_requested_last() {
     let world = settled_members(3);
-    // The ranges of "trial" have the lower ids, and would fill the list of 256 from which moves are
-    // requested.
+    // The executor lists at most 256 ranges to nudge. Those of "trial" have the lower ids, and would fill
+    // that list.
     for (database, ranges) in [("trial", 260), ("live", 20)] {
         let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new(database, "series", ranges) };
         world.cluster().create_table(table).unwrap();
@@ -222,7 +228,7 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
     let operation = cluster.start(review.into_plan().unwrap()).await.unwrap();
     until(&operation, |_| requests.so_far().contains(&dropped.first().unwrap().range_id)).await;
 
-    // By the first request for a dropped range, every other range has moved or is being copied.
+    // By the first nudge for a dropped range, every other range has moved or is being copied.
     let mut waiting = ranges_on_n3(&world);
     waiting.retain(|range| range.database.is_some() && range.learners.is_empty());
     assert_eq!(waiting, []);
@@ -241,7 +247,8 @@ pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
 
 #[tokio::test]
 async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
-    // The table has over 300 idle ranges. Those that n3 led sleep without a leader until they are touched.
+    // The table has over 300 ranges that no client uses. Those that the dead n3 led "sleep": they elect no
+    // new leader until something queries them.
     let world = members_with_dead_n3_and_sleeping_ranges(3);
     let (cluster, requests) = Requests::watch(&world).await;
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
@@ -284,14 +291,15 @@ async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
     assert_eq!(ends.first(), ends.last());
 }
 
-/// Idle ranges lost their leader when n3 died. They make the query that lists lease holders fail, and the
-/// scale-in must then wake them with a `Touch` query.
+/// Unused ranges whose leader has died "sleep": they elect no new one until they are queried. The query for
+/// lease holders waits for each in turn, and fails. The scale-in must then wake them all at once, with
+/// `Query::Touch`.
 #[tokio::test]
 async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
     let world = members_with_dead_n3_and_sleeping_ranges(4);
     world.restart("n3");
 
-    // A touched range that has no lease was asleep.
+    // Record the most ranges that one `Touch` has woken: those without a lease. No answer is changed.
     let most_woken = Arc::new(AtomicUsize::new(0));
     let counter = most_woken.clone();
     let count_woken = Fault::Falsify(Arc::new(move |query, answer| {
@@ -355,6 +363,7 @@ async fn replace_n3_until_the_mark_waits(world: &World, cluster: &Cluster) -> Op
     operation
 }
 
+/// The "dead time" is KWDB's setting `server.time_until_store_dead`.
 #[tokio::test]
 async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
     let remove_n3 = || Change::remove(["n3"]).gone();
@@ -387,7 +396,7 @@ async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(replace_n3()).await.unwrap();
 
-    // The plan would set the dead time to two minutes, which is now more than its value.
+    // The plan would lower `server.time_until_store_dead` to two minutes, but someone sets it even lower.
     world.cluster().set_setting(TIME_UNTIL_DEAD, "90s").unwrap();
 
     let operation = cluster.start(plan).await.unwrap();
@@ -414,6 +423,8 @@ async fn no_time_is_estimated_from_the_copies_before_the_mark() {
     assert!(estimates.len() > 1 && estimates.iter().all(Option::is_none), "{estimates:?}");
 }
 
+/// This repair marks n3 only when the new node knows that n3 is dead. The ranges of user tables must not wait
+/// for that: they get their new replicas first.
 #[tokio::test]
 async fn tables_are_repaired_while_the_mark_waits() {
     let world = settled_members(4);
@@ -428,12 +439,14 @@ async fn tables_are_repaired_while_the_mark_waits() {
     // This returns only if all tables leave n3 before it is marked.
     let operation = replace_n3_until_the_mark_waits(&world, &Yielding::cluster(&world).await).await;
 
-    // No range has dropped a live replica that it needed, and the dead time that the repair lowered is reset.
+    // No range has dropped a live replica that it needed, and `server.time_until_store_dead` is reset.
     operation.wait().await.unwrap();
     assert_eq!(world.cluster().take_weakened_ranges(), [].into());
     assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None);
 }
 
+/// The dead n3 returns before its repair has marked it. The repair stops, and restores
+/// `server.time_until_store_dead` (the "dead time"). After n3 has died again, a resume lowers it again.
 #[tokio::test]
 async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_again() {
     let world = lose_n3(settled_members(4));
@@ -456,6 +469,8 @@ async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_ag
     assert_eq!(dead_time(&world), "30m0s");
 }
 
+/// A repair lowers `server.time_until_store_dead`, so that the new node learns sooner that n3 is dead. Here
+/// every change of a setting is denied.
 #[tokio::test]
 async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
     let world = lose_n3(settled_members(4));
@@ -491,8 +506,8 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
         let cluster = Yielding::cluster(&world).await;
         replace_n3_until_the_mark_waits(&world, &cluster).await.stop().await.unwrap_err();
 
-        // The first repair has stopped with the dead time lowered to two minutes. A second one uses another
-        // spare, and must restore the original 20 minutes.
+        // The first repair has stopped with `server.time_until_store_dead` lowered to two minutes. A second
+        // one uses another spare. Whether it finishes or is undone, it must restore the original 20 minutes.
         let later = start(&cluster, Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await;
         until(&later, |_| !later.ledger().started.is_empty()).await;
         assert_eq!(dead_time(&world), "2m0s");
@@ -527,6 +542,7 @@ async fn stop_and_status_say_that_the_dead_time_is_low() {
     assert!(!is_reported().await);
 }
 
+/// While there is no range to nudge, a repair must not flood the cluster with polls.
 #[tokio::test]
 async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
     let world = lose_n3(settled_members(5));
@@ -537,8 +553,8 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
         if *query == Query::Liveness {
             counter.fetch_add(1, Ordering::Relaxed);
         }
-        // Once fewer than 60 ranges are left on n3, each range gets a false learner. It then seems to be
-        // moving already, so there is nothing to request.
+        // Once fewer than 60 ranges are left on n3, the answers give each range a false learner. It then
+        // seems to be moving already, so there is nothing to nudge.
         if let Rows::Ranges(ranges) = &mut answer.rows
             && ranges.iter().filter(|range| range.replicas.contains(&STORE_OF_N3)).count() < 60
         {
@@ -564,6 +580,8 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
     assert!(polls < most_polls_per_second * simulated_seconds, "{polls} polls in {simulated_seconds} s");
 }
 
+/// Failed copies have left learners on the dead n3. Each stays until a replicate queue handles its range, so
+/// the repair must nudge those ranges too.
 #[tokio::test]
 async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
     let world = lose_n3(settled_members(4));

@@ -62,6 +62,8 @@ impl Site {
     }
 }
 
+/// "Replica" here means an instance of a service. `first` runs a scale-in, and `second` sees and pauses it
+/// through the shared store.
 #[tokio::test(start_paused = true)]
 async fn replica_sees_and_pauses_the_operation_of_the_other() {
     let site = Site::with_two_services().await;
@@ -76,18 +78,20 @@ async fn replica_sees_and_pauses_the_operation_of_the_other() {
     assert!(!site.is_n6_marked());
 }
 
+/// `follow` streams the events of another instance's operation through the shared store. If that instance has
+/// the lock but has written no event yet, `follow` waits for the first one.
 #[tokio::test(start_paused = true)]
 async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
     let site = Site::with_two_services().await;
 
-    // This operation runs only to supply a snapshot, from which the next holder's first event is forged.
+    // Build a valid first event, from the snapshot of an operation that runs only for that purpose.
     let operation = site.start_removing_n6().await;
     let mut snapshot = operation.snapshot();
     snapshot.id = "the next operation".to_owned();
     let first_line = Event::Snapshot(snapshot).to_json().to_string();
     operation.wait().await.unwrap();
 
-    // A new holder has the lock, but writes its first event late.
+    // Imitate an instance that takes the lock, and writes its first event 1.5 s later.
     let _lock = site.store.acquire("a slow writer").await.unwrap();
     let write_late = async {
         tokio::time::sleep(Duration::from_millis(1500)).await;
@@ -96,7 +100,7 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
     let (followed, ()) = tokio::join!(site.second.follow(), write_late);
     let mut events = followed.unwrap().expect("the holder runs an operation");
 
-    // An outage ends the follower's events with one warning.
+    // When the shared store fails, the events end with one warning.
     site.store.fail_during(site.next_seconds(3600));
     let mut warnings = Vec::new();
     while let Some(event) = events.next().await {
@@ -108,20 +112,23 @@ async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
 #[tokio::test(start_paused = true)]
 async fn replaced_holder_reports_no_state_and_points_to_the_status() {
     let site = Site::with_two_services().await;
-    let replaced = site.start_removing_n6().await;
+    let first_run = site.start_removing_n6().await;
 
-    // The first service loses its lease, and the second takes the operation over.
+    // The first instance is cut off from the shared store until its lock expires. The second then resumes the
+    // operation.
     site.store.cut_off_during(site.next_seconds(30));
-    site.let_run_for_seconds(&replaced, SECONDS_TO_LOSE_LEASE).await;
+    site.let_run_for_seconds(&first_run, SECONDS_TO_LOSE_LEASE).await;
     let resumed = site.second.unfinished().await.unwrap().remove(0).resume().await.unwrap();
 
-    // What the first service knows is out of date, so its error describes no state of the cluster.
-    let stopped = replaced.wait().await.unwrap_err();
+    // What the first instance knows is out of date, so its error only advises looking at the status.
+    let stopped = first_run.wait().await.unwrap_err();
     assert!(stopped.evidence().is_empty(), "{:?}", stopped.evidence());
     assert!(matches!(&stopped.cures()[..], [Cure::Person(advice)] if advice.contains("status")), "{stopped}");
     resumed.wait().await.unwrap();
 }
 
+/// The shared store is down for 20 minutes. KWDB keeps emptying n6, but the scale-in takes no further action
+/// until the store is back.
 #[tokio::test(start_paused = true)]
 async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
     let site = Site::with_two_services().await;
@@ -153,6 +160,8 @@ async fn pause_that_falls_due_in_an_outage_happens_after_it() {
     assert!(!site.is_n6_marked());
 }
 
+/// While the shared store is down, an operation waits for it. Each of these events ends that wait with a
+/// stop.
 #[tokio::test(start_paused = true)]
 async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
     type Disturb = fn(&World);
@@ -248,10 +257,10 @@ async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_los
 async fn guard_keeps_watching_while_an_undo_waits_for_the_store() {
     let world = World::started(5);
     world.advance(Duration::from_secs(900));
-    let store = MemStore::new(&world);
-    // Without requests, the system ranges take a minute to drop their replicas.
+    let shared_store = MemStore::new(&world);
+    // Without nudges, the system ranges take a minute to shrink from five replicas to three.
     let builder = ClusterBuilder::simulated(&world).ports(|ports| Ports { queue: None, ..ports });
-    let cluster = builder.store(store.clone()).build().await.unwrap();
+    let cluster = builder.store(shared_store.clone()).build().await.unwrap();
 
     let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
     let operation = cluster.start(plan).await.unwrap();
@@ -259,7 +268,7 @@ async fn guard_keeps_watching_while_an_undo_waits_for_the_store() {
     until(&operation, |snapshot| snapshot.step == emptying_step).await;
 
     // The undo cannot be recorded, but the death of n2 still makes the guard recommission n5.
-    store.fail_during(world.now()..world.now() + PATIENCE);
+    shared_store.fail_during(world.now()..world.now() + PATIENCE);
     world.kill("n2");
     assert_eq!(operation.undo().await.unwrap_err().reason(), Some(StopReason::Journal));
     assert_ne!(world.cluster().membership_status(NodeId(5)), Some(MembershipStatus::Decommissioning));

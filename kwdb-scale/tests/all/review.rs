@@ -46,7 +46,7 @@ async fn review_names_the_unfinished_operation_to_resume_or_to_undo_first() {
     let review = cluster.review(Change::add(["n7"])).await.unwrap();
     assert_eq!(review.first, Some(Cure::Resume(past.id().to_owned())));
 
-    // A repair does not wait for the unfinished operation, but displaces it.
+    // A repair does not wait for the unfinished scale-in, but ends it first. `gives_way` lists what it ends.
     world.cluster().kill_node(&SimHost::numbered(2).address);
     world.advance(Duration::from_secs(1));
     let mut waits = 0;

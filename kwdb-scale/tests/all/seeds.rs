@@ -63,7 +63,8 @@ impl FactSource for SlowLogins {
     }
 }
 
-/// Each login takes a second, and has to be repeated if its query is cancelled.
+/// Each login takes a second, and is lost if its query is cancelled. So the first seed to answer must not
+/// cancel the queries to the others, or those members would need a second login.
 #[tokio::test(start_paused = true)]
 async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     let world = World::started(3);
@@ -71,7 +72,7 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     let facts = SlowLogins { world, connections, logins: 0.into() };
     let rules = SeedRules { cluster_id: None, clock: Some(Arc::new(SystemClock::new())) };
 
-    // One member is the gateway, and the other two give their views.
+    // One member is the gateway. `other_views` has the answers of the other two.
     let observation = observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap();
     assert_eq!(observation.other_views.len(), 2);
     assert_eq!(facts.logins.into_inner(), 3, "one login for each member");
@@ -90,18 +91,19 @@ async fn error_of_seeds(kinds: &[PortErrorKind]) -> ObserveError {
     observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap_err()
 }
 
-/// Each list has one error for each seed. Every such error's text ends with the advice "(mend it)".
+/// If the seeds fail in different ways, the error must name the likely cause. `error_of_seeds` takes one kind
+/// of error for each seed, and ends each text with "(mend it)".
 #[tokio::test]
 async fn host_without_a_node_hides_no_rejection_and_one_stranger_hides_no_outage() {
     use PortErrorKind::{Authentication, Unreachable};
 
     // The members reject us, and a spare has no node that could answer.
-    let alone = error_of_seeds(&[Authentication, Authentication]).await;
+    let only_members = error_of_seeds(&[Authentication, Authentication]).await;
     let beside_spare = error_of_seeds(&[Authentication, Authentication, Unreachable]).await;
-    assert_eq!((beside_spare.kind(), beside_spare.chain()), (Authentication, alone.chain()));
-    assert!(alone.chain().ends_with("(mend it)"), "{alone}");
+    assert_eq!((beside_spare.kind(), beside_spare.chain()), (Authentication, only_members.chain()));
+    assert!(only_members.chain().ends_with("(mend it)"), "{only_members}");
 
-    // The members are down, and only a stranger rejects us.
+    // The members are down. Only one seed rejects the login, and it may belong to another cluster.
     assert_eq!(error_of_seeds(&[Unreachable, Unreachable, Authentication]).await.kind(), Unreachable);
 }
 

@@ -42,7 +42,8 @@ async fn removal_warns(world: &World, check: &str) -> bool {
 
 #[tokio::test]
 async fn plan_warns_if_moves_would_double_rows() {
-    // Only a rule that keeps duplicates can double rows, and only if there is a time-series table.
+    // `ts.dedup.rule` says what KWDB does with duplicate time-series rows. If it keeps them, moving a range
+    // can double rows. Without a time-series table, there is nothing to warn of.
     for (tables, rule, warns) in [(1, "keep.experimental", true), (1, "override", false), (0, "keep", false)]
     {
         let world = SeriesCluster { release: "V3.2.1", members: 4, tables }.with_empty_host();
@@ -98,6 +99,7 @@ async fn assert_requests_halve_the_time(world: &World, change: Change) {
     assert!((0.5..=2.0).contains(&(run.forecast_seconds / run.seconds())), "{figures}");
 }
 
+/// Nudges ("requests") for time-series ranges at least halve the time that KWDB needs alone.
 #[tokio::test]
 async fn requests_speed_up_a_scale_in_and_a_repair() {
     let world = SeriesCluster { release: "V3.2.1", members: 4, tables: 20 }.with_empty_host();
@@ -119,12 +121,13 @@ async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
         world.cluster().configure_zone(ZoneTarget::Database("ts".to_owned()), Some(5), None).unwrap();
         world.advance(Duration::from_secs(1800));
 
-        // `Pace::Server` otherwise requests nothing.
+        // At `Pace::Server`, an operation normally sends no nudges. From V3.2 on, it does for these ranges.
         let run = Run::new(&world, Change::remove(["n5"]).pace(Pace::Server)).await.finish().await;
         assert_eq!(run.series_requests() > 0, is_requested, "{release}");
     }
 }
 
+/// Before V3.2, no time-series range is nudged, even at the fastest pace.
 #[tokio::test]
 async fn no_copy_is_requested_before_v3_2() {
     let world = SeriesCluster { release: "V3.1.0", members: 4, tables: 10 }.with_empty_host();
@@ -141,7 +144,8 @@ async fn no_repair_is_requested_while_it_is_switched_off() {
     for is_on in [true, false] {
         let mut run = Run::new(&world, Change::remove(["n4"]).gone().pace(Pace::Full)).await;
 
-        // KWDB's repair of time-series ranges is switched in mid-run. The operation gets 5 s to notice.
+        // This setting lets KWDB replace the time-series replicas of dead nodes. If it is switched off during
+        // the repair, the nudges for those ranges must end within 5 s.
         run.continue_for_seconds(20).await;
         run.world.cluster().set_setting(TS_DEAD_REBALANCE, &is_on.to_string()).unwrap();
         run.continue_for_seconds(5).await;

@@ -171,8 +171,9 @@ async fn progress_gives_the_bytes_that_are_sent_and_measures_them_once() {
     assert_eq!(facts.take_count_of_block_queries(), 1);
 }
 
-/// A query for blocks gives the compressed size. The forecast and the operation each try it once, and then
-/// use the uncompressed size.
+/// The compressed size of time-series data comes from a query for its storage blocks. If that query hangs or
+/// is unsupported, the forecast and the operation each try it once, and then report "at most" the
+/// uncompressed size.
 #[tokio::test(start_paused = true)]
 async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
     for blocks in [Blocks::Hang, Blocks::AreUnsupported] {
@@ -216,18 +217,22 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
     let world = SeriesCluster { members: 3, ranges: 20 }.with_empty_host();
     let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
 
-    // The ending gives the shares that each node holds / leads. All 20 ranges have the same size.
+    // In the ending, "n4 75 % / 25 %" would mean that n4 has replicas of 75 % of the time-series bytes, and
+    // the leases of 25 %. All 20 ranges have the same size.
     let held = ranges_on_n4(&world, RangeKind::TimeSeries);
     let led = held.iter().filter(|row| row.lease_store == Some(store_of_n4(&world))).count();
     let percent_per_range = 5;
     let shares = format!("n4 {} % / {} %", held.len() * percent_per_range, led * percent_per_range);
     assert!(ending.contains(&shares), "{ending}");
 
-    // It also says when KWDB frees the old nodes' space by itself, and never advises a risky vacuum.
+    // The old nodes keep the files of the moved ranges. The ending says when KWDB deletes those, and never
+    // advises a manual vacuum, which can erase rows.
     assert!(ending.contains("send clients to n4") && ending.contains("up to 11 days"), "{ending}");
     assert!(!ending.contains("VACUUM"), "{ending}");
 }
 
+/// The ending of a scale-out gives each node's share of the time-series bytes, and not of the ranges. It
+/// advises moving ranges by hand (the "recipe") only if the uneven part is large for the disk.
 #[tokio::test]
 async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_the_recipe() {
     // One huge range of 6.25 GiB makes the bytes uneven. That matters on a disk of 20 GiB, but not on one of
@@ -272,15 +277,17 @@ async fn simulated_node_frees_the_files_of_moved_ranges_only_after_the_set_time(
     assert!(used_on_old_nodes(&world) < before - moved / 2);
 }
 
+/// After time-series ranges have moved, the ending says that their old nodes free the disk space only later.
+/// That note must be missing if none has moved.
 #[tokio::test]
 async fn ending_does_not_speak_of_space_if_no_time_series_range_has_moved() {
     let world = SeriesCluster { members: 3, ranges: 20 }.with_empty_host();
 
-    // KWDB does not balance time-series ranges, so n4 gets none.
+    // Switch the balancing of time-series ranges off, so that n4 gets none.
     world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"])).await;
 
-    // The ending gives the shares of the time-series bytes that each node holds / leads.
+    // "0 % / 0 %" are the shares of the time-series bytes that n4 holds, and that it leads.
     assert!(ending.contains("n4 0 % / 0 %") && !ending.contains("space"), "{ending}");
 }
 

@@ -101,12 +101,14 @@ async fn panic_in_a_port_stops_the_operation_as_panicked() {
     let past = newest(&cluster).await;
     assert_eq!(past.why(), Some(Why::Stopped(StopReason::Panicked)));
 
-    // A handle whose ports work can resume it.
+    // A `Cluster` whose ports work can resume it.
     let options = ResumeOptions::default().by("ops");
     Cluster::simulated(&world).resume_with(&past, options).await.unwrap().wait().await.unwrap();
     assert_eq!(json!(newest(&cluster).await).pointer("/resumed/0/by"), Some(&json!("ops")));
 }
 
+/// `Change::members` names all hosts that are to be members. It is refused if it lists the dead n3. Nodes
+/// that it leaves out are removed.
 #[tokio::test]
 async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_nodes() {
     let world = four_members_and_empty_n5();

@@ -30,7 +30,8 @@ impl SettingsControl for WithoutReset {
 
 #[tokio::test]
 async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
-    // The rebalance rate has never been set. A port that cannot reset it writes the default of 16 MiB.
+    // The scale-in raises two rates. The recovery rate gets its old value back. The rebalance rate was never
+    // set, so it is reset, or set to its default of 16 MiB if the port cannot reset.
     for (can_reset, rebalance_row) in [(true, None), (false, Some("16777216"))] {
         let world = World::started(4);
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
@@ -94,16 +95,16 @@ async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal()
     };
     assert!(cure(&cluster.status().await.unwrap().findings).contains(&operation.id()));
 
-    // Without it, the cure is a statement.
-    let other = ClusterBuilder::simulated(&world).journals(Arc::new(MemJournals::default()));
-    let other = other.build().await.unwrap();
+    // Without the journal, the cure is the SQL statement that resets the threshold.
+    let without_journal = ClusterBuilder::simulated(&world).journals(Arc::new(MemJournals::default()));
+    let without_journal = without_journal.build().await.unwrap();
     let reset = "RESET CLUSTER SETTING kv.allocator.range_rebalance_threshold;";
-    assert!(cure(&other.status().await.unwrap().findings).contains(reset));
+    assert!(cure(&without_journal.status().await.unwrap().findings).contains(reset));
 
     // A scale-out still runs, but cannot balance.
-    let plan = other.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
+    let plan = without_journal.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(cure(&plan.findings).contains(reset));
-    let report = other.start(plan).await.unwrap().wait().await.unwrap().to_string();
+    let report = without_journal.start(plan).await.unwrap().wait().await.unwrap().to_string();
     assert!(report.contains("warning: not balanced"), "{report}");
 }
 

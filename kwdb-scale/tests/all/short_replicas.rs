@@ -185,14 +185,18 @@ async fn only_the_cure_passes_and_no_advice_contradicts_it() {
     let plant = Plant::with_members(5).await;
     plant.lose_rows(NodeId(3));
     let replace = |old| Change::replace([old], ["n9"]);
-    let safely = |change: Change| change.redistribution(Redistribution::OffDuring);
+    let without_balancing = |change: Change| change.redistribution(Redistribution::OffDuring);
 
     // The cure takes out only n3, and lets no balancing copy its short replicas meanwhile.
-    for change in [Change::remove(["n1"]), Change::remove(["n1", "n3"]), replace("n3"), safely(replace("n1"))]
-    {
+    for change in [
+        Change::remove(["n1"]),
+        Change::remove(["n1", "n3"]),
+        replace("n3"),
+        without_balancing(replace("n1")),
+    ] {
         assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Refuse, "{change:?}");
     }
-    for change in [Change::remove(["n3"]), safely(replace("n3"))] {
+    for change in [Change::remove(["n3"]), without_balancing(replace("n3"))] {
         assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Warn, "{change:?}");
     }
 
@@ -210,8 +214,8 @@ async fn join_that_adds_replicas_is_no_cure() {
     plant.world.cluster().configure_zone(ZoneTarget::Database("plant".into()), Some(5), None).unwrap();
     plant.lose_rows(NodeId(3));
 
-    // This change is the usual cure for n3's loss, but here the new replicas could be copied from n3. So the
-    // advice is to remove n3 as a dead node.
+    // Replacing n3 with balancing off usually cures its short replicas. Here the additional replicas could be
+    // copied from n3, and lack its rows too. So the advice is to remove n3 as a dead node.
     let change = Change::replace(["n3"], ["n9"]).redistribution(Redistribution::OffDuring);
     let finding = plant.finding(change, "replica-rows").await;
     assert_eq!(finding.severity, Severity::Refuse);
@@ -231,10 +235,10 @@ async fn several_short_nodes_need_an_override_and_the_loss_then_spreads() {
         "{refusal}"
     );
 
-    // The override removes n1, which has the only complete replicas.
+    // With `ShortReplicas::Ignore`, the change runs, and removes n1, which has the only complete replicas.
     let proof = plant.start(change().short_replicas(ShortReplicas::Ignore)).await.wait().await.unwrap();
 
-    // The two nodes had one short replica of each range. Now there are more.
+    // n2 and n3 each had a short replica of every range. The new node now has short ones too.
     assert!(plant.world.cluster().short_replicas().len() > 2 * RANGES);
     assert!(short_nodes(proof.warnings()).is_superset(&[Some(NodeId(2)), Some(NodeId(3))].into()));
 }
@@ -252,7 +256,8 @@ async fn replacement_with_balancing_is_not_reported_as_the_cure() {
     assert!(!proof.to_string().contains("cures that"), "{proof}");
 }
 
-/// Missing rows never refuse a repair (`gone`), so it discards the option to ignore them, in either order.
+/// Short replicas never block a repair, so `ShortReplicas::Ignore` has no effect on one, whether it is set
+/// before or after `gone()`.
 #[test]
 fn repair_drops_the_override() {
     let repair = Change::remove(["n3"]).gone();
@@ -301,6 +306,8 @@ async fn loss_during_a_change_is_in_its_last_lines_and_its_history() {
     assert_eq!(plant.warned_in_history().await, short_nodes(proof.warnings()));
 }
 
+/// A short replica that one run has found stays in the history, even if that run crashes and the next cannot
+/// count rows.
 #[tokio::test(start_paused = true)]
 async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
     let plant = Plant::with_members(4).await;
@@ -352,8 +359,8 @@ async fn repair_that_needs_every_member_compares_only_at_its_end() {
     plant.world.advance(MINUTE);
     let repair = || Change::replace(["n3"], ["n9"]).gone().await_balance(false);
 
-    // Every quorum needs both survivors, and a count of rows can crash a damaged node. So the plan counts
-    // nothing, and advises starting n3 instead.
+    // Counting rows can crash a damaged node, and without n1 or n2 no range would have a quorum. So the plan
+    // counts no rows, and advises starting n3 instead of replacing it.
     let note = plant.finding(repair(), "rows-compared").await;
     assert!(note.message.contains("start it instead if you can"), "{note}");
     assert_eq!(plant.source.take_counts().len(), 0);
@@ -409,15 +416,17 @@ async fn each_stage_compares_once_and_a_status_does_not() {
     plant.cluster.status().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), 0);
 
-    // The plan, the start and the end each count every range.
-    let drained = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
-    plant.start(drained).await.wait().await.unwrap();
+    // The rows of every range are counted three times: for the plan, at the start and at the end.
+    // `LeaveDrained` empties n4, but leaves it running.
+    let empty_only = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
+    plant.start(empty_only).await.wait().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), 3 * RANGES);
 
     plant.start(Change::remove(["n4"])).await.wait().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), 0, "the stop of an empty node copies nothing");
 }
 
+/// If there is no time to count the rows of all ranges, the plan counts a sample, and says how large it was.
 #[tokio::test(start_paused = true)]
 async fn slow_pass_covers_every_node_and_claims_no_more() {
     let plant = Plant::with_members(5).await;
@@ -428,8 +437,8 @@ async fn slow_pass_covers_every_node_and_claims_no_more() {
     // A plan has time for only five counts, and chooses them to cover all five nodes.
     let note = plant.finding(Change::add(["n9"]), "rows-compared").await;
     assert!(note.message.contains("in 5 of 12"), "{note}");
-    let counted = BTreeSet::from_iter(plant.source.take_counts().into_iter().flatten());
-    assert_eq!(counted.len(), 5);
+    let nodes_counted = BTreeSet::from_iter(plant.source.take_counts().into_iter().flatten());
+    assert_eq!(nodes_counted.len(), 5);
 
     // An explicit comparison has no such limit.
     assert!(plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison.are_all_equal());
@@ -461,6 +470,8 @@ async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
     }
 }
 
+/// The rows of a node that is down or catching up cannot be compared. The result must claim neither that it
+/// lacks rows, nor that all replicas are equal.
 #[tokio::test(start_paused = true)]
 async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
     // The large table makes n3 slow to catch up.
@@ -487,6 +498,8 @@ async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
     assert!(while_behind.to_string().contains("catching up"), "{while_behind}");
 }
 
+/// A resumed scale-in compares the row counts of replicas, and here a count hangs. A pause or an undo must
+/// not wait for it.
 #[tokio::test(start_paused = true)]
 async fn pause_and_undo_abandon_a_comparison() {
     for is_undo in [false, true] {
@@ -511,6 +524,8 @@ async fn pause_and_undo_abandon_a_comparison() {
     }
 }
 
+/// A resumed scale-in compares the row counts of replicas, but not while any range still has to drop
+/// replicas.
 #[tokio::test(start_paused = true)]
 async fn resume_compares_only_once_no_range_drops_replicas() {
     // On the way from five members to four, the system ranges shrink from five replicas to three.

@@ -232,7 +232,8 @@ fn is_of_table(range: &RangeRow, table: &str) -> bool {
     range.table.as_deref() == Some(table)
 }
 
-/// `Pace::Server` requests no moves, `Tail` requests the last ones, and `Full` requests them from the start.
+/// "Move requests" are nudges. `Pace::Server` sends none, `Tail` begins when few ranges are left or their
+/// movement slows down, and `Full` sends them from the start.
 #[tokio::test]
 async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_forecast() {
     let world = three_members(TableSize { ranges: 300, range_mib: 0 });
@@ -284,6 +285,8 @@ async fn full_pace_applies_to_balancing_after_replace_and_members() {
     }
 }
 
+/// Adds n4 without nudges (`Pace::Server`) and with them (`Pace::Full`), and sums the results of four random
+/// worlds. Nudges for large ranges must not overlap, and must not make the result much worse.
 #[tokio::test]
 async fn large_ranges_are_requested_one_at_a_time_and_the_new_store_gets_its_share() {
     let mut server_seconds = 0.0;
@@ -333,7 +336,7 @@ async fn rebalance_rate_decides_which_ranges_count_as_large() {
         run.forecast_seconds
     );
 
-    // Ranges that count as large are requested one at a time.
+    // Ranges that take so long to copy count as large, and are nudged one at a time.
     assert_eq!(run.overlapping_requests("large"), 0);
 }
 
@@ -377,10 +380,10 @@ async fn new_node_gets_its_share_of_a_single_time_series_table() {
         for pace in [Pace::Tail, Pace::Full] {
             let run = Run::add_n4(&world, pace).await.finish().await;
 
-            // Each of four nodes should hold three quarters of the five ranges.
+            // Five ranges have 15 replicas, so an even share of four nodes is 3.75.
             assert!(run.ranges_on_n4("series") >= 4, "seed {seed}, {pace:?}: {}", run.ranges_on_n4("series"));
 
-            // This release accepts requests for time-series ranges, so the plan does not warn of a smaller
+            // This release accepts nudges for time-series ranges, so the plan does not warn of a smaller
             // share.
             assert!(!run.warnings.contains(&"ts-pace".to_owned()));
         }
@@ -412,7 +415,8 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
     add_table(&world, "rows", RangeKind::Relational, TableSize { ranges: 40, range_mib: 1 });
     let mut run = Run::add_n4(&world, Pace::Full).await;
 
-    // A learner is a replica that is still being copied. Each round notes them, and runs a few seconds more.
+    // Repeatedly note the ranges that have a learner, let the operation run on, and check that it has nudged
+    // none of them while the learner was still there.
     let mut learners_seen = 0;
     while run.seconds() < 90.0 {
         let had_learners: Vec<_> =
@@ -497,6 +501,7 @@ async fn no_move_is_requested_while_a_member_is_down() {
     run.until(|run| run.requests() > before + 10).await;
 }
 
+/// The servers report each nudge as handled, but move nothing. The operation must soon give up nudging.
 #[tokio::test]
 async fn move_requests_stop_if_they_have_no_effect() {
     let world = three_members(TableSize { ranges: 600, range_mib: 0 });
@@ -504,16 +509,18 @@ async fn move_requests_stop_if_they_have_no_effect() {
 
     let run = Run::with(&world, change, Rpc::AnswersWithoutMoving).await.finish().await;
 
-    // Only some of the 600 ranges are requested, and KWDB then needs minutes at its own pace.
+    // Only some of the 600 ranges are nudged, and KWDB then needs minutes at its own pace.
     let requests = run.requests();
     assert!((16..=450).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
 
-    // If KWDB happens to move a requested range by itself, one large round follows, hence the wide bounds
-    // above. Even so, the requests end within a minute.
+    // If KWDB happens to move a nudged range by itself, one large batch of nudges follows, hence the wide
+    // bounds above. Even so, the nudges end within a minute.
     let after_a_minute = run.began + Duration::from_secs(60);
     assert_eq!(run.count_requests(|request| request.at > after_a_minute), 0);
 }
 
+/// A faster pace works by nudges, which need the admin RPC. Without it, the slowest and the fastest pace take
+/// the same time.
 #[tokio::test]
 async fn without_the_admin_rpc_the_pace_changes_nothing() {
     let world = three_members(TableSize { ranges: 100, range_mib: 0 });

@@ -130,13 +130,14 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
             start_and_enable_stream_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
         assert_eq!((stopped.reason(), is_serving()), (Some(StopReason::Streams), was_serving), "{stopped}");
 
-        // A plain resume stops again. One that ignores streams finishes, and reports the gap.
-        let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
-        let again = cluster.resume(paused.past()).await.unwrap().wait().await.unwrap_err();
+        // A plain resume stops again. One that ignores streams finishes, and reports since when the stream's
+        // target may lack rows.
+        let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
+        let again = cluster.resume(unfinished.past()).await.unwrap().wait().await.unwrap_err();
         assert_eq!(again.reason(), Some(StopReason::Streams));
 
         let options = ResumeOptions::default().ignore_streams();
-        let report = cluster.resume_with(paused.past(), options).await.unwrap().wait().await.unwrap();
+        let report = cluster.resume_with(unfinished.past(), options).await.unwrap().wait().await.unwrap();
         assert_ne!(is_serving(), was_serving);
         assert_eq!(
             disabled_at.duration_since(rows_missing_since(&report.to_string())).as_secs(),
@@ -214,8 +215,8 @@ async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died
 
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
 
-    // The gap is dated about a minute before the death. That must cover the stream's checkpoint interval of
-    // 10 s.
+    // The report says since when the stream's target may lack rows. That must be at least 10 s before the
+    // death, because a stream also loses the rows since its last checkpoint.
     let margin = died.duration_since(rows_missing_since(&report));
     assert!((SignedDuration::from_secs(10)..SignedDuration::from_secs(70)).contains(&margin), "{report}");
 }

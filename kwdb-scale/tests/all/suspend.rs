@@ -57,15 +57,16 @@ fn assert_nothing_moves(world: &World) {
 
 #[tokio::test]
 async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
-    let scene = six_members();
+    let original = six_members();
     for is_undone in [false, true] {
-        let world = scene.fork();
+        let world = original.fork();
         let cluster = Cluster::simulated(&world);
         let before = rate_and_balance_settings(&world);
 
         let past = start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
 
-        // The first three settings limit the copies. The others keep balancing off during the pause.
+        // The first three settings are a copy's time limit and the two rates. The others keep balancing off
+        // during the pause.
         assert_eq!(rate_and_balance_settings(&world)[..3], before[..3], "the rates are restored");
         assert_nothing_moves(&world);
         assert!(world.cluster().replica_count(N6) > 0);
@@ -113,11 +114,11 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
-    let scene = six_members();
+    let original = six_members();
 
     // The scale-in of n6 is suspended or stopped. Then a remaining member dies, or n6 itself.
     for (is_suspended, dead_host) in [(true, 2), (false, 2), (true, 6), (false, 6)] {
-        let world = scene.fork();
+        let world = original.fork();
         let cluster = Cluster::simulated(&world);
         let before = rate_and_balance_settings(&world);
         if is_suspended {
@@ -175,17 +176,20 @@ fn is_stopped_by(end: &End, reason: StopReason) -> bool {
     matches!(end, End::Stopped(stopped) if stopped.reason == reason)
 }
 
+/// Simulates a crash by failing one write to the journal, for each record of a pause in turn, and likewise in
+/// the resume. `stores_last_record` says whether the failed write still reaches the journal.
 #[tokio::test]
 #[ignore = "slow"]
 async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
-    let scene = six_members();
-    let plan = Cluster::simulated(&scene).plan_within(remove_n6_at_a_raised_rate(), PATIENCE).await.unwrap();
-    let before = rate_and_balance_settings(&scene);
+    let original = six_members();
+    let plan =
+        Cluster::simulated(&original).plan_within(remove_n6_at_a_raised_rate(), PATIENCE).await.unwrap();
+    let before = rate_and_balance_settings(&original);
 
     let mut crashed_suspensions = 0;
     let mut crashed_resumes = 0;
     for (record, stores_last_record) in (2..).flat_map(|record| [(record, false), (record, true)]) {
-        let world = scene.fork();
+        let world = original.fork();
         let ports = world.ports();
         let crashing_ports = || Ports {
             journal: Arc::new(Crashing {
@@ -229,9 +233,9 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
 
 #[tokio::test]
 async fn an_accepted_undo_or_pause_survives_a_crash() {
-    let scene = World::started(4);
+    let original = World::started(4);
     for is_undo in [true, false] {
-        let world = scene.fork();
+        let world = original.fork();
         let cluster = Cluster::simulated(&world);
         let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
         let operation = cluster.start(plan).await.unwrap();
@@ -272,6 +276,8 @@ async fn suspend_running_returns_when_the_journal_has_the_request() {
     assert!(past.ledger().is_suspending() || past.why() == Some(Why::Suspended), "{past}");
 }
 
+/// A pause normally recommissions the leaving node. If that node has no replica left, and the operation is
+/// only confirming that, the pause waits and keeps the mark.
 #[tokio::test]
 async fn pause_waits_until_an_empty_node_is_confirmed_empty() {
     let start = async || {
@@ -279,20 +285,20 @@ async fn pause_waits_until_an_empty_node_is_confirmed_empty() {
         let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
         (cluster.start(plan).await.unwrap(), cluster)
     };
-    // A first run measures when the proof that the node is empty ends. That proof takes 10 s.
+    // A first scale-in measures when n4 is confirmed to be empty.
     let (operation, cluster) = start().await;
     operation.wait().await.unwrap();
     let past = newest(&cluster).await;
     let emptying_step = 1;
-    let during_proof = past.steps()[emptying_step].ended.unwrap().duration_since(past.began())
+    let just_before_confirmation = past.steps()[emptying_step].ended.unwrap().duration_since(past.began())
         - jiff::SignedDuration::from_secs(4);
 
-    // The second run is asked to pause four seconds before that.
+    // The same scale-in, in a new world, is asked to pause four seconds before that.
     let (operation, cluster) = start().await;
-    operation.suspend_at(operation.snapshot().began + during_proof).unwrap();
+    operation.suspend_at(operation.snapshot().began + just_before_confirmation).unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
 
-    // n4 stays marked and empty. An earlier pause would have recommissioned it.
+    // `is_drained` means that n4 is marked and empty. It has nothing to do with a drain of clients.
     assert!(cluster.observe().await.unwrap().nodes[&NodeId(4)].is_drained());
 }
 
@@ -318,20 +324,20 @@ async fn start_emptying_n6(cluster: &Cluster) -> kwdb_scale::Operation {
     operation
 }
 
-/// `Why::Suspended` follows `suspend`, which halts the moves. `Why::Paused` follows `stop`.
+/// A service lists an interrupted operation, and a person then pauses or stops it. The service must not
+/// resume it from the old list. Note the API's names: a pause is `Why::Suspended`, and a stop is
+/// `Why::Paused`.
 #[tokio::test]
 async fn listed_operation_is_not_resumed_after_a_person_has_halted_it() {
-    let scene = six_members();
+    let original = six_members();
     for halted in [Why::Suspended, Why::Paused] {
-        let cluster = Cluster::simulated(&scene.fork());
+        let cluster = Cluster::simulated(&original.fork());
         start_emptying_n6(&cluster).await;
         cluster.simulate_crash().await;
 
-        // An entry of `unfinished` can resume its operation, unless a person has halted that since the
-        // listing.
         let listed = cluster.unfinished().await.unwrap().remove(0);
 
-        // Another interruption does not outdate the listing.
+        // A shutdown is no decision of a person, so the old entry can still resume the operation after one.
         listed.clone().resume().await.unwrap();
         cluster.shutdown().await;
         let operation = listed.clone().resume().await.unwrap();
@@ -371,8 +377,8 @@ impl OperationLock for PausesWhenRead {
 async fn operation_that_pauses_during_the_listing_is_not_listed_as_interrupted() {
     let world = six_members();
 
-    // The operation pauses just as the listing asks who holds the lock. The listing then finds the lock free,
-    // as it would after a crash.
+    // The operation pauses just as `unfinished()` asks who holds the lock. That call then finds the lock
+    // free, as it would after a crash, but must still report a pause.
     let lock = Arc::new(PausesWhenRead(start_emptying_n6(&Cluster::simulated(&world)).await));
     let service = ClusterBuilder::simulated(&world).ports(move |ports| Ports { lock: lock.clone(), ..ports });
 
@@ -387,7 +393,8 @@ async fn undo_leaves_a_setting_that_a_newer_operation_has_changed_for_good() {
     world.add_host(SimHost::numbered(4));
     world.add_host(SimHost::numbered(5));
 
-    // The older operation switches the setting off for its duration, and a person switches it on again.
+    // The older scale-out switches time-series balancing off while it runs. It is stopped, and a person
+    // switches balancing on again.
     let older = Change::add(["n4"]).redistribution(Redistribution::OffDuring);
     let operation = cluster.start(cluster.plan(older).await.unwrap()).await.unwrap();
     until(&operation, |_| world.cluster().replica_count(NodeId(4)) > 0).await;
@@ -399,7 +406,7 @@ async fn undo_leaves_a_setting_that_a_newer_operation_has_changed_for_good() {
     let plan = cluster.plan_within(newer, PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 
-    // The setting has the older operation's value, but now belongs to the newer one.
+    // The newer scale-out has switched balancing off for good, so undoing the older one must leave it off.
     cluster.undo(&older).await.unwrap().wait().await.unwrap();
     assert_eq!(world.cluster().setting(TS_REBALANCE), Some("false"));
 }

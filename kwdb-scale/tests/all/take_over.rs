@@ -146,7 +146,8 @@ async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
 
 #[tokio::test]
 async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it() {
-    // The text says what has become of the mark.
+    // A person set the mark on n5, so an undo leaves it. A pause, however, has already cleared it. The undo's
+    // report says which is the case.
     for (is_paused, expected_text, expected_class) in
         [(false, "stays on n5", NodeClass::Leaving), (true, "has been removed", NodeClass::Member)]
     {

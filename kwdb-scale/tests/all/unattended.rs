@@ -40,6 +40,7 @@ async fn host_that_has_had_a_node_is_not_new() {
     assert_eq!(status.new_hosts, [HostName::from("n5")]);
 }
 
+/// `Cluster::close` interrupts the running operation. That `Cluster` then starts and resumes nothing.
 #[tokio::test]
 async fn closed_handle_runs_no_operation() {
     let world = World::started(4);
@@ -48,16 +49,16 @@ async fn closed_handle_runs_no_operation() {
     cluster.start(plan.clone()).await.unwrap();
     cluster.close().await;
 
-    let left = cluster.unfinished().await.unwrap().remove(0);
-    assert_eq!(left.why(), Why::Interrupted);
-    for error in [left.resume().await.unwrap_err(), cluster.start(plan).await.unwrap_err()] {
+    let unfinished = cluster.unfinished().await.unwrap().remove(0);
+    assert_eq!(unfinished.why(), Why::Interrupted);
+    for error in [unfinished.resume().await.unwrap_err(), cluster.start(plan).await.unwrap_err()] {
         assert_eq!(error.reason(), Some(ErrorReason::Closed));
         assert!(!error.is_transient());
     }
 
-    // Another handle can still resume it.
-    let left = Cluster::simulated(&world).unfinished().await.unwrap().remove(0);
-    left.resume().await.unwrap().wait().await.unwrap();
+    // A new `Cluster` can still resume it.
+    let unfinished = Cluster::simulated(&world).unfinished().await.unwrap().remove(0);
+    unfinished.resume().await.unwrap().wait().await.unwrap();
 }
 
 #[tokio::test]
@@ -104,6 +105,8 @@ impl CertificateIssuer for SilentVault {
     }
 }
 
+/// The new host needs certificates, and their issuer does not answer. The plan fails, even on a simulated
+/// cluster, with an error that says that a later attempt may succeed.
 #[tokio::test]
 async fn simulation_asks_the_issuer_and_its_silence_is_transient() {
     let security = Security::Ca("ca".into());

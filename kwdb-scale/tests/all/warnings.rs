@@ -44,6 +44,8 @@ fn kinds(warnings: &[Warning]) -> Vec<WarningKind> {
     warnings.iter().map(|warning| warning.kind).collect()
 }
 
+/// A failed hook does not stop a repair. It causes one warning, which is logged once, and is still in the
+/// result and the status after a shutdown and a resume.
 #[tokio::test]
 async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);
@@ -72,7 +74,8 @@ async fn stop_has_its_warnings_until_a_resume_settles_them() {
     let world = World::started(4);
     let (cluster, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n4"])).await;
 
-    // The hook fails long before this pause is due.
+    // Schedule a pause for tomorrow. The failed hook stops the operation long before that, so it also warns
+    // that the pause will not happen.
     operation.suspend_at(world.now() + Duration::from_secs(86_400)).unwrap();
 
     let stopped = operation.wait().await.unwrap_err();
@@ -209,6 +212,7 @@ async fn remove_n5_while_n3_dies_and_recommissions_fail(error: PortErrorKind) ->
     cluster.start(plan).await.unwrap()
 }
 
+/// n3 dies during the removal of n5, and the guard's calls to recommission n5 time out until it gives up.
 #[tokio::test(start_paused = true)]
 async fn pause_does_not_repeat_the_recommission_that_the_guard_gave_up() {
     let operation = remove_n5_while_n3_dies_and_recommissions_fail(PortErrorKind::Deadline).await;

@@ -23,7 +23,8 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 4) };
     world.cluster().create_table(table).unwrap();
 
-    // With a sync period, a node that dies may have the only copy of recent rows.
+    // With this setting, KWDB acknowledges rows before it has replicated them. So a node that dies may have
+    // their only copy.
     world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
     let cluster = Cluster::simulated(&world);
     let apply = async |change: Change| {
@@ -39,7 +40,7 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     apply(Change::remove(["n5"]).gone()).await;
 
     let mut observation = cluster.observe().await.unwrap();
-    // Simulate a node that was killed while it was draining.
+    // n5 may have been killed in the middle of a drain, so this flag must not count as a clean stop.
     observation.nodes.get_mut(&NodeId(5)).unwrap().draining = Fact::Known(true);
     let details = cluster.details(&observation).await;
     let answer = safe_to_wipe_with(&observation, &details, &[NodeId(5)]);
@@ -53,7 +54,8 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     apply(Change::add(["n6"]).options(Options { old_data: OldData::Delete, ..Options::default() })).await;
 }
 
-/// From V3.2.0, a sync period means that a dead node may have the only copy of recent rows.
+/// From V3.2.0, `ts.raft_log.sync_period` makes KWDB acknowledge rows before it has replicated them. A dead
+/// node may then have their only copy, so its disk is not safe to wipe.
 #[tokio::test]
 async fn older_releases_replicate_rows_before_they_acknowledge_them() {
     for (release, has_last_copy) in [("V3.1.0", false), ("V3.2.0", true)] {
@@ -83,7 +85,8 @@ async fn removed_node_is_not_safe_to_wipe_if_no_member_has_a_known_address() {
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert!(cluster.safe_to_wipe([NodeId(4)]).await.unwrap().is_yes());
 
-    // The members' answers now lack all addresses, so the disk might belong to any member.
+    // Remove all addresses from the members' answers. The check of n4's host needs a member as its gateway,
+    // so it cannot run, and nothing confirms that n4 has stopped.
     let builder = ClusterBuilder::simulated(&world).ports(move |ports| {
         let fault = Fault::Falsify(Arc::new(forget_addresses));
         let facts = Faulty::new(&world, ports.facts).with(Call::Fetch, Which::All, fault);

@@ -58,10 +58,12 @@ async fn forecast(cluster: &Cluster, change: Change) -> (Plan, Forecast) {
     (review.plan.unwrap(), review.forecast.unwrap())
 }
 
+/// Runs each change, and compares the forecast disk usage with the real one, to within three percentage
+/// points.
 #[tokio::test]
 #[ignore = "slow"]
 async fn disk_forecast_accounts_for_zones() {
-    // Each letter is the zone of one host.
+    // Each letter is the zone of one host: in "aabb", n1 and n2 are in zone a.
     for (members, spare, change) in [
         ("abcabc", "", Change::remove(["n6"])),
         ("abcabcab", "", Change::remove(["n7", "n8"])),
@@ -76,7 +78,8 @@ async fn disk_forecast_accounts_for_zones() {
         world.advance(Duration::from_secs(3 * 3600));
         let after = cluster.observe().await.unwrap();
 
-        // KWDB balances counts, so the bytes within a zone that gains a node need not become even.
+        // Skip the zone that gains a node. KWDB balances the number of replicas, so bytes need not become
+        // even there.
         let is_in_zone_of_spare =
             |disk: &DiskUse| members.chars().nth(disk.node.unwrap().0 as usize - 1) == spare.chars().next();
         for disk in
@@ -117,7 +120,7 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
         // One of the two zones has a majority already.
         ("aaabbb", "", Change::remove(["n6"]), Some("zone=b 3 → 2, zone=a 3 → 3"), &[]),
         ("aabb", "c", Change::add(["n5"]), Some("zone=c 0 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[moves]),
-        // Zones are not shown if there is only one, or if each node has its own.
+        // Zones are shown only if there are several, and one of them has several members.
         ("aaaa", "a", Change::add(["n5"]), None, &[]),
         ("abcd", "e", Change::add(["n5"]), None, &[]),
     ] {
@@ -164,7 +167,8 @@ async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks()
     let review = cluster.review(ReviewRequest::new(Change::remove(["n6"])).patience(PATIENCE)).await.unwrap();
     let without_logs = review.forecast.unwrap().fullest;
 
-    // The store of n6 now uses 8 GiB more, while its ranges keep their size.
+    // Imitate 8 GiB of logs on n6: its store uses more space, while its ranges keep their size. Logs do not
+    // move, so the forecast for the fullest disk must stay the same.
     let mut observation = review.observation;
     let mut measured = Measured::default();
     measured.record(Query::Sizes, world.cluster().rows(&observation.gateway, &Query::Sizes).unwrap().rows);

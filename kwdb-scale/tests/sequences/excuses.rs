@@ -49,12 +49,13 @@ impl Excuses {
     }
 }
 
+/// The random tests fail if a mark is left behind or a hook is missed, unless the user was told so. `Excuses`
+/// lists those exceptions by node.
 #[test]
 fn an_excuse_covers_only_what_was_named_until_we_touch_it() {
     let mut excuses = Excuses::default();
 
-    // An excuse lets a leftover mark or a missed hook pass the invariants, because the user was told of it.
-    // Of these two warnings, only `MarkKept` grants one.
+    // Of these two warnings, only `MarkKept` tells the user of a mark that is left.
     excuses.note_warning(&Warning::new(WarningKind::Recommissioned, "").with_node(NodeId(1)));
     excuses.note_warning(&Warning::new(WarningKind::MarkKept, "").with_node(NodeId(12)));
     excuses.grant_for_hook(NodeId(3), Hook::Joined);

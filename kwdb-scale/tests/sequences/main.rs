@@ -105,7 +105,9 @@ fn listed_actions_repeat_the_run_of_their_seed() {
     }
 }
 
-/// Runs the seeds in `KWDB_SCALE_SEEDS`, or else the default cases, which must also reach every outcome.
+/// Runs random sequences of actions on simulated clusters, and fails if one breaks an invariant.
+/// `KWDB_SCALE_SEEDS` chooses the random seeds. Without it, the default cases run, and must together reach
+/// each `Outcome` several times.
 #[test]
 #[ignore = "slow"]
 fn random_sequences_keep_the_invariants() {

@@ -48,7 +48,8 @@ const EXAMPLES: &[&str] = &[
     "bench repair --kwbase ./kwbase --dir bench",
 ];
 
-/// Returns clap's definition of the command line, with its help pages arranged.
+/// Returns clap's definition of the command line. Its help lists the everyday commands first, has examples,
+/// and hides the options that a subcommand rejects.
 pub(super) fn command() -> Command {
     let command =
         Cli::command().mut_subcommand("plan", hide_ineffective_options).mut_subcommand("check", |check| {

@@ -152,7 +152,8 @@ fn tips_for_subcommand(wrong: &str, typed: &[String]) -> Vec<String> {
         .unwrap_or_else(|| vec![format!("see how to write this change with: kwscale plan {change} --help")])
 }
 
-/// Removes the options and filler words that do not apply to a change.
+/// Removes the words of a mistyped command that `kwscale plan` would not accept. For example, `--node 5`
+/// becomes `5`.
 fn strip_irrelevant_words(words: &[String]) -> Vec<String> {
     let (mut words, _) = extract_options(&IRRELEVANT_OPTIONS, words);
     words.retain(|word| !IRRELEVANT_FLAGS.contains(&word.as_str()) && !BEFORE_NAMES.contains(&word.as_str()));
@@ -168,8 +169,10 @@ fn strip_irrelevant_words(words: &[String]) -> Vec<String> {
     words
 }
 
-/// Builds tips with the correct command for `change`, such as `scale-in`. `typed` are all arguments, of which
-/// `before` precede the change's name and `rest` follow it. Returns `None` if the intent is ambiguous.
+/// Turns a mistyped change into the right commands. For `remove n4`, the tips are `plan scale-in n4 -o
+/// plan.json` and `apply plan.json`. `change` is the correct name, here `scale-in`. `typed` are all
+/// arguments: `before` precede the mistyped name, and `rest` follow it. Returns `None` if the intent is
+/// unclear.
 fn tips_for_change(
     change: &str,
     before: &[String],

@@ -318,7 +318,8 @@ impl RequestOptions {
         )))
     }
 
-    /// Returns the names of the given options that have no effect on `change`.
+    /// Returns the names of the given options that have no effect on `change`, such as `--drain` for a
+    /// scale-out.
     fn options_without_effect(&self, change: &ChangeCommand) -> Vec<String> {
         let goal = self.goal(change);
         let effective = non_default_options(effective_options(self.options(), &goal));
@@ -339,7 +340,8 @@ impl RequestOptions {
         names
     }
 
-    /// Returns the goal of `change`, with the options that are part of a goal.
+    /// Returns the goal of `change`, including `--streams`, `--install`, `--rate`, `--short-replicas` and
+    /// `--take-over`. `options` returns the other choices.
     pub(crate) fn goal(&self, change: &ChangeCommand) -> Goal {
         let streams = match self.streams {
             StreamsArg::Refuse => Streams::Refuse,
@@ -392,6 +394,7 @@ impl RequestOptions {
 
 /// Resets the options that have no effect on `goal` to their defaults.
 pub(crate) fn effective_options(mut options: Options, goal: &Goal) -> Options {
+    // These variables hold the default values.
     let Options { finish, drain, batch, certificates, old_data, await_balance, .. } = Options::default();
 
     // No live node leaves.

@@ -44,11 +44,11 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
 
     until::announce(ui, &plan, args.run)?;
-    let order = match &args.consent {
+    let approved_plan = match &args.consent {
         Some(consent) => plan.clone().approve(consent),
         None => plan.clone().into(),
     };
-    if let Err(e) = cluster.may_start(&order).await {
+    if let Err(e) = cluster.may_start(&approved_plan).await {
         // If another operation is running, that is the more useful error.
         must_be_idle(global, &cluster).await?;
         return Err(match &e {
@@ -75,7 +75,7 @@ pub(crate) async fn apply(ui: &Ui, global: &Global, args: &ApplyArgs) -> Result<
     }
 
     let gone = describe_gone_machines(&cluster, &plan);
-    let operation = cluster.start(order).await?;
+    let operation = cluster.start(approved_plan).await?;
     let exit =
         run_and_report(ui, global, &survey.journals, operation.clone(), args.journal.as_deref(), args.run)
             .await?;
@@ -97,7 +97,7 @@ async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -
         return Ok(());
     };
 
-    // A recommission can make it valid again.
+    // The plan is valid again if planning now gives the same result, for example after a recommission.
     let review = cluster.review(review_without_rows(plan)).await;
     if review.and_then(Review::into_plan).is_ok_and(|now| now.fingerprint == plan.fingerprint) {
         return Ok(());
@@ -109,8 +109,8 @@ async fn must_not_be_done(cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) -
     ))
 }
 
-/// Names the unfinished operations that the plan displaces, as only a removal of dead nodes does. If it
-/// displaces none, warns about all of them.
+/// Warns of unfinished operations before a plan is applied. If the plan is a repair that ends some of them
+/// first, says that instead.
 async fn warn_of_unfinished(ui: &Ui, cluster: &Cluster, survey: &Survey<'_>, plan: &Plan) {
     let may_end_others = plan.marks_dead_nodes() && !survey.history.unfinished().is_empty();
     if may_end_others

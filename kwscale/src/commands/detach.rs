@@ -133,10 +133,10 @@ fn command_surviving_logout(program: PathBuf) -> Result<Command, Failure> {
         ));
     }
 
-    // The prefix is the command, if one is needed, under which a process survives the logout.
-    let Some((first, rest)) = fate.prefix().split_first() else { return Ok(Command::new(program)) };
-    let mut command = Command::new(first);
-    command.args(rest).arg(program);
+    // On some machines, the program survives only under a wrapper such as `systemd-run --scope`.
+    let Some((wrapper, wrapper_args)) = fate.prefix().split_first() else { return Ok(Command::new(program)) };
+    let mut command = Command::new(wrapper);
+    command.args(wrapper_args).arg(program);
     Ok(command)
 }
 

@@ -49,7 +49,8 @@ struct Outcome {
     took: Duration,
 }
 
-/// Runs `kwscale exec`: does the work on every host, `--rounds` times. Returns the highest exit code.
+/// Runs `kwscale exec`: repeats the requested work `--rounds` times on every host, and prints each outcome as
+/// it arrives. Returns the highest exit code, or `Exit::Failed` after a signal such as Ctrl-C.
 pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Exit, Failure> {
     let work = work_from_args(args)?;
     let (fleet, hosts) = transport_and_hosts(global, args).await?;
@@ -286,7 +287,8 @@ fn escape_controls(text: &str) -> String {
     plain
 }
 
-/// Builds the task from the arguments. Local errors are thus reported before any host is contacted.
+/// Returns what to do on each host: run `--script`, upload `--put`, or run `--command`. Local files are read
+/// here, so that their errors are reported before any host is contacted.
 fn work_from_args(args: &ExecArgs) -> Result<Work, Failure> {
     let deadline = Duration::try_from(args.deadline)
         .map_err(|_| Failure::usage(format!("--deadline {:#} is not a positive duration", args.deadline)))?;
@@ -345,7 +347,8 @@ fn read_with_mode(what: &str, path: &Path) -> Result<(Vec<u8>, u32), Failure> {
     Ok((read_to_limit(what, path)?, found.permissions().mode() & 0o777))
 }
 
-/// Reads a file, pipe or terminal to its end. Blocks until the writer closes a pipe. Ctrl-C still works
+/// Reads a file, pipe or terminal to its end, and fails if it has more than `MAX_INPUT_BYTES`. `what` names
+/// it in errors, such as "the script". A pipe blocks until its writer closes it. Ctrl-C still works
 /// meanwhile, because the signal handlers are installed later.
 fn read_to_limit(what: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     use std::io::Read as _;
@@ -418,12 +421,13 @@ fn user(args: &ExecArgs) -> Result<String, Failure> {
     user.ok_or_else(|| Failure::usage("the user to log in as is not known: give --user NAME"))
 }
 
-/// Returns the key at `path`, with the certificate beside it and the passphrase from the environment, if any.
+/// Returns the SSH key at `path`. If they exist, adds the certificate `PATH-cert.pub`, and the passphrase
+/// from the environment.
 fn key_file(path: &Path) -> KeyFile {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push("-cert.pub");
-    let key = if Path::new(&beside).is_file() {
-        KeyFile::new(path).certificate(beside)
+    let mut certificate_path = path.as_os_str().to_owned();
+    certificate_path.push("-cert.pub");
+    let key = if Path::new(&certificate_path).is_file() {
+        KeyFile::new(path).certificate(certificate_path)
     } else {
         KeyFile::new(path)
     };
@@ -532,17 +536,17 @@ mod tests {
         };
         let cap = OUTPUT_MIB << 20;
         let success = CommandEnd::Exit(0);
-        let cut = printed(success, cap, true);
-        assert_eq!(cut.exit(), Exit::Failed);
-        assert_eq!(cut.json(1)["truncated"], true);
-        let failure = cut.failure(BELOW_OUTPUT).unwrap();
+        let too_long = printed(success, cap, true);
+        assert_eq!(too_long.exit(), Exit::Failed);
+        assert_eq!(too_long.json(1)["truncated"], true);
+        let failure = too_long.failure(BELOW_OUTPUT).unwrap();
         assert!(failure.starts_with("its output was cut at 4 MiB; cure: "), "{failure}");
         // The command's own failure takes precedence over the truncation.
         let failure = printed(CommandEnd::Exit(7), cap, true).failure(BELOW_OUTPUT).unwrap();
         assert!(failure.starts_with("exit code 7"), "{failure}");
         // Truncation below the limit means that a child has kept the pipe open.
-        let open = printed(success, cap - 1, true);
-        assert_eq!((open.exit(), open.failure(BELOW_OUTPUT)), (Exit::Done, None));
+        let pipe_kept_open = printed(success, cap - 1, true);
+        assert_eq!((pipe_kept_open.exit(), pipe_kept_open.failure(BELOW_OUTPUT)), (Exit::Done, None));
         assert_eq!(printed(success, cap, false).exit(), Exit::Done);
     }
 

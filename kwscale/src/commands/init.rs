@@ -18,6 +18,7 @@ use crate::failure::{Exit, Failure};
 use crate::screen::suggested_commands::command;
 use crate::terminal::Ui;
 
+/// Runs `kwscale init`: reads the cluster through its seed, and writes a new `cluster.toml` for it.
 pub(crate) async fn init(ui: &Ui, global: &Global, args: &InitArgs) -> Result<Exit, Failure> {
     let file = global.cluster.as_path();
     // Fail early, before contacting the cluster.
@@ -83,11 +84,11 @@ fn already_exists_failure(file: &Path) -> Failure {
 /// Creates a file atomically. Fails if it exists.
 fn write_new(file: &Path, text: &str) -> Result<(), Failure> {
     let fail = |e: &std::io::Error| Failure::unwritable(file, e);
-    let mut part = tempfile::NamedTempFile::new_in(must_have_directory(file)?).map_err(|e| fail(&e))?;
-    part.write_all(text.as_bytes()).map_err(|e| fail(&e))?;
-    part.as_file().set_permissions(Permissions::from_mode(0o644)).map_err(|e| fail(&e))?;
+    let mut temporary = tempfile::NamedTempFile::new_in(must_have_directory(file)?).map_err(|e| fail(&e))?;
+    temporary.write_all(text.as_bytes()).map_err(|e| fail(&e))?;
+    temporary.as_file().set_permissions(Permissions::from_mode(0o644)).map_err(|e| fail(&e))?;
 
-    match part.persist_noclobber(file) {
+    match temporary.persist_noclobber(file) {
         Ok(_) => Ok(()),
         Err(e) if e.error.kind() == ErrorKind::AlreadyExists => Err(already_exists_failure(file)),
         Err(e) => Err(fail(&e.error)),
@@ -158,6 +159,7 @@ _kwscale_with_files() {
 complete -F _kwscale_with_files -o bashdefault -o default kwscale
 "#;
 
+/// Prints the completion script for a shell. For bash, it also completes file names after `apply` and `show`.
 pub(crate) fn completions(ui: &Ui, args: &CompletionsArgs) -> Result<Exit, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "kwscale", &mut script);

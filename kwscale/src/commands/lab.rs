@@ -67,6 +67,7 @@ pub(crate) async fn dispatch(ui: &Ui, command: &LabCommand) -> Result<Exit, Fail
     }
 }
 
+/// Runs `kwscale lab up`: starts a lab, and prints the path of its `cluster.toml`.
 async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
     check_up_args(args)?;
     let options = lab_options(args)?;

@@ -17,6 +17,7 @@ use crate::terminal::Ui;
 
 const POLL: Duration = Duration::from_millis(200);
 
+/// Runs `kwscale pause`, and prints how the operation has ended. A successful pause exits with 0.
 pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<Exit, Failure> {
     let journal = args.journal.as_deref().and_then(directory_of);
     let cluster = open_with(global, journal).await?;
@@ -28,7 +29,8 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     let plan = &past.ledger().plan;
     must_be_pausable(plan)?;
 
-    // A pause clears the marks, which in some plans makes KWDB copy data again.
+    // In some plans, data moves even during a pause. For example, ranges that have dropped replicas copy them
+    // back once the marks are cleared.
     if let Some(warning) = plan.regrowth()
         && may_have_marked_nodes(&record.survey, &past)
     {

@@ -38,6 +38,7 @@ struct Report<'a> {
     forecast: Option<&'a Forecast>,
 }
 
+/// Runs `kwscale check`: prints the findings for a change, and the command that plans it.
 pub(crate) async fn check(
     ui: &Ui,
     global: &Global,
@@ -185,8 +186,10 @@ async fn why_cannot_start(
         return None;
     }
 
-    let order = plan.clone().approve(plan.consent().unwrap_or_default());
-    let Err(Error::Unfinished { id, settings }) = cluster.may_start(&order).await else { return None };
+    let approved_plan = plan.clone().approve(plan.consent().unwrap_or_default());
+    let Err(Error::Unfinished { id, settings }) = cluster.may_start(&approved_plan).await else {
+        return None;
+    };
     Some(record.survey.describe_unrestored_settings(&id, &settings))
 }
 
@@ -318,7 +321,8 @@ async fn open_and_review(
     Ok((cluster, review))
 }
 
-/// Detects `--install n1` in place of `--install=n1`, which makes the member `n1` a host to add.
+/// Returns `n1` if the user wrote `--install n1` but meant `--install=n1`. Without the `=`, the member to
+/// copy is parsed as one more host to add.
 fn install_model_parsed_as_host(review: &Review) -> Option<&HostName> {
     let new_hosts = &review.assessment.change.add;
     if new_hosts.is_empty() || review.assessment.refused() {
@@ -366,7 +370,8 @@ async fn suggest_commands(
     commands(global, cluster, observation, request, assessment, output).await
 }
 
-/// Prints a table to paste for each host that is to join, but is not configured.
+/// Prints a `[[host]]` table to paste into `cluster.toml`, for each host that is to join but is missing
+/// there.
 fn suggest_host_tables(ui: &Ui, review: &Review) {
     let Review { request, assessment, .. } = review;
     let asks_for_table =

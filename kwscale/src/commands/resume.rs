@@ -20,6 +20,8 @@ use crate::screen::history;
 use crate::screen::suggested_commands::command;
 use crate::terminal::Ui;
 
+/// Runs `kwscale resume`: finds the operation, checks that none is running, asks for confirmation, and then
+/// continues or undoes it.
 pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Result<Exit, Failure> {
     // This is set in the background process of `--detach`.
     if args.run.own_session {
@@ -42,7 +44,8 @@ pub(crate) async fn resume(ui: &Ui, global: &Global, args: &ResumeArgs) -> Resul
     let past = match find_operation_to_resume(&survey, named).await {
         Ok(past) => past,
         Err(missing) => {
-            // A store that belongs to another cluster is not searched. That is then the better error.
+            // The operation may be missing because `[store]` has the name of another cluster. If so, report
+            // that instead.
             cluster.check_store().await?;
             return Err(missing);
         }
@@ -120,14 +123,14 @@ fn check_until_and_undo(ui: &Ui, survey: &Survey<'_>, past: &Past, args: &Resume
     Ok(())
 }
 
-/// Refuses to resume an operation that a newer one has superseded, because it would report a change that no
-/// longer holds.
+/// Refuses to resume an operation if a newer one has carried out its plan, or has removed a node that it
+/// adds. The resume would report a change that no longer holds.
 fn must_not_be_superseded(survey: &Survey<'_>, past: &Past, args: &ResumeArgs) -> Result<(), Failure> {
     let outlook = survey.outlook(past);
     let is_superseded = outlook.obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Superseded));
     let can_undo = outlook.cures.iter().any(|cure| matches!(cure, Cure::Undo(_)));
 
-    // Without an undo, only a resume can end it.
+    // If the operation cannot be undone, allow the resume, because nothing else can end it.
     if args.undo || !is_superseded || !can_undo {
         return Ok(());
     }
@@ -204,7 +207,8 @@ async fn resume_detached(
     detach(ui, global, cluster, words, args.journal.as_deref(), None).await
 }
 
-/// Reads the cluster's operations, and asks the cluster no more than a resume needs.
+/// Reads the history of operations for `kwscale resume`. It observes the nodes only if there is no operation
+/// to resume by default.
 async fn survey_for_resume<'a>(
     global: &'a Global,
     cluster: &Cluster,

@@ -33,6 +33,8 @@ pub(super) fn print(ui: &Ui, rows: &RowStatus, names: &Names) {
     }
 }
 
+/// Returns the exit code for a comparison of row counts. `Refused` means that no short replica was found, but
+/// that the replicas are not proven equal either.
 pub(super) fn exit_of(rows: &RowStatus) -> Exit {
     if !rows.comparison.short.is_empty() {
         Exit::NeedsPerson

@@ -24,8 +24,9 @@ use crate::when::clock;
 /// Fails with exit code 3 if an operation is running. The message gives its progress and the command to
 /// follow it.
 pub(super) async fn must_be_idle(global: &Global, cluster: &Cluster) -> Result<(), Failure> {
-    // If the progress cannot be read, the lock decides, and its error says what can still be done.
+    // If the progress cannot be read, go on: taking the lock still keeps a second operation out.
     let Ok(Some(running)) = cluster.progress().await else { return Ok(()) };
+    // In a shared store, the lock outlives a dead process until its lease expires.
     let lease =
         if cluster.store().is_some() { "\n  if its process has just died, try again in 20 s" } else { "" };
     Err(Failure::new(
@@ -44,8 +45,8 @@ pub(super) async fn open_with_journals(
     given: Option<&Path>,
 ) -> Result<(Cluster, JournalPlace), Failure> {
     let cluster = open_with(global, given).await?;
-    // The check finds out whether the store is this cluster's, and so where the journals are. Its error
-    // must not refuse a repair, and the library repeats it for any other change.
+    // If the shared store turns out to be another cluster's, this call makes `cluster` use local journals.
+    // Ignore its error: a repair may go on, and the library refuses any other change itself.
     let _ = cluster.check_store().await;
     let journals = JournalPlace::new(&cluster, given);
     Ok((cluster, journals))
@@ -170,8 +171,8 @@ fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), 
     Ok(())
 }
 
-/// Returns a sentence about the method that decommissions and stops the plan's nodes, or checks that new
-/// nodes are ready.
+/// Says whether the admin RPC or `kwbase` commands (the `means`) are used to mark nodes and to count their
+/// replicas. If no node leaves, says instead how new nodes are found to be ready.
 fn describe_means(plan: &CorePlan, means: &Means) -> String {
     match means {
         Means::AdminRpc { .. } if plan.leaving.is_empty() => {

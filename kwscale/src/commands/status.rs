@@ -32,6 +32,8 @@ pub(crate) struct Extras {
     pub(crate) rows: bool,
 }
 
+/// Runs `kwscale status`: prints the running or last operation, the nodes and ranges, and any warnings.
+/// `extras` adds the view of `deploy.sh`, or a comparison of row counts, which then decides the exit code.
 pub(crate) async fn status(
     ui: &Ui,
     global: &Global,
@@ -123,8 +125,8 @@ pub(crate) async fn status(
     Ok(rows::exit_of(&rows))
 }
 
-/// Returns the library's status with what it lacks: the journal paths, and the commands that continue
-/// operations.
+/// Returns the JSON of `kwscale status`. It is `status`, with a journal path and the next commands added to
+/// each operation, and with the view of `deploy.sh` and the row counts if those were read.
 fn status_json(
     status: &Status,
     record: &Record<'_>,
@@ -200,10 +202,10 @@ fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayT
 
 /// Lists the unfinished operations in the journal directory, for when the shared store is down.
 async fn warn_of_local_operations(ui: &Ui, global: &Global, cluster: &Cluster) {
-    let own = Some(configured_journal_dir(cluster));
+    let journal_dir = Some(configured_journal_dir(cluster));
     if cluster.store().is_some()
-        && let Ok(local) = open_with(global, own).await
-        && let Ok(record) = Record::read(global, own, &local).await
+        && let Ok(local) = open_with(global, journal_dir).await
+        && let Ok(record) = Record::read(global, journal_dir, &local).await
     {
         record.survey.warn(ui);
     }
@@ -302,11 +304,11 @@ pub(crate) fn write_atomically(file: &Path, text: &str) -> Result<(), Failure> {
 
     let dir = must_have_directory(&target)?;
     // The temporary file is deleted on drop if a later call fails.
-    let mut part = tempfile::NamedTempFile::new_in(dir).map_err(fail)?;
-    part.write_all(text.as_bytes()).map_err(fail)?;
+    let mut temporary = tempfile::NamedTempFile::new_in(dir).map_err(fail)?;
+    temporary.write_all(text.as_bytes()).map_err(fail)?;
     let mode = std::fs::metadata(&target).map_or(0o644, |found| found.permissions().mode());
-    part.as_file().set_permissions(Permissions::from_mode(mode)).map_err(fail)?;
-    part.persist(&target).map_err(|e| fail(e.error))?;
+    temporary.as_file().set_permissions(Permissions::from_mode(mode)).map_err(fail)?;
+    temporary.persist(&target).map_err(|e| fail(e.error))?;
     Ok(())
 }
 
@@ -339,10 +341,10 @@ mod tests {
         assert!(!std::fs::metadata("/dev/null").unwrap().is_file());
         // A directory and a dangling link are refused.
         assert!(write_atomically(dir.path(), "four").is_err());
-        let astray = dir.path().join("astray");
-        std::os::unix::fs::symlink(dir.path().join("nowhere"), &astray).unwrap();
-        assert!(write_atomically(&astray, "five").is_err() && astray.is_symlink());
-        std::fs::remove_file(&astray).unwrap();
+        let dangling = dir.path().join("astray");
+        std::os::unix::fs::symlink(dir.path().join("nowhere"), &dangling).unwrap();
+        assert!(write_atomically(&dangling, "five").is_err() && dangling.is_symlink());
+        std::fs::remove_file(&dangling).unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left of what failed");
     }
 }

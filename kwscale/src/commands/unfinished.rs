@@ -26,7 +26,7 @@ fn describe(past: &Past) -> String {
     let ledger = past.ledger();
     let plan = &ledger.plan;
     let done = ledger.cursor.min(plan.steps.len());
-    let stands = match &ledger.ended {
+    let state = match &ledger.ended {
         Some(End::Stopped(stopped)) if stopped.reason == StopReason::Suspended => stopped.message.clone(),
         Some(End::Stopped(stopped)) => format!("stopped: {}", stopped.message),
         _ if ledger.cancel == Some(Cancel::Undo) => "it was being undone".to_owned(),
@@ -35,7 +35,7 @@ fn describe(past: &Past) -> String {
     };
 
     format!(
-        "{} of plan {}, begun {}, has not ended: {done} of {} steps done, {stands}",
+        "{} of plan {}, begun {}, has not ended: {done} of {} steps done, {state}",
         plan.kind(),
         plan.id,
         past.began().strftime("%Y-%m-%d %H:%M:%SZ"),
@@ -163,8 +163,8 @@ impl<'a> Survey<'a> {
         why.map(|why| format!("it cannot be resumed: {why}"))
     }
 
-    /// Returns the possible actions on new, indented lines. A first line says if resuming is impossible or
-    /// would continue an undo.
+    /// Returns the advice and the commands for an unfinished operation, each on a new, indented line. A first
+    /// line says if resuming is impossible, or would continue an undo.
     pub(crate) fn action_lines(&self, operation: &Past, journal: Option<&Path>) -> String {
         let note = if operation.ledger().cancel == Some(Cancel::Undo) {
             Some("it is being undone; resuming continues the undo".to_owned())

@@ -65,9 +65,9 @@ impl Checked<'_> {
         self.findings.iter().any(|f| f.severity == Severity::Refuse)
     }
 
-    /// Appends the findings of one severity, each with at most `evidence` lines of evidence, and counts those
-    /// that do not fit. Leaves room for `follows`, which the caller appends next. On a terminal, a refusal
-    /// reduces all other findings to their count.
+    /// Appends the findings of one severity that fit the screen, and a line such as "2 more warnings" for the
+    /// rest. Each gets at most `evidence` lines of evidence. Leaves room for the text `follows`. If the
+    /// change is refused and the screen is limited, warnings and notes are only counted.
     fn append_findings(&self, text: &mut String, severity: Severity, evidence: usize, follows: &str) {
         // Standing notes are those that every change of this kind has.
         let shown = |f: &&Finding| f.severity == severity && (self.verbose || !f.is_standing());
@@ -116,8 +116,8 @@ fn omitted_findings_line(severity: Severity, omitted: usize, total: usize) -> St
     format!("{omitted}{more} {what}: --verbose shows {them}\n")
 }
 
-/// Appends `texts` until one does not fit, and returns the number that were omitted. `fits` gets the index of
-/// each, and the whole text with it appended.
+/// Appends each of `texts` to `text` until one does not fit, and returns how many were left out. `fits` gets
+/// the index of the candidate, and `text` with the candidate appended.
 pub(super) fn add_what_fits(
     text: &mut String,
     texts: impl ExactSizeIterator<Item = String>,

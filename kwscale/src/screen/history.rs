@@ -22,7 +22,6 @@ pub(crate) fn operations_table(history: &History, page: Option<Size>) -> String 
             (count - index).to_string(),
             clock(past.began()),
             in_words(past.duration()),
-            // The last user knows most about the operation's state.
             last_user(past).unwrap_or("?").to_owned(),
             past.goal(),
             state_label(past).to_owned(),
@@ -94,7 +93,8 @@ fn last_user(past: &Past) -> Option<&str> {
     past.resumed().last().and_then(|resumed| resumed.by.as_deref()).or(past.by())
 }
 
-/// Returns the state of an operation for text output. Unlike JSON, it distinguishes `paused` from `stopped`.
+/// Returns the state of an operation for text output: `running`, `cut off` (interrupted), `paused`, or else
+/// its result as in JSON, such as `done` or `stopped`.
 fn state_label(past: &Past) -> &'static str {
     match (past.why(), &past.ledger().ended) {
         (Some(Why::Running), _) => "running",
@@ -104,7 +104,8 @@ fn state_label(past: &Past) -> &'static str {
     }
 }
 
-/// Returns the times of an operation, its steps and its warnings about rows. The text begins with a newline.
+/// Returns when an operation began, ended and was resumed, a table of its steps, and its warnings that
+/// streams or replicas may lack rows. The text begins with a newline.
 pub(crate) fn describe_times_and_steps(past: &Past) -> String {
     let mut text = format!("\nbegan {}", date_and_time(past.began()));
     if let Some(ended) = past.ended()

@@ -44,6 +44,8 @@ fn add_if_known<T>(out: &mut Section, name: &str, fact: &Fact<T>, show: impl FnO
     }
 }
 
+/// Adds the lines that `kwscale hosts` prints about a machine, such as its system, service, stores and clock.
+/// Facts that could not be read are listed at the end.
 fn add_machine_facts(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     add_if_known(out, "system", &machine.system, ToString::to_string);
     if let Fact::Known(user) = &machine.user
@@ -68,12 +70,12 @@ fn add_machine_facts(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     add_storage(out, facts, machine);
 
     add_if_known(out, "listening", &facts.listening, |list| {
-        let own: Vec<&str> = list.iter().map(Address::as_str).collect();
-        if own.is_empty() { "nothing at its addresses".to_owned() } else { own.join(", ") }
+        let addresses: Vec<&str> = list.iter().map(Address::as_str).collect();
+        if addresses.is_empty() { "nothing at its addresses".to_owned() } else { addresses.join(", ") }
     });
-    add_if_known(out, "addresses", &machine.addresses, |own| {
-        let others = own.iter().filter(|n| !n.ip.is_loopback()).map(ToString::to_string);
-        others.collect::<Vec<_>>().join(", ")
+    add_if_known(out, "addresses", &machine.addresses, |addresses| {
+        let without_loopback = addresses.iter().filter(|n| !n.ip.is_loopback()).map(ToString::to_string);
+        without_loopback.collect::<Vec<_>>().join(", ")
     });
 
     out.add_line("limits", describe_limits(machine));
@@ -114,17 +116,18 @@ fn add_storage(out: &mut Section, facts: &HostFacts, machine: &Machine) {
     }
 }
 
+/// Describes those `processes` of a machine that use this host's stores.
 fn describe_nodes(facts: &HostFacts, processes: &[NodeProcess]) -> String {
     // Several hosts may share a machine. The nodes of the other hosts are only counted.
-    let own: Vec<String> =
+    let of_this_host: Vec<String> =
         processes.iter().filter(|node| facts.runs_as(node)).map(describe_process).collect();
-    let others = processes.len().saturating_sub(own.len());
+    let others = processes.len().saturating_sub(of_this_host.len());
 
-    match (own.len(), others) {
+    match (of_this_host.len(), others) {
         (0, 0) => "none is running".to_owned(),
         (0, _) => format!("none for this host is running, {others} with other stores"),
-        (_, 0) => own.join("\n"),
-        _ => format!("{}\nand {others} with other stores", own.join("\n")),
+        (_, 0) => of_this_host.join("\n"),
+        _ => format!("{}\nand {others} with other stores", of_this_host.join("\n")),
     }
 }
 
@@ -204,6 +207,8 @@ fn describe_limit(fact: &Fact<Limit>) -> String {
     }
 }
 
+/// Lists the files of a certificate directory, with each certificate's subject, expiry, fingerprint and
+/// names. Damaged files are named at the end.
 fn describe_certificates(dir: &CertificateDirectory) -> String {
     let mut text = dir.path.clone();
     for file in &dir.files {

@@ -117,6 +117,7 @@ pub(crate) fn nothing_to_do(ui: &Ui, plan: &Plan) -> Result<Exit, Failure> {
 pub(crate) fn exit_of(end: &End) -> Exit {
     match end {
         End::Done(_) | End::Undone(_) => Exit::Done,
+        // The operation was refused or has yielded, so there is nothing to resume.
         End::Stopped(stopped) if stopped.reason.is_final() => Exit::Refused,
         End::Stopped(stopped) if stopped.reason.is_resumable() => Exit::Stopped,
         End::Stopped(_) => Exit::NeedsPerson,
@@ -143,7 +144,8 @@ impl Ending<'_> {
         match self.end {
             End::Done(proof) if self.verbose => append_list(&mut text, "proof:\n", proof),
             End::Done(proof) => {
-                // The proof has a note for each step, then warnings. Show the last note and the warnings.
+                // `proof` is the final report: the notes of the steps, then warnings. Show the last note and
+                // the warnings.
                 let last_note = self.ledger.notes.len().saturating_sub(1);
                 append_list(&mut text, "", proof.get(last_note..).unwrap_or_default());
             }
@@ -179,7 +181,8 @@ impl Ending<'_> {
         }
     }
 
-    /// Appends why the operation stopped, the state that it left, and what to do.
+    /// Appends why the operation stopped, in at most `evidence` lines, then the state that it left, and what
+    /// to do.
     fn append_stop_details(&self, text: &mut String, stopped: &Stopped, evidence: usize) {
         let mut why: Vec<String> = stop_causes(stopped, self.ledger).cloned().collect();
         let cause_count = why.len();
@@ -255,13 +258,13 @@ mod tests {
         let text = ending(&done, &proof, usize::MAX);
         assert!(text.starts_with("done in 3 min 12 s: ") && text.lines().count() == 2, "{text}");
 
-        let cut = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
+        let interrupted = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         let stopped = |reason, message: &str, why: Vec<String>| {
-            let evidence = [why, cut.standing(reason)].concat();
+            let evidence = [why, interrupted.standing(reason)].concat();
             End::Stopped(Stopped { reason, message: message.to_owned(), evidence, next: Vec::new() })
         };
         let end = stopped(StopReason::Cancelled, "on request; nothing was undone", Vec::new());
-        assert_screen("stop_on_request", |_| ending(&cut, &end, usize::MAX));
+        assert_screen("stop_on_request", |_| ending(&interrupted, &end, usize::MAX));
 
         let ranges: Vec<String> = (60..90)
             .map(|range| format!("r{range} at /Table/{range} of shop.orders on s1, s2, s6"))
@@ -269,7 +272,7 @@ mod tests {
         let message = "30 replicas on node 6 have not moved for 10m; no other store takes them";
         let end = stopped(StopReason::Stalled, message, ranges);
         assert_screen("stop_stalled", |size| {
-            render_to_fit(Some(size), 1, |evidence| ending(&cut, &end, evidence))
+            render_to_fit(Some(size), 1, |evidence| ending(&interrupted, &end, evidence))
         });
     }
 

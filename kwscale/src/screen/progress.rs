@@ -149,10 +149,11 @@ impl TerminalDisplay {
 
     /// Puts an action or a wait on the status line. If it does not fit, also prints it above, once.
     fn set_activity(&mut self, text: String, columns: usize) {
-        let wording: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
-        if width(&text) + SPINNER_COLUMNS > columns && self.last_overflow != wording {
+        // Ignore digits, so that a text is not printed again whenever a count in it changes.
+        let without_digits: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
+        if width(&text) + SPINNER_COLUMNS > columns && self.last_overflow != without_digits {
             self.print_above(&format!("      {text}"), columns);
-            self.last_overflow = wording;
+            self.last_overflow = without_digits;
         }
         self.activity = Some(text);
     }

@@ -93,18 +93,19 @@ impl Report<'_> {
     /// Says what is wrong with each sick node, and what to do.
     fn diagnoses(&self, global: &Global) -> String {
         let mut sick = Vec::new();
-        let mut leaving = Vec::new();
+        let mut being_removed = Vec::new();
         for node in &self.0.nodes {
             let Some(diagnosis) = node.diagnosis else { continue };
             // A node that is down and being removed gets no advice, because starting it would disturb its
             // removal.
             let is_left_to_removal = node.decommissioning == Some(true) || self.is_being_repaired(node.id);
-            let list = if is_left_to_removal && diagnosis.may_be_gone() { &mut leaving } else { &mut sick };
+            let list =
+                if is_left_to_removal && diagnosis.may_be_gone() { &mut being_removed } else { &mut sick };
             list.push((diagnosis, node_name(node)));
         }
 
         let mut text = String::new();
-        for (diagnosis, names) in group(leaving) {
+        for (diagnosis, names) in group(being_removed) {
             text.push_str(&format!("{}\n", diagnosis.describe(&names)));
         }
 
@@ -119,7 +120,9 @@ impl Report<'_> {
         text
     }
 
-    /// Says how to remove the dead members. That takes one operation for all, and a quorum of every range.
+    /// Returns advice on removing the dead members, in case they never come back. It offers one `--gone`
+    /// command for all of them, unless a range is unavailable, too few members remain, or another node is
+    /// leaving.
     fn advice_if_gone(&self, global: &Global) -> String {
         let of_class = |class| self.0.nodes.iter().filter(move |node| node.class == class);
         if self.0.ranges.as_ref().is_some_and(|ranges| ranges.unavailable > 0) {
@@ -236,8 +239,8 @@ fn describe_start_mode(command: &str) -> &str {
     if command == "start" { "multi-replica" } else { command.trim_start_matches("start-") }
 }
 
-/// Formats the table of nodes, and moves columns out of it until it fits `max_width`. Returns the table,
-/// and the lines that replace those columns.
+/// Formats the table of nodes. While it is wider than `max_width`, one column after another is replaced by
+/// text, such as `on all nodes: draining no`. Returns the table, and that text.
 fn fit_node_table(nodes: &[&NodeStatus], max_width: Option<usize>) -> (String, String) {
     let mut header = COLUMNS.to_vec();
     let mut rows: Vec<Vec<String>> = nodes.iter().map(|node| node_row(node)).collect();

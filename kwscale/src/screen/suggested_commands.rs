@@ -70,7 +70,8 @@ pub(crate) async fn commands(
     unique
 }
 
-/// Returns the changes to plan, and the other subcommands to run, that may resolve the findings.
+/// Returns what may resolve the findings: other changes to plan, and subcommands to run, such as
+/// `recommission 4` or `hosts n5`.
 fn collect_cures(
     observation: &Observation,
     request: &Request,
@@ -148,7 +149,8 @@ async fn acceptable_plan_arguments(
     }
 }
 
-/// Adds the options that refusals name as their cure. Returns `None` if there is none to add.
+/// Adds the options that would resolve the refusals, such as `--wipe-old-data` if a new host has old data.
+/// Returns `None` if there is none to add.
 ///
 /// An option that was given is never changed, and old data is never deleted unasked.
 fn with_required_options(before: Options, assessment: &Assessment) -> Option<Options> {

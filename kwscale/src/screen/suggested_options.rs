@@ -2,7 +2,7 @@
 
 use kwdb_scale_core::assess::{Assessment, Choice, Finding, Remedy};
 
-/// Returns the option, or the key of `cluster.toml`, for a choice.
+/// Returns the command-line option, or the key of `cluster.toml`, by which a user does what a cure proposes.
 fn option_for(choice: Choice) -> Option<&'static str> {
     Some(match choice {
         Choice::MoveOldData => "--wipe-old-data",
@@ -18,7 +18,8 @@ fn option_for(choice: Choice) -> Option<&'static str> {
     })
 }
 
-/// Returns the findings, with the options for their choices at the end of each cure.
+/// Returns the findings, with the matching command-line option or configuration key after each cure. For
+/// example, a cure that says to move old data aside gets ` (--wipe-old-data)`.
 pub(crate) fn with_options(findings: &[Finding], assessment: &Assessment) -> Vec<Finding> {
     let mut findings = findings.to_vec();
     for finding in &mut findings {

@@ -38,7 +38,9 @@ pub(crate) fn warning(nodes: &[NodeId], ranges: usize, down: &[NodeId]) -> Strin
     )
 }
 
-/// Describes the danger that an unfinished operation may have left, without asking the cluster.
+/// Returns a warning if an unfinished scale-in may have left a node marked while ranges drop replicas, for
+/// example from five to three. That is dangerous without the guard. Only the journal is used, not the
+/// cluster.
 pub(crate) fn warning_from_journal(ledger: &Ledger) -> Option<String> {
     let nodes = ledger.guarded_marks();
     if nodes.is_empty() || !ledger.plan.drops_replicas() {
@@ -52,7 +54,8 @@ pub(crate) fn warning_from_journal(ledger: &Ledger) -> Option<String> {
     ))
 }
 
-/// Says how to finish or reverse the unguarded decommission of `nodes`, on new, indented lines.
+/// Returns advice for marked `nodes` that no running operation guards: how to finish their decommission and,
+/// unless one of them is down, how to recommission them. Each line begins with a newline and is indented.
 pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], way: WayToFinish) -> String {
     let check = command(global, format_args!("check scale-in {} --take-over", ids(nodes).replace(',', "")));
     let resume = format!("continue with {}", command_in(global, journal, "resume"));
@@ -76,6 +79,7 @@ mod tests {
     use super::*;
     use crate::screen::tests::{ALL_RECORDS, a_ledger, assert_screen, global};
 
+    /// If a member is down already, the warning says that the danger exists now, and not "If a member …".
     #[test]
     fn dead_member_is_not_called_a_possibility() {
         let leaving = [NodeId(5)];

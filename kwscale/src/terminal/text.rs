@@ -79,8 +79,8 @@ fn wrap_line(line: &str, columns: usize, out: &mut String) {
     }
 }
 
-/// Splits a line into a prefix and the text to wrap. The prefix is the indent, plus a list number or all
-/// table columns but the last.
+/// Splits a line into a prefix and the text to wrap. The prefix is the indent, plus a list number or the
+/// leading columns of a table. For example, `1. stop n4` is split before `stop`.
 fn split_prefix(line: &str) -> (&str, &str) {
     const MAX_GAP_OFFSET: usize = 40;
 
@@ -188,8 +188,8 @@ pub(crate) fn fits(text: &str, size: Size, below: usize) -> bool {
     wrap(text, size.columns).lines().count() + below <= size.lines
 }
 
-/// Renders a text with as much evidence as fits the terminal, leaving `taken` lines free. `write` gets the
-/// maximum lines of evidence for each finding.
+/// Returns the most detailed text that fits the terminal and leaves `taken` lines free. `write(n)` renders it
+/// with at most `n` lines of evidence below each finding. If none fits, the text has no evidence.
 pub(crate) fn render_to_fit(size: Option<Size>, taken: usize, write: impl Fn(usize) -> String) -> String {
     let Some(size) = size else { return write(usize::MAX) };
 

@@ -93,8 +93,8 @@ async fn make_lab(ui: &Ui, args: &BenchArgs, nodes: usize, signals: &mut StopSig
     made.map(drop)
 }
 
-/// Runs both methods `--runs` times. Returns the median run of the documented commands, that of kwscale, and
-/// all pairs of runs. `key` gives the seconds by which runs are ranked.
+/// Measures KWDB's documented commands and then kwscale, `--runs` times, always from the same saved stores.
+/// Returns the median run of each, and all pairs of runs. `key` gives the seconds by which runs are ranked.
 async fn compare<W: Clone>(
     ui: &Ui,
     rig: &Rig<'_>,
@@ -104,26 +104,26 @@ async fn compare<W: Clone>(
 ) -> Result<(W, W, Vec<(W, W)>), Failure> {
     let mut runs: Vec<(W, W)> = Vec::new();
     for _ in 0..rig.args.runs {
-        let theirs = match runs.first() {
-            Some((theirs, _)) if rig.args.one_baseline => theirs.clone(),
+        let baseline = match runs.first() {
+            Some((baseline, _)) if rig.args.one_baseline => baseline.clone(),
             _ => {
                 rig.restore().await?;
                 ui.say("the documented commands …");
                 documented().await?
             }
         };
-        ui.say(format_args!("… {:.1} s; the same data again, by kwscale …", key(&theirs)));
+        ui.say(format_args!("… {:.1} s; the same data again, by kwscale …", key(&baseline)));
         rig.restore().await?;
-        let ours = kwscale().await?;
-        ui.say(format_args!("… {:.1} s", key(&ours)));
-        runs.push((theirs, ours));
+        let with_kwscale = kwscale().await?;
+        ui.say(format_args!("… {:.1} s", key(&with_kwscale)));
+        runs.push((baseline, with_kwscale));
     }
-    let median = |mut ways: Vec<W>| {
-        ways.sort_by(|a, b| key(a).total_cmp(&key(b)));
-        ways.swap_remove(ways.len() / 2)
+    let median = |mut measurements: Vec<W>| {
+        measurements.sort_by(|a, b| key(a).total_cmp(&key(b)));
+        measurements.swap_remove(measurements.len() / 2)
     };
-    let (theirs, ours) = runs.iter().cloned().unzip();
-    Ok((median(theirs), median(ours), runs))
+    let (baseline, with_kwscale) = runs.iter().cloned().unzip();
+    Ok((median(baseline), median(with_kwscale), runs))
 }
 
 fn seconds(value: Option<f64>) -> String {

@@ -192,7 +192,8 @@ fn chosen_holder(range: &RangeRow) -> Option<StoreId> {
     range.replicas.get(turn).copied()
 }
 
-/// Moves leases of the lab's idle table to the last member, until that has its share.
+/// Moves leases of the table `app.kv` to the member that is about to be killed, until it has an even share of
+/// all leases: for example 25 of 100 with four members.
 async fn top_up_leases(rig: &Rig<'_>) -> Result<(), Failure> {
     let store = last_store(rig);
     let rows = ranges_on_last_member(rig).await?;

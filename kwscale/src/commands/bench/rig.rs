@@ -60,11 +60,11 @@ impl<'a> Rig<'a> {
         has_spare: bool,
     ) -> Result<Self, Failure> {
         let dir = args.dir.clone();
-        let count = args.ranges();
+        let range_count = args.ranges();
         let range_size = args.relational_range_size();
         let info = blocking(move || {
             let mut lab = Lab::open(&dir)?;
-            load::fill(&lab, count, range_size)?;
+            load::fill(&lab, range_count, range_size)?;
             if has_spare {
                 lab::add(&mut lab)?;
             }
@@ -111,7 +111,8 @@ impl<'a> Rig<'a> {
         Ok(sizes.and_then(|sizes| sizes.known()?.iter().max_by_key(|row| row.store_id)?.logical_bytes))
     }
 
-    /// Restarts the members from the copy, and waits until the change would be accepted.
+    /// Resets the cluster for the next measurement: restarts the members from the saved copy of their stores,
+    /// and waits until `kwscale check` accepts a change.
     pub(super) async fn restore(&self) -> Result<(), Failure> {
         stop(&self.info).await?;
         copy(&self.stores(), &backup_directory(&self.info), Direction::Restore).await?;
@@ -185,9 +186,9 @@ impl<'a> Rig<'a> {
         format!("kwscale, pace {}", pace.as_ref().map_or("", |value| value.get_name()))
     }
 
-    /// Runs `work` while a SQL client measures latencies and the ranges are polled. Passes each list of
-    /// ranges to `see`, which returns the delay before the next poll. Then checks that no time-series row is
-    /// lost. A secure cluster has no client.
+    /// Runs `work`, and returns its result with the latencies that an SQL client saw meanwhile. Also keeps
+    /// listing the ranges for `see`, which returns the delay before the next listing. Fails if time-series
+    /// rows are missing afterwards. On a secure cluster, no latencies are measured and no rows are checked.
     pub(super) async fn watch<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -331,10 +332,10 @@ enum Direction {
 /// Saves the stores into `dir`, or restores them from there.
 async fn copy(stores: &[PathBuf], dir: &Path, direction: Direction) -> Result<(), Failure> {
     for (i, store) in stores.iter().enumerate() {
-        let aside = dir.join(i.to_string());
+        let backup = dir.join(i.to_string());
         let (from, to) = match direction {
-            Direction::Save => (store.clone(), aside),
-            Direction::Restore => (aside, store.clone()),
+            Direction::Save => (store.clone(), backup),
+            Direction::Restore => (backup, store.clone()),
         };
         let copied = tokio::task::spawn_blocking(move || {
             if to.exists() {

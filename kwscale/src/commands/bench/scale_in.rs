@@ -59,10 +59,15 @@ struct Report {
 /// Compares a scale-in by KWDB's documented commands with one by kwscale, and prints the report.
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     // Runs are ranked by the seconds until the node was empty, or else until all commands had ended.
-    let key = |way: &Measurement| way.empty_s.unwrap_or(way.whole_s);
-    let (documented, kwscale, runs) =
-        compare(ui, rig, async || measure_documented(rig).await, async || measure_kwscale(rig).await, key)
-            .await?;
+    let seconds_until_empty = |way: &Measurement| way.empty_s.unwrap_or(way.whole_s);
+    let (documented, kwscale, runs) = compare(
+        ui,
+        rig,
+        async || measure_documented(rig).await,
+        async || measure_kwscale(rig).await,
+        seconds_until_empty,
+    )
+    .await?;
     let ratio = kwscale.whole_s / documented.whole_s.max(f64::MIN_POSITIVE);
     let ranges = rig.ranges;
     let bytes = rig.bytes;
@@ -89,8 +94,8 @@ impl Report {
             )
         };
         let replicas = self.documented.replicas.map_or("unknown".to_owned(), |n| n.to_string());
-        let ours = &self.kwscale;
-        let theirs = &self.documented;
+        let kwscale = &self.kwscale;
+        let documented = &self.documented;
         format!(
             "{} ranges, {replicas} replicas on the leaving node, 4 nodes to 3\n\n{:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n{}{}{:<24}{:>12}{:>12}{:>12}{:>12}\n",
             self.ranges,
@@ -100,13 +105,13 @@ impl Report {
             "told",
             "stopped",
             "fewest replicas",
-            line("documented commands", theirs),
-            line(&rig.our_name(), ours),
+            line("documented commands", documented),
+            line(&rig.our_name(), kwscale),
             "ratio",
-            ratio(ours.empty_s, theirs.empty_s),
+            ratio(kwscale.empty_s, documented.empty_s),
             "",
-            ratio(Some(ours.told_s), Some(theirs.told_s)),
-            ratio(Some(ours.whole_s), Some(theirs.whole_s)),
+            ratio(Some(kwscale.told_s), Some(documented.told_s)),
+            ratio(Some(kwscale.whole_s), Some(documented.whole_s)),
         ) + &self.details()
     }
 
@@ -131,7 +136,7 @@ async fn measure_during(
         store.ok_or_else(|| Failure::other("the cluster does not report the store of the leaving node"))?;
     let begun = Instant::now();
     let mut empty_at = None;
-    let mut fewest = None;
+    let mut fewest_of_any_range = None;
     let mut replicas = None;
 
     // This keeps the first count, the time of the first zero, and the fewest replicas of any range. It
@@ -144,7 +149,7 @@ async fn measure_during(
         if left == 0 {
             empty_at.get_or_insert_with(Instant::now);
         }
-        fewest = ranges.iter().map(|r| r.replicas.len()).chain(fewest).min();
+        fewest_of_any_range = ranges.iter().map(|r| r.replicas.len()).chain(fewest_of_any_range).min();
         if left <= FEW_REPLICAS && empty_at.is_none() { FAST_POLL } else { POLL }
     };
     let work = async { Ok((work.await?, Instant::now())) };
@@ -157,7 +162,7 @@ async fn measure_during(
         noticed_s: told.noticed.map(since),
         told_s: since(told.at),
         whole_s: since(ended),
-        fewest_replicas: fewest,
+        fewest_replicas: fewest_of_any_range,
         replicas,
     })
 }
@@ -168,10 +173,10 @@ async fn measure_documented(rig: &Rig<'_>) -> Result<Measurement, Failure> {
     let leaving = format!("--host={}", rig.last.address);
     let work = async {
         // The leaving node has the id `HOSTS`. This command returns when it finds the node empty.
-        let told = rig.kwbase(&["node", "decommission", &HOSTS.to_string(), &host]).await?;
+        let decommission = rig.kwbase(&["node", "decommission", &HOSTS.to_string(), &host]).await?;
         rig.kwbase(&["node", "status", "--decommission", &host]).await?;
         rig.kwbase(&["quit", &leaving]).await?;
-        Ok(told)
+        Ok(decommission)
     };
     measure_during(rig, work).await
 }

@@ -91,26 +91,31 @@ impl Report {
                 seconds(Some(way.whole_s)),
             ]
         };
-        let ours = &self.kwscale;
-        let theirs = &self.documented;
-        let moves = ratio(Some(ours.moves as f64), Some(theirs.moves as f64));
-        let ratios =
-            [ratio(ours.spread_s, theirs.spread_s), moves, String::new(), String::new(), String::new()];
+        let kwscale = &self.kwscale;
+        let documented = &self.documented;
+        let moves = ratio(Some(kwscale.moves as f64), Some(documented.moves as f64));
+        let ratios = [
+            ratio(kwscale.spread_s, documented.spread_s),
+            moves,
+            String::new(),
+            String::new(),
+            String::new(),
+        ];
         format!(
             "{} ranges, 3 nodes to 4\n\n{}{}{}{}\n{}\nthe plan said:\n{}",
             self.ranges,
             line("", ["90 % spread", "moves", "on the node", "limit", "command"].map(str::to_owned)),
-            line("documented command", cells(theirs)),
-            line(&rig.our_name(), cells(ours)),
+            line("documented command", cells(documented)),
+            line(&rig.our_name(), cells(kwscale)),
             line("ratio", ratios),
-            latencies(theirs.latency, ours.latency),
-            ours.forecast.as_ref().map(ToString::to_string).unwrap_or_default(),
+            latencies(documented.latency, kwscale.latency),
+            kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default(),
         )
     }
 }
 
-/// Runs `work`, and tracks the replicas until the cluster settles. `rate` is the rate limit that `work` sets,
-/// if any.
+/// Runs the scale-out `work`, and measures how soon the new node has its share of the replicas, how many
+/// replicas move, and a client's latency. `rate` is the limit in bytes per second that `work` sets, if any.
 async fn measure_during<T>(
     rig: &Rig<'_>,
     rate: Option<u64>,
@@ -128,7 +133,7 @@ async fn measure_during<T>(
     let begun = Instant::now();
     let mut spread_at = None;
     let mut moves = 0;
-    let mut last = None;
+    let mut previous = None;
     let on_ranges = |ranges: &[RangeRow]| {
         let replicas: BTreeSet<_> =
             ranges.iter().flat_map(|r| r.replicas.iter().map(|store| (r.range_id, *store))).collect();
@@ -138,8 +143,8 @@ async fn measure_during<T>(
         if (on_new * HOSTS) as f64 >= SPREAD * replicas.len() as f64 {
             spread_at.get_or_insert_with(Instant::now);
         }
-        moves += last.as_ref().map_or(0, |last| replicas.difference(last).count());
-        last = Some(replicas);
+        moves += previous.as_ref().map_or(0, |previous| replicas.difference(previous).count());
+        previous = Some(replicas);
         POLL
     };
     let work = async {

@@ -90,7 +90,8 @@ impl Sensors {
         format!("INSERT INTO plant.t{table} VALUES {}", values.join(", "))
     }
 
-    /// Returns the values of a row. Each device reports once a second.
+    /// Returns row number `row` of made-up sensor data, as a tuple for `INSERT … VALUES`. Each device reports
+    /// once a second.
     fn reading(self, row: u64) -> String {
         let noise = |column: u64| BuildHasherDefault::<DefaultHasher>::default().hash_one((row, column));
         let time = FIRST_READING + row / DEVICES * 1000;
@@ -110,8 +111,8 @@ impl Sensors {
         )
     }
 
-    /// Proves that the lease holders return the rows that were loaded and the `written` ones of the client.
-    /// Returns their total.
+    /// Checks that no time-series row is lost, and returns the number of rows. The lease holders must return
+    /// those that were loaded at the start, and the `written` ones that the benchmark's client has added.
     ///
     /// The other replicas are not read. Their counters must agree, but a counter can miss a loss.
     ///
@@ -165,8 +166,8 @@ async fn series_ranges(cluster: &Cluster) -> Result<Vec<RangeRow>, Failure> {
     Ok(ranges)
 }
 
-/// Gives each of the four nodes about three quarters of the ranges. KWDB alone may leave the last one with
-/// hardly any.
+/// Moves time-series replicas until each of the four nodes has a replica of about three quarters of the
+/// ranges. KWDB alone may leave the last node with hardly any.
 async fn place_evenly(session: &Session, cluster: &Cluster) -> Result<(), Failure> {
     let stores = 1..=HOSTS as u32;
 

@@ -146,17 +146,17 @@ async fn the_library_and_the_program_offer_the_same_actions() {
 fn expected_actions_cover_every_stop_reason_in_the_schema() {
     /// Finds the schema's list of stop reasons, which is the `enum` that contains `gate_closed`.
     fn reasons(schema: &Value) -> Option<&Vec<Value>> {
-        let own = schema["enum"].as_array().filter(|words| words.contains(&"gate_closed".into()));
+        let at_this_level = schema["enum"].as_array().filter(|words| words.contains(&"gate_closed".into()));
         let children = schema.as_object().into_iter().flat_map(|object| object.values());
-        own.or_else(|| children.chain(schema.as_array().into_iter().flatten()).find_map(reasons))
+        at_this_level.or_else(|| children.chain(schema.as_array().into_iter().flatten()).find_map(reasons))
     }
     let schema: Value = serde_json::from_str(include_str!("journal-v1.schema.json")).unwrap();
-    let ours: Vec<Value> = EXPECTED_ACTIONS
+    let covered: Vec<Value> = EXPECTED_ACTIONS
         .iter()
         .filter_map(|(reason, _)| *reason)
         .map(|reason| serde_json::json!(reason))
         .collect();
-    assert_eq!(reasons(&schema), Some(&ours));
+    assert_eq!(reasons(&schema), Some(&covered));
 }
 
 #[tokio::test]
