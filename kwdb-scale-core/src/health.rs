@@ -27,6 +27,7 @@ pub fn needed(zone_factor: u32, members: usize) -> u32 {
         return zone_factor;
     }
 
+    // With a factor of 5, four members give 3, and so do two.
     let odd = if members % 2 == 0 { members.saturating_sub(1) } else { members };
     odd.max(3).min(zone_factor)
 }
@@ -95,7 +96,7 @@ impl RangeHealth {
 /// A replica is live if its node's liveness record has not expired, even if the node is leaving or draining.
 /// The result is unknown if the ranges, the zones or the server's time are unknown.
 pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<StoreId>) -> Fact<RangeHealth> {
-    let (ranges, rows, now) = match (&obs.ranges, &obs.zones, &obs.server_time) {
+    let (ranges, zone_rows, now) = match (&obs.ranges, &obs.zones, &obs.server_time) {
         (Fact::Known(ranges), Fact::Known(zones), Fact::Known(now)) => (ranges, zones, *now),
         (Fact::Unknown(why), ..) => return Fact::unknown(format!("ranges: {why}")),
         (_, Fact::Unknown(why), _) => return Fact::unknown(format!("zones: {why}")),
@@ -106,7 +107,7 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
     }
 
     let is_single_replica = obs.start_mode().known() == Some(&StartMode::SingleReplica);
-    let zones = ZoneSet::build(rows);
+    let zones = ZoneSet::build(zone_rows);
     let liveness = StoreLiveness::new(obs, now);
 
     let mut health = RangeHealth { total: ranges.len(), ..RangeHealth::default() };
@@ -133,8 +134,8 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
             Fact::Unknown(why) => return Fact::unknown(format!("zones: {why}")),
         };
 
-        // Several zones may apply to the range. Between the needs of their lowest and highest factor, its
-        // health is unclear.
+        // It may be unknown which of several zone configurations (`CONFIGURE ZONE`) applies. If they need 3
+        // and 5 replicas, a range with 2 is under-replicated, and one with 3 or 4 is unclear.
         let have = u32::try_from(possibly_live).unwrap_or(u32::MAX);
         let least = needed(zone.min, member_count);
         let most = needed(zone.max, member_count);
@@ -149,8 +150,8 @@ pub fn range_health(obs: &Observation, member_count: usize, ignore: &BTreeSet<St
 
 /// Returns the highest store id, if every node has reported its stores.
 ///
-/// Store ids only increase. A store with a lower id that no node reports is therefore lost: its node was
-/// restarted without that disk. A store with a higher id may just not have been reported yet.
+/// Store ids only increase. So if the highest is 7 and no node reports store 5, its node was restarted
+/// without that disk. Store 8, however, may just not have been reported yet.
 fn newest_store(obs: &Observation) -> Option<StoreId> {
     let is_complete =
         obs.nodes.values().all(|node| node.class == NodeClass::Removed || !node.stores.is_empty());
@@ -185,14 +186,15 @@ impl StoreLiveness {
         Self { reported, newest: newest_store(obs) }
     }
 
-    /// Returns `None` if the store's liveness is unknown. A lost store is dead.
+    /// Returns whether the node of `store` is live, or `None` if that is unknown. A store that no node
+    /// reports is not live if its id is below the `newest` one: its node was restarted without that disk.
     fn is_live(&self, store: StoreId) -> Option<bool> {
         if let Some(is_live) = self.reported.get(&store) {
             return *is_live;
         }
 
-        let is_lost = self.newest.is_some_and(|newest| store < newest);
-        if is_lost { Some(false) } else { None }
+        let is_disk_missing = self.newest.is_some_and(|newest| store < newest);
+        if is_disk_missing { Some(false) } else { None }
     }
 }
 

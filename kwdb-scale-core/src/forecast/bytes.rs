@@ -20,6 +20,8 @@ struct Holding {
 }
 
 impl Holdings {
+    /// Estimates the data on each node: from the measured ranges if there are any, or else from its stores'
+    /// sizes.
     pub(super) fn new(obs: &Observation, plan: &Plan, measured: &Measured) -> Self {
         let census = obs.ranges.as_ref().map(|ranges| RangeCensus::new(ranges));
         let weights = census.known().and_then(|census| census.sample_weights(measured));
@@ -63,6 +65,7 @@ struct RangeCensus {
 }
 
 impl RangeCensus {
+    /// Counts the ranges of each kind, and collects the stores that have a time-series replica.
     fn new(ranges: &[RangeRow]) -> Self {
         let mut census = Self::default();
         for range in ranges {
@@ -76,8 +79,8 @@ impl RangeCensus {
         census
     }
 
-    /// Returns for how many ranges each measured one stands, or `None` unless ranges of both kinds were
-    /// measured.
+    /// Returns the factors that scale the measured sample up to all ranges: if 100 of 500 time-series ranges
+    /// were measured, theirs is 5. Returns `None` unless the sample has time-series and relational ranges.
     fn sample_weights(&self, measured: &Measured) -> Option<SampleWeights> {
         let weight = |kind: RangeKind, all: usize| {
             let sampled = measured.ranges.iter().filter(|row| row.range.kind == kind).count();
@@ -131,8 +134,9 @@ impl Amount {
         }
     }
 
-    /// Estimates the amount from the sizes of a node's stores. `separate_series` is the size of its
-    /// time-series data, which is known only if there is none, or if that has a disk of its own.
+    /// Estimates a node's data from what its stores report: the size of their rows (`logical`), or else that
+    /// of their files (`on_disk`). `separate_series` is the size of the node's time-series data. It is known
+    /// only if there is none, or if that data is on a separate disk.
     fn from_stores(plan: &Plan, node: &Node, measured: &Measured, separate_series: Fact<u64>) -> Self {
         let outside_stores = separate_series.known().copied().unwrap_or(0);
         let logical = logical_bytes(node, measured);
@@ -158,8 +162,9 @@ impl Amount {
     }
 }
 
-/// Returns the bytes that copies of a node's replicas would send. Each measured range stands for as many
-/// ranges as `weights` says, so a weight above 1 means that only a sample was measured.
+/// Estimates the bytes that are sent if all replicas of `node` are copied. Starts from the sizes of their
+/// rows (`logical`), and allows for the compression of time-series data. `weights` scales a sample up: it is
+/// 5 if every fifth range was measured.
 fn measured_volume(node: &Node, measured: &Measured, weights: SampleWeights) -> Option<Volume> {
     let mut logical = Logical::sum(&measured.ranges, |range| match range.kind {
         _ if !node.holds(range) => 0.0,
@@ -222,13 +227,15 @@ pub(super) fn used_bytes(plan: &Plan, node: &Node) -> Fact<u64> {
     }))
 }
 
-/// Returns the bytes of time-series data on a node, if it has none or keeps them on a separate disk.
+/// Returns the bytes of time-series data on a node: 0 if it has no such range, or the data on its separate
+/// time-series disk. Without a separate disk it is unknown, because a store reports one size for relational
+/// and time-series data together.
 fn series_by_disk(census: &Fact<RangeCensus>, disks: Disks<'_>, plan: &Plan, node: &Node) -> Fact<u64> {
-    let has_some = match census {
+    let has_series_ranges = match census {
         Fact::Known(census) => node.stores.keys().any(|store| census.series_stores.contains(store)),
         Fact::Unknown(why) => return Fact::unknown(format!("ranges: {why}")),
     };
-    if !has_some {
+    if !has_series_ranges {
         return Fact::Known(0);
     }
 

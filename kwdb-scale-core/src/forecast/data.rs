@@ -130,7 +130,8 @@ impl ReplicaCounts {
                 factor.map_or(voters, |factor| usize::try_from(needed(factor, members)).unwrap_or(voters))
             };
 
-            // A replica moves only if the range still needs it. Otherwise it is dropped.
+            // A replica on a leaving node moves to another node (is `placed`) only if the range still needs
+            // it. If the range goes from five replicas to three, for example, it is dropped instead.
             let on_leaving = range.replicas.iter().filter(|store| leaving_stores.contains(store)).count();
             let missing = needed_with(plan.members_after).saturating_sub(voters - on_leaving);
             let placed = on_leaving.min(missing) as f64;
@@ -192,8 +193,10 @@ impl Moves {
         moves.simulate_steps(obs, plan, &leaving, &gained_by_join);
 
         if !plan.may_request_series() || !balances_series(obs, &plan.request) {
-            // Time-series ranges are not requested, so KWDB's scanners fill their share, with any range that
-            // a new node still lacks. `unrequested` is the fraction of the scanners' time that this takes.
+            // The operation does not nudge time-series ranges, so the new nodes get the rest of their
+            // replicas from KWDB's slow scanners. Those pick a time-series range, or another range that a new
+            // node still lacks. `unrequested` is the fraction of the scanners' full balancing time that this
+            // takes.
             let all = ranges.len() as f64;
             let lacking = (all - series) * (1.0 - ratio(moves.spread.replicas_per_node, all)).max(0.0);
             moves.unrequested = ratio(series, series + lacking);
@@ -213,17 +216,19 @@ impl Moves {
         self.shares.get(member).copied().unwrap_or(average)
     }
 
-    /// Counts the replicas that new nodes get by balancing, in addition to those that ranges gain and those
-    /// that leave other nodes.
+    /// Returns how many replicas the new nodes get by balancing alone. For example, if they end up with 100,
+    /// of which 20 are additional replicas of ranges and 30 come from leaving nodes, that is 50.
     fn replicas_from_balancing(&self, plan: &Plan, data: &DataReplicas) -> f64 {
-        let new: Vec<Shares> =
+        let new_node_shares: Vec<Shares> =
             plan.change.add.iter().map(|host| self.shares_of(&Member::Host(host.clone()))).collect();
-        let taken = new.iter().map(|shares| shares.of_leaving).sum::<f64>().min(1.0);
-        let settled = data.after * new.iter().map(|shares| shares.of_data).sum::<f64>();
-        (settled - data.added - data.placed * taken).max(0.0)
+        let share_of_leaving = new_node_shares.iter().map(|shares| shares.of_leaving).sum::<f64>().min(1.0);
+        let final_replicas = data.after * new_node_shares.iter().map(|shares| shares.of_data).sum::<f64>();
+        (final_replicas - data.added - data.placed * share_of_leaving).max(0.0)
     }
 
-    /// Simulates the steps while tracking each node's replica count, and records the moves of each step.
+    /// Goes through the plan's steps, keeping each node's number of replicas in `nodes`. Records the replicas
+    /// that move for each join (`grown`), for each batch of leaving nodes (`emptied`), and to balance at the
+    /// end (`spread`).
     fn simulate_steps(
         &mut self,
         obs: &Observation,
@@ -259,7 +264,7 @@ impl Moves {
                     let replicas = moved_fraction * remove_nodes(&mut nodes, batch);
                     self.distribute(replicas, &mut nodes);
 
-                    // The allocator prefers the emptiest stores.
+                    // KWDB prefers the emptiest stores, so nodes that have just joined receive this batch.
                     let receivers = if new_receivers > 0.0 { new_receivers } else { old_receivers };
                     new_receivers = 0.0;
                     self.emptied.push(Move {
@@ -276,7 +281,8 @@ impl Moves {
         self.spread = self.balancing_move(&nodes);
     }
 
-    /// Returns [`Move::receivers`] for data that moves from the leaving nodes to the current members.
+    /// Returns how many stores in effect receive the leaving nodes' data in parallel ([`Move::receivers`]).
+    /// The busiest store decides: if it gets half of the data, that is 2, however many stores share the rest.
     fn receivers_among_members(&self, obs: &Observation) -> f64 {
         let shares_per_store = obs.nodes.values().filter_map(|node| {
             let shares = self.shares.get(&Member::Node(node.id))?;
@@ -294,7 +300,7 @@ impl Moves {
         }
     }
 
-    /// Returns the move that brings the new nodes from their replica counts in `nodes` to their shares.
+    /// Returns the replicas that balancing moves to the new nodes. `nodes` has each node's count before that.
     fn balancing_move(&self, nodes: &[(Member, f64)]) -> Move {
         let all: f64 = nodes.iter().map(|(_, count)| count).sum();
         // A new node has no id yet, so it is a `Member::Host`.
@@ -304,7 +310,7 @@ impl Moves {
             .map(|(member, count)| (all * self.shares_of(member).of_replicas - count).max(0.0));
 
         let replicas = lacking.clone().sum();
-        // The node that lacks the most sets the duration, so the others count as fractions of a receiver.
+        // The node that lacks the most sets the duration. If two lack 100 and 50, that makes 1.5 receivers.
         let receivers = ratio(replicas, lacking.fold(0.0, f64::max)).max(1.0);
         Move { replicas, series: 0.0, receivers, replicas_per_node: mean_replicas(nodes) }
     }
@@ -381,7 +387,8 @@ fn mean_replicas(nodes: &[(Member, f64)]) -> f64 {
     nodes.iter().map(|(_, n)| n).sum::<f64>() / nodes.len().max(1) as f64
 }
 
-/// Returns the bytes that a plan sends.
+/// Returns the bytes that are copied between nodes during a plan: the data that moves off the leaving nodes,
+/// plus the data that the members send for balancing and for additional replicas.
 pub(super) fn amount_sent(
     obs: &Observation,
     plan: &Plan,
@@ -395,10 +402,10 @@ pub(super) fn amount_sent(
 
     let leaving = plan.leaving.iter().filter_map(|leaving| obs.nodes.get(&leaving.node));
     // Each node is paired with the fraction of its data that is copied.
-    let emptied = leaving.map(|node| (node, moves.kept * moves.times));
-    let balanced = obs.of_class(NodeClass::Member).map(|node| (node, moves.evened + moves.added));
-    let senders: Vec<(Amount, f64)> = emptied
-        .chain(balanced)
+    let from_leaving = leaving.map(|node| (node, moves.kept * moves.times));
+    let from_members = obs.of_class(NodeClass::Member).map(|node| (node, moves.evened + moves.added));
+    let senders: Vec<(Amount, f64)> = from_leaving
+        .chain(from_members)
         .filter(|(_, share)| *share > 0.0)
         .map(|(node, share)| (holdings.amount(node), share))
         .collect();

@@ -111,10 +111,10 @@ fn disk_uses(
     }
     let leaving: Vec<&Node> = plan.leaving.iter().filter_map(|l| obs.nodes.get(&l.node)).collect();
 
-    // `kept` is the fraction of the leaving data that moves, and `added` that of all data which gets another
-    // copy.
+    // `arriving` is the data that moves off the leaving nodes. Their other replicas are dropped.
     let arriving = DataBytes::on_nodes(&leaving, plan, holdings)?.times(moves.kept);
-    // With new nodes, KWDB balances all the data.
+    // With new nodes, KWDB spreads all data anew. `balanced` is that total: the members' data and what
+    // arrives, plus the replicas that ranges gain in a larger cluster (`added`).
     let held = if plan.change.add.is_empty() {
         DataBytes::default()
     } else {
@@ -240,10 +240,12 @@ impl Estimator<'_> {
         Some(DiskUse { node: Some(node.id), host: None, role, directory, now, after })
     }
 
-    /// Returns the bytes that a disk with `held` bytes of data gains, or a negative number if it loses some.
+    /// Returns the bytes that a disk of `node` gains, or a negative number if it loses some. It has `held`
+    /// bytes of data now, and a leaving node loses them all.
     ///
-    /// If nodes join, it ends with the node's share of `balanced`, but only the fraction `freed` of a loss
-    /// becomes free space. Otherwise it gains the node's share of `arriving`.
+    /// In a scale-in, the disk gains the node's share of `arriving`, the bytes from the leaving nodes. If
+    /// nodes join, it ends with the node's share of `balanced`, the bytes of all nodes afterwards. Only the
+    /// fraction `freed` of a loss then becomes free space: from 100 GB to 60 GB with 0.5 gives -20 GB.
     fn bytes_gained(
         &self,
         node: &Node,
@@ -266,7 +268,8 @@ impl Estimator<'_> {
         if change < 0.0 { change * freed } else { change }
     }
 
-    /// Returns the usage of the store's disk on a joining host that will be the fullest.
+    /// Estimates how full the store disks of the joining `host` are now and after the change. Returns the
+    /// disk that ends up fullest. The data that the host gains is divided equally among its disks.
     fn new_host_use(&self, host: &HostName) -> Option<DiskUse> {
         let disks: Vec<Disk> = store_disks(self.hosts.observation, host).into_iter().flatten().collect();
         let has_series_disk = Disks::new(self.hosts).of_new_host(host).is_ok_and(|disk| disk.is_own);
@@ -298,7 +301,7 @@ fn freed_fraction(plan: &Plan, node: &Node, holdings: &Holdings) -> f64 {
         return 1.0;
     }
 
-    // The size of relational data on disk is not reported, so take it as what the time-series files leave.
+    // The size of relational data on disk is not reported, so take all data minus the time-series files.
     let series = holdings.amount(node).series;
     match (series, data_in_stores(plan, node, holdings)) {
         (Fact::Known(series), Fact::Known(data @ 1..)) => data.saturating_sub(series) as f64 / data as f64,

@@ -84,8 +84,9 @@ struct Speed {
 }
 
 impl Speed {
-    /// Returns the seconds that a move takes. The slowest of three limits applies: the pace at which ranges
-    /// get their turn, the scanners for time-series ranges that cannot be requested, and the rate of copies.
+    /// Estimates the seconds in which the replicas of `step` move. That is the longest of three times: until
+    /// every range has been scanned or nudged, until the scanners have reached the time-series ranges that
+    /// cannot be nudged, and until the bytes are copied at KWDB's rate.
     fn seconds(&self, step: &Move) -> f64 {
         let scanner_round = (step.replicas_per_node * SCAN_IDLE).min(SCAN_ROUND);
         let seconds_by_scanner = |replicas: f64| {
@@ -98,17 +99,17 @@ impl Speed {
             Pace::Tail => {
                 // The scanners work alone until they slow down (`hurry_after`), or only the last ranges are
                 // left. Requests move the rest.
-                let before_the_last =
+                let seconds_until_few_are_left =
                     scanner_round * (step.replicas - TAIL_REPLICAS).max(0.0) / step.replicas.max(1.0);
                 seconds_by_scanner(step.replicas)
-                    .min(self.hurry_after.min(before_the_last) + step.replicas / MOVES_PER_SECOND)
+                    .min(self.hurry_after.min(seconds_until_few_are_left) + step.replicas / MOVES_PER_SECOND)
             }
             Pace::Full => step.replicas / MOVES_PER_SECOND,
         };
 
-        let idle = if self.pace == Pace::Server { IDLE_FACTOR } else { IDLE_FACTOR_WITH_REQUESTS };
+        let idle_factor = if self.pace == Pace::Server { IDLE_FACTOR } else { IDLE_FACTOR_WITH_REQUESTS };
         let seconds_of_copying =
-            step.replicas * self.bytes_per_replica / (self.rate * step.receivers.max(1.0)) * idle;
+            step.replicas * self.bytes_per_replica / (self.rate * step.receivers.max(1.0)) * idle_factor;
         seconds_at_pace.max(seconds_by_scanner(step.series)).max(seconds_of_copying)
     }
 }
@@ -119,8 +120,9 @@ fn hurry_after(drops: bool, measured: &Measured) -> f64 {
     measured.clock * if drops { HURRY_AFTER / 2.0 } else { HURRY_AFTER }
 }
 
-/// Returns the duration of the plan, and words that say what it is based on (none if it is unknown). `rate`
-/// replaces both of the cluster's rates.
+/// Estimates the duration of the plan. Also returns what the estimate is based on, such as "the servers'
+/// settings", which is empty if the duration is unknown. If `rate` is given, it is used in place of the
+/// cluster's recovery rate and rebalance rate.
 pub(super) fn estimate(
     obs: &Observation,
     plan: &Plan,
@@ -129,7 +131,7 @@ pub(super) fn estimate(
     measured: &Measured,
     rate: Option<u64>,
 ) -> (Fact<SignedDuration>, String) {
-    let (moves, copied) = match (moves, &amount.bytes) {
+    let (moves, bytes_to_copy) = match (moves, &amount.bytes) {
         (Fact::Known(moves), Fact::Known(bytes)) => (moves, *bytes as f64),
         (Fact::Unknown(why), _) | (_, Fact::Unknown(why)) => {
             return (Fact::Unknown(why.clone()), String::new());
@@ -148,17 +150,17 @@ pub(super) fn estimate(
     };
 
     let series_fraction = match &amount.series {
-        Fact::Known(series) => *series as f64 / copied.max(1.0),
+        Fact::Known(series) => *series as f64 / bytes_to_copy.max(1.0),
         Fact::Unknown(_) => moves.series,
     };
     let speed_under = |setting| mixed_speed(rate.unwrap_or_else(|| obs.rate(setting)), series_fraction);
-    // Moves cannot be requested without the admin RPC.
+    // Nudges need the admin RPC. Without it, ranges move at the servers' own pace.
     let possible =
         |pace| if matches!(obs.means, Some(Means::CommandLine { .. })) { Pace::Server } else { pace };
     let speed = Speed {
         pace: possible(plan.removal_pace()),
         rate: speed_under(RECOVERY_RATE),
-        bytes_per_replica: copied / moves.replicas().max(1.0),
+        bytes_per_replica: bytes_to_copy / moves.replicas().max(1.0),
         hurry_after: hurry_after(drops_replicas(plan), measured),
     };
     let balance_speed =
@@ -175,7 +177,8 @@ pub(super) fn estimate(
     (Fact::Known(duration), basis)
 }
 
-/// Returns `true` if the removal will stall until KWDB has collected the garbage of a dropped database.
+/// Returns `true` if a leaving node has a range of a dropped time-series database that only a new node could
+/// take. That copy fails, so the removal stalls until KWDB's garbage collection has deleted the range.
 fn must_copy_dropped_range_to_new_node(obs: &Observation, plan: &Plan) -> bool {
     let leaving: Vec<&Node> = plan.change.remove.iter().filter_map(|id| obs.nodes.get(id)).collect();
     let staying: Vec<&Node> =
@@ -220,7 +223,7 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
             }
             Step::AwaitEmpty { .. } | Step::AwaitRepair { .. } => {
                 let copying = emptied.next().map_or(0.0, |step| removal_factor * speed.seconds(step));
-                // A repair copies ranges while it waits for the last member.
+                // A repair waits until every member counts the stores as dead, and copies ranges meanwhile.
                 server_seconds += sampling + copying.max(*until_repair);
             }
             Step::AwaitBalance => {
@@ -230,11 +233,12 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
             }
             Step::Stop { .. } => {
                 server_seconds += QUIT_SECONDS;
-                // The liveness of consecutively stopped nodes expires concurrently, so count it once. On
-                // average the last heartbeat was a quarter of the expiry ago.
+                // The step waits for the stopped node's liveness to expire. Nodes that are stopped in a row
+                // share that wait. On average, a quarter of `expiry` has passed since the last heartbeat.
                 if !follows_stop {
                     server_seconds += expiry * 0.75;
-                    // Add the part of the time for which the node must stay down that exceeds that quarter.
+                    // The node must also stay down for `stays_down`. Add only what exceeds a quarter of
+                    // `expiry`.
                     caller_seconds += (policy.stays_down.as_secs_f64() - expiry * 0.25 / clock).max(0.0);
                 }
             }
@@ -247,10 +251,12 @@ fn total_seconds(obs: &Observation, plan: &Plan, moves: &Moves, model: &Model) -
     caller_seconds + server_seconds / clock
 }
 
-/// Returns the seconds until new nodes have their share.
+/// Estimates the seconds until the new nodes have their share of the ranges. Nudges shorten that, but part of
+/// the work may stay with KWDB's slow scanners.
 fn seconds_to_balance(speed: &Speed, moves: &Moves, balances_series: bool) -> f64 {
     let by_scanners_alone = Speed { pace: Pace::Server, ..*speed }.seconds(&moves.spread);
     match speed.pace {
+        // Time-series ranges cannot be nudged, and this pace nudges no others until they have moved.
         Pace::Tail if balances_series && moves.unrequested > 0.0 => by_scanners_alone,
         Pace::Tail => speed.seconds(&moves.spread).max(by_scanners_alone * TAIL_FILL_FRACTION),
         _ => speed.seconds(&moves.spread).max(by_scanners_alone * moves.unrequested),
@@ -283,8 +289,8 @@ fn seconds_until_repair(obs: &Observation, plan: &Plan) -> Fact<f64> {
     }
 }
 
-/// Returns the factor by which an earlier removal took longer than the formula predicts, and a description of
-/// that removal.
+/// Returns a factor that corrects the estimated time by an earlier scale-in, and a description of that
+/// scale-in. If it took 10 minutes where `speed` predicts 5, the factor is 2.
 ///
 /// Ignores removals of far fewer replicas, which mostly measure fixed waits. Also ignores removals that
 /// dropped replicas, unless this one does too.
@@ -299,8 +305,8 @@ fn correction_from_history(
         return None;
     }
     let former = measured.former.iter().find(|former| {
-        let is_as_large = former.replicas as f64 * 2.0 >= moves.leaving;
-        former.pace == speed.pace && (drops || !former.drops) && is_as_large
+        let is_at_least_half_as_large = former.replicas as f64 * 2.0 >= moves.leaving;
+        former.pace == speed.pace && (drops || !former.drops) && is_at_least_half_as_large
     })?;
 
     // Predict the earlier removal by scaling the moves of this one to its size.

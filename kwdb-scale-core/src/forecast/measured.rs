@@ -60,7 +60,8 @@ impl Measured {
         let series = ranges.iter().filter(|range| range.kind == RangeKind::TimeSeries);
         let databases: BTreeSet<&Option<String>> = series.map(|range| &range.database).collect();
 
-        // The further queries would make a repair wait for its dead node.
+        // With time-series data, also measure a sample of ranges and each database's compression (`Blocks`).
+        // A repair skips that, because those queries would wait for its dead node.
         let mut queries = vec![Query::Sizes];
         if !databases.is_empty() && !plan.marks_dead_nodes() {
             queries.extend(

@@ -30,8 +30,8 @@ impl HostFacts {
         of_unit.or_else(|| self.autostart_of_installers_container())
     }
 
-    /// Returns the restart policy of the installer's container, unless that runs another node. The engine
-    /// applies the policy at boot, whatever has started the container before.
+    /// Returns the cause and the cure if the container that KWDB's installer made would start the node at
+    /// boot, because it has a restart policy. Returns `None` if that container runs another node.
     fn autostart_of_installers_container(&self) -> Option<Autostart> {
         let container = self.machine.as_deref()?.container.known()?.as_ref()?;
         // There is a mapping only if this host's unit runs the installer's compose file.

@@ -40,8 +40,9 @@ impl CertificateDirectory {
         }
     }
 
-    /// Returns one line for each known fault in the certificates `STEM.crt` and their keys, except the CA's
-    /// key. A file that is absent or unreadable does not count as damaged.
+    /// Returns one line for each known fault in some certificates and their keys. `stems` names them: `node`
+    /// means `node.crt` and `node.key`. The CA's key is not checked. A file that is absent or unreadable does
+    /// not count as damaged.
     pub fn damage(&self, stems: &[&str]) -> Vec<String> {
         let mut lines: Vec<String> = self.fault.iter().map(|why| format!("{}: {why}", self.path)).collect();
         for stem in stems {

@@ -325,8 +325,8 @@ impl HostFacts {
         self.setup.name.as_deref()
     }
 
-    /// Returns the command of the host's node with the paths and ports of the machine, if the unit runs it in
-    /// the installer's container.
+    /// Translates the start `command` of a node in the container that KWDB's installer made: the container's
+    /// paths and ports become those of the machine. Returns `None` for any other node.
     #[doc(hidden)]
     pub fn command_on_machine(&self, command: &StartCommand) -> Option<StartCommand> {
         let mapping = self.setup.mapping.as_ref()?;
@@ -342,7 +342,8 @@ impl HostFacts {
         machine.inside || matches!(machine.owner, Owner::Container { .. }) || self.setup.mapping.is_some()
     }
 
-    /// Returns the cure if the installer's container runs while its unit is down, as after a power cut.
+    /// KWDB's installer runs its container through a systemd unit. Returns the cure if the container runs
+    /// while that unit is down, as when Docker has restarted it after a power cut.
     pub(crate) fn cure_for_container_without_unit(&self) -> Option<String> {
         let machine = self.machine.as_deref()?;
         let unit = machine.unit.known()?.as_ref()?;
@@ -363,7 +364,7 @@ impl HostFacts {
     /// unknown, if it is.
     pub(crate) fn exports(&self) -> Vec<(String, Option<&str>)> {
         let Some(probed) = &self.setup.exports else {
-            // Without a probe, only the listings of the stores tell where exports may be.
+            // The export directories were not inspected, so go by the stores that have such a directory.
             let stores = self
                 .stores
                 .iter()
@@ -380,13 +381,15 @@ impl HostFacts {
         self.stores.iter().any(|s| same_path(&s.path, path))
     }
 
-    /// Returns `true` if a process is this host's node: it holds the lock of a store, or was started with the
-    /// path of one. Lock holders are ignored behind a prefix, because process ids differ inside a container.
+    /// Returns `true` if `process` is this host's node: it holds the lock file of a configured store, or was
+    /// started with the path of one. If the host's commands run inside a container, only the path counts,
+    /// because process ids differ there.
     #[doc(hidden)]
     pub fn runs_as(&self, process: &NodeProcess) -> bool {
-        let inside = self.machine.as_deref().is_some_and(|machine| machine.inside);
-        let mut users = self.users.known().into_iter().flatten();
-        let holds_lock = !inside && users.any(|user| user.is_node() && user.pid == process.pid);
+        let is_in_container = self.machine.as_deref().is_some_and(|machine| machine.inside);
+        let mut processes_using_stores = self.users.known().into_iter().flatten();
+        let holds_lock =
+            !is_in_container && processes_using_stores.any(|user| user.is_node() && user.pid == process.pid);
         holds_lock || process.stores.iter().any(|path| self.has_store(path))
     }
 

@@ -43,7 +43,7 @@ pub(crate) fn is_rc_local(unit: &str) -> bool {
 }
 
 impl OtherService {
-    /// Returns what the operator must do to keep a removed node down.
+    /// Returns what the operator must do so that this unit does not start a removed node again.
     pub fn cure(&self) -> String {
         match self {
             Self::User { unit, user } => format!(

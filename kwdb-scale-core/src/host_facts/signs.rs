@@ -20,7 +20,9 @@ pub(crate) struct Signs {
 }
 
 impl Signs {
-    /// Returns `true` if this is the machine of the host at `address`, or if the signs cannot tell.
+    /// Returns `true` if the inspected machine may be the host that is configured with `address`. `false`
+    /// means that the commands for that host reach another machine. If facts are missing, the answer is
+    /// `true`.
     pub(crate) fn allow(&self, address: &Address) -> bool {
         let (name, _) = with_port(address);
         let ips = address.ip().map_or_else(|| self.resolved.clone(), |ip| vec![ip]);
@@ -55,13 +57,14 @@ impl Signs {
 }
 
 impl HostFacts {
-    /// Collects the evidence of which node this machine belongs to.
+    /// Collects the addresses that show which host this machine is: those of its stores, its running nodes
+    /// and its network interfaces.
     pub(crate) fn signs(&self) -> Signs {
         let of_stores = self.stores.iter().filter_map(|store| store.advertised.known()?.clone());
         let mut advertised = Vec::from_iter(of_stores);
 
-        // Only some directories of a node record its address. So files are of an unknown node only if no
-        // store has one.
+        // Only some of a node's directories record its address. So files count as those of an unknown node
+        // only if no directory records one.
         let has_unknown_store = advertised.is_empty() && !self.stores.iter().all(is_empty);
         advertised.extend(self.setup.processes.values().filter_map(|process| process.advertised.clone()));
 

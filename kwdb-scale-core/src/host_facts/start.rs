@@ -241,8 +241,8 @@ impl StartLine {
         is_expanded.then_some(address)
     }
 
-    /// Returns the reason and the cure if the node would join, but not under the address at which an
-    /// operation looks for it.
+    /// Returns the reason and the cure if this start command advertises another address than the configured
+    /// one. The node would join, but the operation would not find it.
     pub(crate) fn address_fault(
         &self,
         described: &Described,
@@ -257,6 +257,7 @@ impl StartLine {
         ))
     }
 
+    /// Describes the conflict if this start command has `--insecure` on a `secure` host, or the reverse.
     fn security_mismatch(&self, secure: bool) -> Option<String> {
         let runs_securely = !self.insecure;
         if runs_securely == secure {
@@ -301,6 +302,8 @@ impl StartLine {
             .then(|| format!("advertises {own}, but the host is configured with {configured}"))
     }
 
+    /// Describes how the `--locality` of this start command differs from the host's configured one, if it
+    /// does.
     fn locality_mismatch(&self, described: &Described) -> Option<String> {
         let configured = described.locality.as_ref()?;
         let flag = match &self.locality {

@@ -66,10 +66,12 @@ impl Transition<'_> {
         }
     }
 
-    /// Journals a pause as soon as it is due, because the safe point for it may be minutes away.
+    /// Journals a pause as soon as it is due, so that it survives a crash. It may be minutes before the
+    /// operation can safely pause.
     fn accept_due_pause(&mut self) {
         match self.state.ending.course {
             Course::PauseAt(due) if due <= self.at => self.record(Record::SuspensionDue),
+            // An earlier run has journalled this pause.
             Course::Pause { since: None } => {}
             _ => return,
         }
@@ -100,7 +102,8 @@ impl Transition<'_> {
 
     /// Handles the caller's request for an undo.
     fn undo(&mut self) {
-        // A person has taken charge, so a pending shutdown counts as that person's stop.
+        // If the run is also about to end for a shutdown, treat that as a stop by a person, so that only a
+        // person resumes the operation.
         if let Some(halt) = &mut self.state.ending.halt {
             *halt = Halt::Stop;
         }
@@ -130,7 +133,8 @@ impl Transition<'_> {
         self.state.enter(stage, self.at);
 
         if stage == Stage::Step && self.state.current_step().is_some() {
-            // A repair first journals the setting that it takes over from a repair that it has displaced.
+            // This repair may replace an unfinished one that has lowered `server.time_until_store_dead`.
+            // First journal that the setting is now this repair's to restore.
             for record in self.state.others.take_inheritance() {
                 self.record(record);
             }
@@ -145,8 +149,8 @@ impl Transition<'_> {
         self.poll();
     }
 
-    /// Ends a sleep with a poll. In a long pause between two polls of the step, only asks the members who is
-    /// live (a roll call), unless something has ended the sleep early.
+    /// Polls after a sleep. If the step's next poll is still far off, only asks the members who is live (a
+    /// roll call), unless something has ended the sleep early.
     fn wake(&mut self) {
         if !self.state.schedule.is_only_roll_call_due(self.at) {
             return self.poll();
@@ -172,8 +176,8 @@ impl Transition<'_> {
             return self.finish_plan();
         }
 
-        // With no effect queued, the machine has the rows of time-series replicas compared, and then polls
-        // again.
+        // Queue nothing: the state machine then asks the driver to compare the rows of time-series replicas,
+        // and polls afterwards.
         if state.is_comparison_due() {
             return;
         }
@@ -209,24 +213,26 @@ impl Transition<'_> {
     /// Updates the state from a poll, and follows the step's verdict unless an undo, a stop or a pause takes
     /// its place.
     fn evaluate_poll(&mut self, looked: &Looked) {
-        let earlier = self.state.witnesses.roll_call().clone();
+        let previous_roll_call = self.state.witnesses.roll_call().clone();
         self.take_roll_call(looked);
         if let Some(text) = self.state.requests.record_answers(self.at, looked) {
             self.note(text);
         }
 
-        // In a long pause between the step's polls, only the members' liveness is read. A change in it, or an
-        // answer to a move request, ends the pause.
+        // If the step's polls are far apart, the time between them (a `rest`) has only roll calls, and this
+        // poll may be one. A change in who is live, or an answer to a nudge, brings the step's next poll
+        // forward.
         if let Some(rest) = self.state.schedule.end_rest() {
-            let has_news =
-                self.state.witnesses.roll_call().has_changed_since(&earlier) || !looked.nudged.is_empty();
+            let has_news = self.state.witnesses.roll_call().has_changed_since(&previous_roll_call)
+                || !looked.nudged.is_empty();
             return if has_news { self.poll() } else { self.rest(rest.until, rest.waiting_for) };
         }
 
         self.state.schedule.note_poll(looked.scan_took);
         silent_hosts::record_answers(self.state, self.at, looked);
 
-        // The guard does not wait for witnesses.
+        // With too few witnesses, ask other members, or in the end stop (`Blind`). But if the guard must
+        // recommission at once, go on without them.
         let is_emergency = self.state.is_emergency(self.state.witnesses.roll_call(), self.at);
         match sight::assess(self.state, self.at, looked) {
             Sight::AskOthers if !is_emergency => return self.poll(),
@@ -306,7 +312,8 @@ impl Transition<'_> {
         let verdict = guarding::recommission_if_due(&mut ctx, &mut work)
             .or_else(|| steps::waits::interrupted::await_ends(&mut ctx))
             .unwrap_or_else(|| steps::decide(&mut ctx, &mut work));
-        // A run that must leave its step while ranges need the guard may have to recommission first.
+        // If the verdict would leave marked nodes without the guard, as a stop after a failed mark does, this
+        // may replace it with their recommission.
         let verdict = exit::clear_the_way(&mut ctx, verdict);
 
         self.state.work = work;
@@ -317,6 +324,7 @@ impl Transition<'_> {
         verdict
     }
 
+    /// Begins a pause, and discards the step's `verdict`. If that was a stop, its message becomes a warning.
     fn pause_instead_of(&mut self, verdict: Verdict) {
         if let Verdict::Stop(stopped) = verdict {
             self.warn(Warning::new(WarningKind::StopDeferred, stopped.message));
@@ -336,6 +344,8 @@ impl Transition<'_> {
         }
     }
 
+    /// Carries out a step's verdict. An action that needs witnesses waits while there are too few, and a mark
+    /// may first have its checks repeated (`Recheck`).
     fn follow_verdict(&mut self, verdict: Verdict, looked: &Looked, obs: &Observation) {
         match verdict {
             Verdict::Again => self.poll(),
@@ -377,6 +387,7 @@ impl Transition<'_> {
         if self.at >= deadline {
             self.stop(waits::timed_out(self.state, &waiting_for));
         } else if self.state.requests.has_due() {
+            // Nudges are waiting to be sent, and they go out with a poll.
             self.poll();
         } else {
             self.rest(waits::time_of_next_poll(self.state, self.at).min(deadline), waiting_for);
@@ -397,8 +408,9 @@ impl Transition<'_> {
         self.effects.push_back(Effect::Sleep { until, waiting_for });
     }
 
-    /// Handles a cluster that is unhealthy before the first action. If a node has just died, the preflight
-    /// reports it as a change from the plan once its liveness has expired.
+    /// Goes back to the checks at the start of the run (the preflight), because the cluster has health
+    /// `problems` before the first action. Refuses the plan if they last for `stall_after`. If a node has
+    /// just died, the preflight reports that as a difference from the plan, once its liveness has expired.
     fn return_to_preflight(&mut self, problems: Vec<String>) {
         let limit = self.state.policy().stall_after;
         let first = problems.first().cloned().unwrap_or_default();
@@ -423,8 +435,8 @@ impl Transition<'_> {
             return self.stop(Stopped::new(StopReason::GateClosed, message));
         };
 
-        // Marks and recommissions take turns within one step. At each turn, the count of failed attempts
-        // restarts.
+        // Within one step, the guard may recommission nodes, and they are then marked again. Each such switch
+        // is a new action, so restart the count of failed attempts.
         let last = self.state.ledger.last.as_ref().map(|(last, _)| last);
         if matches!(
             (last, &act),
@@ -447,7 +459,8 @@ impl Transition<'_> {
         self.effects.push_back(Effect::Act(Box::new(order)));
     }
 
-    /// Adds the arguments that the ports need to an action. Returns `None` if no member can be its gateway.
+    /// Completes an action with what the driver needs to perform it: its gateway, its deadline, and the node
+    /// or host that it acts on. Returns `None` if no member can be the gateway.
     fn prepare_order(&mut self, act: Act) -> Option<Order> {
         let state = &mut *self.state;
         let mut gateways = state.gateways(self.at).into_iter().cloned();
@@ -462,13 +475,14 @@ impl Transition<'_> {
             Act::Certify { job } | Act::RestoreCertificates { job } | Act::CleanCertificates { job } => {
                 order.certify = Some(steps::certify::job(state, self.at, job));
             }
-            // Checks that were repeated for the earlier mark do not count for the next one.
+            // Marking the node again after this recommission needs fresh checks.
             Act::Recommission { .. } => state.clearance.expire_recheck(),
             _ => {}
         }
         Some(order)
     }
 
+    /// Journals the result of an action, and polls to see its effect.
     fn finish_action(&mut self, result: ActResult) {
         let state = &mut *self.state;
         state.timers.end_action(self.at);
@@ -523,6 +537,7 @@ impl Transition<'_> {
         self.sleep(later(self.at, self.state.policy().poll), waiting_for);
     }
 
+    /// Journals the result of the running hook, and warns if it has failed.
     pub(super) fn finish_hook(&mut self, result: Result<(), String>) {
         if self.state.has_ended() {
             return;
@@ -558,7 +573,8 @@ impl Transition<'_> {
         self.state.comparisons.finish(comparison);
     }
 
-    /// Sends the warnings about short replicas, and returns the lines about rows for the result.
+    /// Warns of each short replica. Returns lines for the run's ending: the result of the last comparison of
+    /// time-series rows, and those warnings.
     fn report_rows(&mut self) -> Vec<String> {
         let warnings = self.state.ledger.short_replica_warnings();
         let mut lines = Vec::from_iter(self.state.comparisons.result(Occasion::End).map(ToString::to_string));
@@ -636,8 +652,8 @@ impl Transition<'_> {
         notes.extend_from_slice(self.state.notes.closing_lines());
         notes.extend(ledger.failed_hooks());
         notes.extend(ledger.plan.never_again());
-        let lost = ledger.lost.iter().filter_map(|node| ledger.plan.leaving(*node));
-        notes.extend(lost.map(|node| ledger.plan.warning_against_restart(node)));
+        let declared_gone = ledger.lost.iter().filter_map(|node| ledger.plan.leaving(*node));
+        notes.extend(declared_gone.map(|node| ledger.plan.warning_against_restart(node)));
         notes.extend(ledger.stream_gaps.iter().map(ToString::to_string));
         notes.extend(self.report_rows());
         self.end(End::Done(notes));

@@ -14,8 +14,9 @@ use crate::util::time::later;
 const NEAR_THE_END: SignedDuration = SignedDuration::from_millis(500);
 const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_millis(20);
 
-/// Returns the time limit of the current stage, including the time that interrupted actions and late calls
-/// need to end.
+/// Returns the time limit of the current step, or of another stage of the run, such as an undo. It is longer
+/// if the stage must wait for an interrupted action to end, or for an unanswered mark or recommission that
+/// may still reach the cluster (a late call).
 pub(super) fn time_limit(state: &State) -> SignedDuration {
     let mut limit = match state.stage {
         Stage::Step => limits::deadline(state),
@@ -28,6 +29,8 @@ pub(super) fn time_limit(state: &State) -> SignedDuration {
     limit.saturating_add(interrupted::extra_time(state))
 }
 
+/// Returns the stop for a wait that has reached its time limit. For a join, adds the end of the new node's
+/// log.
 pub(super) fn timed_out(state: &State, waiting_for: &str) -> Stopped {
     let message = format!("timed out after {:#} while waiting for {waiting_for}", time_limit(state));
     let mut stopped = Stopped::new(StopReason::Deadline, message);
@@ -60,8 +63,9 @@ pub(super) fn time_of_next_poll(state: &State, at: Timestamp) -> Timestamp {
     }
 }
 
-/// Returns the interval between polls. It grows with `scan_pause`, so that scans of all ranges take at most a
-/// tenth of the time. The steps that empty nodes space their own scans, so they need no such pause.
+/// Returns the interval between polls. It is usually `policy.poll`, but longer if listing all ranges is slow:
+/// after a list that took 2 s, `scan_pause` is 18 s. The steps that empty nodes decide themselves how often
+/// they list the ranges, so they need no such pause.
 fn usual_interval(state: &State) -> SignedDuration {
     let poll = state.policy().poll;
     match &state.work {

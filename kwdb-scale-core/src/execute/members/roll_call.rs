@@ -151,8 +151,11 @@ pub(in crate::execute) fn asks<'a>(members: impl IntoIterator<Item = &'a Gateway
     asks
 }
 
-/// Returns the members to believe. Each sees itself live. If several do, each must also be connected, which
-/// means that it and another see each other live, and must see all connected members live.
+/// Returns the members to believe. `views` has whom each member sees live.
+///
+/// A witness sees itself live. If several members do, a witness must also be connected (it and another see
+/// each other live), and see all connected members live. For example, if 1 and 2 see each other live and 3
+/// down, they are the witnesses, whatever 3 sees.
 fn find_witnesses(views: &BTreeMap<NodeId, View>) -> Vec<NodeId> {
     let sees_live = |member: &NodeId, node: &NodeId| {
         views.get(member).and_then(|view| view.get(node)).is_some_and(|seen| seen.is_live == Some(true))
@@ -173,7 +176,8 @@ fn find_witnesses(views: &BTreeMap<NodeId, View>) -> Vec<NodeId> {
         .collect()
 }
 
-/// Reads the view of `member` from its replies. Returns `None` if they have no liveness records.
+/// Reads from the `replies` of `member` which nodes it sees live and marked. Returns `None` if they have no
+/// liveness records.
 fn read_view(member: NodeId, replies: &[&Reply]) -> Option<View> {
     let mut liveness = None;
     let mut gossip: &[NodeRow] = &[];
@@ -194,6 +198,7 @@ fn read_view(member: NodeId, replies: &[&Reply]) -> Option<View> {
     Some(view)
 }
 
+/// Returns what a node's liveness record says about it at the server's time `now`.
 fn read_record(row: &LivenessRow, now: Timestamp) -> Seen {
     Seen {
         epoch: row.epoch,
@@ -229,13 +234,15 @@ mod tests {
         roll_call(views).with_role(Role::Witness).iter().map(|member| member.0).collect()
     }
 
+    /// Node 5 of five is proven to be the only node down if at least three witnesses see just that, and no
+    /// member sees it live.
     #[test]
     fn loss_needs_a_majority_of_witnesses_and_no_dissent() {
         const FOUR: &[u32] = &[1, 2, 3, 4];
         let others = FOUR.iter().copied().map(NodeId).collect();
         let is_proven = |views| roll_call(views).proves_sole_loss(NodeId(5), &others);
 
-        // Node 5 is lost. Each entry is a member, and the nodes that it sees live.
+        // Each entry is a member, and the nodes that it sees live.
         assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR)]), "three of five agree");
         assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[])]), "4 is cut off");
         assert!(!is_proven(&[(1, FOUR), (2, FOUR)]), "two of five are no majority");
@@ -258,10 +265,11 @@ mod tests {
         assert_eq!(witnesses(&[(1, &[1, 3]), (2, &[1, 2, 3]), (3, &[1, 2, 3])]), [2, 3]);
     }
 
-    /// A witness must see every connected member live. Member 1 is not connected, so 2 and 3 need not see it.
+    /// Member 1 sees all three live, but 2 and 3 see it down, so it is not believed. They still are: a
+    /// witness need not see a member that nobody else sees.
     #[test]
     fn member_that_the_others_see_expired_is_no_witness_and_discredits_none() {
-        // Each entry is a member, and the nodes that it sees live. No other member sees member 1.
+        // Each entry is a member, and the nodes that it sees live.
         assert_eq!(witnesses(&[(1, &[1, 2, 3]), (2, &[2, 3]), (3, &[2, 3])]), [2, 3]);
     }
 

@@ -45,8 +45,9 @@ impl Roster {
 
     /// Records which nodes are marked, whether each of those is up, and whose decommission is over.
     fn update_marks(&mut self, ledger: &Ledger, obs: &Observation) {
-        // While we empty our nodes, another live node that becomes empty may belong to a concurrent operation
-        // that is in the same step, so its decommission is not over yet.
+        // A decommission is normally over when the node is empty. But while this operation waits for its
+        // nodes to empty, a second operation may be doing the same. So an empty node then counts only if it
+        // is also down.
         let is_emptying = matches!(ledger.plan.steps.get(ledger.cursor), Some(Step::AwaitEmpty { .. }))
             && ledger.withdrawn.is_empty();
 
@@ -111,7 +112,8 @@ impl Roster {
 
 /// Returns the healthy members that are not draining.
 fn live_gateways(plan: &Plan, obs: &Observation) -> Vec<Gateway> {
-    // If commands run on the control host, the plan's gateways have no host, and new ones must not get one.
+    // A gateway's `host` is where its kwbase commands run. If the plan names none, they all run on the
+    // configured control host, and so must those of new gateways.
     let names_hosts = plan.gateways.iter().any(|gateway| gateway.host.is_some());
 
     obs.of_class(NodeClass::Member)

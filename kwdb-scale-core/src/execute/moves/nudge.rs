@@ -179,16 +179,16 @@ impl Nudges {
         self.schedule_list(sender, is_held, has_moved);
     }
 
-    /// Sets the time at which the ranges to move are listed again, and asks for a poll then if requests
-    /// depend on it. `is_held` means that no request may be sent now, and `has_moved` that the count has
-    /// changed or a request was answered.
+    /// Sets `list_next`, the time at which a poll lists the ranges to move again. If nudges need that list,
+    /// also asks for a poll at that time. `is_held` means that no nudge may be sent now. `has_moved` means
+    /// that the number of replicas left has changed, or a nudge was answered.
     fn schedule_list(&mut self, sender: &mut Sender<'_>, is_held: bool, has_moved: bool) {
         let Some((listed_at, listing_took)) = self.listed else { return };
-        let is_needed = !is_held && (self.requests_small || self.has_large);
+        let nudges_need_list = !is_held && (self.requests_small || self.has_large);
 
-        // Lists take at most a tenth of the time if they only show progress, a quarter for large ranges, and
-        // half for small ones.
-        let pause_factor = if !is_needed {
+        // A list is expensive, so pause for a multiple of the time that it took. After a list of 1 s, pause
+        // for 9 s if it only shows progress, 3 s to nudge large ranges, and 1 s to nudge small ones.
+        let pause_factor = if !nudges_need_list {
             9
         } else if self.has_large {
             3
@@ -198,14 +198,15 @@ impl Nudges {
         let soonest = later(listed_at, listing_took.saturating_mul(pause_factor));
 
         if has_asked_for_list(sender.looked) {
-            let interval = if is_needed { sender.poll } else { sender.poll.saturating_mul(5) };
+            let interval = if nudges_need_list { sender.poll } else { sender.poll.saturating_mul(5) };
             self.list_next = Some(soonest.max(later(sender.at, interval)));
-        } else if is_needed && has_moved {
+        } else if nudges_need_list && has_moved {
             self.list_next = Some(soonest);
         }
 
-        // A list stays overdue while the step has no range to list, which must not hasten the polls.
-        if is_needed
+        // While the step has no range to list, `list_next` stays in the past. Waking up for it would only
+        // make the polls more frequent.
+        if nudges_need_list
             && self.wants_list()
             && let Some(next) = self.list_next
             && (has_moved || next > sender.at)
@@ -214,8 +215,9 @@ impl Nudges {
         }
     }
 
-    /// Enables requests for small ranges when the pace calls for them, and pauses requests while the cluster
-    /// is busy.
+    /// Pauses the nudges while the cluster is busy. Also decides when small ranges are nudged as well as
+    /// large ones: at once with `Pace::Full`, and otherwise when few replicas are left or the moves slow
+    /// down.
     fn adjust_pace(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>) {
         let Moving { pace, left, watch, leaving, .. } = *moving;
         let Sender { at, obs, .. } = *sender;
@@ -227,8 +229,8 @@ impl Nudges {
             self.back_off_if_queues_grow(at, obs, leaving);
         }
         // Back off while more ranges lack replicas than at the first poll, whose number `self.short` keeps.
-        if let Some(short) = short_of_replicas(obs, leaving)
-            && short > *self.short.get_or_insert(short)
+        if let Some(lacking_replicas) = short_of_replicas(obs, leaving)
+            && lacking_replicas > *self.short.get_or_insert(lacking_replicas)
         {
             self.back_off(at);
             sender.notes.push(
@@ -247,20 +249,22 @@ impl Nudges {
         }
     }
 
-    /// Takes a new list of the ranges to move, and queues the small ones. Large ranges are requested
-    /// immediately, because a stale list might miss a copy that the request would interrupt.
+    /// Handles `rows`, a fresh list of the ranges that have to move. Small ranges are queued, to be nudged a
+    /// few at a time. Large ones are nudged now or not at all: later, KWDB may have begun a copy that the
+    /// list does not show, and a nudge would interrupt it.
     fn take_list(&mut self, sender: &mut Sender<'_>, moving: &Moving<'_>, rows: &[MoveRow]) {
         let obs = sender.obs;
         let speed = Speed::from_settings(obs, moving.filling);
         let wanted = rows.iter().filter(|row| (moving.wanted)(row) && may_request(sender, row));
 
-        // The copy of a dropped range may fail, and KWDB then sends nothing to that store for some seconds.
-        let has_live_data = wanted.clone().any(|row| !row.range.is_dropped_series());
-        let wanted = wanted.filter(|row| !has_live_data || !row.range.is_dropped_series());
+        // Leave the ranges of dropped time-series databases until last. Their copy may fail, and KWDB then
+        // sends nothing to that store for some seconds.
+        let has_undropped_ranges = wanted.clone().any(|row| !row.range.is_dropped_series());
+        let wanted = wanted.filter(|row| !has_undropped_ranges || !row.range.is_dropped_series());
         self.has_large = wanted.clone().any(|row| speed.is_large(row));
 
-        let idle = wanted.filter(|row| !is_being_copied(obs, &sender.gone, &row.range));
-        let ready = idle.filter(|row| sender.requests.is_free(row.range.range_id));
+        let not_being_copied = wanted.filter(|row| !is_being_copied(obs, &sender.gone, &row.range));
+        let ready = not_being_copied.filter(|row| sender.requests.is_free(row.range.range_id));
         // A relational range that only drops a replica copies nothing, so it counts as small.
         let (mut large, small): (Vec<&MoveRow>, Vec<&MoveRow>) =
             ready.partition(|row| speed.is_large(row) && (row.range.is_series() || !moving.only_drops));
@@ -298,16 +302,16 @@ impl Nudges {
         self.leases.get(&range).is_some_and(|(_, since)| at.duration_since(*since) >= LEASE_SETTLES_AFTER)
     }
 
-    /// Requests as many of the listed small ranges as the limits on concurrent and on unanswered requests
-    /// allow.
+    /// Nudges the next small ranges of the last list. At most `at_once` recent nudges of small ranges may be
+    /// unanswered, and at most `MOST_OPEN` nudges in all.
     fn send_small(&mut self, sender: &mut Sender<'_>) {
         let requests = &sender.requests;
-        let working = requests.open().filter(|(range, since)| {
+        let recent_small = requests.open().filter(|(range, since)| {
             !self.large.contains_key(range) && sender.at.duration_since(*since) < COUNTS_AS_LOAD_FOR
         });
-        let room_to_work = self.at_once.max(1).saturating_sub(working.count());
-        let room_to_open = MOST_OPEN.saturating_sub(requests.open().count());
-        let room = room_to_work.min(room_to_open).min(self.small.len());
+        let room_for_recent = self.at_once.max(1).saturating_sub(recent_small.count());
+        let room_in_all = MOST_OPEN.saturating_sub(requests.open().count());
+        let room = room_for_recent.min(room_in_all).min(self.small.len());
 
         for (range, node) in self.small.drain(..room) {
             sender.request(range, node, DEADLINE);
@@ -326,8 +330,8 @@ impl Nudges {
         (self.asked > 0).then(|| format!("{} requests to process a range{of_them}", self.asked))
     }
 
-    /// Counts the answers of a poll. Each answer allows one more concurrent request, and an error halves
-    /// them.
+    /// Counts the answers to nudges that this poll has brought. Each answer allows one more nudge at a time.
+    /// A call that fails halves that limit, and pauses the nudges.
     fn record_answers(&mut self, sender: &mut Sender<'_>) {
         self.forget_ended_copies(sender);
 
@@ -357,9 +361,9 @@ impl Nudges {
         }
     }
 
-    /// Forgets the large copies that have ended. If a request has closed without an answer, the store's own
-    /// queue is assumed to have begun the copy again (a collision), so it is kept for the duration of one
-    /// more copy.
+    /// Removes from `self.large` the copies of large ranges whose nudge was answered. If a nudge was
+    /// cancelled instead, the replicate queue is assumed to have begun the copy again by itself. Its receiver
+    /// is then still busy, so the entry stays for the time of one more copy.
     fn forget_ended_copies(&mut self, sender: &Sender<'_>) {
         self.large.retain(|range, choice| {
             if sender.requests.is_open(*range) {
@@ -373,32 +377,33 @@ impl Nudges {
         });
     }
 
-    /// Pauses requests after two slow polls in a row. Our SQL latency serves as a measure of the clients'
-    /// latency.
+    /// Pauses the nudges if the operation's own SQL query was slow at two polls in a row, because the
+    /// clients' queries are then probably slow too. `took` is slow if it exceeds both `SLOW_AT_LEAST` and
+    /// `SLOW_FACTOR` times the quickest so far.
     fn back_off_if_slow(&mut self, at: Timestamp, took: Option<SignedDuration>) {
         let Some(took) = took else { return };
         let quickest = self.quickest.map_or(took, |q| q.min(took));
         self.quickest = Some(quickest);
 
-        let slow = took > SLOW_AT_LEAST && took > quickest.saturating_mul(SLOW_FACTOR);
-        self.slow = if slow { self.slow + 1 } else { 0 };
+        let is_slow = took > SLOW_AT_LEAST && took > quickest.saturating_mul(SLOW_FACTOR);
+        self.slow = if is_slow { self.slow + 1 } else { 0 };
         if self.slow >= 2 {
             self.slow = 0;
             self.back_off(at);
         }
     }
 
-    /// Pauses requests when the servers' replicate queues grow, because the scanner is then not the
-    /// bottleneck.
+    /// Pauses the nudges if the replicate queues of the remaining nodes have grown to more than twice their
+    /// shortest length, plus a margin. The queues then have enough work, and nudges would not help.
     fn back_off_if_queues_grow(&mut self, at: Timestamp, obs: &Observation, leaving: &[NodeId]) {
-        let gauges = staying_stores(obs, leaving).filter_map(|s| s.status.replicate_pending);
-        let Some(pending) = gauges.reduce(u64::saturating_add) else { return };
+        let queue_lengths = staying_stores(obs, leaving).filter_map(|s| s.status.replicate_pending);
+        let Some(pending) = queue_lengths.reduce(u64::saturating_add) else { return };
         // `self.pending` keeps the shortest total length so far, as the baseline.
-        let least = self.pending.map_or(pending, |least| least.min(pending));
-        self.pending = Some(least);
+        let shortest = self.pending.map_or(pending, |shortest| shortest.min(pending));
+        self.pending = Some(shortest);
 
         // Do not extend a running pause, because the reported queue length may be older than the pause.
-        if pending > least.saturating_mul(2).saturating_add(BUSY_QUEUE_MARGIN) && !self.is_paused(at) {
+        if pending > shortest.saturating_mul(2).saturating_add(BUSY_QUEUE_MARGIN) && !self.is_paused(at) {
             self.back_off(at);
         }
     }
@@ -426,13 +431,13 @@ fn staying_stores<'a>(obs: &'a Observation, leaving: &'a [NodeId]) -> impl Itera
     obs.nodes.values().filter(|n| !leaving.contains(&n.id)).flat_map(|n| n.stores.values())
 }
 
-/// Returns the number of unavailable or under-replicated ranges in the gauges of the remaining nodes, or
-/// `None` if no gauge was read. If no live node is leaving, counts only unavailable ranges, because
-/// under-replicated ones are expected then.
+/// Returns the number of unavailable or under-replicated ranges that the stores of the remaining nodes
+/// report, or `None` if none has reported. In a join or a repair, `leaving` is empty, and under-replicated
+/// ranges are expected, so only unavailable ones count.
 fn short_of_replicas(obs: &Observation, leaving: &[NodeId]) -> Option<u64> {
-    let gauges = staying_stores(obs, leaving).filter_map(|s| {
-        let short = if leaving.is_empty() { 0 } else { s.status.ranges_underreplicated? };
-        Some(s.status.ranges_unavailable?.saturating_add(short))
+    let counts_by_store = staying_stores(obs, leaving).filter_map(|s| {
+        let under_replicated = if leaving.is_empty() { 0 } else { s.status.ranges_underreplicated? };
+        Some(s.status.ranges_unavailable?.saturating_add(under_replicated))
     });
-    gauges.reduce(u64::saturating_add)
+    counts_by_store.reduce(u64::saturating_add)
 }

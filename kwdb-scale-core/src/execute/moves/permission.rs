@@ -21,7 +21,9 @@ pub(super) fn settings_query() -> Query {
     )
 }
 
-/// Returns `true` if the range of a row that this poll has listed may be requested.
+/// Returns `true` if the range of `row` may be nudged. A relational range always may. For a time-series
+/// range, the plan and the cluster settings must allow it, and every store that could receive it must have
+/// room.
 pub(super) fn may_request(sender: &Sender<'_>, row: &MoveRow) -> bool {
     match row.range.kind {
         RangeKind::Relational => true,
@@ -45,8 +47,9 @@ pub(in crate::execute) fn is_balancing_series(obs: &Observation) -> bool {
     obs.setting(TS_REBALANCE) == Fact::Known(Some("true"))
 }
 
-/// Returns `true` if the cluster settings let KWDB's own scanner move this time-series range. A request
-/// bypasses these switches, so they are tested here. The dead nodes in `gone` count as decommissioning.
+/// Returns `true` if the cluster settings let KWDB move this time-series range by itself. Settings can switch
+/// off the repair and the balancing of such ranges. A nudge would bypass them, so they are tested here. The
+/// nodes in `gone` count as marked.
 fn switches_allow(obs: &Observation, gone: &[NodeId], row: &MoveRow) -> bool {
     let holders: Option<Vec<_>> = row.range.replicas.iter().map(|store| obs.node_of_store(*store)).collect();
     let Some(holders) = holders else { return false };
@@ -56,7 +59,7 @@ fn switches_allow(obs: &Observation, gone: &[NodeId], row: &MoveRow) -> bool {
         return false;
     }
 
-    // No switch stops a decommission.
+    // A range moves off a marked node even while balancing is off.
     is_balancing_series(obs)
         || holders.iter().any(|node| node.decommissioning == Fact::Known(true) || gone.contains(&node.id))
 }

@@ -119,8 +119,8 @@ pub(in crate::execute) fn choose(
     choices.take(room).collect()
 }
 
-/// Counts the large ranges that each store is receiving. A listed learner overrides the receiver that we
-/// expected.
+/// Counts the large ranges that each store is receiving. `ours` has the nudged ranges, each with its
+/// predicted receiver. If `rows` shows a learner, its store is the real receiver, and counts instead.
 fn large_copies_by_receiver(
     rows: &[MoveRow],
     ours: &BTreeMap<RangeId, Choice>,
@@ -152,7 +152,9 @@ fn stores_with_busy_queue(rows: &[MoveRow], ours: &BTreeMap<RangeId, Choice>) ->
     theirs.filter_map(|row| row.lease_store).chain(collided).collect()
 }
 
-/// Returns the idle candidate with the fewest ranges, and the number of copies to the busiest candidate.
+/// Predicts which of the `candidates` would receive a range: of the stores that receive no copy now, the one
+/// with the fewest ranges. Also returns the number of copies to the busiest candidate. `copies` counts the
+/// running ones by store.
 ///
 /// Returns `None` if every candidate is receiving a copy, or one is receiving several.
 fn idle_receiver<'a>(
@@ -165,21 +167,24 @@ fn idle_receiver<'a>(
     let (fewest_copies, _, receiver) = *loads.iter().min()?;
     let (most_copies, ..) = *loads.iter().max()?;
 
-    // Check the busiest candidate too: the allocator may choose it, and copies that wait there too long time
-    // out.
+    // KWDB chooses the store itself, and may take the busiest. A copy that waits there too long times out.
     if fewest_copies > 0 || most_copies > 1 {
         return None;
     }
     Some((receiver, most_copies))
 }
 
-/// Estimates the probability that the lease holder's own queue reaches a range during a copy of `seconds`.
+/// Estimates the probability that, during a nudged copy of `seconds`, the replicate queue of the lease
+/// `holder` picks the same range, which aborts the copy.
+///
+/// Its scanner may offer the range: 30 s of a scan that takes 300 s give 0.1. A `busy` queue may also take it
+/// next: if the store has the leases of 4 `wanted` ranges, that gives 0.25.
 fn collision_risk(holder: &Store, seconds: f64, wanted: &[&MoveRow], busy: &BTreeSet<StoreId>) -> f64 {
     let scan_round = holder.status.range_count.map_or(SCAN_ROUND, |ranges| SCAN_ROUND.min(ranges as f64));
     let from_scanner = seconds / scan_round;
 
-    let held = wanted.iter().filter(|row| row.lease_store == Some(holder.id)).count();
-    let from_queue = if busy.contains(&holder.id) { 1.0 / held as f64 } else { 0.0 };
+    let wanted_leases = wanted.iter().filter(|row| row.lease_store == Some(holder.id)).count();
+    let from_queue = if busy.contains(&holder.id) { 1.0 / wanted_leases as f64 } else { 0.0 };
     from_scanner.max(from_queue)
 }
 

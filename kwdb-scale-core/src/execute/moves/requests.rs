@@ -91,7 +91,9 @@ impl Requests {
         note
     }
 
-    /// Cancels each request whose learner the store's own queue has removed since the request was sent.
+    /// Cancels each open nudge whose copy is lost, because the replicate queue has removed its learner as
+    /// abandoned since the nudge was sent. The queue starts a copy of its own, and the two would keep
+    /// removing each other's learners.
     fn cancel_collided(&mut self, at: Timestamp, looked: &Looked) {
         for answer in looked.replies.iter().filter_map(|reply| reply.result.as_ref().ok()) {
             let Rows::Abandoned(rows) = &answer.rows else { continue };

@@ -110,7 +110,8 @@ fn touched_leases(looked: &Looked) -> &[LeaseRow] {
     }
 }
 
-/// Returns the query that wakes the ranges of `list`, if that is a query for lease holders.
+/// If `list` asks for the lease holders of ranges, returns a `Touch` query for the same ranges. That makes
+/// idle ranges whose leader has died elect new ones all at once, where `list` would wait for each in turn.
 fn touch_for_list(list: &Query) -> Option<Query> {
     match list {
         Query::Moves { stores, ranges, .. } => {

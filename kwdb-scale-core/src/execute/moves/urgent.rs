@@ -90,7 +90,8 @@ impl Urgent {
         }
     }
 
-    /// Chooses the node to ask for each range that this poll has looked up, or postpones the range.
+    /// Reads the lease holders that this poll has looked up, and queues a nudge to each in `to_ask`. A range
+    /// that cannot be nudged now is left alone for a while (`rest`).
     fn take_lookup(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
         let Sender { at, obs, .. } = *sender;
         let leases = requestable_leases(sender);
@@ -101,28 +102,28 @@ impl Urgent {
         }
 
         for (range, kind) in self.to_list.drain(..) {
-            // If the lease holder is down, ask any live voter, which then acquires the lease.
+            // If the lease holder is down, nudge any live node with a replica, which then acquires the lease.
             let found = leases.get(&range).zip(wanted.get(&range));
             let stores = found.into_iter().flat_map(|(holder, wanted)| holder.iter().chain(&wanted.voters));
             let mut nodes = stores.filter_map(|store| obs.node_of_store(*store));
             match nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false)) {
                 Some(node) => self.to_ask.push_back((range, node.id)),
                 None if kind == RangeKind::Relational => sender.requests.rest(range, later(at, LOOKUP_PAUSE)),
-                // A time-series range may never become requestable. It waits longer, so that others get
-                // listed.
+                // A time-series range may never qualify for a nudge, for example if it is large. It waits
+                // longer, to leave room in the lookups for others.
                 None => sender.requests.rest(range, later(at, LIST_LASTS)),
             }
         }
     }
 
-    /// Requests the ranges of the last lookup that are still wanted, as many as there is room for. Discards a
-    /// stale lookup.
+    /// Nudges the ranges whose lease holders were last looked up, if they are still `wanted`. At most
+    /// `AT_ONCE` nudges are unanswered. Discards a lookup that is older than `LIST_LASTS`.
     fn send_requests(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
         let is_fresh = self.listed.is_some_and(|listed| sender.at.duration_since(listed) <= LIST_LASTS);
         self.to_ask.retain(|(range, _)| is_fresh && wanted.contains_key(range));
 
-        // Count only requests for ranges that are still wanted. After dropping replicas a request may
-        // continue with a long copy, which must not block the others.
+        // Count only nudges of ranges that are still wanted. Once a range has dropped its surplus replicas,
+        // its nudge may go on with a long copy, which must not hold up the others.
         let open = sender.requests.open().filter(|(range, _)| wanted.contains_key(range)).count();
         let room = AT_ONCE.saturating_sub(open).min(self.to_ask.len());
         for (range, node) in self.to_ask.drain(..room) {
@@ -131,7 +132,8 @@ impl Urgent {
         }
     }
 
-    /// Chooses the ranges that the next poll looks up, unless it is too early for that.
+    /// Chooses the `wanted` ranges whose lease holders the next poll looks up, in order to nudge them. If the
+    /// last lookup is too recent, only sets the time to wake up.
     fn schedule_lookup(&mut self, sender: &mut Sender<'_>, wanted: &BTreeMap<RangeId, &Wanted>) {
         if let Some(next) = self.list_next
             && sender.at < next
@@ -140,7 +142,7 @@ impl Urgent {
             return;
         }
 
-        // A new round begins when every range has had its turn.
+        // `seen` has the ranges that were nudged already. Start over when it has all that may be nudged now.
         let free = || wanted.keys().filter(|range| sender.requests.is_free(**range));
         if free().all(|range| self.seen.contains(range)) {
             self.seen.clear();
@@ -161,8 +163,9 @@ impl Urgent {
     }
 }
 
-/// Returns the lease holders of the listed ranges that may be requested now. Ranges that are being copied
-/// have no entry. Nor have large time-series ranges, because nothing here limits the copies for one receiver.
+/// Returns the lease holder of each range that this poll has looked up, and that may be nudged now. Ranges
+/// that are being copied have no entry. Nor have large time-series ranges: these nudges do not limit how many
+/// copies one store receives at a time.
 fn requestable_leases(sender: &Sender<'_>) -> BTreeMap<RangeId, Option<StoreId>> {
     let relational =
         sender.looked.replies.iter().filter_map(|reply| match &reply.result.as_ref().ok()?.rows {

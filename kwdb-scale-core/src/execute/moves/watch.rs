@@ -191,11 +191,11 @@ impl DrainWatch {
         let (start, before) = self.bytes.front()?;
         let (end, left) = self.bytes.back()?;
         let seconds = end.duration_since(*start).as_secs_f64().max(1.0);
-        let measured = before.saturating_sub(*left) as f64 / seconds;
+        let measured_rate = before.saturating_sub(*left) as f64 / seconds;
 
-        // Almost no progress is measured until the first large copy ends. So assume at least KWDB's rate
-        // limit, up to what any disk and network can copy.
-        let rate = measured.max(self.limit.clamp(1, SURE_RATE) as f64);
+        // Almost no progress is measured until the first large copy ends. So assume a speed of at least
+        // KWDB's rate (`limit`), or `SURE_RATE` if that is lower.
+        let rate = measured_rate.max(self.limit.clamp(1, SURE_RATE) as f64);
         SignedDuration::try_from_secs_f64(*left as f64 / rate).ok()
     }
 
@@ -327,28 +327,28 @@ mod tests {
         assert_eq!(stuck_since, Some(20));
     }
 
-    /// The end is soon if the rate between the last two counts moves the rest within two pauses, which is 4 s
-    /// here.
+    /// `record_count` takes a time and the replicas that are left. `ends_soon` is true if, at the speed
+    /// between the last two counts, the rest would move within two poll intervals, here 4 s.
     #[test]
     fn ends_soon_when_few_replicas_are_left_or_they_move_fast() {
-        let pause = SignedDuration::from_secs(2);
+        let poll_interval = SignedDuration::from_secs(2);
         let mut watch = DrainWatch::default();
-        assert!(!watch.ends_soon(pause), "nothing was counted");
+        assert!(!watch.ends_soon(poll_interval), "nothing was counted");
 
         watch.record_count(t(0), 300);
-        assert!(!watch.ends_soon(pause));
+        assert!(!watch.ends_soon(poll_interval));
 
         watch.record_count(t(2), 260);
-        assert!(!watch.ends_soon(pause), "twenty a second: thirteen seconds");
+        assert!(!watch.ends_soon(poll_interval), "twenty a second: thirteen seconds");
 
         watch.record_count(t(4), 80);
-        assert!(watch.ends_soon(pause), "ninety a second");
+        assert!(watch.ends_soon(poll_interval), "ninety a second");
 
         watch.record_count(t(6), 80);
-        assert!(!watch.ends_soon(pause), "it came to a halt");
+        assert!(!watch.ends_soon(poll_interval), "it came to a halt");
 
         watch.record_count(t(8), LAST_REPLICAS);
-        assert!(watch.ends_soon(pause), "the last ones");
+        assert!(watch.ends_soon(poll_interval), "the last ones");
     }
 
     #[test]

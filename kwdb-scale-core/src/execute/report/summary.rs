@@ -72,9 +72,9 @@ impl Ledger {
     fn describe_marked_node(&self, node: NodeId, reason: StopReason) -> String {
         let name = name(self, node);
         let step = self.plan.steps.get(self.cursor);
-        // A node is `withdrawn` from the request for its recommission on, and cleared once that has
-        // succeeded.
-        let is_recommissioned = self.withdrawn.contains(&node);
+        // `withdrawn` has the nodes whose recommission was requested, and `cleared_marks` those for which it
+        // has succeeded.
+        let was_recommission_requested = self.withdrawn.contains(&node);
         let is_cleared = self.cleared_marks.contains(&node);
 
         if self.stopped.contains(&node) {
@@ -89,7 +89,7 @@ impl Ledger {
             format!(
                 "{name} may be marked as decommissioning: the last request about its mark is not confirmed"
             )
-        } else if is_recommissioned && self.suspended.is_some() {
+        } else if was_recommission_requested && self.suspended.is_some() {
             format!("{name} is recommissioned for the pause")
         } else if is_cleared {
             format!("{name} was recommissioned")
@@ -151,7 +151,8 @@ pub(in crate::execute) fn with_evidence(state: &State, mut stopped: Stopped) -> 
     End::Stopped(stopped)
 }
 
-/// Describes what can happen to the ranges now that the guard has ended.
+/// Returns the warning for a run that ends while its leaving nodes are marked and not yet empty. The guard
+/// ends with the run, so nothing would recommission them if a member failed. `None` if there is no such node.
 fn describe_danger(state: &State, ledger: &Ledger) -> Option<String> {
     let marked = ledger.guarded_marks();
     if marked.is_empty() {
@@ -164,7 +165,7 @@ fn describe_danger(state: &State, ledger: &Ledger) -> Option<String> {
         names(ledger, &marked)
     );
 
-    // A recommission of a dead node would end the repair of its ranges.
+    // Advise a recommission only for live nodes. That of a dead one would end the repair of its ranges.
     let call = state.witnesses.roll_call();
     let live = marked.iter().filter(|node| may_be_live(&state.roster, call, **node));
     let ids = Vec::from_iter(live.map(|node| node.0.to_string()));
@@ -174,8 +175,9 @@ fn describe_danger(state: &State, ledger: &Ledger) -> Option<String> {
     Some(text)
 }
 
-/// Returns the nodes whose mark the journal leaves in doubt, but which enough members saw unmarked at the
-/// last poll.
+/// Returns the nodes that the journal lists as possibly marked, but that enough members saw unmarked at the
+/// last poll. This needs an explanation: the mark failed, this operation asked to recommission the node, or
+/// someone else recommissioned it.
 fn seen_cleared(state: &State, reason: StopReason) -> Vec<NodeId> {
     let ledger = &state.ledger;
     let is_undone_by_others = reason == StopReason::Recommissioned;

@@ -53,8 +53,9 @@ impl State {
 }
 
 impl Ledger {
-    /// Returns the machines without which the operation cannot end, unless the caller states that they are
-    /// gone. `removed` are the nodes that are marked, empty and down.
+    /// Returns the machines that must answer, or be declared gone, before the operation can end. For an undo,
+    /// these are the new hosts that it has to clean. Otherwise they are those of the `removed` nodes (marked,
+    /// empty and down) whose process is not yet known to have ended.
     #[doc(hidden)]
     pub fn awaited_machines(&self, removed: &BTreeSet<NodeId>) -> Vec<NodeRef> {
         if self.cancel == Some(Cancel::Undo) {

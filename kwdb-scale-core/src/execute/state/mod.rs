@@ -106,6 +106,9 @@ pub(super) enum Stage {
 }
 
 impl Stage {
+    /// Returns the stage with which a resumed operation begins. `Suspend` completes a pause, and `Continue`
+    /// ends one. `Preflight` has the checks before the first step, and `admitted` means that they have
+    /// passed.
     fn at_resume(ledger: &Ledger, ending: Ending) -> Self {
         match ledger.suspended {
             _ if ending.is_undoing() => Self::Undo,
@@ -116,6 +119,7 @@ impl Stage {
         }
     }
 
+    /// Returns the empty state that this stage keeps between its polls.
     fn initial_work(self, ledger: &Ledger) -> Work {
         match self {
             Self::Preflight => Work::Preflight { polls: 0 },
@@ -196,8 +200,9 @@ impl State {
             && self.guard.is_needed(&self.ledger)
     }
 
-    /// Returns `true` if ranges drop replicas, or are expected to and have not been counted since. Unlike
-    /// [`is_guarding`](Self::is_guarding), this holds in any stage.
+    /// Returns `true` if ranges may be dropping replicas that the smaller cluster does not need, such as from
+    /// five to three. Goes by the guard's state if that is `Dropping` or `Over`, and otherwise by the plan.
+    /// Unlike [`is_guarding`](Self::is_guarding), this ignores the stage of the run.
     pub(super) fn may_drop_replicas(&self) -> bool {
         match self.guard {
             Phase::Dropping { .. } => true,
@@ -206,24 +211,24 @@ impl State {
         }
     }
 
-    /// Returns `true` if the rows of time-series replicas are to be compared before the next poll. A
-    /// comparison must not delay the guard, an undo, a stop or a pause, or a mark that ranges are waiting
-    /// for.
+    /// Returns `true` if the rows of time-series replicas are to be compared before the next poll, to find
+    /// short replicas. That must not delay the guard, an undo, a stop, a pause, or the mark of a repair or a
+    /// take-over.
     pub(super) fn is_comparison_due(&self) -> bool {
         let follows_plan =
             matches!(self.ending.course, Course::Finish | Course::PauseAt(_)) && self.ending.halt.is_none();
-        let mut ahead = self.ledger.plan.steps.iter().skip(self.ledger.cursor);
+        let mut steps_ahead = self.ledger.plan.steps.iter().skip(self.ledger.cursor);
 
         self.comparisons.wanted().is_some()
             && follows_plan
             && !self.members().is_empty()
             && matches!(self.stage, Stage::Preflight | Stage::Step)
             && !self.is_guarding()
-            && !ahead.any(|step| self.is_urgent_mark(step))
+            && !steps_ahead.any(|step| self.is_urgent_mark(step))
     }
 
-    /// Returns `true` for a step that ranges are waiting for: the mark of a repair, or the one with which a
-    /// take-over begins to guard them.
+    /// Returns `true` for a mark that must not be delayed. That of a repair lets KWDB replace dead replicas.
+    /// That of a take-over starts the guard for a decommission that is already running.
     fn is_urgent_mark(&self, step: &Step) -> bool {
         match step {
             Step::MarkGone { .. } => true,
@@ -232,8 +237,8 @@ impl State {
         }
     }
 
-    /// Returns the guard's input from a roll call. It is empty outside the plan's steps, where the guard does
-    /// not act.
+    /// Returns what the guard needs to know from the roll call `call`, such as which members are down.
+    /// Returns nothing of that unless a step of the plan runs, because the guard acts only then.
     pub(super) fn sighting(&self, call: &RollCall, at: Timestamp) -> Sighting {
         if self.stage != Stage::Step {
             return Sighting::default();

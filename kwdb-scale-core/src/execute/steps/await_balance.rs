@@ -71,7 +71,8 @@ struct Count {
     leases: u64,
 }
 
-/// Requests moves to the new nodes, and waits until the spread is even or has settled.
+/// Nudges ranges towards the new nodes, and waits until the stores' numbers of ranges and leases are even, or
+/// no longer improve.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let has_ranges = std::mem::take(&mut work.lists_ranges)
         || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
@@ -114,7 +115,8 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     }
 }
 
-/// Returns a wait while a member is down that was up when the operation began.
+/// Returns a wait while a member is down that was up when the plan was made, or that the operation has added.
+/// Also forgets the progress of balancing, which is measured anew once the member is back.
 fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdict> {
     let fallen = verdict::fallen_members(ctx);
     if fallen.is_empty() {
@@ -130,8 +132,8 @@ fn await_fallen_members(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<Verdi
     Some(verdict::await_preconditions(ctx, causes))
 }
 
-/// Takes the replication factors from a poll that has asked for the ranges. While the spread has stalled,
-/// also updates the copies to new nodes, which `work.stalled` holds.
+/// Stores the replication factors of the ranges that this poll has listed. If balancing makes no progress,
+/// `work.stalled` tracks the copies to new nodes, to tell slow ones from failing ones. Updates that too.
 fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
     if work.stalled.is_some() {
         work.moves.watch.record_scan(ctx.at, ctx.state.policy().poll.max(scan_pause(ctx.state)));
@@ -156,14 +158,16 @@ fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
 /// In a busy cluster the counts keep changing as ranges split and merge. So progress is a more even spread,
 /// or a watched copy that has finished.
 fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> SignedDuration {
-    let (least, since) = work.best.get_or_insert((uneven, ctx.at));
-    if uneven + RANGE_TOLERANCE < *least || work.stalled.as_ref().is_some_and(Copies::has_succeeded) {
-        *least = least.min(uneven);
-        *since = ctx.at;
+    let (lowest_unevenness, last_progress) = work.best.get_or_insert((uneven, ctx.at));
+    if uneven + RANGE_TOLERANCE < *lowest_unevenness
+        || work.stalled.as_ref().is_some_and(Copies::has_succeeded)
+    {
+        *lowest_unevenness = lowest_unevenness.min(uneven);
+        *last_progress = ctx.at;
         work.stalled = None;
     }
 
-    let idle = ctx.at.duration_since(*since);
+    let idle = ctx.at.duration_since(*last_progress);
     // Begin to watch the copies to new nodes, which `stalled` holds until the next progress.
     if idle >= SETTLES_AFTER.min(ctx.state.policy().settled_after) {
         work.stalled.get_or_insert_default();
@@ -226,7 +230,9 @@ fn count_held(ctx: &Ctx<'_>, node: NodeId, ranges: &[&RangeRow]) -> u64 {
     ranges.iter().filter(|range| node.holds(range)).count() as u64
 }
 
-/// Decides whether the spread is even, has settled, or needs more time.
+/// Compares the numbers of ranges and leases of all stores. The step is done if they are even in several
+/// polls in a row. It also ends if they have not improved for `settled_after`, or at `balance_deadline`.
+/// Otherwise it waits.
 fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let counts = match read_store_counts(ctx) {
         Ok(counts) => counts,
@@ -243,7 +249,8 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let figures = describe_counts(&counts);
 
     let targets = target_range_counts(ctx.obs, &work.factors, counts.iter().map(|c| (c.node, c.ranges)));
-    // Shift each count by its store's target, so that all counts can be compared with the mean.
+    // Stores may have different targets, so compare only how far each is from its target. With a mean of 50,
+    // a store with 32 ranges and a target of 30 counts as 52.
     let average = mean(counts.iter().map(|c| c.ranges));
     let adjusted_counts =
         counts.iter().zip(&targets).map(|(c, target)| (c.ranges as f64 - target + average).round() as u64);
@@ -274,8 +281,8 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
 
     if !even && idle >= patience && !is_late {
         // A large copy can outlast the patience.
-        let promising = work.stalled.as_ref().filter(|copies| !copies.keep_failing());
-        if let Some((range, store)) = promising.and_then(Copies::under_way) {
+        let healthy_copies = work.stalled.as_ref().filter(|copies| !copies.keep_failing());
+        if let Some((range, store)) = healthy_copies.and_then(Copies::under_way) {
             return Verdict::Wait(format!(
                 "{range} to be copied to {store:#}, for an even spread: {figures}"
             ));
@@ -316,8 +323,8 @@ fn end_unbalanced(ctx: &mut Ctx<'_>, cause: &str, figures: &str) -> Verdict {
     Verdict::Done(warning.to_string())
 }
 
-/// Records an even spread as a sample. Returns the number of samples once there are enough, and otherwise
-/// schedules the next one.
+/// Counts a poll that has found the ranges evenly spread. Once `policy.samples` such polls have come in a
+/// row, far enough apart, returns their number. Until then, schedules the next one.
 fn confirm_even(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Option<u32> {
     let now = *ctx.obs.server_time.known()?;
     let policy = ctx.state.policy();
@@ -348,10 +355,11 @@ fn report_spread_progress(
     targets: &[f64],
 ) -> Option<WaitReason> {
     let joined: Vec<NodeId> = ctx.state.ledger.joined.values().copied().collect();
-    let new: Vec<_> = counts.iter().zip(targets).filter(|(count, _)| joined.contains(&count.node)).collect();
-    let ranges: u64 = new.iter().map(|(count, _)| count.ranges).sum();
-    let of = new.iter().map(|(_, target)| **target).sum::<f64>().round() as u64;
-    if new.is_empty() || of == 0 {
+    let new_stores: Vec<_> =
+        counts.iter().zip(targets).filter(|(count, _)| joined.contains(&count.node)).collect();
+    let ranges: u64 = new_stores.iter().map(|(count, _)| count.ranges).sum();
+    let of = new_stores.iter().map(|(_, target)| **target).sum::<f64>().round() as u64;
+    if new_stores.is_empty() || of == 0 {
         return None;
     }
 
@@ -361,10 +369,10 @@ fn report_spread_progress(
     Some(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() })
 }
 
-/// Returns the share to report. That is the last one, until the new nodes have passed it or it is off by more
-/// than an eighth.
+/// Returns the total for the progress line "30 of 80 ranges on the new nodes", where `ranges` is 30.
 ///
-/// A store counts a replica for a while after it has moved, so the computed share wavers.
+/// The `computed` total wavers, because a store counts a replica for a while after it has moved. So the total
+/// that was last `reported` stays, until `ranges` exceeds it or `computed` differs by more than an eighth.
 fn steady_share(reported: Option<u64>, computed: u64, ranges: u64) -> u64 {
     match reported {
         Some(reported) if ranges <= reported && reported.abs_diff(computed) <= reported / 8 => reported,
@@ -416,7 +424,8 @@ fn mean(values: impl Iterator<Item = u64> + Clone) -> f64 {
     values.clone().sum::<u64>() as f64 / values.count().max(1) as f64
 }
 
-/// Returns `true` if every value is within `threshold` times the mean, or within `least`, of the mean.
+/// Returns `true` if every value is within a tolerance of the mean. That is `threshold` times the mean, but
+/// at least `least`. With 0.05 and 2, a mean of 100 allows 95 to 105, and a mean of 10 allows 8 to 12.
 ///
 /// KWDB's limits are whole numbers. It rounds the upper one up, and the lower one with `round`: down for
 /// ranges, and up for leases.
@@ -477,7 +486,8 @@ mod tests {
         assert!(leases([21, 15, 14, 11]) && !leases([17, 17, 17, 10]));
     }
 
-    /// A real V3.2.1 cluster stayed at 71, 71, 71 and 63 ranges for five minutes.
+    /// KWDB may stop moving ranges before the stores are even: four stores of V3.2.1 stayed at 71, 71, 71 and
+    /// 63 ranges for five minutes. Such counts must pass as nearly balanced.
     #[test]
     fn counts_at_which_kwdb_stops_are_nearly_balanced() {
         let is_near = |values: [u64; 4]| super::is_near(values.into_iter(), 0.05);
@@ -485,6 +495,8 @@ mod tests {
         assert!(is_near([71, 71, 71, 63]) && !is_near([75, 75, 75, 51]));
     }
 
+    /// The values are the numbers of ranges on three stores. Moving 4 ranges to the emptiest store makes them
+    /// more even. Adding 30 to each does not.
     #[test]
     fn equal_growth_of_all_stores_does_not_reduce_unevenness() {
         let uneven = |values: [u64; 3]| super::unevenness(values.into_iter());
@@ -492,6 +504,8 @@ mod tests {
         assert!(uneven([130, 130, 70]) >= uneven([100, 100, 40]), "grown");
     }
 
+    /// The share is the total in the progress line "68 of 76 ranges on the new nodes". It must not jump
+    /// about.
     #[test]
     fn reported_share_ignores_a_waver_but_follows_a_change() {
         // The arguments are the share last reported, the share computed now, and the ranges on the new nodes.

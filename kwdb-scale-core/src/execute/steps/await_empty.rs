@@ -21,6 +21,8 @@ use crate::rows::{Query, RangeRow};
 use crate::topology::{NodeClass, NodeId, StoreId};
 use crate::warning::{Warning, WarningKind};
 
+/// Returns a poll that follows the emptying of `nodes`. While they are recommissioned, it reads the cluster's
+/// health instead, which decides when they are marked again. Both have the guard's queries.
 pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
     let mut look = if state.guard.is_recommissioned() {
         poll_gateways(state, at, &health_queries(), &[Query::Liveness])
@@ -31,7 +33,8 @@ pub(super) fn build_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &
     look
 }
 
-/// Returns a poll that counts the replicas on the leaving `nodes`, and lists their ranges for move requests.
+/// Returns a poll that counts the replicas on the leaving `nodes`, and lists their ranges in order to nudge
+/// them.
 fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[NodeId]) -> Look {
     let stores: Vec<StoreId> = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     let mut for_first_gateway = vec![Query::Liveness, Query::Nodes];
@@ -40,8 +43,8 @@ fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[N
     }
     let mut look = emptiness::build_poll(state, &work.removal, at, nodes, for_first_gateway);
 
-    // While ranges drop replicas, only those are requested. While a member is down, listing ranges could hang
-    // on one that has no quorum.
+    // Leave the list out while ranges drop surplus replicas, because only those ranges are nudged then. Also
+    // leave it out while a member is unhealthy (`is_hindered`): it could hang on a range without a quorum.
     if let Some(via) = state.gateways(at).first()
         && !state.guard.is_dropping()
         && !work.is_hindered
@@ -54,7 +57,9 @@ fn build_emptying_poll(state: &State, work: &Emptying, at: Timestamp, nodes: &[N
     look
 }
 
-/// Waits until the nodes are proven empty. The guard and a race with another operation come first.
+/// Waits until the leaving `nodes` are proven empty. Before that, each poll lets the guard react to a failed
+/// member, and checks whether this operation must yield to another that has also marked nodes. The step is
+/// not done while ranges still drop replicas.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     let obstacle =
         guarding::decide(ctx, work, nodes).or_else(|| rivals::resolve_race(ctx, &mut work.rivals, nodes));
@@ -66,7 +71,8 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -
     guarding::hold_until_over(ctx, &work.errands, verdict)
 }
 
-/// Requests moves off the marked nodes, and finishes once enough samples show no replica on them.
+/// Nudges the ranges that still have a replica on the leaving `nodes`, and counts those replicas. Is done
+/// once the members have counted zero several times in a row (`policy.samples`).
 fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> Verdict {
     if let Some(verdict) = emptiness::block_unless_marked(ctx, &mut work.removal, nodes) {
         return verdict;
@@ -79,7 +85,7 @@ fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> 
     work.is_hindered = remaining_members(ctx).any(|node| node.is_healthy() == Fact::Known(false));
 
     let moves = &mut work.removal.moves;
-    let drain = Moving {
+    let to_move = Moving {
         // KWDB moves replicas off a leaving node before it repairs those of a dead one, so do not speed up
         // the moves while a member is down.
         pace: if work.is_hindered { Pace::Server } else { plan.request.options.pace },
@@ -91,7 +97,7 @@ fn decide_emptying(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) -> 
         wanted: &|row| row.range.replicas.iter().any(|store| stores.contains(store)),
     };
     if !ctx.state.guard.is_dropping() {
-        ctx.send(|sender| moves.nudges.send_due(sender, &drain));
+        ctx.send(|sender| moves.nudges.send_due(sender, &to_move));
     }
 
     let server_time = match counts.record_progress(ctx, &mut work.removal, nodes) {

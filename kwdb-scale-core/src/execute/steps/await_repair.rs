@@ -109,7 +109,8 @@ pub(super) fn build_poll(state: &State, work: &Removal, at: Timestamp, nodes: &[
     look
 }
 
-/// Requests the ranges of dead nodes while their mark waits, and reports the progress.
+/// Lets a repair advance while the gone `nodes` cannot be marked yet. Once KWDB counts them as dead, it
+/// replaces their replicas even without a mark. So this nudges their ranges then, and reports the progress.
 pub(super) fn repair_without_mark(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) {
     let stores = planned_stores(&ctx.plan(), nodes);
     let counts = Counts::read(ctx, work, &stores);
@@ -124,7 +125,8 @@ pub(super) fn repair_without_mark(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: 
     }
 }
 
-/// Requests the repair of the dead nodes' ranges, and finishes once enough samples show no replica on them.
+/// Nudges the ranges that have a replica on the gone `nodes`, so that KWDB replaces it. Is done once the
+/// members have counted no such replica several times in a row.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) -> Verdict {
     if let Some(verdict) = emptiness::block_unless_marked(ctx, work, nodes) {
         return verdict;
@@ -149,10 +151,10 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId]) ->
         Count::Zero(server_time) => server_time,
     };
 
-    // Wait for surplus replicas to be dropped. For live nodes the guard does this, because it can
-    // recommission them.
-    let idle = work.moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
-    if !ranges.surplus.is_empty() && !idle {
+    // The nodes are empty, but ranges may still have more replicas than the smaller cluster needs. In a
+    // scale-in the guard waits for them to be dropped. A repair has no guard, so it waits here.
+    let is_stalled = work.moves.watch.idle(ctx.at) >= ctx.state.policy().stall_after;
+    if !ranges.surplus.is_empty() && !is_stalled {
         work.samples.reset();
         let what = format!("{} ranges to drop replicas that they no longer need", ranges.surplus.len());
         return Verdict::Wait(hindered.unwrap_or(what));
@@ -213,7 +215,8 @@ impl Ranges {
         ranges
     }
 
-    /// Returns `on_dead` without the learners on dead nodes, which would count as progress for ever.
+    /// Returns the ranges with a replica on a dead node, without any learners that are only on dead nodes. A
+    /// learner counts as a copy in progress, and those would never finish.
     fn without_dead_learners(&self) -> Vec<RangeRow> {
         let mut ranges = self.on_dead.clone();
         for range in &mut ranges {
@@ -225,15 +228,17 @@ impl Ranges {
         ranges
     }
 
-    /// Returns the ranges to request, without those that are being copied. `are_all_aware` says that every
-    /// member counts the dead nodes' stores as dead.
+    /// Returns the ranges to nudge in a repair: those with more replicas than they need (`surplus`), and
+    /// those with a replica on a dead node that a member can take. Skips ranges that are being copied.
+    /// `are_all_aware` says that every member counts the dead nodes' stores as dead.
     fn to_send(&self, rows: &[RangeRow], are_all_aware: bool) -> Vec<RangeId> {
         let is_idle = |range: &&RangeRow| !self.being_copied.contains(&range.range_id);
         let surplus = rows.iter().filter(|range| self.surplus.contains(&range.range_id));
         let mut ready: Vec<&RangeRow> = surplus.filter(is_idle).collect();
 
-        // Relational ranges with surplus voters hold all others back, unless they may have to wait for an
-        // unaware member. Time-series ranges never do, because they may be left to KWDB.
+        // While a relational range has surplus replicas, nudge only the ranges with a surplus. The others are
+        // not kept waiting for what could take long: a member that does not count the stores as dead yet, or
+        // surplus time-series ranges, which may be left to KWDB's scanner.
         if !are_all_aware || !ready.iter().any(|range| range.kind == RangeKind::Relational) {
             let others = self.on_dead.iter().filter(|range| !self.surplus.contains(&range.range_id));
             let others = others.filter(|range| !self.without_receiver.contains(&range.range_id));
@@ -250,7 +255,8 @@ fn has_surplus_voters(range: &RangeRow, zones: &ZoneSet, members: usize) -> bool
     usize::try_from(needed(zone.max, members)).is_ok_and(|most| range.replicas.len() > most)
 }
 
-/// Asks servers to process ranges before their scanners would, unless the repair is `hindered`.
+/// Nudges the ranges that must replace a replica on the gone `nodes`, or drop a surplus one. Nudges nothing
+/// while the repair is `hindered` by an unhealthy member or a range without a quorum.
 fn request_repairs(
     ctx: &mut Ctx<'_>,
     moves: &mut Moves,
@@ -279,8 +285,8 @@ fn request_repairs(
         filling: &[],
         only_drops: moves.only_drops,
         wanted: &|row| {
-            // A lease holder that does not count the dead store as dead yet would drop a live replica from a
-            // range with a surplus voter.
+            // A member that started after the nodes died may not count their stores as dead yet (it is
+            // "unaware"). As the lease holder of a range with too many replicas, it would drop a live one.
             let is_holder_aware = row.lease_store.is_some_and(|store| !unaware_stores.contains(&store));
             let range = &row.range.range_id;
             moves.to_request.contains(range) && (is_holder_aware || !moves.need_aware_holder.contains(range))
@@ -300,8 +306,8 @@ fn is_any_on_unaware_member(obs: &Observation, ranges: &[RangeRow], gone: &[Node
     ranges.iter().flat_map(|range| &range.replicas).any(|store| stores.contains(store))
 }
 
-/// Describes what the repair waits for if another member is unhealthy or ranges have lost their majority. The
-/// dead nodes stay marked meanwhile.
+/// Warns if another member is unhealthy or ranges have lost their quorum, and returns the text of a wait for
+/// that to pass. Returns `None` if neither holds the repair up.
 fn report_hindrance(ctx: &mut Ctx<'_>, nodes: &[NodeId], has_read_ranges: bool) -> Option<String> {
     let first = find_hindrance(ctx, nodes, has_read_ranges)?;
     let text = format!(
@@ -341,7 +347,7 @@ fn describe_if_unhealthy(ctx: &Ctx<'_>, node: &Node) -> Option<String> {
     }
 }
 
-/// Notifies the caller of each supposedly dead node that is running again.
+/// Warns of each of the `nodes` that was declared gone, but that a member sees live again.
 fn note_returned(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let back: BTreeSet<NodeId> = seen_alive(ctx.obs, nodes).into_iter().map(|(id, _)| id).collect();
     for id in back {
@@ -374,12 +380,12 @@ fn wait_unless_stalled(
     // Most repairs finish before the last member considers the stores dead, so mention that member only when
     // replicas have stopped moving.
     let is_idle = idle >= EXPLAIN_IDLE_AFTER.min(limit / 2);
-    let is_held_by_member = is_idle && is_any_on_unaware_member(ctx.obs, &ranges.on_dead, nodes);
-    if is_held_by_member && is_dead_time_high(ctx.obs) {
+    let waits_for_unaware_member = is_idle && is_any_on_unaware_member(ctx.obs, &ranges.on_dead, nodes);
+    if waits_for_unaware_member && is_dead_time_high(ctx.obs) {
         warn_of_high_dead_time(ctx, nodes);
     }
 
-    let unaware = if is_held_by_member { describe_last_unaware_member(ctx, nodes) } else { None };
+    let unaware = if waits_for_unaware_member { describe_last_unaware_member(ctx, nodes) } else { None };
     let waiting = match hindered.clone().or(unaware) {
         Some(why) => Verdict::Wait(format!("{why}; replicas left: {left}")),
         None => stall::wait_for_replicas(ctx, moves, nodes, left),

@@ -54,7 +54,8 @@ pub(in crate::execute) fn request_from_ledger(
     }
 }
 
-/// Returns the installation that the journal records for `host`, or a new one.
+/// Returns the job that installs certificates on `host`: the one in the journal if it was begun, or a new
+/// one.
 fn recorded_or_new_certification(
     state: &State,
     at: Timestamp,
@@ -80,6 +81,8 @@ fn recorded_or_new_certification(
     }
 }
 
+/// Returns a poll that reads the certificates of `host`, and inspects the host if the step has asked for
+/// that. `authority` is the fingerprint of the cluster's CA.
 pub(super) fn build_poll(
     state: &State,
     work: &Certifying,
@@ -284,7 +287,7 @@ pub(super) fn restore_certificates(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     certifications_to_undo(ctx.state).find_map(|certification| restore_on_host(ctx, certification))
 }
 
-/// Undoes one installation. Returns `None` if nothing is left to do on its host.
+/// Undoes the installation of certificates on one host. Returns `None` if nothing is left to do there.
 fn restore_on_host(ctx: &Ctx<'_>, certification: &Certification) -> Option<Verdict> {
     let ledger = &ctx.state.ledger;
     let host = &certification.host;

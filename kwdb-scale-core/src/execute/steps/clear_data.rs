@@ -46,11 +46,11 @@ pub(super) fn decide(
         Ok(facts) => facts,
         Err(verdict) => return verdict,
     };
-    let held = match directories_left(ctx, host, facts, directories) {
-        Ok(held) => held,
+    let not_yet_cleared = match directories_left(ctx, host, facts, directories) {
+        Ok(not_yet_cleared) => not_yet_cleared,
         Err(verdict) => return verdict,
     };
-    if held.is_empty() {
+    if not_yet_cleared.is_empty() {
         return Verdict::Done(describe_cleared(ctx, host, nodes, directories));
     }
 
@@ -63,12 +63,13 @@ pub(super) fn decide(
     if let Some(verdict) = stop_if_address_reused(ctx, host, nodes) {
         return verdict;
     }
+    // Refuse if a process uses the directories, or if another node has last used them.
     if let Some((why, cure)) = directory_objections(ctx.obs, nodes, facts).into_iter().next() {
         let message = format!("{why}; nothing was cleared");
         return Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![cure.to_owned()]);
     }
 
-    let act = Act::ClearData { host: host.clone(), directories: held };
+    let act = Act::ClearData { host: host.clone(), directories: not_yet_cleared };
     verdict::attempt(ctx, act, &format!("clearing old data on host {host}"))
 }
 
@@ -80,7 +81,7 @@ fn directories_left(
     facts: &HostFacts,
     directories: &[OldDirectory],
 ) -> Result<Vec<OldDirectory>, Verdict> {
-    let mut held = Vec::new();
+    let mut not_yet_cleared = Vec::new();
     for directory in directories {
         let Some(store) = facts.stores.iter().find(|store| store.path == directory.path) else {
             let message = format!("the configuration of host {host} no longer has {}", directory.path);
@@ -103,9 +104,9 @@ fn directories_left(
         }
 
         let entries = directory.entries.iter().filter(|entry| names.contains(&entry.name)).cloned().collect();
-        held.push(OldDirectory { entries, ..directory.clone() });
+        not_yet_cleared.push(OldDirectory { entries, ..directory.clone() });
     }
-    Ok(held)
+    Ok(not_yet_cleared)
 }
 
 fn require_no_listener(ctx: &mut Ctx<'_>, host: &HostName) -> Result<(), Verdict> {

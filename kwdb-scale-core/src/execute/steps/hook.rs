@@ -45,7 +45,9 @@ pub(super) fn add_queries(state: &State, at: Timestamp, look: &mut Look) {
     }
 }
 
-/// Returns the hook that matches a node's state now, or as `Err` the wait until that state is known.
+/// Returns the hook that matches a node's state now: `joined` for a member, `leaving` for a marked node that
+/// is up, and `removed` for one that is down. No hook is due if another node has its address. `Err` is a wait
+/// until the state is known.
 fn owed_hook(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
     let ledger = &ctx.state.ledger;
     let address = Fact::from_option(address(ledger, node), "the plan does not have this node");
@@ -57,7 +59,8 @@ fn owed_hook(ctx: &Ctx<'_>, node: NodeId) -> Result<Owed, Verdict> {
     }
 }
 
-/// Starts a planned hook, or skips it if it no longer matches the node's state.
+/// Starts a planned hook, or skips it with a warning if the node's state has changed. For example, `removed`
+/// is skipped for a node that was recommissioned.
 fn start_or_skip(ctx: &mut Ctx<'_>, hook: Hook, node: NodeId) -> Verdict {
     let ledger = &ctx.state.ledger;
     let reason = match owed_hook(ctx, node) {
@@ -140,8 +143,9 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, hook: Hook, node: &NodeRef) -> Verdict {
     }
 }
 
-/// Restarts the next hook that an earlier run of a repair did not finish. No step would, because a repair's
-/// step is done once its hook has started. Returns `None` if the current step may go on.
+/// Starts the next hook again that an earlier run of a repair began and did not finish. A repair does not
+/// wait for its hooks, so the hook's step is already done, and would not repeat it. Returns `None` if the
+/// current step may go on.
 pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let (hook, node) = ctx.state.hooks.next_interrupted()?;
     let verdict = start_or_skip(ctx, hook, node);
@@ -166,16 +170,16 @@ pub(super) fn start_undo_hook(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Opti
     let ledger = &state.ledger;
     let left = &(&ledger.stopped | &ledger.removed_gone()) | emptied;
     // A node that has had `leaving` or `removed` needs `joined` if it is a member again.
-    let announced = ledger.hooks.iter().filter(|run| run.hook != Hook::Joined).map(|run| run.node);
+    let announced_as_leaving = ledger.hooks.iter().filter(|run| run.hook != Hook::Joined).map(|run| run.node);
     // If we took over a node's mark, the operation that set it may have run `leaving`.
-    let adopted = ledger.marked.iter().copied().filter(|node| ledger.plan.adopts(*node));
-    let kept = announced.chain(adopted).chain(ledger.joined.values().copied());
+    let taken_over = ledger.marked.iter().copied().filter(|node| ledger.plan.adopts(*node));
+    let may_stay = announced_as_leaving.chain(taken_over).chain(ledger.joined.values().copied());
     let candidates =
-        left.into_iter().map(|node| (Hook::Removed, node)).chain(kept.map(|node| (Hook::Joined, node)));
+        left.into_iter().map(|node| (Hook::Removed, node)).chain(may_stay.map(|node| (Hook::Joined, node)));
 
-    let asked = ledger.goal.extra_options().hooks;
-    let mut due =
-        candidates.filter(|(hook, node)| asked.contains(hook) && has_yet_to_start(state, *hook, *node));
+    let configured_hooks = ledger.goal.extra_options().hooks;
+    let mut due = candidates
+        .filter(|(hook, node)| configured_hooks.contains(hook) && has_yet_to_start(state, *hook, *node));
 
     let may_wait = ctx.at.duration_since(ctx.entered()) < state.policy().act_deadline;
     // Start a hook only if the node's present state calls for it. `Leaving` means that it is not seen down
@@ -230,8 +234,9 @@ fn is_superseded(ledger: &Ledger, run: &HookRun) -> bool {
     run.hook == Hook::Leaving && ledger.hook(Hook::Joined, run.node).is_some()
 }
 
-/// Returns `true` if a hook that failed was skipped after a resume. That is so if its step is done, unless
-/// the operation is a repair or an undo, which continue past a failure.
+/// Returns `true` if the failed hook `run` was skipped on a resume. A failed hook normally stops the
+/// operation at its step, so it was skipped if the operation is past that step. A repair or an undo goes on
+/// after a failed hook anyway, which is not a skip.
 fn was_skipped(ledger: &Ledger, run: &HookRun) -> bool {
     if continues_past_failures(ledger) {
         return false;

@@ -47,6 +47,7 @@ pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &Ho
             .extend(health_queries().into_iter().filter(|q| !matches!(q, Query::Liveness | Query::Nodes)));
     }
 
+    // A host that this operation has installed is checked before its node starts.
     let checks = if work.inspects_host { install::checks(&state.ledger, host) } else { None };
     if work.inspects_host {
         for_first_gateway.extend(Details::QUERIES);
@@ -62,8 +63,8 @@ pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &Ho
     if work.reads_health
         && let Some(entry) = state.ledger.plan.request.inventory.hosts.get(host)
     {
-        let own = entry.sql_address.clone().unwrap_or_else(|| entry.address.clone());
-        look.asks.push((own, Query::Cluster));
+        let new_node_address = entry.sql_address.clone().unwrap_or_else(|| entry.address.clone());
+        look.asks.push((new_node_address, Query::Cluster));
         look.ready.push(entry.address.clone());
     }
     if work.inspects_host {
@@ -76,7 +77,8 @@ pub(super) fn build_poll(state: &State, work: &Joining, at: Timestamp, host: &Ho
     look
 }
 
-/// Records the number of under-replicated ranges (`short`) as progress, and asks servers to process them.
+/// Nudges the under-replicated ranges, which `short` lists, if the pace allows it. Also records their number,
+/// which counts as progress when it falls.
 fn speed_up_replication(ctx: &mut Ctx<'_>, moves: &mut Moves, short: Vec<RangeId>) {
     // An empty list means that something else is wrong, or that the health is unknown. Do not record a count
     // of zero, because no later count would look like progress.
@@ -145,8 +147,8 @@ fn start_node(
 
     let act =
         Act::Start { host: host.clone(), address: address.clone(), mode: mode.clone(), join: join.to_vec() };
-    let tried = ctx.state.ledger.attempted;
-    let has_exited = tried && started::has_exited(ctx, &mut work.started, host, &act);
+    let has_tried_to_start = ctx.state.ledger.attempted;
+    let has_exited = has_tried_to_start && started::has_exited(ctx, &mut work.started, host, &act);
     match &ctx.state.ledger.last {
         Some((Act::Start { .. }, ActResult::Done(_) | ActResult::Counted(_))) => {
             if !has_exited {
@@ -178,12 +180,12 @@ fn start_node(
         Err(verdict) => return verdict,
     };
 
-    if tried && !listening.is_empty() {
+    if has_tried_to_start && !listening.is_empty() {
         return await_appearance(host, address);
     }
     // A start with an unknown outcome may still be running. Its process creates files before it listens, and
     // a second process would conflict with it.
-    if tried && !has_exited && may_be_starting(ctx, &act) {
+    if has_tried_to_start && !has_exited && may_be_starting(ctx, &act) {
         return Verdict::Wait(format!("a start on host {host}, which may be in progress, to appear"));
     }
 
@@ -237,20 +239,20 @@ fn stop_if_host_in_use(
         return None;
     }
 
-    let users = facts.users.known().map_or(&[][..], Vec::as_slice);
-    evidence.extend(users.iter().map(|user| format!("in use by {user}")));
+    let processes_using_stores = facts.users.known().map_or(&[][..], Vec::as_slice);
+    evidence.extend(processes_using_stores.iter().map(|user| format!("in use by {user}")));
     evidence.extend(work.started.log.iter().cloned());
 
-    let tried = ctx.state.ledger.attempted;
-    let reason = if tried { StopReason::ActFailed } else { StopReason::GateClosed };
-    let message = if tried {
+    let has_tried_to_start = ctx.state.ledger.attempted;
+    let reason = if has_tried_to_start { StopReason::ActFailed } else { StopReason::GateClosed };
+    let message = if has_tried_to_start {
         format!("the node on host {host} was started, but is not running; it left files")
     } else {
         format!("host {host} has had a node or its files since the plan was made")
     };
 
     // Files that this operation did not create may belong to a member.
-    let advice = if tried && users.is_empty() {
+    let advice = if has_tried_to_start && processes_using_stores.is_empty() {
         format!("read the start output on host {host}; {CLEAR_STORE_ADVICE}, then resume")
     } else {
         format!("leave the files on host {host} alone; undo the operation, and make a new plan")
@@ -272,7 +274,8 @@ fn stop_if_join_list_stale(ctx: &Ctx<'_>, host: &HostName, join: &[Address]) -> 
     Some(Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), next))
 }
 
-/// Compares the start flags again: hours may have passed since the preflight.
+/// Stops the operation if the new node's start flags conflict with those of the members, and waits if those
+/// are unknown. This was checked when the operation began, but that may be hours ago.
 fn block_if_flags_conflict(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
     Some(match flag_conflicts(ctx.obs, &ctx.details(), host).into_iter().next()? {
         FlagConflict::MembersUnknown(why) => verdict::await_preconditions(
@@ -430,9 +433,9 @@ fn require_ready(ctx: &mut Ctx<'_>, address: &Address, name: &str) -> Result<&'s
 
 /// Waits until every range has its replicas, and speeds up the copies meanwhile.
 fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdict> {
-    let (trouble, short) = range_problems_with_ids(ctx, count_usable_members(ctx));
-    let Some(first) = trouble.first() else { return Ok(()) };
-    speed_up_replication(ctx, moves, short);
+    let (problems, ranges_lacking_replicas) = range_problems_with_ids(ctx, count_usable_members(ctx));
+    let Some(first) = problems.first() else { return Ok(()) };
+    speed_up_replication(ctx, moves, ranges_lacking_replicas);
     stall::warn_of_failing_copies(ctx, moves.watch.copies());
 
     let mut waiting = format!("every range to have its replicas: {first}");

@@ -18,6 +18,8 @@ use crate::journal::{Act, ActResult, StopReason};
 use crate::rows::Query;
 use crate::topology::{NodeId, StoreId};
 
+/// Returns a poll of the nodes and their marks. If `gate.reads_health` is set, it also reads the health of
+/// the cluster, which is checked before a node is marked.
 pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
     if !gate.reads_health {
         return poll_gateways(state, at, &[Query::Liveness, Query::Nodes, Query::Stores], &[Query::Liveness]);
@@ -93,19 +95,19 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
 /// if that is not known yet, in which case the health check waits.
 pub(super) fn changed_identity(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     for id in nodes {
-        let pinned = ctx.state.ledger.plan.leaving(*id)?;
+        let planned = ctx.state.ledger.plan.leaving(*id)?;
         let node = ctx.obs.nodes.get(id)?;
         let name = name(&ctx.state.ledger, *id);
 
-        if let Some(address) = node.address.known().filter(|a| **a != pinned.address) {
+        if let Some(address) = node.address.known().filter(|a| **a != planned.address) {
             return Some(format!(
                 "{name} is at {address} now, and was at {} when the plan was made",
-                pinned.address
+                planned.address
             ));
         }
 
         let stores: BTreeSet<StoreId> = node.stores.keys().copied().collect();
-        if !stores.is_empty() && stores != pinned.stores {
+        if !stores.is_empty() && stores != planned.stores {
             return Some(format!("{name} has other stores than when the plan was made"));
         }
     }

@@ -36,8 +36,9 @@ use crate::rows::Query;
 use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
 
-/// Returns a poll that follows the repair while the mark waits. Just before an action, it reads the cluster's
-/// health instead, and looks for signs of life of the dead `nodes`.
+/// Returns the poll of the step that marks the gone `nodes`. Usually it only follows the copying of their
+/// replicas to other nodes. Just before an action (`reads_health`), it reads the cluster's health instead,
+/// and checks that no member sees the nodes live and that their processes do not run.
 pub(super) fn build_poll(state: &State, work: &Marking, at: Timestamp, nodes: &[NodeId]) -> Look {
     if !work.gate.reads_health {
         return await_repair::build_poll(state, &work.removal, at, nodes);
@@ -52,8 +53,8 @@ pub(super) fn build_poll(state: &State, work: &Marking, at: Timestamp, nodes: &[
     look
 }
 
-/// Adds a liveness query for every member, because any of them may see a node live that the first two
-/// consider dead.
+/// Adds a liveness query for each member that the poll does not ask yet. Any member may see a node live that
+/// the gateways see down.
 pub(super) fn ask_every_member(state: &State, look: &mut Look) {
     for gateway in state.members() {
         if !look.asks.iter().any(|(address, _)| *address == gateway.sql_address) {
@@ -74,9 +75,11 @@ pub(super) fn decide_lowering(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[No
     }
 }
 
-/// Marks the dead `nodes` once nothing stands in the way, and finishes when the members see the mark.
+/// Marks the gone `nodes` once none of the checks below asks to wait or stop, and is done when the members
+/// see the mark.
 pub(super) fn decide_mark(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Verdict {
-    // The previous step has lowered the dead time, but an earlier run may have restored it when it stopped.
+    // The previous step has lowered `server.time_until_store_dead`, but an earlier run may have restored it
+    // when it stopped. So it may have to be lowered again.
     let obstacle = confirm_mark(ctx, nodes)
         .or_else(|| block_unless_gone(ctx, work, nodes))
         .or_else(|| lower_dead_time(ctx, work, nodes))
@@ -120,7 +123,8 @@ fn confirm_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     }
 }
 
-/// Returns a verdict if a supposedly dead node is running, or is no longer the node that the plan means.
+/// Refuses or stops the repair if one of the `nodes` that were declared gone shows signs of life, or no
+/// longer has the identity that the plan recorded. Returns `None` if they may be marked.
 fn block_unless_gone(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
     if work.signs_of_life.is_empty() {
         work.signs_of_life = find_signs_of_life(ctx, nodes);
@@ -132,20 +136,21 @@ fn block_unless_gone(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) ->
         return Some(Verdict::Unfit(work.signs_of_life.clone()));
     }
 
-    // Restore the lowered setting before stopping. The full poll after that counts the replicas for the
-    // stop's evidence.
+    // The repair may have lowered `server.time_until_store_dead`, so restore that before stopping.
+    // `reads_health` makes the next poll count the replicas, which the stop reports.
     work.gate.reads_health = true;
     let restoring = setting::unless_done(restore_setting::ensure_restored(ctx, TIME_UNTIL_DEAD));
     Some(restoring.unwrap_or_else(|| stop_for_return(ctx, work, nodes)))
 }
 
-/// Describes the members that see a node live, and the hosts that show its process.
+/// Returns one line for each sign that one of the gone `nodes` is running: a member sees it live, or its host
+/// shows its process.
 fn find_signs_of_life(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Vec<String> {
     let sightings = seen_alive(ctx.obs, nodes);
     let mut lines: Vec<String> =
         sightings.iter().map(|(id, gateway)| format!("{id} is alive according to {gateway}")).collect();
     for id in nodes {
-        // If a successor has the node's address, the process may be that node's.
+        // If another live node (a successor) has the address now, the process may be that node's.
         if ctx.looked.processes.get(id) == Some(&ProcessState::Running) && successor(ctx, *id).is_none() {
             lines.push(format!("{id} is running on its host, or its port is in use"));
         }
@@ -175,6 +180,8 @@ fn stop_for_return(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> Verdict {
     Verdict::stop_with(StopReason::GateClosed, message, evidence, next)
 }
 
+/// Describes how many replicas KWDB has moved off `nodes` while `server.time_until_store_dead` was lowered.
+/// For the stop of a repair whose nodes have come back.
 fn describe_moved_replicas(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> String {
     let list = names(&ctx.state.ledger, nodes);
     let left: Option<u64> = nodes.iter().map(|id| ctx.obs.nodes.get(id)?.replicas.known()).sum();
@@ -194,8 +201,9 @@ fn describe_moved_replicas(ctx: &Ctx<'_>, work: &Marking, nodes: &[NodeId]) -> S
     format!("{TIME_UNTIL_DEAD} is restored; while it was low, {moved}")
 }
 
-/// Lowers `server.time_until_store_dead` if the plan says so and the mark would wait for that time. Returns
-/// `None` when there is nothing more to try, because a failure must not stop the repair.
+/// Lowers `server.time_until_store_dead`, if the plan allows it and the gone `nodes` could otherwise be
+/// marked only after that time. Returns `None` once that is done, not needed, or has failed: a failure only
+/// slows the repair.
 fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
     // The mark waits for members that do not count the stores as dead yet, and for nodes that died in an
     // upgrade.
@@ -211,24 +219,28 @@ fn lower_dead_time(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> O
     let was_set = matches!(ctx.state.ledger.last, Some((Act::SetSetting { .. }, ActResult::Done(_))));
     let failure = match set_setting::ensure_set(ctx, TIME_UNTIL_DEAD, LOW_TIME_UNTIL_DEAD_TEXT) {
         Verdict::Stop(stopped) => stopped.message,
-        // Our change has succeeded, and would show by now.
+        // The low value was set, and would show by now, but does not.
         Verdict::Wait(_) if was_set && !ctx.has_acted_within(ACT_SHOWS_WITHIN) => {
             format!("someone else has raised {TIME_UNTIL_DEAD}")
         }
         verdict => return setting::unless_done(verdict),
     };
 
-    // The mark gets retries of its own.
+    // Reset the count of failed attempts, so that these do not count against the mark.
     ctx.state.timers.turn_to_next_action();
     work.has_tried_lowering = true;
     ctx.note(failure);
     None
 }
 
-/// Waits until every member counts the dead nodes' stores as dead, if the mark makes ranges drop replicas.
+/// Delays the mark of the gone `nodes` until every member counts their stores as dead. Returns `None` to go
+/// on.
+///
+/// A member that started after they died is "unaware" of that for `server.time_until_store_dead`. If the mark
+/// makes ranges go from five replicas to three, such a member may drop live replicas and keep dead ones.
 fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) -> Option<Verdict> {
-    // `keeps_need` remembers that ranges need as many replicas after the mark as before, which makes it
-    // harmless.
+    // If ranges need as many replicas after the mark as before (`keeps_need`), none is dropped, and there is
+    // no reason to wait.
     if ctx.obs.zones.known().is_some() {
         work.keeps_need = !mark_lowers_need(ctx.obs, nodes);
     }
@@ -266,7 +278,8 @@ fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) 
     describe_last_unaware_member(ctx, nodes).map(Verdict::Wait)
 }
 
-/// Waits until KWDB counts each node that died during its upgrade as dead.
+/// Returns a wait if a node has died during its upgrade. KWDB refuses every mark until it counts that node as
+/// dead, which takes `server.time_until_store_dead`.
 fn await_dead_upgrading_nodes(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let (node, until) = barring_marks(ctx.obs).pop()?;
     let name = name(&ctx.state.ledger, node);

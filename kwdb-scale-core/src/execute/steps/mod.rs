@@ -50,6 +50,7 @@ pub(super) fn build_poll(state: &State, at: Timestamp) -> Look {
     look
 }
 
+/// Returns the questions for the next poll. The module of the current stage or step builds them.
 fn look_for_step(state: &State, at: Timestamp) -> Look {
     match (state.current_step(), &state.work) {
         (_, Work::Preflight { .. }) => preflight::build_poll(state, preflight::checks(state), at),
@@ -82,6 +83,8 @@ fn look_for_step(state: &State, at: Timestamp) -> Look {
     }
 }
 
+/// Returns the verdict on a poll. The module of the current stage or step decides, with `work` as the state
+/// that it keeps between polls.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Work) -> Verdict {
     if ctx.state.stage == Stage::Step
         && let Some(verdict) = hook::repeat_interrupted(ctx)

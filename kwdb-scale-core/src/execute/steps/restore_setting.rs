@@ -6,7 +6,9 @@ use crate::journal::{Act, ActResult};
 use crate::policy::{REBALANCE_RATE, RECOVERY_RATE};
 use crate::warning::{Warning, WarningKind};
 
-/// Restores a setting if it still has our value, and finishes when a member shows the old one.
+/// Sets the cluster setting `name` back to its value from before the operation, and is done when a member
+/// shows that value. If it no longer has the value that the operation set (`saved.ours`), someone else has
+/// changed it, and it is left alone.
 pub(super) fn ensure_restored(ctx: &mut Ctx<'_>, name: &str) -> Verdict {
     let Some(saved) = ctx.state.ledger.saved.get(name).cloned() else {
         return Verdict::Done(format!("{name} was not changed"));

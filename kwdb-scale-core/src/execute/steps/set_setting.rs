@@ -8,8 +8,8 @@ use crate::policy::{RATE_SETTINGS, is_default};
 use crate::version::Version;
 use crate::warning::{Warning, WarningKind};
 
-/// Changes a setting, and finishes when a member shows the value. First journals its stored row, for the
-/// restore.
+/// Sets the cluster setting `name`, and is done when a member shows `value`. Before the change, journals the
+/// setting's row in `system.settings`, so that it can be restored exactly.
 pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict {
     // The outer `None` means that no member has answered, and the inner one that the answer lacks the
     // setting.

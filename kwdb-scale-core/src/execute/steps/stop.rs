@@ -50,7 +50,8 @@ pub(super) fn build_poll(state: &State, gate: &Gate, at: Timestamp) -> Look {
     look
 }
 
-/// Returns the queries that the conditions of a drain or a stop need.
+/// Returns the poll before the empty `nodes` are drained or stopped. It reads their marks and counts their
+/// replicas. With `gate.reads_health`, it also reads the cluster's health, its streams and its jobs.
 pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp, nodes: &[NodeId]) -> Look {
     let stores: Vec<StoreId> = planned_stores(&state.ledger.plan, nodes).into_iter().collect();
     let count = Query::ReplicaCounts(stores);
@@ -62,7 +63,8 @@ pub(super) fn build_precondition_poll(state: &State, gate: &Gate, at: Timestamp,
     poll_gateways(state, at, &for_first_gateway, &[Query::Liveness, count])
 }
 
-/// Stops `node`. While its liveness expires, begins to stop the next node of the batch.
+/// Stops `node`. The members take some seconds to see it down, so meanwhile this begins to stop the next
+/// leaving node.
 pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let nodes = nodes_stopped_together(ctx.state);
     for node in &nodes {
@@ -75,19 +77,19 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdic
     }
 
     let notes_before = ctx.notify.len();
-    let before = (ctx.state.timers.clone(), ctx.state.schedule.clone(), ctx.state.notes.clone());
+    let saved_state = (ctx.state.timers.clone(), ctx.state.schedule.clone(), ctx.state.notes.clone());
     let next = nodes.into_iter().find(|n| *n != node && !ctx.state.ledger.stopped.contains(n));
     if let Some(next) = next
         && may_stop_early(ctx, next)
-        && let ahead @ (Verdict::Act(_) | Verdict::Again) = decide_for_node(ctx, gate, next)
+        && let verdict_for_next @ (Verdict::Act(_) | Verdict::Again) = decide_for_node(ctx, gate, next)
     {
-        return ahead;
+        return verdict_for_next;
     }
 
     // The next node cannot be stopped yet. Discard its notes and timers, because its own step will wait and
     // report the reason.
     ctx.notify.truncate(notes_before);
-    (ctx.state.timers, ctx.state.schedule, ctx.state.notes) = before;
+    (ctx.state.timers, ctx.state.schedule, ctx.state.notes) = saved_state;
     gate.reads_health = false;
     verdict
 }
@@ -125,8 +127,8 @@ pub(super) fn block_unless_empty(ctx: &Ctx<'_>, node: NodeId) -> Option<Verdict>
     ))
 }
 
-/// Stops an empty node that is up. For one that is down, finishes once it is proven to have ended and to stay
-/// down.
+/// Stops the process of the empty `node`. Is done once enough members see the node down, its process is known
+/// to have ended, and no unit or container will restart it.
 fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict {
     let needed = ctx.state.views_needed();
     let name = name(&ctx.state.ledger, node);
@@ -151,8 +153,8 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         ctx.note(format!("the host of {name} does not answer; check the network if this step is slow"));
     }
     if expired_views >= needed && process == ProcessState::Running && successor.is_none() {
-        // The node is frozen or cut off, or the process is not ours. A stop command could fail or hit the
-        // wrong process.
+        // The members see the node down, yet something runs. The node is frozen or cut off, or the process is
+        // not the node's. A stop command could fail or hit the wrong process.
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
         let diagnosis = sickness::diagnosis_of(ctx, node).describe(&[&name]);
         let text = format!(
@@ -180,8 +182,8 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
     }
 
     // A unit or a container may restart a node that is down, unless our stop command has disabled it.
-    let owner_is_told = has_stop_succeeded || successor.is_some() || owner_host(ctx, node).is_none();
-    if expired_views >= needed && owner_is_told {
+    let will_not_be_restarted = has_stop_succeeded || successor.is_some() || owner_host(ctx, node).is_none();
+    if expired_views >= needed && will_not_be_restarted {
         if successor.is_none()
             && let Some(waiting) = await_staying_down(ctx, node, &name)
         {
@@ -312,7 +314,8 @@ fn await_proof_of_exit(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     Verdict::Stop(stopped)
 }
 
-/// Ends the step on the caller's statement that the machine of an empty, expired node is gone.
+/// Finishes the stop of a node that is empty and down without proof that its process has ended, because the
+/// user has declared its machine gone (`--gone`).
 fn accept_loss(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     let statement = "its machine is stated to be gone";
@@ -330,6 +333,7 @@ fn accept_loss(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     ))
 }
 
+/// Returns the verdict that stops the operation because a node that it had stopped is running again.
 fn stop_for_restarted_node(ctx: &Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     Verdict::stop_with(
@@ -370,8 +374,9 @@ fn request_final_count(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId, name: &
     verdict::attempt(ctx, act, &format!("counting the replicas on {name}"))
 }
 
-/// Checks the preconditions of a drain or a stop. Returns `None` if they hold, and otherwise a fuller poll, a
-/// wait or a stop.
+/// Returns `None` if the empty `node` may be drained or stopped: no import or export runs, no new node keeps
+/// restarting, the cluster is healthy, the node is at its planned address, and no enabled stream forbids it.
+/// Otherwise returns a wait or a stop. The first call only asks for a poll that reads all this.
 pub(super) fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Option<Verdict> {
     if !gate.reads_health {
         gate.reads_health = true;
@@ -385,14 +390,14 @@ pub(super) fn check_preconditions(ctx: &mut Ctx<'_>, gate: &mut Gate, node: Node
         return Some(verdict);
     }
 
-    let mut why = health_problems(ctx, &marked_so_far(ctx), ctx.obs.counted_members());
-    why.extend(address_problem(ctx, node));
+    let mut problems = health_problems(ctx, &marked_so_far(ctx), ctx.obs.counted_members());
+    problems.extend(address_problem(ctx, node));
     if let Some(reason) = ctx.obs.jobs.why_unknown() {
-        why.push(format!("whether an import or an export is running is unknown: {reason}"));
+        problems.push(format!("whether an import or an export is running is unknown: {reason}"));
     }
-    if why.is_empty() {
+    if problems.is_empty() {
         super::workload::streams::block_if_enabled(ctx)
     } else {
-        Some(verdict::await_preconditions(ctx, why))
+        Some(verdict::await_preconditions(ctx, problems))
     }
 }

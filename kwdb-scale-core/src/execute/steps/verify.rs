@@ -137,6 +137,8 @@ fn membership_problems(ctx: &Ctx<'_>, view: &GatewayView<'_>, expected: &BTreeSe
     problems
 }
 
+/// Returns the result of the final verification: the state of the nodes that have `left`, the number of live
+/// members, which members confirmed it, and the state of replication.
 fn describe_end_state(ctx: &Ctx<'_>, views: &[GatewayView<'_>], left: &[NodeId], finish: Finish) -> String {
     let witnesses =
         ctx.state.members().into_iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));

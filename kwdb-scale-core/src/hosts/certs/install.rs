@@ -213,7 +213,8 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         DirectoryContents::from_reply(self.host, self.dir, &reply)
     }
 
-    /// Stages a set that was issued elsewhere. Returns the certificates as they were written.
+    /// Uploads certificates and keys that were issued on another machine, without putting them into use yet.
+    /// Returns the certificates as they were written.
     pub(crate) async fn stage(&self, set: &CertificateSet, owner: &str) -> Result<Staged, PortError> {
         let mut text = String::new();
         for (name, pem) in [
@@ -233,8 +234,8 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         self.parse_staged(&stdout)
     }
 
-    /// Extracts the archive into the staging directory and issues the certificates there, as KWDB's manual
-    /// does.
+    /// Uploads the archive of the CA, and issues the certificates on the host itself, as KWDB's manual does.
+    /// They are "staged": written beside the certificate directory, and not in use yet.
     pub(crate) async fn stage_archive(
         &self,
         archive: &Archive,
@@ -254,6 +255,8 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         self.parse_staged(&stdout)
     }
 
+    /// Reads the reply of the script that has written new certificates to the host, not yet in use
+    /// ("staged").
     fn parse_staged(&self, stdout: &str) -> Result<Staged, PortError> {
         let reply = &Reply::read(stdout);
         let file = |name: &str| {
@@ -279,8 +282,9 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         self.run("commit", &[yes_or_no(drop_ca_key), yes_or_no(fresh)], None).await.map(|_| ())
     }
 
-    /// Restores the old set, even after a commit that could not be finished. With `fresh`, there was no old
-    /// set, so the new one is removed. `made` is the topmost directory that the operation created.
+    /// Puts the host's old certificates back, even if their replacement was interrupted. `fresh` says that it
+    /// had none, so the new ones are only removed. `made` is the topmost directory that the operation
+    /// created.
     ///
     /// `keep_ca_key` says that the installation left `ca.key` on the host, so the restore must remove that
     /// too.

@@ -225,7 +225,8 @@ fn parse_or_report(file: &str, pem: Option<&str>, faults: &mut Vec<String>) -> O
     None
 }
 
-/// Returns the faults in the issuer, name, purpose and expiry of the certificate of `user`.
+/// Checks the node or client certificate in `file`: it must be issued by `ca`, be made out to `user`, suit
+/// its purpose, and not expire too soon. Returns one line for each fault.
 fn leaf_faults(
     file: &str,
     certificate: &Certificate,
@@ -258,7 +259,8 @@ fn expires_too_soon(certificate: &Certificate, ca: Option<&Certificate>, now: Ti
 }
 
 impl CertificateSet {
-    /// Returns one line for each way in which the set does not satisfy an order.
+    /// Checks these certificates and keys against the CA and the host names that `order` asks for. Returns
+    /// one line for each fault.
     pub fn faults(&self, order: &IssueOrder) -> Vec<String> {
         let mut faults = certificate_faults(
             Some(&self.ca),

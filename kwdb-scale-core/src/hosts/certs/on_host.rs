@@ -195,9 +195,11 @@ impl<H: HostTransport + ?Sized> CertificateIssuer for IssueOnHost<H> {
         Some((&self.host.name, &self.ca_key))
     }
 
+    /// Inspects the CA on its host: its certificate, whether its key is readable and matches, and the release
+    /// of the kwbase that would issue certificates.
     async fn authority(&self, deadline: Duration) -> Result<IssuingAuthority, PortError> {
         let program = &self.host.program;
-        // An inspection belongs to no order, so it has no tag.
+        // "none" stands for the tag that names the temporary files of other actions.
         let stdout = self.run("authority", "none", &[program], deadline).await?;
         let reply = Reply::read(&stdout);
 

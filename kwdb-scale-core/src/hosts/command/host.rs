@@ -191,8 +191,8 @@ impl StoreSpec {
         }
     }
 
-    /// Returns the value of the flag. It needs the label `path=` if there are attributes, a size, or a `=` in
-    /// the path.
+    /// Returns the value of `--store`, such as `/data` or `path=/data,attrs=ssd`. It needs the label `path=`
+    /// if there are attributes, a size, or a `=` in the path.
     pub(crate) fn value(&self) -> String {
         if self.attrs.is_empty() && self.size.is_none() && !self.path.contains('=') {
             return self.path.clone();
@@ -369,7 +369,8 @@ impl KwbaseHost {
     }
 
     /// Returns one line for each pair of flags that need the same port, which would make the start fail.
-    /// Empty unless the owner is [`Owner::Quit`]. `version` decides if there is a brpc listener.
+    /// Empty if a unit or a container starts the node, that is, unless the owner is [`Owner::Quit`].
+    /// `version` decides if there is a brpc listener.
     pub(crate) fn port_conflicts(&self, version: Option<Version>) -> Vec<String> {
         if !self.owner.is_quit() {
             return Vec::new();

@@ -291,7 +291,8 @@ impl KwbaseHost {
         let brpc = Capabilities::of(version).brpc_addr.then(|| self.brpc_addr_or_default());
         let listen = match self.rpc_address() {
             Some(_) => listen_address_for_brpc(self.listen_addr.clone(), brpc.as_ref()),
-            // No flag names the host, so the node would advertise a wildcard that was added here.
+            // The call above may turn a missing host into `0.0.0.0`. Here no flag names the host, so the node
+            // would advertise that to the others.
             None => self.listen_addr.clone(),
         };
 

@@ -266,8 +266,9 @@ struct Row<'t> {
 }
 
 impl Table {
+    /// Parses a table that kwbase has printed as CSV or with tabs. Skips any text before its header.
     fn parse(text: &str) -> Result<Self, ParseError> {
-        let (skipped, body) = find_header(text)?;
+        let (lines_before_header, body) = find_header(text)?;
         let delimiter = if body.lines().next().is_some_and(|l| l.contains('\t')) { b'\t' } else { b',' };
         let mut reader = csv::ReaderBuilder::new()
             .delimiter(delimiter)
@@ -278,7 +279,7 @@ impl Table {
         let mut table = Self { header: Vec::new(), blocks: Vec::new(), notes: Vec::new() };
         for record in reader.records() {
             let record = record.map_err(|e| ParseError::Csv(e.to_string()))?;
-            let line = skipped + record.position().map_or(0, csv::Position::line);
+            let line = lines_before_header + record.position().map_or(0, csv::Position::line);
             table.add_record(line, record)?;
         }
         Ok(table)

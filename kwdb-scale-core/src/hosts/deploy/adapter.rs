@@ -52,13 +52,14 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         mut kwbase: Kwbase<H>,
         hosts: impl IntoIterator<Item = DeployHost>,
     ) -> Result<Self, HostError> {
-        let mut map = BTreeMap::new();
+        let mut hosts_by_name = BTreeMap::new();
         let mut machines = Vec::new();
         for host in hosts {
             host.validate()?;
             let mut configured = unit_owned_configuration(&host, kwbase.host(&host.name))?;
 
-            // A container installation gets one configuration for the machine, and one for the container.
+            // An `exec_prefix` means a container. Such a host gets two configurations: one in `machines` for
+            // commands outside the container, and one in `kwbase` for commands inside it.
             if !configured.exec_prefix.is_empty() {
                 let program = PROGRAM.to_owned();
                 machines.push(KwbaseHost { exec_prefix: Vec::new(), program, ..configured.clone() });
@@ -68,7 +69,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             }
             kwbase.replace_host(configured);
 
-            if let Some(twice) = map.insert(host.name.clone(), host) {
+            if let Some(twice) = hosts_by_name.insert(host.name.clone(), host) {
                 return Err(HostError::twice(twice.name));
             }
         }
@@ -77,7 +78,7 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         for host in machines {
             on_machines.replace_host(host);
         }
-        Ok(Self { kwbase, machines: on_machines, hosts: map })
+        Ok(Self { kwbase, machines: on_machines, hosts: hosts_by_name })
     }
 
     /// Returns the wrapped kwbase adapter.
@@ -96,10 +97,10 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
             return Err(PortError::new(PortErrorKind::Config, message));
         };
 
-        let kwbase = self.kwbase.require_host(host)?;
-        let mode = self.inspect_installation(deploy, kwbase).await?.check_usable(deploy)?;
+        let host_config = self.kwbase.require_host(host)?;
+        let mode = self.inspect_installation(deploy, host_config).await?.check_usable(deploy)?;
         let argv = script_argv(SHOW_SCRIPT, [deploy.install_dir.clone(), terminal_argument(mode.method)]);
-        let output = self.kwbase.run_script(kwbase, argv, 2 * READ_TIMEOUT).await?;
+        let output = self.kwbase.run_script(host_config, argv, 2 * READ_TIMEOUT).await?;
         Ok(parse_shown(&output.stdout))
     }
 
@@ -161,24 +162,26 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         self.kwbase.readiness(node, deadline).await
     }
 
+    /// Inspects a host. If it uses `deploy.sh`, also inspects that installation, and does both through
+    /// `self.machines`, whose commands run outside any container.
     async fn inspect(&self, host: &HostName) -> Result<HostFacts, PortError> {
         let Some(deploy) = self.hosts.get(host) else { return self.kwbase.inspect(host).await };
-        let kwbase = self.kwbase.require_host(host)?;
+        let host_config = self.kwbase.require_host(host)?;
 
-        // Also inspect what the script needs, in the same command.
-        let extra = look::inspection_script(deploy, kwbase);
+        let extra = look::inspection_script(deploy, host_config);
         let (mut facts, extra_items) = self.machines.inspect_with_script(host, Some(extra)).await?;
         let script = match extra_items {
             Fact::Known(items) => {
                 let found = look::parse_installation(items.iter().map(String::as_str));
-                // The probe ran outside the container, so these come from the image and the compose file.
+                // An `exec_prefix` means that kwbase is in a container, which the inspection did not enter.
+                // So take its release from the image, and its flags from the compose file.
                 if let Some(found) = &found
-                    && !kwbase.exec_prefix.is_empty()
+                    && !host_config.exec_prefix.is_empty()
                 {
                     facts.build = found.image_release();
                     facts.start_flags = Some(found.compose_flags());
                 }
-                let script_facts = found.map(|found| found.facts(deploy, kwbase));
+                let script_facts = found.map(|found| found.facts(deploy, host_config));
                 Fact::from_option(script_facts, "the inspection of the installation was cut off")
             }
             Fact::Unknown(why) => Fact::Unknown(why),
@@ -234,13 +237,18 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         self.machines.log_end(host).await
     }
 
+    /// Clears the old data of a host. A host without `deploy.sh` is left to the kwbase adapter. On a host
+    /// with it, KWDB may be installed in a container, but the stores are configured by their paths on the
+    /// machine. So `self.machines` clears them, whose commands run outside the container.
     async fn clear_data(&self, job: &ClearData) -> Result<String, PortError> {
         let Some(deploy) = self.hosts.get(&job.host) else { return self.kwbase.clear_data(job).await };
-        let kwbase = self.kwbase.require_host(&job.host)?;
+        let host_config = self.kwbase.require_host(&job.host)?;
 
-        // A node in a container names its store by another path, so the clearing script might not recognise
-        // it.
-        if !kwbase.exec_prefix.is_empty() && self.inspect_installation(deploy, kwbase).await?.is_running() {
+        // An `exec_prefix` means a container. A node in there names its store by another path, so the
+        // clearing script might not notice that the store is in use.
+        if !host_config.exec_prefix.is_empty()
+            && self.inspect_installation(deploy, host_config).await?.is_running()
+        {
             let message = format!("KWDB runs on host {}, and may be a member; nothing was cleared", job.host);
             return Err(PortError::new(PortErrorKind::Config, message));
         }
@@ -273,6 +281,8 @@ impl<H: HostTransport + ?Sized> NodeLifecycle for DeployScript<H> {
         self.kwbase.check_stop(node).await
     }
 
+    /// Describes a command of an interrupted action that still runs on its host, if there is one. On a
+    /// `deploy.sh` host, a node's start may still be running as `deploy.sh join`.
     async fn work_under_way(&self, begun: &BegunWork) -> Result<Option<String>, PortError> {
         if let BegunWork::Start(host) = begun
             && let Some(deploy) = self.hosts.get(host)

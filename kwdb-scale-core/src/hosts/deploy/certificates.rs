@@ -65,15 +65,15 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         Ok(AuthorityFacts { archive_only: self.hosts.keys().cloned().collect(), ..facts })
     }
 
-    /// For a `deploy.sh` host, reports the archive in place of the certificates, which the script issues from
-    /// it.
+    /// Inspects the certificates of a host. A `deploy.sh` host gets them only when it joins, from an archive
+    /// of the CA, so for such a host this inspects that archive.
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
         let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.look(job).await;
         };
 
-        // Check for a running join first. If there is none, the files that are found afterwards are real
-        // leftovers.
+        // Look for a running join before the files. If none runs, no script is going to remove the temporary
+        // files that are found below.
         let joining = match self.find_running_join(deploy).await {
             Ok(found) => found.map(Fact::Known),
             Err(e) => Some(Fact::Unknown(e.chain())),
@@ -166,6 +166,8 @@ impl<H: HostTransport + ?Sized> CertificateControl for DeployScript<H> {
         self.kwbase.require_authority()?.issuer.clean(&job.tag, command_limit).await
     }
 
+    /// Removes the temporary files of an interrupted installation. For a `deploy.sh` host, those are a partly
+    /// uploaded archive of the CA, and the files that the issuer has made for this job.
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
         let Some(ArchiveTarget { deploy, machine }) = self.archive_target(job)? else {
             return self.kwbase.clean(job).await;

@@ -18,8 +18,8 @@ pub(super) const ADDRESS: &str = "127.0.0.1:26257";
 
 const REINSTALL_CURE: &str = "correct it, or install again";
 
-/// Returns the reason and the cure if the file would not start the configured node after the script has added
-/// its `--join`.
+/// Checks the Docker Compose file `text`, to whose kwbase line `deploy.sh` will append `--join`. Returns the
+/// reason and the cure if the file would then not start the node that `kwbase` configures.
 pub(super) fn file_fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option<(String, &'static str)> {
     // The script edits the file line by line.
     let starts: Vec<&str> = text.lines().filter(|line| line.contains(PROGRAM_IN_CONTAINER)).collect();
@@ -52,12 +52,12 @@ pub(super) fn file_fault(text: &str, mode: &Mode, kwbase: &KwbaseHost) -> Option
 
     // The command names the store and the certificates by their paths in the container.
     let described = owner::expected_start_values(kwbase);
-    let inside = Described {
+    let expected_in_container = Described {
         stores: vec![STORE.to_owned()],
         certs_dir: kwbase.secure().then(|| CERTS.to_owned()),
         ..described
     };
-    if let Some(fault) = line.differs(&inside, kwbase.secure(), None) {
+    if let Some(fault) = line.differs(&expected_in_container, kwbase.secure(), None) {
         return Some(fault);
     }
 
@@ -89,13 +89,13 @@ fn port_fault(file: &Compose, mode: &Mode, words: &[String]) -> Option<(String, 
     let port_of = |flag| arguments.get(flag).and_then(|address| Address::new(address).port());
 
     // `ADDRESS` is the node's address inside its container.
-    let inside = Address::new(ADDRESS).port();
-    let outside = inside.and_then(|port| published_port(file, port));
-    if port_of("listen-addr") != inside || outside != Some(mode.port) {
+    let container_port = Address::new(ADDRESS).port();
+    let host_port = container_port.and_then(|port| published_port(file, port));
+    if port_of("listen-addr") != container_port || host_port != Some(mode.port) {
         let what = format!(
             "does not publish port {} of a node that listens at {} in the container",
             mode.port,
-            inside.unwrap_or_default()
+            container_port.unwrap_or_default()
         );
         return Some((what, REINSTALL_CURE));
     }

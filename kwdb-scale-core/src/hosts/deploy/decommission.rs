@@ -27,6 +27,7 @@ const MARKING_PARTS: u32 = 3;
 
 #[async_trait]
 impl<H: HostTransport + ?Sized> DecommissionControl for DeployScript<H> {
+    /// Marks `nodes`: with `deploy.sh decommission` on the hosts that use the script, and then with kwbase.
     async fn mark(
         &self,
         via: &Gateway,
@@ -59,7 +60,8 @@ impl<H: HostTransport + ?Sized> DecommissionControl for DeployScript<H> {
     ) -> Result<Vec<DecommissionStatus>, PortError> {
         let statuses = self.kwbase.recommission(via, nodes, deadline).await?;
 
-        // `deploy.sh decommission` leaves a polling loop on each host, which is no longer needed.
+        // `deploy.sh decommission` leaves a background process on each host that watches the progress. End
+        // those of the recommissioned nodes.
         if !self.hosts.is_empty() {
             let rows = self.kwbase.status_rows(via, READ_TIMEOUT).await.unwrap_or_default();
             let hosts = rows
@@ -173,8 +175,9 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         }
     }
 
-    /// Finds a `deploy.sh decommission` that may still mark a node. Its background loop does not count,
-    /// because that only polls.
+    /// Describes a running `deploy.sh decommission` on the host that may still mark a node, if there is one.
+    /// When the script ends, it leaves a background loop that only watches the progress. That loop does not
+    /// count.
     async fn find_running_decommission(
         &self,
         deploy: &DeployHost,
@@ -210,13 +213,13 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         }
     }
 
-    /// Kills the script's background loops, and removes leftover output files. A failure is harmless, and
-    /// only logged.
+    /// Kills the background loop with which `deploy.sh decommission` watches the progress on each host, and
+    /// removes leftover output files. A failure is harmless, and only logged.
     pub(super) async fn tidy_after_decommission<'a>(&self, hosts: impl Iterator<Item = &'a DeployHost>) {
         let tidied = hosts.map(|deploy| async move {
-            let kwbase = self.kwbase.require_host(&deploy.name)?;
+            let host_config = self.kwbase.require_host(&deploy.name)?;
             let argv = script_argv(TIDY_SCRIPT, [deploy.install_dir.clone()]);
-            self.kwbase.run_script(kwbase, argv, READ_TIMEOUT).await
+            self.kwbase.run_script(host_config, argv, READ_TIMEOUT).await
         });
         for error in join_all(tidied).await.into_iter().filter_map(Result::err) {
             tracing::info!(error = %error.chain(), "the loop of deploy.sh decommission may still be running");
@@ -224,8 +227,10 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
     }
 }
 
-/// Fails if the script would mark a node that is not in `nodes`, or none at all. It marks every node whose
-/// SQL address has the host `own`, whatever its port.
+/// Fails if `deploy.sh decommission` would mark a node that is not in `nodes`, or none at all.
+///
+/// `own` is the host name or IP address that the installation has recorded for its machine. The script marks
+/// every node whose SQL address has it, so `10.0.0.5` marks both `10.0.0.5:26257` and `10.0.0.5:26258`.
 fn check_marks_only_targets(
     deploy: &DeployHost,
     own: &str,

@@ -29,22 +29,22 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         deploy: &DeployHost,
         node: &StartNode,
     ) -> Result<StartOutcome, PortError> {
-        let kwbase = self.kwbase.require_host(&node.host)?;
-        let seeds = usable_seeds(kwbase, &node.join)?;
-        let installation = self.inspect_installation(deploy, kwbase).await?;
-        let mode = installation.check_can_join(deploy, kwbase, &node.mode)?;
+        let host_config = self.kwbase.require_host(&node.host)?;
+        let seeds = usable_seeds(host_config, &node.join)?;
+        let installation = self.inspect_installation(deploy, host_config).await?;
+        let mode = installation.check_can_join(deploy, host_config, &node.mode)?;
 
-        let argv = join_argv(deploy, kwbase, &mode, seeds, node.deadline)?;
+        let argv = join_argv(deploy, host_config, &mode, seeds, node.deadline)?;
         let file = output_file(deploy, ScriptCommand::Join);
         let dir = deploy.install_dir.trim_end_matches('/');
 
         tracing::debug!(host = %deploy.name, dir, "deploy.sh join");
-        match spawn_detached(&**self.kwbase.transport(), kwbase, argv, &file, node.deadline).await? {
+        match spawn_detached(&**self.kwbase.transport(), host_config, argv, &file, node.deadline).await? {
             Spawned::Running(pid) => Ok(StartOutcome::StillStarting(pid)),
             // On success the script removes its own output file, in case the caller is gone.
             Spawned::Ended(end) if end.success() => Ok(StartOutcome::Started),
             Spawned::Ended(end) => {
-                let text = take_output(&**self.kwbase.transport(), kwbase, &file).await?;
+                let text = take_output(&**self.kwbase.transport(), host_config, &file).await?;
                 Ok(StartOutcome::Failed(explain_failed_join(end, &text)))
             }
         }
@@ -60,14 +60,17 @@ impl<H: HostTransport + ?Sized> DeployScript<H> {
         self.run_leftovers_script(host, "take-back").await.map(drop)
     }
 
-    /// Runs an action of `leftovers.sh`, and returns the paths that are left afterwards.
+    /// Runs the action `verb` of `leftovers.sh`, which deals with the files of an interrupted `deploy.sh
+    /// join`. Returns the paths that are left afterwards.
     async fn run_leftovers_script(&self, host: &DeployHost, verb: &str) -> Result<Vec<String>, PortError> {
-        let kwbase = self.kwbase.require_host(&host.name)?;
+        let host_config = self.kwbase.require_host(&host.name)?;
         let keep = if host.keep_ca_key { "keep" } else { "" };
         let dir = host.install_dir.trim_end_matches('/');
         let arguments = [verb, dir, host.root.as_str(), keep].map(str::to_owned);
-        let output =
-            self.kwbase.run_script(kwbase, script_argv(LEFTOVERS_SCRIPT, arguments), READ_TIMEOUT).await?;
+        let output = self
+            .kwbase
+            .run_script(host_config, script_argv(LEFTOVERS_SCRIPT, arguments), READ_TIMEOUT)
+            .await?;
 
         let reply = Reply::read(&output.stdout);
         if !reply.is_complete() {
@@ -148,7 +151,7 @@ fn join_argv(
 fn own_status_command(kwbase: &KwbaseHost, mode: &Mode) -> Result<CommandLine, CommandError> {
     match mode.method {
         InstallMethod::Bare => kwbase.node_status(&mode.address(), StatusOptions::default()),
-        // The same command as the script's, without the terminal.
+        // Enter the container as `deploy.sh` does, but without a terminal.
         InstallMethod::Container => {
             let exec_prefix = ["docker", "exec", "-i", CONTAINER].map(str::to_owned).to_vec();
             let program = PROGRAM_IN_CONTAINER.to_owned();
@@ -292,8 +295,9 @@ mod tests {
         }
 
         // The script's loop was killed before the script itself, which then reports a failed start.
-        let first = format!("{}kwdb-scale exit 1\nkwdb-scale died\n", error_line("Start KaiwuDB failed."));
-        assert!(explain_failed_join(EXIT_1, &first).contains(ended));
+        let loop_killed_first =
+            format!("{}kwdb-scale exit 1\nkwdb-scale died\n", error_line("Start KaiwuDB failed."));
+        assert!(explain_failed_join(EXIT_1, &loop_killed_first).contains(ended));
     }
 
     /// `join.sh` wraps `deploy.sh`. It prints `kwdb-scale exit` with the exit code of `deploy.sh`, and

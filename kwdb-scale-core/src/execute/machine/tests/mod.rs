@@ -388,8 +388,8 @@ fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning(
     assert!(!after.nodes[&5].is_marked, "node 5 must not be marked");
 }
 
-/// A member dies just after the preflight passed. That counts as drift from the plan and is refused, instead
-/// of being waited for.
+/// A member dies just after the checks at the start of the run (the preflight) have passed. Nothing has been
+/// changed yet, so the operation refuses its outdated plan, and does not wait for the member.
 #[test]
 fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
     let world = World::new(5);

@@ -74,8 +74,8 @@ fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
 
 #[test]
 fn reports_a_node_that_is_restarted_after_its_stop() {
-    // The node restarts 1 s after its stop, which is at once, or 4 s after it, while it is watched to stay
-    // down.
+    // Something restarts the node 1 s or 4 s after its stop. The operation must notice both, because it waits
+    // a while to see that a stopped node stays down.
     for seconds in [1, 4] {
         let mut world = World::new(4);
         world.restarts_after = Some(seconds);

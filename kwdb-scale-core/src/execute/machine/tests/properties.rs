@@ -76,8 +76,9 @@ fn after_the_mark(mishap: Mishap) -> Vec<Mishap> {
     [vec![Mishap::Nothing; 5], vec![mishap]].concat()
 }
 
-/// [`Run`] asserts that no action begins without its record and the lock. After a trouble that passes, the
-/// run must end as an undisturbed one does.
+/// The journal or the lock fails in each possible way, at each record of a replacement, an undo and a pause.
+/// [`Run`] asserts that no action begins without its record and the lock. If the failure is temporary, the
+/// run must end as it does without one.
 #[test]
 #[ignore = "slow"]
 fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
@@ -110,8 +111,9 @@ fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
     }
 }
 
-/// The journal's store fails just before node 4 would be stopped, or its hook run. A pause that is requested
-/// during this outage wins: the node stays up, and no hook runs.
+/// The shared store becomes unreachable just before node 4 would be stopped, or its hook run, so the
+/// operation waits. A pause is requested meanwhile. The operation then pauses instead of going on: the node
+/// stays up, and no hook runs.
 #[test]
 fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
     let removal = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
@@ -120,14 +122,14 @@ fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
         let start = || Run::new(World::new(4), make_plan(&World::new(4), goal.clone()));
         // A first run finds the position of the hook or the stop in the journal.
         let (_, _, records) = start().run(&[]);
-        let held = records.iter().position(|record| {
+        let delayed_record = records.iter().position(|record| {
             matches!(record, Record::HookStarted { .. } | Record::Intent { act: Act::Stop { .. }, .. })
         });
 
         // The second run has the outage there. It waits for the store, because that is shared.
         let mut run = start();
         run.store.is_shared = true;
-        run.store.trouble_at_record = Some((held.unwrap(), Trouble::Outage));
+        run.store.trouble_at_record = Some((delayed_record.unwrap(), Trouble::Outage));
         run.pauses_in_outage = true;
         let (world, end, records) = run.run(&[]);
 
@@ -148,8 +150,9 @@ fn guard_recommissions_without_a_record_and_a_lease() {
     assert!(end.to_string().contains("were recommissioned") && !world.nodes[&5].is_marked, "{end}");
 }
 
-/// A member dies while the journal's store is down, so the guard recommissions. Another process takes the
-/// lock meanwhile. The operation is now that process's, so the advice is to watch it.
+/// A member dies while the shared store is down, so the guard recommissions the leaving node. Meanwhile
+/// another process takes the lock, which is what "taken over" means here. So the ending advises watching the
+/// operation, not undoing it.
 #[test]
 fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
@@ -173,6 +176,8 @@ fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
 fn guard_recommissions_while_an_undo_waits_for_the_store() {
     for trouble in [Trouble::SlowJournal, Trouble::Outage] {
         let mut mishaps = after_the_mark(Mishap::Store(trouble));
+        // One mishap comes at each poll. `Freeze` keeps replicas from moving, and `CancelUndo` requests the
+        // undo.
         mishaps.extend([Mishap::Freeze, Mishap::CancelUndo, Mishap::Nothing, Mishap::KillStaying]);
 
         let (world, end, _) = shrinking_run().run(&mishaps);
@@ -200,8 +205,9 @@ fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
     assert!(world.nodes[&5].is_marked, "{end}");
 }
 
-/// Ranges go from five replicas to three as node 5 leaves. A range that keeps more stalls the scale-in, even
-/// if node 5 is empty.
+/// Ranges go from five replicas to three as node 5 leaves. KWDB's allocator, which adds and removes replicas,
+/// stops part of the way. If a range still has more than three, the scale-in must stall, even if node 5 is
+/// empty.
 #[test]
 fn scale_in_stalls_whenever_the_allocator_stops() {
     let mut stalls_with_an_empty_node = 0;

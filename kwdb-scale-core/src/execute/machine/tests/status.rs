@@ -14,8 +14,8 @@ fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
     Run::new(world, plan).run(&[])
 }
 
-/// Node 4 leaves. The decommission status either shows it empty, or is not offered by the port, which is no
-/// obstacle.
+/// Node 4 leaves, and two members are asked for its decommission status. In the first case both report it
+/// empty. In the second the adapter cannot read such a status, and the scale-in finishes without it.
 #[test]
 fn asks_two_members_before_a_node_counts_as_empty() {
     let no_replicas = Some(BTreeMap::new());

@@ -103,8 +103,9 @@ pub(in crate::execute) fn request_moves(ctx: &mut Ctx<'_>, work: &mut Balancing)
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
 }
 
-/// Returns `true` if requests are known to be harmless. They bypass the switches of the replicate queue
-/// (`ManuallyEnqueue`, store.go).
+/// Returns `true` if ranges may be nudged towards the new nodes: no pause is due, the cluster has several
+/// replicas of each range, all its members are healthy, and balancing is not switched off. A nudge bypasses
+/// the settings that switch the replicate queue off (`ManuallyEnqueue`, store.go).
 fn are_requests_harmless(ctx: &Ctx<'_>) -> bool {
     let obs = ctx.obs;
     let ledger = &ctx.state.ledger;
@@ -127,8 +128,9 @@ fn has_left(plan: &Plan, node: &Node) -> bool {
     node.decommissioning == Fact::Known(true) && (was_removed || plan.leaving(node.id).is_some())
 }
 
-/// Evaluates the last round. Returns the number of replicas that requests can still bring to the new nodes,
-/// and the ranges to request next.
+/// Chooses the next batch (round) of ranges to nudge towards the new nodes. Returns the number of replicas
+/// that nudges can still bring them, and that batch. Sets `rounds.is_over` if they lack none, or if several
+/// batches in a row have moved nothing.
 ///
 /// Returns `None` if the poll has not listed the ranges, or a new node has not reported its stores.
 fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64, Vec<RangeId>)> {
@@ -136,18 +138,18 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     let ranges = obs.ranges.known()?;
     let joined =
         ctx.state.ledger.joined.values().map(|id| obs.nodes.get(id).filter(|node| !node.stores.is_empty()));
-    let new: Vec<&Node> = joined.collect::<Option<_>>()?;
-    score_last_round(rounds, ranges, &new);
+    let new_nodes: Vec<&Node> = joined.collect::<Option<_>>()?;
+    score_last_round(rounds, ranges, &new_nodes);
 
-    let relational = Shortfall::new(obs, ranges, &new, RangeKind::Relational);
-    let series = Shortfall::new(obs, ranges, &new, RangeKind::TimeSeries);
+    let relational = Shortfall::new(obs, ranges, &new_nodes, RangeKind::Relational);
+    let series = Shortfall::new(obs, ranges, &new_nodes, RangeKind::TimeSeries);
     let awaits_series = series.replicas > 0 && is_balancing_series(obs);
     let requests_series = awaits_series && ctx.state.ledger.plan.may_request_series();
     let left = relational.replicas + if requests_series { series.replicas } else { 0 };
 
     let is_futile = rounds.futile >= Some(MAX_FUTILE_ROUNDS);
     rounds.is_over = left == 0 || is_futile;
-    if is_futile && !is_near_share(left, ranges, &new) {
+    if is_futile && !is_near_share(left, ranges, &new_nodes) {
         ctx.note("requests no longer move replicas to the new nodes: KWDB continues at its own pace");
     }
     // KWDB balances only the number of ranges, so relational ones that arrive first would keep time-series
@@ -163,7 +165,7 @@ fn next_round(ctx: &mut Ctx<'_>, rounds: &mut Rounds, pace: Pace) -> Option<(u64
     // Remember each range's replicas on the new nodes, so that the next round can tell whether it has moved.
     rounds.before.retain(|range, _| ctx.state.requests.is_open(*range));
     for range in &chosen {
-        rounds.before.entry(range.range_id).or_insert(replicas_on(&new, range));
+        rounds.before.entry(range.range_id).or_insert(replicas_on(&new_nodes, range));
     }
     Some((left, chosen.iter().map(|range| range.range_id).collect()))
 }
@@ -186,7 +188,9 @@ impl<'a> Shortfall<'a> {
     }
 }
 
-/// Records whether the requests that were answered since the last scan have moved a replica to a new node.
+/// Checks whether the last batch of nudges has brought a replica to one of the `new` nodes. `rounds.futile`
+/// counts the batches in a row that have not. `rounds.before` has each range's earlier number of replicas on
+/// them.
 fn score_last_round(rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
     let answered = BTreeSet::from_iter(std::mem::take(&mut rounds.answered));
     if answered.is_empty() {
@@ -209,22 +213,23 @@ fn is_near_share(lacking: u64, ranges: &[RangeRow], new: &[&Node]) -> bool {
     lacking <= TRIAL_RANGES.max(held / 10) as u64
 }
 
-/// Chooses the ranges of the next round: a sample of those that a new node lacks. It is small unless the last
-/// round has moved a replica.
+/// Chooses the next batch of ranges to nudge, among those of which a new node has no replica. The batch has
+/// at most `TRIAL_RANGES`, unless the last one has moved a replica.
 fn choose_ranges<'a>(
     ranges: &'a [RangeRow],
     shortfall: &Shortfall<'_>,
     rounds: &Rounds,
 ) -> Vec<&'a RangeRow> {
-    let idle = movable(ranges, shortfall.kind).filter(|range| range.learners.is_empty());
-    let mut wanted: Vec<&RangeRow> =
-        idle.filter(|range| replicas_on(&shortfall.nodes, range) < shortfall.nodes.len()).collect();
+    let not_being_copied = movable(ranges, shortfall.kind).filter(|range| range.learners.is_empty());
+    let mut wanted: Vec<&RangeRow> = not_being_copied
+        .filter(|range| replicas_on(&shortfall.nodes, range) < shortfall.nodes.len())
+        .collect();
 
     // Request a range twice before moving on to others, because the first request often only transfers its
     // lease.
     wanted.sort_by_cached_key(|range| {
-        let failures = rounds.tries.get(&range.range_id).map_or(0, |tries| tries / 2);
-        (failures, shuffled(range.range_id))
+        let pairs_of_tries = rounds.tries.get(&range.range_id).map_or(0, |tries| tries / 2);
+        (pairs_of_tries, shuffled(range.range_id))
     });
 
     // Request only half of the missing ranges, because KWDB moves others by itself meanwhile.
@@ -250,8 +255,11 @@ fn holders(range: &RangeRow) -> impl Iterator<Item = StoreId> {
     range.replicas.iter().chain(&range.learners).copied()
 }
 
-/// Returns for each member how many more ranges of one kind it needs. KWDB's tolerance is for all ranges
-/// together, so it is applied once, to the relational ones.
+/// Returns how many more ranges of `kind` each member needs for an even spread.
+///
+/// KWDB accepts a store that is somewhat below its target, counting both kinds together. That tolerance is
+/// given to the relational ranges alone: with targets of 100 and a threshold of 5 %, a store needs 95
+/// relational ranges, but 100 time-series ones.
 fn lacking_ranges_by_node(obs: &Observation, ranges: &[RangeRow], kind: RangeKind) -> BTreeMap<NodeId, u64> {
     let ranges = movable(ranges, kind);
     let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
@@ -279,9 +287,11 @@ fn lacking_ranges_by_node(obs: &Observation, ranges: &[RangeRow], kind: RangeKin
     lacking
 }
 
-/// Returns the first ranges of `offered`, until `LARGE_AHEAD` large ones are chosen or arriving for each new
-/// store in `filling`. This keeps small ranges from overtaking the large ones. Ranges that `rows` lacks are
-/// skipped.
+/// Returns the first ranges of `offered`, which may be nudged now. The list ends once each new store in
+/// `filling` has `LARGE_AHEAD` large ranges chosen or arriving. This keeps small ranges from overtaking the
+/// large ones. Ranges that `rows` lacks are skipped.
+///
+/// For example, with room for two large ranges, "large, small, large, small" gives the first three.
 fn requestable_now(
     offered: &[RangeId],
     rows: &[MoveRow],

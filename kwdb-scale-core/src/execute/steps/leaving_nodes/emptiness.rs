@@ -217,22 +217,28 @@ impl Counts {
     }
 }
 
-/// Records a count, and reports it if it has changed.
+/// Records that `left` replicas remain on the leaving `nodes`, and reports progress if that number has
+/// changed.
 fn report_replicas(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left: u64) {
     // After a resume the first count is below the total, so also use the count from the time of the mark.
-    let held = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
-    let held = held.fold(0_u64, |sum, count| sum.saturating_add(*count));
+    let replicas_at_mark = nodes.iter().filter_map(|node| ctx.state.ledger.held.get(node));
+    let replicas_at_mark = replicas_at_mark.fold(0_u64, |sum, count| sum.saturating_add(*count));
 
-    // Most ranges may be waiting for the mark, so the rate so far does not predict the end.
+    // Before a repair has marked its nodes, most ranges may not be moving yet. So give no time estimate.
     let awaits_mark = matches!(ctx.state.current_step(), Some(Step::MarkGone { .. }));
 
-    let drain = &mut work.moves.watch;
-    let has_changed = drain.left() != left;
-    drain.record_count(ctx.at, left);
+    let watch = &mut work.moves.watch;
+    let has_changed = watch.left() != left;
+    watch.record_count(ctx.at, left);
     if has_changed {
-        let (per_minute, eta) = drain.rate_and_eta();
+        let (per_minute, eta) = watch.rate_and_eta();
         let eta = if awaits_mark { None } else { eta };
-        ctx.notify.push(Progress::Replicas { left, of: drain.highest_count().max(held), per_minute, eta });
+        ctx.notify.push(Progress::Replicas {
+            left,
+            of: watch.highest_count().max(replicas_at_mark),
+            per_minute,
+            eta,
+        });
     }
 }
 
@@ -240,17 +246,17 @@ fn report_replicas(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], left
 /// changed.
 fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replicas: u64) {
     let plan = ctx.plan();
-    let has_blocks = work.sizes.record_blocks(ctx.looked, nodes);
+    let has_read_compression = work.sizes.record_blocks(ctx.looked, nodes);
     match logical_bytes_left(ctx, &planned_stores(&plan, nodes), replicas) {
         Some(logical) => work.sizes.record_list(logical),
-        None if has_blocks => {}
+        None if has_read_compression => {}
         None => return,
     }
 
-    // An upper bound would remain as the total, so wait for the measurements. A repair takes none.
     let are_dead = nodes.iter().any(|node| plan.gone().contains(node));
-    // Until its blocks are measured, the size of time-series data is only an upper bound, which would remain
-    // as the reported total. So wait for that, except for dead nodes, which are not measured.
+    // Until its compression is measured, the size of time-series data is only an upper bound, which would
+    // stay as the total of the progress line. So report nothing yet, except for dead nodes, which are not
+    // measured.
     if work.sizes.next_query().is_some() && !are_dead {
         return;
     }
@@ -272,7 +278,8 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
     }
 }
 
-/// Returns the logical bytes of the `replicas` that are left on `stores`, if this poll has read them.
+/// Returns the size of the `replicas` that are left on `stores`, as the bytes of their rows (logical bytes),
+/// not of their files. Returns `None` if this poll has not read the sizes.
 fn logical_bytes_left(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) -> Option<Logical> {
     let rows = nudge::listed_moves(ctx.looked)?;
     let sizes = ctx.details().sizes?.known()?.clone();
@@ -283,13 +290,14 @@ fn logical_bytes_left(ctx: &Ctx<'_>, stores: &BTreeSet<StoreId>, replicas: u64) 
         return Some(logical);
     }
 
-    // The list may be cut off, so use the stores' own sizes. Those lag, and never change for a dead store, so
-    // scale them by the share of the replicas that are left.
+    // The list has reached its limit and may be incomplete, so use the sizes that the stores report. Those
+    // lag, and never change for a dead store. So if the stores report 1000 replicas and 400 are left, take 40
+    // %.
     let bytes: Option<u64> =
         sizes.iter().filter(|row| stores.contains(&row.store_id)).map(|row| row.logical_bytes).sum();
-    let reported: Option<u64> =
+    let reported_replicas: Option<u64> =
         stores.iter().map(|store| ctx.obs.node_of_store(*store)?.stores.get(store)?.status.range_count).sum();
-    let share_left = (replicas as f64 / reported?.max(1) as f64).min(1.0);
+    let share_left = (replicas as f64 / reported_replicas?.max(1) as f64).min(1.0);
     logical.scale_to(bytes? as f64 * share_left);
     Some(logical)
 }
@@ -300,8 +308,9 @@ fn wake_for_count(ctx: &mut Ctx<'_>, work: &Removal, due: Timestamp) {
     ctx.wake(due.max(next));
 }
 
-/// Describes what to wait for, unless the decommission status from every queried member shows the nodes as
-/// marked and empty. Also returns `None` if the port cannot read the status.
+/// Checks that the decommission status from every queried member shows `nodes` as marked and empty. If not,
+/// returns the text of a wait for that. Returns `None` if they do, or if the adapter cannot read such a
+/// status.
 fn status_objection(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<String> {
     ctx.looked.statuses.iter().find_map(|(gateway, answer)| {
         let statuses = match answer {

@@ -162,7 +162,8 @@ pub(in crate::execute) fn hold_until_over(ctx: &Ctx<'_>, errands: &Errands, mut 
     }
 }
 
-/// Returns a stop if ranges have yet to drop replicas, and none has finished within the policy's stall time.
+/// Returns a stop if ranges have more replicas than the smaller cluster needs, and the number of such ranges
+/// has not fallen for `stall_after`.
 fn stop_if_stalled(ctx: &Ctx<'_>) -> Option<Verdict> {
     let Phase::Dropping { ranges, lowest: (_, since) } = &ctx.state.guard else { return None };
     let limit = ctx.state.policy().stall_after;
@@ -175,8 +176,8 @@ fn stop_if_stalled(ctx: &Ctx<'_>) -> Option<Verdict> {
     Some(Verdict::stop_with(StopReason::Stalled, message, Vec::new(), vec![next]))
 }
 
-/// Counts the ranges that have yet to drop replicas, if this poll has read them, and schedules the next
-/// count.
+/// Tells the guard which ranges still have more replicas than the smaller cluster needs, if this poll has
+/// read the ranges. Also sets the time of the next such count.
 fn pass_count_to_guard(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     let Some(Step::AwaitEmpty { nodes }) = ctx.state.current_step() else { return };
     if !ctx.state.guard.needs_counts() || !nodes.iter().all(|node| ctx.state.roster.is_marked(*node)) {
@@ -185,13 +186,13 @@ fn pass_count_to_guard(ctx: &mut Ctx<'_>, errands: &mut Errands) {
 
     let marked: BTreeSet<NodeId> = nodes.iter().copied().chain(rivals::marked_by_others(ctx)).collect();
     let members_before = ctx.obs.counted_members() + marked.len();
-    let Fact::Known(found) = shrinking_from(ctx.obs, members_before) else { return };
-    ctx.state.guard.advance(Input::Count(found, ctx.at));
+    let Fact::Known(shrinking_ranges) = shrinking_from(ctx.obs, members_before) else { return };
+    ctx.state.guard.advance(Input::Count(shrinking_ranges, ctx.at));
 
-    // Ranges mostly drop their replicas early in the step, so the pause is then only as long as the last
-    // scan.
-    let is_young = ctx.at.duration_since(ctx.entered()) < FREQUENT_COUNTS_FOR;
-    let pause = if is_young { ctx.state.schedule.last_scan() } else { scan_pause(ctx.state) };
+    // Ranges mostly drop their replicas early in the step. So count often then: wait only as long as the last
+    // list of the ranges took.
+    let is_early_in_step = ctx.at.duration_since(ctx.entered()) < FREQUENT_COUNTS_FOR;
+    let pause = if is_early_in_step { ctx.state.schedule.last_scan() } else { scan_pause(ctx.state) };
     errands.next_count = Some(later(ctx.at, pause));
 }
 
@@ -202,12 +203,14 @@ fn read_expirations(ctx: &Ctx<'_>) -> Option<BTreeMap<NodeId, Timestamp>> {
     Some(remaining_members(ctx).filter_map(|node| Some((node.id, *node.expiration.known()?))).collect())
 }
 
-/// Collects what the guard needs to decide whether the recommissioned `nodes` are marked again.
+/// After the leaving `nodes` were recommissioned, collects the facts by which the guard decides whether to
+/// mark them again: which of them show a mark, and the cluster's health problems. `troubles` are the
+/// remaining members that are down or draining.
 fn read_health(ctx: &Ctx<'_>, nodes: &[NodeId], troubles: &[Trouble]) -> Health {
-    let states = Vec::from_iter(recommissioned_nodes(ctx).into_iter().map(|node| mark_of(ctx, node)));
-    let marks = if states.contains(&MarkState::Unclear) {
+    let mark_states = Vec::from_iter(recommissioned_nodes(ctx).into_iter().map(|node| mark_of(ctx, node)));
+    let marks = if mark_states.contains(&MarkState::Unclear) {
         Marks::Disputed
-    } else if states.contains(&MarkState::Set) {
+    } else if mark_states.contains(&MarkState::Set) {
         Marks::Set
     } else {
         Marks::Cleared
@@ -248,7 +251,8 @@ fn is_dead(ctx: &Ctx<'_>, node: NodeId) -> bool {
     ctx.obs.nodes.get(&node).is_some_and(|node| is_down(ctx.obs, node))
 }
 
-/// Returns a wait until the members see a mark that was just set again.
+/// After the guard has recommissioned `nodes` and the operation has marked them again, returns a wait until
+/// enough members see the new mark. Waits for at most `act_deadline`.
 fn await_visible_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     let is_recent =
         ctx.state.ledger.has_just_marked() && ctx.has_acted_within(ctx.state.policy().act_deadline);
@@ -260,7 +264,8 @@ fn await_visible_mark(ctx: &Ctx<'_>, nodes: &[NodeId]) -> Option<Verdict> {
     Some(Verdict::Wait(format!("{needed} members to see the mark of {}", names(&ctx.state.ledger, nodes))))
 }
 
-/// Sends the ranges that must drop replicas to their queues, once all members show the mark.
+/// Nudges the ranges that have more replicas than the smaller cluster needs, so that they drop them soon.
+/// Does so only once the members see `nodes` marked.
 fn request_replica_drops(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId]) {
     // If a concurrent operation has just marked a node, one of the two is about to recommission, and these
     // ranges may then need all their replicas.
@@ -274,12 +279,13 @@ fn request_replica_drops(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId
     ctx.send(|sender| work.errands.urgent.send_due(sender, &wanted));
 }
 
-/// Turns the guard's decision about the recommissioned nodes into a wait, a stop or a new mark.
+/// Carries out the guard's decision after the leaving `nodes` were recommissioned: to wait until that shows
+/// and the cluster is healthy, to mark them again, or to stop.
 fn follow_recovery(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], recovery: Recovery) -> Verdict {
     let needed = ctx.state.views_needed();
-    let returned = recommissioned_nodes(ctx);
-    let list = names(&ctx.state.ledger, &returned);
-    let are = verb(&returned, "is", "are");
+    let recommissioned = recommissioned_nodes(ctx);
+    let list = names(&ctx.state.ledger, &recommissioned);
+    let are = verb(&recommissioned, "is", "are");
 
     match recovery {
         Recovery::AwaitClearedMarks => {
@@ -296,6 +302,8 @@ fn follow_recovery(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], rec
         Recovery::MarkAgain | Recovery::RecordMark => {
             request_regrowth(ctx, &mut work.errands);
             ctx.state.timers.note_preconditions_met();
+            // An unanswered recommission could still arrive, and clear the new mark. `RecordMark` does not
+            // wait, because it only repeats a mark that is there, for the journal.
             if recovery == Recovery::MarkAgain
                 && let Some(waiting) = arrivals::await_arrival(ctx, Call::Recommission, nodes)
             {
@@ -311,7 +319,8 @@ fn follow_recovery(ctx: &mut Ctx<'_>, work: &mut Emptying, nodes: &[NodeId], rec
     }
 }
 
-/// Returns the stop for a mark that the guard has had to clear too often. `recommissioned` names its nodes.
+/// Returns the stop of a scale-in whose guard has recommissioned the leaving nodes too often, each time
+/// because a member failed. `recommissioned` has the names of those nodes, for the message.
 fn give_up(ctx: &Ctx<'_>, errands: &Errands, recommissioned: &str) -> Verdict {
     let ledger = &ctx.state.ledger;
     // The journal does not name the member, so a resumed run knows it only if it is still down.
@@ -327,20 +336,24 @@ fn give_up(ctx: &Ctx<'_>, errands: &Errands, recommissioned: &str) -> Verdict {
     Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), next)
 }
 
-/// Requests the ranges that have dropped replicas and need them back. Omits ranges that have all their
-/// voters, even if one is down, because the queue cannot help them.
+/// After a recommission, nudges the ranges that have dropped replicas for the smaller cluster and now need
+/// them back. Skips a range that has enough replicas of which one is down, because its queue cannot help it.
 fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     let health = range_health(ctx.obs, ctx.obs.counted_members(), &BTreeSet::new());
-    let need: BTreeMap<RangeId, u32> =
+    let needed_by_range: BTreeMap<RangeId, u32> =
         health.known().into_iter().flat_map(|h| &h.under_replicated).map(|u| (u.range, u.need)).collect();
     let count_lacking = |r: &RangeRow| {
-        need.get(&r.range_id).map_or(0, |need| (*need as usize).saturating_sub(r.replicas.len()))
+        needed_by_range.get(&r.range_id).map_or(0, |need| (*need as usize).saturating_sub(r.replicas.len()))
     };
 
-    let short = ctx.obs.ranges.known().into_iter().flatten().filter(|range| count_lacking(range) > 0);
-    let lacking = short.clone().map(count_lacking).sum();
-    let wanted =
-        Vec::from_iter(short.map(|r| Wanted { range: r.range_id, kind: r.kind, voters: r.replicas.clone() }));
+    let ranges_lacking_replicas =
+        ctx.obs.ranges.known().into_iter().flatten().filter(|range| count_lacking(range) > 0);
+    let lacking = ranges_lacking_replicas.clone().map(count_lacking).sum();
+    let wanted = Vec::from_iter(ranges_lacking_replicas.map(|r| Wanted {
+        range: r.range_id,
+        kind: r.kind,
+        voters: r.replicas.clone(),
+    }));
     ctx.send(|sender| errands.urgent.send_due(sender, &wanted));
 
     // A new lowest number of missing replicas is progress, and postpones the timeout.
@@ -350,8 +363,8 @@ fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     }
 }
 
-/// Waits until `problems` have passed, so that `nodes` can be marked again. Stops after the policy's stall
-/// time.
+/// After the leaving `nodes` were recommissioned, waits for the cluster's health `problems` to pass, so that
+/// the nodes can be marked again. Stops the operation after `stall_after`.
 fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems: Vec<String>) -> Verdict {
     let mut next = Vec::from_iter(sickness::advice_before_resume(ctx, &down_members(ctx)));
     next.extend(warn_of_dead_returnees(ctx));
@@ -373,8 +386,8 @@ fn await_health(ctx: &mut Ctx<'_>, errands: &Errands, nodes: &[NodeId], problems
     Verdict::Wait(format!("the cluster to be healthy, to mark {leaving} again ({first})"))
 }
 
-/// Warns of each recommissioned node that has proven dead, because it is a dead member now. Returns those
-/// warnings.
+/// Warns of each leaving node that was recommissioned and has turned out to be dead. Without its mark, it is
+/// a dead member that needs a repair. Returns the texts of the warnings.
 fn warn_of_dead_returnees(ctx: &mut Ctx<'_>) -> Vec<String> {
     let mut dead = recommissioned_nodes(ctx);
     dead.retain(|node| is_dead(ctx, *node));
@@ -411,6 +424,7 @@ fn troubled_members(ctx: &Ctx<'_>, is_wanted: fn(Trouble) -> bool) -> Vec<NodeId
     Vec::from_iter(BTreeSet::from_iter(members))
 }
 
+/// Describes the remaining members that are down, or else those that are draining.
 fn describe_troubles(ctx: &Ctx<'_>) -> String {
     let down = down_members(ctx);
     if !down.is_empty() {
@@ -436,6 +450,8 @@ fn explain_delayed_stop(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     ));
 }
 
+/// Warns that the guard cannot react to a failed member, because the leaving `nodes` are not live, and so
+/// cannot be recommissioned.
 fn warn_that_nodes_stay_marked(ctx: &mut Ctx<'_>, nodes: &[NodeId]) {
     let down = down_members(ctx);
     let trouble = if down.is_empty() { describe_troubles(ctx) } else { sickness::advise(ctx, &down) };

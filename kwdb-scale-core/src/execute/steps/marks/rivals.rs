@@ -108,8 +108,9 @@ fn node_to_compare(ctx: &Ctx<'_>, since: Timestamp) -> Option<NodeId> {
     ours.iter().nth(usize::try_from(rounds).unwrap_or(usize::MAX)).copied()
 }
 
-/// Marks our nodes again if one has lost its mark just after a concurrent operation was seen. Both had marked
-/// that node, and the other one has recommissioned it as it yielded.
+/// Marks `nodes` again if one has lost its mark just after a second operation was seen marking nodes. For
+/// example, this one removes nodes 4 and 5, and the other 5 and 6. The other yields and recommissions its
+/// nodes, which clears the mark of node 5.
 fn restore_shared_mark(ctx: &Ctx<'_>, rivals: &Rivals, nodes: &[NodeId]) -> Option<Verdict> {
     let needed = ctx.state.views_needed();
     let is_cleared = nodes.iter().any(|node| mark_state(ctx.looked, *node, needed) == MarkState::Clear);

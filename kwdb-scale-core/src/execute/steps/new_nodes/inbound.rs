@@ -71,7 +71,8 @@ pub(in crate::execute) fn await_open(
     None
 }
 
-/// Updates the blocked connections. One that could not be tested keeps its state.
+/// Reads the test connections from the members' hosts to the new node. Warns of each blocked one, and keeps
+/// it in `work.blocked` until a test finds it open.
 fn record_connections(ctx: &mut Ctx<'_>, work: &mut Joining, facts: &HostFacts) {
     let has_brpc = Capabilities::of(ctx.obs.version().known().copied()).brpc_addr;
 
@@ -95,7 +96,8 @@ fn record_connections(ctx: &mut Ctx<'_>, work: &mut Joining, facts: &HostFacts) 
     }
 }
 
-/// Describes how a connection failed, if that proves that its port is blocked.
+/// Returns how a test connection to the new node has failed, if that proves that a firewall or the network
+/// blocks it. `facts` are those of the new node's host.
 fn symptom(facts: &HostFacts, connection: &Reach) -> Option<&'static str> {
     // A refusal proves a firewall only if the node listens there. A live node does on its RPC port, but the
     // configured brpc address may just be wrong.
@@ -114,13 +116,13 @@ fn effect_of_blocked_port(service: Service) -> &'static str {
     }
 }
 
-/// Returns `true` if the node is known to listen on the port of `address`. Docker listens on a published port
-/// even if the node does not.
+/// Returns `true` if the node is known to listen on the port of `address`. Docker itself listens on a port
+/// that it publishes, so a listener there is proof only if the inspection ran inside the container.
 fn node_listens(facts: &HostFacts, address: &Address) -> bool {
     let mut ports = facts.setup.mapping.iter().flat_map(|mapping| &mapping.ports);
     let is_published = ports.any(|(outside, _)| Some(*outside) == address.port());
-    let is_inside = facts.machine.as_deref().is_some_and(|machine| machine.inside);
-    (is_inside || !is_published)
+    let was_inspected_in_container = facts.machine.as_deref().is_some_and(|machine| machine.inside);
+    (was_inspected_in_container || !is_published)
         && facts.listening.known().is_some_and(|all| all.iter().any(|at| at.port() == address.port()))
 }
 

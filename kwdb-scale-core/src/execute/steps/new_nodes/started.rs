@@ -74,14 +74,15 @@ pub(in crate::execute) fn has_exited(
     work.absences >= 2
 }
 
-/// Counts the consecutive inspections without a process or a listener, and keeps the end of the node's log.
+/// Records an inspection of the `host` whose node the action `start` has started. `work.absences` counts the
+/// inspections in a row that found neither a process nor an open port. `work.log` keeps the end of the log.
 fn record_inspection(ctx: &Ctx<'_>, work: &mut Started, host: &HostName, start: &Act) {
     let facts = ctx.looked.hosts.get(host).and_then(Fact::known);
     // For each begun action, the poll describes the process that still runs, or has `None` if it found none.
     let nothing_runs = Fact::Known(None);
     let has_no_process = ctx.looked.begun.iter().any(|(act, found)| act == start && *found == nothing_runs);
-    let is_silent = facts.and_then(|facts| facts.listening.known()).is_some_and(Vec::is_empty);
-    work.absences = if has_no_process && is_silent { work.absences + 1 } else { 0 };
+    let nothing_listens = facts.and_then(|facts| facts.listening.known()).is_some_and(Vec::is_empty);
+    work.absences = if has_no_process && nothing_listens { work.absences + 1 } else { 0 };
 
     if let Some(facts) = facts
         && !facts.log_end.is_empty()

@@ -124,8 +124,9 @@ pub(in crate::execute) fn decide(ctx: &mut Ctx<'_>, polls: &mut u32) -> Verdict 
     Verdict::stop_with(StopReason::Refused, message, evidence, vec![advice.to_owned()])
 }
 
-/// Chooses when the rows of time-series replicas are compared, usually before the first step. A repair has
-/// done so when it was planned, and a take-over waits until its guard allows it.
+/// Chooses when to look for short replicas, by comparing the rows of time-series replicas. That is usually
+/// before the first step, and never if the change copies no time-series data. A repair has compared them when
+/// it was planned. A take-over compares them later, when its guard allows it.
 fn schedule_comparison(ctx: &mut Ctx<'_>, plan: &Plan) {
     let goal = &plan.request.operation;
     if !copies_series(ctx.obs, &plan.change) {

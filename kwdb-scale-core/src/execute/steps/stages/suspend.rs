@@ -63,8 +63,9 @@ pub(in crate::execute) fn is_possible(state: &State, verdict: &Verdict, at: Time
     }
 }
 
-/// Returns `true` for a short time while nodes are being confirmed empty. Recommissioning them now would make
-/// ranges regain replicas needlessly.
+/// Returns `true` if a pause should wait a moment, because the leaving nodes already show no replicas, and
+/// only the repeated counts that confirm it are missing. The pause would recommission them, and ranges would
+/// regain replicas needlessly.
 fn is_proving_empty(state: &State, at: Timestamp) -> bool {
     let Work::Empty(work) = &state.work else { return false };
     if !work.removal.is_confirming || state.guard.is_recommissioned() {
@@ -121,7 +122,8 @@ fn nodes_being_emptied(state: &State) -> Vec<NodeId> {
     nodes.iter().copied().filter(|node| ours.contains(node)).collect()
 }
 
-/// Recommissions the live nodes that are being emptied.
+/// For a pause, recommissions the live leaving nodes, so that KWDB stops moving their replicas. Returns
+/// `None` once none of them is marked.
 fn recommission(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let views = gateway_views(ctx.looked);
     let needed = ctx.state.views_needed();
@@ -160,8 +162,8 @@ pub(in crate::execute) fn build_continuation_poll(state: &State, is_checked: boo
     build_poll(state, at)
 }
 
-/// Returns `true` if the recommission of a suspension was recorded but did not happen, so that no new mark is
-/// needed.
+/// Returns `true` if a pause has journalled a recommission whose outcome is unknown, and its nodes are all
+/// still marked. The operation then needs no new mark to continue.
 fn is_still_marked(ctx: &Ctx<'_>) -> bool {
     let is_marked = |node: &NodeId| mark_state(ctx.looked, *node, ctx.state.views_needed()) == MarkState::Set;
     ctx.state
@@ -204,24 +206,24 @@ pub(in crate::execute) fn decide_continuation(
     Verdict::Done("the pause has ended, and balancing is as before".to_owned())
 }
 
-/// Returns a wait while the checks refuse a new mark, and a stop if they keep refusing.
-///
-/// This precedes the end of a pause. `polls` counts the polls at which they have refused.
+/// Runs the checks before a paused scale-in marks its nodes again. Returns `None` if they pass, a wait while
+/// they refuse, and a stop if they keep refusing. `polls` counts the polls at which they have refused.
 fn await_passing_checks(ctx: &mut Ctx<'_>, checks: &Checks, polls: &mut u32) -> Option<Verdict> {
     let assessment = ctx.assess(checks);
-    let first = assessment.refusals().next()?;
+    let first_refusal = assessment.refusals().next()?;
     if is_still_marked(ctx) {
         return None;
     }
 
     *polls += 1;
-    // Ranges may still be regaining the replicas that they dropped before the suspension.
+    // Wait longer for refusals that may pass by themselves: ranges may still be regaining the replicas that
+    // they dropped before the pause.
     let has_time = ctx.at.duration_since(ctx.entered()) < ctx.state.policy().join_deadline / 2;
     if *polls < POLLS_TO_STOP || (has_time && assessment.refusals().all(Finding::may_pass)) {
-        return Some(Verdict::Wait(format!("the checks to pass: {}", first.message)));
+        return Some(Verdict::Wait(format!("the checks to pass: {}", first_refusal.message)));
     }
 
-    let message = format!("still paused: {}", first.message);
+    let message = format!("still paused: {}", first_refusal.message);
     let evidence = assessment.refusals().map(ToString::to_string).collect();
     Some(Verdict::stop_with(StopReason::Suspended, message, evidence, Vec::new()))
 }

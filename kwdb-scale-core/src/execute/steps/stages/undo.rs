@@ -118,8 +118,9 @@ fn warn_of_kept_marks(ctx: &mut Ctx<'_>) {
     }
 }
 
-/// Returns the nodes that become members again. An undo that gives way to a repair takes only those that the
-/// repair needs.
+/// Returns the marked nodes that the undo makes members again, or as `Err` a wait for the facts. If the
+/// operation is undone only so that a repair can run (`gives_way`), these are just the nodes that could take
+/// the dead nodes' replicas.
 fn nodes_to_recommission(ctx: &mut Ctx<'_>, removed: &BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, Verdict> {
     if ctx.state.ending.gives_way() {
         if ctx.obs.membership.known().is_none() {
@@ -140,8 +141,8 @@ fn possibly_marked(ctx: &Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
 
 /// Clears the marks of `nodes`. Returns `None` once the members see them cleared.
 fn recommission(ctx: &mut Ctx<'_>, nodes: &BTreeSet<NodeId>) -> Option<Verdict> {
-    // A decommission request with an unknown outcome may have changed state other than the liveness bit.
-    // Recommission even if the bit is clear, to revert that too.
+    // A decommission request whose outcome is unknown may have changed more in KWDB than the mark. So
+    // recommission even the nodes that show no mark.
     let in_doubt = ctx.state.ledger.begun.iter().any(Act::marks);
     let nodes = if in_doubt { nodes.iter().copied().collect() } else { possibly_marked(ctx, nodes) };
     if nodes.is_empty() {
@@ -184,8 +185,8 @@ pub(in crate::execute) fn await_late_mark(ctx: &mut Ctx<'_>, nodes: &[NodeId]) -
 
 /// Stops the undo if a recommissioned node is drained, because only a restart ends a drain.
 fn stop_if_drained(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>) -> Option<Verdict> {
-    // The liveness record that shows the recommission is newer than any drain of ours, so it also shows that
-    // drain.
+    // The mark and the drain are flags of one liveness record. A member that shows the recommission therefore
+    // also shows any drain that came before it.
     let views = gateway_views(ctx.looked);
     let drained: Vec<NodeId> =
         recommissioned.iter().copied().filter(|node| is_draining(&views, *node)).collect();
@@ -207,12 +208,13 @@ fn is_draining(views: &[GatewayView<'_>], node: NodeId) -> bool {
     views.iter().filter_map(|view| view.liveness_of(node)).any(|(row, _)| row.draining == Some(true))
 }
 
-/// Describes what has become of the operation's marks.
+/// Returns the line of the undo's report that says which nodes were recommissioned. The undo of a take-over
+/// keeps the mark that it found, so the line then says whether that mark is still set.
 fn describe_marks(ctx: &Ctx<'_>, recommissioned: &BTreeSet<NodeId>, removed: &BTreeSet<NodeId>) -> String {
     let ledger = &ctx.state.ledger;
-    let adopted = possibly_marked(ctx, &ledger.adopted);
-    if !adopted.is_empty() {
-        let list = names(ledger, &adopted);
+    let taken_over = possibly_marked(ctx, &ledger.adopted);
+    if !taken_over.is_empty() {
+        let list = names(ledger, &taken_over);
         return format!(
             "the mark that was taken over stays on {list}, and no operation guards the decommission now: \
              take it over again, or recommission {list}"
@@ -269,6 +271,7 @@ fn find_removed_nodes(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<
     let views = gateway_views(ctx.looked);
     let needed = ctx.state.views_needed();
     let mut nodes = ctx.state.ledger.revocable_marks();
+    // First keep the nodes that are marked and down. The second filter keeps those without replicas.
     nodes.retain(|node| {
         let mut rows = views.iter().filter_map(|view| view.liveness_of(*node));
         mark_state(ctx.looked, *node, needed) == MarkState::Set
@@ -287,8 +290,9 @@ fn find_removed_nodes(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<
     Some(work.removed.insert(nodes).clone())
 }
 
-/// Records a new node that joined but is no longer running. It is still a member, and needs its store and its
-/// certificates.
+/// Journals the node that the current step has started, if it has joined without the operation noticing. Even
+/// if it is down now, it is a member, so the undo must leave its store and its certificates alone. Returns
+/// `None` if there is nothing to record.
 fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let Some(Step::Join { host, address, .. }) = ctx.state.current_step() else { return None };
     if !ctx.state.ledger.started.contains(host) || ctx.state.ledger.joined.contains_key(host) {
@@ -314,9 +318,9 @@ fn record_unnoticed_join(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     Some(Verdict::Again)
 }
 
-/// Repeats the stop command for each removed node that a unit or a container owns, unless the command is
-/// known to have completed. Otherwise the owner would restart the node. The command itself checks with a
-/// remaining member again.
+/// Repeats the stop command for each node in `gone` that a unit or a container could restart, unless the
+/// command is known to have completed. Here `gone` has the marked nodes that the operation has stopped, not
+/// those named with `--gone`. Returns `None` when none is left. A failed command is only a warning.
 fn repeat_stop_for_owners(ctx: &mut Ctx<'_>, work: &mut Undoing, gone: &[NodeId]) -> Option<Verdict> {
     for node in gone.iter().copied() {
         let has_succeeded_or_failed =
@@ -390,8 +394,8 @@ fn is_serving(views: &[GatewayView<'_>], node: NodeId, needed: usize) -> bool {
             .all(|(row, now)| row.expiration.is_some_and(|e| e > *now) && row.draining == Some(false))
 }
 
-/// Returns a warning for each live node whose mark the undo does not clear, unless it was stopped or taken
-/// over.
+/// Returns a warning for each running node that stays marked after the undo: a gone node that came back after
+/// its replicas were replaced, or a node that was marked before this operation and was not taken over.
 fn running_marked_nodes(state: &State) -> impl Iterator<Item = Warning> {
     let ledger = &state.ledger;
     let repaired = ledger.removed_gone();
@@ -456,6 +460,7 @@ pub(in crate::execute) fn summary(state: &State, note: String) -> Vec<String> {
     lines
 }
 
+/// Adds `lines` to the undo's report about the nodes that stay marked.
 fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
     let ledger = &state.ledger;
     if let Work::Undo(Undoing { removed: Some(nodes), .. }) = &state.work {
@@ -466,7 +471,8 @@ fn report_marked_nodes(state: &State, lines: &mut Vec<String>) {
     lines.extend(final_warnings(state).iter().map(ToString::to_string));
 }
 
-/// Adds what is known about a node that was started and has not joined.
+/// Adds `lines` to the undo's report if the current step has started a node that has not joined. They say
+/// whether it may still join, or has ended and may have left files.
 fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
     let Some(Step::Join { host, .. }) = state.current_step() else { return };
     if !state.ledger.started.contains(host)
@@ -476,7 +482,8 @@ fn report_unfinished_start(state: &State, lines: &mut Vec<String>) {
         return;
     }
 
-    // A start has a reason here if its end could not be checked, and was only assumed after its deadline.
+    // If the host could not be checked, the start was only assumed to be over after its deadline.
+    // `why_unseen` is then the reason why the check failed.
     let why_unseen = state.interrupted.over().iter().find_map(|(act, why)| match act {
         Act::Start { host: started, .. } if started == host => why.as_ref(),
         _ => None,
@@ -517,6 +524,8 @@ fn report_certificates(state: &State, lines: &mut Vec<String>) {
     }
 }
 
+/// Adds `lines` to the undo's report: what has become of the temporary settings, and which settings stay
+/// because the user asked for them.
 fn report_settings(state: &State, lines: &mut Vec<String>) {
     let temporary = state.ledger.temporary_settings();
     if let Work::Undo(work) = &state.work {

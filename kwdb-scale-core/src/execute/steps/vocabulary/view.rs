@@ -277,31 +277,34 @@ fn repairable_ranges<'a>(ctx: &Ctx<'_>, health: &'a RangeHealth) -> Vec<&'a Unde
     health.under_replicated.iter().filter(|u| !waiting.contains(&u.range)).collect()
 }
 
-/// Returns the ranges that lack only replicas on members that have been down since before the plan was made.
-/// KWDB replaces those replicas only once it considers the node dead (`server.time_until_store_dead`, 30
-/// minutes by default), which no step can speed up. Only a scale-out is planned with a member down, and the
-/// scale-out may be what fixes it.
+/// Returns the ranges that are under-replicated only because of nodes that were already down when the plan
+/// was made. For example, a range has three replicas, and one is on such a node.
+///
+/// A step must not wait for these ranges. KWDB replaces those replicas only after
+/// `server.time_until_store_dead`, by default 30 minutes, and may need the nodes that this operation adds.
 fn waiting_for_the_dead(ctx: &Ctx<'_>, health: &RangeHealth) -> BTreeSet<RangeId> {
-    // An earlier repair may have marked a lost node already.
-    let lost = ctx.state.ledger.plan.gone().into_iter().filter_map(|id| ctx.obs.nodes.get(&id));
-    let down: BTreeSet<StoreId> = known_dead(ctx)
-        .chain(lost.filter(|node| node.is_silent()))
+    // Add the gone nodes, because `known_dead` misses one that an earlier repair has marked.
+    let gone_nodes = ctx.state.ledger.plan.gone().into_iter().filter_map(|id| ctx.obs.nodes.get(&id));
+    let dead_stores: BTreeSet<StoreId> = known_dead(ctx)
+        .chain(gone_nodes.filter(|node| node.is_silent()))
         .flat_map(|n| n.stores.keys().copied())
         .collect();
-    if down.is_empty() {
+    if dead_stores.is_empty() {
         return BTreeSet::new();
     }
 
     let ranges = ctx.obs.ranges.known().into_iter().flatten();
     let dead_replicas: BTreeMap<RangeId, usize> = ranges
-        .map(|range| (range.range_id, range.replicas.iter().filter(|store| down.contains(store)).count()))
+        .map(|range| {
+            (range.range_id, range.replicas.iter().filter(|store| dead_stores.contains(store)).count())
+        })
         .collect();
 
-    let waiting = health.under_replicated.iter().filter(|short| {
-        let dead = dead_replicas.get(&short.range).copied().unwrap_or(0);
-        usize::try_from(short.need.saturating_sub(short.have)).is_ok_and(|lacking| lacking <= dead)
+    let waiting = health.under_replicated.iter().filter(|entry| {
+        let dead = dead_replicas.get(&entry.range).copied().unwrap_or(0);
+        usize::try_from(entry.need.saturating_sub(entry.have)).is_ok_and(|lacking| lacking <= dead)
     });
-    waiting.map(|short| short.range).collect()
+    waiting.map(|entry| entry.range).collect()
 }
 
 /// Describes the replication of the ranges for a step's evidence: either all have their replicas, or some

@@ -36,16 +36,17 @@ pub(in crate::execute) fn deadline(state: &State) -> SignedDuration {
     }
 }
 
-/// Returns the time limit of a join. If a join raises a replication factor, every range gets another replica.
-/// The deadline is extended while those copies make progress.
+/// Returns the time limit of a join. Ranges may need more replicas in the larger cluster, and the join waits
+/// for those copies. So the limit extends to `stall_after` past their last progress, up to
+/// `balance_deadline`.
 fn join_deadline(state: &State) -> SignedDuration {
     let policy = state.policy();
     let limit = policy.start_deadline.saturating_add(policy.join_deadline);
     let Work::Join(work) = &state.work else { return limit };
-    let Some(entered) = state.timers.entered() else { return limit };
-    let Some(moved) = work.moves.watch.moved_at() else { return limit };
+    let Some(step_began) = state.timers.entered() else { return limit };
+    let Some(last_progress) = work.moves.watch.moved_at() else { return limit };
 
-    let extended = moved.duration_since(entered) + policy.stall_after;
+    let extended = last_progress.duration_since(step_began) + policy.stall_after;
     limit.max(extended.min(policy.balance_deadline))
 }
 

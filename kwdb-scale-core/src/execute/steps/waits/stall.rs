@@ -126,21 +126,23 @@ fn likely_cause(
     ("no other store takes them".to_owned(), None)
 }
 
-/// Lists the reasons before the ranges, because a screen may have no room for all ranges.
+/// Returns the lines below the message of a stall: KWDB's errors for nudges, the failing copies, the members
+/// that are `down`, and the `ranges` that are left. The ranges come last, because they may not fit on a
+/// screen.
 fn collect_evidence(ctx: &Ctx<'_>, moves: &Moves, down: &[NodeId], ranges: &[RangeRow]) -> Vec<String> {
-    let most = usize::try_from(ctx.state.policy().list_ranges).unwrap_or(usize::MAX);
-    let mut evidence: Vec<String> = moves.nudges.reasons().take(most).collect();
+    let max_lines = usize::try_from(ctx.state.policy().list_ranges).unwrap_or(usize::MAX);
+    let mut evidence: Vec<String> = moves.nudges.reasons().take(max_lines).collect();
 
-    // The message names the first failing copy, or else the nodes that are down.
+    // The stop's message already names the first failing copy, or if there is none, the nodes that are down.
     let failing: Vec<_> = moves.watch.copies().failing().collect();
-    for (range, times, store) in failing.iter().skip(1).take(most) {
+    for (range, times, store) in failing.iter().skip(1).take(max_lines) {
         evidence.push(format!("{range}: its copy to {store:#} failed (failures seen: {times})"));
     }
     if !failing.is_empty() && !down.is_empty() {
         evidence.push(format!("down: {}", names(&ctx.state.ledger, down)));
     }
 
-    evidence.extend(ranges.iter().take(most).map(range_line));
+    evidence.extend(ranges.iter().take(max_lines).map(range_line));
     evidence
 }
 

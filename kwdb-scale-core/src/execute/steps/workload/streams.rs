@@ -60,11 +60,12 @@ pub(in crate::execute) fn record_gaps(ctx: &mut Ctx<'_>) {
     }
 }
 
-/// Returns the earliest time at which a newly seen stream may have missed rows. `None` means since its
-/// creation.
+/// A KWDB stream computes the rows of a target table, and may miss some when nodes change. Returns the time
+/// from which a newly seen stream may have missed rows. `None` means since its creation.
 fn gap_start(ctx: &Ctx<'_>, stream: &StreamRow) -> Option<Timestamp> {
     let ledger = &ctx.state.ledger;
-    // The preflight has recorded the streams that it saw, so this one counts as created during the operation.
+    // The checks at the start (`admitted`) have recorded all streams that they saw. So this one counts as
+    // created during the operation.
     if ledger.admitted {
         return None;
     }

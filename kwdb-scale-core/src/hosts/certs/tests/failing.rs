@@ -121,7 +121,8 @@ async fn a_key_that_does_not_match_its_certificate_is_a_fault() {
     }
 }
 
-/// If a commit cannot be finished, the staged files, which include keys, are removed.
+/// New certificates and keys are first written beside the certificate directory ("staged"). If they cannot be
+/// moved into it, they are removed again.
 #[tokio::test]
 async fn a_failed_installation_removes_the_staged_files() {
     // Puts a file or a dangling link at the path of the certificate directory.

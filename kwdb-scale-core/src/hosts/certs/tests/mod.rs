@@ -304,14 +304,16 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
     }
 }
 
-/// A run in another container cannot be seen, so it is assumed to last for one minute.
+/// The certificate script writes its process id to the file `pid`, and a second script waits for that
+/// process. A process in another container cannot be seen, so the wait then ends when the file is a minute
+/// old.
 #[tokio::test]
 async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
     let machine = Machine::new("unseen");
     machine.install_old_set();
     let directory = machine.directory();
     let new = machine.beside("new");
-    // Leaves a staging directory that a process of another namespace claimed `age` seconds ago.
+    // Creates the directory for new certificates, as a script in another container did `age` seconds ago.
     let leave_staging_of_age = |age: u64| {
         fs::create_dir(&new).unwrap();
         fs::write(new.join("pid"), "1 pid:[4026539999]\n").unwrap();
@@ -319,7 +321,7 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
         fs::File::options().write(true).open(new.join("pid")).unwrap().set_modified(written).unwrap();
     };
 
-    // A claim that is 57 s old has about 3 s left, and one that is 90 s old has expired.
+    // A file that is 57 s old causes a wait of about 3 s, and one that is 90 s old causes none.
     for (age, waits) in [(57, true), (90, false)] {
         leave_staging_of_age(age);
 
@@ -337,7 +339,9 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
     }
 }
 
-/// After an interruption at any point, the next run leaves either the old set or the new one.
+/// An installation writes the new certificates to a directory beside the real one (stages them), and then
+/// moves them into place (commits). The test imitates a crash at four points by moving the files itself. The
+/// next run must leave all the old certificates or all the new ones.
 #[tokio::test]
 async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates() {
     for interrupted_at in ["staged", "committed", "aside moved", "half moved"] {
@@ -477,8 +481,8 @@ async fn a_restore_keeps_a_directory_that_holds_another_file() {
     assert!(look.leftovers.is_empty() && look.files.is_empty(), "{look:?}");
 }
 
-/// A script keeps running on the host when the operator's process is killed, so a resumed run can start a
-/// second one.
+/// Staging creates new certificates beside the directory in use. Its script keeps running on the host when
+/// the operator's process is killed, so a resumed run can start a second one.
 #[tokio::test]
 async fn a_second_staging_waits_for_the_first() {
     let machine = Machine::new("alone");
@@ -516,6 +520,9 @@ async fn a_second_staging_waits_for_the_first() {
     assert!(machine.directory().inspect(None).await.unwrap().leftovers.is_empty());
 }
 
+/// Tests both uses of an archive with the CA's certificate and key. First a host issues its certificates from
+/// it (`stage_archive`) and puts them into use (`commit`). Then it is uploaded as a file for `deploy.sh
+/// join`.
 #[tokio::test]
 async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
     for keep_ca_key in [false, true] {

@@ -146,7 +146,8 @@ impl Installation {
         }
     }
 
-    /// Returns the parsed MODE file, and the reasons why the script cannot run.
+    /// Returns the settings that KWDB's installer has recorded in its file MODE, and the reasons why
+    /// `deploy.sh` cannot run on the host.
     fn mode_and_faults(&self, host: &DeployHost) -> (Option<Mode>, Vec<Fault>) {
         let mut faults = Vec::new();
         if !self.has_deploy_sh {
@@ -184,13 +185,13 @@ impl Installation {
             Some(Ok(mode)) => Some(mode),
         };
 
-        let container = mode.as_ref().is_some_and(|mode| mode.method == InstallMethod::Container);
-        if container && self.container_status.is_none() {
+        let is_container = mode.as_ref().is_some_and(|mode| mode.method == InstallMethod::Container);
+        if is_container && self.container_status.is_none() {
             let what = "it is a container installation, and docker does not answer there; the script calls \
                         it without sudo: let commands run as root there, or as a user of the group docker";
             faults.push((PortErrorKind::Denied, what.to_owned()));
         }
-        if container && !self.can_provide_terminal {
+        if is_container && !self.can_provide_terminal {
             let what = "it is a container installation, so the script needs a terminal, but script(1) is \
              missing; install it (util-linux), or give the host the method kwbase with exec_prefix";
             faults.push((PortErrorKind::Unsupported, what.to_owned()));
@@ -203,7 +204,8 @@ impl Installation {
         (mode, faults)
     }
 
-    /// Returns the parsed MODE file, or the first reason why the script cannot run.
+    /// Checks that `deploy.sh` can run on the host. Returns the contents of MODE, the file in which KWDB's
+    /// installer has recorded its settings, or else the first fault.
     pub(super) fn check_usable(&self, host: &DeployHost) -> Result<Mode, PortError> {
         let (mode, faults) = self.mode_and_faults(host);
         if let Some(mode) = mode

@@ -15,8 +15,9 @@ use crate::start_command::{Environment, is_in_shell, split};
 use crate::topology::StartMode;
 
 impl Installation {
-    /// Returns the reasons why `join` cannot add the configured node. A running node and the archive are
-    /// checked elsewhere.
+    /// Returns the reasons why `deploy.sh join` cannot add the node that `kwbase` configures. `mode` has the
+    /// settings that KWDB's installer has recorded. A running node and the CA's archive are checked
+    /// elsewhere.
     pub(super) fn join_obstacles(&self, mode: &Mode, kwbase: &KwbaseHost) -> Vec<String> {
         let mut faults = Vec::new();
         faults.extend(security_mismatch(mode, kwbase));
@@ -31,8 +32,8 @@ impl Installation {
         faults.extend(store_mismatch(mode, kwbase));
         faults.extend(address_mismatch(mode, kwbase));
 
-        let container = mode.method == InstallMethod::Container;
-        if !container && self.user_exists == Some(false) {
+        let is_container = mode.method == InstallMethod::Container;
+        if !is_container && self.user_exists == Some(false) {
             faults.push(format!(
                 "it is installed for the user '{}', who does not exist on the host: install it again, or \
                  create the user",
@@ -43,7 +44,7 @@ impl Installation {
         // Skip these checks after any of the faults above, because they would report the same mismatch again.
         if faults.is_empty() {
             let fault =
-                if container { self.compose_fault(mode, kwbase) } else { self.unit_fault(mode, kwbase) };
+                if is_container { self.compose_fault(mode, kwbase) } else { self.unit_fault(mode, kwbase) };
             faults.extend(fault);
         }
 
@@ -76,8 +77,8 @@ impl Installation {
         Some(format!("its docker-compose.yml {what}: {cure}"))
     }
 
-    /// Returns the reason why the unit would not start the configured node after the script has added its
-    /// `--join`.
+    /// Checks the systemd unit, to whose `ExecStart` line `deploy.sh` will append `--join`. Returns the
+    /// reason and the cure if the unit would then not start the node that `kwbase` configures.
     fn unit_fault(&self, mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
         let fault = |what: &str, cure: &str| Some(format!("its unit {UNIT} {what}: {cure}"));
 
@@ -212,6 +213,7 @@ fn store_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
     ))
 }
 
+/// Describes the fault if KWDB's installer has recorded another address (`mode`) than the configured one.
 fn address_mismatch(mode: &Mode, kwbase: &KwbaseHost) -> Option<String> {
     let configured = kwbase.rpc_address();
     if configured.as_ref() == Some(&mode.address()) {
