@@ -86,7 +86,8 @@ fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
 
     for shell in shells() {
         // The script sees its own arguments, but no background job or input of the wrapper.
-        let script = r#"wait; echo "$0 $# $1 $2:${n-}${l-}${g-}${w-}${p-}:$(cat)"; exit 7"#;
+        let script =
+            r#"wait; echo "$0 $# $1 $2:${_kwdb_d-}${_kwdb_g-}${_kwdb_p-}${_kwdb_v-}:$(cat)"; exit 7"#;
         let (line, watcher_waits_for_eof) = watched(&["sh", "-c", script, "name", "a b", "-n"]);
         assert!(watcher_waits_for_eof);
         let output = run_in_login_shell(shell, &line);
