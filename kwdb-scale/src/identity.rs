@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     /// Fails unless an operation is this cluster's. Works while the cluster is down.
-    pub(crate) async fn must_own_operation(&self, past: &Past) -> Result<(), Error> {
+    pub(crate) async fn must_be_of_this_cluster(&self, past: &Past) -> Result<(), Error> {
         let plan = &past.ledger().plan;
         let error = match self.id_briefly().await {
             Ok(found) => return self.must_be_same_id(&plan.cluster_id, found),

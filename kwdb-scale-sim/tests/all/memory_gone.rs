@@ -183,6 +183,7 @@ async fn removes_a_dead_node_from_clusters_of_four_and_five() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn repair_with_failing_copies_is_reported_as_stalled() {
+    // Each copy lasts ten seconds, so that a poll can see it.
     let world = cluster_of(Nodes { total: 4, dead: 0 });
     let rate = world.cluster().config().timings.snapshot_bytes_per_second;
     let spec = TableSpec::new("tsdb", "large", 4);
@@ -204,6 +205,7 @@ async fn repair_with_failing_copies_is_reported_as_stalled() {
     let took = world.now().duration_since(began);
 
     assert!(stopped.message.contains("KWDB begins to copy r"), "{stopped:?}");
+    assert!(stopped.message.contains("and fails, the last time to"), "{stopped:?}");
     assert!(took < SignedDuration::from_mins(35), "{took:#}");
 }
 

@@ -69,8 +69,9 @@ impl Cluster {
         if let Some(operation) = self.handle_if_running_here(past) {
             operation.suspend()?;
         } else if self.runs_elsewhere(past).await? {
-            self.must_own_operation(past).await?;
-            // The request goes to whichever operation holds the lock.
+            self.must_be_of_this_cluster(past).await?;
+            // The request names no operation. It goes to the holder of the lock, which was just seen to be
+            // `past`.
             match self.store() {
                 Some(store) => store.request_pause().await.map_err(|e| cannot_pause(e.chain()))?,
                 None => self.ask_other_process().await?,

@@ -163,8 +163,9 @@ pub(super) fn check_batch_size(cx: &Context<'_>) -> Vec<Problem> {
     vec![Problem::new(message).cure(format!("remove {most} nodes at a time (--batch {most})"))]
 }
 
-/// If batches of this size can leave a range stuck, returns that range's number of replicas. That takes a
-/// batch which lowers the number that the range needs, and can hold all its replicas. For example, if five of
+/// If batches of this size can leave a range stuck, returns that range's number of replicas.
+///
+/// KWDB cannot reduce the replicas of a range if all of them are on leaving nodes. For example, if five of
 /// eight nodes leave at once, a range must go from five replicas to three, and all five may be leaving.
 fn stranded_replicas(cx: &Context<'_>, factors: &BTreeSet<u32>, batch_size: usize) -> Option<u32> {
     let to_be_marked: Vec<_> =

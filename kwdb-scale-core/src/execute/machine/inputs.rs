@@ -37,7 +37,7 @@ impl Machine {
             Input::HookEnded(result) => self.hook = HookState::Ended(result),
             Input::MadeWay(report) => self.begin_repair(at, report),
 
-            Input::Event(Event::Cancel(Cancel::Leave)) | Input::Shutdown if self.outage.is_some() => {
+            Input::Event(Event::Cancel(Cancel::Leave)) | Input::Shutdown if self.store_outage.is_some() => {
                 self.give_up_on_store("it was asked to stop while the store was down".to_owned());
             }
             Input::Event(request @ Event::Cancel(_)) => self.interrupt(at).handle(request),
@@ -55,7 +55,7 @@ impl Machine {
     /// Makes the next poll during an outage of the store due at once. The answer to a move request also ends
     /// a sleep, and would end each further one until a poll has collected it.
     fn poll_members_now(&mut self, at: Timestamp) {
-        if let Some(outage) = &mut self.outage {
+        if let Some(outage) = &mut self.store_outage {
             outage.next_poll = at;
         }
     }
@@ -72,7 +72,7 @@ impl Machine {
 
         if let Some(order) = self.state.held_order.take() {
             self.judge_held_order(at, order, &looked);
-        } else if self.outage.is_some()
+        } else if self.store_outage.is_some()
             && let Some(change) = outage::find_death_or_foreign_mark(&self.state, &self.observation(&looked))
         {
             self.give_up_on_store(format!("{change}, so the operation no longer waits for the store"));
@@ -93,7 +93,7 @@ impl Machine {
 
         // Only the guard's recommission runs without waiting for the journal. `accept_lease` sees this flag,
         // and ends the run.
-        self.has_acted_unrecorded = true;
+        self.has_unrecorded_recommission = true;
         if let Some(Act::Recommission { nodes }) = &self.state.ledger.pending {
             self.state.ledger.cleared_marks.extend(nodes);
         }

@@ -45,7 +45,7 @@ pub(super) struct Machine {
     state: State,
     turn: Turn,
     permit: Permit,
-    outage: Option<Outage>,
+    store_outage: Option<Outage>,
     /// Outputs that need neither the journal nor the lock. They come before all others.
     without_permit: VecDeque<Output>,
     /// The effects that are decided, and not released yet.
@@ -64,7 +64,7 @@ pub(super) struct Machine {
     /// The operations that block this repair have yet to be undone.
     must_make_way: bool,
     /// The guard has recommissioned without a record, so the run ends once it has read its lease.
-    has_acted_unrecorded: bool,
+    has_unrecorded_recommission: bool,
 }
 
 /// The position in the cycle that precedes each effect.
@@ -112,7 +112,7 @@ impl Machine {
             state,
             turn: Turn::Sync,
             permit: Permit::default(),
-            outage: None,
+            store_outage: None,
             without_permit: VecDeque::new(),
             effects: VecDeque::new(),
             answer: None,
@@ -122,7 +122,7 @@ impl Machine {
             ledger_before_action: None,
             is_lease_extended: false,
             must_make_way: false,
-            has_acted_unrecorded: false,
+            has_unrecorded_recommission: false,
         }
     }
 
@@ -220,7 +220,7 @@ impl Machine {
     fn do_effects_await_store(&self) -> bool {
         let needs_store =
             self.effects.iter().any(|effect| matches!(effect, Effect::Record(_) | Effect::Act(_)));
-        self.outage.is_some() && (needs_store || self.state.has_ended())
+        self.store_outage.is_some() && (needs_store || self.state.has_ended())
     }
 
     fn is_hook_due(&self) -> bool {

@@ -48,7 +48,7 @@ impl Machine {
 
     /// Returns how long the driver waits for a record to be durable. `None` means without a limit.
     fn max_wait_for_record(&self) -> Option<SignedDuration> {
-        if self.permit.may_repeat_append() || self.has_acted_unrecorded {
+        if self.permit.may_repeat_append() || self.has_unrecorded_recommission {
             Some(SignedDuration::ZERO)
         } else {
             self.urgency().max_wait_for_record()
@@ -63,7 +63,7 @@ impl Machine {
     /// While the shared store is down, nothing can be recorded or begun. Alternates between sleeping and
     /// polling the members' liveness during that time.
     fn watch_during_outage(&mut self, at: Timestamp) -> Option<Output> {
-        let outage = self.outage.as_mut()?;
+        let outage = self.store_outage.as_mut()?;
         let purpose = if self.state.ending.is_pausing() { ", for the pause that is due" } else { "" };
         let waiting_for = format!("the store to return{purpose}");
         if at < outage.next_poll {
@@ -106,8 +106,7 @@ impl Machine {
     /// Hands a poll to the driver. Leaves out its nudges if the lock's lease has expired or the shared store
     /// is down.
     fn release_poll(&mut self, at: Timestamp, mut look: Look) -> Output {
-        // A repair undoes the operations that block it (`MakeWay`) before the first poll of its steps, when
-        // its checks have passed.
+        // The first poll of a repair's steps has to wait until the operations that block it are undone.
         if self.state.stage == Stage::Step && mem::take(&mut self.must_make_way) {
             self.effects.push_front(Effect::Look(look));
             return Output::MakeWay;
@@ -115,7 +114,8 @@ impl Machine {
 
         self.permit.begin_poll();
         self.state.witnesses.note_poll_sent(at);
-        if self.outage.is_some() {
+        if self.store_outage.is_some() {
+            // Nothing can be journalled, so the poll only watches for a death or for a mark by someone else.
             self.permit.distrust_poll();
             outage::add_liveness_queries(&self.state, at, &mut look);
         }
@@ -169,7 +169,7 @@ impl Machine {
     /// Does the first of these that is due: starts or finishes a hook, begins an undo, evaluates the last
     /// answer, or waits. Returns `None` if it has only changed the state, and has nothing for the driver.
     fn decide(&mut self, at: Timestamp) -> Option<Output> {
-        if self.is_hook_due() && !self.permit.is_lease_expired() && self.outage.is_none() {
+        if self.is_hook_due() && !self.permit.is_lease_expired() && self.store_outage.is_none() {
             return self.begin_hook();
         }
         if let HookState::Ended(result) = &self.hook {

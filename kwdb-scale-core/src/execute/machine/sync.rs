@@ -23,7 +23,10 @@ impl Machine {
     /// `lapses` is how often the lease has expired so far, or an error if the lock is not held now.
     pub(super) fn accept_lease(&mut self, at: Timestamp, lapses: Result<u32, PortError>) {
         match mem::take(&mut self.turn) {
-            Turn::Sync if self.has_acted_unrecorded => self.end_after_unrecorded_recommission(at, lapses),
+            // Only the guard may act without a journal. The run cannot go on without one.
+            Turn::Sync if self.has_unrecorded_recommission => {
+                self.end_after_unrecorded_recommission(at, lapses)
+            }
             Turn::Sync => self.finish_sync(at, lapses),
             Turn::Extend(order) => self.finish_extension(at, lapses, order),
             other => self.turn = other,
@@ -48,7 +51,7 @@ impl Machine {
 
         // The members may have changed while the lock's lease was expired, so have the checks repeated, as
         // after a resume. Wait for the lease first, or they would repeat in a busy loop.
-        if self.permit.is_poll_stale() && !self.permit.is_lease_expired() && self.outage.is_none() {
+        if self.permit.is_poll_stale() && !self.permit.is_lease_expired() && self.store_outage.is_none() {
             self.state.clearance.note_gap();
         }
     }
@@ -63,7 +66,7 @@ impl Machine {
     ) -> Option<Failure> {
         let mut failures = Vec::from_iter(self.permit.check_journal(urgency).err());
         // A run that has ended needs no lease, unless it still waits for the store.
-        if !self.state.has_ended() || self.outage.is_some() {
+        if !self.state.has_ended() || self.store_outage.is_some() {
             failures.extend(self.permit.check_lease(at, lapses, urgency).err());
         }
         failures.into_iter().min_by_key(Failure::is_store_outage)
@@ -75,7 +78,7 @@ impl Machine {
         self.permit.distrust_poll();
         self.turn = Turn::Release;
 
-        match &self.outage {
+        match &self.store_outage {
             Some(outage) if at >= later(outage.since, limit) => {
                 self.give_up_on_store(format!("the store has not returned within {limit:#}"));
             }
@@ -88,7 +91,7 @@ impl Machine {
                 for progress in Progress::from_warning(Warning::new(WarningKind::StoreDown, text)) {
                     self.notify_now(progress);
                 }
-                self.outage = Some(Outage { since: at, failure, next_poll: at });
+                self.store_outage = Some(Outage { since: at, failure, next_poll: at });
             }
         }
     }
@@ -96,7 +99,7 @@ impl Machine {
     /// Ends the wait for the shared store, because it is back, or because the guard has work that cannot
     /// wait.
     fn end_outage(&mut self, at: Timestamp) {
-        let Some(outage) = self.outage.take() else { return };
+        let Some(outage) = self.store_outage.take() else { return };
         self.state.timers.excuse_outage(outage.since, at);
         // Discard a pending poll, whose facts must not lead to an action after the outage.
         self.answer.take_if(|answer| matches!(answer, Event::Looked(_)));
@@ -114,7 +117,7 @@ impl Machine {
     }
 
     pub(super) fn give_up_on_store(&mut self, why: String) {
-        if let Some(outage) = self.outage.take() {
+        if let Some(outage) = self.store_outage.take() {
             self.fail(&outage.failure, vec![why]);
         }
     }

@@ -477,6 +477,15 @@ fn progress_counts_the_bytes_before_each_part() {
     assert_eq!(installation.actions().last(), Some(InstallAction::Service));
 }
 
+/// Runs the script that reads a member's unit and its environment files, after these shell functions.
+fn read_service_with(functions: &str) -> Service {
+    let [shell, words @ ..] = sh(&[functions, &MODEL.concat()]);
+    let output = std::process::Command::new(shell).args(words).args(["service", "kaiwudb"]).output().unwrap();
+
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    Service::parse(&Reply::read(&stdout)).unwrap()
+}
+
 /// systemd 237 prints the property `EnvironmentFiles` as `EnvironmentFile`.
 #[test]
 fn environment_files_are_found_by_both_names_of_the_property() {
@@ -486,18 +495,14 @@ fn environment_files_are_found_by_both_names_of_the_property() {
     std::fs::write(path_of("env"), "A=1\n").unwrap();
 
     for property in ["EnvironmentFiles", "EnvironmentFile"] {
-        // A shell function stands in for systemctl.
+        // A shell function stands in for `systemctl show -p PROPERTY`, so `$3` is the property.
         let systemctl = format!(
             "systemctl() {{ case $3 in FragmentPath) echo $3={} ;; EnvironmentFiles) echo '{property}={} (ignore_errors=no)' ;; esac; }}\n",
             path_of("unit"),
             path_of("env")
         );
 
-        // The action `service` of the model's script reads the unit and its environment files.
-        let [shell, words @ ..] = sh(&[&systemctl, &MODEL.concat()]);
-        let output =
-            std::process::Command::new(shell).args(words).args(["service", "kaiwudb"]).output().unwrap();
-        let service = Service::parse(&Reply::read(&String::from_utf8(output.stdout).unwrap())).unwrap();
+        let service = read_service_with(&systemctl);
 
         assert_eq!(
             Vec::from_iter(service.environments.iter().map(|file| &file.text)),

@@ -339,7 +339,7 @@ impl Run {
         {
             self.check_replay();
         }
-        if self.machine.outage.is_some() && mem::take(&mut self.pauses_in_outage) {
+        if self.machine.store_outage.is_some() && mem::take(&mut self.pauses_in_outage) {
             self.suffer(&Mishap::Pause(0));
         }
         if let Some(request) = self.requests.pop_front() {
