@@ -171,6 +171,10 @@ impl Year<'_> {
             return self.interrupt(member).await;
         }
 
+        // An earlier outage may have left two replicas of a range in one zone. The scanner would have spread
+        // them in the quiet days, which were skipped.
+        self.scene.world.advance(HOUR / 2);
+
         let zone = &member.host.locality;
         let nodes = self.scene.nodes(|node| node.is_member() && node.host.locality == *zone);
         for node in &nodes {
