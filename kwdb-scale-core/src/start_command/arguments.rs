@@ -124,7 +124,8 @@ impl Arguments {
 
             // An old flag overrides its part of the address in the current flag.
             let address = Address::new(self.get(current).unwrap_or_default());
-            let host = self.get(old_host).map_or_else(|| with_port(&address).0, str::to_owned);
+            let (current_host, _) = with_port(&address);
+            let host = self.get(old_host).map_or(current_host, str::to_owned);
             let port = self.get(old_port).and_then(|port| port.parse().ok()).or(address.port());
             let value = port.map(|port| join_address(&host, port).to_string()).unwrap_or(host);
 

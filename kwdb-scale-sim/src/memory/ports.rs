@@ -129,7 +129,8 @@ impl Clock for SimClock {
         self.world().advance_to(until);
     }
 
-    /// Gives a pending call real time to finish, and then advances the virtual time to its deadline.
+    /// Gives a pending call one real second for each virtual one that is left, and then advances the virtual
+    /// time to its deadline.
     async fn await_deadline(&self, deadline: Timestamp) {
         // A simulated call that gets no answer advances the virtual time itself, and wakes this task at
         // each step. Stop waiting once it has reached the deadline.

@@ -1,3 +1,5 @@
+//! Tests of reading and validating `cluster.toml`.
+
 mod compat;
 
 use kwdb_scale_core::kwbase::Security;

@@ -163,10 +163,13 @@ impl<'a> Rig<'a> {
         // Delete the journals, so that the forecast does not use the timings of an earlier run.
         let _ = self.cluster.journal_directory().map(std::fs::remove_dir_all);
 
-        // Apply `--pace`, and `--rate` if it is given.
-        let change = self.args.rate.into_iter().fold(change.pace(self.args.pace.into()), Change::rate);
+        let mut change = change.pace(self.args.pace.into());
+        if let Some(rate) = self.args.rate {
+            change = change.rate(rate);
+        }
+
         let review = self.cluster.review(ReviewRequest::new(change).patience(REVIEW_PATIENCE)).await?;
-        let line = change_line(&review.request.operation, review.request.options);
+        let change_arguments = change_line(&review.request.operation, review.request.options);
         let forecast = review.forecast.clone();
 
         // This fails if the change is refused. The plan itself is made again by the program that is measured.
@@ -174,7 +177,10 @@ impl<'a> Rig<'a> {
         let forecast = forecast.ok_or_else(|| Failure::other("the change has nothing to do"))?;
         let apply = async move {
             let plan = plan_file(&self.info).display().to_string();
-            self.kwscale(&Vec::from_iter(["plan", "-o", &plan].into_iter().chain(line.split(' ')))).await?;
+            let mut arguments = vec!["plan", "-o", &plan];
+            arguments.extend(change_arguments.split(' '));
+
+            self.kwscale(&arguments).await?;
             self.kwscale(&["apply", "--yes", "--events", "json", &plan]).await
         };
         Ok((forecast, apply))
