@@ -48,7 +48,7 @@ struct Scene {
 impl Scene {
     /// Expects `world` in the state that the sample's operation has left, and moves its clock to that
     /// operation's end.
-    async fn after(sample: &str, world: World) -> Self {
+    async fn with_recorded_journals(sample: &str, world: World) -> Self {
         // Journals are opened for writing, so the test uses a copy.
         let journals = tempfile::tempdir().unwrap();
         for file in fs::read_dir(Path::new(SAMPLES).join(sample)).unwrap() {
@@ -87,7 +87,7 @@ fn four_nodes_and_three_free_hosts() -> World {
 }
 
 /// Carries out a change through another handle, whose journal the controller does not see.
-async fn perform(world: &World, change: Change) {
+async fn reenact_in_simulation(world: &World, change: Change) {
     let cluster = Cluster::simulated(world);
     let plan = cluster.plan_within(change.await_balance(false), HOUR).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -98,8 +98,8 @@ async fn perform(world: &World, change: Change) {
 async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() {
     let world = four_nodes_and_three_free_hosts();
     world.kill("n3");
-    perform(&world, Change::replace(["n3"], ["n5"]).gone()).await;
-    let scene = Scene::after("60d1aeaa/controller/repair", world).await;
+    reenact_in_simulation(&world, Change::replace(["n3"], ["n5"]).gone()).await;
+    let scene = Scene::with_recorded_journals("60d1aeaa/controller/repair", world).await;
     let members = || Desired::members(["n1", "n2", "n3", "n4"]);
 
     // n3 is still a desired member, and its replacement n5 counts as it.
@@ -120,12 +120,12 @@ async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() 
 #[tokio::test]
 async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
     let world = four_nodes_and_three_free_hosts();
-    perform(&world, Change::add(["n7"])).await;
-    let scene = Scene::after("60d1aeaa/controller/addition", world).await;
+    reenact_in_simulation(&world, Change::add(["n7"])).await;
+    let scene = Scene::with_recorded_journals("60d1aeaa/controller/addition", world).await;
 
-    let rested = scene.operation.last_record() + Limits::default().between_changes;
+    let next_change_at = scene.operation.last_record() + Limits::default().between_changes;
     let without_n7 = Desired::members(["n1", "n2", "n3", "n4"]);
-    assert_eq!(scene.decide(without_n7).await, Decision::Wait(Wait::BetweenChanges(rested)));
+    assert_eq!(scene.decide(without_n7).await, Decision::Wait(Wait::BetweenChanges(next_change_at)));
 
     let with_n5 = || Desired::members(["n1", "n2", "n3", "n4", "n7", "n5"]);
     scene.world.advance(23 * HOUR);
@@ -139,7 +139,11 @@ async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
 /// what that release offered for ending the hold.
 #[tokio::test]
 async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
-    let scene = Scene::after("60d1aeaa/controller/undone-removal", four_nodes_and_three_free_hosts()).await;
+    let scene = Scene::with_recorded_journals(
+        "60d1aeaa/controller/undone-removal",
+        four_nodes_and_three_free_hosts(),
+    )
+    .await;
     let without_n4 = || Desired::members(["n1", "n2", "n3"]);
     scene.world.advance(HOUR);
 
@@ -158,7 +162,7 @@ async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
 async fn old_withdrawal_is_no_hold_and_its_spare_is_not_tried_again() {
     let world = four_nodes_and_three_free_hosts();
     world.kill("n3");
-    let scene = Scene::after("f3ebab84/controller/withdrawn-repair", world).await;
+    let scene = Scene::with_recorded_journals("f3ebab84/controller/withdrawn-repair", world).await;
 
     // n5 is the first spare, but the withdrawn repair has tried it.
     let repair = Decision::Repair { node: NodeId(3), host: "n3".into(), spares: vec!["n6".into()] };
@@ -170,15 +174,15 @@ async fn old_withdrawal_is_no_hold_and_its_spare_is_not_tried_again() {
 async fn reused_machine_of_an_old_repair_stands_for_the_host_that_it_has_replaced() {
     let world = four_nodes_and_three_free_hosts();
     world.kill("n3");
-    perform(&world, Change::replace(["n3"], ["n5"]).gone()).await;
+    reenact_in_simulation(&world, Change::replace(["n3"], ["n5"]).gone()).await;
 
     // The wiped machine of n3 then replaces n2.
     let reused = SimHost::numbered(3);
     assert!(world.cluster().wipe_store(&reused.store_key(&reused.stores[0])));
     world.kill("n2");
-    perform(&world, Change::replace(["n2"], ["n3"]).gone()).await;
+    reenact_in_simulation(&world, Change::replace(["n2"], ["n3"]).gone()).await;
 
-    let scene = Scene::after("f3ebab84/controller/reused-spare", world).await;
+    let scene = Scene::with_recorded_journals("f3ebab84/controller/reused-spare", world).await;
 
     // Nodes now run on n1, n3, n4 and n5. The one on n3 also counts as n2, and the one on n5 as n3, so each
     // of these lists of desired members is met.

@@ -8,7 +8,7 @@ use kwdb_scale::core::rows::RangeKind;
 use kwdb_scale::sim::World;
 use kwdb_scale::{Change, Cluster, Cure, Unfinished};
 
-use crate::large::{Layout, PATIENCE, until};
+use crate::large::{Layout, PATIENCE, until_replicas_move};
 
 fn four_members() -> World {
     Layout { members: 4, kind: RangeKind::Relational, ranges: 20, range_mib: 64 }.settled()
@@ -17,7 +17,7 @@ fn four_members() -> World {
 /// Begins to remove n4, and stops while its replicas move.
 async fn stopped_removal(cluster: &Cluster) -> Unfinished {
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
-    until(&operation, |progress| progress.replicas.is_some()).await;
+    until_replicas_move(&operation).await;
     let _ = operation.stop().await;
     cluster.unfinished().await.unwrap().remove(0)
 }

@@ -42,9 +42,9 @@ fn restart(model: &mut Model, host: u16) {
 struct Condition {
     cause: fn(&World),
     /// The words for a caller that asks the host: the status and a plan.
-    words_with_host: &'static str,
+    words_if_host_is_asked: &'static str,
     /// The words for a caller that does not: an operation and a controller.
-    words_without_host: &'static str,
+    words_from_cluster_alone: &'static str,
     /// `None` if the cure is a removal.
     cure: Option<fn(&World)>,
 }
@@ -52,20 +52,20 @@ struct Condition {
 const FAILURES_OF_N2: [Condition; 6] = [
     Condition {
         cause: |world| assert!(world.kill("n2")),
-        words_with_host: "is down: its process has ended",
-        words_without_host: "is down",
+        words_if_host_is_asked: "is down: its process has ended",
+        words_from_cluster_alone: "is down",
         cure: Some(|world| assert!(world.restart("n2"))),
     },
     Condition {
         cause: |world| assert!(world.cut_off("n2")),
-        words_with_host: "it is cut off or frozen",
-        words_without_host: "is down",
+        words_if_host_is_asked: "it is cut off or frozen",
+        words_from_cluster_alone: "is down",
         cure: Some(World::heal),
     },
     Condition {
         cause: |world| assert!(world.cluster().freeze_node(&address(2), true)),
-        words_with_host: "it is cut off or frozen",
-        words_without_host: "is down",
+        words_if_host_is_asked: "it is cut off or frozen",
+        words_from_cluster_alone: "is down",
         cure: Some(|world| restart(&mut world.cluster(), 2)),
     },
     Condition {
@@ -73,14 +73,14 @@ const FAILURES_OF_N2: [Condition; 6] = [
             world.cut_off("n2");
             world.cluster().cut(Link::Host(address(2)));
         },
-        words_with_host: "its host does not answer",
-        words_without_host: "is down",
+        words_if_host_is_asked: "its host does not answer",
+        words_from_cluster_alone: "is down",
         cure: Some(World::heal),
     },
     Condition {
         cause: |world| assert!(world.cluster().stall_disk(&address(2))),
-        words_with_host: "its disk has stalled",
-        words_without_host: "its disk has stalled",
+        words_if_host_is_asked: "its disk has stalled",
+        words_from_cluster_alone: "its disk has stalled",
         cure: Some(|world| restart(&mut world.cluster(), 2)),
     },
     Condition {
@@ -90,37 +90,40 @@ const FAILURES_OF_N2: [Condition; 6] = [
             assert!(world.cluster().wipe_store(&host.store_key(host.stores.first().unwrap())));
             restart(&mut world.cluster(), 2);
         },
-        words_with_host: "node 5 has taken its address",
-        words_without_host: "node 5 has taken its address",
+        words_if_host_is_asked: "node 5 has taken its address",
+        words_from_cluster_alone: "node 5 has taken its address",
         cure: None,
     },
 ];
 
 /// Returns the id and the diagnosis of each node that the status finds fault with.
-async fn diagnoses(cluster: &Cluster) -> Vec<(u32, Diagnosis)> {
+async fn diagnoses(cluster: &Cluster) -> Vec<(NodeId, Diagnosis)> {
     let observation = cluster.observe().await.unwrap();
     let mut status = cluster.status_of(&observation).await;
     cluster.find_cut_off_nodes(&mut status, &observation).await;
-    status.nodes.iter().filter_map(|node| Some((node.id.0, node.diagnosis?))).collect()
+    status.nodes.iter().filter_map(|node| Some((node.id, node.diagnosis?))).collect()
 }
 
 /// Each condition has a way to make n2 fail, the words of its diagnosis when the host is asked, and an action
 /// that cures it. Without such an action, the cure is to remove the node.
 #[tokio::test(start_paused = true)]
 async fn status_and_plan_name_the_cause_and_its_cure_works() {
-    for Condition { cause, words_with_host, cure, .. } in FAILURES_OF_N2 {
+    for Condition { cause, words_if_host_is_asked, cure, .. } in FAILURES_OF_N2 {
         let world = settled_members(4);
         let cluster = Cluster::simulated(&world);
         cause(&world);
         world.advance(MINUTE);
 
-        let [(2, diagnosis)] = diagnoses(&cluster).await[..] else { panic!("{words_with_host}") };
-        assert!(diagnosis.describe(&["n2"]).contains(words_with_host), "{words_with_host}: {diagnosis:?}");
-        let refusal = cluster.plan(Change::remove(["n4"])).await.unwrap_err().to_string();
+        let [(NodeId(2), diagnosis)] = diagnoses(&cluster).await[..] else {
+            panic!("{words_if_host_is_asked}")
+        };
         assert!(
-            refusal.contains(words_with_host) && refusal.contains(diagnosis.cure()),
-            "{words_with_host}: {refusal}"
+            diagnosis.describe(&["n2"]).contains(words_if_host_is_asked),
+            "{words_if_host_is_asked}: {diagnosis:?}"
         );
+        let refusal = cluster.plan(Change::remove(["n4"])).await.unwrap_err().to_string();
+        assert!(refusal.contains(words_if_host_is_asked), "{words_if_host_is_asked}: {refusal}");
+        assert!(refusal.contains(diagnosis.cure()), "{words_if_host_is_asked}: {refusal}");
 
         if let Some(cure) = cure {
             cure(&world);
@@ -129,8 +132,8 @@ async fn status_and_plan_name_the_cause_and_its_cure_works() {
             cluster.start(plan).await.unwrap().wait().await.unwrap();
         }
         world.advance(15 * MINUTE);
-        assert_eq!(diagnoses(&cluster).await, [], "{words_with_host}");
-        assert!(cluster.status().await.unwrap().ranges.unwrap().good, "{words_with_host}");
+        assert_eq!(diagnoses(&cluster).await, [], "{words_if_host_is_asked}");
+        assert!(cluster.status().await.unwrap().ranges.unwrap().good, "{words_if_host_is_asked}");
     }
 }
 
@@ -138,7 +141,7 @@ async fn status_and_plan_name_the_cause_and_its_cure_works() {
 /// n2 names its cure.
 #[tokio::test(start_paused = true)]
 async fn answers_on_stops_and_wipes_give_the_same_account() {
-    for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
+    for Condition { cause, words_from_cluster_alone, .. } in FAILURES_OF_N2 {
         let world = settled_members(4);
         let cluster = Cluster::simulated(&world);
         cause(&world);
@@ -146,7 +149,7 @@ async fn answers_on_stops_and_wipes_give_the_same_account() {
         let diagnosis = diagnose(&cluster.observe().await.unwrap(), NodeId(2), None).unwrap();
 
         let stop = cluster.ok_to_stop(["n3", "n4"]).await.unwrap().to_string();
-        assert!(stop.contains(words_without_host), "{stop}");
+        assert!(stop.contains(words_from_cluster_alone), "{stop}");
         let wipe = cluster.safe_to_wipe([NodeId(2)]).await.unwrap().to_string();
         assert!(wipe.contains(diagnosis.cure()), "{wipe}");
     }
@@ -164,14 +167,15 @@ async fn removal_of_an_empty_node_that_gossip_misses_is_refused_only_for_a_while
 
     world.cluster().miss_in_gossip(NodeId(4), MINUTE);
     let refusal = cluster.plan(Change::remove(["n4"])).await.unwrap_err();
-    assert!(refusal.is_transient() && refusal.to_string().contains(Diagnosis::Missed.cure()), "{refusal}");
+    assert!(refusal.is_transient(), "{refusal}");
+    assert!(refusal.to_string().contains(Diagnosis::Missed.cure()), "{refusal}");
 
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 
 /// Causes a failure just after the last node is marked. Returns the notes, waits and end of that scale-in.
-async fn lines_of_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
+async fn lines_of_failing_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
     let world = settled_members(members);
 
     // Without move requests, the scale-in lasts long enough to meet the failure.
@@ -207,10 +211,15 @@ async fn lines_of_scale_in(members: u16, cause: fn(&World)) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn operation_names_the_same_cause() {
-    for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
-        let lines = lines_of_scale_in(4, cause).await;
-        let names_cause = |line: &&String| line.contains("n2 (node 2)") && line.contains(words_without_host);
-        assert!(lines.iter().filter(names_cause).count() >= 2, "{words_without_host}: {:?}", lines.last());
+    for Condition { cause, words_from_cluster_alone, .. } in FAILURES_OF_N2 {
+        let lines = lines_of_failing_scale_in(4, cause).await;
+        let names_cause =
+            |line: &&String| line.contains("n2 (node 2)") && line.contains(words_from_cluster_alone);
+        assert!(
+            lines.iter().filter(names_cause).count() >= 2,
+            "{words_from_cluster_alone}: {:?}",
+            lines.last()
+        );
     }
 }
 
@@ -229,7 +238,7 @@ impl Platform for NoList {
 /// shows it. `NoList` is a service that gives no desired members, so the controller repairs nothing.
 #[tokio::test(start_paused = true)]
 async fn controller_names_the_same_cause() {
-    for Condition { cause, words_without_host, .. } in FAILURES_OF_N2 {
+    for Condition { cause, words_from_cluster_alone, .. } in FAILURES_OF_N2 {
         let world = settled_members(4);
         let mut limits = Limits::default();
         limits.lost_after = 15 * MINUTE;
@@ -244,14 +253,25 @@ async fn controller_names_the_same_cause() {
 
         let alert = controller.alerts().iter().find(|alert| matches!(alert, Alert::Down { .. }));
         assert!(
-            alert.is_some_and(|alert| alert.to_string().contains(words_without_host)),
-            "{words_without_host}: {alert:?}"
+            alert.is_some_and(|alert| alert.to_string().contains(words_from_cluster_alone)),
+            "{words_from_cluster_alone}: {alert:?}"
         );
     }
 }
 
 fn split_off_n1_and_n2(world: &World) {
     world.cluster().cut(Link::Split(vec![address(1), address(2)]));
+}
+
+/// Sends the first three queries (cluster, liveness, nodes) without a login, which hangs on the smaller side
+/// of a split.
+async fn observe_over_open_connection(world: &World, gateway: Address) -> Observation {
+    let mut replies = Vec::new();
+    for query in full_survey().into_iter().take(3) {
+        let result = world.facts().fetch(&gateway, &query).await.map_err(|error| error.to_string());
+        replies.push(Reply { gateway: gateway.clone(), query, result });
+    }
+    Observation::build(&gateway, &replies, Default::default())
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,23 +281,15 @@ async fn split_is_named_from_either_side() {
     split_off_n1_and_n2(&world);
     world.advance(Duration::from_secs(6));
 
-    // From the smaller side, at once and a minute later. A login hangs there, so the test sends the first
-    // three queries (cluster, liveness, nodes) as an open connection would.
-    let gateway = address(1);
+    // From the smaller side, at once and a minute later.
     for _ in 0..2 {
-        let mut replies = Vec::new();
-        for query in full_survey().into_iter().take(3) {
-            let result = world.facts().fetch(&gateway, &query).await.map_err(|error| error.to_string());
-            replies.push(Reply { gateway: gateway.clone(), query, result });
-        }
-
-        let observation = Observation::build(&gateway, &replies, Default::default());
+        let observation = observe_over_open_connection(&world, address(1)).await;
         assert_eq!(diagnose(&observation, NodeId(3), None), Some(Diagnosis::NoMajority));
         world.advance(MINUTE);
     }
 
     // From the larger side.
-    assert_eq!(diagnoses(&cluster).await, [(1, Diagnosis::CutOff), (2, Diagnosis::CutOff)]);
+    assert_eq!(diagnoses(&cluster).await, [(NodeId(1), Diagnosis::CutOff), (NodeId(2), Diagnosis::CutOff)]);
 
     world.heal();
     world.advance(MINUTE);
@@ -291,7 +303,7 @@ async fn split_is_named_from_either_side() {
 async fn operation_blames_no_healthy_member_for_a_split() {
     // Only a scale-in from five members makes ranges drop replicas, and so runs under the guard.
     for members in [5, 6] {
-        let lines = lines_of_scale_in(members, split_off_n1_and_n2).await;
+        let lines = lines_of_failing_scale_in(members, split_off_n1_and_n2).await;
         for line in &lines {
             assert!((3..=6).all(|node| !line.contains(&format!("(node {node}) is down"))), "{line}");
             assert!(!line.contains("add a host"), "{line}");
@@ -397,6 +409,7 @@ async fn corrupt_store_is_cured_by_moving_it_aside() {
     // This advice keeps a dead node from starting again. It must not disable the service, which the new node
     // on that host needs.
     let advice = plan.never_again().join("\n");
-    assert!(advice.contains("another node has the address") && !advice.contains("disable"), "{advice}");
+    assert!(advice.contains("another node has the address"), "{advice}");
+    assert!(!advice.contains("disable"), "{advice}");
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }

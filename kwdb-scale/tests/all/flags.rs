@@ -134,24 +134,35 @@ fn simulated_members_crash_when_a_node_with_another_max_offset_starts() {
     assert!((1..=3).all(|host| !world.cluster().listening(&address(host))));
 }
 
+/// Creates a table with a partition whose three replicas must satisfy `constraint`.
+fn create_table_with_constraint(world: &World, constraint: &str) {
+    world
+        .cluster()
+        .create_table(TableSpec { partitions: vec!["p".into()], ..TableSpec::new("app", "kv", 20) })
+        .unwrap();
+    let partition_zone =
+        ZoneTarget::Partition { database: "app".into(), table: "kv".into(), partition: "p".into() };
+    world.cluster().configure_zone(partition_zone, Some(3), Some(constraint)).unwrap();
+}
+
 #[tokio::test]
 async fn zone_constraints_are_checked_against_the_remaining_members_attributes() {
     // The table needs three members that satisfy the constraint after node 4 has left.
-    for (constraint, with_ssd, is_refused) in
-        [("[+ssd]", 1..=4, false), ("[+ssd]", 2..=4, true), ("[-hdd]", 2..=4, false)]
-    {
+    let (refused, accepted) = (true, false);
+    for (constraint, hosts_with_ssd, is_refused) in [
+        ("[+ssd]", 1..=4, accepted),
+        // Only n2 and n3 would have an SSD.
+        ("[+ssd]", 2..=4, refused),
+        // No host has the forbidden attribute.
+        ("[-hdd]", 2..=4, accepted),
+    ] {
         let world = World::started(4);
-        for host in with_ssd {
+        for host in hosts_with_ssd {
             world.cluster().set_attributes(&address(host), &["ssd"]);
         }
-        world
-            .cluster()
-            .create_table(TableSpec { partitions: vec!["p".into()], ..TableSpec::new("app", "kv", 20) })
-            .unwrap();
-        let partition_zone =
-            ZoneTarget::Partition { database: "app".into(), table: "kv".into(), partition: "p".into() };
-        world.cluster().configure_zone(partition_zone, Some(3), Some(constraint)).unwrap();
-        world.advance(PATIENCE);
+        create_table_with_constraint(&world, constraint);
+        let time_to_settle = Duration::from_secs(600);
+        world.advance(time_to_settle);
         let cluster = Cluster::simulated(&world);
 
         let planned = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await;
@@ -167,18 +178,17 @@ async fn zone_constraints_are_checked_against_the_remaining_members_attributes()
 
 #[tokio::test]
 async fn use_raft_store_is_refused_on_a_release_without_that_flag() {
-    for (version, is_refused) in [("V3.0.0", true), ("V3.0.1", false)] {
-        let world = World::started_with(
-            Config { version: version.into(), ..Config::default() },
-            StartMode::MultiReplica,
-            3,
-        );
+    let (without_flag, with_flag) = ("V3.0.0", "V3.0.1");
+    for version in [without_flag, with_flag] {
+        let config = Config { version: version.into(), ..Config::default() };
+        let world = World::started_with(config, StartMode::MultiReplica, 3);
         set_flags(&world, 4, "--use-raft-store");
         world.add_host(SimHost::numbered(4));
 
         let planned = Cluster::simulated(&world).plan_within(Change::add(["n4"]), PATIENCE).await;
 
-        let lacks_flag = planned.is_err_and(|error| error.to_string().contains("V3.0.0 does not have"));
-        assert_eq!(lacks_flag, is_refused, "{version}");
+        // The refusal ends with "--use-raft-store, which V3.0.0 does not have".
+        let is_refused = planned.is_err_and(|error| error.to_string().contains("V3.0.0 does not have"));
+        assert_eq!(is_refused, version == without_flag, "{version}");
     }
 }

@@ -26,13 +26,16 @@ async fn forecast_uses_the_duration_of_an_earlier_removal() {
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     let took = world.now().duration_since(began).as_secs_f64();
     let ratio = first.duration.known().unwrap().as_secs_f64() / took;
-    assert!((0.5..=2.0).contains(&ratio), "{took} s taken: {first}");
+    let within_a_factor_of_two = 0.5..=2.0;
+    assert!(within_a_factor_of_two.contains(&ratio), "{took} s taken: {first}");
 
     settle();
     let (_, second) = plan_and_forecast(&cluster, Change::remove(["n6"])).await;
 
-    // "20" is the beginning of that removal's date.
-    assert!(second.basis.starts_with("the removal of 20"), "{second}");
+    // The basis names the earlier removal by its date.
+    let date = second.basis.strip_prefix("the removal of ");
+    let century = "20";
+    assert!(date.is_some_and(|date| date.starts_with(century)), "{second}");
 }
 
 #[tokio::test]
@@ -49,13 +52,12 @@ async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
     let took = world.now().duration_since(began).as_secs_f64();
 
     let ratio = forecast.duration.known().unwrap().as_secs_f64() / took;
-    assert!((0.33..=3.0).contains(&ratio), "{took} s taken: {forecast}");
+    let within_a_factor_of_three = 0.33..=3.0;
+    assert!(within_a_factor_of_three.contains(&ratio), "{took} s taken: {forecast}");
     let new = world.node_on("n6").unwrap();
     let replicas = world.cluster().replica_count(new);
-    assert!(
-        replicas.abs_diff(expected_replicas) <= expected_replicas / 4 + 2,
-        "{replicas} replicas came: {forecast:?}"
-    );
+    let tolerance = expected_replicas / 4 + 2;
+    assert!(replicas.abs_diff(expected_replicas) <= tolerance, "{replicas} replicas came: {forecast:?}");
 
     // A list of the present members changes nothing.
     let nothing = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await.unwrap();
@@ -70,7 +72,8 @@ async fn repair_is_estimated_at_the_pace_at_which_it_runs() {
     world.cluster().create_table(TableSpec::new("app", "small", 400)).unwrap();
     world.advance(Duration::from_secs(900));
     world.kill("n5");
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
 
     let cluster = Cluster::simulated(&world);
     let estimate = async |pace| {

@@ -35,8 +35,10 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
     // Every disk has 100 GiB. The check warns from 95 % full, and refuses a removal that leaves less than 640
     // MiB free.
     let warns = Some(Severity::Warn);
-    for (free, in_removal, otherwise) in
-        [(10 * GIB, None, None), (4 * GIB, warns, warns), (600 * MIB, Some(Severity::Refuse), warns)]
+    let refuses = Some(Severity::Refuse);
+    let silent = None;
+    for (free, in_live_removal, otherwise) in
+        [(10 * GIB, silent, silent), (4 * GIB, warns, warns), (600 * MIB, refuses, warns)]
     {
         let world = World::started(4);
         world.add_host(SimHost::numbered(5));
@@ -45,12 +47,13 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
         let check =
             async |change: Change| severity_of_disk_check(cluster.review(change).await.unwrap().findings());
 
-        assert_eq!(check(Change::remove(["n4"])).await, in_removal);
+        assert_eq!(check(Change::remove(["n4"])).await, in_live_removal);
         assert_eq!(check(Change::add(["n5"])).await, otherwise);
         assert_eq!(severity_of_disk_check(&cluster.status().await.unwrap().findings), otherwise);
 
         world.kill("n4");
-        world.advance(Duration::from_secs(60));
+        let until_seen_down = Duration::from_secs(60);
+        world.advance(until_seen_down);
         assert_eq!(check(Change::remove(["n4"]).gone()).await, otherwise);
     }
 }

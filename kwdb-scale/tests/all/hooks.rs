@@ -36,6 +36,10 @@ struct Recorder {
 }
 
 impl Recorder {
+    fn new(world: &World) -> Self {
+        Self::with_faults(world, &[])
+    }
+
     fn with_faults(world: &World, faults: &[(Hook, Fault)]) -> Self {
         let calls = Mutex::default();
         let faults = Mutex::new(faults.to_vec());
@@ -49,7 +53,7 @@ impl Recorder {
         }
     }
 
-    /// Acts out the hook's fault, if it has one. Unless that fails, records a line such as "removed n4 down".
+    /// Acts out the hook's fault, if it has one. Unless that fails, records a line like "removed n4 (down)".
     async fn call(&self, hook: Hook, node: &HookNode) -> HookResult {
         let fault =
             self.faults.lock().unwrap().iter().find(|(faulty, _)| *faulty == hook).map(|(_, fault)| *fault);
@@ -65,15 +69,19 @@ impl Recorder {
 
         let model = self.world.cluster();
         let state = match (model.listening(&node.address), model.replica_count(node.id)) {
-            (false, _) => " down",
-            (true, 0) if hook == Hook::Leaving => " empty",
+            (false, _) => " (down)",
+            (true, 0) if hook == Hook::Leaving => " (empty)",
             (true, _) => "",
         };
         self.calls.lock().unwrap().push(format!("{hook} {}{state}", node.host.as_ref().unwrap()));
         Ok(())
     }
 
-    fn calls(&self) -> String {
+    fn clear_faults(&self) {
+        self.faults.lock().unwrap().clear();
+    }
+
+    fn successful_calls(&self) -> String {
         self.calls.lock().unwrap().join(", ")
     }
 }
@@ -126,11 +134,15 @@ fn is_listening(world: &World, host: &str) -> bool {
     world.cluster().listening(&address)
 }
 
+fn give_n4_an_empty_store(world: &World) {
+    world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
+}
+
 fn replace_n4_with_n5() -> Change {
     Change::replace(["n4"], ["n5"])
 }
 
-const CALLS_OF_A_REPLACEMENT: &str = "joined n5, leaving n4 empty, removed n4 down";
+const CALLS_OF_A_REPLACEMENT: &str = "joined n5, leaving n4 (empty), removed n4 (down)";
 
 #[tokio::test]
 async fn hooks_run_after_join_before_stop_and_after_removal() {
@@ -141,21 +153,23 @@ async fn hooks_run_after_join_before_stop_and_after_removal() {
     for (change, calls) in [
         (
             replace_two().options(drains),
-            "joined n5, joined n6, leaving n3 empty, leaving n4 empty, removed n3 down, removed n4 down",
+            "joined n5, joined n6, leaving n3 (empty), leaving n4 (empty), \
+             removed n3 (down), removed n4 (down)",
         ),
         (
             replace_two().one_by_one(),
-            "joined n5, leaving n3 empty, removed n3 down, joined n6, leaving n4 empty, removed n4 down",
+            "joined n5, leaving n3 (empty), removed n3 (down), \
+             joined n6, leaving n4 (empty), removed n4 (down)",
         ),
         (
             Change::remove(["n4"]).options(Options { finish: kwdb_scale::Finish::LeaveDrained, ..drains }),
-            "leaving n4 empty",
+            "leaving n4 (empty)",
         ),
     ] {
         let world = four_members_and_two_empty_hosts();
-        let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &[])).await;
+        let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world)).await;
         start(&cluster, change).await.wait().await.unwrap();
-        assert_eq!(recorder.calls(), calls);
+        assert_eq!(recorder.successful_calls(), calls);
     }
 }
 
@@ -195,16 +209,16 @@ async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
         assert_eq!(is_listening(&world, "n4"), hook != Hook::Removed);
 
         // Once the hook works, the operation finishes.
-        recorder.faults.lock().unwrap().clear();
+        recorder.clear_faults();
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
-        assert_eq!(recorder.calls(), CALLS_OF_A_REPLACEMENT);
+        assert_eq!(recorder.successful_calls(), CALLS_OF_A_REPLACEMENT);
     }
 }
 
 #[tokio::test]
 async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
     let world = four_members_and_two_empty_hosts();
-    let with_hooks = cluster_with_hooks(Recorder::with_faults(&world, &[])).await.0;
+    let with_hooks = cluster_with_hooks(Recorder::new(&world)).await.0;
     let without_hooks = Cluster::simulated(&world);
 
     for (planner, starter) in [(&with_hooks, &without_hooks), (&without_hooks, &with_hooks)] {
@@ -234,7 +248,8 @@ async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
 
     // The undo runs `joined`, to reverse the work of `leaving`.
     operation.undo().await.unwrap();
-    assert!(is_listening(&world, "n4") && recorder.calls().ends_with("joined n4"), "{}", recorder.calls());
+    assert!(is_listening(&world, "n4"), "{}", recorder.successful_calls());
+    assert!(recorder.successful_calls().ends_with("joined n4"), "{}", recorder.successful_calls());
 }
 
 #[tokio::test]
@@ -259,7 +274,7 @@ async fn undo_recommissions_while_a_hook_runs_and_reports_a_failed_hook() {
     // The undo runs `joined` for the node that it has brought back, and that hook is set to fail.
     let undone = undone.unwrap().to_string();
     assert!(undone.contains("the joined hook for n4 (node 4) failed"), "{undone}");
-    assert!(recorder.calls().starts_with("leaving n4"), "{undone}");
+    assert!(recorder.successful_calls().starts_with("leaving n4"), "{undone}");
 }
 
 #[tokio::test]
@@ -276,7 +291,7 @@ async fn pause_finishes_removing_a_node_whose_leaving_hook_has_started() {
     recorder.release.notify_one();
 
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
-    assert_eq!(recorder.calls(), "joined n5, leaving n3 empty, removed n3 down");
+    assert_eq!(recorder.successful_calls(), "joined n5, leaving n3 (empty), removed n3 (down)");
 }
 
 #[tokio::test]
@@ -287,10 +302,12 @@ async fn a_pause_of_a_stopped_operation_runs_no_hook_and_stops_no_node() {
     start(&cluster, Change::remove(["n4", "n5"])).await.wait().await.unwrap_err();
 
     // The hook would work now, if the pause ran it.
-    recorder.faults.lock().unwrap().clear();
+    recorder.clear_faults();
     let paused = cluster.suspend(&newest(&cluster).await).await.unwrap().wait().await.unwrap_err();
-    assert_eq!((paused.reason(), recorder.calls()), (Some(StopReason::Suspended), String::new()));
-    assert!(is_listening(&world, "n4") && is_listening(&world, "n5"));
+    assert_eq!(paused.reason(), Some(StopReason::Suspended));
+    assert_eq!(recorder.successful_calls(), "");
+    assert!(is_listening(&world, "n4"));
+    assert!(is_listening(&world, "n5"));
 }
 
 #[tokio::test]
@@ -299,15 +316,15 @@ async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
     let (cluster, recorder) =
         cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Joined, Fault::Fails)])).await;
     start(&cluster, Change::add(["n5"])).await.wait().await.unwrap_err();
-    let older = newest(&cluster).await;
+    let scale_out = newest(&cluster).await;
 
     start(&cluster, Change::remove(["n5"])).await.wait().await.unwrap();
 
     // The scale-out had stopped at its `joined` hook. That would still fail, but n5 has left, so the resume
     // neither runs it nor asks a person to.
-    let report = cluster.resume(&older).await.unwrap().wait().await.unwrap().to_string();
+    let report = cluster.resume(&scale_out).await.unwrap().wait().await.unwrap().to_string();
     assert!(!report.contains("so do its work by hand"), "{report}");
-    assert_eq!(recorder.calls(), "leaving n5 empty, removed n5 down");
+    assert_eq!(recorder.successful_calls(), "leaving n5 (empty), removed n5 (down)");
 }
 
 #[tokio::test]
@@ -319,7 +336,8 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
     ))
     .await;
     assert!(world.kill("n4"));
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
 
     // By the time that the blocked `joined` hook holds the repair up, n4 is empty already.
     let operation = start(&cluster, replace_n4_with_n5().gone()).await;
@@ -327,27 +345,32 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
     assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
 
     // The resume after a crash runs `joined` again, which is now released. The failure of `leaving` is only
-    // reported, and a failed call is not recorded.
+    // reported.
     cluster.simulate_crash().await;
     recorder.release.notify_one();
     let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
     assert!(proof.to_string().contains("the leaving hook for n4 (node 4) failed"), "{proof}");
-    assert_eq!(recorder.calls(), "joined n5, removed n4 down");
+    assert_eq!(recorder.successful_calls(), "joined n5, removed n4 (down)");
 }
 
 #[tokio::test]
 async fn joined_hook_runs_last_if_the_new_node_reuses_the_dead_address() {
     let world = four_members_and_two_empty_hosts();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &[])).await;
+    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world)).await;
 
     // The machine of n4 returns with an empty store.
     assert!(world.kill("n4"));
-    world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
-    world.advance(Duration::from_secs(30));
+    give_n4_an_empty_store(&world);
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
     start(&cluster, Change::replace([NodeId(4)], ["n4"]).gone()).await.wait().await.unwrap();
 
     // In the other order, `removed` would take the new node out of a load balancer.
-    assert!(recorder.calls().ends_with(", removed n4, joined n4"), "{}", recorder.calls());
+    assert!(
+        recorder.successful_calls().ends_with(", removed n4, joined n4"),
+        "{}",
+        recorder.successful_calls()
+    );
 }
 
 /// A crash during a hook leaves the same journal as a crash just before the hook's end is recorded, so this
@@ -358,14 +381,14 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
     let original = four_members_and_two_empty_hosts();
     let change =
         replace_n4_with_n5().options(Options { await_balance: false, drain: true, ..Options::default() });
-    let (cluster, _) = cluster_with_hooks(Recorder::with_faults(&original, &[])).await;
+    let (cluster, _) = cluster_with_hooks(Recorder::new(&original)).await;
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
 
     let mut repeated_hooks = 0;
     for (record, stores_last_record) in (2..).flat_map(|record| [(record, false), (record, true)]) {
         let world = original.fork();
         let ports = world.ports();
-        let recorder = Arc::new(Recorder::with_faults(&world, &[]));
+        let recorder = Arc::new(Recorder::new(&world));
 
         // Run until the journal crashes, before or after it has written the record.
         let journal = Arc::new(Crashing {
@@ -406,13 +429,13 @@ async fn resumed_operation_skips_the_removed_hook_of_a_host_that_has_rejoined() 
     let removal = newest(&cluster).await;
 
     // The host rejoins with a new store.
-    recorder.faults.lock().unwrap().clear();
-    world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
+    recorder.clear_faults();
+    give_n4_an_empty_store(&world);
     start(&cluster, Change::add(["n4"])).await.wait().await.unwrap();
 
     let report = cluster.resume(&removal).await.unwrap().wait().await.unwrap().to_string();
     assert!(report.contains("removed hook for n4 (node 4) was skipped: node 5 has its address"), "{report}");
-    assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
+    assert_eq!(recorder.successful_calls(), "leaving n4 (empty), joined n4");
 }
 
 #[tokio::test]
@@ -425,32 +448,34 @@ async fn recommission_runs_the_joined_hook() {
 
     // The faulty hook fails with "503 from the balancer".
     let error = cluster.recommission(&[NodeId(4)]).await.unwrap_err().to_string();
-    assert!(error.contains("the joined hook failed") && error.contains("node 4: 503"), "{error}");
+    assert!(error.contains("the joined hook failed"), "{error}");
+    assert!(error.contains("node 4: 503"), "{error}");
 
-    // Now the hook works. Only calls that succeed are recorded: one of the removal, and this one.
-    recorder.faults.lock().unwrap().clear();
+    // Now the hook works. The call of `leaving` is from the removal.
+    recorder.clear_faults();
     cluster.recommission(&[NodeId(4)]).await.unwrap();
-    assert_eq!(recorder.calls(), "leaving n4 empty, joined n4");
+    assert_eq!(recorder.successful_calls(), "leaving n4 (empty), joined n4");
 }
 
 #[tokio::test]
 async fn undo_after_the_node_has_stopped_runs_the_removed_hook() {
     let world = four_members_and_two_empty_hosts();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &[])).await;
+    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world)).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     until(&operation, |_| !is_listening(&world, "n4")).await;
 
     operation.undo().await.unwrap();
-    assert_eq!(recorder.calls(), "leaving n4 empty, removed n4 down");
+    assert_eq!(recorder.successful_calls(), "leaving n4 (empty), removed n4 (down)");
 }
 
 #[tokio::test]
 async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
     let world = four_members_and_two_empty_hosts();
-    let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(&world, &[])).await;
+    let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world)).await;
     assert!(world.kill("n4"));
-    world.add_host(SimHost { stores: vec!["/new".to_owned()], ..SimHost::numbered(4) });
-    world.advance(Duration::from_secs(30));
+    give_n4_an_empty_store(&world);
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
 
     // A new node joins at the dead one's address, and stays after the undo.
     let operation = start(&cluster, Change::replace([NodeId(4)], ["n4"]).gone()).await;
@@ -462,6 +487,7 @@ async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
     let plan = cluster.plan_within(Change::remove([NodeId(4)]).gone(), PATIENCE).await.unwrap();
     assert_eq!(plan.host_of(NodeId(4)), None);
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
-    assert!(!report.contains("host n4") && !report.contains("--join"), "{report}");
-    assert_eq!(recorder.calls(), "joined n4");
+    assert!(!report.contains("host n4"), "{report}");
+    assert!(!report.contains("--join"), "{report}");
+    assert_eq!(recorder.successful_calls(), "joined n4");
 }

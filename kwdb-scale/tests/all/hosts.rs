@@ -11,7 +11,8 @@ use kwdb_scale::{Change, ClusterBuilder};
 async fn repair_marks_through_another_host_if_one_rejects_the_password() {
     let world = World::started(4);
     world.kill("n4");
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
 
     let rejection = Fault::Fail(PortErrorKind::Authentication);
     let control = Faulty::new(&world, Arc::new(world.control()));

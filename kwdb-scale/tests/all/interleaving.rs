@@ -100,7 +100,8 @@ async fn resumed_operation_completes_after_a_dead_member_was_removed() {
     let past = interrupted(&world, Change::remove(["n5"]), After::Stop).await;
 
     world.kill("n2");
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
     run_with_other_journals(&world, Change::remove(["n2"]).gone()).await;
 
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
@@ -155,7 +156,8 @@ async fn scale_in_with_drain_stops_for_a_dead_member_and_allows_its_replacement(
         let cluster = Cluster::simulated(&world);
         let past = interrupted(&world, drains.clone(), after).await;
         world.kill("n2");
-        world.advance(Duration::from_secs(30));
+        let until_seen_down = Duration::from_secs(30);
+        world.advance(until_seen_down);
 
         let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
@@ -176,7 +178,8 @@ async fn refused_removal_of_a_dead_node_does_not_undo_a_paused_operation() {
 
     // The node comes back after its removal was planned.
     world.kill("n2");
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
     let repair = cluster.plan(Change::remove(["n2"]).gone()).await.unwrap();
     world.restart("n2");
     world.advance(Duration::from_secs(30));
@@ -189,19 +192,19 @@ async fn refused_removal_of_a_dead_node_does_not_undo_a_paused_operation() {
 #[tokio::test]
 async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
     let world = World::started(5);
-    world.advance(PATIENCE);
+    let time_to_settle = Duration::from_secs(600);
+    world.advance(time_to_settle);
     assert!(world.kill("n5"));
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
     let past = interrupted(&world, Change::remove(["n5"]).gone(), After::Emptying).await;
 
     world.restart("n5");
     world.advance(Duration::from_secs(30));
 
     let undone = Cluster::simulated(&world).undo(&past).await.unwrap().wait().await.unwrap().to_string();
-    assert!(
-        undone.contains("n5 (node 5) is running again") && !undone.contains("no node was marked"),
-        "{undone}"
-    );
+    assert!(undone.contains("n5 (node 5) is running again"), "{undone}");
+    assert!(!undone.contains("no node was marked"), "{undone}");
 }
 
 #[tokio::test]

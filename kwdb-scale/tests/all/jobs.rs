@@ -26,7 +26,8 @@ async fn export_job_blocks_changes_until_all_members_report_that_it_has_ended() 
     world.cluster().interrupt_export(job);
     let without_n2 = world.fork();
     assert!(without_n2.kill("n2"));
-    without_n2.advance(Duration::from_secs(20));
+    let until_seen_down = Duration::from_secs(20);
+    without_n2.advance(until_seen_down);
     assert!(jobs_refuse_removal_of(&Cluster::simulated(&without_n2), "n6").await);
 
     // With all members up, it is known that none runs the export.
@@ -44,7 +45,8 @@ async fn removing_a_dead_node_only_warns_about_running_jobs() {
     let cluster = Cluster::simulated(&world);
     world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
     assert!(world.kill("n4"));
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
 
     let plan = cluster.plan(Change::remove(["n4"]).gone()).await.unwrap();
     assert!(plan.findings.iter().any(|it| it.check == "jobs" && it.severity == Severity::Warn), "{plan}");
@@ -82,7 +84,7 @@ async fn a_drain_and_a_stop_wait_for_an_export() {
         // The export ends two minutes into the resume.
         let observation = cluster.observe().await.unwrap();
         let jobs = observation.jobs.known().unwrap();
-        let job = jobs.iter().find(|job| job.hinders()).unwrap().job_id;
+        let job = jobs.iter().find(|job| job.hinders()).expect("the export still runs").job_id;
         world.at(world.now() + Duration::from_secs(120), move |model| model.interrupt_export(job));
         let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
         cluster.resume(unfinished.past()).await.unwrap().wait().await.unwrap();
@@ -101,5 +103,6 @@ async fn the_wait_for_an_export_ends_when_a_member_is_down() {
 
     let stopped = start_with_export(&world, &cluster, Change::remove(["n6"])).await.wait().await.unwrap_err();
     let text = stopped.to_string();
-    assert!(text.contains("stopped waiting for EXPORT") && text.contains("n3 (node 3) is down"), "{text}");
+    assert!(text.contains("stopped waiting for EXPORT"), "{text}");
+    assert!(text.contains("n3 (node 3) is down"), "{text}");
 }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use kwdb_scale::core::policy::TIME_UNTIL_DEAD;
 use kwdb_scale::core::ports::{DecommissionControl, MockReplicateQueue, PortError, PortErrorKind, Ports};
 use kwdb_scale::core::rows::{Answer, Query, Rows};
@@ -13,7 +14,8 @@ use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
 use crate::large::PATIENCE;
 
-const LEAVING: NodeId = NodeId(5);
+/// The node that leaves.
+const N5: NodeId = NodeId(5);
 const LAG: Duration = Duration::from_secs(4);
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -26,6 +28,10 @@ fn with_edited_answers(world: &World, edit: impl Fn(&mut Answer) + Send + Sync +
     ClusterBuilder::simulated(world).ports(move |ports| Ports { facts: facts.clone(), ..ports })
 }
 
+fn with_action_at_every_query(world: &World, action: impl Fn() + Send + Sync + 'static) -> ClusterBuilder {
+    with_edited_answers(world, move |_| action())
+}
+
 fn with_control(builder: ClusterBuilder, control: &Control) -> ClusterBuilder {
     let control = control.clone();
     builder.ports(move |ports| Ports { control: control.clone(), ..ports })
@@ -34,7 +40,7 @@ fn with_control(builder: ClusterBuilder, control: &Control) -> ClusterBuilder {
 /// Returns the `decommissioning` flag of the leaving node, if this is an answer on liveness.
 fn mark_in(answer: &mut Answer) -> Option<&mut bool> {
     let Rows::Liveness(rows) = &mut answer.rows else { return None };
-    rows.iter_mut().find(|row| row.node_id == LEAVING)?.decommissioning.as_mut()
+    rows.iter_mut().find(|row| row.node_id == N5)?.decommissioning.as_mut()
 }
 
 /// Returns an edit that keeps showing this state of the mark for some seconds after it has ended.
@@ -54,7 +60,7 @@ fn lingering_mark(state: bool) -> impl Fn(&mut Answer) + Send + Sync {
 }
 
 fn is_marked(model: &Model) -> bool {
-    model.membership_status(LEAVING) == Some(MembershipStatus::Decommissioning)
+    model.membership_status(N5) == Some(MembershipStatus::Decommissioning)
 }
 
 async fn start(builder: ClusterBuilder, change: Change) -> Operation {
@@ -62,8 +68,8 @@ async fn start(builder: ClusterBuilder, change: Change) -> Operation {
     cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
 }
 
-/// Returns the events of the next `time` as text.
-async fn events_within(time: Duration, world: &World, operation: &Operation) -> String {
+/// Lets the operation run for `time`, and returns its events as text.
+async fn run_and_log_for(time: Duration, world: &World, operation: &Operation) -> String {
     let until = world.now() + time;
     let mut events = operation.events();
 
@@ -86,8 +92,8 @@ async fn recommission_is_not_repeated_while_its_effect_spreads() {
     // The members go on showing the mark for four seconds after it is cleared. `control` only counts calls.
     let still_marked = lingering_mark(true);
     let builder = with_control(with_edited_answers(&world, still_marked), &control);
-    let operation = start(builder, Change::remove([LEAVING]).pace(Pace::Server)).await;
-    events_within(MINUTE, &world, &operation).await;
+    let operation = start(builder, Change::remove([N5]).pace(Pace::Server)).await;
+    run_and_log_for(MINUTE, &world, &operation).await;
     assert_eq!(control.count(Call::Recommission), 1);
 }
 
@@ -102,7 +108,19 @@ async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
 
     let not_yet_marked = lingering_mark(false);
     let builder = with_control(with_edited_answers(&world, not_yet_marked), &control);
-    start(builder, Change::remove([LEAVING]).gone()).await.wait().await.unwrap();
+    let repair = start(builder, Change::remove([N5]).gone()).await;
+    repair.wait().await.expect("the error of the mark must not stop the repair");
+}
+
+/// Returns a queue that adds the time of each nudge to `times`, and moves nothing.
+fn queue_that_records_times(world: &World, times: Arc<Mutex<Vec<Timestamp>>>) -> Arc<MockReplicateQueue> {
+    let clock = world.clone();
+    let mut queue = MockReplicateQueue::new();
+    queue.expect_enqueue().returning(move |_, _, _, _| {
+        times.lock().unwrap().push(clock.now());
+        Err(PortError::new(PortErrorKind::Unreachable, "it is only recorded"))
+    });
+    Arc::new(queue)
 }
 
 /// A scale-in stops nudging ranges when any member no longer shows the leaving node's mark.
@@ -110,38 +128,29 @@ async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
 async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
     for n4_hides_mark in [false, true] {
         let world = World::started(5);
-        let requests = Arc::new(Mutex::new(Vec::new()));
+        let nudges = Arc::new(Mutex::new(Vec::new()));
 
         // In the second case, n4's answers lack the mark from the first nudge on.
-        let so_far = requests.clone();
+        let nudges_so_far = nudges.clone();
         let builder = with_edited_answers(&world, move |answer| {
             let is_hiding = n4_hides_mark && answer.gateway == SimHost::numbered(4).address;
             if is_hiding
-                && !so_far.lock().unwrap().is_empty()
+                && !nudges_so_far.lock().unwrap().is_empty()
                 && let Some(mark) = mark_in(answer)
             {
                 *mark = false;
             }
         });
 
-        // The queue records the time of each nudge.
-        let times = requests.clone();
-        let clock = world.clone();
-        let mut queue = MockReplicateQueue::new();
-        queue.expect_enqueue().returning(move |_, _, _, _| {
-            times.lock().unwrap().push(clock.now());
-            Err(PortError::new(PortErrorKind::Unreachable, "it is only recorded"))
-        });
-        let queue = Arc::new(queue);
-
+        let queue = queue_that_records_times(&world, nudges.clone());
         let builder = builder.ports(move |ports| Ports { queue: Some(queue.clone()), ..ports });
-        let operation = start(builder, Change::remove([LEAVING])).await;
-        events_within(MINUTE / 3, &world, &operation).await;
+        let operation = start(builder, Change::remove([N5])).await;
+        run_and_log_for(MINUTE / 3, &world, &operation).await;
 
         // The operation gets `LAG`, four seconds, to notice that n4 hides the mark.
-        let requests = requests.lock().unwrap();
-        let have_requests_ceased = requests.iter().all(|at| *at < requests[0] + LAG);
-        assert_eq!(have_requests_ceased, n4_hides_mark, "{requests:?}");
+        let nudges = nudges.lock().unwrap();
+        let have_nudges_ceased = nudges.iter().all(|at| *at < nudges[0] + LAG);
+        assert_eq!(have_nudges_ceased, n4_hides_mark, "{nudges:?}");
     }
 }
 
@@ -160,7 +169,7 @@ async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_sta
     });
 
     let began = world.now();
-    let operation = start(builder, Change::remove([LEAVING])).await;
+    let operation = start(builder, Change::remove([N5])).await;
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Stalled));
     assert!(world.now() >= began + operation.ledger().plan.policy.stall_after);
 }
@@ -169,14 +178,14 @@ async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_sta
 async fn repair_sends_no_mark_that_an_upgrade_bars() {
     let world = World::started(5);
 
-    // n5 (`LEAVING`) dies during its upgrade. KWDB then rejects all marks until
+    // n5 dies during its upgrade. KWDB then rejects all marks until
     // `server.time_until_store_dead` has passed.
-    world.cluster().set_upgrading(LEAVING, true);
+    world.cluster().set_upgrading(N5, true);
     world.kill("n5");
     let control = Arc::new(Faulty::new(&world, world.ports().control));
 
     let builder = with_control(ClusterBuilder::simulated(&world), &control);
-    start(builder, Change::remove([LEAVING]).gone()).await.wait().await.unwrap();
+    start(builder, Change::remove([N5]).gone()).await.wait().await.unwrap();
 
     // A mark that came too early would have failed, and been repeated.
     assert_eq!(control.count(Call::Mark), 1);
@@ -190,11 +199,15 @@ async fn repair_goes_on_if_someone_raises_the_dead_time_at_once() {
     world.advance(3 * MINUTE);
 
     // The repair lowers `server.time_until_store_dead`, and someone else keeps resetting it to the higher
-    // default. `with_edited_answers` serves only to run that reset at every query.
+    // default.
     let rival = world.clone();
-    let builder = with_edited_answers(&world, move |_| drop(rival.cluster().reset_setting(TIME_UNTIL_DEAD)));
+    let builder =
+        with_action_at_every_query(&world, move || drop(rival.cluster().reset_setting(TIME_UNTIL_DEAD)));
     let operation = start(builder, Change::replace(["n3"], ["n4"]).gone()).await;
-    assert!(events_within(MINUTE, &world, &operation).await.contains("someone else has raised"));
+
+    // The repair gives up on the setting with the note "someone else has raised <setting>".
+    let events = run_and_log_for(MINUTE, &world, &operation).await;
+    assert!(events.contains("someone else has raised"), "{events}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,6 +216,7 @@ async fn host_that_answers_is_not_called_silent() {
     let operation = start(ClusterBuilder::simulated(&world), Change::remove(["n4"])).await;
 
     // The scale-in stops the node on n4, but the host itself stays reachable.
-    let events = events_within(60 * MINUTE, &world, &operation).await;
-    assert!(events.contains("is removed") && !events.contains("does not answer"), "{events}");
+    let events = run_and_log_for(60 * MINUTE, &world, &operation).await;
+    assert!(events.contains("is removed"), "{events}");
+    assert!(!events.contains("does not answer"), "{events}");
 }

@@ -14,6 +14,8 @@ use kwdb_scale::core::topology::{NodeId, RangeId, StartMode};
 use kwdb_scale::sim::{Config, SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, Event, ReviewRequest};
 
+const MIB: u64 = 1 << 20;
+
 /// How long a plan may wait for a refusal to pass.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -41,7 +43,7 @@ impl Layout {
         let Self { members, kind, ranges, range_mib } = self;
         let world = World::started_with(config, StartMode::MultiReplica, members);
         let table =
-            TableSpec { kind, bytes_per_range: range_mib << 20, ..TableSpec::new("app", "large", ranges) };
+            TableSpec { kind, bytes_per_range: range_mib * MIB, ..TableSpec::new("app", "large", ranges) };
         world.cluster().create_table(table).unwrap();
 
         // The cluster has settled when half an hour passes without a new replica.
@@ -62,6 +64,11 @@ pub(crate) async fn until(operation: &kwdb_scale::Operation, holds: impl Fn(&kwd
         assert_eq!(operation.snapshot().end, None);
         tokio::task::yield_now().await;
     }
+}
+
+/// Lets a running operation continue until it reports how many replicas are left to move.
+pub(crate) async fn until_replicas_move(operation: &kwdb_scale::Operation) {
+    until(operation, |snapshot| snapshot.replicas.is_some()).await;
 }
 
 /// Returns the time budget of a copy and the two copy rates, followed by the three settings of balancing.
@@ -159,7 +166,7 @@ async fn move_requests_do_not_restart_copies_of_large_ranges() {
         let abandoned = measure_emptying(&world, remove_n4_at(pace)).await.bytes_abandoned;
 
         // All interrupted copies together have wasted less than the size of one range.
-        assert!(abandoned < range_mib << 20, "seed {seed}: {abandoned} bytes");
+        assert!(abandoned < range_mib * MIB, "seed {seed}: {abandoned} bytes");
     }
 }
 
@@ -200,7 +207,7 @@ async fn no_move_is_requested_while_a_member_is_down() {
     let world = Layout { members: 7, kind: RangeKind::TimeSeries, ranges: 30, range_mib: 64 }.settled();
     world
         .cluster()
-        .create_table(TableSpec { bytes_per_range: 128 << 20, ..TableSpec::new("app", "rows", 200) })
+        .create_table(TableSpec { bytes_per_range: 128 * MIB, ..TableSpec::new("app", "rows", 200) })
         .unwrap();
     world.advance(Duration::from_secs(7200));
 
@@ -222,11 +229,10 @@ async fn no_move_is_requested_while_a_member_is_down() {
         operation.advance(Duration::from_secs(10)).await;
     }
 
-    // Moves were requested, and n4 has more to move. Each request was recorded with whether a member was
-    // down.
     let requests = queue.requests.lock().unwrap().clone();
-    assert!(requests.len() > 10 && world.cluster().replica_count(NodeId(4)) > 0, "{requests:?}");
-    assert!(!requests.iter().any(|(_, is_down)| *is_down), "{requests:?}");
+    assert!(requests.len() > 10, "moves must be requested before the death: {requests:?}");
+    assert!(world.cluster().replica_count(NodeId(4)) > 0, "n4 must have more to move");
+    assert!(!requests.iter().any(|(_range, was_a_member_down)| *was_a_member_down), "{requests:?}");
 }
 
 #[tokio::test]
@@ -268,7 +274,7 @@ async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
 #[tokio::test]
 async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
     // The rate limits only the copies of relational ranges.
-    for (kind, saves) in [(RangeKind::Relational, true), (RangeKind::TimeSeries, false)] {
+    for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
         let world = Layout { members: 4, kind, ranges: 200, range_mib: 512 }.settled();
         let cluster = Cluster::simulated(&world);
 
@@ -278,7 +284,7 @@ async fn long_forecast_shows_the_time_that_a_higher_rate_would_save() {
         let forecast = review.forecast.unwrap();
         let faster = forecast.faster.as_ref().unwrap();
         let halves_the_time = faster.duration * 2 < *forecast.duration.known().unwrap();
-        assert_eq!(halves_the_time, saves, "{forecast}");
+        assert_eq!(halves_the_time, kind == RangeKind::Relational, "{forecast}");
         assert!(forecast.to_string().contains("time-series data is not affected"), "{forecast}");
     }
 }
@@ -296,7 +302,7 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
     let mut estimates = Vec::new();
     while let Some(event) = events.next().await {
         if let Event::Progress { progress: Progress::Bytes { left, eta: Some(eta), .. }, .. } = event
-            && left >= range_mib << 20
+            && left >= range_mib * MIB
         {
             estimates.push(eta);
         }

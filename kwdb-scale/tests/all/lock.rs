@@ -56,5 +56,5 @@ async fn a_lock_that_fails_is_not_reported_as_busy() {
 
     let error = cluster.start(plan).await.unwrap_err();
     assert!(matches!(&error, Error::Port { error, .. } if error.kind() == PortErrorKind::Authentication));
-    assert_eq!(error.cures(), []);
+    assert_eq!(error.cures(), [], "waiting for the lock would not help");
 }

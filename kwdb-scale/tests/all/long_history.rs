@@ -43,7 +43,7 @@ struct Removal {
 }
 
 /// Removes a host, and returns the text of its journal: whole, and cut off as by a crash.
-async fn remove(world: &World, host: &str) -> Removal {
+async fn record_removal(world: &World, host: &str) -> Removal {
     let cluster = Cluster::simulated(world);
     let plan = cluster.plan_within(Change::remove([host]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -62,8 +62,8 @@ async fn remove(world: &World, host: &str) -> Removal {
 #[tokio::test]
 async fn old_finished_journals_are_read_only_where_they_matter() {
     let world = World::started(6);
-    let removal_of_n6 = remove(&world, "n6").await;
-    let removal_of_n5 = remove(&world, "n5").await;
+    let removal_of_n6 = record_removal(&world, "n6").await;
+    let removal_of_n5 = record_removal(&world, "n5").await;
 
     // The oldest journal is unfinished, and many finished ones follow it.
     let dir = tempfile::tempdir().unwrap();

@@ -10,7 +10,7 @@ use kwdb_scale::{
     ResumeOptions, WarningKind, async_trait,
 };
 
-use crate::large::until;
+use crate::large::{until, until_replicas_move};
 
 /// Records `is_gone` of each `removed` hook.
 #[derive(Debug, Default)]
@@ -43,9 +43,10 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     let removals = Arc::new(Removals::default());
     let cluster = ClusterBuilder::simulated(&world).hooks(removals.clone()).build().await.unwrap();
 
+    // The scale-in is stopped halfway. It has raised the rate, which gives it a setting to restore.
     let change = Change::remove(["n4"]).pace(Pace::Server).rate("64MiB".parse().unwrap());
     let operation = cluster.start(cluster.plan(change).await.unwrap()).await.unwrap();
-    until(&operation, |snapshot| snapshot.replicas.is_some()).await;
+    until_replicas_move(&operation).await;
     operation.stop().await.unwrap_err();
 
     // n4 is still live and n3 is not leaving, so neither can be stated to be gone.

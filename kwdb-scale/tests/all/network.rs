@@ -15,7 +15,7 @@ use kwdb_scale::sim::{Call, Fault, Faulty, Link, SimHost, TableSpec, Which, Worl
 use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Event, NodeId, Operation, Plan, async_trait};
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
-use crate::large::{PATIENCE, until};
+use crate::large::{PATIENCE, until_replicas_move};
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -91,8 +91,8 @@ async fn start(cluster: &Cluster, change: Change) -> Operation {
     cluster.start(cluster.plan_within(change, PATIENCE).await.unwrap()).await.unwrap()
 }
 
-/// Follows an operation until it is done. Returns the text of its notes and waits, each with its time.
-async fn lines_until_done(operation: Operation) -> Vec<(Timestamp, String)> {
+/// Asserts that an operation ends as done. Returns the text of its notes and waits, each with its time.
+async fn assert_finishes(operation: Operation) -> Vec<(Timestamp, String)> {
     let mut events = operation.events();
     let mut lines = Vec::new();
     while let Some(event) = events.next().await {
@@ -129,8 +129,10 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
             marked.then(&world, move |model| model.membership_status(victim) != Some(MembershipStatus::Live));
         let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
 
+        // Without nudges, ranges take minutes to drop replicas, and the guard watches for that long.
         let cluster = connect(&world, without_move_requests).await;
-        let lines = lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
+        let operation = start(&cluster, Change::remove(["n5"])).await;
+        let lines = assert_finishes(operation).await;
 
         // The guard clears the mark of n5 within seconds, and calls no member down but the victim.
         let delay = cleared.time().duration_since(down.time());
@@ -138,9 +140,8 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
         for (_, line) in lines.iter().filter(|(_, line)| line.contains(" is down")) {
             assert!(line.contains(&format!("({victim}) is down")), "{victim}: {line}");
         }
-        assert!(
-            time_of_first_line_with(&lines, &format!("({victim}) was missing, and is live again")).is_some()
-        );
+        let is_back = format!("({victim}) was missing, and is live again");
+        assert!(time_of_first_line_with(&lines, &is_back).is_some());
     }
 }
 
@@ -154,8 +155,10 @@ async fn guard_recommissions_a_leaving_node_that_only_gossip_misses() {
 
     let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
 
+    // Without nudges, ranges take minutes to drop replicas, and the guard watches for that long.
     let cluster = connect(&world, without_move_requests).await;
-    let lines = lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
+    let operation = start(&cluster, Change::remove(["n5"])).await;
+    let lines = assert_finishes(operation).await;
 
     // The loss of n3 makes the guard clear the mark. It neither waits for gossip nor calls n5 down.
     assert!(cleared.time() < marked.time() + seconds(10));
@@ -180,6 +183,7 @@ async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark()
     let world = settled_members(5);
     let failures = 4;
     let marks = cut_off_n3_at_each_mark_of_n5(&world, failures);
+    // Without nudges, ranges take minutes to drop replicas, and the guard watches for that long.
     let cluster = connect(&world, without_move_requests).await;
 
     // Each failure of n3 makes the guard clear the mark. The first run gives up after three marks, and the
@@ -264,7 +268,8 @@ async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
 
     // The loss of n3 makes the guard recommission n5. Its first call is held on a link that is cut for 200 s.
     let cluster = HoldsFirstCall::connect(&world, Held::Recommission).await;
-    lines_until_done(start(&cluster, Change::remove(["n5"])).await).await;
+    let operation = start(&cluster, Change::remove(["n5"])).await;
+    assert_finishes(operation).await;
 
     // The guard does not wait for that call, but clears the mark through another member.
     assert!(cleared.time() <= down.time() + seconds(6));
@@ -272,7 +277,7 @@ async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
     // n3 is back after 40 s, but the held recommission could still arrive and clear a new mark. So n5 is
     // marked again only when the link has healed (200 s), and the member behind it has then been a witness
     // for `act_deadline` (30 s).
-    assert!(marked_again.time() >= marked.time() + seconds(230));
+    assert!(marked_again.time() >= marked.time() + seconds(200 + 30));
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,7 +287,7 @@ async fn undo_outlasts_a_late_mark() {
     // The link to a member is cut for 200 s just as the first mark is sent, so that call is held on its way.
     let cluster = HoldsFirstCall::connect(&world, Held::Mark).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
-    until(&operation, |snapshot| snapshot.replicas.is_some()).await;
+    until_replicas_move(&operation).await;
 
     operation.undo().await.unwrap();
 
@@ -310,7 +315,7 @@ async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
     plan.policy.join_deadline = plan.policy.act_deadline / 2;
     plan.id = plan.content_id().unwrap();
     let operation = cluster.start(Plan::from(plan)).await.unwrap();
-    until(&operation, |snapshot| snapshot.replicas.is_some()).await;
+    until_replicas_move(&operation).await;
     cluster.simulate_crash().await;
 
     let interrupted = cluster.unfinished().await.unwrap().remove(0);
@@ -343,7 +348,7 @@ async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
     let lost = Moment::when(&world, move |model| model.now() >= during_poll);
     lost.cut(&world, Link::Peers(address(3)), outage);
     let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
-    lines_until_done(cluster.start(plan).await.unwrap()).await;
+    assert_finishes(cluster.start(plan).await.unwrap()).await;
 
     // n5 is marked only after n3 is back.
     assert!(marked.time() >= during_poll + outage);
@@ -352,18 +357,21 @@ async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
 #[tokio::test(start_paused = true)]
 async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
     let mut times = Vec::new();
-    for drops in [false, true] {
+    for drops_packets in [false, true] {
         let world = settled_members(5);
         world.add_host(SimHost::numbered(6));
-        if drops {
+        if drops_packets {
             world.cluster().cut(Link::Host(address(5)));
         }
         lose_n5(&world);
-        world.advance(seconds(150));
+        let until_gossip_forgets_its_stores = seconds(150);
+        world.advance(until_gossip_forgets_its_stores);
 
         let began = world.now();
         let change = Change::replace(["n5"], ["n6"]).gone().await_balance(false);
-        lines_until_done(start(&Cluster::simulated(&world), change).await).await;
+        let cluster = Cluster::simulated(&world);
+        let operation = start(&cluster, change).await;
+        assert_finishes(operation).await;
         times.push(world.now().duration_since(began).as_secs());
     }
 
@@ -381,8 +389,9 @@ async fn member_with_old_gossip_is_named_and_does_not_hide_the_mark() {
     let began = world.now();
 
     // From now on, n3 still answers us but hears nothing from its peers.
-    Moment::when(&world, |_| true).cut(&world, Link::Peers(address(3)), seconds(300));
-    let lines = lines_until_done(cluster.start(plan).await.unwrap()).await;
+    let from_now = Moment::when(&world, |_| true);
+    from_now.cut(&world, Link::Peers(address(3)), seconds(300));
+    let lines = assert_finishes(cluster.start(plan).await.unwrap()).await;
 
     // Within 30 s, the progress names n3, and no longer waits for members "to agree" on the mark of n5.
     assert!(
@@ -443,7 +452,8 @@ async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
         let cluster =
             connect(&world, move |ports| Ports { facts: facts.clone(), ..without_move_requests(ports) })
                 .await;
-        lines_until_done(start(&cluster, Change::add(["n4"])).await).await;
+        let operation = start(&cluster, Change::add(["n4"])).await;
+        assert_finishes(operation).await;
 
         // Between two reads of liveness there is time for one scan of 20 or 30 s, but never for two.
         let reads = scans.liveness_reads.lock().unwrap();
@@ -457,11 +467,11 @@ async fn slow_link_does_not_starve_a_scale_in() {
     let world = settled_members(4);
     let plan = Cluster::simulated(&world).plan(Change::remove(["n4"])).await.unwrap();
 
-    // From the 30th query on, each takes six seconds. The scale-in must still finish.
+    // From the 30th query on, each takes six seconds.
     let slow = Faulty::new(&world, Arc::new(world.facts()));
     let slow = Arc::new(slow.with(Call::Fetch, Which::From(30), Fault::Delay(seconds(6))));
     let cluster = connect(&world, move |ports| Ports { facts: slow.clone(), ..ports }).await;
-    lines_until_done(cluster.start(plan).await.unwrap()).await;
+    assert_finishes(cluster.start(plan).await.unwrap()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -473,11 +483,16 @@ async fn failed_stop_is_reported_and_repeated_soon_after_the_heal() {
     let outage = seconds(100);
     emptied.cut(&world, Link::Node(address(4)), outage);
 
-    let lines = lines_until_done(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+    let cluster = Cluster::simulated(&world);
+    let operation = start(&cluster, Change::remove(["n4"])).await;
+    let lines = assert_finishes(operation).await;
 
     let healed = emptied.time() + outage;
-    assert!(time_of_first_line_with(&lines, "did not answer in time").is_some_and(|at| at < healed));
-    assert!(world.now() < healed + seconds(100), "{lines:#?}");
+    let reported = time_of_first_line_with(&lines, "did not answer in time").unwrap();
+    assert!(reported < healed);
+    let finished = world.now();
+    let soon = seconds(100);
+    assert!(finished < healed + soon, "{lines:#?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -488,7 +503,9 @@ async fn operator_that_is_cut_off_does_not_blame_the_cluster() {
         marked.cut(&world, Link::Host(address(host)), seconds(120));
     }
 
-    let lines = lines_until_done(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+    let cluster = Cluster::simulated(&world);
+    let operation = start(&cluster, Change::remove(["n4"])).await;
+    let lines = assert_finishes(operation).await;
 
     assert!(time_of_first_line_with(&lines, "this machine may be cut off").is_some(), "{lines:#?}");
     assert_eq!(time_of_first_line_with(&lines, " is down"), None);
@@ -503,7 +520,9 @@ async fn wait_for_witnesses_names_the_missing_members() {
     marked.cut(&world, Link::Peers(address(1)), seconds(120));
     marked.cut(&world, Link::Node(address(2)), seconds(120));
 
-    let lines = lines_until_done(start(&Cluster::simulated(&world), Change::remove(["n4"])).await).await;
+    let cluster = Cluster::simulated(&world);
+    let operation = start(&cluster, Change::remove(["n4"])).await;
+    let lines = assert_finishes(operation).await;
 
     let names_both = |line: &String| {
         line.contains("n1 (node 1) answers, but is not live") && line.contains("n2 (node 2) does not answer")
@@ -521,9 +540,12 @@ async fn member_that_is_cut_off_is_not_believed_and_not_called_dead() {
     let observation = cluster.observe().await.unwrap();
     let mut status = cluster.status_of(&observation).await;
     cluster.find_cut_off_nodes(&mut status, &observation).await;
-    assert_eq!(status.members, 4);
-    assert_eq!(serde_json::to_value(&status).unwrap()["nodes"][0]["is_cut_off"], true);
+    assert_eq!(status.members, 4, "n1 does not count, although it answers");
+    let json = serde_json::to_value(&status).unwrap();
+    let n1 = &json["nodes"][0];
+    assert_eq!(n1["is_cut_off"], true);
 
     let refusal = format!("{:?}", cluster.plan(Change::remove(["n1"]).gone()).await.unwrap_err());
-    assert!(refusal.contains("the members cannot reach it") && !refusal.contains("just died"), "{refusal}");
+    assert!(refusal.contains("the members cannot reach it"), "{refusal}");
+    assert!(!refusal.contains("just died"), "{refusal}");
 }

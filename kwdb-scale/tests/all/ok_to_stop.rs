@@ -11,7 +11,7 @@ use kwdb_scale::{Address, Answer, Cluster, ClusterBuilder, NodeId, StopRequest, 
 use kwdb_scale_sim::model::ZoneTarget;
 
 use crate::large::{Layout, PATIENCE};
-use crate::repair::members_with_dead_n3_and_sleeping_ranges;
+use crate::repair::{cluster_that_passes_answers_to, members_with_dead_n3_and_sleeping_ranges};
 
 /// Returns a cluster in which n3 is live again, but needs minutes for its snapshots.
 fn n3_lags_on_five_ranges(kind: RangeKind) -> World {
@@ -29,11 +29,15 @@ fn unwritable_ranges_without(world: &World, host: &str) -> usize {
     world.cluster().unwritable_ranges()
 }
 
-async fn ask_to_stop_n2_through(world: &World, control: impl DecommissionControl + 'static) -> Answer {
+async fn cluster_with_control(world: &World, control: impl DecommissionControl + 'static) -> Cluster {
     let control = Arc::new(control);
     let builder =
         ClusterBuilder::simulated(world).ports(move |ports| Ports { control: control.clone(), ..ports });
-    builder.build().await.unwrap().ok_to_stop(["n2"]).await.unwrap()
+    builder.build().await.unwrap()
+}
+
+async fn ask_to_stop_n2_through(world: &World, control: impl DecommissionControl + 'static) -> Answer {
+    cluster_with_control(world, control).await.ok_to_stop(["n2"]).await.unwrap()
 }
 
 async fn ask_while_range_status_fails(world: &World, calls: Which, kind: PortErrorKind) -> Answer {
@@ -49,16 +53,14 @@ async fn answer_is_no_until_the_restarted_node_has_caught_up() {
         assert_eq!(unwritable_ranges_without(&world, "n2"), 5);
 
         let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
-        assert!(
-            !answer.is_yes() && answer.to_string().contains("node 3 is catching up on 5 ranges"),
-            "{answer}"
-        );
+        assert!(!answer.is_yes(), "{answer}");
+        assert!(answer.to_string().contains("node 3 is catching up on 5 ranges"), "{answer}");
         assert!(cluster.ok_to_stop(["n3"]).await.unwrap().is_yes(), "no range needs the node that lags");
 
         let briefly = StopRequest::new(["n2"]).patience(Duration::from_secs(30));
-        assert!(!cluster.ok_to_stop(briefly).await.unwrap().is_yes());
+        assert!(!cluster.ok_to_stop(briefly).await.unwrap().is_yes(), "n3 needs minutes to catch up");
 
-        // A service asks from a task of its own.
+        // With enough patience, the answer is yes. The spawn shows that a service can ask from its own task.
         let wait = async move { cluster.ok_to_stop(StopRequest::new(["n2"]).patience(PATIENCE)).await };
         assert!(tokio::spawn(wait).await.unwrap().unwrap().is_yes());
         assert_eq!(unwritable_ranges_without(&world, "n2"), 0);
@@ -69,7 +71,8 @@ async fn answer_is_no_until_the_restarted_node_has_caught_up() {
 async fn followers_that_trail_by_a_moment_have_caught_up() {
     // Simulated ranges are written constantly, so every follower trails its leader by a moment.
     let answer = Cluster::simulated(&World::started(3)).ok_to_stop(["n2"]).await.unwrap();
-    assert!(answer.is_yes() && answer.to_string().contains("leaders confirm"), "{answer}");
+    assert!(answer.is_yes(), "{answer}");
+    assert!(answer.to_string().contains("leaders confirm"), "{answer}");
 }
 
 #[tokio::test]
@@ -79,13 +82,15 @@ async fn node_that_is_down_is_not_asked() {
 
     // With five replicas, every range keeps its quorum without n5 and n2.
     world.cluster().configure_zone(ZoneTarget::Range("default".to_owned()), Some(5), None).unwrap();
-    world.advance(PATIENCE);
+    let time_to_settle = Duration::from_secs(600);
+    world.advance(time_to_settle);
     world.kill("n5");
     world.advance(Duration::from_secs(60));
 
     // A question to the dead n5 would fail, and the answer would then be no.
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
-    assert!(answer.is_yes() && answer.to_string().contains("leaders confirm"), "{answer}");
+    assert!(answer.is_yes(), "{answer}");
+    assert!(answer.to_string().contains("leaders confirm"), "{answer}");
 }
 
 #[tokio::test]
@@ -98,7 +103,8 @@ async fn answer_says_if_catching_up_cannot_be_tested() {
         ask_while_range_status_fails(&world, Which::All, PortErrorKind::Denied).await,
         ask_while_range_status_fails(&world, Which::All, PortErrorKind::Authentication).await,
     ] {
-        assert!(answer.is_yes() && answer.to_string().contains("caught up was not tested"), "{answer}");
+        assert!(answer.is_yes(), "{answer}");
+        assert!(answer.to_string().contains("caught up was not tested"), "{answer}");
         assert_eq!(answer.untested(), [Untested::CatchingUp]);
     }
 }
@@ -108,6 +114,7 @@ async fn answer_says_if_catching_up_cannot_be_tested() {
 #[tokio::test]
 async fn any_other_failure_of_the_test_means_no() {
     let world = World::started(3);
+    // The answer then says "whether the other replicas have caught up is unknown".
     for (calls, kind) in [
         (Which::All, PortErrorKind::Unreachable),
         (Which::All, PortErrorKind::Unsupported),
@@ -115,10 +122,8 @@ async fn any_other_failure_of_the_test_means_no() {
         (Which::Nth(1), PortErrorKind::Denied),
     ] {
         let answer = ask_while_range_status_fails(&world, calls, kind).await;
-        assert!(
-            !answer.is_yes() && answer.to_string().contains("caught up is unknown"),
-            "{kind:?}: {answer}"
-        );
+        assert!(!answer.is_yes(), "{kind:?}: {answer}");
+        assert!(answer.to_string().contains("caught up is unknown"), "{kind:?}: {answer}");
     }
 }
 
@@ -153,21 +158,15 @@ async fn node_that_seems_down_may_be_the_one_that_keeps_ranges_writable() {
     assert_eq!(world.cluster().unwritable_ranges(), 0);
 
     // n2 runs, but its liveness record looks expired.
-    let before_first_heartbeat = Fault::Falsify(Arc::new(|_, answer| {
+    let cluster = cluster_that_passes_answers_to(&world, |_, answer| {
         let Rows::Liveness(rows) = &mut answer.rows else { return };
         let n2 = rows.iter_mut().find(|row| row.node_id == NodeId(2)).unwrap();
-        n2.expiration = Some(answer.server_time - PATIENCE);
-    }));
-    let facts = Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(
-        Call::Fetch,
-        Which::All,
-        before_first_heartbeat,
-    ));
-    let builder =
-        ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+        n2.expiration = Some(answer.server_time - Duration::from_secs(600));
+    })
+    .await;
 
     // While n3 lags, five ranges need both n1 and n2 for their writes.
-    let answer = builder.build().await.unwrap().ok_to_stop(["n2"]).await.unwrap();
+    let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
     assert!(!answer.is_yes(), "{answer}");
 }
 
@@ -181,10 +180,8 @@ async fn required_proof_that_is_impossible_means_no_at_once() {
     assert!(Cluster::simulated(&world).ok_to_stop(request()).await.unwrap().is_yes());
 
     // This port cannot read the status of ranges, so it is unknown whether their replicas have caught up.
-    let control = Arc::new(world.control().without_status());
-    let builder =
-        ClusterBuilder::simulated(&world).ports(move |ports| Ports { control: control.clone(), ..ports });
-    let answer = builder.build().await.unwrap().ok_to_stop(request()).await.unwrap();
+    let cluster = cluster_with_control(&world, world.control().without_status()).await;
+    let answer = cluster.ok_to_stop(request()).await.unwrap();
 
     let json = serde_json::to_value(&answer).unwrap();
     assert_eq!(json.get("yes"), Some(&false.into()));
@@ -198,7 +195,8 @@ async fn answer_is_no_until_a_vacuum_has_ended() {
     world.cluster().run_vacuum(Duration::from_secs(100));
 
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
-    assert!(!answer.is_yes() && answer.to_string().contains("VACUUM TS DATABASES is running"), "{answer}");
+    assert!(!answer.is_yes(), "{answer}");
+    assert!(answer.to_string().contains("VACUUM TS DATABASES is running"), "{answer}");
 
     let patiently = StopRequest::new(["n2"]).patience(Duration::from_secs(120));
     assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
@@ -208,23 +206,24 @@ async fn answer_is_no_until_a_vacuum_has_ended() {
 async fn answer_is_no_while_a_removal_needs_every_member() {
     // The last node is marked. Of five members it is live, and the system ranges shrink from five replicas to
     // three. Of four it is dead, and its ranges are under-replicated.
-    for (members, is_dead) in [(5, false), (4, true)] {
+    for (members, dead_host) in [(5, None), (4, Some("n4"))] {
         let world = Layout { members, kind: RangeKind::Relational, ranges: 20, range_mib: 1 }.settled();
         let cluster = Cluster::simulated(&world);
         let leaving = NodeId(members.into());
-        if is_dead {
-            world.kill("n4");
+        if let Some(host) = dead_host {
+            world.kill(host);
             world.advance(Duration::from_secs(30));
         }
         world.cluster().decommission(&SimHost::numbered(1).address, &[leaving]).unwrap();
         world.advance(Duration::from_secs(2));
 
         let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
+        assert!(!answer.is_yes(), "{answer}");
+        assert!(answer.to_string().contains("keep every remaining member up"), "{answer}");
         assert!(
-            !answer.is_yes() && answer.to_string().contains("keep every remaining member up"),
-            "{answer}"
+            cluster.ok_to_stop([leaving]).await.unwrap().is_yes(),
+            "only the remaining members are needed"
         );
-        assert!(cluster.ok_to_stop([leaving]).await.unwrap().is_yes());
 
         // With enough patience, the removal gets far enough for n2 to stop.
         let patiently = StopRequest::new(["n2"]).patience(3 * PATIENCE);
@@ -240,13 +239,15 @@ async fn answer_names_the_other_nodes_of_the_machine() {
     let hosts = (1..).zip(["10.0.0.1:26257", "10.0.0.2:26257", "10.0.0.2:26258"]).map(host).collect();
     let world = World::new(Config::default());
     world.start_all(&StartMode::MultiReplica, hosts);
-    world.advance(PATIENCE);
+    let time_to_settle = Duration::from_secs(600);
+    world.advance(time_to_settle);
     let cluster = Cluster::simulated(&world);
 
     // n2 alone may stop, but a reboot of its machine would take down two of the three members.
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
     let machine = answer.shared_machine().unwrap();
-    assert!(answer.is_yes() && answer.to_string().contains("do not reboot"), "{answer}");
+    assert!(answer.is_yes(), "{answer}");
+    assert!(answer.to_string().contains("do not reboot"), "{answer}");
     assert_eq!(machine.other_nodes[..], [NodeId(3)]);
     assert!(!machine.may_all_stop);
 

@@ -33,20 +33,24 @@ struct State {
 }
 
 /// Runs before each record is appended, and may break the store or change the cluster.
-type Script = fn(&mut State, &Record, &World);
+type BeforeEachRecord = fn(&mut State, &Record, &World);
 
 /// A journal and a leased lock that fail as their [`State`] says.
 #[derive(Clone, Debug)]
 struct Store {
     world: World,
     state: Arc<Mutex<State>>,
-    script: Script,
+    script: BeforeEachRecord,
     journal: Option<Arc<dyn Journal>>,
 }
 
 impl Store {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
+    }
+
+    fn is_n5_running(&self) -> bool {
+        self.world.cluster().listening(&kwdb_scale::sim::SimHost::numbered(5).address)
     }
 
     fn is_n5_marked(&self) -> bool {
@@ -124,7 +128,7 @@ impl LockGuard for Store {
 }
 
 /// Removes one of five nodes, which makes the system ranges drop replicas.
-async fn remove_n5_with(script: Script) -> (Store, Result<(), Stopped>) {
+async fn remove_n5_with(script: BeforeEachRecord) -> (Store, Result<(), Stopped>) {
     let world = World::started(5);
     world.cluster().create_table(TableSpec::new("app", "rows", 100)).unwrap();
     world.advance(Duration::from_secs(900));
@@ -155,7 +159,7 @@ fn announces_stop(record: &Record) -> bool {
 async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
     // The test store's lease lasts 20 s, which is too short for an action, so the removal succeeds only by
     // extending it. The store itself asserts that each extension is given back before the next.
-    let no_fault: Script = |_, _, _| {};
+    let no_fault: BeforeEachRecord = |_, _, _| {};
 
     let (store, result) = remove_n5_with(no_fault).await;
 
@@ -167,12 +171,12 @@ async fn short_lease_is_extended_for_each_action_and_released_at_the_end() {
 #[tokio::test]
 async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs() {
     // The longest action is the stop of the node. Its deadline is 12 minutes, with a margin of 30 s.
-    let too_short: Script = |state, _, _| state.fixed_lease = Some(Duration::from_secs(5 * 60));
+    let too_short: BeforeEachRecord = |state, _, _| state.fixed_lease = Some(Duration::from_secs(5 * 60));
     let (_, result) = remove_n5_with(too_short).await;
     let stopped = result.unwrap_err();
     assert!(stopped.to_string().contains("make it last 12m 30s"), "{stopped}");
 
-    let long_enough: Script = |state, _, _| state.fixed_lease = Some(Duration::from_secs(13 * 60));
+    let long_enough: BeforeEachRecord = |state, _, _| state.fixed_lease = Some(Duration::from_secs(13 * 60));
     let (_, result) = remove_n5_with(long_enough).await;
     result.unwrap();
 }
@@ -180,20 +184,20 @@ async fn lease_that_cannot_be_extended_is_refused_with_the_length_that_it_needs(
 #[tokio::test(start_paused = true)]
 async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
     // In each script, node 2 dies as soon as the leaving node is marked.
-    let journal_hangs: Script = |state, record, world| {
+    let journal_hangs: BeforeEachRecord = |state, record, world| {
         if ends_mark_step(record) {
             state.journal_error = Some(PortErrorKind::Deadline);
             world.cluster().kill_node(&N2.into());
         }
     };
-    let store_is_down: Script = |state, record, world| {
+    let store_is_down: BeforeEachRecord = |state, record, world| {
         if ends_mark_step(record) {
             state.journal_error = Some(PortErrorKind::Unreachable);
             state.lease_error = Some(PortErrorKind::Unreachable);
             world.cluster().kill_node(&N2.into());
         }
     };
-    let journal_is_full: Script = |state, record, world| match record {
+    let journal_is_full: BeforeEachRecord = |state, record, world| match record {
         _ if ends_mark_step(record) => drop(world.cluster().kill_node(&N2.into())),
         Record::Intent { act: Act::Recommission { .. }, .. } => {
             state.journal_error = Some(PortErrorKind::Other)
@@ -206,9 +210,11 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
 
         let stopped = result.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::Journal), "{stopped}");
-        assert!(stopped.to_string().contains("were recommissioned") && !store.is_n5_marked(), "{stopped}");
-        let state = stopped.evidence().join("\n");
-        assert!(state.contains("(node 5) was recommissioned") && !state.contains("stays marked"), "{state}");
+        assert!(stopped.to_string().contains("were recommissioned"), "{stopped}");
+        assert!(!store.is_n5_marked(), "{stopped}");
+        let evidence = stopped.evidence().join("\n");
+        assert!(evidence.contains("(node 5) was recommissioned"), "{evidence}");
+        assert!(!evidence.contains("stays marked"), "{evidence}");
         assert!(matches!(stopped.cures()[..], [kwdb_scale::Cure::Undo(_)]), "{:?}", stopped.cures());
     }
 }
@@ -217,7 +223,7 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
 /// still needed.
 #[tokio::test]
 async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replicas() {
-    let fails_after_mark: Script = |state, record, _| {
+    let fails_after_mark: BeforeEachRecord = |state, record, _| {
         if ends_mark_step(record) {
             state.journal_error = Some(PortErrorKind::Unreachable);
         }
@@ -228,10 +234,8 @@ async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replica
     // With four members left, the system ranges shrink from five replicas to three. `unwatched` would be set
     // if the operation had stopped before that was over.
     assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
-    assert!(
-        Cluster::simulated(&store.world).status().await.unwrap().unwatched.is_none(),
-        "ranges still drop replicas"
-    );
+    let status = Cluster::simulated(&store.world).status().await.unwrap();
+    assert!(status.unwatched.is_none(), "ranges still drop replicas");
 
     // No action after the mark was recorded as done.
     assert!(matches!(store.state().done[..], [Act::Mark { .. }]));
@@ -257,12 +261,12 @@ async fn operation_that_has_lost_the_lock_does_not_even_recommission() {
 #[tokio::test]
 async fn no_action_begins_while_the_lease_is_expired_or_lost() {
     // In both scripts, the lease fails just before n5 is to be stopped, so n5 must keep running.
-    let expires: Script = |state, record, _| {
+    let expires: BeforeEachRecord = |state, record, _| {
         if announces_stop(record) {
             state.lease_error = Some(PortErrorKind::Unreachable);
         }
     };
-    let is_lost: Script = |state, record, _| {
+    let is_lost: BeforeEachRecord = |state, record, _| {
         if announces_stop(record) {
             state.lease_error = Some(PortErrorKind::Denied);
         }
@@ -272,7 +276,7 @@ async fn no_action_begins_while_the_lease_is_expired_or_lost() {
         let (store, result) = remove_n5_with(script).await;
 
         assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
-        assert!(store.world.cluster().listening(&kwdb_scale::sim::SimHost::numbered(5).address));
+        assert!(store.is_n5_running());
     }
 }
 
@@ -291,10 +295,10 @@ async fn action_from_before_a_lapse_is_decided_again() {
     })
     .await;
     assert!(result.is_err());
-    assert!(store.world.cluster().listening(&kwdb_scale::sim::SimHost::numbered(5).address));
+    assert!(store.is_n5_running());
 
     // If nothing has changed during the lapse, the operation finishes.
-    let only_lapses: Script = |state, record, _| {
+    let only_lapses: BeforeEachRecord = |state, record, _| {
         if announces_stop(record) {
             state.lapses = 1;
         }

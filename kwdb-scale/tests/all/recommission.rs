@@ -35,19 +35,20 @@ async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
         assert_eq!(class_of_n4(&cluster).await, NodeClass::Member, "{events_before_crash}");
         crashes_while_marked += 1;
     }
-    assert!(crashes_while_marked > 2, "{crashes_while_marked}");
+    assert!(crashes_while_marked > 2, "only {crashes_while_marked} crashes have left n4 marked");
 }
 
 #[tokio::test]
 async fn emptied_node_that_has_just_died_is_not_recommissioned() {
-    for plans_first in [false, true] {
+    // Both ways into a recommission must refuse: its plan, and the direct call.
+    for only_plans in [false, true] {
         let world = World::started(4);
         let cluster = Cluster::simulated(&world);
         let plan = cluster.plan(Change::remove(["n4"]).finish(Finish::LeaveDrained)).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
         world.kill("n4");
 
-        let result = if plans_first {
+        let result = if only_plans {
             Recommission::plan(&cluster, ["n4"]).await.map(drop)
         } else {
             cluster.recommission(&[NodeId(4)]).await
@@ -79,7 +80,8 @@ async fn assert_recommission_of_dead_n4_warns(world: World) {
 
     let refusal = cluster.plan(Change::add(["n5"])).await.unwrap_err();
     let told = format!("{refusal} {:?}", refusal.cures()).to_lowercase();
-    assert!(told.contains("already being decommissioned") && !told.contains("recommission"), "{told}");
+    assert!(told.contains("already being decommissioned"), "{told}");
+    assert!(!told.contains("recommission"), "{told}");
 
     let recommission = Recommission::plan(&cluster, ["n4"]).await.unwrap();
     assert!(recommission.warnings().iter().any(|warning| warning.text.contains("ends its repair")));

@@ -19,6 +19,7 @@ use crate::large::{PATIENCE, until};
 
 /// After this long, gossip has forgotten the stores of a dead node.
 const UNTIL_GOSSIP_FORGETS: Duration = Duration::from_secs(150);
+const STORE_OF_N1: StoreId = StoreId(11);
 const STORE_OF_N3: StoreId = StoreId(13);
 
 /// Returns a settled cluster with the table `app.rows`, and the spare hosts n8 and n9.
@@ -45,7 +46,9 @@ fn replace_n3() -> Change {
 async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
     // The new host n7 has the wrong release, so the replacement is refused. Removing n3 without a replacement
     // is offered instead, if three members would remain.
-    for (members, is_offered) in [(4, true), (3, false)] {
+    for members in [4, 3] {
+        let remaining = members - 1;
+        let is_offered = remaining >= 3;
         let world = lose_n3(settled_members(members));
         world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(7) });
         let cluster = Cluster::simulated(&world);
@@ -53,7 +56,7 @@ async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
         // The first cure is always for a person. The second, if there is one, only removes n3.
         let cures = cluster.plan(Change::replace(["n3"], ["n7"]).gone()).await.unwrap_err().cures();
         assert!(matches!(cures.first(), Some(Cure::Person(_))), "{cures:?}");
-        assert_eq!(cures.len(), 1 + usize::from(is_offered), "{cures:?}");
+        assert_eq!(cures.len(), if is_offered { 2 } else { 1 }, "{cures:?}");
 
         if is_offered {
             let Some(Cure::PlanIfGone(change)) = cures.last().cloned() else { panic!("{cures:?}") };
@@ -111,7 +114,7 @@ async fn live_members_on_two_releases_only_warn_a_repair() {
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 
-async fn has_finding(cluster: &Cluster, check: &str) -> bool {
+async fn repair_plan_has_finding(cluster: &Cluster, check: &str) -> bool {
     cluster.plan(replace_n3()).await.unwrap().findings.iter().any(|finding| finding.check == check)
 }
 
@@ -124,15 +127,15 @@ async fn plan_warns_of_a_dead_time_that_was_left_low_or_cannot_be_lowered() {
 
     // Two minutes is the value that a repair sets, so an earlier one seems to have left it behind.
     world.cluster().set_setting(TIME_UNTIL_DEAD, "2m").unwrap();
-    assert!(has_finding(&cluster, "dead-time-low").await);
+    assert!(repair_plan_has_finding(&cluster, "dead-time-low").await);
     world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();
-    assert!(!has_finding(&cluster, "dead-time-low").await);
+    assert!(!repair_plan_has_finding(&cluster, "dead-time-low").await);
 
     // In a read-only cluster, the repair cannot change the setting.
     world.cluster().set_setting(READ_ONLY, "true").unwrap();
-    assert!(has_finding(&cluster, "dead-time-fixed").await);
+    assert!(repair_plan_has_finding(&cluster, "dead-time-fixed").await);
     world.cluster().set_setting(READ_ONLY, "false").unwrap();
-    assert!(!has_finding(&cluster, "dead-time-fixed").await);
+    assert!(!repair_plan_has_finding(&cluster, "dead-time-fixed").await);
 }
 
 async fn with_first_queries_failing(world: &World, kind: PortErrorKind) -> Cluster {
@@ -220,7 +223,10 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
 
     let (cluster, requests) = Requests::watch(&world).await;
     let review = cluster.review(replace_n3()).await.unwrap();
-    assert!(review.forecast.as_ref().unwrap().duration.known().is_none());
+    assert!(
+        review.forecast.as_ref().unwrap().duration.known().is_none(),
+        "ranges that cannot be copied have no duration"
+    );
 
     // A range of a dropped database has no database name.
     let mut dropped = ranges_on_n3(&world);
@@ -252,7 +258,7 @@ async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
     let world = members_with_dead_n3_and_sleeping_ranges(3);
     let (cluster, requests) = Requests::watch(&world).await;
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
-    assert!(world.cluster().sleeping_ranges() > 50);
+    assert!(world.cluster().sleeping_ranges() > 50, "planning must leave them asleep");
 
     let operation = cluster.start(plan).await.unwrap();
     until(&operation, |snapshot| snapshot.step > 1).await;
@@ -260,6 +266,18 @@ async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
 
     operation.wait().await.unwrap();
     assert!(requests.so_far().len() > 300, "our requests must move the ranges, not KWDB's scanner");
+}
+
+/// Returns a handle that lets `visit` read or change the answer to every query.
+pub(crate) async fn cluster_that_passes_answers_to(
+    world: &World,
+    visit: impl Fn(&Query, &mut Answer) + Send + Sync + 'static,
+) -> Cluster {
+    let fault = Fault::Falsify(Arc::new(visit));
+    let facts = Arc::new(Faulty::new(world, Arc::new(world.facts())).with(Call::Fetch, Which::All, fault));
+    let builder =
+        ClusterBuilder::simulated(world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+    builder.build().await.unwrap()
 }
 
 #[tokio::test]
@@ -270,20 +288,17 @@ async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
         let readings = AtomicUsize::new(0);
 
         // At each reading, every store reports `growth` more queued replicas, as a busy cluster would.
-        let grow_queues = Fault::Falsify(Arc::new(move |_, answer| {
+        let cluster = cluster_that_passes_answers_to(&world, move |_, answer| {
             if let Rows::Stores(stores) = &mut answer.rows {
                 let pending = growth * readings.fetch_add(1, Ordering::Relaxed) as u64;
                 for store in stores {
                     store.replicate_pending = Some(pending);
                 }
             }
-        }));
-        let facts =
-            Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(Call::Fetch, Which::All, grow_queues));
-        let builder =
-            ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
+        })
+        .await;
 
-        start(&builder.build().await.unwrap(), replace_n3()).await.wait().await.unwrap();
+        start(&cluster, replace_n3()).await.wait().await.unwrap();
         ends.push(world.now());
     }
 
@@ -299,25 +314,22 @@ async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
     let world = members_with_dead_n3_and_sleeping_ranges(4);
     world.restart("n3");
 
-    // Record the most ranges that one `Touch` has woken: those without a lease. No answer is changed.
+    // Record the most ranges that one `Touch` has woken: those without a lease.
     let most_woken = Arc::new(AtomicUsize::new(0));
     let counter = most_woken.clone();
-    let count_woken = Fault::Falsify(Arc::new(move |query, answer| {
+    let cluster = cluster_that_passes_answers_to(&world, move |query, answer| {
         if let (Query::Touch { .. }, Rows::Leases(rows)) = (query, &answer.rows) {
             counter.fetch_max(rows.iter().filter(|row| row.lease_store.is_none()).count(), Ordering::Relaxed);
         }
-    }));
-    let facts =
-        Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(Call::Fetch, Which::All, count_woken));
-    let builder =
-        ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
-    let cluster = builder.build().await.unwrap();
+    })
+    .await;
 
     let plan = cluster.plan_within(Change::remove(["n4"]).pace(Pace::Full), PATIENCE).await.unwrap();
     let operation = cluster.start(plan).await.unwrap();
 
-    // This fails if the operation ends before one query has woken that many.
-    until(&operation, |_| most_woken.load(Ordering::Relaxed) > 20).await;
+    // `until` fails the test if the operation ends first.
+    let many_at_once = 20;
+    until(&operation, |_| most_woken.load(Ordering::Relaxed) > many_at_once).await;
 }
 
 /// Returns the time after which KWDB counts a silent store as dead.
@@ -333,11 +345,10 @@ async fn start(cluster: &Cluster, change: Change) -> Operation {
 #[derive(Debug)]
 struct Yielding(Arc<dyn FactSource>);
 
-impl Yielding {
-    async fn cluster(world: &World) -> Cluster {
-        let wrap = |ports: Ports| Ports { facts: Arc::new(Self(ports.facts)), ..ports };
-        ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
-    }
+/// Returns a handle whose operations let the test run between any two queries.
+async fn cluster_that_can_be_watched(world: &World) -> Cluster {
+    let wrap = |ports: Ports| Ports { facts: Arc::new(Yielding(ports.facts)), ..ports };
+    ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
 }
 
 #[async_trait]
@@ -353,7 +364,7 @@ impl FactSource for Yielding {
 }
 
 /// Starts the replacement of n3 among four members, and returns when only system ranges wait for the mark.
-async fn replace_n3_until_the_mark_waits(world: &World, cluster: &Cluster) -> Operation {
+async fn start_repair_and_assert_tables_move_before_mark(world: &World, cluster: &Cluster) -> Operation {
     let operation = start(cluster, replace_n3()).await;
     until(&operation, |_| ranges_on_n3(world).iter().all(|range| range.database.as_deref() != Some("app")))
         .await;
@@ -370,14 +381,15 @@ async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
 
     // A new node learns that n3 is dead only after the dead time. That matters only for ranges with more than
     // three replicas, which take five nodes, counting the new one.
+    let (lowered, kept) = (true, false);
     for (members, change, configured_dead_time, lowers) in [
-        (3, replace_n3(), "30m", false),
-        (4, replace_n3(), "30m", true),
-        (5, replace_n3(), "30m", true),
+        (3, replace_n3(), "30m", kept),
+        (4, replace_n3(), "30m", lowered),
+        (5, replace_n3(), "30m", lowered),
         // This is below the two minutes that a repair would set.
-        (4, replace_n3(), "90s", false),
+        (4, replace_n3(), "90s", kept),
         // No node joins.
-        (5, remove_n3(), "30m", false),
+        (5, remove_n3(), "30m", kept),
     ] {
         let world = lose_n3(settled_members(members));
         world.cluster().set_setting(TIME_UNTIL_DEAD, configured_dead_time).unwrap();
@@ -407,7 +419,7 @@ async fn dead_time_that_someone_has_lowered_since_the_plan_is_not_raised() {
 #[tokio::test]
 async fn no_time_is_estimated_from_the_copies_before_the_mark() {
     let world = lose_n3(settled_members(4));
-    let cluster = Yielding::cluster(&world).await;
+    let cluster = cluster_that_can_be_watched(&world).await;
     let operation = start(&cluster, replace_n3()).await;
 
     // This repair copies ranges before it marks n3. Collect the estimate of each report up to the mark.
@@ -420,7 +432,8 @@ async fn no_time_is_estimated_from_the_copies_before_the_mark() {
             estimates.push(eta);
         }
     }
-    assert!(estimates.len() > 1 && estimates.iter().all(Option::is_none), "{estimates:?}");
+    assert!(estimates.len() > 1, "{estimates:?}");
+    assert!(estimates.iter().all(Option::is_none), "{estimates:?}");
 }
 
 /// This repair marks n3 only when the new node knows that n3 is dead. The ranges of user tables must not wait
@@ -436,8 +449,8 @@ async fn tables_are_repaired_while_the_mark_waits() {
     world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
     let world = lose_n3(world);
 
-    // This returns only if all tables leave n3 before it is marked.
-    let operation = replace_n3_until_the_mark_waits(&world, &Yielding::cluster(&world).await).await;
+    let cluster = cluster_that_can_be_watched(&world).await;
+    let operation = start_repair_and_assert_tables_move_before_mark(&world, &cluster).await;
 
     // No range has dropped a live replica that it needed, and `server.time_until_store_dead` is reset.
     operation.wait().await.unwrap();
@@ -450,11 +463,11 @@ async fn tables_are_repaired_while_the_mark_waits() {
 #[tokio::test]
 async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_again() {
     let world = lose_n3(settled_members(4));
-    let cluster = Yielding::cluster(&world).await;
+    let cluster = cluster_that_can_be_watched(&world).await;
 
     // The repair lowers the dead time from its default of 30 minutes to 2, and rebuilds n3's tables
     // elsewhere.
-    let operation = replace_n3_until_the_mark_waits(&world, &cluster).await;
+    let operation = start_repair_and_assert_tables_move_before_mark(&world, &cluster).await;
 
     world.restart("n3");
     let evidence = operation.wait().await.unwrap_err().evidence().join("\n");
@@ -469,6 +482,20 @@ async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_ag
     assert_eq!(dead_time(&world), "30m0s");
 }
 
+async fn notes_until_the_mark(operation: &Operation) -> String {
+    let mut notes = String::new();
+    let mut events = operation.events();
+    loop {
+        let Event::Progress { progress, .. } = events.next().await.unwrap() else { continue };
+        match progress {
+            Progress::Note { text } => notes.push_str(&text),
+            Progress::Acting { act: Act::MarkGone { .. } } => break,
+            _ => {}
+        }
+    }
+    notes
+}
+
 /// A repair lowers `server.time_until_store_dead`, so that the new node learns sooner that n3 is dead. Here
 /// every change of a setting is denied.
 #[tokio::test]
@@ -481,17 +508,7 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
         ClusterBuilder::simulated(&world).ports(move |ports| Ports { settings: settings.clone(), ..ports });
     let operation = start(&builder.build().await.unwrap(), replace_n3()).await;
 
-    // Collect the notes up to the mark.
-    let mut notes = String::new();
-    let mut events = operation.events();
-    loop {
-        let Event::Progress { progress, .. } = events.next().await.unwrap() else { continue };
-        match progress {
-            Progress::Note { text } => notes.push_str(&text),
-            Progress::Acting { act: Act::MarkGone { .. } } => break,
-            _ => {}
-        }
-    }
+    let notes = notes_until_the_mark(&operation).await;
 
     // n3 still has most of its ranges, and the warning gives the statement that was denied.
     assert!(ranges_on_n3(&world).len() > 50, "the mark must not wait for the copies");
@@ -503,8 +520,8 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
     for is_undone in [false, true] {
         let world = lose_n3(settled_members(4));
         world.cluster().set_setting(TIME_UNTIL_DEAD, "20m").unwrap();
-        let cluster = Yielding::cluster(&world).await;
-        replace_n3_until_the_mark_waits(&world, &cluster).await.stop().await.unwrap_err();
+        let cluster = cluster_that_can_be_watched(&world).await;
+        start_repair_and_assert_tables_move_before_mark(&world, &cluster).await.stop().await.unwrap_err();
 
         // The first repair has stopped with `server.time_until_store_dead` lowered to two minutes. A second
         // one uses another spare. Whether it finishes or is undone, it must restore the original 20 minutes.
@@ -522,7 +539,7 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
 #[tokio::test]
 async fn stop_and_status_say_that_the_dead_time_is_low() {
     let world = lose_n3(settled_members(4));
-    let cluster = Yielding::cluster(&world).await;
+    let cluster = cluster_that_can_be_watched(&world).await;
 
     // In a status, the finding `gone-known` says that a repair has lowered the dead time.
     let is_reported =
@@ -530,10 +547,12 @@ async fn stop_and_status_say_that_the_dead_time_is_low() {
 
     // Before its mark, the repair lowers the dead time (`TIME_UNTIL_DEAD`) from the default of 30 minutes to
     // 2. A stop leaves it low.
-    let operation = replace_n3_until_the_mark_waits(&world, &cluster).await;
+    let operation = start_repair_and_assert_tables_move_before_mark(&world, &cluster).await;
     let stopped = operation.stop().await.unwrap_err();
     assert!(stopped.evidence().iter().any(|line| line.contains("from 30m0s to 2m0s")));
     assert!(is_reported().await);
+
+    // Whoever asks to stop another node is told of the setting too.
     let answer = cluster.ok_to_stop(kwdb_scale::StopRequest::new(["n2"])).await.unwrap();
     assert!(answer.evidence.iter().any(|line| line.contains(TIME_UNTIL_DEAD)), "{answer}");
 
@@ -548,7 +567,7 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
     let world = lose_n3(settled_members(5));
     let polls = Arc::new(AtomicUsize::new(0));
     let counter = polls.clone();
-    let count_polls = Fault::Falsify(Arc::new(move |query, answer| {
+    let cluster = cluster_that_passes_answers_to(&world, move |query, answer| {
         // Every poll reads the liveness.
         if *query == Query::Liveness {
             counter.fetch_add(1, Ordering::Relaxed);
@@ -559,16 +578,11 @@ async fn repair_polls_at_its_usual_rate_while_it_has_nothing_to_request() {
             && ranges.iter().filter(|range| range.replicas.contains(&STORE_OF_N3)).count() < 60
         {
             for range in ranges {
-                range.learners = vec![StoreId(11)];
+                range.learners = vec![STORE_OF_N1];
             }
         }
-    }));
-
-    let facts =
-        Arc::new(Faulty::new(&world, Arc::new(world.facts())).with(Call::Fetch, Which::All, count_polls));
-    let builder =
-        ClusterBuilder::simulated(&world).ports(move |ports| Ports { facts: facts.clone(), ..ports });
-    let cluster = builder.build().await.unwrap();
+    })
+    .await;
 
     let began = world.now();
     let plan = cluster.review(Change::remove(["n3"]).gone()).await.unwrap().into_plan().unwrap();
@@ -594,7 +608,7 @@ async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
 
     // KWDB's scanner comes to a few of them first.
     let requested = abandoned.iter().filter(|range| requests.so_far().contains(range)).count();
-    assert!(requested > 5, "{requested} of {abandoned:?}");
+    assert!(requested > 5, "most must be requested, but only {requested} of {abandoned:?} were");
 }
 
 #[tokio::test]

@@ -33,6 +33,7 @@ async fn brief_blindness_pauses_the_hour_and_a_long_one_restarts_it() {
         scene.run_for(blindness).await;
         scene.world.heal();
 
+        // With the first 45 minutes, this exceeds the hour. Alone it does not.
         scene.run_for(25 * MINUTE).await;
         assert_eq!(scene.fenced_hosts(), fenced);
     }
@@ -56,22 +57,29 @@ impl Clock for Shifted {
     }
 }
 
-#[tokio::test]
-async fn step_of_the_wall_clock_does_not_hasten_a_removal() {
-    let mut scene = Scene::four_members_and_two_spares().await;
-    let step = Arc::new(Mutex::new(Duration::ZERO));
-    let offset = step.clone();
-    scene
-        .wrap_ports(move |ports| Ports {
-            clock: Arc::new(Shifted { inner: ports.clock, offset: *offset.lock().unwrap() }),
+impl Scene {
+    /// Returns the offset of the restarted controller's wall clock, for the test to change.
+    async fn restart_with_adjustable_clock(&mut self) -> Arc<Mutex<Duration>> {
+        let offset = Arc::new(Mutex::new(Duration::ZERO));
+        let shared = offset.clone();
+        self.restart_with_ports(move |ports| Ports {
+            clock: Arc::new(Shifted { inner: ports.clock, offset: *shared.lock().unwrap() }),
             ..ports
         })
         .await;
+        offset
+    }
+}
+
+#[tokio::test]
+async fn step_of_the_wall_clock_does_not_hasten_a_removal() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    let clock_offset = scene.restart_with_adjustable_clock().await;
     scene.unlist("n4");
     scene.run_for(MINUTE).await;
 
     // The wall clock jumps far beyond the ten minutes for which a host must be off the list.
-    *step.lock().unwrap() = HOUR;
+    *clock_offset.lock().unwrap() = HOUR;
     assert!(matches!(scene.controller.decide().await.unwrap(), Decision::Wait(Wait::Unlisted { .. })));
 }
 
@@ -87,7 +95,7 @@ async fn hour_of_a_host_in_maintenance_begins_when_that_ends() {
 
     // The maintenance of n3 ends. Only now begins the hour after which it is fenced and replaced.
     scene.site.state().maintenance = vec!["n5"];
-    scene.run_for(58 * MINUTE).await;
+    scene.run_for(UNTIL_LOST - 2 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
     scene.run_for(6 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
@@ -100,7 +108,7 @@ async fn maintenance_that_begins_after_the_decision_prevents_the_fence() {
     scene.site.state().before_repair = Some(|state| state.maintenance.push("n3"));
     scene.world.kill("n3");
 
-    assert_eq!(scene.run_for(70 * MINUTE).await, Decision::Wait(Wait::Maintenance("n3".into())));
+    assert_eq!(scene.run_for(UNTIL_LOST + 10 * MINUTE).await, Decision::Wait(Wait::Maintenance("n3".into())));
     assert_eq!(scene.fenced_hosts(), "");
 }
 
@@ -117,9 +125,9 @@ async fn host_in_maintenance_is_not_removed_and_counts_as_down() {
     scene.world.kill("n5");
     scene.run_for(HOUR).await;
     scene.world.kill("n2");
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
-    assert_eq!(scene.alert_log(), "+unknown-maintenance +several-down");
+    assert_eq!(scene.alert_log(), "raised `unknown-maintenance`, raised `several-down`");
 }
 
 #[tokio::test]
@@ -134,11 +142,11 @@ async fn spells_add_up_to_one_alert_and_never_to_a_fence() {
         scene.run_for(2 * MINUTE).await;
     }
     assert_eq!(scene.fenced_hosts(), "");
-    assert_eq!(scene.alert_log(), "+down");
+    assert_eq!(scene.alert_log(), "raised `down`");
 
     // The alert clears once n3 has stayed up for 15 minutes.
     scene.run_for(16 * MINUTE).await;
-    assert_eq!(scene.alert_log(), "+down -down");
+    assert_eq!(scene.alert_log(), "raised `down`, cleared `down`");
 }
 
 #[tokio::test]
@@ -156,10 +164,10 @@ async fn death_is_an_alert_without_the_list_or_the_journals() {
         scene.world.kill("n3");
 
         // The alert for a member that is down comes after two hours.
-        scene.run_for(115 * MINUTE).await;
-        assert_eq!(scene.alert_log(), "+failing");
+        scene.run_for(2 * HOUR - 5 * MINUTE).await;
+        assert_eq!(scene.alert_log(), "raised `failing`");
         scene.run_for(10 * MINUTE).await;
-        assert_eq!(scene.alert_log(), "+failing +down");
+        assert_eq!(scene.alert_log(), "raised `failing`, raised `down`");
     }
 }
 
@@ -174,7 +182,7 @@ async fn maintenance_is_an_alert_after_a_day() {
     assert_eq!(scene.alert_log(), "");
 
     scene.run_for(5 * MINUTE).await;
-    assert_eq!(scene.alert_log(), "+long-maintenance");
+    assert_eq!(scene.alert_log(), "raised `long-maintenance`");
 }
 
 #[tokio::test]
@@ -182,15 +190,15 @@ async fn alert_for_a_failing_addition_clears_while_a_node_is_down() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
     // n77 does not exist, so its addition fails.
-    scene.site.state().members.push("n77");
+    scene.list_as_member("n77");
     scene.run_for(MINUTE).await;
     scene.world.kill("n3");
     scene.run_for(MINUTE).await;
-    assert_eq!(scene.alert_log(), "+failing");
+    assert_eq!(scene.alert_log(), "raised `failing`");
 
     scene.unlist("n77");
     scene.run_for(MINUTE).await;
-    assert_eq!(scene.alert_log(), "+failing -failing");
+    assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`");
 }
 
 #[tokio::test(start_paused = true)]
@@ -198,7 +206,7 @@ async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
     // n5 is not listed, so the controller removes it.
     let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
     // Without move requests, the removal lasts long enough to meet each failure.
-    scene.wrap_ports(|ports| Ports { queue: None, ..ports }).await;
+    scene.restart_with_ports(|ports| Ports { queue: None, ..ports }).await;
     // Whenever n5 is marked, n3 fails, and the guard recommissions n5. It gives up after the third time, and
     // the controller must not resume the removal, so the fourth mark never comes.
     let failures = 4;
@@ -230,10 +238,10 @@ async fn members_that_fail_in_turn_page_once_and_are_not_fenced() {
         scene.world.restart(host);
         scene.run_for(4 * MINUTE).await;
     }
-    assert_eq!(scene.alert_log(), "+down");
+    assert_eq!(scene.alert_log(), "raised `down`");
 
     // The alert clears once all have stayed up for 15 minutes.
     scene.run_for(20 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
-    assert_eq!(scene.alert_log(), "+down -down");
+    assert_eq!(scene.alert_log(), "raised `down`, cleared `down`");
 }

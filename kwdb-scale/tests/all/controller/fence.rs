@@ -23,7 +23,7 @@ async fn fence_needs_a_majority_of_witnesses() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.world.cluster().cut(Link::Node(SimHost::numbered(4).address));
-    assert_eq!(scene.next_failure().await, Some(ErrorReason::MembersDisagree));
+    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::MembersDisagree));
     assert_eq!(scene.fenced_hosts(), "");
 
     scene.world.heal();
@@ -34,7 +34,8 @@ async fn fence_needs_a_majority_of_witnesses() {
 #[test]
 fn alert_for_several_nodes_advises_no_restart_because_one_may_be_fenced() {
     let text = Alert::SeveralDown(vec![NodeId(3), NodeId(4)]).to_string();
-    assert!(text.contains("leave a node off") && !text.contains("restart"), "{text}");
+    assert!(text.contains("leave a node off"), "{text}");
+    assert!(!text.contains("restart"), "{text}");
 }
 
 #[tokio::test]
@@ -46,14 +47,19 @@ async fn machine_that_the_plan_needs_is_not_fenced() {
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
 
     scene.world.kill("n3");
-    assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceRefused));
+    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Needed(_)));
     assert_eq!(scene.fenced_hosts(), "");
 }
 
 impl Scene {
+    /// Suspends the process on the host with this number, as SIGSTOP would.
+    fn freeze_node(&self, host: u16) {
+        self.world.cluster().freeze_node(&SimHost::numbered(host).address, true);
+    }
+
     /// Makes the next fence end the node of `host`.
-    fn wire_fence_to(&self, host: &'static str) {
+    fn let_next_fence_kill(&self, host: &'static str) {
         let world = self.world.clone();
         self.site.state().after_fence = Some(Box::new(move || assert!(world.kill(host))));
     }
@@ -64,23 +70,26 @@ impl Scene {
 async fn running_node_is_fenced_but_only_one_in_seven_days() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // n3 is cut off, but runs until its fence ends it after an hour. The spare n5 replaces it.
-    scene.wire_fence_to("n3");
+    scene.let_next_fence_kill("n3");
     scene.world.cut_off("n3");
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.alert_log(), "");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 
-    // The next loss comes just before the seven days have passed.
-    scene.world.advance(6 * 24 * HOUR + 22 * HOUR);
+    // The seven days are counted from the journals, so a restart does not reset them.
+    let seven_days = 7 * 24 * HOUR;
+    scene.world.advance(seven_days - 2 * HOUR);
     scene.restart_controller();
-    scene.wire_fence_to("n2");
-    scene.world.cluster().freeze_node(&SimHost::numbered(2).address, true);
-    scene.run_for(70 * MINUTE).await;
+
+    // A frozen node still runs, like one that is cut off. n2 is lost just within the seven days.
+    scene.let_next_fence_kill("n2");
+    scene.freeze_node(2);
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(*scene.objection(), Objection::RecentFence(NodeId(3)));
 
     // Once the seven days are over, n2 is fenced too, and n6 replaces it.
     scene.run_for(2 * HOUR).await;
-    assert_eq!(scene.alert_log(), "+not-fenced -not-fenced");
+    assert_eq!(scene.alert_log(), "raised `not-fenced`, cleared `not-fenced`");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n4 n5 n6");
 }
 
@@ -93,7 +102,7 @@ async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
         let mut scene = Scene::with_spares_in_zones(spare_zones).await;
         scene.world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
         scene.world.cut_off("n3");
-        scene.run_for(65 * MINUTE).await;
+        scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
         assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == check));
         assert_eq!(scene.fenced_hosts(), "");
 
@@ -109,15 +118,15 @@ async fn fence_that_leaves_the_node_running_is_named_and_not_repeated() {
     // The test's fence reports success, but switches nothing off.
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.cut_off("n3");
-    scene.run_for(80 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 20 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "n3");
-    assert_eq!(scene.alert_log(), "+fence-failed");
+    assert_eq!(scene.alert_log(), "raised `fence-failed`");
     assert_eq!(scene.count_operations().await, 0);
 
     // A person ends the node, so the repair goes ahead.
     scene.world.kill("n3");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.alert_log(), "+fence-failed -fence-failed");
+    assert_eq!(scene.alert_log(), "raised `fence-failed`, cleared `fence-failed`");
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,7 +145,7 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
     );
 
     // The removal begins only after ten minutes off the list, so the hour of silence is not over yet.
-    scene.run_for(65 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!(scene.fenced_hosts(), "n4");
@@ -150,7 +159,7 @@ async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_
     create_meters(&scene.world);
     let source = Source::new(&scene.world);
     let facts = source.clone();
-    scene.wrap_ports(move |ports| Ports { facts: facts.clone(), ..ports }).await;
+    scene.restart_with_ports(move |ports| Ports { facts: facts.clone(), ..ports }).await;
 
     // No rows are counted before the repair is planned, which is after an hour.
     scene.world.cut_off("n3");
@@ -159,7 +168,7 @@ async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_
 
     // The replicas on n2 become short of rows, so those on the running n3 may be needed.
     scene.world.cluster().lose_rows(NodeId(2));
-    assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceRefused));
+    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
 
     // Planning for both spares has counted rows as often as one comparison does.
@@ -177,8 +186,8 @@ async fn controller_cannot_ignore_short_replicas() {
 
     // The test's service sets `ShortReplicas::Ignore` for every change. The addition of n7 is refused all the
     // same.
-    scene.site.state().members.push("n7");
-    scene.next_failure().await;
+    scene.list_as_member("n7");
+    scene.run_until_a_round_fails().await;
     assert_eq!(scene.count_operations().await, 0);
 }
 
@@ -217,27 +226,34 @@ impl NodeLifecycle for N2AnswersForN3 {
     }
 }
 
+fn four_members_and_a_spare_on_separate_machines() -> World {
+    let host = |n| SimHost { address: format!("192.0.2.{n}:26257").as_str().into(), ..SimHost::numbered(n) };
+    let world = World::new(Config::default());
+    world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
+    world.add_host(host(5));
+    world.advance(10 * MINUTE);
+    world
+}
+
 #[tokio::test(start_paused = true)]
 async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
     // If time-series writes are synced only every 10 s, a running node may have the only copy of recent rows,
     // and is not fenced.
-    for (sync_period, fenced, alerts) in [("0s", "n3", ""), ("10s", "", "+not-fenced")] {
-        let host =
-            |n| SimHost { address: format!("192.0.2.{n}:26257").as_str().into(), ..SimHost::numbered(n) };
-        let world = World::new(Config::default());
-        world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
-        world.add_host(host(5));
-        world.advance(10 * MINUTE);
+    for (sync_period, fenced, alerts) in [("0s", "n3", ""), ("10s", "", "raised `not-fenced`")] {
+        let world = four_members_and_a_spare_on_separate_machines();
         world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
 
         let mut scene = Scene::listing_n1_to_n4(world).await;
         scene
-            .wrap_ports(|ports| Ports { lifecycle: Arc::new(N2AnswersForN3(ports.lifecycle)), ..ports })
+            .restart_with_ports(|ports| Ports {
+                lifecycle: Arc::new(N2AnswersForN3(ports.lifecycle)),
+                ..ports
+            })
             .await;
         // n3 is dead, but its inspection reaches the machine of n2, so the controller must assume that it
         // still runs.
         scene.world.kill("n3");
-        scene.run_for(70 * MINUTE).await;
+        scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
         assert_eq!(scene.fenced_hosts(), fenced);
         assert_eq!(scene.alert_log(), alerts);
     }
@@ -259,7 +275,7 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
     scene
         .world
         .when(|model| model.listening(&SimHost::numbered(5).address), |model| drop(model.start_node(boot)));
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     // The repair must not remove a node that has returned, so the alert advises an undo.
     assert!(matches!(scene.controller.alerts(), [alert] if alert.to_string().contains("--undo")));
 
@@ -272,7 +288,7 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
     // The budget allows the second fence only on the next day.
     scene.world.advance(24 * HOUR);
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.fenced_hosts(), "n3 n3");
+    assert_eq!(scene.fenced_hosts(), "n3 n3", "n3 was fenced twice");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n5");
 }
 
@@ -283,12 +299,12 @@ async fn fence_without_a_repair_counts_as_a_recent_one() {
     // The test's fence ends no process. So n3 keeps running, no repair follows, and no journal records the
     // fence.
     scene.world.cut_off("n3");
-    assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceFailed));
+    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceFailed));
 
     // n2 also keeps running, and such a node is not fenced within seven days of another fence.
     scene.world.heal();
     scene.world.advance(2 * HOUR);
     scene.world.cut_off("n2");
-    scene.next_failure().await;
+    scene.run_until_a_round_fails().await;
     assert_eq!(*scene.objection(), Objection::RecentFence(NodeId(3)));
 }

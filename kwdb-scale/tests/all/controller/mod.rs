@@ -24,6 +24,8 @@ use kwdb_scale::{
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
+/// How long a node must be down before the controller replaces it: the default of `Limits::lost_after`.
+const UNTIL_LOST: Duration = HOUR;
 
 /// The service around the controller: its inventory, its fence and its hooks.
 #[derive(Default)]
@@ -45,7 +47,7 @@ struct State {
     /// The checks that have warned before the first fence.
     warnings: Vec<String>,
     since_last_addition: Option<Duration>,
-    /// The kinds of the alerts, with `+` if raised and `-` if cleared.
+    /// An entry for each alert that was raised or cleared.
     alerts: Vec<String>,
     /// Runs when a machine has been fenced.
     after_fence: Option<Box<dyn FnOnce() + Send>>,
@@ -94,8 +96,8 @@ impl Platform for Site {
             Report::PlanWarning(finding) if self.state().fenced.is_empty() => {
                 self.state().warnings.push(finding.check.clone());
             }
-            Report::Alert(alert) => self.state().alerts.push(format!("+{}", alert.kind())),
-            Report::Cleared(alert) => self.state().alerts.push(format!("-{}", alert.kind())),
+            Report::Alert(alert) => self.state().alerts.push(format!("raised `{}`", alert.kind())),
+            Report::Cleared(alert) => self.state().alerts.push(format!("cleared `{}`", alert.kind())),
             _ => {}
         }
     }
@@ -175,13 +177,13 @@ impl Scene {
     }
 
     /// Restarts the controller on a handle with other ports.
-    async fn wrap_ports(&mut self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) {
+    async fn restart_with_ports(&mut self, wrap: impl Fn(Ports) -> Ports + Send + Sync + 'static) {
         self.cluster = self.cluster_with(wrap).await;
         self.restart_controller();
     }
 
     /// Runs rounds until one fails, and returns its reason.
-    async fn next_failure(&mut self) -> Option<ErrorReason> {
+    async fn run_until_a_round_fails(&mut self) -> Option<ErrorReason> {
         for _ in 0..60 {
             self.world.advance(limits().interval);
             if let Err(error) = self.controller.round().await {
@@ -189,6 +191,11 @@ impl Scene {
             }
         }
         panic!("no round has failed");
+    }
+
+    /// Puts a host on the list of desired members.
+    fn list_as_member(&self, host: &'static str) {
+        self.site.state().members.push(host);
     }
 
     /// Takes a host off the list of members.
@@ -225,13 +232,13 @@ impl Scene {
         self.site.state().fenced.join(" ")
     }
 
-    /// Returns the kinds of all alerts so far, with `+` if raised and `-` if cleared.
+    /// Returns what has happened to alerts so far, such as "raised `down`, cleared `down`".
     fn alert_log(&self) -> String {
-        self.site.state().alerts.join(" ")
+        self.site.state().alerts.join(", ")
     }
 
     /// Releases the hold that the first alert names, as a person would.
-    fn release(&self) {
+    fn release_hold(&self) {
         let alerts = self.controller.alerts();
         let Some(Alert::Held { token, .. }) = alerts.first() else { panic!("nothing is held") };
         self.site.state().released.push(token.clone());
@@ -256,7 +263,7 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
     scene.world.cluster().cut(Link::Host(SimHost::numbered(5).address));
     scene.world.kill("n3");
 
-    let decision = scene.run_for(58 * MINUTE).await;
+    let decision = scene.run_for(UNTIL_LOST - 2 * MINUTE).await;
     assert!(matches!(decision, Decision::Wait(Wait::NodeDown { node: NodeId(3), .. })), "{decision}");
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!(scene.fenced_hosts(), "n3");
@@ -293,17 +300,19 @@ async fn outage_of_the_site_does_not_count_towards_a_loss() {
     // The alert `failing` stood while the cluster could not be read. n4 stays down, which is an alert once
     // the controller has seen it for 15 minutes.
     scene.run_for(14 * MINUTE).await;
-    assert_eq!(scene.alert_log(), "+failing -failing");
+    assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`");
     // A fence needs an hour, and only these 50 minutes since the outage count.
     scene.run_for(36 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
-    assert_eq!(scene.alert_log(), "+failing -failing +down");
+    assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`, raised `down`");
 }
 
 #[tokio::test]
 async fn two_dead_nodes_are_left_to_a_person_but_a_brief_lapse_is_no_alert() {
     let mut scene = Scene::listing_n1_to_n4(World::started(7)).await;
     scene.site.state().members.extend(["n5", "n6", "n7"]);
+
+    // KWDB soon rebuilds the replicas of n3 elsewhere, so the second death costs no range its quorum.
     scene.world.cluster().set_setting("server.time_until_store_dead", "75s").unwrap();
     scene.world.kill("n3");
     scene.run_for(30 * MINUTE).await;
@@ -334,15 +343,8 @@ async fn time_that_this_controller_has_not_watched_does_not_count() {
     assert_eq!(scene.fenced_hosts(), "");
 }
 
-#[tokio::test]
-async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
-    let mut scene = Scene::four_members_and_two_spares().await;
-    // n2 runs another release of KWDB than the others, as during an upgrade. n3 counts as lost after an hour.
-    scene.world.cluster().set_build(NodeId(2), "V3.1.0");
-    scene.world.kill("n3");
-    assert_eq!(scene.run_for(70 * MINUTE).await, Decision::CallPerson(Alert::LostInUpgrade(NodeId(3))));
-
-    // n3 and n4 run on one machine.
+/// Starts n1 to n4, of which the last two share an IP address. n5 is an empty host.
+fn n3_and_n4_on_one_machine() -> World {
     let host = |n: u16| SimHost {
         address: format!("10.0.0.{}:{}", n.min(3), 26256 + n).into(),
         ..SimHost::numbered(n)
@@ -350,10 +352,24 @@ async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
     let world = World::new(Config::default());
     world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
     world.add_host(SimHost { address: "10.0.0.5:26257".into(), ..SimHost::numbered(5) });
+    world
+}
 
-    let mut scene = Scene::listing_n1_to_n4(world).await;
+#[tokio::test]
+async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    // n2 runs another release of KWDB than the others, as during an upgrade. n3 counts as lost after an hour.
+    scene.world.cluster().set_build(NodeId(2), "V3.1.0");
     scene.world.kill("n3");
-    scene.run_for(70 * MINUTE).await;
+    assert_eq!(
+        scene.run_for(UNTIL_LOST + 10 * MINUTE).await,
+        Decision::CallPerson(Alert::LostInUpgrade(NodeId(3)))
+    );
+
+    // Here a fence of n3 would also switch the live n4 off.
+    let mut scene = Scene::listing_n1_to_n4(n3_and_n4_on_one_machine()).await;
+    scene.world.kill("n3");
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert!(scene.controller.alerts()[0].to_string().contains("node 4 runs on the same machine"));
     assert_eq!(scene.fenced_hosts(), "");
 }
@@ -365,15 +381,15 @@ async fn failed_fence_changes_nothing_and_becomes_an_alert_that_clears() {
     scene.world.kill("n3");
 
     // The fence first fails after an hour, and failures become an alert after 15 minutes.
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.alert_log(), "");
     scene.run_for(30 * MINUTE).await;
-    assert_eq!(scene.alert_log(), "+failing");
+    assert_eq!(scene.alert_log(), "raised `failing`");
     assert_eq!(scene.count_operations().await, 0);
 
     scene.site.state().broken = None;
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-    assert_eq!(scene.alert_log(), "+failing -failing");
+    assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
@@ -393,8 +409,9 @@ async fn fenced_machine_is_named_at_once_if_its_repair_cannot_start() {
     }
     assert_eq!(scene.controller.alerts(), [Alert::Fenced("n3".into())]);
 
+    // Once the store is back, the repair runs.
     assert_eq!(scene.run_for(30 * MINUTE).await, Decision::Nothing);
-    assert_eq!(scene.alert_log(), "+fenced -fenced");
+    assert_eq!(scene.alert_log(), "raised `fenced`, cleared `fenced`");
 }
 
 #[tokio::test]
@@ -423,16 +440,17 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
     assert!(matches!(scene.run_for(25 * MINUTE).await, Decision::Wait(Wait::BetweenChanges(_))));
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n7");
-    assert!(
-        scene.site.state().since_last_addition.is_some_and(|time| (20 * MINUTE..30 * MINUTE).contains(&time))
-    );
+    let since_addition = scene.site.state().since_last_addition.expect("the service is told of the addition");
+    assert!((20 * MINUTE..30 * MINUTE).contains(&since_addition));
+
+    // The removal of n4 follows, which leaves nothing to do.
     assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
 
     // n4 is listed again, but still has its old data. The test's service sets `OldData::Delete`, but a
     // controller never deletes data, so the addition fails.
-    scene.site.state().members.push("n4");
+    scene.list_as_member("n4");
     scene.run_for(HOUR).await;
-    assert_eq!(scene.alert_log(), "+failing");
+    assert_eq!(scene.alert_log(), "raised `failing`");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n7");
     let Alert::Failing { action, .. } = &scene.controller.alerts()[0] else { panic!("no action fails") };
     assert_eq!(action.as_deref(), Some(&Decision::Add("n4".into())));
@@ -446,7 +464,7 @@ async fn member_that_is_only_briefly_unlisted_stays() {
         scene.unlist("n4");
         assert!(matches!(scene.run_for(8 * MINUTE).await, Decision::Wait(Wait::Unlisted { .. })));
 
-        scene.site.state().members.push("n4");
+        scene.list_as_member("n4");
         assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
     }
 }
@@ -468,7 +486,7 @@ async fn half_a_list_removes_nothing() {
 
     scene.site.state().members.extend(["n5", "n6"]);
     assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
-    assert_eq!(scene.alert_log(), "+too-many-removals -too-many-removals");
+    assert_eq!(scene.alert_log(), "raised `too-many-removals`, cleared `too-many-removals`");
     assert_eq!(scene.count_operations().await, 0);
 }
 
@@ -479,11 +497,11 @@ async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
     scene.run_for(HOUR).await;
     scene.world.kill("n2");
     scene.run_for(5 * MINUTE).await;
-    assert_eq!(scene.alert_log(), "+too-many-removals");
+    assert_eq!(scene.alert_log(), "raised `too-many-removals`");
 
     scene.site.state().members.extend(["n5", "n6"]);
     assert!(matches!(scene.run_for(MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
-    assert_eq!(scene.alert_log(), "+too-many-removals -too-many-removals");
+    assert_eq!(scene.alert_log(), "raised `too-many-removals`, cleared `too-many-removals`");
 }
 
 #[tokio::test]
@@ -497,13 +515,13 @@ async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
         drop(if is_undone { operation.undo().await } else { operation.stop().await });
 
         scene.run_for(2 * HOUR).await;
-        assert_eq!(scene.alert_log(), "+held");
+        assert_eq!(scene.alert_log(), "raised `held`");
         assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4");
 
         // The service releases the token of the alert, so the controller may remove n4.
-        scene.release();
+        scene.release_hold();
         assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-        assert_eq!(scene.alert_log(), "+held -held");
+        assert_eq!(scene.alert_log(), "raised `held`, cleared `held`");
         assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3");
     }
 }
@@ -536,15 +554,16 @@ async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inven
     let mut scene = Scene::four_members_and_two_spares().await;
 
     // The addition of n7 stops at its failing hook.
-    scene.site.state().members.push("n7");
+    scene.list_as_member("n7");
     scene.site.state().broken = Some("hook");
     scene.run_for(2 * HOUR).await;
 
     let history = scene.cluster.history().await.unwrap();
     let resumes = history.last().unwrap().resumed();
     let delays = Vec::from_iter(resumes.windows(2).map(|pair| pair[1].at.duration_since(pair[0].at)));
-    assert!(delays.len() > 2 && delays.windows(2).all(|pair| pair[0] < pair[1]), "{delays:?}");
-    assert_eq!(scene.alert_log(), "+stuck");
+    assert!(delays.len() > 2, "too few delays to compare: {delays:?}");
+    assert!(delays.windows(2).all(|pair| pair[0] < pair[1]), "{delays:?}");
+    assert_eq!(scene.alert_log(), "raised `stuck`");
 
     // Now the hook works, but the service fails to list the desired members. The addition is still finished.
     scene.site.state().broken = Some("inventory");
@@ -558,7 +577,7 @@ async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
     // The addition of n7 stops at its failing hook.
-    scene.site.state().members.push("n7");
+    scene.list_as_member("n7");
     scene.site.state().broken = Some("hook");
     scene.run_for(10 * MINUTE).await;
 
@@ -567,13 +586,13 @@ async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
     scene.world.kill("n2");
     assert_eq!(scene.run_for(3 * HOUR).await, Decision::Nothing);
     assert_eq!(scene.fenced_hosts(), "n2");
-    assert_eq!(scene.hosts_with_nodes().await, "n1 n3 n4 n7 n5");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n3 n4 n7 n5", "in the order in which they joined");
 }
 
 #[tokio::test(start_paused = true)]
 async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
     let mut scene = Scene::four_members_and_two_spares().await;
-    scene.site.state().members.push("n7");
+    scene.list_as_member("n7");
 
     // The first loop exits as soon as it has begun to add n7.
     let cluster = scene.cluster.clone();
@@ -592,9 +611,9 @@ async fn loop_shuts_its_operation_down_and_the_next_one_resumes_it() {
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
     let began = scene.world.now();
     scene.controller.run_until(tokio::time::sleep(HOUR)).await;
-    // The simulated clock has followed tokio's hour, to within one interval of two minutes.
-    assert!(scene.world.now() >= began + 58 * MINUTE);
-    assert_eq!(scene.cluster.status().await.unwrap().members, 5);
+    // The simulated clock has followed tokio's hour, to within one round.
+    assert!(scene.world.now() >= began + (HOUR - limits().interval));
+    assert_eq!(scene.cluster.status().await.unwrap().members, 5, "n7 has joined");
 }
 
 /// Counts the scans of the ranges.
@@ -627,12 +646,17 @@ async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
     scene.unlist("n4");
     scene.run_for(HOUR).await;
 
+    // From here on, both ports count their calls. Neither has a fault.
     let scans = Arc::new(Scans { inner: scene.world.ports().facts, count: Mutex::new(0) });
     let facts = scans.clone();
     let lifecycle = Arc::new(Faulty::new(&scene.world, scene.world.ports().lifecycle));
     let hosts = lifecycle.clone();
     scene
-        .wrap_ports(move |ports| Ports { facts: facts.clone(), lifecycle: lifecycle.clone(), ..ports })
+        .restart_with_ports(move |ports| Ports {
+            facts: facts.clone(),
+            lifecycle: lifecycle.clone(),
+            ..ports
+        })
         .await;
 
     assert_eq!(scene.run_for(110 * MINUTE).await, Decision::Nothing);

@@ -10,9 +10,9 @@ async fn panic_of_the_service_is_a_failure_with_a_reason() {
     scene.world.kill("n3");
 
     scene.site.state().broken = Some("inventory");
-    assert_eq!(scene.next_failure().await, Some(ErrorReason::PlatformFailed));
+    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::PlatformFailed));
     scene.site.state().broken = Some("fence");
-    assert_eq!(scene.next_failure().await, Some(ErrorReason::FenceFailed));
+    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceFailed));
 
     // A panic in a report does not prevent the repair.
     scene.site.state().broken = Some("report");
@@ -27,7 +27,7 @@ async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     // n3 counts as lost after an hour, but there is no spare to replace it.
     scene.site.state().spares.clear();
     scene.world.kill("n3");
-    scene.run_for(65 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
     assert_eq!(handle.alerts(), [Alert::NoSpare("n3".into())]);
     assert_eq!(handle.last_round(), Some(scene.world.now()));
 
@@ -35,20 +35,22 @@ async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     let other = World::started_with(Config { seed: 99, ..Config::default() }, StartMode::MultiReplica, 3);
     assert_eq!(handle.set_cluster(Cluster::simulated(&other)).await.unwrap_err().kind(), "other-cluster");
 
-    // With a new `Cluster` and a spare, the repair begins without another hour of waiting.
+    // With a new `Cluster` and a spare, the repair begins without another hour of waiting. The old one is
+    // closed, so the repair can only run on the new one.
     handle.set_cluster(scene.cluster_with(|ports| ports).await).await.unwrap();
     scene.cluster.close().await;
     scene.site.state().spares.push("n7");
     scene.run_for(MINUTE).await;
-    assert_eq!((handle.last_decision().unwrap().kind(), handle.alerts()), ("repair", Vec::new()));
-    assert_eq!(scene.alert_log(), "+no-spare -no-spare");
+    assert_eq!(handle.last_decision().unwrap().kind(), "repair");
+    assert_eq!(handle.alerts(), []);
+    assert_eq!(scene.alert_log(), "raised `no-spare`, cleared `no-spare`");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n7");
 }
 
 #[tokio::test(start_paused = true)]
 async fn operation_on_the_old_handle_is_shut_down_at_the_exit() {
     let scene = Scene::four_members_and_two_spares().await;
-    scene.site.state().members.push("n7");
+    scene.list_as_member("n7");
     let newer = scene.cluster_with(|ports| ports).await;
     let handle = scene.controller.handle();
 
@@ -62,23 +64,29 @@ async fn operation_on_the_old_handle_is_shut_down_at_the_exit() {
     scene.controller.run_until(exit).await;
     assert_eq!(scene.cluster.unfinished().await.unwrap()[0].why(), Why::Interrupted);
 
+    // A controller that has exited accepts no further `Cluster`.
     let too_late = handle.set_cluster(Cluster::simulated(&scene.world)).await;
     assert_eq!(too_late.unwrap_err().reason(), Some(ErrorReason::Closed));
 }
 
-#[test]
-fn page_for_the_person_on_call_has_every_alert() {
-    let read = |path| std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let page = read("../docs/controller.md");
+fn read_in_crate(path: &str) -> String {
+    std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
 
-    // The compiler makes sure that this function has an arm for each variant.
-    let source = read("src/controller/alert.rs");
+/// Returns the string literals of `Alert::kind`. The compiler makes sure that it has an arm for each variant.
+fn alert_kinds_in(source: &str) -> Vec<&str> {
     let (_, function) = source.split_once("pub fn kind").unwrap();
     let (arms, _) = function.split_once("\n    }").unwrap();
+    Vec::from_iter(arms.split('"').skip(1).step_by(2))
+}
 
-    // The kinds are the string literals of those arms.
-    let kinds = Vec::from_iter(arms.split('"').skip(1).step_by(2));
-    assert!(kinds.contains(&"no-spare"));
+#[test]
+fn page_for_the_person_on_call_has_every_alert() {
+    let page = read_in_crate("../docs/controller.md");
+    let source = read_in_crate("src/controller/alert.rs");
+
+    let kinds = alert_kinds_in(&source);
+    assert!(kinds.contains(&"no-spare"), "the kinds were not found in the source");
     for kind in kinds {
         assert!(page.contains(&format!("\n| `{kind}` |")), "docs/controller.md lacks the alert {kind}");
     }

@@ -12,7 +12,7 @@ async fn spare_of_the_same_zone_comes_first_even_if_gossip_has_forgotten_the_nod
         scene.world.kill("n3");
         scene.world.advance(unwatched);
 
-        scene.run_for(65 * MINUTE).await;
+        scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
         assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
     }
 }
@@ -22,7 +22,7 @@ async fn spare_of_another_zone_replaces_a_dead_node_after_a_warning() {
     // n3 is the only member of zone c, and the spares n5 and n6 are in the zones a and b.
     let mut scene = Scene::with_spares_in_zones("ab").await;
     scene.world.kill("n3");
-    scene.run_for(65 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
     // These checks warn that the spare is in another zone, and that ranges no longer survive the failure of a
     // zone.
@@ -45,7 +45,7 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
     scene.run_for(30 * MINUTE).await;
     // The machine joins as a new node at the same address. Its old node is removed an hour after that.
     scene.return_with_empty_disk("n3");
-    assert!(matches!(scene.run_for(58 * MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
+    assert!(matches!(scene.run_for(UNTIL_LOST - 2 * MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
 
     // Controllers, also of older builds (60d1aeaa), take a repair by `controller:…` as proof of a fence. So
@@ -55,8 +55,8 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
 
     // The day's only fence is still available for a real loss.
     scene.world.kill("n1");
-    scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.hosts_with_nodes().await, "n2 n4 n3 n5");
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
+    assert_eq!(scene.hosts_with_nodes().await, "n2 n4 n3 n5", "in the order in which they joined");
 
     // The spare n5 has replaced n1, and now returns as a new node too. That node still counts as the desired
     // n1, so no further fence or alert follows.
@@ -70,13 +70,13 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
 async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
 
     // The spare n5 has replaced n3. The controller restarts on a new store, which has no record of that.
     scene.store = MemStore::new(&scene.world);
-    scene.wrap_ports(|ports| ports).await;
+    scene.restart_with_ports(|ports| ports).await;
     scene.world.kill("n5");
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
 }
 
@@ -87,13 +87,16 @@ async fn undone_repair_is_held_until_its_node_has_run_again() {
     // A person begins the repair and undoes it. So the controller does not repair n3 after the usual hour.
     let plan = scene.cluster.plan_within(Change::replace(["n3"], ["n5"]).gone(), HOUR).await.unwrap();
     drop(scene.cluster.start(plan).await.unwrap().undo().await);
-    assert!(matches!(scene.run_for(70 * MINUTE).await, Decision::CallPerson(Alert::Held { .. })));
+    assert!(matches!(
+        scene.run_for(UNTIL_LOST + 10 * MINUTE).await,
+        Decision::CallPerson(Alert::Held { .. })
+    ));
 
     // That hold does not cover a new outage, so the spare n5 replaces n3 this time.
     scene.world.restart("n3");
     scene.run_for(10 * MINUTE).await;
     scene.world.kill("n3");
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
@@ -106,9 +109,9 @@ async fn lost_node_of_a_swap_waits_for_a_host() {
         State { members: vec!["n1", "n2", "n3", "n7"], maintenance: vec!["n7"], ..State::default() };
     scene.world.kill("n4");
 
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
-    assert_eq!(scene.alert_log(), "+no-spare");
+    assert_eq!(scene.alert_log(), "raised `no-spare`");
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,10 +120,11 @@ async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_rele
     // only two zones.
     let mut scene = Scene::with_spares_in_zones("b").await;
     scene.world.kill("n3");
-    scene.run_for(70 * MINUTE).await;
-    assert_eq!(scene.alert_log(), "+zone-majority");
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
+    assert_eq!(scene.alert_log(), "raised `zone-majority`");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 
+    // A restart does not clear the alert. Only the release of its token does.
     scene.restart_controller();
     scene.run_for(MINUTE).await;
     let [Alert::ZoneMajority { token, .. }] = scene.controller.alerts() else { panic!("it is forgotten") };
@@ -134,7 +138,7 @@ async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_rele
 async fn host_that_is_listed_twice_also_stands_for_its_earlier_spare() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
-    scene.run_for(70 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
 
     // n5 has replaced n3, whose machine now returns as a new node.
     scene.return_with_empty_disk("n3");

@@ -54,11 +54,11 @@ enum AtStart {
 }
 
 impl Scene {
-    async fn with_bad_hosts(hosts: &'static [&'static str], at_start: AtStart) -> Self {
+    async fn with_failing_starts_on(hosts: &'static [&'static str], at_start: AtStart) -> Self {
         let mut scene = Self::four_members_and_two_spares().await;
         let world = (at_start == AtStart::MachineIsLost).then(|| scene.world.clone());
         let wrap = move |inner| Arc::new(BadHosts { inner, hosts, world: world.clone() });
-        scene.wrap_ports(move |ports| Ports { lifecycle: wrap(ports.lifecycle), ..ports }).await;
+        scene.restart_with_ports(move |ports| Ports { lifecycle: wrap(ports.lifecycle), ..ports }).await;
         scene
     }
 }
@@ -68,7 +68,7 @@ impl Scene {
 #[tokio::test(start_paused = true)]
 async fn next_spare_is_taken_without_an_alert() {
     for at_start in [AtStart::NodeFails, AtStart::MachineIsLost] {
-        let mut scene = Scene::with_bad_hosts(&["n5"], at_start).await;
+        let mut scene = Scene::with_failing_starts_on(&["n5"], at_start).await;
         scene.world.kill("n3");
         assert_eq!(scene.run_for(150 * MINUTE).await, Decision::Nothing);
         assert_eq!(scene.alert_log(), "");
@@ -78,7 +78,7 @@ async fn next_spare_is_taken_without_an_alert() {
 
 #[tokio::test]
 async fn only_two_operations_are_withdrawn_in_a_day() {
-    let mut scene = Scene::with_bad_hosts(&["n5", "n6", "n7"], AtStart::NodeFails).await;
+    let mut scene = Scene::with_failing_starts_on(&["n5", "n6", "n7"], AtStart::NodeFails).await;
     scene.world.add_host(SimHost::numbered(8));
     scene.site.state().spares.extend(["n7", "n8"]);
     scene.world.kill("n3");
@@ -86,7 +86,7 @@ async fn only_two_operations_are_withdrawn_in_a_day() {
     scene.run_for(150 * MINUTE).await;
 
     // The repairs with n5 and n6 are withdrawn. The third is stuck on n7, although n8 would work.
-    assert_eq!(scene.alert_log(), "+stuck");
+    assert_eq!(scene.alert_log(), "raised `stuck`");
     assert_eq!(scene.count_operations().await, 3);
 }
 
@@ -94,7 +94,7 @@ async fn only_two_operations_are_withdrawn_in_a_day() {
 /// If the node on n5 later joins after all, an alert reports it.
 #[tokio::test]
 async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_named() {
-    let mut scene = Scene::with_bad_hosts(&["n5"], AtStart::NodeFails).await;
+    let mut scene = Scene::with_failing_starts_on(&["n5"], AtStart::NodeFails).await;
 
     // The node of n5 fails to start. n8 does not exist yet and so fails the checks, which keeps the
     // controller trying n5.
@@ -121,16 +121,16 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
 
 #[tokio::test]
 async fn operation_of_a_person_is_never_withdrawn() {
-    let mut scene = Scene::with_bad_hosts(&["n5"], AtStart::NodeFails).await;
+    let mut scene = Scene::with_failing_starts_on(&["n5"], AtStart::NodeFails).await;
 
     // The controller could add n6 instead, but the failed addition of n5 is a person's.
-    scene.site.state().members.push("n6");
+    scene.list_as_member("n6");
     let plan = scene.cluster.plan(Change::add(["n5"])).await.unwrap();
     scene.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
 
     scene.run_for(HOUR).await;
-    assert_eq!(scene.alert_log(), "+stuck");
-    assert_eq!(scene.count_operations().await, 1);
+    assert_eq!(scene.alert_log(), "raised `stuck`");
+    assert_eq!(scene.count_operations().await, 1, "the controller has begun none of its own");
 }
 
 #[tokio::test]
