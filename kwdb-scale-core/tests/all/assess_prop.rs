@@ -320,7 +320,7 @@ enum Outcome {
 }
 
 /// Assesses one random case. Fails if a check disagrees with the oracle, or if an unsafe change is accepted.
-fn compare_with_oracle(spec: &Spec) -> Result<Outcome, TestCaseError> {
+fn assert_agrees_with_oracle(spec: &Spec) -> Result<Outcome, TestCaseError> {
     let cluster = spec.cluster();
     let oracle = Oracle::of(spec, &cluster);
     let assessment = cluster.assess(spec.operation.clone());
@@ -394,7 +394,7 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
     // A `spec` is a random cluster with a request. The oracle is this file's own version of the rules for
     // refusing. The comparison fails if a check disagrees with it, or if an unsafe change is accepted.
     let outcome = runner.run(&spec(), |spec| {
-        match compare_with_oracle(&spec)? {
+        match assert_agrees_with_oracle(&spec)? {
             Outcome::Accepted => accepted.set(accepted.get() + 1),
             Outcome::Refused => refused.set(refused.get() + 1),
         }

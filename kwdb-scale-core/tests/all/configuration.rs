@@ -17,9 +17,22 @@ enum Access {
     Remote,
 }
 
-/// Returns the `host-alias` findings for a scale-in of node 1. Host h is configured at `address`, other hosts
-/// at `others`, and the nodes advertise `nodes`.
-fn alias_findings(address: &str, access: Access, nodes: &[&str], others: &[&str]) -> Vec<String> {
+/// The addresses in a scale-in of node 1.
+struct Addresses<'a> {
+    host_h: &'a str,
+    /// What the nodes advertise, beginning with node 1.
+    nodes: &'a [&'a str],
+    other_hosts: &'a [&'a str],
+}
+
+/// Configures only host h. Nodes 1 and 2 advertise [`TWO_NODES`].
+fn host_h_at(address: &str) -> Addresses<'_> {
+    Addresses { host_h: address, nodes: &TWO_NODES, other_hosts: &[] }
+}
+
+/// Returns the `host-alias` findings for a scale-in of node 1. `access` is that of host h.
+fn alias_findings(addresses: Addresses<'_>, access: Access) -> Vec<String> {
+    let Addresses { host_h, nodes, other_hosts } = addresses;
     let mut cluster = Cluster::new(3);
     for (id, at) in (1..).zip(nodes) {
         cluster.node_row(id).address = Some(Address::new(*at));
@@ -28,7 +41,7 @@ fn alias_findings(address: &str, access: Access, nodes: &[&str], others: &[&str]
     let mut request = cluster.request(scale_in(&[1]));
     let host = |at: &str| InventoryHost { address: Address::new(at), sql_address: None, brpc_address: None };
     request.inventory.hosts =
-        others.iter().map(|at| ((*at).into(), host(at))).chain([("h".into(), host(address))]).collect();
+        other_hosts.iter().map(|at| ((*at).into(), host(at))).chain([("h".into(), host(host_h))]).collect();
 
     let mut configured = ConfiguredHost::default();
     configured.is_local = access == Access::Local;
@@ -60,16 +73,15 @@ fn alias_findings(address: &str, access: Access, nodes: &[&str], others: &[&str]
 #[test]
 fn refuses_a_host_whose_name_resolves_to_the_leaving_node() {
     let expected = "refused: host h has the address db1:1, which is another name of node 1 (10.0.0.1:1)";
-    assert_eq!(alias_findings("db1:1", Access::Remote, &TWO_NODES, &[]), [expected]);
-    assert!(
-        alias_findings("10.0.0.1:1", Access::Remote, &["db1:1"], &[])
-            .concat()
-            .ends_with("is another name of node 1 (db1:1)")
-    );
+    assert_eq!(alias_findings(host_h_at("db1:1"), Access::Remote), [expected]);
+
+    let node_uses_name = Addresses { host_h: "10.0.0.1:1", nodes: &["db1:1"], other_hosts: &[] };
+    let found = alias_findings(node_uses_name, Access::Remote).concat();
+    assert!(found.ends_with("is another name of node 1 (db1:1)"));
 
     // Another port, another IP address, and a name that does not resolve are no aliases.
     for other in ["db1:2", "10.0.0.3:1", "nameless:1"] {
-        assert_eq!(alias_findings(other, Access::Remote, &TWO_NODES, &[]), [""; 0], "{other}");
+        assert_eq!(alias_findings(host_h_at(other), Access::Remote), [""; 0], "{other}");
     }
 }
 
@@ -82,61 +94,48 @@ fn a_name_with_several_ips_is_refused_for_a_leaving_node_and_warns_for_others() 
              IP addresses"
         )
     });
-    assert_eq!(alias_findings("pool:1", Access::Remote, &TWO_NODES, &[]), expected);
+    assert_eq!(alias_findings(host_h_at("pool:1"), Access::Remote), expected);
 }
 
 /// Host h is configured as `localhost:1`, and the leaving node 1 advertises `127.0.0.1:1`. They are certainly
-/// the same only if h is this machine. `alias_findings` takes the address of h, how h is reached, the
-/// addresses of the nodes, and those of the other hosts.
+/// the same only if h is this machine.
 #[test]
 fn a_loopback_address_identifies_a_node_only_on_the_local_machine() {
-    let node_addresses = ["127.0.0.1:1"];
-    assert!(
-        alias_findings("localhost:1", Access::Local, &node_addresses, &[])
-            .concat()
-            .contains("which is another name of node 1")
-    );
-    assert!(
-        alias_findings("localhost:1", Access::Remote, &node_addresses, &[])
-            .concat()
-            .contains("which may be another name of node 1")
-    );
+    let loopback = || Addresses { host_h: "localhost:1", nodes: &["127.0.0.1:1"], other_hosts: &[] };
+    let local = alias_findings(loopback(), Access::Local).concat();
+    assert!(local.contains("which is another name of node 1"));
+    let remote = alias_findings(loopback(), Access::Remote).concat();
+    assert!(remote.contains("which may be another name of node 1"));
 
     // The name bastion resolves to a loopback address, so it may be any node that has no other host. That is
     // refused if it may be the leaving node 1, and is a warning if it may only be node 2.
-    let findings_with_hosts_at =
-        |others: &[&str]| alias_findings("bastion:1", Access::Remote, &TWO_NODES, others).concat();
-    assert!(
-        findings_with_hosts_at(&TWO_NODES[1..]).starts_with("refused: "),
-        "the host of node 1 may have an owner"
-    );
-    assert!(
-        findings_with_hosts_at(&TWO_NODES[..1])
-            .starts_with("warning: host h has the address bastion:1, which may be that of a member")
-    );
-    assert_eq!(findings_with_hosts_at(&TWO_NODES), "", "each node has its host");
+    let [leaving_node, remaining_node] = TWO_NODES;
+    let findings_with_hosts_at = |other_hosts: &[&str]| {
+        let addresses = Addresses { host_h: "bastion:1", nodes: &TWO_NODES, other_hosts };
+        alias_findings(addresses, Access::Remote).concat()
+    };
+    let may_be_leaving = findings_with_hosts_at(&[remaining_node]);
+    assert!(may_be_leaving.starts_with("refused: "), "{may_be_leaving}");
+    let may_be_remaining = findings_with_hosts_at(&[leaving_node]);
+    let warning = "warning: host h has the address bastion:1, which may be that of a member";
+    assert!(may_be_remaining.starts_with(warning));
+    assert_eq!(findings_with_hosts_at(&[leaving_node, remaining_node]), "", "each node has its host");
 }
 
 #[test]
 fn a_client_certificate_that_expires_within_a_week_is_a_warning() {
     let cluster = Cluster::new(4);
-    for (days, warns) in [(6, true), (8, false)] {
+    let warns_with_days_left = |days: i64| {
+        let expiry = cluster.now + jiff::SignedDuration::from_hours(24 * days);
         let mut details = Details::default();
-        details
-            .configuration
-            .client_certificates
-            .insert("root".into(), cluster.now + jiff::SignedDuration::from_hours(24 * days));
+        details.configuration.client_certificates.insert("root".into(), expiry);
 
-        let found = assess_declared(
-            &cluster.observe(),
-            &details,
-            &cluster.request(scale_in(&[4])),
-            &Policy::default(),
-        );
-        assert_eq!(
-            checks_with(&found, Severity::Warn).contains(&"client-certificate-end".to_owned()),
-            warns,
-            "{days} days"
-        );
-    }
+        let observation = cluster.observe();
+        let request = cluster.request(scale_in(&[4]));
+        let found = assess_declared(&observation, &details, &request, &Policy::default());
+        checks_with(&found, Severity::Warn).contains(&"client-certificate-end".to_owned())
+    };
+
+    assert!(warns_with_days_left(6));
+    assert!(!warns_with_days_left(8));
 }

@@ -76,7 +76,8 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.machine.unwrap().user, Fact::Known("ops".into()));
-    assert!(facts.archive_only && facts.by_service);
+    assert!(facts.archive_only, "its certificates can only come from the archive");
+    assert!(facts.by_service, "a service starts its node");
 
     // The facts about deploy.sh. `unusable` says why it cannot run at all, and `unfit` why its `join` cannot
     // add the node as configured.
@@ -87,7 +88,8 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is not an archive"));
 
     // On an insecure cluster, deploy.sh needs no certificate archive, so none is searched for.
-    let without_archive = INSTALLATION_REPLY.replace("XA- ca.crt\n2|XC|", "");
+    let archive_fields = "XA- ca.crt\n2|XC|";
+    let without_archive = INSTALLATION_REPLY.replace(archive_fields, "");
     let facts =
         inspect(Security::Insecure, Ok(format!("Kclock 5.1|{without_archive}{HOST_REPLY}"))).await.unwrap();
     let script = facts.script.unwrap().known().unwrap().clone();

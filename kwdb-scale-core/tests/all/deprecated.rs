@@ -35,8 +35,8 @@ fn plan_has_the_same_steps_as_with_details() {
     let request = cluster.request(scale_in(&[4]));
 
     // `plan` is deprecated. `support::plan` calls its successor with the details of a healthy cluster.
-    let [old, current] =
-        [plan, support::plan].map(|plan| plan(&cluster.observe(), &request, &Policy::default()));
+    let old = plan(&cluster.observe(), &request, &Policy::default());
+    let current = support::plan(&cluster.observe(), &request, &Policy::default());
     assert_eq!(old.unwrap().steps, current.unwrap().steps);
 }
 

@@ -25,14 +25,19 @@ fn anchors(page: &Path) -> Vec<String> {
         .collect()
 }
 
+/// Returns the target of each `[text](target)` that is not a URL.
+fn local_links(markdown: &str) -> Vec<&str> {
+    let links = markdown.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
+    links.filter(|link| !link.contains("://")).collect()
+}
+
 #[test]
 fn every_link_in_the_docs_has_a_target() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut seen = 0;
     for page in pages(&root) {
         let text = fs::read_to_string(&page).unwrap();
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
-        for link in links.filter(|link| !link.contains("://")) {
+        for link in local_links(&text) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
             assert!(target.exists(), "{}: {link}", page.display());

@@ -154,7 +154,8 @@ async fn an_empty_node_list_fails_without_running_a_command() {
 
 #[tokio::test]
 async fn output_that_omits_a_requested_node_is_malformed() {
-    for stdout in [format!("{CSV_HEADER}4,true,54,true,false\n"), CSV_HEADER.to_owned(), String::new()] {
+    let without_node_5 = format!("{CSV_HEADER}4,true,54,true,false\n");
+    for stdout in [without_node_5, CSV_HEADER.to_owned(), String::new()] {
         let mut mock = MockHostTransport::new();
         mock.expect_run().times(1).return_once(move |_, _| Ok(exited(0, &stdout, "")));
         let error =
@@ -296,9 +297,10 @@ fn expect_start(mock: &mut MockHostTransport, spawned: Spawned) {
 
 #[tokio::test]
 async fn start_reports_started_or_still_starting() {
+    let pid = 4711;
     for (spawned, outcome) in [
         (Spawned::Ended(CommandEnd::Exit(0)), StartOutcome::Started),
-        (Spawned::Running(4711), StartOutcome::StillStarting(4711)),
+        (Spawned::Running(pid), StartOutcome::StillStarting(pid)),
     ] {
         let mut mock = MockHostTransport::new();
         expect_start(&mut mock, spawned);
@@ -458,17 +460,25 @@ async fn stop_with_replies(program: &str, status: Option<&str>, count: &str) -> 
 /// replies from files plays the remaining member.
 #[tokio::test]
 async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
-    const MARKED: &str =
-        "id,address,locality,is_decommissioning,is_draining\n4,n4:26257,\"a=1,b=2\",true,false\n";
-    let empty = format!("{CSV_HEADER}4,true,0,true,false\n");
+    // The quoted comma in the locality must not shift the later columns.
+    let status_table = |address: &str, is_marked: bool| {
+        let header = "id,address,locality,is_decommissioning,is_draining";
+        format!("{header}\n4,{address},\"a=1,b=2\",{is_marked},false\n")
+    };
+    let count_table =
+        |replicas: u32, is_marked: bool| format!("{CSV_HEADER}4,true,{replicas},{is_marked},false\n");
+    let marked = status_table("n4:26257", true);
+    let empty = count_table(0, true);
     let dir = tempfile::tempdir().unwrap();
     let program = write_fake_kwbase(dir.path());
+    let quit_log = format!("{program}.quit");
 
-    let recommissioned = MARKED.replace("true,false", "false,false");
-    let moved = MARKED.replace("n4:26257", "n5:26257");
-    let refilled = empty.replace(",0,", ",3,");
-    let empty_but_unmarked = empty.replace("0,true", "0,false");
-    // `status` is the output of `node status`, and `count` that of `node decommission`.
+    let recommissioned = status_table("n4:26257", false);
+    let moved = status_table("n5:26257", true);
+    let refilled = count_table(3, true);
+    let empty_but_unmarked = count_table(0, false);
+    // `status` is the output of `node status`, or `None` if that fails. `count` is that of
+    // `node decommission`.
     for (status, count, kind, words) in [
         (
             Some(&*recommissioned),
@@ -477,8 +487,13 @@ async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
             "node 4 is not marked as decommissioning ('false')",
         ),
         (Some(&*moved), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at 'n5:26257'"),
-        (Some(MARKED), &refilled, PortErrorKind::Denied, "a remaining member counts '3' replicas on node 4"),
-        (Some(MARKED), &empty_but_unmarked, PortErrorKind::Denied, "by the count node 4 is not marked"),
+        (
+            Some(&*marked),
+            &refilled,
+            PortErrorKind::Denied,
+            "a remaining member counts '3' replicas on node 4",
+        ),
+        (Some(&*marked), &empty_but_unmarked, PortErrorKind::Denied, "by the count node 4 is not marked"),
         (Some(""), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at ''"),
         (None, &empty, PortErrorKind::Unreachable, "a remaining member did not report the status of node 4"),
     ] {
@@ -490,11 +505,12 @@ async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
             text.starts_with("kwbase quit on n1: nothing was stopped: ") && text.contains(words),
             "{text}"
         );
-        assert!(!std::path::Path::new(&format!("{program}.quit")).exists(), "{words}");
+        assert!(!std::path::Path::new(&quit_log).exists(), "{words}");
     }
 
-    stop_with_replies(&program, Some(MARKED), &empty).await.unwrap();
-    let quit = std::fs::read_to_string(format!("{program}.quit")).unwrap();
+    stop_with_replies(&program, Some(marked.as_str()), &empty).await.unwrap();
+    let quit = std::fs::read_to_string(&quit_log).unwrap();
+    // The drain gets 45 s of the request's deadline of 60 s.
     assert_eq!(quit, "quit --drain-wait=45000ms --host=n4:26257 --insecure\n");
 }
 
@@ -520,10 +536,10 @@ async fn stop_given(
 
 #[tokio::test]
 async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
-    let refused = || recorded_output("27-http-drain/06-quit-again-5-down.txt");
+    let connection_refused = || recorded_output("27-http-drain/06-quit-again-5-down.txt");
 
-    // The arguments are the output of `kwbase quit`, and the result of inspecting the node's host.
-    stop_given(refused(), Ok(exited(0, DOES_NOT_LISTEN, ""))).await.unwrap();
+    let host_without_listener = Ok(exited(0, DOES_NOT_LISTEN, ""));
+    stop_given(connection_refused(), host_without_listener).await.unwrap();
 
     // A timeout proves nothing.
     let timed_out = exited(
@@ -538,7 +554,7 @@ async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_lis
 
     // The stop fails if the node's host still shows a listener, or is unreachable.
     for host_reply in [Ok(exited(0, LISTENS, "")), unreachable_host()] {
-        let error = stop_given(refused(), host_reply).await.unwrap_err();
+        let error = stop_given(connection_refused(), host_reply).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Unreachable);
         let words = "node 4 was not stopped, and host n4 does not say that its process has ended: let n4:26257 be reached";
         assert!(error.to_string().contains(words), "{error}");
@@ -546,12 +562,12 @@ async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_lis
 
     // A drain needs a running node.
     let mut mock = MockHostTransport::new();
-    mock.expect_run().return_once(move |_, _| Ok(refused()));
+    mock.expect_run().return_once(move |_, _| Ok(connection_refused()));
     assert_eq!(kwbase(mock).drain(&stop_request()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
 
     // If the node has no host to inspect, the refused connection is enough.
     let mut mock = MockHostTransport::new();
-    mock.expect_run().times(1).return_once(move |_, _| Ok(refused()));
+    mock.expect_run().times(1).return_once(move |_, _| Ok(connection_refused()));
     kwbase(mock).stop(&StopNode { host: None, ..stop_request() }).await.unwrap();
 }
 
@@ -566,8 +582,8 @@ async fn reads_the_process_state_from_the_nodes_own_host() {
         let mut mock = MockHostTransport::new();
         mock.expect_run().withf(|host, _| host.as_str() == "n4").times(1).return_once(move |_, _| answer);
         let kwbase = kwbase(mock);
-        // The adapter can inspect the node's host n4, but not n9, which is not configured.
-        assert!(kwbase.looks_on(&"n4".into()) && !kwbase.looks_on(&"n9".into()));
+        assert!(kwbase.looks_on(&"n4".into()), "the node's own host can be inspected");
+        assert!(!kwbase.looks_on(&"n9".into()), "a host that is not configured cannot");
         assert_eq!(kwbase.process(&stop_request()).await.unwrap(), state);
     }
 }
@@ -585,11 +601,12 @@ async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report()
             let mut mock = MockHostTransport::new();
             // The host reports no socket table, as on a system other than Linux.
             mock.expect_run().returning(|_, _| Ok(exited(0, "E\0", "")));
-            let host_reply = answer.clone();
+            // The gateway's host n1 probes the port of node 4.
+            let probed = answer.clone();
             mock.expect_probe()
                 .withf(|host, address, _| host.as_str() == "n1" && address.as_str() == "n4:26257")
                 .times(1)
-                .return_once(move |_, _, _| host_reply);
+                .return_once(move |_, _, _| probed);
             assert_eq!(kwbase(mock).process(&StopNode { host, ..stop_request() }).await.unwrap(), state);
         }
     }
@@ -635,9 +652,11 @@ async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
     assert_eq!(facts.stores[0].path, "/var/lib/kaiwudb");
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.listening, Fact::Known(vec![]));
-    assert_eq!((facts.can_authenticate, facts.secure), (Fact::Known(true), false));
+    assert!(!facts.secure);
+    assert_eq!(facts.can_authenticate, Fact::Known(true), "an insecure host needs no certificates");
     let machine = facts.machine.unwrap();
-    assert_eq!((machine.user, machine.inside), (Fact::Known("ops".into()), false));
+    assert_eq!(machine.user, Fact::Known("ops".into()));
+    assert!(!machine.inside, "commands do not run inside a container");
     // The adapter was given no clock with which to compare the host's.
     assert!(machine.clock.why_unknown().unwrap().contains("no clock"));
 }
@@ -660,8 +679,10 @@ async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
 
 #[tokio::test]
 async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
-    // The script fails, its reply lacks the final `Z` field, or it prints something else.
-    for answer in [exited(1, "", "boom"), exited(0, "Sabsent\0E\0", ""), exited(0, "something else\n", "")] {
+    let failed = exited(1, "", "boom");
+    let without_end_marker = exited(0, "Sabsent\0E\0", "");
+    let garbled = exited(0, "something else\n", "");
+    for answer in [failed, without_end_marker, garbled] {
         let mut mock = MockHostTransport::new();
         expect_inspection(&mut mock, answer);
         // Without a socket table in the reply, the RPC, HTTP and brpc ports are probed.
@@ -670,7 +691,10 @@ async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
         let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
         assert!(facts.stores[0].content.known().is_none());
         assert!(facts.build.known().is_none() && facts.listening.known().is_none());
-        assert!(facts.machine.unwrap().unknowns().len() > 15);
+        assert!(
+            facts.machine.unwrap().unknowns().len() > 15,
+            "the many facts of the machine are unknown too"
+        );
     }
 }
 
@@ -918,7 +942,8 @@ async fn detects_two_address_flags_of_one_node_that_share_a_port() {
     assert_eq!(http, ["--listen-addr and --http-addr have port 8080"]);
     let sql = port_clashes(V3, |h| h.sql_addr = Some("10.0.0.7:27257".into())).await;
     assert_eq!(sql, ["--sql-addr and --brpc-addr have port 27257"]);
-    assert_eq!(port_clashes(V3, |h| h.http_addr = Some(":0".into())).await, none);
+    let any_free_port = ":0";
+    assert_eq!(port_clashes(V3, |h| h.http_addr = Some(any_free_port.into())).await, none);
 
     // A unit supplies its own command line, so the configured addresses are not checked.
     let unit = |h: &mut KwbaseHost| {

@@ -58,13 +58,15 @@ fn builds_the_commands_that_the_scaling_page_omits() {
     let all =
         StatusOptions { ranges: true, stats: true, decommission: true, all: true, node: Some(NodeId(2)) };
 
+    let unsorted_with_duplicate = [5, 4, 5].map(NodeId);
     let lines = [
         host.version(),
         host.node_status(&gateway, all).unwrap(),
         host.node_ls(&gateway).unwrap(),
-        host.node_decommission(&gateway, &[5, 4, 5].map(NodeId), Wait::All).unwrap(),
+        host.node_decommission(&gateway, &unsorted_with_duplicate, Wait::All).unwrap(),
         host.node_recommission(&gateway, &[NodeId(4)]).unwrap(),
         host.node_drain(&gateway, Some(Duration::from_secs(45))).unwrap(),
+        // Zero becomes 1 ms, because to kwbase it would mean "without limit".
         host.quit(&gateway, Some(Duration::ZERO)).unwrap(),
         host.init(&gateway).unwrap(),
     ];

@@ -140,6 +140,12 @@ fn verb_of(command: &str) -> &str {
     if words[0] == "node" { words[1] } else { words[0] }
 }
 
+fn assert_does_not_parse(file: &str, verb: &str, text: &str) {
+    let parsed =
+        if verb == "ls" { parse::node_ls(text).map(drop) } else { parse::node_status(text).map(drop) };
+    assert!(parsed.is_err(), "{file} was understood all the same: {parsed:?}");
+}
+
 /// A recording is a file with a command of the real `kwbase` and its output.
 #[test]
 fn every_recording_parses_or_is_a_listed_exception() {
@@ -151,11 +157,8 @@ fn every_recording_parses_or_is_a_listed_exception() {
     let mut marks = 0;
 
     for file in all_files() {
-        if STARTS.contains(&file.as_str()) {
-            continue;
-        }
-        // Other tests read the SQL results, and the simulator's tests read the help texts.
-        if file.ends_with(".csv") || file.starts_with("help/") {
+        // Other tests read the starts and the SQL results, and the simulator's tests read the help texts.
+        if STARTS.contains(&file.as_str()) || file.ends_with(".csv") || file.starts_with("help/") {
             continue;
         }
         let recorded = recording(&file);
@@ -176,12 +179,7 @@ fn every_recording_parses_or_is_a_listed_exception() {
         // parse.
         assert!(matches!(recorded.output.end, CommandEnd::Exit(0 | 124)), "{file} fails and is not listed");
         if for_people.remove(file.as_str()) {
-            let parsed = if verb == "ls" {
-                parse::node_ls(text).map(drop)
-            } else {
-                parse::node_status(text).map(drop)
-            };
-            assert!(parsed.is_err(), "{file} was understood all the same: {parsed:?}");
+            assert_does_not_parse(&file, verb, text);
             continue;
         }
 
@@ -204,8 +202,8 @@ fn every_recording_parses_or_is_a_listed_exception() {
         }
     }
 
-    assert!(failing.is_empty(), "not there: {failing:?}");
-    assert!(for_people.is_empty(), "not there: {for_people:?}");
+    assert!(failing.is_empty(), "listed, but not recorded: {failing:?}");
+    assert!(for_people.is_empty(), "listed, but not recorded: {for_people:?}");
     assert_eq!((statuses, marks), (97, 15), "recordings were skipped or added");
 }
 
@@ -288,7 +286,9 @@ fn parses_decommission_progress_tables_and_the_final_message() {
     // In a cluster of three nodes, the replicas have nowhere to go, so the count never changes.
     let hanging =
         parse::decommission(&recorded_stdout("44-three-nodes/01-decommission-3-wait-all.txt")).unwrap();
-    assert_eq!((hanging.tables.len(), hanging.last()[0].replicas, hanging.no_more_data), (1, 79, false));
+    assert_eq!(hanging.tables.len(), 1);
+    assert_eq!(hanging.last()[0].replicas, 79);
+    assert!(!hanging.no_more_data);
 }
 
 #[test]
@@ -302,6 +302,7 @@ fn parses_warnings_without_treating_them_as_errors() {
         ["node 4 is not decommissioned"]
     );
 
+    // A successful `quit` logs a failed connection, which is neither an error nor a warning.
     let quit = parsed_stderr("43-decommission-finish/09-quit-4.txt");
     assert!(quit.log[0].contains("cannot reuse client connection"), "{quit:?}");
     assert_eq!((quit.error, quit.warnings.len()), (None, 0));

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use crate::property;
 
 /// Returns the arguments into which a real shell splits `text`.
-fn words(text: &str) -> Vec<String> {
+fn split_by_real_shell(text: &str) -> Vec<String> {
     let script = format!(r"printf '%s\0' {text}");
     let output = Command::new("sh").args(["-c", &script]).output().unwrap();
     assert!(output.status.success(), "{script}: {output:?}");
@@ -19,7 +19,7 @@ fn words(text: &str) -> Vec<String> {
 }
 
 /// Generates arguments from shell metacharacters, or from any characters except NUL.
-fn hostile() -> impl Strategy<Value = String> {
+fn special_argument() -> impl Strategy<Value = String> {
     prop_oneof!["[-'\"\\\\$`!*?~;&|<>(){}\\[\\]#=%^\n\t\r a]{0,12}", "[^\0]{0,12}", "--[a-z]{1,5}=[^\0]{0,6}"]
 }
 
@@ -55,11 +55,11 @@ fn parse_everything(text: &str) {
 proptest! {
     #![proptest_config(property::config(96))]
 
-    /// `hostile()` generates arguments full of special characters, and `words` lets `sh` split the quoted
-    /// line.
     #[test]
-    fn quoted_arguments_round_trip_through_a_real_shell(args in proptest::collection::vec(hostile(), 1..8)) {
-        prop_assert_eq!(words(&quote::line(&args)), args);
+    fn quoted_arguments_round_trip_through_a_real_shell(
+        args in proptest::collection::vec(special_argument(), 1..8),
+    ) {
+        prop_assert_eq!(split_by_real_shell(&quote::line(&args)), args);
     }
 }
 
@@ -76,6 +76,7 @@ proptest! {
         parse_everything(&text);
     }
 
+    /// The text mixes parts of terminal escape sequences, control characters and letters.
     #[test]
     fn cleaned_text_has_no_control_characters(text in "[\u{1b}\\[0-9;mA-Z\r\n\u{7}\u{9b}x]{0,40}") {
         let clean = output::clean(&text);
@@ -85,6 +86,7 @@ proptest! {
     #[test]
     fn status_rows_round_trip_through_csv_and_tsv(
         ids in proptest::collection::vec(any::<u32>(), 0..6),
+        // Its commas and quotes make the writer quote the field, which must not break the row.
         locality in "[a-z=,\" ]{0,10}",
         separator in prop_oneof![Just(b','), Just(b'\t')],
     ) {

@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 use kwdb_scale_core::details::Details;
 use kwdb_scale_core::fact::Fact;
 use kwdb_scale_core::host_facts::{DirectoryHold, DirectoryUser, HostFacts, StoreContent};
-use kwdb_scale_core::observation::Observation;
+use kwdb_scale_core::observation::{Node, Observation};
 use kwdb_scale_core::rows::RangeKind;
 use kwdb_scale_core::safety::{Answer, ok_to_stop, safe_to_wipe_with};
 use kwdb_scale_core::topology::NodeId;
@@ -49,22 +49,23 @@ fn a_removed_node_is_safe_to_wipe_with_evidence() {
     assert_eq!(confirmations.count(), 2, "two members must confirm it: {answer}");
 }
 
+fn removed_node(observation: &mut Observation) -> &mut Node {
+    observation.nodes.get_mut(&REMOVED_NODE).unwrap()
+}
+
 #[test]
 fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
-    let has_replicas =
-        safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().replicas = Fact::Known(3));
+    let has_replicas = safe_to_wipe_after(|o| removed_node(o).replicas = Fact::Known(3));
     assert_refused(&has_replicas, "3 ranges have a replica on node 5");
 
-    let count_unknown = safe_to_wipe_after(|o| {
-        o.nodes.get_mut(&REMOVED_NODE).unwrap().replicas = Fact::unknown("nobody counted")
-    });
+    let count_unknown = safe_to_wipe_after(|o| removed_node(o).replicas = Fact::unknown("nobody counted"));
     assert_refused(&count_unknown, "nobody counted");
 
-    let stores = safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().stores.clear());
-    assert_refused(&stores, "which stores node 5 had");
+    let stores_unknown = safe_to_wipe_after(|o| removed_node(o).stores.clear());
+    assert_refused(&stores_unknown, "which stores node 5 had");
 
-    let ranges = safe_to_wipe_after(|o| o.ranges = Fact::unknown("the scan failed"));
-    assert_refused(&ranges, "the scan failed");
+    let ranges_unknown = safe_to_wipe_after(|o| o.ranges = Fact::unknown("the scan failed"));
+    assert_refused(&ranges_unknown, "the scan failed");
 
     // The node's replica count is zero, but a range still has a learner on its store.
     let has_learner = safe_to_wipe_after(|o| {
@@ -74,7 +75,8 @@ fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
     });
     assert_refused(&has_learner, "1 ranges have a replica on node 5");
 
-    for answer in [has_replicas, count_unknown, stores, ranges, has_learner] {
+    // No refusal may claim that the node is empty.
+    for answer in [has_replicas, count_unknown, stores_unknown, ranges_unknown, has_learner] {
         assert!(!has_evidence(&answer, EMPTY_EVIDENCE), "{answer}");
     }
 }
@@ -83,14 +85,11 @@ fn wipe_is_refused_if_replicas_remain_or_are_unknown() {
 /// makes one of these false or unknown.
 #[test]
 fn wipe_is_refused_if_liveness_contradicts_the_removal() {
-    let unmarked =
-        safe_to_wipe_after(|o| o.nodes.get_mut(&REMOVED_NODE).unwrap().decommissioning = Fact::Known(false));
-    let unread = safe_to_wipe_after(|o| {
-        o.nodes.get_mut(&REMOVED_NODE).unwrap().decommissioning = Fact::unknown("NULL")
-    });
+    let unmarked = safe_to_wipe_after(|o| removed_node(o).decommissioning = Fact::Known(false));
+    let unread = safe_to_wipe_after(|o| removed_node(o).decommissioning = Fact::unknown("NULL"));
     let alive = safe_to_wipe_after(|o| {
         let later = *o.server_time.known().unwrap() + SignedDuration::from_secs(5);
-        o.nodes.get_mut(&REMOVED_NODE).unwrap().expiration = Fact::Known(later);
+        removed_node(o).expiration = Fact::Known(later);
     });
     let time_unknown = safe_to_wipe_after(|o| o.server_time = Fact::unknown("no answer"));
 
@@ -110,7 +109,8 @@ fn wipe_is_refused_if_a_second_gateway_disagrees_or_is_missing() {
         rows.iter_mut().find(|r| r.node_id == REMOVED_NODE).unwrap().decommissioning = Some(false);
     });
     assert_refused(&disagrees, "does not consider node 5 removed");
-    assert_eq!(disagrees.evidence.iter().filter(|l| l.contains("confirms that")).count(), 1, "{disagrees}");
+    let confirmations = disagrees.evidence.iter().filter(|line| line.contains("confirms that"));
+    assert_eq!(confirmations.count(), 1, "the other view still confirms: {disagrees}");
 
     let absent = safe_to_wipe_after(|o| {
         let Fact::Known(rows) = &mut o.other_views[0].liveness else { return };
@@ -133,6 +133,7 @@ fn wipe_is_refused_if_a_dead_node_may_hold_the_only_time_series_copy() {
         cluster.remove(5);
         cluster.set("ts.raft_log.sync_period", period);
         cluster.ranges[0].kind = kind;
+        // The draining flag must not count as proof of an orderly stop.
         cluster.liveness_row(5).draining = Some(true);
         let mut details = Details::default();
         details.stopped.extend(stopped.iter().copied());
@@ -183,11 +184,9 @@ fn wipe_is_refused_if_a_process_uses_the_directory() {
 
     let unseen = safe_to_wipe_with_host(|h| h.users = Fact::unknown("a network file system"));
     assert_refused(&unseen, "whether a process uses /data/n5 of host h5 is unknown: a network file system");
-    assert_refused(
-        // New facts are those of a host that has not been inspected.
-        &safe_to_wipe_with_host(|h| h.users = HostFacts::new("h5", false).users),
-        "it was not inspected",
-    );
+
+    let uninspected = safe_to_wipe_with_host(|h| h.users = HostFacts::new("h5", false).users);
+    assert_refused(&uninspected, "it was not inspected");
 
     // An empty directory has no data to lose, so it does not matter which processes use it.
     let empty = safe_to_wipe_with_host(|h| {
@@ -253,9 +252,9 @@ fn dead_or_draining_nodes_do_not_count_towards_a_quorum() {
     // Stopping a node that is already down loses nothing.
     let dead = ok_to_stop_after(&[5], |c| c.kill(5));
     assert!(dead.is_yes() && has_evidence(&dead, "it sends no heartbeats"), "{dead}");
-    // The evidence counts the ranges with a replica on the node, and a removed node has none.
+    let no_range_has_a_replica_there = "; 0 of them";
     let removed = ok_to_stop_after(&[5], |c| c.remove(5));
-    assert!(removed.is_yes() && has_evidence(&removed, "; 0 of them"), "{removed}");
+    assert!(removed.is_yes() && has_evidence(&removed, no_range_has_a_replica_there), "{removed}");
 }
 
 #[test]

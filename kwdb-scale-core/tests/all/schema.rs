@@ -800,15 +800,17 @@ fn another_major_version_is_refused() {
         assert_invalid(name, value);
     }
 
-    assert!(matches!(
-        Plan::from_json(&samples["plan"].to_string()),
-        Err(PlanError::Read(ReadError::Schema { .. }))
-    ));
-    let is_schema_error = |e| matches!(e, ReadError::Schema { .. });
-    assert!(is_schema_error(Observation::from_json(&samples["observation"].to_string()).unwrap_err()));
-    assert!(is_schema_error(Progress::from_json(&samples["event"].to_string()).unwrap_err()));
-    // A document without any version is malformed instead.
-    assert!(matches!(Observation::from_json("{}").unwrap_err(), ReadError::Shape { .. }));
+    // The Rust readers refuse version 2 as well.
+    let plan = Plan::from_json(&samples["plan"].to_string());
+    assert!(matches!(plan, Err(PlanError::Read(ReadError::Schema { .. }))));
+    let observation = Observation::from_json(&samples["observation"].to_string());
+    assert!(matches!(observation, Err(ReadError::Schema { .. })));
+    let event = Progress::from_json(&samples["event"].to_string());
+    assert!(matches!(event, Err(ReadError::Schema { .. })));
+
+    let without_version = Observation::from_json("{}");
+    assert!(matches!(without_version, Err(ReadError::Shape { .. })), "it is malformed instead");
+
     let line = format!("{}\n", samples["journal"]);
     assert!(matches!(journal::decode(&line), Err(journal::CodecError::Schema { .. })));
 }
@@ -833,7 +835,7 @@ fn schemas_reject_invalid_documents() {
     for (what, edit) in breaking_edits {
         let mut value = good.clone();
         edit(&mut value);
-        assert!(!faults("plan", &value, LENIENT).is_empty(), "{what} fits");
+        assert!(!faults("plan", &value, LENIENT).is_empty(), "the schema accepts {what}");
     }
 
     let mut observation = serde_json::to_value(&sample_observations()[0]).unwrap();

@@ -70,7 +70,7 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
         &["(host h4, /ts)", "42949672960 bytes (40.0 GiB) are missing", "/dev/sdb on /ts"],
     );
 
-    // A disk may be filled to 925 GiB.
+    // 900 GiB and that quarter are exactly the limit.
     ts_disks_of_1000_gib_using([100, 100, 100, 900, 100]).assert_allows(scale_in(&[5]));
     assert!(ts_disks_of_1000_gib_using([100, 100, 100, 901, 100]).assess(scale_in(&[5])).refused());
 
@@ -79,7 +79,8 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
 
     // A disk that is shared with the store is checked only if the cluster has time-series data.
     let mut shared = Scene::five_members();
-    add_ts_disk_using_gib(&mut shared, 4, "/", 990);
+    let mount_of_store = "/";
+    add_ts_disk_using_gib(&mut shared, 4, mount_of_store, 990);
     shared.assert_allows(scale_in(&[5]));
 }
 
@@ -99,7 +100,7 @@ fn reports_an_unmeasured_disk_only_if_the_cluster_has_time_series_data() {
     assert!(unknown_finding(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
     // A deeper mount is no separate disk: V2.2 mounts its compressed segments there.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
-    assert!(!unknown_finding(&scene).unwrap().contains("host h3"), "a compressed segment of V2.2");
+    assert!(!unknown_finding(&scene).unwrap().contains("host h3"));
 
     // The configured store belongs to another node, as if commands reached the wrong machine.
     scene.cluster.host_mut(2).stores[0].advertised = Fact::Known(Some(address(1)));
@@ -175,13 +176,8 @@ fn severity_of_check(scene: &Scene, goal: Goal, check: &str) -> Option<Severity>
 #[test]
 fn a_time_series_disk_that_receives_nothing_may_be_full() {
     // The remaining members have every range already.
-    assert_eq!(
-        ts_disk_full_messages(
-            &three_and_a_new_host(UsedGib { per_member: 700, on_new_host: 0 }),
-            replace(&[3], &[NEW_HOST])
-        ),
-        [""; 0]
-    );
+    let three = three_and_a_new_host(UsedGib { per_member: 700, on_new_host: 0 });
+    assert_eq!(ts_disk_full_messages(&three, replace(&[3], &[NEW_HOST])), [""; 0]);
 
     // 940 of 1000 GiB are in use, which is above the limit of 925 GiB.
     let full_disks_with_replicas = |factor| {
@@ -251,9 +247,11 @@ fn relational_data_must_fit_into_the_stores_that_can_take_it() {
     // Each of the other three receives 20 GiB.
     assert_eq!(severity_for(&[60, 60, 60, 60]), None);
     assert_eq!(severity_for(&[60, 74, 60, 60]), Some(Severity::Warn));
-    // With four members, each range can move to only one node. With five, another node can take it instead.
+    // With four members, each range can move to only one node, so node 2 must grow to 96 GiB.
     assert_eq!(severity_for(&[60, 76, 10, 10]), Some(Severity::Refuse));
+    // With five, another node can take the share of node 2.
     assert_eq!(severity_for(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
+    // The other four have room for only 4 × 15 of the 80 GiB.
     assert_eq!(severity_for(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
 }
 
@@ -299,14 +297,11 @@ fn a_replacement_host_needs_room_for_all_data_of_the_leaving_node() {
         "ts-disk-full",
         &["the new node (host h", "80530636800 bytes (75.0 GiB)"],
     );
-    assert_eq!(
-        ts_disk_full_messages(
-            &three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 325 }),
-            replace(&[3], &[NEW_HOST])
-        ),
-        [""; 0]
-    );
 
+    let just_fits = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 325 });
+    assert_eq!(ts_disk_full_messages(&just_fits, replace(&[3], &[NEW_HOST])), [""; 0]);
+
+    // A time-series disk that cannot be measured gives a warning.
     let mut scene = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 0 });
     scene.machine(NEW_HOST).file_systems.last_mut().unwrap().space = Fact::unknown("df hangs");
     assert_eq!(checks_with(&scene.assess(replace(&[3], &[NEW_HOST])), Severity::Warn), ["ts-disk-unknown"]);
@@ -332,7 +327,7 @@ fn the_store_of_the_new_host_needs_room_if_no_other_member_can_take_the_data() {
 fn a_new_host_needs_room_for_its_rebalanced_share() {
     let mut scene = three_and_a_new_host(UsedGib { per_member: 960, on_new_host: 300 });
     let [refusal] = &ts_disk_full_messages(&scene, scale_out(&[NEW_HOST]))[..] else {
-        panic!("full members are no reason to refuse")
+        panic!("only the new host must be refused, not the full members")
     };
     assert!(refusal.contains("(95.0 GiB) are missing"), "{refusal}");
 
@@ -374,7 +369,8 @@ fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
     let mut scene = Scene::five_members();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     // 940 of 1000 GiB are in use, which is above the limit of 925 GiB.
-    add_ts_disk_using_gib(&mut scene, 4, "/", 940);
+    let mount_of_store = "/";
+    add_ts_disk_using_gib(&mut scene, 4, mount_of_store, 940);
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
 
     // On a shared file system, the usage does not tell how much of it is time-series data.
@@ -399,11 +395,8 @@ fn a_large_time_series_disk_does_not_hide_a_full_store() {
             scene.machine(node).file_systems[0].space = root_disk(DiskGib { size: 100, free });
             add_ts_disk_using_gib(&mut scene, node, "/ts", 10);
             if node != NEW_HOST {
-                report_store(
-                    &mut scene,
-                    node,
-                    StoreGib { capacity: 1100, available: 990 + free, used: 100 - free },
-                );
+                let sum = StoreGib { capacity: 1000 + 100, available: (1000 - 10) + free, used: 100 - free };
+                report_store(&mut scene, node, sum);
             }
         }
         scene
@@ -461,9 +454,11 @@ fn new_host_with_disk(size: u64, free: u64) -> Scene {
 
 #[test]
 fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
-    let size = 1 << 40;
-    let little_free = 100 << 20;
-    let much_free = 1 << 36;
+    const MIB: u64 = 1 << 20;
+    const GIB: u64 = 1 << 30;
+    let size = 1024 * GIB;
+    let little_free = 100 * MIB;
+    let much_free = 64 * GIB;
 
     // A store needs 640 MiB of free space.
     let full = new_host_with_disk(size, little_free);
@@ -532,7 +527,7 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
 #[test]
 fn an_empty_new_node_wins_against_the_one_other_member_of_its_zone() {
     let mut scene = six_members(|node| format!("zone={}", node % 3));
-    // Replace each time-series disk with a fuller one.
+    // Replace each time-series disk with a fuller one: 620 + 620 / 2 GiB exceeds the limit of 925 GiB.
     for node in 1..=6 {
         scene.machine(node).file_systems.pop();
         add_ts_disk_using_gib(&mut scene, node, "/ts", 620);
@@ -554,23 +549,12 @@ fn new_host_and_five_using_gib(used: u64) -> Scene {
 /// uses more than 925 of its 1000 GiB, and the finding `ts-disk-slows` says so.
 #[test]
 fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
-    assert_eq!(
-        severity_of_check(&new_host_and_five_using_gib(920), scale_out(&[NEW_HOST]), "ts-disk-slows"),
-        None
-    );
-    assert_eq!(
-        severity_of_check(&new_host_and_five_using_gib(930), scale_out(&[NEW_HOST]), "ts-disk-slows"),
-        Some(Severity::Info)
-    );
+    let slowdown = |scene: Scene| severity_of_check(&scene, scale_out(&[NEW_HOST]), "ts-disk-slows");
+
+    assert_eq!(slowdown(new_host_and_five_using_gib(920)), None);
+    assert_eq!(slowdown(new_host_and_five_using_gib(930)), Some(Severity::Info));
     // Each of three members already has a replica of every range, so none of them can receive one.
-    assert_eq!(
-        severity_of_check(
-            &three_and_a_new_host(UsedGib { per_member: 930, on_new_host: 0 }),
-            scale_out(&[NEW_HOST]),
-            "ts-disk-slows"
-        ),
-        None
-    );
+    assert_eq!(slowdown(three_and_a_new_host(UsedGib { per_member: 930, on_new_host: 0 })), None);
 }
 
 /// Node 5 is replaced. Each of its replicas can go to the new node, or to one of the two members that lack
@@ -578,8 +562,11 @@ fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
 /// thirds, and each of the four members a twelfth: 853 GiB grow to 924, and 855 to 926. The limit is 925.
 #[test]
 fn a_new_node_gets_two_thirds_if_there_are_three_candidates() {
-    assert_eq!(ts_disk_full_messages(&new_host_and_five_using_gib(853), replace(&[5], &[NEW_HOST])).len(), 0);
-    assert_eq!(ts_disk_full_messages(&new_host_and_five_using_gib(855), replace(&[5], &[NEW_HOST])).len(), 4);
+    let overfull_members_if_using =
+        |gib| ts_disk_full_messages(&new_host_and_five_using_gib(gib), replace(&[5], &[NEW_HOST])).len();
+
+    assert_eq!(overfull_members_if_using(853), 0);
+    assert_eq!(overfull_members_if_using(855), 4);
 }
 
 /// The members' disks are close to their limit of 925 GiB. By default, KWDB copies a dead node's time-series
@@ -630,18 +617,16 @@ fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
 
 #[test]
 fn scale_out_promises_free_space_only_for_relational_data() {
-    for (kind, has_ts_disk, usage_falls) in [
-        (RangeKind::Relational, false, true),
-        (RangeKind::TimeSeries, false, false),
-        (RangeKind::TimeSeries, true, false),
-    ] {
+    for (kind, separate_ts_disk_gib) in
+        [(RangeKind::Relational, None), (RangeKind::TimeSeries, None), (RangeKind::TimeSeries, Some(800))]
+    {
         let mut scene = Scene::five_members();
         spread_evenly(&mut scene, kind);
         for node in 1..NEW_HOST {
             scene.machine(node).file_systems[0].space = root_disk(DiskGib { size: 100, free: 40 });
             report_store(&mut scene, node, StoreGib { capacity: 100, available: 40, used: 60 });
-            if has_ts_disk {
-                add_ts_disk_using_gib(&mut scene, node, "/ts", 800);
+            if let Some(used) = separate_ts_disk_gib {
+                add_ts_disk_using_gib(&mut scene, node, "/ts", used);
             }
         }
         add_ts_disk_using_gib(&mut scene, NEW_HOST, "/ts", 0);
@@ -651,8 +636,8 @@ fn scale_out_promises_free_space_only_for_relational_data() {
             plan(&observation, &scene.cluster.request(scale_out(&[NEW_HOST])), &Policy::default()).unwrap();
         let disks = forecast(&observation, &plan, None).disks;
 
-        // The forecast must show a lower usage on an existing member only if the data is relational.
-        let old = disks.iter().find(|disk| disk.role == Role::Stays).unwrap();
-        assert_eq!(old.after < old.now, usage_falls, "{kind:?}: {old:?}");
+        let member = disks.iter().find(|disk| disk.role == Role::Stays).unwrap();
+        let usage_falls = member.after < member.now;
+        assert_eq!(usage_falls, kind == RangeKind::Relational, "{kind:?}: {member:?}");
     }
 }

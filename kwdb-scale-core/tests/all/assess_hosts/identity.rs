@@ -53,7 +53,7 @@ fn machine_is_judged_by_its_store_and_its_addresses() {
     };
 
     // We want the host at `wanted`, and a machine with `ip` and `store` answers. The suffix of a store that
-    // was moved aside begins with its node's id.
+    // was moved aside begins with its node's id. If the facts cannot tell, the machine is believed.
     for (setup, wanted, ip, store, verdict) in [
         ("a successor at the address", NODE_4, "10.0.0.4", no_store(), Believed),
         ("NAT", NODE_4, PRIVATE, store_last_used_by(NODE_4), Believed),

@@ -293,10 +293,12 @@ fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
     scene.machine(NEW_HOST).container = Fact::Known(None);
     scene.assert_join_refused("process-owner", &["has no container kw7"]);
 
+    // A unit that is configured as the owner must exist too.
     scene.machine(NEW_HOST).owner = Owner::Systemd { unit: "kwbase-2".into() };
     scene.machine(NEW_HOST).unit = Fact::Known(None);
     scene.assert_join_refused("process-owner", &["has no unit kwbase-2"]);
 
+    // So must the container engine.
     scene.machine(NEW_HOST).owner = kw7;
     scene.machine(NEW_HOST).container = Fact::unknown("there is no program docker on the host");
     let refused = scene.assess(scale_out(&[NEW_HOST]));
@@ -352,6 +354,7 @@ fn refuses_a_listen_address_that_the_machine_does_not_have() {
     scene.machine(5).binds = vec!["10.0.1.6:8080".into()];
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
+    // If the machine's addresses are unknown, there is only a note, which gives the reason.
     scene.machine(NEW_HOST).binds = vec!["10.0.1.6:8080".into()];
     scene.machine(NEW_HOST).addresses = Fact::unknown("the host has no /proc/net/fib_trie");
     scene.assert_only_finding(
@@ -385,13 +388,11 @@ fn reports_resource_limits_below_those_of_kwdbs_service() {
     scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(65_530);
     scene.assert_join_warns("host-limits", &["14999; kwbase recommends 15000", "65530"]);
 
-    // deploy.sh join starts the node with KWDB's service, which sets the limits.
+    // deploy.sh join starts the node with KWDB's service, which sets the limits. Any value of `script`,
+    // even an unknown one, shows that the host uses deploy.sh.
     scene.cluster.host_mut(NEW_HOST).script = Some(Fact::Unknown("not told".into()));
-    assert!(
-        !checks_with(&scene.assess(scale_out(&[NEW_HOST])), Severity::Warn)
-            .iter()
-            .any(|c| *c == "host-limits")
-    );
+    let warnings = checks_with(&scene.assess(scale_out(&[NEW_HOST])), Severity::Warn);
+    assert!(!warnings.contains(&"host-limits".to_owned()));
 
     scene.cluster.host_mut(NEW_HOST).script = None;
     scene.machine(NEW_HOST).limits.open_files = hard_limit(15_000);
@@ -423,6 +424,7 @@ fn compares_clocks_with_the_members_allowing_for_uncertainty() {
     }
     mostly_agreeing.assert_join_warns("host-clock", &["h6", "from 2 of 5 others"]);
 
+    // Members with an unknown clock are not compared, but the other two are still a minority of the five.
     for node in 1..=3 {
         mostly_agreeing.machine(node).clock = Fact::unknown("no clock");
     }
@@ -512,7 +514,7 @@ fn assert_archive_is_unusable(mut scene: Scene, reason: &str) {
 fn accepts_a_certificate_archive_of_the_clusters_ca() {
     let mut scene = scene_with_archive(|s| s.archive_authority = Some(Fact::Known(cluster_ca_fingerprint())));
     scene.assert_allows(scale_out(&[NEW_HOST]));
-    assert_refusal(&refusals_if_archive_is_requested(&scene), None);
+    assert_eq!(refusals_if_archive_is_requested(&scene), [""; 0]);
 
     // deploy.sh makes the certificates from the archive, so the new host needs none beforehand.
     remove_certificates_of_new_host(&mut scene);
@@ -531,19 +533,22 @@ fn refuses_a_damaged_certificate_archive() {
 
 #[test]
 fn refuses_a_certificate_archive_of_another_ca() {
-    // The CA in the archive has a SHA-256 fingerprint that is not the cluster's.
-    let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::Known("ee".repeat(32))));
+    let other_fingerprint = "ee".repeat(32);
+    let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::Known(other_fingerprint.clone())));
 
+    // Messages shorten the SHA-256 fingerprint. Any of the hosts h1 to h6 may be named for comparison.
+    let another_ca = "to another CA (eeeeeeeeeeeeeeee)";
+    let differs_from_a_host = format!("{another_ca} than on host h");
     scene.assert_join_refused(
         "script-join",
-        &["h6", "to another CA (eeeeeeeeeeeeeeee) than on host h", "certificates from the CA archive"],
+        &["h6", differs_from_a_host.as_str(), "certificates from the CA archive"],
     );
-    assert_archive_is_unusable(scene, "to another CA (eeeeeeeeeeeeeeee) than the cluster's");
+    assert_archive_is_unusable(scene, &format!("{another_ca} than the cluster's"));
 }
 
 /// The new host has the archive from which `deploy.sh join` makes certificates, but the CA in it cannot be
 /// read. That is only a note if the host has valid certificates, and a refusal if they must be made from the
-/// archive.
+/// archive. Both messages give the reason, `no tar`.
 #[test]
 fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
     let scene = scene_with_archive(|s| s.archive_authority = Some(Fact::unknown("no tar")));
@@ -640,15 +645,17 @@ fn warns_about_leftover_certificate_files() {
     let found = scene.assess(scale_out(&[NEW_HOST])).findings;
     assert!(found.iter().all(|f| f.check != "ca-key-open"), "{found:?}");
 
-    for (mode, words) in [(0o700, "(mode 644, protected only by the mode 700 of "), (0o755, "(mode 644)")] {
-        scene.machine(3).leftovers = Fact::Known(vec![leftover(dir, mode), leftover(&key, 0o644)]);
+    // The message continues with the directory's path.
+    let in_private_dir = "(mode 644, protected only by the mode 700 of ";
+    for (dir_mode, words) in [(0o700, in_private_dir), (0o755, "(mode 644)")] {
+        scene.machine(3).leftovers = Fact::Known(vec![leftover(dir, dir_mode), leftover(&key, 0o644)]);
         let open = scene.finding(scale_out(&[NEW_HOST]), "ca-key-open").unwrap().to_string();
         assert!(open.contains(&format!("host h3: {key} {words}")), "{open}");
     }
 }
 
 /// Returns a scene in which the first connection from a host to `service` has this result.
-fn scene_with_connection(from: u32, service: Service, state: Fact<PortState>) -> Scene {
+fn scene_with_connection_from(from: u32, service: Service, state: Fact<PortState>) -> Scene {
     let mut scene = Scene::five_members();
     let connection =
         scene.reach.iter_mut().find(|reach| reach.from == host(from) && reach.service == service);
@@ -663,25 +670,26 @@ fn reports_blocked_connections_between_new_hosts_and_members() {
     let silent = Fact::Known(PortState::NoAnswer);
     let closed = Fact::Known(PortState::Closed);
 
-    scene_with_connection(NEW_HOST, Service::Rpc, silent.clone())
+    scene_with_connection_from(NEW_HOST, Service::Rpc, silent.clone())
         .assert_join_refused("host-reach", &["from host h6 to", "no answer"]);
-    scene_with_connection(NEW_HOST, Service::Rpc, closed.clone())
+    scene_with_connection_from(NEW_HOST, Service::Rpc, closed.clone())
         .assert_join_refused("host-reach", &["from host h6 to", "refused"]);
 
     // The refused connection goes to node 1. If that is down, the advice is about the node.
-    let mut died = scene_with_connection(NEW_HOST, Service::Rpc, closed.clone());
+    let mut died = scene_with_connection_from(NEW_HOST, Service::Rpc, closed.clone());
     died.cluster.node_row(1).is_live = Some(false);
     let found = died.finding(scale_out(&[NEW_HOST]), "host-reach");
     assert!(found.unwrap().cure.unwrap().starts_with("node 1 is missing from gossip"));
 
-    scene_with_connection(2, Service::Rpc, silent.clone())
+    scene_with_connection_from(2, Service::Rpc, silent.clone())
         .assert_join_refused("host-reach", &["from host h2 to", "(RPC): no answer"]);
     // On the brpc port, a refused connection is only a warning, but silence is still a refusal.
-    scene_with_connection(NEW_HOST, Service::Brpc, closed)
+    scene_with_connection_from(NEW_HOST, Service::Brpc, closed)
         .assert_join_warns("host-reach-brpc", &["(brpc): refused"]);
-    scene_with_connection(2, Service::Brpc, silent).assert_join_refused("host-reach-brpc", &["from host h2"]);
+    scene_with_connection_from(2, Service::Brpc, silent)
+        .assert_join_refused("host-reach-brpc", &["from host h2"]);
 
-    let unknown = scene_with_connection(2, Service::Rpc, Fact::unknown("no way to run anything there"));
+    let unknown = scene_with_connection_from(2, Service::Rpc, Fact::unknown("no way to run anything there"));
     unknown.assert_only_finding(
         scale_out(&[NEW_HOST]),
         Severity::Info,
@@ -763,11 +771,21 @@ fn scale_out_with_install() -> Goal {
     scale_out(&[NEW_HOST]).with(ExtraOptions::default().install(Some(Install::LikeAnyMember)))
 }
 
+/// Asserts that the check `install` refuses with these words, or does not refuse if there are none.
+#[track_caller]
+fn assert_install_refusal(assessment: &Assessment, words: Option<&str>) {
+    let refusal = assessment.refusals().find(|finding| finding.check == "install");
+    match words {
+        Some(words) => assert_contains_all(&refusal.unwrap().message, &[words]),
+        None => assert!(refusal.is_none(), "{refusal:?}"),
+    }
+}
+
 /// Before V3.0.0, a node needs sudo. The installation copies a member's unit, and with it the unit's user.
 #[test]
 fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
-    for (build, user, is_refused) in
-        [("V2.2.2", "kaiwudb", true), ("V2.2.2", "root", false), ("V3.0.0", "kaiwudb", false)]
+    for (build, user, refusal_mentions) in
+        [("V2.2.2", "kaiwudb", Some("sudo")), ("V2.2.2", "root", None), ("V3.0.0", "kaiwudb", None)]
     {
         let mut scene = scene_of_release(build);
         for node in 1..=NEW_HOST {
@@ -778,19 +796,14 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
 
         let assessment = scene.assess(scale_out_with_install());
 
-        let refusal = assessment.refusals().find(|finding| finding.check == "install");
-        assert_eq!(
-            refusal.map(|finding| finding.message.contains("sudo")),
-            is_refused.then_some(true),
-            "{build} {user}"
-        );
+        assert_install_refusal(&assessment, refusal_mentions);
     }
 }
 
 #[test]
 fn install_is_refused_for_another_architecture_but_not_another_os_version() {
-    // The members run on x86_64. With `None`, the new host does too.
-    for (architecture, is_refused) in [(None, false), (Some("riscv64"), true)] {
+    let same_as_members = None;
+    for (architecture, refusal_mentions) in [(same_as_members, None), (Some("riscv64"), Some("riscv64"))] {
         let mut scene = scene_of_release("V3.0.0");
         for node in 1..=NEW_HOST {
             run_by_systemd(scene.machine(node));
@@ -800,12 +813,13 @@ fn install_is_refused_for_another_architecture_but_not_another_os_version() {
         scene.machine(NEW_HOST).unit = Fact::Known(None);
         let Fact::Known(system) = &mut scene.machine(NEW_HOST).system else { panic!() };
         system.version = Some("99".into());
-        system.architecture = architecture.map_or(system.architecture.clone(), str::to_owned);
+        if let Some(architecture) = architecture {
+            system.architecture = architecture.into();
+        }
 
         let assessment = scene.assess(scale_out_with_install());
 
-        let refusal = assessment.refusals().find(|finding| finding.check == "install");
-        assert_eq!(refusal.map(|finding| finding.message.contains("riscv64")), is_refused.then_some(true));
+        assert_install_refusal(&assessment, refusal_mentions);
     }
 }
 

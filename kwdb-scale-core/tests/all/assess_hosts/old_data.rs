@@ -15,6 +15,10 @@ fn old_store(scene: &mut Scene) -> &mut StoreFacts {
     &mut scene.cluster.host_mut(5).stores[0]
 }
 
+fn free_ports_of_host_5(scene: &mut Scene) {
+    scene.cluster.host_mut(5).listening = Fact::Known(Vec::new());
+}
+
 fn mount_old_store_at(scene: &mut Scene, mount: &str) {
     let Fact::Known(space) = &mut scene.machine(5).file_systems[0].space else { panic!("no file system") };
     space.mount = mount.into();
@@ -71,7 +75,7 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     old_store(&mut scene).unmovable = false;
 
     // The target of a symbolic link is left for the operator to clear.
-    scene.cluster.host_mut(5).listening = Fact::Known(Vec::new());
+    free_ports_of_host_5(&mut scene);
     old_store(&mut scene).leads_to = Some("/big/n5".into());
     for old_data in [OldData::MoveAside, OldData::Delete] {
         let text = store_objections(&scene, 5, old_data);
@@ -84,7 +88,7 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
 
 /// Plans to add host 5 again, and returns the path to which its old store would be moved.
 fn planned_aside_path(scene: &mut Scene) -> String {
-    scene.cluster.host_mut(5).listening = Fact::Known(Vec::new());
+    free_ports_of_host_5(scene);
     let mut observation = scene.cluster.observe();
     // Reuse the scene's connection results of the new host for host 5.
     let connections = scene.reach.iter().filter(|w| w.from != host(5) && w.to.host() != "10.0.0.5").cloned();
@@ -133,7 +137,7 @@ fn old_data_is_moved_aside_to_the_first_free_name() {
 #[test]
 fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     let mut scene = scene_with_node_5_removed();
-    scene.cluster.host_mut(5).listening = Fact::Known(Vec::new());
+    free_ports_of_host_5(&mut scene);
 
     // A directory that is bind-mounted onto itself is a mount point, although it is on its parent's file
     // system.
@@ -184,7 +188,8 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
             &["store /data/n6 of host h6", "not KWDB's", "found: precious", "empty directory"],
         );
         assert!(!suggests_clearing(&text) && !text.contains("a node's files"), "{text}");
-        assert_eq!(text.lines().filter(|l| l.contains("host-store-empty")).count(), 1, "{text}");
+        let finding_count = text.lines().filter(|line| line.contains("host-store-empty")).count();
+        assert_eq!(finding_count, 1, "{text}");
     }
 
     // It is unknown which node wrote this data, so clearing it would be refused and is not suggested.
@@ -207,8 +212,9 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     // A mount point cannot be moved, and a store with someone else's file is not deleted.
     mount_old_store_at(&mut scene, "/data/n5");
     let text = store_objections(&scene, 5, OldData::Refuse);
-    assert!(!suggests_clearing(&text), "neither may be: {text}");
+    assert!(!suggests_clearing(&text), "{text}");
 
+    // With only KWDB's files, the mount point can be emptied.
     fill_store(&mut scene, 5, &["CURRENT"]);
     let text = store_objections(&scene, 5, OldData::Refuse);
     assert!(text.contains("delete its files"), "{text}");
@@ -256,15 +262,14 @@ fn findings_about_old_data_do_not_contradict_each_other() {
     assert!(cures(&found).ends_with("or move the directory aside"), "{found:?}");
     assert_eq!(check_names(&old_data_findings(&scene, OldData::MoveAside)), ["old-data"]);
 
-    // A refusal to delete must not suggest moving aside, or the reverse, if that would be refused too. The
-    // obstacles: a mount point, a mount below the store, an odd file name, and no second member to confirm
-    // the removal.
-    let obstacles: [fn(&mut Scene); 4] = [
-        |scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5".into()]),
-        |scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]),
-        |scene| fill_store(scene, 5, &["CURRENT", "pre\\ncious"]),
-        |scene| scene.cluster.other_gateways.clear(),
-    ];
+    // A refusal to delete must not suggest moving aside, or the reverse, if that would be refused too.
+    let is_mount_point = |scene: &mut Scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5".into()]);
+    let has_mount_inside =
+        |scene: &mut Scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]);
+    let has_odd_file_name = |scene: &mut Scene| fill_store(scene, 5, &["CURRENT", "pre\\ncious"]);
+    let removal_unconfirmed = |scene: &mut Scene| scene.cluster.other_gateways.clear();
+    let obstacles: [fn(&mut Scene); 4] =
+        [is_mount_point, has_mount_inside, has_odd_file_name, removal_unconfirmed];
     for add_obstacle in obstacles {
         let mut scene = Scene { cluster: scene.cluster.clone(), reach: scene.reach.clone() };
         add_obstacle(&mut scene);
@@ -298,10 +303,8 @@ fn never_suggests_clearing_a_store_that_a_node_uses() {
             .map(|old_data| store_objections_without_connections(&scene, NEW_HOST, old_data))
     };
 
-    assert!(
-        findings_for_each_method(|_| {}).iter().all(|text| text.contains("clear the directory yourself")),
-        "it is nobody's"
-    );
+    let unused = findings_for_each_method(|_| {});
+    assert!(unused.iter().all(|text| text.contains("clear the directory yourself")), "{unused:?}");
 
     // A node uses the store if its process runs on it, or if the store has the address of a member that is
     // only down.
@@ -325,7 +328,6 @@ fn a_possible_last_copy_of_time_series_rows_may_be_moved_but_not_deleted() {
     let mut scene = Scene::five_members();
     scene.cluster.remove(5);
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
-    // The helper returns the findings of the check `host-store-empty` as text.
     assert_eq!(store_objections_without_connections(&scene, 5, OldData::Delete), "");
 
     scene.cluster.set("ts.raft_log.sync_period", "10s");

@@ -40,11 +40,8 @@ fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
     }
 
     assert_command_refused(&mut scene, start_line_joining(&[]), &["has no --join", "list live members"]);
-    assert_command_refused(
-        &mut scene,
-        start_line_joining(&[new_host, "0.0.0.0:26257"]),
-        &["where no member is alive", new_host],
-    );
+    let only_itself = start_line_joining(&[new_host, "0.0.0.0:26257"]);
+    assert_command_refused(&mut scene, only_itself, &["where no member is alive", new_host]);
 }
 
 /// The cluster is multi-replica. The new host is configured as insecure, with `STORE` as its only store.
@@ -110,6 +107,7 @@ fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     scene.cluster.host_mut(NEW_HOST).stores.push(series);
     let good = || StartLine { insecure: false, ..start_line_joining(&["10.0.0.1:26257"]).unwrap() };
 
+    // A trailing slash is no contradiction.
     set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/etc/kaiwudb/certs/".into()), ..good() }));
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
@@ -159,7 +157,7 @@ fn refuses_a_store_that_the_units_user_cannot_write() {
         );
     }
 
-    // A numeric user id may be any user, so nothing is refused.
+    // The store stays unwritable for kaiwudb. But a numeric user id may be any user, so nothing is refused.
     scene.machine(NEW_HOST).unit =
         Fact::Known(Some(Unit { user: Some("1001".into()), ..unit("inactive", None) }));
     scene.assert_allows(scale_out(&[NEW_HOST]));
@@ -315,6 +313,7 @@ fn refuses_to_stop_a_node_whose_unit_or_container_is_not_configured() {
         &["belongs to unit kw-5.service", "owner = \"systemd\" and unit = \"kw-5.service\""],
     );
 
+    // The message shortens the container's id of 64 digits to 12.
     let scene = leaving_node_with(|_, process| process.container = Some("0123456789abcdef".repeat(4)));
     assert_stop_refused(&scene, &["belongs to container 0123456789ab of host h5", "owner = \"container\""]);
 

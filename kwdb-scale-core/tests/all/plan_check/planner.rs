@@ -262,7 +262,7 @@ fn requested_host_numbers(request: &Request) -> BTreeSet<u32> {
 }
 
 /// Runs the planner on many clusters; returns how many plans of each kind the checker saw.
-fn check_plans_and_count_kinds(
+fn assert_plans_valid_and_count_kinds(
     recipes: impl Strategy<Value = Recipe>,
     count: u32,
 ) -> BTreeMap<String, usize> {
@@ -313,8 +313,9 @@ fn kind(plan: &Plan) -> &'static str {
 
 #[test]
 fn plans_for_healthy_clusters_pass_the_checker() {
-    // The helper plans for 600 random clusters, and panics if the checker rejects a plan.
-    let seen = check_plans_and_count_kinds(recipes_with_oddities(0), 600);
+    let cluster_count = 600;
+    let seen = assert_plans_valid_and_count_kinds(recipes_with_oddities(0), cluster_count);
+
     // The random cases must cover each kind of plan, and refusals.
     for kind in ["out", "in", "replace", "nothing", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
@@ -324,9 +325,10 @@ fn plans_for_healthy_clusters_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
-    // The helper plans for 3000 random clusters, and panics if the checker rejects a plan. Each cluster has
-    // up to three oddities, such as a dead node or a second store.
-    let seen = check_plans_and_count_kinds(recipes_with_oddities(3), 3000);
+    // Each cluster has up to three oddities, such as a dead node or a second store.
+    let cluster_count = 3000;
+    let seen = assert_plans_valid_and_count_kinds(recipes_with_oddities(3), cluster_count);
+
     // The random cases must cover each kind of change, and refusals.
     for kind in ["out", "in", "replace", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
@@ -336,8 +338,9 @@ fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn repairs_that_the_checks_accept_pass_the_checker() {
-    // The helper plans 3000 random repairs, and panics if the independent plan checker rejects a plan.
-    let seen = check_plans_and_count_kinds(repairs(), 3000);
+    let cluster_count = 3000;
+    let seen = assert_plans_valid_and_count_kinds(repairs(), cluster_count);
+
     // The cases must include enough scale-ins, replacements, and requests that the planner refuses.
     for kind in ["in", "replace", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
@@ -347,8 +350,9 @@ fn repairs_that_the_checks_accept_pass_the_checker() {
 #[test]
 #[ignore = "slow"]
 fn removals_of_marked_nodes_that_the_checks_accept_pass_the_checker() {
-    // The helper plans 3000 random cases, and panics if the independent plan checker rejects a plan.
-    let seen = check_plans_and_count_kinds(removals_of_marked_nodes(), 3000);
+    let cluster_count = 3000;
+    let seen = assert_plans_valid_and_count_kinds(removals_of_marked_nodes(), cluster_count);
+
     // The cases must include enough scale-ins, and enough requests that the planner refuses.
     for kind in ["in", "refused"] {
         assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
@@ -365,7 +369,7 @@ fn host_at_the_sql_address_of_a_dead_member_is_refused() {
         operation: Goal::ScaleOut { hosts: vec![host(4)] },
         options: Options::default(),
     };
-    assert!(check_plans_and_count_kinds(Just(recipe), 1).contains_key("refused"));
+    assert!(assert_plans_valid_and_count_kinds(Just(recipe), 1).contains_key("refused"));
 }
 
 /// If the ids were equal, the other tests would not notice code that confuses a store with its node.

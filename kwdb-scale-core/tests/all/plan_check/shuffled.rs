@@ -132,6 +132,7 @@ proptest! {
         for edit in &edits {
             apply(&mut world.plan.steps, edit);
         }
+        // Recompute the plan's id, or the checker would reject every edit.
         world.seal();
 
         // If the checker accepts the result, so must `first_unsafe_step`, which shares no code with it.
@@ -144,12 +145,13 @@ proptest! {
 #[test]
 fn checker_rejects_a_stop_before_the_node_is_empty() {
     for node in [5, 6] {
-        // Step 0 marks nodes 5 and 6, and step 1 waits until they are empty. Move the stop before either.
-        for at in 0..2 {
+        // The plan begins by marking nodes 5 and 6, and waiting until they are empty.
+        let (before_mark, before_wait) = (0, 1);
+        for too_early in [before_mark, before_wait] {
             let mut world = scale_in();
             let stop = world.plan.steps.iter().position(|s| *s == Step::Stop { node: NodeId(node) }).unwrap();
             let stop = world.plan.steps.remove(stop);
-            world.plan.steps.insert(at, stop);
+            world.plan.steps.insert(too_early, stop);
             // Recompute the plan's id after the edit.
             world.seal();
 

@@ -36,6 +36,10 @@ struct Mutation {
     violates: &'static [&'static str],
 }
 
+fn all_mutations() -> impl Iterator<Item = &'static Mutation> {
+    DOCUMENT.iter().chain(STEPS).chain(FACTS).chain(GONE)
+}
+
 struct VerifyFields<'a> {
     members: &'a mut Vec<NodeId>,
     left: &'a mut Vec<NodeId>,
@@ -154,7 +158,8 @@ fn harmless_variations_of_a_plan_break_no_rule() {
         node(&mut world, n).is_live = Fact::Known(false);
     }
     world.plan.gateways.truncate(1);
-    join_mut(&mut world, 1).join.truncate(1);
+    let join_step = 1;
+    join_mut(&mut world, join_step).join.truncate(1);
     world.seal();
     assert_breaks_no_rule(&world);
 
@@ -170,7 +175,8 @@ fn harmless_variations_of_a_plan_break_no_rule() {
 
     // A setting that is already off needs no step.
     let mut world = single_replica_out();
-    world.plan.steps.remove(0);
+    let set_setting_step = 0;
+    world.plan.steps.remove(set_setting_step);
     world.plan.fingerprint.settings.insert(REBALANCE_SETTING.into(), Fact::Known("false".into()));
     world.seal();
     assert_breaks_no_rule(&world);
@@ -181,9 +187,10 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     observed.class = NodeClass::Dead;
     observed.is_available = Fact::Known(false);
     observed.start_mode = Fact::unknown("no descriptor");
-    let fingerprint = world.plan.fingerprint.nodes.get_mut(&NodeId(4)).unwrap();
+    let fingerprint = fingerprint_of(&mut world, 4);
     fingerprint.class = NodeClass::Dead;
     fingerprint.start_mode = Fact::unknown("no descriptor");
+    // The final verification does not expect node 4.
     verify_mut(&mut world).members.pop();
     world.observation.hosts.clear();
     world.seal();
@@ -195,7 +202,7 @@ fn harmless_variations_of_a_plan_break_no_rule() {
 #[test]
 fn each_mutation_violates_exactly_the_expected_rules() {
     let mut wrong = Vec::new();
-    for case in DOCUMENT.iter().chain(STEPS).chain(FACTS).chain(GONE) {
+    for case in all_mutations() {
         let mut world = (case.valid)();
         (case.mutate)(&mut world);
         // Sealing recomputes the plan's id, so that the edit alone is no violation. A mutation can turn that
@@ -216,14 +223,9 @@ fn each_mutation_violates_exactly_the_expected_rules() {
 fn every_rule_is_covered_by_a_mutation() {
     let all_rules: BTreeSet<&str> = rules().map(|r| r.name).collect();
     // A mutation is a test case that damages a valid plan, and lists the rules of the plan checker that this
-    // violates. These four tables hold all of them.
-    let violated_by_mutations: BTreeSet<&str> = DOCUMENT
-        .iter()
-        .chain(STEPS)
-        .chain(FACTS)
-        .chain(GONE)
-        .flat_map(|case| case.violates.iter().copied())
-        .collect();
+    // violates.
+    let violated_by_mutations: BTreeSet<&str> =
+        all_mutations().flat_map(|case| case.violates.iter().copied()).collect();
     assert_eq!(all_rules, violated_by_mutations);
 }
 
@@ -246,9 +248,10 @@ fn rules_that_need_an_observation_are_skipped_without_one() {
 #[test]
 fn a_violation_names_step_and_source() {
     let mut world = replace();
-    // Put the stop of node 4 before the wait until it is empty. Messages count steps from 1, so the stop is
-    // then step 4.
-    world.plan.steps.swap(3, 4);
+    // Messages count steps from 1, so the stop becomes step 4.
+    let (await_empty, stop_node_4) = (3, 4);
+    world.plan.steps.swap(await_empty, stop_node_4);
+    // Recompute the plan's id after the edit.
     world.seal();
 
     let text: Vec<String> = check(&world.plan, None).iter().map(ToString::to_string).collect();
