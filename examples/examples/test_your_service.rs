@@ -57,10 +57,11 @@ mod tests {
     #[tokio::test]
     async fn shrinking_below_three_nodes_is_refused() {
         let cluster = Cluster::simulated(&World::started(3));
-        let error = shrink(&cluster, 2).await.unwrap_err();
-        assert!(
-            matches!(&error, Error::Refused(refusal) if refusal.reasons().any(|r| r.check == "members-remain")),
-            "{error}"
-        );
+        let target_size = 2;
+
+        let error = shrink(&cluster, target_size).await.unwrap_err();
+
+        let Error::Refused(refusal) = &error else { panic!("{error}") };
+        assert!(refusal.reasons().any(|reason| reason.check == "members-remain"), "{error}");
     }
 }

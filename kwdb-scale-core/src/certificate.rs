@@ -294,13 +294,12 @@ mod tests {
         };
 
         // The order of the intermediates does not matter.
-        assert!(
-            leaf_with(&[&lower, &upper]).names_as_issuer(&root)
-                && leaf_with(&[&upper, &root, &lower]).names_as_issuer(&root)
-        );
+        assert!(leaf_with(&[&lower, &upper]).names_as_issuer(&root));
+        assert!(leaf_with(&[&upper, &root, &lower]).names_as_issuer(&root));
 
         // An intermediate is missing, or the root is another.
-        assert!(!leaf_with(&[]).names_as_issuer(&root) && !leaf_with(&[&lower]).names_as_issuer(&root));
+        assert!(!leaf_with(&[]).names_as_issuer(&root));
+        assert!(!leaf_with(&[&lower]).names_as_issuer(&root));
         assert!(!leaf_with(&[&lower, &upper, &root]).names_as_issuer(&other));
     }
 
@@ -311,11 +310,14 @@ mod tests {
         let node = read("node.crt");
         let root = read("client.root.crt");
 
-        assert!(ca.is_ca && !node.is_ca && ca.names.is_empty());
+        assert!(ca.is_ca);
+        assert!(!node.is_ca);
+        assert!(ca.names.is_empty());
         assert_eq!(ca.common_name.as_deref(), Some("KWDB CA"));
         assert_eq!((node.common_name.as_deref(), root.common_name.as_deref()), (Some("node"), Some("root")));
         assert_eq!(node.names, ["n5.example.com", "localhost", "10.0.0.5", "127.0.0.1", "::1"]);
-        assert!(node.not_after > node.not_before && ca.not_after > node.not_after);
+        assert!(node.not_after > node.not_before);
+        assert!(ca.not_after > node.not_after, "the CA expires last");
         assert_eq!(node.fingerprint.len(), 64, "32 bytes in hexadecimal");
 
         // A node is both a TLS server and a client, root is only a client, and the CA's usage is not
@@ -350,7 +352,7 @@ mod tests {
 
         assert!(node.names_as_issuer(&ours), "{node:?} {ours:?}");
         assert!(!node.names_as_issuer(&other));
-        assert!(!node.names_as_issuer(&node));
+        assert!(!node.names_as_issuer(&node), "it is not self-signed");
     }
 
     #[test]
@@ -366,9 +368,13 @@ mod tests {
 
         // The file has the fingerprint of its first certificate, but the second one issued node.crt.
         assert_eq!(rotated.fingerprint, other.fingerprint);
-        assert!(rotated.is_or_has(&ours.fingerprint) && !ours.is_or_has(&other.fingerprint));
+        assert!(rotated.is_or_has(&ours.fingerprint));
+        assert!(!ours.is_or_has(&other.fingerprint));
         assert!(read("node.crt").names_as_issuer(&rotated));
-        assert_eq!(rotated, serde_json::from_str(&serde_json::to_string(&rotated).unwrap()).unwrap());
+
+        // Both certificates survive serialization.
+        let json = serde_json::to_string(&rotated).unwrap();
+        assert_eq!(rotated, serde_json::from_str(&json).unwrap());
     }
 
     #[test]

@@ -77,7 +77,7 @@ async fn removed_node_is_safe_to_wipe() {
     let builder =
         ClusterBuilder::simulated(&world).ports(move |ports| Ports { lifecycle: lifecycle.clone(), ..ports });
     let cluster = builder.build().await.unwrap();
-    assert!(!cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes());
+    assert!(!cluster.safe_to_wipe(["n4"]).await.unwrap().is_yes(), "n4 is still a member");
 
     let plan = cluster.plan(Change::remove(["n4"])).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();

@@ -24,6 +24,7 @@ async fn lost_machine_is_replaced_in_the_cluster_and_in_the_balancer() {
     let directory = Arc::new(Directory::new(files.path()));
     let cluster = ClusterBuilder::simulated(&world).hooks(directory.clone()).build().await.unwrap();
     let mut controller = Controller::new(cluster.clone(), directory.clone()).fence(directory.clone());
+    // This writes the files `balancer` and `metrics`.
     directory.publish(&cluster).await.unwrap();
 
     // No spare is listed yet, so the controller only raises an alert, and n3 stays in the balancer's file.
@@ -38,6 +39,7 @@ async fn lost_machine_is_replaced_in_the_cluster_and_in_the_balancer() {
     assert!(matches!(controller.round().await.unwrap(), Decision::Repair { .. }));
     assert_eq!(read("balancer"), "n1\nn2\nn4\nn5\n");
 
+    // Nothing is left to do, and the metrics show a healthy cluster.
     assert_eq!(controller.round().await.unwrap(), Decision::Nothing);
     directory.publish(&cluster).await.unwrap();
     for line in ["kwdb_members 4", "kwdb_nodes_down 0", "kwdb_controller_alerts 0"] {

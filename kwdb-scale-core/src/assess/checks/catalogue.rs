@@ -2063,11 +2063,9 @@ mod tests {
     #[test]
     fn every_check_that_can_refuse_a_plan_runs_again_at_the_start() {
         for check in CATALOGUE.iter().filter(|check| check.runs(When::Plan)) {
-            assert!(
-                !can_refuse(check) || check.runs(When::Start),
-                "{} does not run at the start",
-                check.name
-            );
+            if can_refuse(check) {
+                assert!(check.runs(When::Start), "{} does not run at the start", check.name);
+            }
         }
     }
 
@@ -2090,6 +2088,7 @@ mod tests {
         // Before a resumed operation marks nodes, it repeats some checks (`When::Mark`). They must not
         // include the dry run of stopping the nodes (`StopTrial`), nor the checks that the library's user has
         // added (`Caller`).
-        assert!(!Input::StopTrial.is_needed(When::Mark) && !Input::Caller.is_needed(When::Mark));
+        assert!(!Input::StopTrial.is_needed(When::Mark));
+        assert!(!Input::Caller.is_needed(When::Mark));
     }
 }

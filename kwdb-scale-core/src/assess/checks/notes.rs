@@ -205,6 +205,8 @@ mod tests {
         assert_eq!(in_batches_of(2, &[300, 300, 300]), 900 + 150);
 
         // Nothing moves if no node leaves.
-        assert_eq!(expected_moves(&[], 1, 3), 0);
+        let batch_size = 1;
+        let members = 3;
+        assert_eq!(expected_moves(&[], batch_size, members), 0);
     }
 }

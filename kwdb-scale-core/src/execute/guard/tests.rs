@@ -180,8 +180,9 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
         }
         next += 1;
     }
-    // The search must have got as far as a new mark, and as the end of the guard.
-    assert!(repeated_marks > 0 && reached.contains(&(Phase::Over, Danger::Past)));
+
+    assert!(repeated_marks > 0, "the search must reach a new mark");
+    assert!(reached.contains(&(Phase::Over, Danger::Past)), "the search must reach the end of the guard");
 }
 
 /// Returns `true` if the model allows a new mark. At 30 s, a probation that began at 0 s has passed.
@@ -224,7 +225,8 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
 /// poll allows the mark.
 #[test]
 fn mark_after_a_pause_needs_no_probation() {
-    let health = Health { retreats: Retreats::default(), ..healthy_at(0) };
+    let no_retreats = Retreats::default();
+    let health = Health { retreats: no_retreats, ..healthy_at(0) };
     let response = Phase::Recommissioned(Recovering::default()).advance(Input::Health(&health));
     assert_eq!(response, Response::Recovery(Recovery::MarkAgain));
 }

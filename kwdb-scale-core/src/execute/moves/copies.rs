@@ -166,7 +166,9 @@ mod tests {
         for at in 0..100 {
             copies.update(at_second(at), [&range(&[1, 2, 5], Some(3))]);
         }
-        assert_eq!((copies.last_good(), copies.failing().count()), (Some(at_second(99)), 0));
+
+        assert_eq!(copies.last_good(), Some(at_second(99)), "even the last poll is progress");
+        assert_eq!(copies.failing().count(), 0);
         assert_eq!(copies.under_way(), Some((RangeId(7), StoreId(3))));
     }
 
@@ -212,17 +214,19 @@ mod tests {
         for (at, copied) in (0..).zip([1, no_range, 2, no_range]) {
             copies.update(at_second(at), &ranges_while_copying(copied));
         }
-        assert_eq!((copies.last_good(), copies.failing().count()), (Some(at_second(2)), 0));
+        assert_eq!(copies.last_good(), Some(at_second(2)));
+        assert_eq!(copies.failing().count(), 0);
 
         // With the third failure, all three ranges count as failing.
         for (at, copied) in (4..).zip([3, no_range]) {
             copies.update(at_second(at), &ranges_while_copying(copied));
         }
-        assert_eq!((copies.last_good(), copies.failing().count()), (None, 3));
+        assert_eq!(copies.last_good(), None);
+        assert_eq!(copies.failing().count(), 3);
 
         // The first copy of another range still counts as progress.
         copies.update(at_second(6), &ranges_while_copying(4));
-        assert_eq!(copies.last_good(), Some(at_second(6)), "it may be a large one that comes to its end");
+        assert_eq!(copies.last_good(), Some(at_second(6)), "it may be a long copy that will succeed");
     }
 
     #[test]
@@ -233,13 +237,14 @@ mod tests {
         copies.update(at_second(0), [&range(&[1, 2, 5], Some(3))]);
         copies.update(at_second(1), [&range(&[1, 2, 5, 3], Some(4))]);
         copies.update(at_second(2), [&range(&[1, 2, 5, 3, 4], None)]);
-        // The last copy was seen at second 1.
-        assert_eq!((copies.last_good(), copies.failing().count()), (Some(at_second(1)), 0));
+        assert_eq!(copies.last_good(), Some(at_second(1)), "the last poll that saw a learner");
+        assert_eq!(copies.failing().count(), 0);
         // The range is a time-series range without a learner now, so it waits for KWDB's scanner.
         assert!(copies.are_left_to_scanner());
 
         // No range is left to watch.
         copies.update(at_second(3), []);
-        assert!(copies.last_good().is_none() && !copies.are_left_to_scanner());
+        assert!(copies.last_good().is_none());
+        assert!(!copies.are_left_to_scanner());
     }
 }

@@ -320,8 +320,9 @@ mod tests {
 
         // If nothing ever moves, that is detected after two such windows.
         let mut stuck = DrainWatch::default();
+        let always_left = 5;
         let stuck_since = (0..60).find(|second| {
-            stuck.record_count(t(*second), 5);
+            stuck.record_count(t(*second), always_left);
             stuck.is_fading(t(*second))
         });
         assert_eq!(stuck_since, Some(20));
@@ -336,26 +337,29 @@ mod tests {
         assert!(!watch.ends_soon(poll_interval), "nothing was counted");
 
         watch.record_count(t(0), 300);
-        assert!(!watch.ends_soon(poll_interval));
+        assert!(!watch.ends_soon(poll_interval), "one count gives no speed");
 
         watch.record_count(t(2), 260);
-        assert!(!watch.ends_soon(poll_interval), "twenty a second: thirteen seconds");
+        assert!(!watch.ends_soon(poll_interval), "at 20 a second, the rest takes 13 s");
 
         watch.record_count(t(4), 80);
-        assert!(watch.ends_soon(poll_interval), "ninety a second");
+        assert!(watch.ends_soon(poll_interval), "at 90 a second, the rest takes under 1 s");
 
         watch.record_count(t(6), 80);
         assert!(!watch.ends_soon(poll_interval), "it came to a halt");
 
         watch.record_count(t(8), LAST_REPLICAS);
-        assert!(watch.ends_soon(poll_interval), "the last ones");
+        assert!(watch.ends_soon(poll_interval), "so few count as nearly done at any speed");
     }
 
     #[test]
     fn next_scan_is_due_only_after_the_pause() {
         let mut watch = DrainWatch::default();
         assert!(watch.scan_due(t(0)));
-        watch.record_scan(t(0), SignedDuration::from_secs(9));
-        assert!(!watch.scan_due(t(8)) && watch.scan_due(t(9)));
+
+        let pause = SignedDuration::from_secs(9);
+        watch.record_scan(t(0), pause);
+        assert!(!watch.scan_due(t(8)));
+        assert!(watch.scan_due(t(9)));
     }
 }

@@ -166,6 +166,8 @@ mod tests {
             describe_replicas(left, total, per_minute, eta),
             "5 of 9 replicas left, 12 a minute, about 2 min"
         );
+
+        // Once no replica is left, the speed and the estimate are dropped.
         assert_eq!(describe_replicas(0, total, per_minute, eta), "0 of 9 replicas left");
     }
 }

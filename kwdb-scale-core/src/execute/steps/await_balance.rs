@@ -460,39 +460,50 @@ mod tests {
     #[test]
     fn tolerance_is_the_larger_of_two_ranges_and_the_threshold() {
         let threshold = 0.05;
-        let even = |values: [u64; 3]| {
-            super::are_near_mean(values.into_iter(), threshold, super::RANGE_TOLERANCE, f64::floor)
+        let are_balanced = |counts: [u64; 3]| {
+            let round_lower_limit = f64::floor;
+            super::are_near_mean(counts.into_iter(), threshold, super::RANGE_TOLERANCE, round_lower_limit)
         };
-        // Around a mean of 11, two ranges are tolerated. Around 1020, 5 % are, which is 51.
-        assert!(even([10, 12, 11]) && even([1000, 1040, 1020]));
-        // 16 is more than two ranges above the mean of 12.3.
-        assert!(!even([10, 16, 11]));
+
+        assert!(are_balanced([10, 12, 11]), "within two ranges of the mean of 11");
+        assert!(are_balanced([1000, 1040, 1020]), "within 5 % of the mean of 1020, which is 51 ranges");
+        assert!(!are_balanced([10, 16, 11]), "16 is more than two ranges above the mean of 12.3");
     }
 
     /// KWDB rounds its limits to whole numbers and moves nothing at these counts, so the step must not wait
     /// for more.
     #[test]
     fn counts_within_the_allocators_limits_are_balanced() {
+        // At such small counts, 5 % of the mean is less than the minimum tolerance, so the minimum applies.
         let threshold = 0.05;
-        let ranges = |values: [u64; 4]| {
-            super::are_near_mean(values.into_iter(), threshold, super::RANGE_TOLERANCE, f64::floor)
+
+        // The mean is 9.25 and the tolerance 2. The upper limit is always rounded up, so 7 to 12 pass.
+        let ranges_are_balanced = |counts: [u64; 4]| {
+            let round_lower_limit = f64::floor;
+            super::are_near_mean(counts.into_iter(), threshold, super::RANGE_TOLERANCE, round_lower_limit)
         };
-        // The mean is 9.25 and the tolerance 2. Rounded outwards, that accepts 7 to 12 ranges.
-        assert!(ranges([10, 10, 10, 7]) && !ranges([11, 10, 10, 6]));
-        let leases = |values: [u64; 4]| {
-            super::are_near_mean(values.into_iter(), threshold, super::LEASE_TOLERANCE, f64::ceil)
+        assert!(ranges_are_balanced([10, 10, 10, 7]));
+        assert!(!ranges_are_balanced([11, 10, 10, 6]));
+
+        // The mean is 15.25 and the tolerance 5, so 11 to 21 pass.
+        let leases_are_balanced = |counts: [u64; 4]| {
+            let round_lower_limit = f64::ceil;
+            super::are_near_mean(counts.into_iter(), threshold, super::LEASE_TOLERANCE, round_lower_limit)
         };
-        // The mean is 15.25 and the tolerance 5. Rounded up, that accepts 11 to 21 leases.
-        assert!(leases([21, 15, 14, 11]) && !leases([17, 17, 17, 10]));
+        assert!(leases_are_balanced([21, 15, 14, 11]));
+        assert!(!leases_are_balanced([17, 17, 17, 10]));
     }
 
     /// KWDB may stop moving ranges before the stores are even: four stores of V3.2.1 stayed at 71, 71, 71 and
     /// 63 ranges for five minutes. Such counts must pass as nearly balanced.
     #[test]
     fn counts_at_which_kwdb_stops_are_nearly_balanced() {
-        let is_near = |values: [u64; 4]| super::is_near(values.into_iter(), 0.05);
+        let threshold = 0.05;
+        let is_near = |counts: [u64; 4]| super::is_near(counts.into_iter(), threshold);
+
         // "Nearly" allows twice the threshold of 5 %. Around a mean of 69, that is 62 to 76 ranges.
-        assert!(is_near([71, 71, 71, 63]) && !is_near([75, 75, 75, 51]));
+        assert!(is_near([71, 71, 71, 63]));
+        assert!(!is_near([75, 75, 75, 51]));
     }
 
     /// The values are the numbers of ranges on three stores. Moving 4 ranges to the emptiest store makes them

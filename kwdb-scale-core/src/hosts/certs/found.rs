@@ -170,7 +170,9 @@ mod tests {
                 (b"garbage", Some("a ca.key that is not a private key")),
             ] {
                 fs::write(&file, packed(&[("./ca.crt", &crt), ("./ca.key", key)])).unwrap();
-                match (inspect_archive(&shell, file.to_str().unwrap(), ""), fault) {
+                let state = inspect_archive(&shell, file.to_str().unwrap(), REAL_TOOLS);
+
+                match (state, fault) {
                     (ArchiveState::Usable(_), None) => {}
                     (ArchiveState::Unusable(why), Some(words)) => {
                         assert!(why.contains(words), "{shell:?}: {why}")
@@ -213,6 +215,9 @@ mod tests {
         all.iter().filter(there).map(|words| words.to_vec()).collect()
     }
 
+    /// The `overrides` that replace no tool.
+    const REAL_TOOLS: &str = "";
+
     /// Inspects the archive at `path`, and asserts that the key is not printed. `overrides` defines shell
     /// functions that replace the tools.
     fn inspect_archive(shell: &[&str], path: &str, overrides: &str) -> ArchiveState {
@@ -245,7 +250,7 @@ mod tests {
         let many: Vec<(&str, &[u8])> = many.iter().map(|(name, content)| (name.as_str(), *content)).collect();
 
         for shell in shells() {
-            assert_eq!(inspect_archive(&shell, path, ""), ArchiveState::Absent, "{shell:?}");
+            assert_eq!(inspect_archive(&shell, path, REAL_TOOLS), ArchiveState::Absent, "{shell:?}");
 
             for good in [
                 whole.clone(),
@@ -255,7 +260,7 @@ mod tests {
                 packed(&[("ca.crt", &ca_with_key), ("ca.key", KEY)]),
             ] {
                 fs::write(&file, good).unwrap();
-                let ArchiveState::Usable(of) = inspect_archive(&shell, path, "") else {
+                let ArchiveState::Usable(of) = inspect_archive(&shell, path, REAL_TOOLS) else {
                     panic!("{shell:?}: a good archive")
                 };
                 assert_eq!(*of, Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(), "{shell:?}");
@@ -276,7 +281,7 @@ mod tests {
                 (packed(&many), "file-0"),
             ] {
                 fs::write(&file, &bad).unwrap();
-                match inspect_archive(&shell, path, "") {
+                match inspect_archive(&shell, path, REAL_TOOLS) {
                     ArchiveState::Unusable(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
                     other => panic!("{shell:?}: {words}: {other:?}"),
                 }
@@ -303,9 +308,8 @@ mod tests {
             // A FIFO without a writer would block a reader.
             let made = Command::new("mkfifo").arg(&file).status().unwrap();
             assert!(made.success());
-            assert!(
-                matches!(inspect_archive(&shell, path, ""), ArchiveState::Unusable(why) if why.contains("not a file"))
-            );
+            let state = inspect_archive(&shell, path, REAL_TOOLS);
+            assert!(matches!(state, ArchiveState::Unusable(why) if why.contains("not a file")));
             fs::remove_file(&file).unwrap();
         }
 

@@ -197,7 +197,8 @@ services:
 
         // The offset is unknown without the file, or with an unknown variable.
         assert_eq!(offset_millis(&doubled, None), None);
-        assert_eq!(offset_millis(&FILE.replace(" $KAI", " $OTHER_"), environment), None);
+        let with_unknown_variable = FILE.replace(" $KAI", " $OTHER_");
+        assert_eq!(offset_millis(&with_unknown_variable, environment), None);
 
         // A flag in the command itself needs no variable.
         assert_eq!(
@@ -217,12 +218,17 @@ services:
         let fault_of = |text: &str, host: &KwbaseHost| file_fault(text, &mode, host);
         assert_eq!(fault_of(FILE, &host), None);
 
+        // The script adds its `--join` to every line that names kwbase, so there must be exactly one.
+        let no_kwbase_line = "has 0 lines with";
+        let two_kwbase_lines = "has 2 lines with";
+        let wrong_start_mode = "does not run kwbase start, as";
+
         // Each case edits the file, and names a part of the fault.
         for (from, to, words) in [
-            ("/kaiwudb/bin/kwbase  start", "/bin/true", "has 0 lines with"),
-            ("version:", "# /kaiwudb/bin/kwbase\nversion:", "has 2 lines with"),
+            ("/kaiwudb/bin/kwbase  start", "/bin/true", no_kwbase_line),
+            ("version:", "# /kaiwudb/bin/kwbase\nversion:", two_kwbase_lines),
             ("--join 10.0.0.4:26258", "\\", "has more text after the kwbase line"),
-            ("kwbase  start ", "kwbase start-single-replica ", "does not run kwbase start, as"),
+            ("kwbase  start ", "kwbase start-single-replica ", wrong_start_mode),
             ("--certs-dir=/kaiwudb/certs", "--insecure", "with --insecure"),
             ("--store=/kaiwudb/deploy/kaiwudb-container", "--store=/other", "has --store=/other"),
             ("--advertise-addr=10.0.0.4", "--advertise-addr=10.0.0.5", "advertises 10.0.0.5:26258"),
@@ -246,6 +252,7 @@ services:
         // With `$$`, the variable reaches the container, and may contain the flag.
         host.locality = Some("region=a".into());
         assert!(fault_of(FILE, &host).unwrap().0.contains("has no --locality"));
-        assert_eq!(fault_of(&FILE.replace(" $KAI", " $$KAI"), &host), None);
+        let with_escaped_variable = FILE.replace(" $KAI", " $$KAI");
+        assert_eq!(fault_of(&with_escaped_variable, &host), None);
     }
 }

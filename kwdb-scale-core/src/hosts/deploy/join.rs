@@ -280,7 +280,8 @@ mod tests {
         let early = error_line("Join to cluster failed. For more information, check kwbase's log.");
         for text in [killed, &format!("{early}kwdb-scale exit 1\nkwdb-scale died\n")] {
             let explanation = explain_failed_join(EXIT_1, text);
-            assert!(explanation.contains(ended) && !explanation.contains("the node runs"), "{explanation}");
+            assert!(explanation.contains(ended), "{explanation}");
+            assert!(!explanation.contains("the node runs"), "{explanation}");
         }
 
         // Failures before the unit was started.
@@ -291,7 +292,8 @@ mod tests {
             ("bash: no such thing\n", "bash: no such thing"),
         ] {
             let explanation = explain_failed_join(EXIT_1, &format!("{text}kwdb-scale exit 1\n"));
-            assert!(explanation.contains(expected) && !explanation.contains(ended), "{explanation}");
+            assert!(explanation.contains(expected), "{explanation}");
+            assert!(!explanation.contains(ended), "{explanation}");
         }
 
         // The script's loop was killed before the script itself, which then reports a failed start.
@@ -305,10 +307,12 @@ mod tests {
     #[test]
     fn a_join_that_did_not_run_to_its_end_reports_why() {
         const KILLED: CommandEnd = CommandEnd::Signal(9);
+        const PREPARATION_FAILED: CommandEnd = CommandEnd::Exit(96);
+
         // Each case has the exit status of `join.sh`, its output, and a part of the explanation.
         for (end, text, expected) in [
             (
-                CommandEnd::Exit(96),
+                PREPARATION_FAILED,
                 "cp: no space left\nkwdb-scale failed x could not be kept aside\n",
                 "was not run, because x could not be kept aside: cp: no space left; fix that",
             ),
@@ -384,9 +388,8 @@ mod tests {
             std::fs::create_dir(dir.join("etc/kaiwudb/before-join")).unwrap();
             std::fs::write(dir.join("etc/kaiwudb/before-join/complete"), "").unwrap();
         });
-        assert!(
-            report.contains("what an earlier join kept in") && report.contains("No such file"),
-            "{report}"
-        );
+        let backup_was_not_restored = "what an earlier join kept in";
+        assert!(report.contains(backup_was_not_restored), "{report}");
+        assert!(report.contains("No such file"), "{report}");
     }
 }

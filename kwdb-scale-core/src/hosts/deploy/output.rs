@@ -360,7 +360,7 @@ mod tests {
         let failure = failure_after_printing(Join, "The current mode is not supported join a cluster.");
         assert_eq!(failure, DeployError::ModeNotSupported);
 
-        // Only the message for a missing archive ends with advice to put it "there".
+        // Only the message for a missing archive ends with advice: "put kaiwudb_certs.tar.gz … there".
         let failure = failure_after_printing(Join, "Join failed: /opt/x/kaiwudb_certs.tar.gz: No such file.");
         assert_eq!(failure, DeployError::Certificates("/opt/x/kaiwudb_certs.tar.gz: No such file.".into()));
         assert!(failure.to_string().ends_with("there"), "{failure}");
@@ -379,8 +379,8 @@ mod tests {
 
         let failure = judge(Join, CommandEnd::Exit(1), "Invalid parameter\n").unwrap_err();
         assert_eq!(failure, DeployError::Address("Invalid parameter".into()));
-        let wrong = "\n\u{1b}[31m[ERROR]\u{1b}[0m Incorrect password.\n";
-        let failure = judge(Join, CommandEnd::Exit(1), wrong).unwrap_err();
+        let wrong_password = "\n\u{1b}[31m[ERROR]\u{1b}[0m Incorrect password.\n";
+        let failure = judge(Join, CommandEnd::Exit(1), wrong_password).unwrap_err();
         assert_eq!(failure.kind(), PortErrorKind::Denied);
     }
 
@@ -410,6 +410,7 @@ mod tests {
         let failure = failure.on(&HostName::new("n4"), ScriptCommand::Decommission);
         assert_eq!(failure.kind(), PortErrorKind::SingleReplica, "{}", failure.chain());
 
+        // kwbase was called without a node id.
         let failure = failure_after_printing(
             ScriptCommand::Decommission,
             "Decommission from cluster failed: ERROR: requires at least 1 arg(s), only received 0 Failed running \
@@ -431,7 +432,8 @@ mod tests {
         assert_eq!(failure, DeployError::NumberUntold);
 
         let failure = failure.on(&HostName::new("n4"), ScriptCommand::Decommission);
-        assert!(!failure.kind().may_have_been_done() && failure.kind().is_transient(), "{failure}");
+        assert!(!failure.kind().may_have_been_done(), "{failure}");
+        assert!(failure.kind().is_transient(), "{failure}");
     }
 
     #[test]

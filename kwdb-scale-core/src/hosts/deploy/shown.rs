@@ -112,7 +112,10 @@ mod tests {
         // On a terminal, the table is drawn, lines end with CRLF, and control characters may precede it.
         let drawn = shown_with_cluster_table(&format!("^@  {}", TABLE.replace('\n', "\r\n")));
         // The rest of the reply is fixed: KWDB runs, `kw-status` has one row, and 17 replicas are left.
-        assert_eq!((drawn.running, drawn.kw_status.len(), drawn.progress), (Some(true), 1, Some(17)));
+        assert_eq!(drawn.running, Some(true));
+        assert_eq!(drawn.kw_status.len(), 1);
+        assert_eq!(drawn.progress, Some(17));
+
         // In `TABLE`, node 1 is live. Node 2 is not, and its SQL address is NULL.
         let nodes: Vec<_> =
             drawn.cluster.iter().map(|r| (r.node_id.0, r.is_live, r.sql_address.is_some())).collect();

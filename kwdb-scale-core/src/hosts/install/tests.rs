@@ -99,9 +99,12 @@ fn a_copied_unit_differs_only_in_the_new_hosts_values() {
     let second_copy = copy_of(&recipe.service, &model_files(), &new_host()).unwrap();
     assert_eq!(text_of(&second_copy, UNIT), expected, "a copy of the copy");
 
-    // The unit is written last. The model's program has mode 4700, and its copy loses the setuid bit.
-    assert_eq!(recipe.texts.last().unwrap().path, UNIT);
+    assert_eq!(recipe.texts.last().unwrap().path, UNIT, "the unit is written last");
+
+    // The model's program has 9 bytes and mode 4700. Its copy loses the setuid bit. It belongs to root, so
+    // the node's user runs it through the group.
     assert_eq!(recipe.paths[PROGRAM], PathKind::Program { bytes: 9, mode: 0o750 });
+
     let data_directories = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
     assert_eq!(
         Vec::from_iter(data_directories.map(|(path, _)| path)),
@@ -150,14 +153,17 @@ fn an_unsupported_unit_is_refused_with_its_line_number() {
         ("SupplementaryGroups=docker", "", "service:8 has SupplementaryGroups"),
         ("", "A=1\nKAIWUDB_START_ARG=--store-encryption=key=secret", "kaiwudb_env:2 has --store-encryption"),
         ("", "KAIWUDB_START_ARG=--tlcp", "kaiwudb_env:1 has --tlcp"),
+        // The store cannot be adapted as it is written here. The refusal asks for `--store=VALUE`.
         ("", "KAIWUDB_START_ARG=\"-s /secret\"", "spells a flag"),
+        // The node would write its logs among its programs.
         ("", "KAIWUDB_START_ARG=--log-dir=/usr/local/kaiwudb", "also holds programs"),
     ] {
-        let why =
-            copy_units(&[&format!("{INSTALLER_UNIT}{line}\n")], environment, &model_files(), &new_host())
-                .err()
-                .unwrap();
-        assert!(why.contains(named) && !why.contains("secret"), "{why}");
+        let unit = format!("{INSTALLER_UNIT}{line}\n");
+
+        let why = copy_units(&[&unit], environment, &model_files(), &new_host()).err().unwrap();
+
+        assert!(why.contains(named), "{why}");
+        assert!(!why.contains("secret"), "the value of a flag must not be shown: {why}");
     }
 }
 
@@ -228,11 +234,8 @@ fn data_logs_and_keys_are_not_listed() {
 
     for name in ["bin/kwbase", "lib/lib a.so.1"].into_iter().chain(unlisted) {
         std::fs::create_dir_all(top.join(name).parent().unwrap()).unwrap();
-        std::fs::write(
-            top.join(name),
-            if name == "bin/spare" { "-----BEGIN RSA PRIVATE KEY-----\n" } else { "x" },
-        )
-        .unwrap();
+        let content = if name == "bin/spare" { "-----BEGIN RSA PRIVATE KEY-----\n" } else { "x" };
+        std::fs::write(top.join(name), content).unwrap();
         std::fs::set_permissions(top.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
     symlink("lib a.so.1", top.join("lib/liba.so")).unwrap();
@@ -286,7 +289,8 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     let added = "--max-sql-memory=1GiB --log-dir=/logs --temp-dir=/var/lib/kaiwudb/tmp --no-color";
     assert!(text_of(&recipe, UNIT).contains(&format!("{added}\n")));
     // /var/lib/kaiwudb is the store, below which kwbase creates directories itself.
-    assert!(recipe.paths.contains_key("/logs") && !recipe.paths.contains_key("/var/lib/kaiwudb/tmp"));
+    assert!(recipe.paths.contains_key("/logs"));
+    assert!(!recipe.paths.contains_key("/var/lib/kaiwudb/tmp"));
 
     // The plan shows neither a password nor a value that only the model's environment file has.
     let command = &recipe.command;
@@ -294,22 +298,20 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
         command.starts_with(&format!("{PROGRAM} start --cache=25% --vmodule=[redacted] --certs-dir=/etc/")),
         "{command}"
     );
-    assert!(command.ends_with(added) && !command.contains("hidden"), "{command}");
+    assert!(command.ends_with(added), "{command}");
+    assert!(!command.contains("hidden"), "{command}");
 
     // `*` and `=` need no quotes in a unit.
     host.extra_flags = vec!["--vmodule=raft*=1".to_owned()];
-    assert!(
-        text_of(&copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).unwrap(), UNIT)
-            .contains(" --vmodule=raft*=1\n")
-    );
+    let recipe = copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).unwrap();
+    assert!(text_of(&recipe, UNIT).contains(" --vmodule=raft*=1\n"));
 
-    // An unsupported flag, another cluster name than the model's, and a value that needs quotes are refused.
-    // The refusal shows no value either.
-    for (flag, named) in [
-        ("--tlcp", "have --tlcp"),
-        ("--cluster-name=b", "another --max-offset or"),
-        ("--x=hidden $a", "--x for host db4"),
-    ] {
+    // Each case has a flag that is refused, and a part of the refusal, which shows no value either.
+    let unsupported = ("--tlcp", "have --tlcp");
+    // One message covers both flags that must equal the model's: "another --max-offset or --cluster-name".
+    let differs_from_model = ("--cluster-name=b", "another --max-offset or");
+    let needs_quotes = ("--x=hidden $a", "--x for host db4");
+    for (flag, named) in [unsupported, differs_from_model, needs_quotes] {
         host.extra_flags = vec![flag.to_owned()];
         let why = copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).err().unwrap();
         assert!(why.contains(named) && !why.contains("hidden"), "{why}");
@@ -385,7 +387,9 @@ fn a_container_gets_the_hosts_directories_and_ports() {
 
     // These values are those of the model's compose file.
     let container = container(&recipe.service).unwrap();
-    assert!(container.privileged && container.mounts.len() == 3 && container.tag == "kwdb/kwdb:3.2.1");
+    assert!(container.privileged);
+    assert_eq!(container.mounts.len(), 3);
+    assert_eq!(container.tag, "kwdb/kwdb:3.2.1");
     assert_eq!(recipe.service.limits()[0], "deploy.resources.limits.cpus=1.500");
 }
 
@@ -399,6 +403,7 @@ proptest::proptest! {
         assert_eq!(recipe.service.arguments_on_machine().flags, plain.service.arguments_on_machine().flags);
 
         let copy = text_of(&recipe, compose::FILE);
+        // Line breaks, comments, quotes and the byte order mark all stay.
         for kept in ["\n", "\r", "# 注释", "'", "\"", "\u{feff}"] {
             assert_eq!(copy.matches(kept).count(), model.matches(kept).count(), "{copy}");
         }
@@ -433,7 +438,8 @@ fn a_host_that_does_not_fit_the_container_is_refused() {
         |change: fn(&mut KwbaseHost)| copy_container(compose::tests::INSTALLERS, change).err().unwrap();
     assert!(refusal(|host| host.stores.push(StoreSpec::new("/b"))).contains("one store"));
     assert!(refusal(|host| host.ts_store = vec!["/ts".into()]).contains("would not see --ts-store=/ts"));
-    assert!(refusal(|host| host.program = PROGRAM.into()).contains("needs program ="));
+    let advice_to_set_program = "needs program =";
+    assert!(refusal(|host| host.program = PROGRAM.into()).contains(advice_to_set_program));
 }
 
 #[test]
@@ -442,7 +448,8 @@ fn a_host_with_too_few_cores_or_without_a_time_zone_is_refused() {
         compose::Compose::parse(&compose::tests::INSTALLERS.replace("/dev:/dev", compose::TIME_ZONE_MOUNT));
     let unmet = |reply| super::obstacles::unmet_settings(&file, &Reply::read(reply));
 
-    // The file asks for 1.5 CPUs, and mounts /etc/localtime. Each reply describes the new host.
+    // The file asks for 1.5 CPUs, and mounts /etc/localtime. Each reply lists facts of the new host, each
+    // between the tag `K` and a NUL.
     assert_eq!(unmet("Kcores 2\0"), []);
     assert!(unmet("Kcores 1\0")[0].cure.contains("cpus to at most 1"));
     assert!(unmet("Kcores 2\0Kno-localtime\0")[0].what.contains("/etc/localtime"));
@@ -474,6 +481,8 @@ fn progress_counts_the_bytes_before_each_part() {
 
     // The program is copied in parts of 64 and 1 MiB, and then the image in two halves.
     assert_eq!(mib_left_of_total, [(65, 65), (1, 65), (100, 100), (50, 100)]);
+
+    // The service is set up only after all copies.
     assert_eq!(installation.actions().last(), Some(InstallAction::Service));
 }
 
@@ -522,7 +531,7 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
         "paths": [
             {"path": SYSCTL, "kind": "configuration"},
             {"path": UNIT, "kind": "configuration"},
-            {"path": PROGRAM, "kind": {"program": {"bytes": 65 << 20, "mode": 493}}},
+            {"path": PROGRAM, "kind": {"program": {"bytes": 65 << 20, "mode": 0o755}}},
         ],
     }))
     .unwrap();

@@ -41,7 +41,5 @@ fn a_partitioned_node_is_stopped_once_it_is_reachable_again() {
     let (world, end, _) = cut_when_empty(heals_after_polls);
     assert!(matches!(end, End::Done(_)), "{end:?}");
 
-    let stopped_nodes = [4];
-    let joined_hosts = [];
-    assert_world_matches_end(&world, &stopped_nodes, &joined_hosts, &end);
+    assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
 }

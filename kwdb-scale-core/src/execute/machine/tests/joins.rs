@@ -79,31 +79,40 @@ fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
 
     // The script cleaned up after itself, so nothing has to be restored.
     let (end, restore_count, seconds) = undo_during_join_script(joining(), a_few_polls, &[]);
-    assert!(
-        matches!(end, End::Undone(_)) && restore_count == 0 && seconds > 0,
-        "{restore_count} {seconds} {end:?}"
-    );
+    assert!(matches!(end, End::Undone(_)), "{end:?}");
+    assert_eq!(restore_count, 0);
+    assert!(seconds > 0, "the undo must still wait for the script");
 
     // The script never ends, so the undo stops without restoring anything.
     let (end, restore_count, _) = undo_during_join_script(joining(), for_ever, &leftovers);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!((stopped.reason, restore_count), (StopReason::Deadline, 0), "{stopped:?}");
-    assert!(stopped.message.contains("deploy.sh join on host h8 (process 17) to end"), "{stopped:?}");
+    let waited_for = "deploy.sh join on host h8 (process 17) to end";
+    assert!(stopped.message.contains(waited_for), "{stopped:?}");
 }
 
 /// A scale-out is undone while host h8 cannot tell whether `deploy.sh join` still runs. Every poll finds a
 /// file that the script has left.
 #[test]
 fn undo_waits_before_restoring_if_the_join_script_cannot_be_checked() {
-    let unknown_for_polls = 9999;
+    let for_ever = 9999;
     let leftovers = ["/x on host h8"];
 
     let (end, restore_count, seconds) =
-        undo_during_join_script(Fact::unknown("its /proc is hidden"), unknown_for_polls, &leftovers);
+        undo_during_join_script(Fact::unknown("its /proc is hidden"), for_ever, &leftovers);
     // The undo gives the script 20 s (`JOIN_CLEANUP`) to clean up, and then restores the certificates once.
     // The file is still there afterwards, so it stops without claiming success.
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
-    assert!(restore_count == 1 && seconds >= 20, "{restore_count} after {seconds} s");
+    assert_eq!(restore_count, 1);
+    assert!(seconds >= 20, "{seconds} s");
+}
+
+/// Appends a failed outcome to a journal that ends with an intent.
+fn record_failure_of_last_action(run: &mut Run) {
+    let last = run.store.records.len() - 1;
+    let Record::Intent { step, .. } = run.store.records[last] else { panic!("{:?}", run.store.records) };
+    let failed = ActResult::Failed { kind: PortErrorKind::CommandFailed, message: "KeyMismatch".into() };
+    run.store.records.push(Record::Outcome { step, result: failed });
 }
 
 /// The node failed to start, perhaps because of the new certificates. The old ones are restored once the
@@ -115,11 +124,7 @@ fn undo_restores_certificates_after_a_failed_start() {
         let mut run = interrupted_start(&world, Certificates::Issue);
 
         // The journal has installed certificates on host h8, and ends with the intent to start its node.
-        // Record that this start has failed.
-        let last = run.store.records.len() - 1;
-        let failed = ActResult::Failed { kind: PortErrorKind::CommandFailed, message: "KeyMismatch".into() };
-        let Record::Intent { step, .. } = run.store.records[last] else { panic!("{:?}", run.store.records) };
-        run.store.records.push(Record::Outcome { step, result: failed });
+        record_failure_of_last_action(&mut run);
         run.resume();
 
         world.hides_running_actions = hides_running_actions;
@@ -132,8 +137,9 @@ fn undo_restores_certificates_after_a_failed_start() {
         let (_, end, records) = run.run(&[Mishap::CancelUndo]);
         let End::Undone(lines) = end else { panic!("{end:?}") };
 
+        let new_certificates_stay = "made for host h8 stay there";
         let (expected_restores, words) = if hides_running_actions {
-            (0, "made for host h8 stay there")
+            (0, new_certificates_stay)
         } else {
             (1, "the certificates of host h8 are as they were before")
         };
@@ -164,9 +170,7 @@ fn executes_alternating_joins_and_removals() {
     let (world, end, records) = Run::new(world, plan).run(&[]);
 
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    let stopped_nodes = [4, 5];
-    let joined_hosts = [8, 9];
-    assert_world_matches_end(&world, &stopped_nodes, &joined_hosts, &end);
+    assert_world_matches_end(&world, LeavingNodes(&[4, 5]), JoiningHosts(&[8, 9]), &end);
 
     let acts = records.iter().filter_map(|record| match record {
         Record::Intent { act: Act::Start { .. }, .. } => Some("start"),

@@ -73,9 +73,20 @@ fn run_with_step(mut world: World, plan: Plan, before_action: fn(&mut World)) ->
     (records, waits)
 }
 
+/// The ids of the nodes that a plan removes.
+struct LeavingNodes<'a>(&'a [u32]);
+
+/// The numbers of the hosts that a plan adds.
+struct JoiningHosts<'a>(&'a [u32]);
+
 /// Asserts that `end` tells the truth. If it is done, the `leaving` nodes are marked, empty and down, and the
 /// `joined` hosts run members. If it is undone, no action is still in flight.
-fn assert_world_matches_end(world: &World, leaving: &[u32], joined: &[u32], end: &End) {
+fn assert_world_matches_end(
+    world: &World,
+    LeavingNodes(leaving): LeavingNodes<'_>,
+    JoiningHosts(joined): JoiningHosts<'_>,
+    end: &End,
+) {
     if matches!(end, End::Done(_)) {
         for l in leaving {
             assert!(!world.nodes[l].up && world.nodes[l].is_marked && world.replicas(*l) == 0);
@@ -109,7 +120,7 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         let (world, end, records) = run.run(&[]);
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        assert_world_matches_end(&world, &[4], &[], &end);
+        assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
         let has_failed = |r: &&Record| matches!(r, Record::Outcome { result: ActResult::Failed { .. }, .. });
         let tries = records.iter().filter(has_failed).count();
         // Three attempts come at once. The pauses between later ones double from 2 s.
@@ -126,7 +137,8 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
 
         let (world, end, _) = run.run(&[]);
 
-        // An action is retried for four times its deadline of 30 s. The unreachable host says "refused".
+        // An action is retried for four times its deadline of 30 s. The message has the number of attempts,
+        // those 2 minutes, and the error of the unreachable host, "refused".
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
         assert!(stopped.message.contains("times in 2m: refused"), "{}", stopped.message);
@@ -142,7 +154,7 @@ fn scale_in_and_scale_out_succeed_without_faults() {
     let plan = make_plan(&world, Goal::ScaleIn { nodes });
     let (world, end, records) = Run::new(world, plan).run(&[]);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    assert_world_matches_end(&world, &[4, 5], &[], &end);
+    assert_world_matches_end(&world, LeavingNodes(&[4, 5]), JoiningHosts(&[]), &end);
     let marks = records.iter().filter(|r| matches!(r, Record::Intent { act: Act::Mark { .. }, .. })).count();
     assert_eq!(marks, 1, "all targets are marked in one command");
 
@@ -150,7 +162,7 @@ fn scale_in_and_scale_out_succeed_without_faults() {
     let plan = make_plan(&World::new(3), Goal::ScaleOut { hosts: vec![host(7), host(8)] });
     let (world, end, _) = Run::new(World::new(3), plan).run(&[]);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    assert_world_matches_end(&world, &[], &[7, 8], &end);
+    assert_world_matches_end(&world, LeavingNodes(&[]), JoiningHosts(&[7, 8]), &end);
 }
 
 #[test]
@@ -161,7 +173,7 @@ fn scale_in_marks_its_nodes_in_batches() {
     let plan = make_plan_with(options, &world, Goal::ScaleIn { nodes });
     let (world, end, records) = Run::new(world, plan).run(&[]);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    assert_world_matches_end(&world, &[4, 5, 6], &[], &end);
+    assert_world_matches_end(&world, LeavingNodes(&[4, 5, 6]), JoiningHosts(&[]), &end);
     let marked = records.iter().filter_map(|r| match r {
         Record::Intent { act: Act::Mark { nodes }, .. } => Some(nodes.len()),
         _ => None,
@@ -194,20 +206,22 @@ fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
     world.queue = queue;
     let began = world.now;
     let (world, end, _) = Run::new(world, plan).run(&[]);
-    assert_world_matches_end(&world, &[4], &[], &end);
+    assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
     (world.now.duration_since(began).as_secs(), world, end)
 }
 
 /// `Pace::Server` leaves all moves to KWDB. The other paces ask its replicate queues to process ranges.
 #[test]
 fn requests_to_process_ranges_speed_up_a_scale_in() {
-    let (unaided, world, end) = scale_in_at(Pace::Server, Queue::Works);
-    assert!(world.asked.is_empty() && matches!(end, End::Done(_)), "{end:?}");
+    let (unaided_secs, world, end) = scale_in_at(Pace::Server, Queue::Works);
+    assert!(world.asked.is_empty());
+    assert!(matches!(end, End::Done(_)), "{end:?}");
 
     for pace in [Pace::Tail, Pace::Full] {
-        let (quick, world, end) = scale_in_at(pace, Queue::Works);
+        let (secs, world, end) = scale_in_at(pace, Queue::Works);
         let asked = world.asked.len();
-        assert!(quick < unaided && asked > 0, "{pace:?}: {quick} s of {unaided} s, {asked} asked");
+        assert!(secs < unaided_secs, "{pace:?}: {secs} s of {unaided_secs} s");
+        assert!(asked > 0, "{pace:?}");
         assert!(matches!(end, End::Done(_)), "{end:?}");
         let reported = format!("{asked} requests to process a range");
         assert!(world.details.iter().any(|line| line.contains(&reported)), "{:?}", world.details);
@@ -225,10 +239,8 @@ fn requests_to_process_ranges_speed_up_a_scale_in() {
     ] {
         let (_, world, end) = scale_in_at(Pace::Full, queue.clone());
         let asked = world.asked.len();
-        assert!(
-            matches!(end, End::Done(_)) && asked < flood_of_requests,
-            "{queue:?}: {asked} asked, {end:?}"
-        );
+        assert!(matches!(end, End::Done(_)), "{queue:?}: {end:?}");
+        assert!(asked < flood_of_requests, "{queue:?}: {asked} asked");
         assert_eq!(asked == 0, queue == Queue::Absent, "{queue:?}: {asked} asked");
     }
 }
@@ -285,8 +297,9 @@ fn an_outage_is_reported_at_once_with_each_error() {
     // The very first wait after the start says that no member answers, quotes their errors, and names the
     // start as a possible cause.
     let waiting_for = &waits[0];
+    let no_member_has_answered = "none has since";
     for words in [
-        "none has since",
+        no_member_has_answered,
         "this machine may be cut off",
         address(&host(1)).as_str(),
         "stop the node that was just started on host h7 first",
@@ -315,10 +328,9 @@ fn sends_fewer_requests_while_the_replicate_queues_grow() {
     let with_steady_queues = count_requests(false);
     let with_growing_queues = count_requests(true);
 
-    assert!(
-        with_growing_queues > 0 && with_growing_queues * 2 <= with_steady_queues,
-        "{with_growing_queues} of {with_steady_queues}"
-    );
+    assert!(with_growing_queues > 0, "the requests must not stop altogether");
+    let is_at_most_half = with_growing_queues * 2 <= with_steady_queues;
+    assert!(is_at_most_half, "{with_growing_queues} of {with_steady_queues}");
 }
 
 /// With a fifth node, ranges with a replication factor of five need two more replicas. Each gets them when
@@ -334,7 +346,7 @@ fn requests_to_process_ranges_speed_up_a_scale_out() {
         let began = world.now;
 
         let (world, end, _) = Run::new(world, plan).run(&[]);
-        assert_world_matches_end(&world, &[], &[7], &end);
+        assert_world_matches_end(&world, LeavingNodes(&[]), JoiningHosts(&[7]), &end);
         assert!(matches!(end, End::Done(_)), "{end:?}");
         (world.now.duration_since(began).as_secs(), world.asked.len())
     };
@@ -384,7 +396,7 @@ fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning(
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Refused);
     assert!(stopped.evidence.iter().any(|e| e.contains("node 2: class: was member, is dead")), "{stopped:?}");
-    assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })));
+    assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })), "no action has begun");
     assert!(!after.nodes[&5].is_marked, "node 5 must not be marked");
 }
 
@@ -402,7 +414,7 @@ fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
     assert_eq!(stopped.reason, StopReason::Refused, "{stopped:?}");
     assert!(stopped.evidence.iter().any(|e| e.contains("node 1: class: was member, is dead")), "{stopped:?}");
     assert!(records.contains(&Record::Admitted), "the preflight had passed");
-    assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })));
+    assert!(!records.iter().any(|r| matches!(r, Record::Intent { .. })), "no action has begun");
     assert!(!after.nodes[&5].is_marked, "node 5 must not be marked");
 }
 
@@ -448,8 +460,8 @@ fn undo_waits_for_a_decommission_command_in_flight() {
         let (world, end, records) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
 
         assert!(matches!(end, End::Undone(_)), "{end:?}");
-        assert_world_matches_end(&world, &[4], &[], &end);
-        assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "the mark is left");
+        assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
+        assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
         let is_recommission = |r: &&Record| matches!(r, Record::Intent { act: Act::Recommission { .. }, .. });
         assert_eq!(records.iter().filter(is_recommission).count(), 1);
     }
@@ -485,7 +497,7 @@ fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
 
     assert!(matches!(end, End::Undone(_)), "{end:?}");
-    assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "the mark is left");
+    assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
 }
 
 /// A caller can drive an operation with the public function `step`, in place of the machine that `Run`
@@ -497,12 +509,14 @@ fn public_step_writes_the_same_records_and_fails_a_hook() {
 
     let plan = make_plan(&world, goal.clone());
     let (_, _, records) = Run::new(world.clone(), plan.clone()).run(&[]);
+    let no_disturbance: fn(&mut World) = |_| {};
+    let (records_of_step, _) = run_with_step(world.clone(), plan, no_disturbance);
     // Only the first record is missing: `step` does not write `Begun`.
-    assert_eq!(run_with_step(world.clone(), plan, |_| {}).0, records[1..]);
+    assert_eq!(records_of_step, records[1..]);
 
     // `step` has no effect that runs a hook, so a plan with hooks stops at the first one.
     let plan = make_plan(&world, with_hooks(goal));
-    let (records, _) = run_with_step(world, plan, |_| {});
+    let (records, _) = run_with_step(world, plan, no_disturbance);
     let Some(Record::Ended { end }) = records.last() else { panic!("{records:?}") };
     assert_eq!(stop_reason(end), Some(StopReason::Hook));
 }

@@ -59,12 +59,8 @@ fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
     assert_eq!(overlaps(&older, &newer), [format!("the setting {RATE}")]);
 
     // The older one restores it.
-    older
-        .apply(&Record::Intent {
-            step: 0,
-            act: Act::RestoreSetting { name: RATE.to_owned(), value: "8 MiB".to_owned() },
-        })
-        .unwrap();
+    let restore_rate = Act::RestoreSetting { name: RATE.to_owned(), value: "8 MiB".to_owned() };
+    older.apply(&Record::Intent { step: 0, act: restore_rate }).unwrap();
     older.apply(&Record::Outcome { step: 0, result: ActResult::Done(String::new()) }).unwrap();
     assert_eq!(overlaps(&older, &newer), [""; 0], "it is put back already");
 }

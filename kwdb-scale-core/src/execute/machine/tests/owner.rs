@@ -28,7 +28,7 @@ fn resume_and_undo_disable_the_service_after_a_crash_during_the_stop() {
     // A resume finishes the removal. `assert_world_matches_end` checks that the service is disabled.
     let (world, end, _) = killed_in_stop(Event::Start, Host::Reachable);
     assert!(matches!(end, End::Done(_)), "{end:?}");
-    assert_world_matches_end(&world, &[4], &[], &end);
+    assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
 
     // An undo cannot bring a stopped node back, so it disables the service too.
     let (world, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Reachable);
@@ -49,11 +49,8 @@ fn reports_a_service_that_cannot_be_disabled() {
     // An undo finishes, but warns of the service.
     let (_, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Unreachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
-    assert!(
-        notes[0].contains("something may start node 4 again on host h4")
-            && notes[0].contains("no answer in time"),
-        "{notes:?}"
-    );
+    assert!(notes[0].contains("something may start node 4 again on host h4"), "{notes:?}");
+    assert!(notes[0].contains("no answer in time"), "{notes:?}");
 }
 
 /// The host's report is wrong or missing. The members see node 4 live, and that decides.
@@ -68,7 +65,7 @@ fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
         // This asserts that node 4 is really down.
-        assert_world_matches_end(&world, &[4], &[], &end);
+        assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
     }
 }
 

@@ -83,13 +83,14 @@ fn after_the_mark(mishap: Mishap) -> Vec<Mishap> {
 #[ignore = "slow"]
 fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
     let undo = after_the_mark(Mishap::CancelUndo);
-    let pause = after_the_mark(Mishap::Pause(0));
+    let due_in_seconds = 0;
+    let pause = after_the_mark(Mishap::Pause(due_in_seconds));
 
     for (start, mishaps) in
         [(replacement_run as fn() -> Run, vec![]), (shrinking_run, undo), (shrinking_run, pause)]
     {
         let (_, undisturbed, records) = start().run(&mishaps);
-        assert_ne!(stop_reason(&undisturbed), Some(StopReason::Refused));
+        assert_ne!(stop_reason(&undisturbed), Some(StopReason::Refused), "a refused run would test nothing");
 
         for (index, trouble) in (1..records.len()).flat_map(|index| TROUBLES.map(|trouble| (index, trouble)))
         {
@@ -147,7 +148,8 @@ fn guard_recommissions_without_a_record_and_a_lease() {
     mishaps.push(Mishap::KillStaying);
 
     let (world, end, _) = shrinking_run().run(&mishaps);
-    assert!(end.to_string().contains("were recommissioned") && !world.nodes[&5].is_marked, "{end}");
+    assert!(end.to_string().contains("were recommissioned"), "{end}");
+    assert!(!world.nodes[&5].is_marked, "{end}");
 }
 
 /// A member dies while the shared store is down, so the guard recommissions the leaving node. Meanwhile
@@ -219,7 +221,8 @@ fn scale_in_stalls_whenever_the_allocator_stops() {
         let (world, end, _) = shrinking_run().run(&mishaps);
         if world.ranges.iter().any(|replicas| replicas.len() > 3) {
             assert_eq!(stop_reason(&end), Some(StopReason::Stalled), "{end}");
-            stalls_with_an_empty_node += usize::from(!world.ranges.concat().contains(&5));
+            let is_node_5_empty = !world.ranges.concat().contains(&5);
+            stalls_with_an_empty_node += usize::from(is_node_5_empty);
         }
     }
     // At least one run must have stalled with no replica left on node 5.
@@ -237,8 +240,11 @@ fn action_whose_record_has_failed_is_not_reported() {
 
     let mut run = replacement_run();
     run.store.trouble_at_record = Some((stop.unwrap(), Trouble::Outage));
-    let end = run.run(&[]).1.to_string();
-    assert!(end.contains("stays marked") && !end.contains("told to stop"), "{end}");
+    let (_, end, _) = run.run(&[]);
+
+    let text = end.to_string();
+    assert!(text.contains("stays marked"), "{text}");
+    assert!(!text.contains("told to stop"), "{text}");
 }
 
 proptest! {
@@ -263,7 +269,7 @@ proptest! {
         let leaving: Vec<u32> = plan.leaving.iter().map(|l| l.node.0).collect();
 
         let (world, end, _) = Run::new(world, plan).run(&mishaps);
-        assert_world_matches_end(&world, &leaving, &[], &end);
+        assert_world_matches_end(&world, LeavingNodes(&leaving), JoiningHosts(&[]), &end);
     }
 
     /// Node 5 leaves, and the journal or the lock fails at a random record. `Run` itself asserts that every
@@ -278,7 +284,7 @@ proptest! {
         run.store.is_shared = is_shared;
         run.store.trouble_at_record = Some(trouble_at_record);
         let (world, end, _) = run.run(&mishaps);
-        assert_world_matches_end(&world, &[5], &[], &end);
+        assert_world_matches_end(&world, LeavingNodes(&[5]), JoiningHosts(&[]), &end);
     }
 
     /// `Run` asserts the safety rules at every action. Host 8 replaces node 4.
@@ -292,6 +298,6 @@ proptest! {
         let plan = make_plan(&world, Goal::Replace { nodes, hosts: vec![host(8)] });
 
         let (world, end, _) = Run::new(world, plan).run(&mishaps);
-        assert_world_matches_end(&world, &[4], &[8], &end);
+        assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[8]), &end);
     }
 }

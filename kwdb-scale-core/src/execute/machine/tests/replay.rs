@@ -33,9 +33,11 @@ fn undo_for_a_repair_stays_one() {
 #[test]
 fn mark_that_has_timed_out_may_still_arrive() {
     let timeout = ActResult::Failed { kind: PortErrorKind::Deadline, message: String::new() };
-    assert!(replay(&[intent(Act::Mark { nodes: vec![NODE] }), outcome(timeout)]).has_unanswered_mark);
+    let ledger = replay(&[intent(Act::Mark { nodes: vec![NODE] }), outcome(timeout)]);
+    assert!(ledger.has_unanswered_mark);
 }
 
+/// The recommission has an intent but no outcome in the journal, so it may or may not have cleared the mark.
 #[test]
 fn request_for_a_recommission_puts_a_mark_in_doubt() {
     let mut ledger =
@@ -51,10 +53,10 @@ fn request_for_a_recommission_puts_a_mark_in_doubt() {
 fn mark_of_a_dead_node_keeps_its_count() {
     let replicas = 7;
     let counted = ActResult::Counted([(NODE, replicas)].into());
-    assert_eq!(
-        replay(&[intent(Act::MarkGone { nodes: vec![NODE] }), outcome(counted)]).held,
-        [(NODE, replicas)].into()
-    );
+
+    let ledger = replay(&[intent(Act::MarkGone { nodes: vec![NODE] }), outcome(counted)]);
+
+    assert_eq!(ledger.held, [(NODE, replicas)].into());
 }
 
 /// A change from "first" to "ours" is interrupted and repeated. The value to restore stays "first", unless

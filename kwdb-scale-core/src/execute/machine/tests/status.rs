@@ -44,8 +44,8 @@ fn node_is_not_stopped_while_one_member_still_counts_replicas_on_it() {
 
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
-        let words = format!("h4 (node 4) to show no replicas (h{member}:26257 reports 3)");
-        assert!(stopped.message.contains(&words), "{stopped:?}");
+        let waited_for = format!("h4 (node 4) to show no replicas (h{member}:26257 reports 3)");
+        assert!(stopped.message.contains(&waited_for), "{stopped:?}");
 
         // The node is empty, but it stays marked and running.
         assert!(world.nodes[&4].up && world.nodes[&4].is_marked && world.replicas(4) == 0);

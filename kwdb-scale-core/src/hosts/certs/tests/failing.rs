@@ -149,12 +149,16 @@ async fn a_failed_installation_removes_the_staged_files() {
 
         let (error, look) = install(&machine, LocalShell::default()).await;
 
+        // n5 is the machine's host name.
         assert!(error.to_string().starts_with("kwbase installation of certificates on n5"), "{error}");
         assert!(!error.kind().may_have_been_done(), "{error:?}");
         assert_eq!((look.leftovers, look.state), (vec![], CertificateState::Untouched));
         let beside = fs::read_dir(machine.root.join("etc")).unwrap().count();
-        assert_eq!(beside, 1, "what was in the way, alone");
-        assert!(machine.dir().is_symlink() == link && (link || machine.dir().is_file()));
+        assert_eq!(beside, 1, "only the file or link that was in the way is left");
+        assert_eq!(machine.dir().is_symlink(), link);
+        if !link {
+            assert!(machine.dir().is_file());
+        }
     }
 
     // The rollback fails too: its script exits with 1 (`None`), or the host is unreachable. The error must
@@ -164,7 +168,8 @@ async fn a_failed_installation_removes_the_staged_files() {
         [(None, PortErrorKind::Other), (Some(PortErrorKind::Unreachable), PortErrorKind::ConnectionLost)]
     {
         let machine = Machine::new(&format!("in the way {expected_kind:?}"));
-        block_directory(&machine, false);
+        let link = false;
+        block_directory(&machine, link);
 
         let (error, look) =
             install(&machine, LocalShell { fails: Some(("restore", kind)), ..LocalShell::default() }).await;
@@ -205,6 +210,7 @@ async fn a_lost_connection_leaves_no_temporary_keys() {
                 "issue" => machine.issuer().issue(&order).await.is_ok(),
                 "archive" => machine.issuer().archive(&order).await.is_ok(),
                 _ => {
+                    // Both kinds of staging use the verb `stage`, and both must fail.
                     machine.directory().stage(&set, DEFAULT_OWNER).await.is_ok()
                         || machine
                             .directory()

@@ -14,11 +14,12 @@ async fn issuing_certificates_leaves_no_temporary_files() {
 
     let set = issuer.issue(&order(&["10.0.0.5", "n5.example.com"])).await.unwrap();
     assert_eq!(set.faults(&order(&["10.0.0.5"])), Vec::<String>::new());
-    assert!(set.faults(&order(&["10.0.0.6"]))[0].contains("10.0.0.6"));
+    assert!(set.faults(&order(&["10.0.0.6"]))[0].contains("10.0.0.6"), "this address is not covered");
     assert!(!format!("{set:?}").contains("PRIVATE KEY"));
     assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
     let log = fs::read_to_string(machine.root.join("log")).unwrap();
-    assert!(log.contains("-- 10.0.0.5 n5.example.com") && log.contains("-- root"), "{log}");
+    assert!(log.contains("-- 10.0.0.5 n5.example.com"), "the names for create-node: {log}");
+    assert!(log.contains("-- root"), "the user for create-client: {log}");
 
     // A failure leaves nothing either. The file `broken` makes the fake kwbase fail.
     fs::write(machine.root.join("broken"), "").unwrap();
@@ -92,7 +93,9 @@ async fn inspecting_the_ca_reports_a_bad_key_or_program() {
     // No key file.
     fs::remove_file(machine.root.join("ca/ca.key")).unwrap();
     let found = look().await;
-    assert_eq!((found.can_sign, found.key, found.key_mode), (Fact::Known(false), None, None));
+    assert_eq!(found.can_sign, Fact::Known(false));
+    assert_eq!(found.key, None);
+    assert_eq!(found.key_mode, None);
 
     // The program fails, then is not executable, and then is missing.
     let program = machine.root.join("kwbase");

@@ -244,7 +244,8 @@ async fn certificates_are_installed_and_restored() {
 
         // The old set is from another CA, whose key must go with it.
         let drop_ca_key = has_old_set;
-        directory.commit(drop_ca_key, !has_old_set).await.unwrap();
+        let had_no_certificates = !has_old_set;
+        directory.commit(drop_ca_key, had_no_certificates).await.unwrap();
         machine.assert_has_new_set();
         let look = directory.inspect(None).await.unwrap();
         assert_eq!(look.key_faults(), Vec::<String>::new());
@@ -252,6 +253,7 @@ async fn certificates_are_installed_and_restored() {
 
         if has_old_set {
             assert_eq!(look.state, CertificateState::Installed);
+            // The old set is kept in a backup directory that only its owner can read.
             assert_eq!(fs::metadata(machine.beside("old")).unwrap().permissions().mode() & 0o777, 0o700);
             assert_eq!(fs::read_to_string(machine.beside("old").join("ca.key")).unwrap(), "old ca.key");
         } else {
@@ -263,12 +265,12 @@ async fn certificates_are_installed_and_restored() {
 
         // Installing again is harmless, and keeps the backup of the oldest set.
         directory.stage(&set, DEFAULT_OWNER).await.unwrap();
-        directory.commit(SAME_CA, !has_old_set).await.unwrap();
+        directory.commit(SAME_CA, had_no_certificates).await.unwrap();
         machine.assert_has_new_set();
 
         // A restore may be repeated.
         for _ in 0..2 {
-            directory.restore(!has_old_set, WITHOUT_CA_KEY, None).await.unwrap();
+            directory.restore(had_no_certificates, WITHOUT_CA_KEY, None).await.unwrap();
             if has_old_set {
                 machine.assert_has_old_set()
             } else {
@@ -289,7 +291,9 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
 
     // A commit flushes twice. A fake `sync` logs `-f`, or `all` if it has no argument. Only if it rejects
     // `-f` are all file systems flushed.
-    for (supports_f, expected) in [("true", "-f -f"), ("false", "-f all -f all")] {
+    let accepts_f = ("true", "-f -f");
+    let rejects_f = ("false", "-f all -f all");
+    for (supports_f, expected) in [accepts_f, rejects_f] {
         let fake_sync = format!("#!/bin/sh\necho \"${{1:-all}}\" >>\"$0.log\"\n[ $# = 0 ] || {supports_f}\n");
         crate::testing::programs::write_program(&bin.join("sync"), &fake_sync).unwrap();
 
@@ -316,7 +320,8 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
     // Creates the directory for new certificates, as a script in another container did `age` seconds ago.
     let leave_staging_of_age = |age: u64| {
         fs::create_dir(&new).unwrap();
-        fs::write(new.join("pid"), "1 pid:[4026539999]\n").unwrap();
+        let pid_and_namespace = "1 pid:[4026539999]\n";
+        fs::write(new.join("pid"), pid_and_namespace).unwrap();
         let written = std::time::SystemTime::now() - Duration::from_secs(age);
         fs::File::options().write(true).open(new.join("pid")).unwrap().set_modified(written).unwrap();
     };
@@ -329,11 +334,11 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
         directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
 
         // Only the wait for the recent run is asserted, because the script itself may be slow.
-        assert!(
-            !waits || begun.elapsed() > Duration::from_millis(1500),
-            "{age} s old: {:?}",
-            begun.elapsed()
-        );
+        if waits {
+            let waited = begun.elapsed();
+            let half_of_the_wait = Duration::from_millis(1500);
+            assert!(waited > half_of_the_wait, "{age} s old: {waited:?}");
+        }
         assert!(!new.exists());
         machine.assert_has_old_set();
     }
@@ -444,14 +449,13 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
                 assert_eq!(left.len(), usize::from(created.is_some()), "{left:?}");
             }
 
+            let etc_existed = before != "nothing";
+            let directory_existed = before == "directory";
             // A restore may be repeated.
             for _ in 0..2 {
                 directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, created).await.unwrap();
-                assert_eq!(
-                    (etc.exists(), machine.dir().exists()),
-                    (before != "nothing", before == "directory"),
-                    "{interrupted_at} {before}"
-                );
+                assert_eq!(etc.exists(), etc_existed, "{interrupted_at} {before}");
+                assert_eq!(machine.dir().exists(), directory_existed, "{interrupted_at} {before}");
             }
             assert_eq!(
                 directory.inspect(created).await.unwrap().leftovers,
@@ -516,6 +520,7 @@ async fn a_second_staging_waits_for_the_first() {
     let subcommands: Vec<&str> = log.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     assert_eq!(subcommands, ["create-node", "create-client", "create-node", "create-client"]);
 
+    // The staged set can be put into use, and neither run has left anything behind.
     machine.directory().commit(SAME_CA, NO_OLD_SET).await.unwrap();
     assert!(machine.directory().inspect(None).await.unwrap().leftovers.is_empty());
 }
@@ -540,20 +545,23 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         assert!(!machine.dir().join(archive::NAME).exists());
         assert_eq!(directory.inspect(None).await.unwrap().key_faults(), Vec::<String>::new());
 
+        // The host had no certificates before, so an undo leaves none.
         directory.restore(NO_OLD_SET, keep_ca_key, None).await.unwrap();
         assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
 
         // Upload the archive as the file that `deploy.sh join` reads.
         let dir = machine.root.join("tmp").display().to_string();
         let deadline = Duration::from_secs(20);
-        put_archive(&machine.transport, &machine.host, &dir, (&archive, "kaiwudb"), TAG, deadline)
-            .await
-            .unwrap();
+        let owner = "kaiwudb";
+        let upload_to = async |dir: &str| {
+            put_archive(&machine.transport, &machine.host, dir, (&archive, owner), TAG, deadline).await
+        };
+        upload_to(&dir).await.unwrap();
         let file = machine.root.join("tmp").join(archive::NAME);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(Archive::open(&fs::read(&file).unwrap()).unwrap(), archive);
 
-        // The archive is inspected on the host, and its files belong to the management user.
+        // Returns whether the host has the archive, and its faults. Asserts that no temporary file is left.
         let inspect_archive = async |dir: &str, authority: &str| {
             let found =
                 find_archive(&machine.transport, &machine.host, dir, (TAG, authority), deadline).await;
@@ -562,9 +570,12 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
             (found.exists, found.faults.join("\n"))
         };
         assert_eq!(inspect_archive(&dir, &archive.authority().fingerprint).await, (true, String::new()));
-        // Expect the fingerprint of some other CA.
-        let (exists, faults) = inspect_archive(&dir, &"cd".repeat(32)).await;
+
+        let other_fingerprint = "cd".repeat(32);
+        let (exists, faults) = inspect_archive(&dir, &other_fingerprint).await;
         assert!(exists && faults.contains("different CA"), "{faults}");
+
+        // Both files in the archive belong to `owner`, which tar lists as user/group.
         let listed = std::process::Command::new("tar").arg("-tvzf").arg(&file).output().unwrap().stdout;
         let listed = String::from_utf8(listed).unwrap();
         assert_eq!(listed.matches("kaiwudb/kaiwudb").count(), 2, "{listed}");
@@ -593,18 +604,7 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
 
         // An upload does not create its directory.
         let missing_dir = machine.root.join("none").display().to_string();
-        assert!(
-            put_archive(
-                &machine.transport,
-                &machine.host,
-                &missing_dir,
-                (&archive, "kaiwudb"),
-                TAG,
-                deadline
-            )
-            .await
-            .is_err()
-        );
+        assert!(upload_to(&missing_dir).await.is_err());
     }
 }
 
@@ -660,7 +660,7 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
     for entry in bad {
         let refused = Archive::open(&packed(&[good[0], good[1], *entry])).unwrap_err();
         assert!(matches!(refused, ArchiveError::Refused { .. }), "{}: {refused:?}", entry.0);
-        assert!(!refused.to_string().contains('\n'));
+        assert!(!refused.to_string().contains('\n'), "the message must be one line");
     }
 
     // The CA is incomplete or invalid.
@@ -670,12 +670,15 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
     let other = [good[1], ("ca.crt", Kind::Regular, b"-----BEGIN CERTIFICATE-----".as_slice())];
     assert!(matches!(Archive::open(&packed(&other)), Err(ArchiveError::Authority(_))));
 
-    // A truncated archive, other formats, a decompression bomb, and too many files.
+    // These are not complete tar.gz files.
     let whole = packed(&good);
-    for bytes in [&whole[..whole.len() / 2], b"", b"PK\x03\x04", ca.as_bytes()] {
+    let truncated = &whole[..whole.len() / 2];
+    let zip_header = b"PK\x03\x04";
+    for bytes in [truncated, b"", zip_header, ca.as_bytes()] {
         assert!(Archive::open(bytes).is_err());
     }
 
+    // A small file that unpacks to 64 MiB.
     let mut bomb = GzEncoder::new(Vec::new(), Compression::best());
     for _ in 0..64 {
         bomb.write_all(&vec![0; 1 << 20]).unwrap();

@@ -55,6 +55,10 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
         installation_with(|reply| add_archive(tls(reply))).check_can_join(&host, &secure, &multi).is_ok()
     );
 
+    let directory_is_not_writable = "cannot create a file in /opt/k, where the script's";
+    let first_line_of_mode_is_invalid = "line 1";
+    let archive_is_missing = "exactly this name";
+
     // Each case has an edit of the reply, the host's configuration, and a part of the refusal. The tags are
     // `D` deploy.sh, `H` the user, `I` the unit, `S` sudo, `O` write access, `P` the main pid, `M` the MODE
     // file, `W` the certificate directory, `K` the store's key, and `A` the archive.
@@ -66,19 +70,15 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
         (&|reply| reply.replace("I+", "I-"), &insecure, "deploy.sh install"),
         (&|reply| reply.replace("S+", "S-"), &insecure, "without a password"),
         (&|reply| reply.replace("S+", "S0"), &insecure, "sudo is not installed"),
-        (
-            &|reply| reply.replace("D+", "D+\0O-"),
-            &insecure,
-            "cannot create a file in /opt/k, where the script's",
-        ),
+        (&|reply| reply.replace("D+", "D+\0O-"), &insecure, directory_is_not_writable),
         (&|reply| reply.replace("P0", "P"), &insecure, "systemd"),
         (&|reply| reply.replace("P0", "P17"), &insecure, "runs there already"),
         (&|reply| reply.replace("multi-", "single-"), &insecure, "start-single-replica"),
-        (&|reply| reply.replace("Mbare", "Mvm"), &insecure, "line 1"),
+        (&|reply| reply.replace("Mbare", "Mvm"), &insecure, first_line_of_mode_is_invalid),
         (&|reply| reply.replace("10.0.0.4", "10.0.0.9"), &insecure, "10.0.0.9:26257"),
         (&tls, &insecure, "installed secure"),
         (&|reply| reply, &secure, "installed insecure"),
-        (&tls, &secure, "exactly this name"),
+        (&tls, &secure, archive_is_missing),
         (
             &|reply| add_archive(tls(reply)).replace("W+", "W-"),
             &secure,
@@ -98,8 +98,10 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
 
     // A container also needs an answer from docker (`G`), and script(1) (`T+`).
     let container = |reply: String| reply.replace("Mbare", "Mcontainer");
-    for (more, kind) in [("T+", PortErrorKind::Denied), ("T-\0G", PortErrorKind::Unsupported)] {
-        let error = installation_with(|reply| container(reply).replace("T+", more))
+    let docker_does_not_answer = ("T+", PortErrorKind::Denied);
+    let script_is_missing = ("T-\0G", PortErrorKind::Unsupported);
+    for (items, kind) in [docker_does_not_answer, script_is_missing] {
+        let error = installation_with(|reply| container(reply).replace("T+", items))
             .check_can_join(&host, &insecure, &multi);
         assert_eq!(error.unwrap_err().kind(), kind);
     }
@@ -141,13 +143,13 @@ fn a_container_installation_is_checked_by_its_compose_file() {
     };
     // A host must have an `exec_prefix` exactly if it is installed as a container.
     assert!(unfit(&|reply| reply, &bare).contains("give it exec_prefix = [\"docker\", \"exec\""));
-    assert!(
-        sound_installation().facts(&host, &inside).unfit.join("").contains("it is a bare-metal installation")
-    );
+    let bare_with_prefix = sound_installation().facts(&host, &inside);
+    assert!(bare_with_prefix.unfit.join("").contains("it is a bare-metal installation"));
 
+    let store_differs_from_configuration = "its data in /data and the host is configured";
     // Each case edits the reply, and names a part of the fault. The unknown tag `Y` drops an item.
     for (from, to, words) in [
-        ("\n/var/lib/kaiwudb", "\n/data", "its data in /data and the host is configured"),
+        ("\n/var/lib/kaiwudb", "\n/data", store_differs_from_configuration),
         ("- /var/lib/kaiwudb", "- /data", "its docker-compose.yml mounts /data as its store"),
         ("\0F", "\0Y", "its docker-compose.yml cannot be read"),
         ("argv[]=/usr/bin/docker-compose", "argv[]=/opt/node.sh", "does not run docker-compose"),
@@ -157,8 +159,8 @@ fn a_container_installation_is_checked_by_its_compose_file() {
     }
 
     // The container runs without its unit, as after a manual `docker-compose up`.
-    let error = installation_with(|reply| container(reply).replace("\0G", "\0GUp 3 days"));
-    let error = error.check_can_join(&host, &inside, &StartMode::MultiReplica).unwrap_err();
+    let running = installation_with(|reply| container(reply).replace("\0G", "\0GUp 3 days"));
+    let error = running.check_can_join(&host, &inside, &StartMode::MultiReplica).unwrap_err();
     assert!(error.to_string().contains("runs there already"), "{error}");
 }
 
@@ -183,16 +185,21 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         ""
     );
 
+    // These faults go on to name what the unit conflicts with.
+    let wrong_store = "has --store=/data/other, but";
+    let wrong_address = "advertises 10.0.0.2:26257, but";
+    let wrong_command = "does not run kwbase start, as /etc";
+
     // Each case edits the reply, and names a part of the fault. `L` is the `ExecStart` in the unit's file,
     // and `V` its environment file. The unknown tag `Y` drops an item.
     for (from, to, words) in [
-        ("--store=/var/lib/kaiwudb", "--store=/data/other", "has --store=/data/other, but"),
+        ("--store=/var/lib/kaiwudb", "--store=/data/other", wrong_store),
         ("--store=/var/lib/kaiwudb", "", "has no --store"),
-        ("--advertise-addr=10.0.0.4", "--advertise-addr=10.0.0.2", "advertises 10.0.0.2:26257, but"),
+        ("--advertise-addr=10.0.0.4", "--advertise-addr=10.0.0.2", wrong_address),
         ("--insecure", "", "runs kwbase without --insecure"),
-        ("kwbase start ", "kwbase start-single-replica ", "does not run kwbase start, as /etc"),
+        ("kwbase start ", "kwbase start-single-replica ", wrong_command),
         ("/k/kwbase", "/bin/sh -c exec /k/kwbase", "through a shell"),
-        (EXEC, "/opt/node.sh", "does not run kwbase start, as /etc"),
+        (EXEC, "/opt/node.sh", wrong_command),
         (EXEC, "", "no line that begins with ExecStart="),
         (&format!("L{EXEC}"), "Y", "cannot be read"),
         // The file differs from what systemd has loaded: a continuation line, then a drop-in or a missing
@@ -200,7 +207,7 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         (&format!("L{EXEC}"), "L/k/kwbase start \\", "run systemctl daemon-reload"),
         (&format!("argv[]={EXEC}"), "argv[]=/k/kwbase start --insecure", "run systemctl daemon-reload"),
         // Extra flags in the unit's environment file.
-        (empty_environment, "VKAIWUDB_START_ARG=\"--store=/data/other\"", "has --store=/data/other, but"),
+        (empty_environment, "VKAIWUDB_START_ARG=\"--store=/data/other\"", wrong_store),
     ] {
         let faults = unfit(&|reply| reply.replace(from, to), &insecure);
         assert!(faults.starts_with("its unit kaiwudb ") && faults.contains(words), "{words}: {faults}");
@@ -218,15 +225,12 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
     let tls = |reply: String| reply.replace("\ninsecure", "\ntls");
     assert!(unfit(&tls, &secure).contains("with --insecure, but the host is configured as secure"));
 
+    // A configured locality must be among the flags, for example in the environment file.
     insecure.locality = Some("region=a".into());
     assert!(unfit(&|reply| reply, &insecure).contains("has no --locality"));
-    assert_eq!(
-        unfit(
-            &|reply| reply.replace(empty_environment, "VKAIWUDB_START_ARG=\"--locality=region=a\""),
-            &insecure
-        ),
-        ""
-    );
+    let with_locality =
+        |reply: String| reply.replace(empty_environment, "VKAIWUDB_START_ARG=\"--locality=region=a\"");
+    assert_eq!(unfit(&with_locality, &insecure), "");
 
     // If the environment file is unreadable, its variable may contain the flag.
     assert_eq!(unfit(&|reply| reply.replace(empty_environment, "Y"), &insecure), "");
@@ -272,7 +276,7 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     let sha256_hex_digits = 64;
     assert_eq!(good.archive_authority.unwrap().known().unwrap().len(), sha256_hex_digits);
 
-    // tar exits with 2 instead of 0.
+    // tar's exit code, which precedes the certificate (`C`) in the reply, is 2 instead of 0.
     let damaged =
         installation_with(|reply| add_archive(reply).replace("\n0\0C", "\n2\0C")).facts(&host, &secure);
     assert!(damaged.archive_fault.unwrap().contains("it is damaged"));
@@ -285,6 +289,12 @@ fn reports_every_obstacle_to_running_deploy_sh() {
 
     // A damaged MODE file gives no address.
     assert!(installation_with(|reply| reply.replace("Mbare", "M")).facts(&host, &secure).address.is_none());
+}
+
+/// Runs an inspection script on this machine, and parses its reply.
+fn run_inspection(script: &mut std::process::Command) -> Installation {
+    let reply = String::from_utf8(script.output().unwrap().stdout).unwrap();
+    parse_installation(reply.split_terminator('\0')).unwrap()
 }
 
 /// The key `sm4.key` is in the certificate directory, which only its owner can read. If the inspection missed
@@ -301,10 +311,10 @@ fn the_key_of_an_encrypted_store_is_found_with_sudo() {
 
     let argv = inspection_script(&host, &kwbase(Security::Insecure)).alone();
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
-    let output = std::process::Command::new(&argv[0]).args(&argv[1..]).env("PATH", path).output().unwrap();
-    let found = parse_installation(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
+    let found = run_inspection(std::process::Command::new(&argv[0]).args(&argv[1..]).env("PATH", path));
 
-    assert!(found.has_store_key && !found.has_certs_dir);
+    assert!(found.has_store_key);
+    assert!(!found.has_certs_dir, "the fake sudo confirms only the key");
 }
 
 /// The directories in which the join writes are tested before anything changes.
@@ -325,12 +335,11 @@ fn unwritable_directories_are_reported() {
         (writable, Some("/nonexistent"), [0, 1]),
     ] {
         let ca_dir = ca_dir.map(str::to_owned);
+        // With this `root`, the script finds no installation of the machine that runs the test.
         let host = DeployHost { ca_dir, root: "/none".into(), ..DeployHost::new("n4", install_dir) };
 
         let argv = inspection_script(&host, &secure).alone();
-        let output = std::process::Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
-        let found =
-            parse_installation(String::from_utf8(output.stdout).unwrap().split_terminator('\0')).unwrap();
+        let found = run_inspection(std::process::Command::new(&argv[0]).args(&argv[1..]));
 
         // A fault of `install_dir` makes the script unusable, and one of `ca_dir` makes the host unfit to
         // join.
