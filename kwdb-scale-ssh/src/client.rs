@@ -250,6 +250,6 @@ mod tests {
 
         assert_eq!(aes_in_hardware[..2], [cipher::AES_256_GCM, cipher::CHACHA20_POLY1305]);
         assert_eq!(aes_in_software[..2], [cipher::CHACHA20_POLY1305, cipher::AES_256_GCM]);
-        assert_eq!(aes_in_hardware.len(), Preferred::DEFAULT.cipher.len());
+        assert_eq!(aes_in_hardware.len(), Preferred::DEFAULT.cipher.len(), "the others are still offered");
     }
 }

@@ -19,6 +19,7 @@ use kwdb_scale_sim::model::{Config, TableSpec};
 use crate::planning::plan;
 
 const MIB: u64 = 1 << 20;
+const NO_MEASUREMENTS: Option<&Measured> = None;
 
 /// The size of a cluster and of its table. With zero ranges, there is no table.
 struct Size {
@@ -92,9 +93,10 @@ async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
         (4, 200, 512, Pace::Tail),
     ] {
         let world = settled_world(Config::default(), Size { nodes, ranges, bytes_per_range: mib * MIB });
-        let (observation, plan) = plan_scale_in(&world, &[u32::from(nodes)], pace).await;
+        let last_node = u32::from(nodes);
+        let (observation, plan) = plan_scale_in(&world, &[last_node], pace).await;
 
-        let forecast = forecast(&observation, &plan, None);
+        let forecast = forecast(&observation, &plan, NO_MEASUREMENTS);
         let (took, _) = run_and_measure(&world, plan).await;
 
         assert_within_factor_of_two(
@@ -110,7 +112,7 @@ async fn forecast_fits_two_nodes_removed_together() {
     let world = settled_world(Config::default(), Size { nodes: 6, ranges: 600, bytes_per_range: MIB });
     let (observation, plan) = plan_scale_in(&world, &[5, 6], Pace::Tail).await;
 
-    let forecast = forecast(&observation, &plan, None);
+    let forecast = forecast(&observation, &plan, NO_MEASUREMENTS);
     let (took, _) = run_and_measure(&world, plan).await;
 
     assert_within_factor_of_two(forecast_seconds(&forecast), took, "two of six");
@@ -127,7 +129,7 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
     let world = settled_world(config, Size { nodes: 6, ranges: 200, bytes_per_range: 64 * MIB });
 
     let (observation, plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
-    let first = forecast_seconds(&forecast(&observation, &plan, None));
+    let first = forecast_seconds(&forecast(&observation, &plan, NO_MEASUREMENTS));
     let (took, former) = run_and_measure(&world, plan).await;
     assert!(first * 2.0 < took, "{first} s foretold, {took} s taken: the settings say nothing of slow disks");
     assert_eq!(Some(&former.replicas), observation.nodes[&NodeId(6)].replicas.known());
@@ -144,7 +146,7 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
         edit(&mut other);
         forecast(&observation, &plan, Some(&Measured::by(vec![other])))
     };
-    let without_history = forecast(&observation, &plan, None);
+    let without_history = forecast(&observation, &plan, NO_MEASUREMENTS);
     assert_eq!(forecast_with_edited(&|former| former.replicas = 3), without_history);
     assert_eq!(forecast_with_edited(&|former| former.pace = Pace::Full), without_history);
 
@@ -176,7 +178,7 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
             settled_world(Config::default(), Size { nodes, ranges: ranges - system_ranges, bytes_per_range });
         let (observation, plan) = plan_scale_in(&world, leaving, pace).await;
 
-        let forecast = forecast(&observation, &plan, None);
+        let forecast = forecast(&observation, &plan, NO_MEASUREMENTS);
 
         assert_within_factor_of_two(
             forecast_seconds(&forecast),
@@ -220,7 +222,8 @@ async fn forecast_matches_recorded_runs_of_sped_up_labs() {
         (5, 200, 5.0, Pace::Full, 7.6),
     ] {
         let world = settled_world(Config::default(), Size { nodes, ranges, bytes_per_range: 1000 });
-        let (observation, mut plan) = plan_scale_in(&world, &[u32::from(nodes)], pace).await;
+        let last_node = u32::from(nodes);
+        let (observation, mut plan) = plan_scale_in(&world, &[last_node], pace).await;
         // Use the policy of a lab's configuration file.
         plan.policy.stays_down = SignedDuration::from_millis(500);
         plan.policy.sample_spacing = SignedDuration::from_secs(2);
@@ -245,50 +248,57 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
     let world = settled_world(Config::default(), Size { nodes: 4, ranges: 200, bytes_per_range: 64 * MIB });
     let (mut observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
 
-    let whole = forecast(&observation, &plan, None);
-    let moved = observation.nodes[&NodeId(4)].stores.values().next().unwrap().status.used.unwrap();
-    assert_eq!((&whole.bytes, &whole.relational_bytes), (&Fact::Known(moved), &Fact::Known(moved)));
-    assert_eq!(whole.time_series_bytes, Fact::Known(0));
-
-    let text = whole.to_string();
-    let lines: Vec<&str> = text.lines().collect();
-    assert!(lines.len() == 2 && lines.iter().all(|line| line.len() <= 100), "{text}");
-    assert!(
-        lines[0].starts_with(&format!("moves {} of relational data; ", kwdb_scale_core::words::size(moved))),
-        "{text}"
+    let ordinary = forecast(&observation, &plan, NO_MEASUREMENTS);
+    let used_on_n4 = observation.nodes[&NodeId(4)].stores.values().next().unwrap().status.used.unwrap();
+    assert_eq!(
+        (&ordinary.bytes, &ordinary.relational_bytes),
+        (&Fact::Known(used_on_n4), &Fact::Known(used_on_n4))
     );
-    assert!(lines[0].ends_with(" % full") && lines[1].starts_with("takes about "), "{text}");
+    assert_eq!(ordinary.time_series_bytes, Fact::Known(0));
 
-    let json = serde_json::to_string(&whole).unwrap();
-    assert_eq!(serde_json::from_str::<Forecast>(&json).unwrap(), whole);
+    let text = ordinary.to_string();
+    let lines: Vec<&str> = text.lines().collect();
+    assert_eq!(lines.len(), 2, "{text}");
+    assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
+    let size = kwdb_scale_core::words::size(used_on_n4);
+    assert!(lines[0].starts_with(&format!("moves {size} of relational data; ")), "{text}");
+    assert!(lines[0].ends_with(" % full"), "{text}");
+    assert!(lines[1].starts_with("takes about "), "{text}");
+
+    let json = serde_json::to_string(&ordinary).unwrap();
+    assert_eq!(serde_json::from_str::<Forecast>(&json).unwrap(), ordinary);
 
     // A member whose disk is nearly full of other files.
     edit_stores(&mut observation, 2, |row| {
         // It is 79.5 % full, and so large that the moved data hardly counts.
-        row.capacity = Some(1000 * moved);
-        row.available = Some(205 * moved);
+        row.capacity = Some(1000 * used_on_n4);
+        row.available = Some(205 * used_on_n4);
     });
-    let full = forecast(&observation, &plan, None);
+    let full = forecast(&observation, &plan, NO_MEASUREMENTS);
     let fullest = full.fullest.known().unwrap();
     assert_eq!((fullest.node, fullest.percent), (NodeId(2), 80), "{full}");
 
     // A value that the servers do not report is unknown, never zero.
     edit_stores(&mut observation, 4, |row| row.used = Some(0));
-    let linked = forecast(&observation, &plan, None);
+    let with_zero_bytes = forecast(&observation, &plan, NO_MEASUREMENTS);
     assert_eq!(
-        linked.bytes.why_unknown(),
+        with_zero_bytes.bytes.why_unknown(),
         Some("n4 reports 0 bytes, as it does if its store is a symbolic link")
     );
 
     // Node 4 now seems to have started at the moment of its last report.
     edit_stores(&mut observation, 4, |row| row.started_at = row.updated_at);
-    let young = forecast(&observation, &plan, None);
-    for why in [young.bytes.why_unknown(), young.duration.why_unknown(), young.fullest.why_unknown()] {
+    let just_started = forecast(&observation, &plan, NO_MEASUREMENTS);
+    for why in [
+        just_started.bytes.why_unknown(),
+        just_started.duration.why_unknown(),
+        just_started.fullest.why_unknown(),
+    ] {
         assert_eq!(why, Some("n4 started less than a minute ago"));
     }
     let expected =
         "moves data of unknown size, because n4 started less than a minute ago\ntakes an unknown time\n";
-    assert_eq!(young.to_string(), expected);
+    assert_eq!(just_started.to_string(), expected);
 }
 
 #[tokio::test]
@@ -299,10 +309,11 @@ async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
     world.advance(Duration::from_secs(4 * 3600));
 
     let (observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
-    let no_disk_measurements = None;
-    let estimate = forecast(&observation, &plan, no_disk_measurements);
+    let estimate = forecast(&observation, &plan, NO_MEASUREMENTS);
     // The total is known, but not how it divides into relational and time-series data.
-    assert!(estimate.bytes.known().is_some() && estimate.relational_bytes.known().is_none(), "{estimate:?}");
+    assert!(estimate.bytes.known().is_some(), "{estimate:?}");
+    assert!(estimate.relational_bytes.known().is_none(), "{estimate:?}");
+    // The sentence ends with "inspected".
     assert!(
         estimate.to_string().contains("time-series: unknown, because the disks of host n4 were not"),
         "{estimate}"
@@ -327,7 +338,7 @@ async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
         assert!(!ranges.is_empty());
     }
 
-    let estimate = forecast(&observation, &plan, None);
+    let estimate = forecast(&observation, &plan, NO_MEASUREMENTS);
     assert_eq!((estimate.replicas, estimate.bytes), (Fact::Known(0), Fact::Known(0)));
 }
 
@@ -348,8 +359,8 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     else {
         panic!()
     };
-    // The size of the data in the replicas of node 4, which leaves.
-    let logical = sizes[3].logical_bytes.unwrap();
+    let sizes_of_node_4 = &sizes[3];
+    let logical = sizes_of_node_4.logical_bytes.unwrap();
     measured.sizes = sizes;
 
     let nodes = vec![NodeRef::Id(NodeId(4))];

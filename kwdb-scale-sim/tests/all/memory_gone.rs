@@ -18,7 +18,7 @@ use kwdb_scale_sim::model::{Cluster, Config, MembershipStatus, Security, TableSp
 
 use crate::planning::plan;
 
-const REPAIR_SETTING: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
+const MOVE_TIME_SERIES_OFF_DEAD_NODES: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
 
 fn address(n: u16) -> Address {
     SimHost::numbered(n).address
@@ -61,8 +61,10 @@ fn scale_in_gone(nodes: &[u32]) -> Goal {
     Goal::ScaleInGone { nodes: refs(nodes) }
 }
 
+struct HostNumber(u16);
+
 /// Adds the host numbered `with`, and returns the goal of replacing `node` with it.
-fn replace_with_new_host(world: &World, node: u32, with: u16) -> Goal {
+fn replace_with_new_host(world: &World, NodeId(node): NodeId, HostNumber(with): HostNumber) -> Goal {
     let security = world.cluster().config().security.clone();
     world.add_host(SimHost { security, ..SimHost::numbered(with) });
     Goal::ReplaceGone { nodes: refs(&[node]), hosts: vec![HostName::new(format!("n{with}"))] }
@@ -141,7 +143,7 @@ async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
 
         let began = world.now();
         // The dead node has the highest id, and the new host gets the next number.
-        let goal = replace_with_new_host(&world, u32::from(nodes), nodes + 1);
+        let goal = replace_with_new_host(&world, NodeId(u32::from(nodes)), HostNumber(nodes + 1));
         let report = expect_done(plan_and_run(&world, world.ports(), goal).await);
 
         assert_repaired(&world, u32::from(nodes));
@@ -160,14 +162,13 @@ async fn replaces_a_dead_node_in_clusters_of_three_to_five() {
 #[ignore = "slow"]
 async fn removes_a_dead_node_from_clusters_of_four_and_five() {
     for nodes in 4..=5 {
-        // The dead node has the highest id, which is `nodes`.
         let world = cluster_of(Nodes { total: nodes, dead: 1 });
+        let dead_node = u32::from(nodes);
 
         let began = world.now();
-        let report =
-            expect_done(plan_and_run(&world, world.ports(), scale_in_gone(&[u32::from(nodes)])).await);
+        let report = expect_done(plan_and_run(&world, world.ports(), scale_in_gone(&[dead_node])).await);
 
-        assert_repaired(&world, u32::from(nodes));
+        assert_repaired(&world, dead_node);
         // Left alone, KWDB would consider the node dead only after 30 minutes.
         let took = world.now().duration_since(began);
         assert!(
@@ -183,14 +184,12 @@ async fn removes_a_dead_node_from_clusters_of_four_and_five() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn repair_with_failing_copies_is_reported_as_stalled() {
-    // Each copy lasts ten seconds, so that a poll can see it.
     let world = cluster_of(Nodes { total: 4, dead: 0 });
-    let rate = world.cluster().config().timings.snapshot_bytes_per_second;
-    let spec = TableSpec::new("tsdb", "large", 4);
-    world
-        .cluster()
-        .create_table(TableSpec { kind: RangeKind::TimeSeries, bytes_per_range: rate * 10, ..spec })
-        .unwrap();
+    // Each copy lasts ten seconds, so that a poll can see it.
+    let bytes_per_range = 10 * world.cluster().config().timings.snapshot_bytes_per_second;
+    let table =
+        TableSpec { kind: RangeKind::TimeSeries, bytes_per_range, ..TableSpec::new("tsdb", "large", 4) };
+    world.cluster().create_table(table).unwrap();
     world.advance(Duration::from_secs(3600));
 
     world.cluster().kill_node(&address(4));
@@ -204,6 +203,7 @@ async fn repair_with_failing_copies_is_reported_as_stalled() {
     let stopped = expect_stopped(plan_and_run(&world, world.ports(), scale_in_gone(&[4])).await);
     let took = world.now().duration_since(began);
 
+    // The message is "KWDB begins to copy r<range id> and fails, the last time to <store>".
     assert!(stopped.message.contains("KWDB begins to copy r"), "{stopped:?}");
     assert!(stopped.message.contains("and fails, the last time to"), "{stopped:?}");
     assert!(took < SignedDuration::from_mins(35), "{took:#}");
@@ -220,7 +220,7 @@ async fn removes_and_replaces_a_dead_node_with_kwbase_secure_and_insecure() {
         assert_repaired(&world, 4);
 
         let world = before.fork();
-        let goal = replace_with_new_host(&world, 4, 5);
+        let goal = replace_with_new_host(&world, NodeId(4), HostNumber(5));
         expect_done(plan_and_run(&world, kwbase_ports(&world), goal).await);
         assert_repaired(&world, 4);
     }
@@ -272,25 +272,22 @@ async fn unsafe_dead_node_requests_are_refused_with_a_reason() {
     // The request names only one of the two dead nodes.
     let world = cluster_of(Nodes { total: 6, dead: 2 });
     let text = refusal_text(&world, scale_in_gone(&[6])).await;
-    assert!(
-        text.contains("node 5 at") && text.contains("replace nodes 5, 6 with new hosts, or scale them in"),
-        "{text}"
-    );
+    assert!(text.contains("node 5 at"), "{text}");
+    assert!(text.contains("replace nodes 5, 6 with new hosts, or scale them in"), "{text}");
 
-    // Fewer than three nodes would remain.
+    // Fewer than three nodes would remain. The cure is to replace the node, and to state that it is gone.
+    let start_of_cure = "replace node 3 with a new host and state";
     let world = cluster_of(Nodes { total: 3, dead: 1 });
     let text = refusal_text(&world, scale_in_gone(&[3])).await;
-    assert!(text.contains("replace node 3 with a new host and state"), "{text}");
+    assert!(text.contains(start_of_cure), "{text}");
 
     // Without the statement that its machine is gone, a dead node is refused and the remedy is shown.
     let text = refusal_text(&world, Goal::ScaleIn { nodes: refs(&[3]) }).await;
-    assert!(
-        text.contains("replace node 3 with a new host and state") && !text.contains("or scale it in"),
-        "{text}"
-    );
+    assert!(text.contains(start_of_cure), "{text}");
+    assert!(!text.contains("or scale it in"), "{text}");
 
-    // The request is to replace node 2 with host 4, but node 2 is still running.
-    let text = refusal_text(&world, replace_with_new_host(&world, 2, 4)).await;
+    // The node to replace is still running.
+    let text = refusal_text(&world, replace_with_new_host(&world, NodeId(2), HostNumber(4))).await;
     assert!(
         text.contains(
             "node 2 at 127.0.0.1:26258 is still running, although its machine is stated to be gone"
@@ -313,27 +310,28 @@ async fn removal_is_refused_if_ranges_have_lost_two_of_three_replicas() {
     let refusal = try_plan(&world, &ports, scale_in_gone(&[4, 5])).await.unwrap_err();
     let lost =
         refusal.reasons().find(|f| f.check == "ranges-available").unwrap_or_else(|| panic!("{refusal}"));
-    assert!(lost.evidence.iter().any(|line| line.contains("(app.kv) on")), "{lost}");
+    let names_the_table = lost.evidence.iter().any(|line| line.contains("(app.kv) on"));
+    assert!(names_the_table, "{lost}");
 }
 
-/// While `REPAIR_SETTING` is off, KWDB leaves time-series replicas on a dead node. The repair must switch it
-/// on, and off again afterwards.
+/// The repair must switch the setting on, and off again afterwards.
 #[tokio::test]
 async fn repairs_time_series_ranges_and_restores_the_setting() {
     let world = cluster_of(Nodes { total: 4, dead: 1 });
-    // Disable rebalancing too, so that it cannot move them either.
-    for setting in [REPAIR_SETTING, "kv.allocator.ts_consider_rebalance.enabled"] {
+    // Disable rebalancing too, so that it cannot move time-series replicas either.
+    for setting in [MOVE_TIME_SERIES_OFF_DEAD_NODES, "kv.allocator.ts_consider_rebalance.enabled"] {
         world.cluster().set_setting(setting, "false").unwrap();
     }
     world.advance(Duration::from_secs(7200));
     assert!(world.cluster().replica_count(NodeId(4)) > 0, "it is repaired already: this shows nothing");
 
-    let was_enabled = flag_when(&world, |cluster| cluster.setting(REPAIR_SETTING) == Some("true"));
+    let was_enabled =
+        flag_when(&world, |cluster| cluster.setting(MOVE_TIME_SERIES_OFF_DEAD_NODES) == Some("true"));
     expect_done(plan_and_run(&world, world.ports(), scale_in_gone(&[4])).await);
 
     assert_repaired(&world, 4);
     assert!(*was_enabled.lock().unwrap());
-    assert_eq!(world.cluster().setting(REPAIR_SETTING), Some("false"));
+    assert_eq!(world.cluster().setting(MOVE_TIME_SERIES_OFF_DEAD_NODES), Some("false"));
 }
 
 /// Returns each range's number of live replicas, capped at three, since no range needs more after the
@@ -349,6 +347,16 @@ fn live_replicas_up_to_three(cluster: &Cluster) -> BTreeMap<RangeId, usize> {
     ranges.iter().map(|r| (r.range_id, r.replicas.iter().filter(|s| lives(s)).count().min(3))).collect()
 }
 
+/// Returns a flag that is set once a range has fewer live replicas than now, and fewer than three.
+fn flag_when_a_needed_replica_is_lost(world: &World) -> Arc<Mutex<bool>> {
+    let live_before = live_replicas_up_to_three(&world.cluster());
+    flag_when(world, move |cluster| {
+        live_replicas_up_to_three(cluster)
+            .iter()
+            .any(|(range, live)| live_before.get(range).is_some_and(|had| live < had))
+    })
+}
+
 /// Node 5 is dead, and node 2 restarts, so that it no longer knows for how long. Marking node 5 makes ranges
 /// shrink from five replicas to three. If that came too early, node 2 would drop live replicas and keep the
 /// dead one.
@@ -362,14 +370,10 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     world.advance(Duration::from_secs(20));
     let start = SimHost::numbered(2).node_start(StartMode::MultiReplica, vec![address(1)]);
     world.cluster().start_node(start).unwrap();
-    let started = world.now();
+    let restarted_at = world.now();
     world.advance(Duration::from_secs(60));
-    let live_before = live_replicas_up_to_three(&world.cluster());
-    let has_lost_live_replica = flag_when(&world, move |cluster| {
-        live_replicas_up_to_three(cluster)
-            .iter()
-            .any(|(range, live)| live_before.get(range).is_some_and(|had| live < had))
-    });
+
+    let has_lost_live_replica = flag_when_a_needed_replica_is_lost(&world);
 
     let ports = world.ports();
     let journal = Arc::clone(&ports.journal);
@@ -380,13 +384,13 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
 
     let records = journal.records().await.unwrap();
     let is_mark = |r: &&JournalRecord| matches!(r.record, Record::Intent { act: Act::MarkGone { .. }, .. });
-    let marked = records.iter().find(is_mark).unwrap().at.duration_since(started);
+    let mark_delay = records.iter().find(is_mark).unwrap().at.duration_since(restarted_at);
     // The repair lowers `server.time_until_store_dead` to two minutes, which node 2 counts from its restart.
-    assert!(marked >= SignedDuration::from_mins(2), "marked {marked:#} after the start");
-    assert!(marked <= SignedDuration::from_mins(3), "marked {marked:#} after the start");
+    assert!(mark_delay >= SignedDuration::from_mins(2), "marked {mark_delay:#} after the start");
+    assert!(mark_delay <= SignedDuration::from_mins(3), "marked {mark_delay:#} after the start");
 }
 
-fn restart_event(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
+fn restart_of_node(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
     move |cluster| {
         let start = SimHost::numbered(n).node_start(StartMode::MultiReplica, vec![address(1)]);
         cluster.start_node(start).unwrap();
@@ -398,12 +402,12 @@ fn restart_event(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
 async fn dead_node_that_returns_midway_is_emptied_but_not_stopped() {
     let world = cluster_of(Nodes { total: 4, dead: 1 });
     // Host 5 replaces the dead node 4, which restarts as soon as it is marked.
-    let goal = replace_with_new_host(&world, 4, 5);
+    let goal = replace_with_new_host(&world, NodeId(4), HostNumber(5));
     let is_marked = |cluster: &Cluster| {
         use MembershipStatus::{Decommissioned, Decommissioning};
         matches!(cluster.membership_status(NodeId(4)), Some(Decommissioning | Decommissioned))
     };
-    world.when(is_marked, restart_event(4));
+    world.when(is_marked, restart_of_node(4));
 
     let ports = world.ports();
     let journal = Arc::clone(&ports.journal);
@@ -426,15 +430,15 @@ async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
     let world = cluster_of(Nodes { total: 4, dead: 1 });
     let mut operation = plan_and_begin(&world, world.ports(), scale_in_gone(&[4])).await;
     // Node 4 restarts after the plan was made, but before it runs.
-    restart_event(4)(&mut world.cluster());
+    restart_of_node(4)(&mut world.cluster());
     world.advance(Duration::from_secs(10));
     let stop = expect_stopped(operation.run().await);
     assert!(operation.ledger().marked.is_empty(), "{stop:?}");
 
     // This time it returns while the new host is joining.
     let world = cluster_of(Nodes { total: 4, dead: 1 });
-    let goal = replace_with_new_host(&world, 4, 5);
-    world.when(|cluster| cluster.listening(&address(5)), restart_event(4));
+    let goal = replace_with_new_host(&world, NodeId(4), HostNumber(5));
+    world.when(|cluster| cluster.listening(&address(5)), restart_of_node(4));
     let mut operation = plan_and_begin(&world, world.ports(), goal).await;
     let stop = expect_stopped(operation.run().await);
     assert!(operation.ledger().marked.is_empty(), "{stop:?}");
@@ -455,7 +459,7 @@ async fn repair_waits_for_another_member_that_goes_down_without_recommissioning(
             cluster.kill_node(&address(3));
         },
     );
-    world.at(world.now() + Duration::from_secs(600), restart_event(3));
+    world.at(world.now() + Duration::from_secs(600), restart_of_node(3));
 
     let ports = world.ports();
     let journal = Arc::clone(&ports.journal);
@@ -495,9 +499,8 @@ async fn mark_is_not_repeated_after_its_answer_is_lost() {
 #[tokio::test]
 async fn undo_recommissions_the_dead_node_and_reports_it() {
     let world = cluster_of(Nodes { total: 5, dead: 1 });
-    // This setting lets KWDB replace the time-series replicas of a dead store. The repair switches it on, so
-    // the undo must switch it off again.
-    world.cluster().set_setting(REPAIR_SETTING, "false").unwrap();
+    // The repair switches this on, so the undo must switch it off again.
+    world.cluster().set_setting(MOVE_TIME_SERIES_OFF_DEAD_NODES, "false").unwrap();
     let mut operation = plan_and_begin(&world, world.ports(), scale_in_gone(&[5])).await;
     let canceller = operation.canceller();
     // Ask for the undo when the dead node 5 has lost half of its replicas.
@@ -511,7 +514,7 @@ async fn undo_recommissions_the_dead_node_and_reports_it() {
 
     let End::Undone(lines) = end else { panic!("{end:?}") };
     assert!(lines.join("\n").contains("recommissioned n5 (node 5)"), "{lines:?}");
-    assert_eq!(world.cluster().setting(REPAIR_SETTING), Some("false"));
+    assert_eq!(world.cluster().setting(MOVE_TIME_SERIES_OFF_DEAD_NODES), Some("false"));
 }
 
 /// A journal that fails after a number of records, as if its disk had gone.
@@ -535,18 +538,30 @@ impl Journal for FailingJournal {
     }
 }
 
+/// Runs the plan as far as its failing journal allows. Even the beginning may fail.
+async fn run_until_crash(plan: Plan, ports: Ports) {
+    if let Ok(mut operation) = Operation::begin(plan, ports).await {
+        let _ = operation.run().await;
+    }
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn resume_after_a_crash_at_any_record() {
     let initial_world = cluster_of(Nodes { total: 4, dead: 1 });
     // With this setting off, the repair must also change and restore it.
-    initial_world.cluster().set_setting(REPAIR_SETTING, "false").unwrap();
+    initial_world.cluster().set_setting(MOVE_TIME_SERIES_OFF_DEAD_NODES, "false").unwrap();
     initial_world.advance(Duration::from_secs(15));
 
     for replaces in [false, true] {
         // Node 4 is the dead one. It is either replaced by host 5, or only removed.
-        let goal =
-            |world: &World| if replaces { replace_with_new_host(world, 4, 5) } else { scale_in_gone(&[4]) };
+        let goal = |world: &World| {
+            if replaces {
+                replace_with_new_host(world, NodeId(4), HostNumber(5))
+            } else {
+                scale_in_gone(&[4])
+            }
+        };
 
         // A run without a crash counts the records.
         let world = initial_world.fork();
@@ -556,24 +571,26 @@ async fn resume_after_a_crash_at_any_record() {
         expect_done(plan_and_run(&world, ports, goal_now).await);
         let records = journal.records().await.unwrap().len();
 
-        for crash in 1..records {
+        for written in 1..records {
             let world = initial_world.fork();
             let journal = MemJournal::default();
-            // The journal fails after `crash` records, which ends the first run as a crash would.
-            let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: crash });
+            // The journal fails after `written` records, which ends the first run as a crash would.
+            let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: written });
             let ports =
                 Ports { journal: failing_journal, lock: Arc::new(MemLock::default()), ..world.ports() };
             let goal = goal(&world);
             let plan = try_plan(&world, &ports, goal).await.unwrap();
-            if let Ok(mut operation) = Operation::begin(plan, ports).await {
-                let _ = operation.run().await;
-            }
+            run_until_crash(plan, ports).await;
 
-            let ports = Ports { journal: Arc::new(journal.cut(crash)), ..world.ports() };
+            let ports = Ports { journal: Arc::new(journal.cut(written)), ..world.ports() };
             let end = Operation::resume(ports).await.unwrap().run().await;
-            assert!(matches!(end, End::Done(_)), "after record {crash} of {records}: {end:?}");
+            assert!(matches!(end, End::Done(_)), "after record {written} of {records}: {end:?}");
             assert_repaired(&world, 4);
-            assert_eq!(world.cluster().setting(REPAIR_SETTING), Some("false"), "after record {crash}");
+            assert_eq!(
+                world.cluster().setting(MOVE_TIME_SERIES_OFF_DEAD_NODES),
+                Some("false"),
+                "after record {written}"
+            );
         }
     }
 }

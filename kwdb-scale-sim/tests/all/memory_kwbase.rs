@@ -101,16 +101,29 @@ async fn removes_a_node_that_has_a_separate_sql_port() {
     assert_removes_node_4(&world, kwbase(&world)).await;
 }
 
+fn four_nodes_started_with(flag: &str) -> World {
+    let world = World::new(Config::default());
+    let flags = SharedFlags::parse(&["kwbase", "start", flag]).known().cloned().unwrap();
+    for n in 1..=4 {
+        world.cluster().set_start_flags(&SimHost::numbered(n).address, flags.clone());
+    }
+    world.start_all(&StartMode::MultiReplica, (1..=4).map(SimHost::numbered).collect());
+    world.advance(MINUTE * 5);
+    world
+}
+
+fn kwbase_with_extra_flag(world: &World, flag: &str) -> Kwbase<SimTransport> {
+    let mut hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
+    for host in &mut hosts {
+        host.extra_flags.push(flag.to_owned());
+    }
+    Kwbase::new(Arc::new(world.transport()), hosts).unwrap()
+}
+
 #[tokio::test]
 async fn commands_pass_the_configured_or_discovered_cluster_name() {
     for is_configured in [true, false] {
-        let world = World::new(Config::default());
-        let flags = SharedFlags::parse(&["kwbase", "start", "--cluster-name=prod"]).known().cloned().unwrap();
-        for n in 1..=4 {
-            world.cluster().set_start_flags(&SimHost::numbered(n).address, flags.clone());
-        }
-        world.start_all(&StartMode::MultiReplica, (1..=4).map(SimHost::numbered).collect());
-        world.advance(MINUTE * 5);
+        let world = four_nodes_started_with("--cluster-name=prod");
 
         // An adapter that does not know the name is rejected.
         let via = gateway(&world, 1);
@@ -118,17 +131,17 @@ async fn commands_pass_the_configured_or_discovered_cluster_name() {
         assert!(error.chain().contains("expects cluster name"), "{}", error.chain());
 
         let kwbase = if is_configured {
-            let mut hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
-            for host in &mut hosts {
-                host.extra_flags.push("--cluster-name=prod".to_owned());
-            }
-            Kwbase::new(Arc::new(world.transport()), hosts).unwrap()
+            kwbase_with_extra_flag(&world, "--cluster-name=prod")
         } else {
             // With a source of facts, the adapter learns the name from the cluster.
             kwbase(&world).with_facts(world.ports().facts)
         };
-        assert!(kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].decommissioning);
-        assert!(!kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].decommissioning);
+
+        // Each kind of command needs the name: a mark, a recommission, and those of a whole scale-in.
+        let marked = kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap();
+        assert!(marked[0].decommissioning);
+        let recommissioned = kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap();
+        assert!(!recommissioned[0].decommissioning);
         world.advance(MINUTE * 5);
         assert_removes_node_4(&world, kwbase).await;
     }
@@ -141,15 +154,15 @@ async fn inspection_reports_build_store_content_and_open_ports() {
     let kwbase = kwbase(&world);
 
     // No node has ever run on n4, whereas n1 runs a member.
-    let facts = kwbase.inspect(&HostName::new("n4")).await.unwrap();
-    assert_eq!(facts.build, Fact::Known("V3.1.0".to_owned()));
-    assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
-    assert_eq!(facts.listening, Fact::Known(Vec::new()));
+    let new_host = kwbase.inspect(&HostName::new("n4")).await.unwrap();
+    assert_eq!(new_host.build, Fact::Known("V3.1.0".to_owned()));
+    assert_eq!(new_host.stores[0].content, Fact::Known(StoreContent::Absent));
+    assert_eq!(new_host.listening, Fact::Known(Vec::new()));
 
-    let used = kwbase.inspect(&HostName::new("n1")).await.unwrap();
-    let Fact::Known(StoreContent::InUse(names)) = &used.stores[0].content else { panic!("{used:?}") };
+    let member = kwbase.inspect(&HostName::new("n1")).await.unwrap();
+    let Fact::Known(StoreContent::InUse(names)) = &member.stores[0].content else { panic!("{member:?}") };
     assert!(names.iter().any(|n| n == "kwbase.start_mode"), "{names:?}");
-    assert_eq!(used.listening.known().map(Vec::len), Some(2), "the ports for RPC and HTTP");
+    assert_eq!(member.listening.known().map(Vec::len), Some(2), "the ports for RPC and HTTP");
 }
 
 #[tokio::test]
@@ -161,7 +174,7 @@ async fn command_errors_map_to_the_right_error_kinds() {
     let unknown = kwbase.mark(&via, &[NodeId(4), NodeId(99)], MINUTE).await.unwrap_err();
     assert_eq!(unknown.kind(), PortErrorKind::UnknownNode, "{}", unknown.chain());
     let back = kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap();
-    assert!(!back[0].decommissioning, "it had been marked all the same");
+    assert!(!back[0].decommissioning, "the recommission must clear the mark");
 
     // A start in the wrong mode fails.
     let mode = StartMode::SingleReplica;
@@ -177,6 +190,7 @@ async fn command_errors_map_to_the_right_error_kinds() {
     let stop = stop_request(&world, 4);
     let refused = kwbase.stop(&stop).await.unwrap_err();
     assert_eq!(refused.kind(), PortErrorKind::Denied, "{}", refused.chain());
+    // Repeating the mark returns the number of replicas that are left.
     while kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].replicas > 0 {
         world.advance(MINUTE);
     }
@@ -226,7 +240,7 @@ async fn lost_answer_is_reported_as_connection_lost() {
     assert_eq!(lost.kind(), PortErrorKind::ConnectionLost);
     let via = gateway(&world, 1).address;
     let status = world.cluster().decommission_status(&via, &[NodeId(4)]).unwrap();
-    assert!(status[0].decommissioning, "done all the same");
+    assert!(status[0].decommissioning, "the mark must take effect although its answer is lost");
 }
 
 /// Hosts behind a firewall that keeps n4 from a port of n5.
@@ -239,8 +253,8 @@ struct Firewall {
     results: Mutex<Vec<Fact<PortState>>>,
 }
 
-const BRPC: &str = "127.0.0.1:27261";
-const RPC: &str = "127.0.0.1:26261";
+const NEW_NODE_BRPC: &str = "127.0.0.1:27261";
+const NEW_NODE_RPC: &str = "127.0.0.1:26261";
 
 #[async_trait]
 impl NodeLifecycle for Firewall {
@@ -288,7 +302,7 @@ async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> E
     world.add_host(SimHost::numbered(5));
     let host = HostName::new("n5");
     let mut inventory = world.inventory();
-    inventory.hosts.get_mut(&host).unwrap().brpc_address = Some(Address::new(BRPC));
+    inventory.hosts.get_mut(&host).unwrap().brpc_address = Some(Address::new(NEW_NODE_BRPC));
     let request =
         Request { operation: Goal::ScaleOut { hosts: vec![host] }, inventory, options: Options::default() };
 
@@ -302,19 +316,24 @@ async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> E
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 
-/// A member probes the TCP ports of the new node; `RPC` and `BRPC` are two of its addresses. Once a probe has
-/// found one blocked, only a probe that finds it open lets the scale-out finish.
+/// A member probes the TCP ports of the new node. Once a probe has found one blocked, only a probe that finds
+/// it open lets the scale-out finish.
 #[tokio::test]
 async fn scale_out_stops_unless_a_blocked_port_of_the_new_node_is_seen_open() {
     let untested = Fact::unknown("the host does not answer");
-    // Each list has the results of successive probes.
-    for (port, state) in [(BRPC, PortState::NoAnswer), (RPC, PortState::NoAnswer), (RPC, PortState::Closed)] {
-        let end = scale_out_behind_firewall(port, &[Fact::Known(state), untested.clone()]).await;
+
+    for (port, state) in [
+        (NEW_NODE_BRPC, PortState::NoAnswer),
+        (NEW_NODE_RPC, PortState::NoAnswer),
+        (NEW_NODE_RPC, PortState::Closed),
+    ] {
+        let probe_results = [Fact::Known(state), untested.clone()];
+        let end = scale_out_behind_firewall(port, &probe_results).await;
         assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(port)), "{end:?}");
     }
 
     // The scale-out finishes if the port opens in the end, or was never seen blocked.
     let opened = [Fact::Known(PortState::Closed), untested.clone(), Fact::Known(PortState::Open)];
-    assert!(matches!(scale_out_behind_firewall(RPC, &opened).await, End::Done(_)));
-    assert!(matches!(scale_out_behind_firewall(RPC, &[untested]).await, End::Done(_)));
+    assert!(matches!(scale_out_behind_firewall(NEW_NODE_RPC, &opened).await, End::Done(_)));
+    assert!(matches!(scale_out_behind_firewall(NEW_NODE_RPC, &[untested]).await, End::Done(_)));
 }

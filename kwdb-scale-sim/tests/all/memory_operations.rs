@@ -101,8 +101,9 @@ async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
     let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
 
     assert!(world.now().duration_since(began) < SignedDuration::from_mins(20), "{report}");
-    assert!(report.contains("node 4") && report.contains("is down; repair its network"), "{report}");
-    assert!(world.cluster().under_replicated() > 0, "repaired already: this shows nothing");
+    assert!(report.contains("node 4"), "{report}");
+    assert!(report.contains("is down; repair its network"), "{report}");
+    assert!(world.cluster().under_replicated() > 0, "the scale-out must end before the repair");
 
     // Once the ranges are repaired, the report no longer mentions the dead node.
     world.add_host(SimHost::numbered(6));
@@ -146,7 +147,7 @@ async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
     let observation = observe(&*ports.facts, None, &options).await.unwrap();
     let node = &observation.nodes[&NodeId(4)];
     // The SQL address comes from gossip, whereas `address` is also in the status row.
-    assert!(node.sql_address.known().is_none(), "the gossip remembers it: this shows nothing");
+    assert!(node.sql_address.known().is_none(), "gossip must have forgotten the node");
     assert_eq!(node.address.known(), Some(&address(4)));
     assert!(safe_to_wipe_with(&observation, &Details::default(), &[NodeId(4)]).is_yes());
 
@@ -253,7 +254,7 @@ async fn long_running_copy_is_not_a_stall() {
         run_to_done(&world, scale_in(&[5])).await;
         assert!(
             world.now().duration_since(began) > SignedDuration::from_mins(30),
-            "nothing took long: this shows nothing"
+            "the copies must outlast the timeout for this test to mean anything"
         );
     }
 }
@@ -283,10 +284,9 @@ async fn repeatedly_failing_copy_is_a_stall() {
 
     assert_eq!(stopped.reason, StopReason::Stalled, "{stopped:?}");
     assert!(took < SignedDuration::from_hours(3), "{took:#}");
-    assert!(
-        stopped.message.contains("KWDB begins to copy r") && stopped.message.contains("and fails"),
-        "{stopped:?}"
-    );
+    // The message begins "KWDB begins to copy r<range id> and fails".
+    assert!(stopped.message.contains("KWDB begins to copy r"), "{stopped:?}");
+    assert!(stopped.message.contains("and fails"), "{stopped:?}");
     assert!(stopped.next[0].contains("time-series directories"), "{stopped:?}");
 
     // Once the disks have space again, a resume finishes.
@@ -297,6 +297,11 @@ async fn repeatedly_failing_copy_is_a_stall() {
     let end = Operation::resume(ports).await.unwrap().run().await;
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_eq!(world.cluster().replica_count(NodeId(5)), 0);
+}
+
+fn number_after(report: &str, words: &str) -> u32 {
+    let (_, rest) = report.split_once(words).unwrap_or_else(|| panic!("{report}"));
+    rest.split([',', '\n']).next().unwrap().parse().unwrap()
 }
 
 /// A new node can reach its share of replicas with relational ranges alone. So the report says how many
@@ -313,12 +318,15 @@ async fn scale_out_reports_the_new_nodes_time_series_ranges() {
 
         let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
 
-        let (_, rest) = report
-            .split_once("of 20 time-series ranges n5 (node 5) has ")
-            .unwrap_or_else(|| panic!("{report}"));
-        let count: u32 = rest.split([',', '\n']).next().unwrap().parse().unwrap();
-        assert_eq!(count > 0, is_rebalancing_on, "{report}");
-        assert_eq!(report.contains("time-series data is not balanced"), !is_rebalancing_on, "{report}");
+        let time_series_ranges = number_after(&report, "of 20 time-series ranges n5 (node 5) has ");
+        let warns = report.contains("time-series data is not balanced");
+        if is_rebalancing_on {
+            assert!(time_series_ranges > 0, "{report}");
+            assert!(!warns, "{report}");
+        } else {
+            assert_eq!(time_series_ranges, 0, "{report}");
+            assert!(warns, "{report}");
+        }
     }
 }
 
@@ -343,7 +351,7 @@ async fn join_waits_as_long_as_ranges_are_being_copied() {
 
     assert!(
         world.now().duration_since(began) > SignedDuration::from_mins(17),
-        "nothing took long: this shows nothing"
+        "the copies must outlast the timeout for this test to mean anything"
     );
     assert_eq!(world.cluster().under_replicated(), 0);
 }
@@ -443,26 +451,28 @@ async fn scale_in_finishes_if_the_answer_to_mark_or_stop_is_lost() {
     }
 }
 
+fn all_stores_empty_according_to(gateway: Address) -> kwdb_scale_sim::memory::Edit {
+    Arc::new(move |_, answer| {
+        if answer.gateway == gateway
+            && let Rows::ReplicaCounts(rows) = &mut answer.rows
+        {
+            rows.iter_mut().for_each(|row| row.replicas = 0);
+        }
+    })
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     let world = settled_cluster(4);
     let ports = world.ports();
-    // Node 1 claims that every store has zero replicas.
-    let report_no_replicas: kwdb_scale_sim::memory::Edit = Arc::new(|_, answer| {
-        if answer.gateway == address(1)
-            && let Rows::ReplicaCounts(rows) = &mut answer.rows
-        {
-            rows.iter_mut().for_each(|r| r.replicas = 0);
-        }
-    });
     let facts = Faulty::new(&world, ports.facts.clone()).with(
         Call::Fetch,
         Which::All,
-        Fault::Falsify(report_no_replicas),
+        Fault::Falsify(all_stores_empty_according_to(address(1))),
     );
 
-    // Freeze one of the three remaining nodes, so that the leaving node cannot be emptied.
+    // Midway, freeze one of the three remaining nodes, so that node 4 cannot be emptied.
     world.when(
         |cluster| cluster.replica_count(NodeId(4)) < 30,
         |cluster| {
@@ -474,7 +484,8 @@ async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     let end = plan_and_run(&world, ports, scale_in(&[4])).await;
 
     let held = world.cluster().replica_count(NodeId(4));
-    assert!(held > 0 && world.cluster().listening(&address(4)), "{held} replicas; {end:?}");
+    assert!(held > 0, "{held} replicas; {end:?}");
+    assert!(world.cluster().listening(&address(4)), "{held} replicas; {end:?}");
 }
 
 /// A source whose first gateway stops answering after some queries, as if its process were frozen.
@@ -572,9 +583,9 @@ impl DecommissionControl for RecordingControl {
 #[tokio::test]
 #[ignore = "slow"]
 async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
-    // The operation asks nodes 1 and 2. `miscount` names one that reports too many replicas on the empty
-    // node, and how many.
-    for miscount in [None, Some((NodeId(1), 1)), Some((NodeId(2), 1))] {
+    // The operation asks nodes 1 and 2.
+    let reports_one_replica_too_many = |node| Some((NodeId(node), 1));
+    for miscount in [None, reports_one_replica_too_many(1), reports_one_replica_too_many(2)] {
         let world = settled_cluster(4);
         let ports = world.ports();
         let control = Arc::new(RecordingControl {
@@ -589,8 +600,9 @@ async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
         assert_eq!(control.marks.load(Ordering::SeqCst), 1);
         assert_eq!(*control.asked.lock().unwrap(), BTreeSet::from([NodeId(1), NodeId(2)]));
         assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
-        // Node 4 is stopped only if both agree that it is empty.
-        assert_eq!(world.cluster().listening(&address(4)), miscount.is_some(), "{end:?}");
+        let is_stopped = !world.cluster().listening(&address(4));
+        let both_report_empty = miscount.is_none();
+        assert_eq!(is_stopped, both_report_empty, "{end:?}");
         match (end, miscount) {
             (End::Done(_), None) => {}
             (End::Stopped(stopped), Some((node, _))) => {
@@ -599,6 +611,13 @@ async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
             }
             (end, miscount) => panic!("{miscount:?}: {end:?}"),
         }
+    }
+}
+
+/// Runs the plan as far as its failing journal allows. Even the beginning may fail.
+async fn run_until_crash(plan: Plan, ports: Ports) {
+    if let Ok(mut operation) = Operation::begin(plan, ports).await {
+        let _ = operation.run().await;
     }
 }
 
@@ -614,20 +633,18 @@ async fn resume_after_a_crash_at_any_record() {
     assert!(matches!(plan_and_run(&world, ports, scale_in(&[4])).await, End::Done(_)));
     let records = journal.records().await.unwrap().len();
 
-    for crash in 1..records {
+    for written in 1..records {
         let world = initial_world.fork();
         let journal = MemJournal::default();
-        // The journal fails after `crash` records, which ends the first run as a crash would.
-        let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: crash });
+        // The journal fails after `written` records, which ends the first run as a crash would.
+        let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: written });
         let ports = Ports { journal: failing_journal, lock: Arc::new(MemLock::default()), ..world.ports() };
         let plan = try_plan(&world, &ports, scale_in(&[4])).await.unwrap();
-        if let Ok(mut operation) = Operation::begin(plan, ports).await {
-            let _ = operation.run().await;
-        }
+        run_until_crash(plan, ports).await;
 
-        let ports = Ports { journal: Arc::new(journal.cut(crash)), ..world.ports() };
+        let ports = Ports { journal: Arc::new(journal.cut(written)), ..world.ports() };
         let end = Operation::resume(ports).await.unwrap().run().await;
-        assert!(matches!(end, End::Done(_)), "after record {crash} of {records}: {end:?}");
+        assert!(matches!(end, End::Done(_)), "after record {written} of {records}: {end:?}");
         assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
         assert!(!world.cluster().listening(&address(4)));
     }
@@ -688,8 +705,6 @@ async fn progress_keeps_its_total_after_a_resume() {
     let mut operation = Operation::resume(Ports { journal, ..world.ports() }).await.unwrap();
 
     let (left_after, total_after) = next_count(&mut operation).await;
-    assert!(
-        left_after <= left && total_after == total,
-        "{left_after} of {total_after} after {left} of {total}"
-    );
+    assert!(left_after <= left, "{left_after} left after {left}");
+    assert_eq!(total_after, total);
 }

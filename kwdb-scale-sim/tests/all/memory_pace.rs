@@ -91,11 +91,11 @@ async fn nodes_that_leave_together_are_stopped_concurrently() {
         println!("seed {seed}: {took:.1} s");
         assert!(took <= 32.0, "seed {seed}: {took:.1} s");
 
-        let last_stop =
+        let stop_of_6_begins =
             timeline.position(|e| matches!(e, Progress::Acting { act: Act::Stop { node: NodeId(6) } }));
         // Step 3 is the stop of node 5, after the mark and the wait until the nodes are empty.
-        let first_stop_done = timeline.position(|e| matches!(e, Progress::StepDone { step: 3, .. }));
-        assert!(last_stop < first_stop_done, "seed {seed}: {:?}", timeline.events);
+        let stop_of_5_ends = timeline.position(|e| matches!(e, Progress::StepDone { step: 3, .. }));
+        assert!(stop_of_6_begins < stop_of_5_ends, "seed {seed}: {:?}", timeline.events);
     }
 }
 
@@ -111,6 +111,7 @@ async fn unchanged_replica_count_is_not_reported_again() {
         _ => None,
     });
     let counts: Vec<u64> = counts.collect();
-    assert_eq!(counts.iter().filter(|left| **left == 0).count(), 1, "{counts:?}");
+    let reports_of_empty = counts.iter().filter(|left| **left == 0).count();
+    assert_eq!(reports_of_empty, 1, "{counts:?}");
     assert!(counts.windows(2).all(|pair| pair[0] != pair[1]), "{counts:?}");
 }

@@ -9,6 +9,9 @@ use kwdb_scale_sim::cli::{Certs, CliReply, ClientEnv, run};
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Phase, Security};
 use model_support::*;
 
+/// Enough time for a node to come up after its start, or after `init`.
+const STARTUP_SECONDS: u64 = 3;
+
 /// Runs `kwbase` with the arguments in `line`. The exit code is `None` if it still runs after two minutes.
 fn kwbase_as(cluster: &mut Cluster, env: &ClientEnv, line: &str) -> CliReply {
     let argv: Vec<String> = format!("kwbase {line}").split(' ').map(str::to_owned).collect();
@@ -30,7 +33,8 @@ fn older_releases_print_time_zones_and_reject_the_brpc_flag() {
 
     let old = ClientEnv { build: Some("V2.2.2".to_owned()), ..ClientEnv::default() };
     let start = kwbase_as(&mut cluster, &old, "start --insecure --brpc-addr=:1 --join=127.0.0.1:26257");
-    assert!(start.stderr.contains("unknown flag: --brpc-addr") && start.exit == Some(1), "{start:?}");
+    assert!(start.stderr.contains("unknown flag: --brpc-addr"), "{start:?}");
+    assert_eq!(start.exit, Some(1), "{start:?}");
 }
 
 /// The `kwbase` client itself refuses, so its release counts and not that of the cluster.
@@ -48,8 +52,9 @@ fn liveness_of_an_older_release_expires_within_ten_seconds() {
     let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     cluster.kill_node(&address(3));
     cluster.advance(seconds(10));
-    // Read the third row, that of node 3, through node 1.
-    assert!(liveness_via(&cluster, 1)[2].expiration.unwrap() < cluster.now(), "nine seconds before V3.2.1");
+    let rows = liveness_via(&cluster, 1);
+    let node_3 = &rows[2];
+    assert!(node_3.expiration.unwrap() < cluster.now());
 }
 
 #[test]
@@ -75,7 +80,7 @@ fn without_a_quorum_status_times_out_and_decommission_hangs() {
 fn uninitialised_node_rejects_quit_and_accepts_init() {
     let mut cluster = Cluster::new(Config::default());
     cluster.start_node(start_joining(1, &[1, 2])).unwrap();
-    cluster.advance(seconds(3));
+    cluster.advance(seconds(STARTUP_SECONDS));
 
     let quit = kwbase(&mut cluster, "quit --insecure --host=127.0.0.1:26257");
     assert!(quit.stderr.contains("cannot be drained before it has been initialized"), "{quit:?}");
@@ -109,7 +114,7 @@ fn wrong_or_missing_certificates_give_kwbase_errors() {
     cluster
         .start_node(NodeStart { security: Security::Ca("lab".to_owned()), ..start_joining(1, &[1]) })
         .unwrap();
-    cluster.advance(seconds(3));
+    cluster.advance(seconds(STARTUP_SECONDS));
 
     let root_certs_of = |ca: &str| Certs { ca: Some(ca.to_owned()), clients: vec!["root".to_owned()] };
     // These are the client's certificate directories. `/ca` lacks root's certificate, and `/none` does not
@@ -125,24 +130,29 @@ fn wrong_or_missing_certificates_give_kwbase_errors() {
 
     let ok = kwbase_as(&mut cluster, &env, "init --certs-dir=/right --host=127.0.0.1:26257");
     assert_eq!(ok.exit, Some(0), "{ok:?}");
-    cluster.advance(seconds(3));
+    cluster.advance(seconds(STARTUP_SECONDS));
 
-    for (flags, words) in [
+    for (flags, expected_error) in [
         ("--certs-dir=/other", "SSL authentication error while connecting."),
         ("--certs-dir=/none", "cannot load certificates."),
     ] {
         for command in ["node status", "node decommission 1 --wait=none", "quit"] {
-            let bad = kwbase_as(&mut cluster, &env, &format!("{command} {flags} --host=127.0.0.1:26257"));
-            assert!(bad.stderr.contains(words) && bad.exit == Some(1), "{command}: {bad:?}");
+            let refused = kwbase_as(&mut cluster, &env, &format!("{command} {flags} --host=127.0.0.1:26257"));
+            assert!(refused.stderr.contains(expected_error), "{command}: {refused:?}");
+            assert_eq!(refused.exit, Some(1), "{command}: {refused:?}");
         }
     }
 
-    let bare = kwbase_as(&mut cluster, &env, "node recommission 1 --certs-dir=/ca --host=127.0.0.1:26257");
-    assert!(bare.stderr.contains("problem with client cert for user root"), "{bare:?}");
+    let without_client_cert =
+        kwbase_as(&mut cluster, &env, "node recommission 1 --certs-dir=/ca --host=127.0.0.1:26257");
+    assert!(
+        without_client_cert.stderr.contains("problem with client cert for user root"),
+        "{without_client_cert:?}"
+    );
 
     let mut insecure = settled_cluster(3);
-    let bad = kwbase_as(&mut insecure, &env, "node status --certs-dir=/right --host=127.0.0.1:26257");
-    assert!(bad.stderr.contains("cannot establish secure connection to insecure server."), "{bad:?}");
+    let refused = kwbase_as(&mut insecure, &env, "node status --certs-dir=/right --host=127.0.0.1:26257");
+    assert!(refused.stderr.contains("cannot establish secure connection to insecure server."), "{refused:?}");
 }
 
 #[test]
@@ -159,7 +169,10 @@ fn start_with_the_wrong_mode_fails_with_a_message_on_stdout() {
     );
     assert!(matches!(cluster.process(&address(4)).unwrap().phase, Phase::Exited { code: 1, .. }));
 
-    // With the right mode but the port of node 1, the error names the flag to change, as the real one does.
-    let again = kwbase(&mut cluster, &line.replace("26260", "26257").replace("-single-replica", ""));
-    assert!(again.stderr.contains("--listen-addr") && again.exit == Some(1), "{again:?}");
+    // If the port is in use, the error names the flag to change, as the real one does.
+    let on_port_of_node_1 = line.replace("26260", "26257");
+    let in_right_mode = on_port_of_node_1.replace("-single-replica", "");
+    let again = kwbase(&mut cluster, &in_right_mode);
+    assert!(again.stderr.contains("--listen-addr"), "{again:?}");
+    assert_eq!(again.exit, Some(1), "{again:?}");
 }

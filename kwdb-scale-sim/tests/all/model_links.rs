@@ -96,14 +96,14 @@ fn both_sides_of_a_split_answer_like_real_ones() {
 /// The counts show that no reply was skipped by mistake.
 #[test]
 fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
-    // For the first state, compare only which nodes are live in the gossip of node 2.
+    // For the node that keeps gossiping, compare only which nodes are live in the gossip of node 2.
     let is_gossip_of_n2 = |_, gateway, query: &Query| (gateway, query) == (2, &Query::Nodes);
     let stall = |cluster: &mut Cluster| assert!(cluster.stall_disk(&address(3)));
     let replies_compared =
         assert_replies_as_recorded(include_str!("../data/stalled-disk-gossips.csv"), stall, is_gossip_of_n2);
     assert_eq!(replies_compared, 3);
 
-    // For the second state, compare every reply with the model of a frozen node.
+    // The silent node is modelled as a frozen one.
     let freeze = |cluster: &mut Cluster| assert!(cluster.freeze_node(&address(3), true));
     let replies_compared =
         assert_replies_as_recorded(include_str!("../data/stalled-disk-silent.csv"), freeze, |_, _, _| true);

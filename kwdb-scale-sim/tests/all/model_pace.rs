@@ -39,16 +39,17 @@ fn seconds_until(cluster: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> b
 #[test]
 fn fourth_node_gets_its_replicas_in_about_a_minute() {
     let mut cluster = settled_cluster(3);
-    // With the 57 system ranges, this makes the 78 that were observed.
-    cluster.create_table(TableSpec::new("app", "kv", 21)).unwrap();
+    let system_ranges = 57;
+    cluster.create_table(TableSpec::new("app", "kv", 78 - system_ranges)).unwrap();
     cluster.advance(Duration::from_secs(12));
 
     cluster.start_node(NodeStart::new(address(4), vec![address(1)])).unwrap();
     let startup_seconds = 3;
     cluster.advance(Duration::from_secs(startup_seconds));
     let limit_seconds = 300;
-    let took = seconds_until(&mut cluster, limit_seconds, |cluster| replicas_on(cluster, 4) >= 45).unwrap()
-        + startup_seconds;
+    let waited = seconds_until(&mut cluster, limit_seconds, |cluster| replicas_on(cluster, 4) >= 45).unwrap();
+
+    let took = startup_seconds + waited;
     assert!((20..=120).contains(&took), "{took} s");
 }
 

@@ -27,7 +27,7 @@ enum Op {
     Split(u32),
 }
 
-fn op(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> {
+fn operation_on_nodes(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> {
     prop_oneof![
         5 => (100u64..60_000).prop_map(Op::AdvanceMillis),
         1 => nodes.clone().prop_map(Op::Start),
@@ -93,7 +93,7 @@ fn all_query_results(cluster: &Cluster) -> String {
 }
 
 /// Asserts the invariants of the range descriptors. Returns `None` if no node can answer queries.
-fn check_descriptors(cluster: &Cluster) -> Option<()> {
+fn assert_descriptors_consistent(cluster: &Cluster) -> Option<()> {
     let via = (1..=8).find(|n| cluster.gateway(&address(*n)).is_ok())?;
     let rows = ranges_via(cluster, via);
     let owners: BTreeMap<StoreId, NodeId> =
@@ -127,7 +127,7 @@ proptest! {
     #[test]
     fn results_do_not_depend_on_the_size_of_time_steps(
         seed in any::<u64>(),
-        ops in proptest::collection::vec(op(1..7), 1..25),
+        ops in proptest::collection::vec(operation_on_nodes(1..7), 1..25),
     ) {
         let config = Config { seed, ..Config::default() };
         let mut in_one_step = settled_cluster_with(config.clone(), StartMode::MultiReplica, 4);
@@ -148,7 +148,7 @@ proptest! {
     #[test]
     fn range_descriptors_stay_consistent_under_random_operations(
         seed in any::<u64>(),
-        ops in proptest::collection::vec(op(1..8), 1..40),
+        ops in proptest::collection::vec(operation_on_nodes(1..8), 1..40),
     ) {
         let config = Config { seed, ..Config::default() };
         let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, 5);
@@ -157,9 +157,8 @@ proptest! {
         let steps_per_advance = 1;
         for (turn, op) in ops.iter().enumerate() {
             perform(&mut cluster, op, steps_per_advance, turn);
-            // This panics if a range has no replica or two on one node, or if the counts disagree. It returns
-            // `None` if no node answers, which random failures may cause.
-            let _ = check_descriptors(&cluster);
+            // It returns `None` if no node answers, which random failures may cause.
+            let _ = assert_descriptors_consistent(&cluster);
         }
     }
 
@@ -167,11 +166,13 @@ proptest! {
     fn decommission_with_enough_nodes_finishes_and_keeps_three_replicas(
         seed in any::<u64>(),
         nodes in 4u32..8,
+        // Node 1 is the gateway, so it stays.
         leaving in proptest::collection::btree_set(2u32..8, 1..4),
         table_ranges in 1u32..40,
     ) {
         let leaving: Vec<NodeId> = leaving.into_iter().filter(|n| *n <= nodes).map(NodeId).collect();
-        prop_assume!(!leaving.is_empty() && nodes as usize - leaving.len() >= 3);
+        let remaining = nodes as usize - leaving.len();
+        prop_assume!(!leaving.is_empty() && remaining >= 3);
         let config = Config { seed, ..Config::default() };
         let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, nodes);
         cluster.create_table(TableSpec::new("app", "kv", table_ranges)).unwrap();
@@ -191,7 +192,7 @@ proptest! {
         }
 
         cluster.advance(seconds(600));
-        // This asserts that the ranges are consistent. `Some` shows that a node has answered.
-        prop_assert!(check_descriptors(&cluster).is_some());
+        let has_node_answered = assert_descriptors_consistent(&cluster).is_some();
+        prop_assert!(has_node_answered);
     }
 }

@@ -63,9 +63,8 @@ fn kwdb_removes_live_replicas_if_a_member_dies_while_ranges_shrink() {
         "{weakened} of {}: KWDB does worse",
         five_replica_ranges.len()
     );
-    assert!(
-        ranges_via(&cluster, 1).iter().filter(|r| r.replicas.len() == 3).any(|r| r.replicas.contains(&dead))
-    );
+    let shrunk = ranges_with_voters(&cluster, 3);
+    assert!(shrunk.iter().any(|range| range.replicas.contains(&dead)), "some must keep the dead replica");
 }
 
 /// Marking node 5 makes ranges shrink from five replicas to three, and node 4 dies meanwhile. On a real
@@ -85,12 +84,11 @@ fn recommission_restores_the_removed_replicas() {
     assert_eq!(count_below_three_live(&cluster, &five_replica_ranges, &[dead]), 0);
     // A range may stay at three replicas only if all are live. It cannot return to five on four live nodes,
     // and four would tolerate no more failures than three.
-    assert!(
-        ranges_with_voters(&cluster, 3)
-            .iter()
-            .filter(|r| five_replica_ranges.contains(&r.range_id.0))
-            .all(|r| !r.replicas.contains(&dead))
-    );
+    for range in ranges_with_voters(&cluster, 3) {
+        if five_replica_ranges.contains(&range.range_id.0) {
+            assert!(!range.replicas.contains(&dead), "{range:?}");
+        }
+    }
 }
 
 /// With two members down, KWDB still removes the live replica on the leaving node, and the range loses its
@@ -107,7 +105,18 @@ fn decommission_with_two_members_down_loses_the_quorum() {
 
     // Node 1 stops answering queries once those ranges have no quorum.
     let lost = advance_until(&mut cluster, seconds(300), |cluster| cluster.gateway(&address(1)).is_err());
-    assert!(lost.is_some(), "the ranges of the system kept their quorum");
+    assert!(lost.is_some(), "the system ranges must lose their quorum");
+}
+
+fn restart_together(cluster: &mut Cluster, nodes: &[u32]) {
+    for &n in nodes {
+        cluster.kill_node(&address(n));
+    }
+    cluster.advance(seconds(1));
+    for &n in nodes {
+        cluster.start_node(start_joining(n, &[1, 2, 3])).unwrap();
+    }
+    cluster.advance(seconds(60));
 }
 
 /// KWDB calls a store dead after 30 minutes of silence, but a restarted node counts them from its own start.
@@ -117,18 +126,11 @@ fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     let (mut cluster, five_replica_ranges) = five_nodes();
     cluster.kill_node(&address(4));
     // After 30 minutes, the running nodes consider its store dead.
-    cluster.advance(seconds(2400));
+    cluster.advance(seconds(40 * 60));
     let dead = store_of(&cluster, 4);
     let mut not_restarted = cluster.clone();
 
-    for n in [1, 2, 3, 5] {
-        cluster.kill_node(&address(n));
-    }
-    cluster.advance(seconds(1));
-    for n in [1, 2, 3, 5] {
-        cluster.start_node(start_joining(n, &[1, 2, 3])).unwrap();
-    }
-    cluster.advance(seconds(60));
+    restart_together(&mut cluster, &[1, 2, 3, 5]);
 
     // Marking node 4 leaves four members, so the ranges shrink from five replicas to three.
     for cluster in [&mut not_restarted, &mut cluster] {
@@ -137,12 +139,12 @@ fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     }
 
     let weakened = count_below_three_live(&not_restarted, &five_replica_ranges, &[dead]);
-    assert_eq!(weakened, 0, "the dead replica goes first where it is known for dead");
+    assert_eq!(weakened, 0, "nodes that know of the death drop the dead replica first");
     let weakened = count_below_three_live(&cluster, &five_replica_ranges, &[dead]);
     assert!(weakened > five_replica_ranges.len() / 2, "{weakened} of {}", five_replica_ranges.len());
 
-    cluster.advance(seconds(1800));
-    assert_eq!(replicas_on(&cluster, 4), 0, "half an hour after their start they know");
+    cluster.advance(seconds(30 * 60));
+    assert_eq!(replicas_on(&cluster, 4), 0, "the restarted nodes now consider the store dead too");
 }
 
 /// As on real servers: while `kv.allocator.ts_store_dead_rebalance.enabled` is off, time-series replicas stay
@@ -151,6 +153,7 @@ fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
 fn time_series_replicas_stay_on_a_dead_node_while_repair_is_disabled() {
     let mut cluster = settled_cluster(4);
     cluster.set_setting("kv.allocator.ts_store_dead_rebalance.enabled", "false").unwrap();
+    // The store will count as dead within the 120 s between the death and the mark.
     cluster.set_setting("server.time_until_store_dead", "75s").unwrap();
     cluster
         .create_table(TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 12) })

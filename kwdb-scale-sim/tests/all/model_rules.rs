@@ -24,12 +24,16 @@ fn has_replica_on(range: &RangeRow, stores: &BTreeSet<StoreId>) -> bool {
     range.replicas.iter().any(|store| stores.contains(store))
 }
 
-fn table_replicas_on(cluster: &Cluster, table: &str, node: u32) -> usize {
+fn table_replicas_on(cluster: &Cluster, table: &str, NodeId(node): NodeId) -> usize {
     let stores = store_ids_of(cluster, node);
     ranges_via(cluster, 1)
         .iter()
         .filter(|range| range.table.as_deref() == Some(table) && has_replica_on(range, &stores))
         .count()
+}
+
+fn reports_full_replication(cluster: &Cluster) -> bool {
+    stores_via(cluster, 1).iter().all(|store| store.ranges_underreplicated == Some(0))
 }
 
 fn liveness_of(cluster: &Cluster, node: u32) -> LivenessRow {
@@ -65,7 +69,7 @@ fn decommission_on_three_nodes_hangs_silently_until_a_fourth_joins() {
     cluster.advance(seconds(3600));
 
     assert_eq!(replicas_on(&cluster, 3), held);
-    assert!(stores_via(&cluster, 1).iter().all(|s| s.ranges_underreplicated == Some(0)));
+    assert!(reports_full_replication(&cluster), "the gauges give no sign of the hang");
     // KWDB's purgatory holds the ranges for which it finds no target.
     let stuck: u64 = stores_via(&cluster, 1).iter().filter_map(|s| s.replicate_purgatory).sum();
     assert_eq!(stuck, cluster.range_count() as u64, "each range waits on its leaseholder");
@@ -118,9 +122,9 @@ fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     assert!(empties_within(&mut cluster, NodeId(4), seconds(300)));
 
-    let took = advance_until(&mut unmarked, seconds(1200), |cluster| replicas_on(cluster, 4) == 0).unwrap()
-        + dead_for;
-    assert!((30 * 60..40 * 60).contains(&took), "{took}");
+    let waited = advance_until(&mut unmarked, seconds(1200), |cluster| replicas_on(cluster, 4) == 0).unwrap();
+    let minutes_since_death = (dead_for + waited) / 60;
+    assert!((30..40).contains(&minutes_since_death), "{minutes_since_death}");
 
     // The 30 minutes are a setting.
     let mut with_short_wait = settled_cluster(4);
@@ -148,35 +152,38 @@ fn five_replicas_shrink_to_three_when_the_fifth_node_leaves() {
 #[test]
 fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded() {
     let mut cluster = settled_cluster(4);
-    // The table has three ranges. By default, node 3 has the locality `region=NODE3`.
+    // The table has three ranges.
     let spec = TableSpec { partitions: vec!["a".to_owned()], ..TableSpec::new("app", "pt", 3) };
     cluster.create_table(spec).unwrap();
-    let target = ZoneTarget::Partition {
+    let partition = ZoneTarget::Partition {
         database: "app".to_owned(),
         table: "pt".to_owned(),
         partition: "a".to_owned(),
     };
 
+    // By default, node 3 has the locality `region=NODE3`.
+    let not_on_node_3 = Some("[-region=NODE3]");
+
     // KWDB does not accept the constraint on the table, only on its partition.
     let table = ZoneTarget::Table { database: "app".to_owned(), table: "pt".to_owned() };
-    let refused = cluster.configure_zone(table, None, Some("[-region=NODE3]")).unwrap_err();
+    let refused = cluster.configure_zone(table, None, not_on_node_3).unwrap_err();
     let feature_not_supported = "0A000";
     assert_eq!(refused.code, feature_not_supported);
-    cluster.configure_zone(target.clone(), None, Some("[-region=NODE3]")).unwrap();
+    cluster.configure_zone(partition.clone(), None, not_on_node_3).unwrap();
 
     // Replicas leave node 3, so that 1, 2 and 4 have one each.
     cluster.advance(seconds(300));
-    assert_eq!(table_replicas_on(&cluster, "pt", 3), 0);
-    assert_eq!(table_replicas_on(&cluster, "pt", 4), 3);
+    assert_eq!(table_replicas_on(&cluster, "pt", NodeId(3)), 0);
+    assert_eq!(table_replicas_on(&cluster, "pt", NodeId(4)), 3);
 
     // Only node 3 could take these three replicas, and the constraint forbids that.
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     cluster.advance(seconds(1200));
-    assert_eq!(table_replicas_on(&cluster, "pt", 4), 3);
+    assert_eq!(table_replicas_on(&cluster, "pt", NodeId(4)), 3);
     assert_eq!(replicas_on(&cluster, 4), 3, "only what the constraint holds is left");
-    assert!(stores_via(&cluster, 1).iter().all(|s| s.ranges_underreplicated == Some(0)));
+    assert!(reports_full_replication(&cluster), "the gauges give no sign of the hang");
 
-    assert!(cluster.discard_zone(&target));
+    assert!(cluster.discard_zone(&partition));
     assert!(empties_within(&mut cluster, NodeId(4), seconds(30)));
 }
 
@@ -192,7 +199,7 @@ fn single_replica_cluster_neither_rebalances_nor_decommissions() {
     assert_eq!(
         (replicas_on(&cluster, 2), replicas_on(&cluster, 3)),
         (2, 2),
-        "spread over the live nodes when made"
+        "the six new ranges are spread over the three nodes"
     );
 
     assert_eq!(cluster.decommission(&address(1), &[NodeId(3)]), Err(RpcError::SingleReplica));
@@ -215,12 +222,14 @@ fn two_stores_of_a_node_never_hold_the_same_range() {
     cluster.create_table(TableSpec::new("app", "kv", 40)).unwrap();
     cluster.advance(seconds(900));
 
-    let own: Vec<_> = stores_via(&cluster, 1).into_iter().filter(|s| s.node_id == NodeId(4)).collect();
-    assert_eq!(own.len(), 2);
-    // `own` has the two stores of node 4. Each holds replicas, or the check below would prove nothing.
-    assert!(own.iter().all(|s| s.range_count.unwrap() > 5), "{own:?}");
-    for r in ranges_via(&cluster, 1) {
-        assert!(own.iter().filter(|s| r.replicas.contains(&s.store_id)).count() < 2, "{r:?}");
+    let stores_of_4: Vec<_> =
+        stores_via(&cluster, 1).into_iter().filter(|s| s.node_id == NodeId(4)).collect();
+    assert_eq!(stores_of_4.len(), 2);
+    // Each store holds replicas, or the check below would prove nothing.
+    assert!(stores_of_4.iter().all(|s| s.range_count.unwrap() > 5), "{stores_of_4:?}");
+    for range in ranges_via(&cluster, 1) {
+        let holders = stores_of_4.iter().filter(|store| range.replicas.contains(&store.store_id));
+        assert!(holders.count() < 2, "{range:?}");
     }
 
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
@@ -231,8 +240,8 @@ fn two_stores_of_a_node_never_hold_the_same_range() {
 fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
     // The cluster is multi-replica.
     let mut cluster = settled_cluster(3);
-    let wrong = || NodeStart { mode: StartMode::SingleReplica, ..start_joining(4, &[1]) };
-    cluster.start_node(wrong()).unwrap();
+    let in_wrong_mode = || NodeStart { mode: StartMode::SingleReplica, ..start_joining(4, &[1]) };
+    cluster.start_node(in_wrong_mode()).unwrap();
     cluster.advance(seconds(3));
     let Phase::Exited { code, message } = cluster.process(&address(4)).unwrap().phase else { panic!() };
     assert_eq!(code, 1);
@@ -241,10 +250,10 @@ fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
         "ERROR: Check start mode failed! Node start mode is start-single-replica, should be start\n"
     );
     // The failed attempt has left its mode in the store.
-    assert!(cluster.store_files(&wrong().stores[0]).contains(&"kwbase.start_mode"));
+    assert!(cluster.store_files(&in_wrong_mode().stores[0]).contains(&"kwbase.start_mode"));
 
     // KWDB does not compare the mode with the cluster's on a second attempt in the same directory.
-    assert_eq!(join_node(&mut cluster, wrong()), NodeId(4));
+    assert_eq!(join_node(&mut cluster, in_wrong_mode()), NodeId(4));
 
     // A member that restarts in another mode than its `kwbase.start_mode` names is refused at once.
     cluster.kill_node(&address(3));
@@ -286,7 +295,7 @@ fn node_with_unreachable_join_addresses_waits_forever() {
     let readiness_probe = cluster.health(&address(4), true);
     assert!(matches!(readiness_probe, Some(Health::NotReady(_))));
     assert_eq!(cluster.decommission_status(&address(4), &[]), Err(RpcError::WaitingForInit));
-    assert_eq!(nodes_via(&cluster, 1).len(), 3);
+    assert_eq!(nodes_via(&cluster, 1).len(), 3, "the members never hear of it");
 }
 
 #[test]
@@ -323,7 +332,7 @@ fn old_store_keeps_the_node_id_and_fresh_store_gets_a_new_one() {
     let restarted = liveness_of(&cluster, 4);
     assert_eq!(restarted.decommissioning, Some(true));
     assert_eq!(restarted.draining, Some(false));
-    assert!(restarted.epoch.unwrap() > 1);
+    assert!(restarted.epoch.unwrap() > 1, "a restart raises the epoch, which begins at 1");
     cluster.advance(seconds(600));
     assert_eq!(replicas_on(&cluster, 4), 0, "it gets nothing until it is recommissioned");
 
@@ -361,9 +370,9 @@ fn gossip_and_liveness_of_a_dead_node_expire_as_on_real_kwdb() {
     assert!((50..=121).contains(&no_ranges_at), "{no_ranges_at}");
 
     // Gossip keeps an address for two hours.
-    cluster.advance(seconds(7300));
+    cluster.advance(seconds(2 * 3600 + 100));
     assert_eq!(gossip_of(&cluster, 4), None, "the address is forgotten");
-    assert_eq!(liveness_via(&cluster, 1).len(), 4, "the record is not");
+    assert_eq!(liveness_via(&cluster, 1).len(), 4, "the liveness record is kept");
 }
 
 /// Seen on V3.2.1: after all others restarted, `gossip_nodes` lacks the removed node and `kv_node_status`
@@ -427,7 +436,8 @@ fn drained_nodes_refuse_clients_and_stay_members() {
 
     cluster.advance(seconds(300));
     let row = liveness_of(&cluster, 4);
-    assert!(row.draining == Some(true) && row.expiration.unwrap() > cluster.now());
+    assert_eq!(row.draining, Some(true));
+    assert!(row.expiration.unwrap() > cluster.now(), "the node stays live");
     let store_of_4 = stores_via(&cluster, 1).into_iter().find(|s| s.node_id.0 == 4).unwrap();
     assert_eq!(store_of_4.lease_count, Some(0));
 

@@ -31,11 +31,11 @@ fn every_recording_is_reproduced_or_listed_as_unsupported() {
     );
     assert_eq!(uncovered.len(), UNCOVERED, "the list changed: it may only shrink");
 
-    // Each replay asserts that the simulator's output matches, and returns the names that it has checked.
-    let mut reproduced = replay_insecure_cluster();
-    reproduced.extend(replay_secure_cluster());
-    reproduced.extend(replay_single_replica_cluster());
-    reproduced.extend(replay_four_nodes_in_another_order());
+    // Each replay returns the names of the recordings that it has checked.
+    let mut reproduced = assert_replays_insecure_cluster();
+    reproduced.extend(assert_replays_secure_cluster());
+    reproduced.extend(assert_replays_single_replica_cluster());
+    reproduced.extend(assert_replays_four_nodes_in_another_order());
     assert_eq!(reproduced, covered);
 }
 
@@ -44,7 +44,7 @@ const ADDRESSES: [&str; 5] =
 
 /// Replays the long insecure session: three nodes start, a fourth joins, leaves and returns, and a fifth
 /// joins.
-fn replay_insecure_cluster() -> BTreeSet<String> {
+fn assert_replays_insecure_cluster() -> BTreeSet<String> {
     let mut replay = Replay::new("2026-11-23T12:54:05Z", Security::Insecure);
     replay.check("00-version.txt");
     for name in ["node", "node_ls", "node_status", "node_decommission", "node_recommission", "node_drain"] {
@@ -126,7 +126,7 @@ fn replay_insecure_cluster() -> BTreeSet<String> {
 }
 
 /// Replays the secure session, in which a fourth node joins and leaves. Returns the names of its recordings.
-fn replay_secure_cluster() -> BTreeSet<String> {
+fn assert_replays_secure_cluster() -> BTreeSet<String> {
     let addresses = ["127.0.0.1:36257", "127.0.0.1:36258", "127.0.0.1:36259"];
     let mut replay = Replay::new("2026-11-23T13:05:20Z", Security::Ca("lab".to_owned()));
     replay.at("2026-11-23T13:05:22Z");
@@ -149,7 +149,7 @@ fn replay_secure_cluster() -> BTreeSet<String> {
 
 /// Replays the session in which a single-replica cluster refuses to decommission. Returns the names of its
 /// recordings.
-fn replay_single_replica_cluster() -> BTreeSet<String> {
+fn assert_replays_single_replica_cluster() -> BTreeSet<String> {
     let addresses = ["127.0.0.1:46257", "127.0.0.1:46258", "127.0.0.1:46259"];
     let mut replay = Replay::new("2026-11-23T13:13:02Z", Security::Insecure);
     replay.check_start_at_line("80-single-replica/00-cmd.txt", 3);
@@ -165,7 +165,7 @@ fn replay_single_replica_cluster() -> BTreeSet<String> {
 }
 
 /// Node ids follow the order of joining, not the order of ports.
-fn replay_four_nodes_in_another_order() -> BTreeSet<String> {
+fn assert_replays_four_nodes_in_another_order() -> BTreeSet<String> {
     let mut replay = Replay::new("2026-11-23T13:32:40Z", Security::Insecure);
     replay.at("2026-11-23T13:32:42Z");
     let order = [ADDRESSES[0], ADDRESSES[3], ADDRESSES[1], ADDRESSES[2]];

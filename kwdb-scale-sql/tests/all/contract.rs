@@ -12,7 +12,7 @@ use kwdb_scale_sim::{certs, contract::KillNode};
 use kwdb_scale_sql::{Secure, SqlSource};
 
 /// Runs both suites on four nodes, so that every range keeps its quorum when one node is killed.
-async fn run_contract_suites(security: Security, certs: Option<&Path>) {
+async fn assert_contracts_hold(security: Security, certs: Option<&Path>) {
     // Hold the ports while the cluster settles, so that no other test takes one.
     let (held, addresses): (Vec<_>, Vec<_>) = (0..4).map(|_| refusing_address().unwrap()).unzip();
     let (_refusing, nobody) = refusing_address().unwrap();
@@ -54,7 +54,7 @@ async fn run_contract_suites(security: Security, certs: Option<&Path>) {
 /// them against four simulated nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_contracts_hold_on_an_insecure_cluster() {
-    run_contract_suites(Security::Insecure, None).await;
+    assert_contracts_hold(Security::Insecure, None).await;
 }
 
 /// The contracts are the tests that every adapter for facts and settings must pass. Here the SQL adapter runs
@@ -66,5 +66,5 @@ async fn port_contracts_hold_on_a_secure_cluster() {
     certs::create(&certs_dir, &["127.0.0.1"], &["root"]).unwrap();
     let security = Security::Ca(std::fs::read_to_string(certs_dir.join("ca.crt")).unwrap());
 
-    run_contract_suites(security, Some(&certs_dir)).await;
+    assert_contracts_hold(security, Some(&certs_dir)).await;
 }

@@ -55,9 +55,9 @@ async fn healthy_node() -> Fake {
     .await
 }
 
-#[tokio::test]
-async fn consecutive_queries_reuse_one_connection() {
-    let node = Fake::start(|_, stream, heard| async move {
+/// Starts a healthy node that adds the user, database and application name of a login to what it has heard.
+async fn node_that_notes_login_parameters() -> Fake {
+    Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         let parameters = talk.log_in().await?;
         talk.note(format!(
@@ -66,7 +66,12 @@ async fn consecutive_queries_reuse_one_connection() {
         ));
         talk.serve(canned_rows).await
     })
-    .await;
+    .await
+}
+
+#[tokio::test]
+async fn consecutive_queries_reuse_one_connection() {
+    let node = node_that_notes_login_parameters().await;
     let source = source(&node.address);
 
     let answer = source.fetch(&node.address, &Query::Cluster).await.unwrap();
@@ -131,9 +136,21 @@ async fn concurrent_queries_to_one_node_share_a_connection() {
     assert_eq!(node.connections(), 1);
 }
 
+async fn node_that_fails_statements(code: &'static str, text: &'static str) -> Fake {
+    Fake::start(move |_, stream, heard| async move {
+        let mut talk = Talk::new(stream, heard);
+        talk.log_in().await?;
+        while talk.message().await?.is_some() {
+            talk.send(&failure(code, text)).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn statement_errors_map_to_the_right_error_kind() {
-    for (code, text, kind, says) in [
+    for (sqlstate, server_message, kind, expected_text) in [
         ("57P01", "server is shutting down", PortErrorKind::ShuttingDown, "draining or shutting down"),
         (
             "57014",
@@ -151,20 +168,13 @@ async fn statement_errors_map_to_the_right_error_kind() {
         ("XXUUU", "unknown cluster setting 'x'", PortErrorKind::Unsupported, "lacks the setting"),
         ("XX000", "something\n  else", PortErrorKind::Other, "something else [XX000]"),
     ] {
-        let node = Fake::start(move |_, stream, heard| async move {
-            let mut talk = Talk::new(stream, heard);
-            talk.log_in().await?;
-            while talk.message().await?.is_some() {
-                talk.send(&failure(code, text)).await?;
-            }
-            Ok(())
-        })
-        .await;
+        let node = node_that_fails_statements(sqlstate, server_message).await;
 
         let e = source(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
         assert_eq!(e.kind(), kind, "{e}");
         let line = e.to_string();
-        assert!(line.starts_with(&format!("{}: ", node.address)) && line.contains(says), "{line}");
+        assert!(line.starts_with(&format!("{}: ", node.address)), "{line}");
+        assert!(line.contains(expected_text), "{line}");
         assert!(!line.contains('\n'));
     }
 }
@@ -203,16 +213,10 @@ async fn login_errors_map_to_the_right_error_kind() {
     }
 }
 
-/// `Query::Touch` asks for the leaseholders of many ranges. For 32 ranges it tries to open eight more
-/// connections, and must still answer if the node refuses most of them.
-#[tokio::test]
-async fn touches_make_do_with_the_connections_that_a_node_accepts() {
-    const RANGES: u32 = 32;
-    const FREE_CONNECTIONS: usize = 3;
-
-    let node = Fake::start(|connection_number, stream, heard| async move {
+async fn node_with_connection_limit(free_connections: usize, ranges: u32) -> Fake {
+    Fake::start(move |connection_number, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
-        if connection_number > FREE_CONNECTIONS {
+        if connection_number > free_connections {
             talk.startup().await?;
             return talk.send(&error("XXUUU", "too many clients already")).await;
         }
@@ -223,7 +227,7 @@ async fn touches_make_do_with_the_connections_that_a_node_accepts() {
             if text.starts_with("SET ") {
                 talk.send(&fake::done("SET")).await?;
             } else if text.contains("AS start_key FROM") {
-                let keys = (1..=RANGES).map(|range| vec![Some(range.to_string()), Some("00".to_owned())]);
+                let keys = (1..=ranges).map(|range| vec![Some(range.to_string()), Some("00".to_owned())]);
                 talk.send(&cells(&["range_id", "start_key"], &Vec::from_iter(keys))).await?;
             } else if text.contains("lease_holder(") {
                 talk.send(&cells(&["lease_holder"], &[vec![Some("1".to_owned())]])).await?;
@@ -233,24 +237,37 @@ async fn touches_make_do_with_the_connections_that_a_node_accepts() {
         }
         Ok(())
     })
-    .await;
+    .await
+}
+
+/// `Query::Touch` asks for the leaseholders of many ranges. For 32 ranges it tries to open eight more
+/// connections, and must still answer if the node refuses most of them.
+#[tokio::test]
+async fn touches_make_do_with_the_connections_that_a_node_accepts() {
+    const RANGES: u32 = 32;
+    const FREE_CONNECTIONS: usize = 3;
+
+    let node = node_with_connection_limit(FREE_CONNECTIONS, RANGES).await;
 
     let touch = Query::Touch { stores: vec![StoreId(4)], ranges: Vec::new(), limit: RANGES };
     let answer = source(&node.address).fetch(&node.address, &touch).await.unwrap();
     let Rows::Leases(leases) = answer.rows else { panic!("{answer:?}") };
     assert_eq!(leases.len(), RANGES as usize);
-    assert!(node.connections() > FREE_CONNECTIONS);
+    assert!(node.connections() > FREE_CONNECTIONS, "the node must have refused some");
 }
 
-#[tokio::test]
-async fn login_to_a_node_that_waits_for_init_times_out_with_a_hint() {
-    // Such a node accepts the connection, but never answers the login.
-    let node = Fake::start(|_, stream, heard| async move {
+async fn node_that_never_answers_a_login() -> Fake {
+    Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
         talk.message().await.map(drop)
     })
-    .await;
+    .await
+}
+
+#[tokio::test]
+async fn login_to_a_node_that_waits_for_init_times_out_with_a_hint() {
+    let node = node_that_never_answers_a_login().await;
 
     let error =
         source_with_short_timeouts(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
@@ -287,7 +304,7 @@ async fn timeouts_of_unresponsive_seeds_do_not_add_up() {
     let error =
         source_with_startup_timeout(seeds.to_vec(), 2).fetch_any(&seeds, &Query::Cluster).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline);
-    // Each seed times out after 3 s, so one after another they would take 9 s.
+    // Each seed gets 1 s to connect and 2 s to start up, so one after another they would take 9 s.
     assert!(begun.elapsed() < Duration::from_secs(6), "three of them took {:?}", begun.elapsed());
 
     // If another seed responds, the source does not wait out the timeout of the unresponsive one.
@@ -335,13 +352,14 @@ async fn cancelling_a_query_closes_its_connection() {
     let node = node_that_hangs_once().await;
     let source = source(&node.address);
 
-    let one = Query::ReplicaCounts(vec![StoreId(1)]);
-    let asking = tokio::time::timeout(Duration::from_millis(200), source.fetch(&node.address, &one));
+    let unanswered_query = Query::ReplicaCounts(vec![StoreId(1)]);
+    let asking =
+        tokio::time::timeout(Duration::from_millis(200), source.fetch(&node.address, &unanswered_query));
     assert!(asking.await.is_err());
     node.wait_for_disconnect().await;
 
-    let two = Query::ReplicaCounts(vec![StoreId(2)]);
-    assert_eq!(source.fetch(&node.address, &two).await.unwrap().rows, canned_rows(&two));
+    let next_query = Query::ReplicaCounts(vec![StoreId(2)]);
+    assert_eq!(source.fetch(&node.address, &next_query).await.unwrap().rows, canned_rows(&next_query));
 }
 
 #[tokio::test]
@@ -363,26 +381,31 @@ async fn a_truncated_response_is_reported_as_a_lost_connection() {
     assert_eq!(node.connections(), 1, "a new connection that is lost is not tried again");
 }
 
+/// Starts a node that ends its first connection with the bytes of `farewell`. Later connections work.
+async fn node_that_hangs_up_at_the_second_query(farewell: Vec<u8>) -> Fake {
+    Fake::start(move |connection_number, stream, heard| {
+        let farewell = farewell.clone();
+        async move {
+            let mut talk = Talk::new(stream, heard);
+            talk.log_in().await?;
+            if connection_number == 1 {
+                let (_, text) = talk.message().await?.unwrap();
+                talk.answer(&text, &canned_rows).await?;
+                // Close only when the next query arrives, so that the client cannot notice earlier.
+                talk.message().await?;
+                return talk.send(&farewell).await;
+            }
+            talk.serve(canned_rows).await
+        }
+    })
+    .await
+}
+
 #[tokio::test]
 async fn reconnects_and_retries_when_a_reused_connection_has_died() {
     // The node closes its first connection either silently or with an error.
     for farewell in [vec![], error("57P01", "server is shutting down")] {
-        let node = Fake::start(move |connection_number, stream, heard| {
-            let farewell = farewell.clone();
-            async move {
-                let mut talk = Talk::new(stream, heard);
-                talk.log_in().await?;
-                if connection_number == 1 {
-                    let (_, text) = talk.message().await?.unwrap();
-                    talk.answer(&text, &canned_rows).await?;
-                    // Close only when the next query arrives, so that the client cannot notice earlier.
-                    talk.message().await?;
-                    return talk.send(&farewell).await;
-                }
-                talk.serve(canned_rows).await
-            }
-        })
-        .await;
+        let node = node_that_hangs_up_at_the_second_query(farewell).await;
         let source = source(&node.address);
 
         source.fetch(&node.address, &Query::Cluster).await.unwrap();
@@ -431,16 +454,20 @@ async fn a_parse_error_names_the_column_and_the_value() {
     assert!(e.to_string().contains("column 'replicas' holds 'many'"), "{e}");
 }
 
-#[tokio::test]
-async fn no_password_is_sent_over_plaintext() {
-    let node = Fake::start(|_, stream, heard| async move {
+async fn node_that_asks_for_a_password() -> Fake {
+    Fake::start(|_, stream, heard| async move {
         let mut talk = Talk::new(stream, heard);
         talk.startup().await?;
         let cleartext_password_request = fake::message('R', &[0, 0, 0, 3]);
         talk.send(&cleartext_password_request).await?;
         talk.message().await.map(drop)
     })
-    .await;
+    .await
+}
+
+#[tokio::test]
+async fn no_password_is_sent_over_plaintext() {
+    let node = node_that_asks_for_a_password().await;
 
     let error = source(&node.address).fetch(&node.address, &Query::Cluster).await.unwrap_err();
 
@@ -525,12 +552,11 @@ async fn the_next_gateway_is_tried_only_after_a_transient_error() {
     let e = source.fetch_any(&[dead.clone(), draining.address.clone()], &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::ShuttingDown);
     let message = e.to_string();
-    assert!(
-        message.contains("none of 2")
-            && message.contains(dead.as_str())
-            && message.contains(draining.address.as_str())
-    );
+    assert!(message.contains("none of 2"));
+    assert!(message.contains(dead.as_str()));
+    assert!(message.contains(draining.address.as_str()));
 
+    // A single gateway gives its own error, and an empty list is a mistake of the caller.
     let e = source.fetch_any(&[dead], &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Unreachable);
     assert_eq!(source.fetch_any(&[], &Query::Cluster).await.unwrap_err().kind(), PortErrorKind::Config);
@@ -570,6 +596,7 @@ async fn settings_are_read_and_set() {
     assert_eq!(source.get(gateway, "unknown.x").await.unwrap(), None);
     assert_eq!(source.get(gateway, "version").await.unwrap().as_deref(), Some("20.1-3"));
 
+    // A quote in the value is escaped. `Q` marks a query.
     source.set(gateway, name, "it's").await.unwrap();
     assert!(node.heard().contains(&format!("Q SET CLUSTER SETTING {name} = 'it''s'")), "{:?}", node.heard());
     let e = source.set(gateway, "unknown.x", "1").await.unwrap_err();
@@ -580,6 +607,7 @@ async fn settings_are_read_and_set() {
     let e = source.set(gateway, "a = 1; DROP DATABASE app; --", "1").await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Config);
     assert_eq!(node.heard().len(), before);
-    // The first read above has used the ordinary query for settings. `Q` marks a query.
-    assert!(node.heard().contains(&format!("Q {}", statement::sql(&Query::Settings(vec![name.to_owned()])))));
+
+    let query_of_first_read = statement::sql(&Query::Settings(vec![name.to_owned()]));
+    assert!(node.heard().contains(&format!("Q {query_of_first_read}")));
 }

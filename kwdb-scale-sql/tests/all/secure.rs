@@ -66,8 +66,10 @@ static RSA: LazyLock<(String, KeyPair)> = LazyLock::new(|| {
     (pkcs1, KeyPair::from_pkcs8_pem_and_sign_algo(&pkcs8, &rcgen::PKCS_RSA_SHA256).unwrap())
 });
 
+const RIGHT_PASSWORD: &str = "Alice_12345";
+
 /// Starts a TLS 1.2 node whose certificate for `names` is signed by `ca`. It accepts a client certificate
-/// signed by `ca`. Without one, it requires the password `Alice_12345`.
+/// signed by `ca`. Without one, it requires `RIGHT_PASSWORD`.
 async fn tls_node(ca: &Ca, names: &[&str]) -> Fake {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = CertificateDer::from_pem_slice(ca.sign("node", names, &key).as_bytes()).unwrap();
@@ -111,7 +113,7 @@ async fn tls_node(ca: &Ca, names: &[&str]) -> Fake {
                 let cleartext_password_request = fake::message('R', &[0, 0, 0, 3]);
                 talk.send(&cleartext_password_request).await?;
                 let Some((_, password)) = talk.message().await? else { return Ok(()) };
-                if password != "Alice_12345" {
+                if password != RIGHT_PASSWORD {
                     let text = format!("password authentication failed for user {user}");
                     return talk.send(&error("XXUUU", &text)).await;
                 }
@@ -176,15 +178,15 @@ async fn login_works_with_pkcs1_pkcs8_and_sec1_keys() {
         query_as_alice(&node.address, secure).await.unwrap();
     }
     let by_certificate = node.heard().iter().filter(|l| *l == "by certificate").count();
-    assert_eq!(by_certificate, 3);
+    assert_eq!(by_certificate, 3, "one login for each key format");
 }
 
 #[tokio::test]
 async fn password_login_over_tls_accepts_only_the_right_password() {
     let ca = Ca::new();
-    // The node accepts only the password `Alice_12345`, and answers with an empty list of zones.
+    // The node answers with an empty list of zones.
     let node = tls_node(&ca, &["127.0.0.1"]).await;
-    let right = Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
+    let right = Secure::ca_pem(ca.pem()).password(Secret::new(RIGHT_PASSWORD));
     assert_eq!(query_as_alice(&node.address, right).await.unwrap(), Rows::Zones(vec![]));
     assert!(node.heard().contains(&"by password".to_owned()));
 
@@ -200,13 +202,13 @@ async fn a_wrong_ca_is_reported_and_no_password_is_sent() {
     let ca = Ca::new();
     let other_ca = Ca::new();
     let node = tls_node(&ca, &["127.0.0.1"]).await;
-    let secure = Secure::ca_pem(other_ca.pem()).password(Secret::new("Alice_12345"));
+    let secure = Secure::ca_pem(other_ca.pem()).password(Secret::new(RIGHT_PASSWORD));
 
     let error = query_as_alice(&node.address, secure).await.unwrap_err();
 
     assert_eq!(error.kind(), PortErrorKind::Tls);
     assert!(error.to_string().contains("not signed by the given CA"), "{error}");
-    assert_eq!(node.heard(), ["SSLRequest"]);
+    assert_eq!(node.heard(), ["SSLRequest"], "nothing may follow the request for TLS");
 }
 
 #[tokio::test]
@@ -214,7 +216,7 @@ async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
     let ca = Ca::new();
     // The certificate is for `n1.example`, but the client connects to an IP address.
     let node = tls_node(&ca, &["n1.example"]).await;
-    let secure = || Secure::ca_pem(ca.pem()).password(Secret::new("Alice_12345"));
+    let secure = || Secure::ca_pem(ca.pem()).password(Secret::new(RIGHT_PASSWORD));
 
     let e = query_as_alice(&node.address, secure()).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Tls);
@@ -237,9 +239,10 @@ async fn a_client_certificate_of_another_ca_is_refused() {
     let other_ca = Ca::new();
     let node = tls_node(&ca, &["127.0.0.1"]).await;
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    // The right password does not make up for the certificate.
     let secure = Secure::ca_pem(ca.pem())
         .client_cert_pem(other_ca.sign("alice", &[], &key), Secret::new(key.serialize_pem()))
-        .password(Secret::new("Alice_12345"));
+        .password(Secret::new(RIGHT_PASSWORD));
 
     let error = query_as_alice(&node.address, secure).await.unwrap_err();
 
@@ -258,7 +261,7 @@ async fn a_non_tls_response_to_the_handshake_is_a_tls_error() {
         talk.stream.read_to_end(&mut rest).await.map(drop)
     })
     .await;
-    let secure = Secure::ca_pem(Ca::new().pem()).password(Secret::new("Alice_12345"));
+    let secure = Secure::ca_pem(Ca::new().pem()).password(Secret::new(RIGHT_PASSWORD));
 
     let error = query_as_alice(&node.address, secure).await.unwrap_err();
 
@@ -275,24 +278,30 @@ fn missing_or_invalid_credentials_are_rejected_before_connecting() {
 
     let ca_file = write(dir.path(), "ca.crt", &ca.pem());
     let cert_file = write(dir.path(), "alice.crt", &certificate);
-    let no_key = write(dir.path(), "no.key", &certificate);
+    let cert_as_key = write(dir.path(), "no.key", &certificate);
     let other_key = write(dir.path(), "other.key", &other.serialize_pem());
-    let empty = write(dir.path(), "empty.crt", "nothing");
+    let not_a_cert = write(dir.path(), "empty.crt", "nothing");
     let absent = dir.path().join("absent.key");
     let with_client_files = |cert: &Path, key: &Path| Secure::ca_file(&ca_file).client_cert_files(cert, key);
 
+    // The first case gives neither a client certificate nor a password. In the others, the error quotes the
+    // file's path, and goes on as in "'…/no.key' is not an unencrypted PKCS#1, SEC1 or PKCS#8 private key".
     for (secure, kind, expected) in [
         (Secure::ca_file(&ca_file), PortErrorKind::Config, "neither is given"),
         (with_client_files(&cert_file, &absent), PortErrorKind::NotFound, "absent.key' cannot be read"),
-        (with_client_files(&cert_file, &no_key), PortErrorKind::Config, "no.key' is not an unencrypted"),
+        (with_client_files(&cert_file, &cert_as_key), PortErrorKind::Config, "no.key' is not an unencrypted"),
         (
             with_client_files(&cert_file, &other_key),
             PortErrorKind::Config,
             "other.key' cannot be used together",
         ),
-        (with_client_files(&empty, &other_key), PortErrorKind::Config, "empty.crt' holds no certificate"),
         (
-            Secure::ca_file(&empty).password(Secret::new("x")),
+            with_client_files(&not_a_cert, &other_key),
+            PortErrorKind::Config,
+            "empty.crt' holds no certificate",
+        ),
+        (
+            Secure::ca_file(&not_a_cert).password(Secret::new("x")),
             PortErrorKind::Config,
             "empty.crt' holds no certificate",
         ),

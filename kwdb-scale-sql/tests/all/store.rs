@@ -13,6 +13,11 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::postgres::{PASSWORD, Postgres};
 
+fn restart(server: &Postgres) {
+    server.down();
+    server.up();
+}
+
 fn record(seq: u64) -> JournalRecord {
     JournalRecord { seq, at: Timestamp::UNIX_EPOCH, record: Record::Admitted }
 }
@@ -44,31 +49,30 @@ async fn store_passes_the_contract_suites() {
 
     // The suite appends 2400 events for each cluster. The store keeps 1000, and the last batch of 400.
     let most_per_cluster = 1000 + 400;
-    assert!(
-        server.sql("SELECT count(*) FROM kwscale_events").parse::<u32>().unwrap() <= 2 * most_per_cluster
-    );
+    let events: u32 = server.sql("SELECT count(*) FROM kwscale_events").parse().unwrap();
+    assert!(events <= 2 * most_per_cluster);
 }
 
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
 async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
     let Some(server) = Postgres::start() else { return };
-    let first = server.store("north");
-    let second = server.store("north");
-    let held = first.acquire("scale-in").await.unwrap();
+    let dead_holder = server.store("north");
+    let successor = server.store("north");
+    let held = dead_holder.acquire("scale-in").await.unwrap();
     // A holder extends its lock before an action. The extension outlasts its death.
     held.extend(Duration::from_secs(600)).await.unwrap();
 
     // Let the lease expire as if its holder had died. The next renewal is seconds away.
     server.sql("UPDATE kwscale_lock SET renewed_until = now()");
-    assert_eq!(second.holder().await.unwrap(), None);
+    assert_eq!(successor.holder().await.unwrap(), None);
 
-    let error = second.acquire("another").await.unwrap_err();
+    let error = successor.acquire("another").await.unwrap_err();
     assert!(error.to_string().contains("only a repair"), "{error}");
-    second.acquire_for_repair("repair").await.unwrap().release().await.unwrap();
+    successor.acquire_for_repair("repair").await.unwrap().release().await.unwrap();
 
     // The former holder can neither write nor extend its lease.
-    let journal = first.open("1").await.unwrap();
+    let journal = dead_holder.open("1").await.unwrap();
     assert_eq!(journal.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
     wait_for_lapses(&*held, |lapses| lapses == Err(PortErrorKind::Denied)).await;
     assert_eq!(held.extend(Duration::from_secs(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
@@ -132,22 +136,15 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
     server.put("server.crt", &server_identity.cert.pem());
     server.put("server.key", &server_identity.signing_key.serialize_pem());
     server.configure("ssl = on");
-    server.down();
-    server.up();
+    restart(&server);
 
     let trusting = |secure: Secure| server.builder("north").tls(secure);
     trusting(Secure::ca_pem(server_identity.cert.pem())).build().unwrap().list().await.unwrap();
     assert_refused(server.builder("north"), "configure the server's CA").await;
-    assert_refused(
-        trusting(Secure::ca_pem(certificate("127.0.0.1").cert.pem())),
-        "configure the server's CA",
-    )
-    .await;
-    assert_refused(
-        trusting(Secure::ca_pem(server_identity.cert.pem()).server_name("other")),
-        "not valid for name",
-    )
-    .await;
+    let wrong_ca = Secure::ca_pem(certificate("127.0.0.1").cert.pem());
+    assert_refused(trusting(wrong_ca), "configure the server's CA").await;
+    let wrong_name = Secure::ca_pem(server_identity.cert.pem()).server_name("other");
+    assert_refused(trusting(wrong_name), "not valid for name").await;
 
     // This release knows only version 1 of the tables.
     server.sql("UPDATE kwscale_schema SET version = 2");
@@ -163,7 +160,8 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
 #[test]
 fn connection_url_is_refused_without_showing_its_password() {
     let error = PostgresStore::builder("north", "postgres://me:hunter2@db/kwscale").build().unwrap_err();
-    assert!(error.to_string().contains("host:port") && !format!("{error:?}").contains("hunter2"), "{error}");
+    assert!(error.to_string().contains("host:port"), "{error}");
+    assert!(!format!("{error:?}").contains("hunter2"), "{error}");
 }
 
 #[tokio::test]
@@ -200,33 +198,45 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     let holder = server.store("north");
     let held = holder.acquire("scale-in").await.unwrap();
 
-    let restart_and_expect = async |advice: &str| {
-        server.down();
-        server.up();
+    let restart_and_assert_advice = async |advice: &str| {
+        restart(&server);
+
         let error = server.store("north").acquire("another").await.unwrap_err();
-        assert!(error.kind() == PortErrorKind::Config && error.to_string().contains(advice), "{error:?}");
+        assert_eq!(error.kind(), PortErrorKind::Config, "{error:?}");
+        assert!(error.to_string().contains(advice), "{error:?}");
 
         let error = holder.append_events(&[]).await.unwrap_err();
-        assert!(error.kind().is_transient() && error.to_string().contains(advice), "{error:?}");
+        assert!(error.kind().is_transient(), "{error:?}");
+        assert!(error.to_string().contains(advice), "{error:?}");
     };
 
     // The second case needs this setting, which takes effect with the first restart.
     server.configure("max_prepared_transactions = 1");
     server.sql("ALTER ROLE kwscale SET default_transaction_read_only = on");
-    restart_and_expect("default_transaction_read_only off").await;
+    restart_and_assert_advice("default_transaction_read_only off").await;
 
     server.sql("ALTER ROLE kwscale RESET ALL; ALTER ROLE kwscale SET lock_timeout = 50");
     // A prepared transaction keeps its table lock across the restart.
     server.sql("BEGIN; LOCK kwscale_lock; PREPARE TRANSACTION 'maintenance'");
-    restart_and_expect("lock_timeout = 0").await;
+    restart_and_assert_advice("lock_timeout = 0").await;
 
     // This file makes PostgreSQL start as a standby.
     server.put("standby.signal", "");
-    restart_and_expect("address of the primary").await;
+    restart_and_assert_advice("address of the primary").await;
 
     // Without the lock, the same failure is no longer transient.
     drop(held);
     assert_eq!(holder.list().await.unwrap_err().kind(), PortErrorKind::Config);
+}
+
+async fn refuse_one_login(pooler: &TcpListener, message: &str) -> std::io::Result<usize> {
+    let (mut stream, _) = pooler.accept().await.unwrap();
+    // An ErrorResponse with severity, code and message. Its length includes its own four bytes.
+    let fields = format!("SFATAL\0C08P01\0M{message}\0\0");
+    stream.write_u8(b'E').await.unwrap();
+    stream.write_u32(u32::try_from(fields.len() + 4).unwrap()).await.unwrap();
+    stream.write_all(fields.as_bytes()).await.unwrap();
+    stream.read_to_end(&mut Vec::new()).await
 }
 
 /// PgBouncer sends the code 08P01 for all its errors, so the message decides. Only the last case is an
@@ -239,15 +249,7 @@ async fn login_that_a_pooler_refuses_is_not_an_outage() {
         ("pgbouncer cannot connect to server", PortErrorKind::ShuttingDown),
     ] {
         let pooler = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let refuse = async {
-            let (mut stream, _) = pooler.accept().await.unwrap();
-            // An ErrorResponse with severity, code and message. Its length includes its own four bytes.
-            let fields = format!("SFATAL\0C08P01\0M{message}\0\0");
-            stream.write_u8(b'E').await.unwrap();
-            stream.write_u32(u32::try_from(fields.len() + 4).unwrap()).await.unwrap();
-            stream.write_all(fields.as_bytes()).await.unwrap();
-            stream.read_to_end(&mut Vec::new()).await
-        };
+        let refuse = refuse_one_login(&pooler, message);
 
         let address = pooler.local_addr().unwrap().to_string();
         let store = PostgresStore::builder("north", address).without_tls().build().unwrap();
@@ -298,8 +300,9 @@ async fn database_in_another_encoding_holds_every_character() {
         assert_eq!(journal.records().await.unwrap(), [done]);
 
         store.append_events(&[format!("\"{TEXT}\"")]).await.unwrap();
-        // An event is a number and a line. The line comes back as it was stored, with the escapes.
-        assert_eq!(store.events(0).await.unwrap()[0].1, r#""\u00e9\u6570\ud83e\udd80""#);
+        let events = store.events(0).await.unwrap();
+        let (_number, stored_line) = &events[0];
+        assert_eq!(stored_line, r#""\u00e9\u6570\ud83e\udd80""#);
     }
 }
 
@@ -315,8 +318,7 @@ async fn rotated_password_is_read_again_and_the_old_one_is_not_repeated() {
 
     // The restart closes the connection, so the store must log in again.
     server.sql("ALTER ROLE kwscale PASSWORD 'new'");
-    server.down();
-    server.up();
+    restart(&server);
     for _ in 0..10 {
         assert_eq!(store.list().await.unwrap_err().kind(), PortErrorKind::Authentication);
     }

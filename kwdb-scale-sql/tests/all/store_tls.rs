@@ -32,11 +32,15 @@ N3FQDwRFIRML
 ";
 
 /// Returns a certificate as `openssl req -x509` makes it, after `change`.
-fn self_signed(key: &KeyPair, change: fn(&mut CertificateParams)) -> String {
+fn self_signed_with(key: &KeyPair, change: fn(&mut CertificateParams)) -> String {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     change(&mut params);
     params.self_signed(key).unwrap().pem()
+}
+
+fn self_signed(key: &KeyPair) -> String {
+    self_signed_with(key, |_| {})
 }
 
 /// Connects a store to a server that only shakes hands. Returns the store's error if the handshake fails.
@@ -78,7 +82,7 @@ async fn handshake(
 async fn trusted_certificate_is_accepted_only_with_its_own_key() {
     let key = KeyPair::generate().unwrap();
     let wrong_key = KeyPair::generate().unwrap();
-    let server_cert = self_signed(&key, |_| {});
+    let server_cert = self_signed(&key);
 
     // The client trusts the certificate. The server signs the handshake with the given key.
     for version in [&TLS12, &TLS13] {
@@ -92,8 +96,8 @@ async fn trusted_certificate_is_accepted_only_with_its_own_key() {
 #[tokio::test]
 async fn other_certificate_or_other_name_is_refused() {
     let key = KeyPair::generate().unwrap();
-    let server_cert = self_signed(&key, |_| {});
-    let other = self_signed(&KeyPair::generate().unwrap(), |_| {});
+    let server_cert = self_signed(&key);
+    let other = self_signed(&KeyPair::generate().unwrap());
 
     // The server's certificate is for 127.0.0.1. The client trusts another one, or expects another name.
     for (secure, expected_error) in [
@@ -111,13 +115,13 @@ async fn other_certificate_or_other_name_is_refused() {
 async fn trusted_certificate_with_a_fault_is_refused() {
     let key = KeyPair::generate().unwrap();
     let for_clients =
-        self_signed(&key, |it| it.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth));
+        self_signed_with(&key, |it| it.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth));
 
     for (server_cert, expected_error) in [
-        (self_signed(&key, |it| it.not_after = date_time_ymd(2001, 1, 1)), "expired"),
-        (self_signed(&key, |it| it.not_before = date_time_ymd(3001, 1, 1)), "not valid yet"),
+        (self_signed_with(&key, |it| it.not_after = date_time_ymd(2001, 1, 1)), "expired"),
+        (self_signed_with(&key, |it| it.not_before = date_time_ymd(3001, 1, 1)), "not valid yet"),
         (for_clients, "InvalidPurpose"),
-        (self_signed(&key, |it| it.subject_alt_names.clear()), "only in its CN; reissue"),
+        (self_signed_with(&key, |it| it.subject_alt_names.clear()), "only in its CN; reissue"),
         (
             X509_VERSION_1_CERTIFICATE.to_owned(),
             "version 1; reissue it with the extension subjectAltName=IP:127.0.0.1",
@@ -135,11 +139,13 @@ async fn trusted_certificate_with_a_fault_is_refused() {
 async fn client_certificate_logs_in_to_a_self_signed_server() {
     let Some(server) = Postgres::start() else { return };
     let server_key = KeyPair::generate().unwrap();
-    let server_cert = self_signed(&server_key, |_| {});
+    let server_cert = self_signed(&server_key);
     let client_key = KeyPair::generate().unwrap();
+    // PostgreSQL compares the common name with the role.
     let client_cert =
-        self_signed(&client_key, |it| it.distinguished_name.push(DnType::CommonName, "kwscale"));
+        self_signed_with(&client_key, |it| it.distinguished_name.push(DnType::CommonName, "kwscale"));
 
+    // Restart the server so that it accepts only logins by that certificate.
     server.put("server.crt", &server_cert);
     server.put("server.key", &server_key.serialize_pem());
     server.put("clients.crt", &client_cert);
@@ -149,7 +155,9 @@ async fn client_certificate_logs_in_to_a_self_signed_server() {
     server.up();
 
     let list = async |secure| server.builder("north").tls(secure).build().unwrap().list().await;
-    let secure = Secure::ca_pem(server_cert);
-    assert_eq!(list(secure.clone()).await.unwrap_err().kind(), PortErrorKind::Authentication);
-    list(secure.client_cert_pem(client_cert, Secret::new(client_key.serialize_pem()))).await.unwrap();
+    let without_cert = Secure::ca_pem(server_cert);
+    assert_eq!(list(without_cert.clone()).await.unwrap_err().kind(), PortErrorKind::Authentication);
+
+    let with_cert = without_cert.client_cert_pem(client_cert, Secret::new(client_key.serialize_pem()));
+    list(with_cert).await.unwrap();
 }

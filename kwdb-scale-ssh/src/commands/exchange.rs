@@ -560,7 +560,8 @@ mod tests {
         for line in ["Unmatched '''.", "Sorry, user ops is not allowed to execute", "sh: 1: sudo: not found"]
         {
             let text = explain(Some(line));
-            assert!(text.contains(line) && !text.contains("password"), "{text}");
+            assert!(text.contains(line), "{text}");
+            assert!(!text.contains("password"), "{text}");
         }
         assert!(!explain(None).contains("password"));
     }
@@ -572,6 +573,7 @@ mod tests {
             |noise: &str| explanation_line(noise.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")));
         let line = |text: &str| Some(text.to_owned());
 
+        // The first line from sudo itself is chosen.
         assert_eq!(
             explain("sudo: unknown user: nobody2\nsudo: error\n"),
             line("sudo: unknown user: nobody2")
@@ -593,6 +595,7 @@ mod tests {
         assert_eq!(explain(&format!("{host}sudo: unknown user: x\n")), line("sudo: unknown user: x"));
         assert_eq!(explain(host), line(host.trim_end()));
 
+        // Control characters are dropped, but not the rest of a colour code.
         assert_eq!(
             explain("\u{1b}[31mThis account\u{7} is not available.\n"),
             line("[31mThis account is not available.")
@@ -600,6 +603,7 @@ mod tests {
         let max_quoted_chars = 200;
         assert_eq!(explain(&"é".repeat(300)).unwrap().chars().count(), max_quoted_chars);
 
+        // Blank text, the prompt, a line with the password and the command itself are never quoted.
         for nothing in ["", "\n \r\n", "mark-password:", "sudo: hunter2 is wrong\n", "sh -c x"] {
             assert_eq!(explain(nothing), None, "{nothing}");
         }

@@ -560,10 +560,9 @@ mod tests {
             assert_eq!(error.kind(), PortErrorKind::Config);
             // The error names the character and the host, but neither half of the password.
             let text = error.to_string();
-            assert!(
-                text.contains(name) && text.contains("n1.example.com") && !text.contains("ter2"),
-                "{text}"
-            );
+            assert!(text.contains(name), "{text}");
+            assert!(text.contains("n1.example.com"), "{text}");
+            assert!(!text.contains("ter2"), "{text}");
             assert!(!text.contains("hun"), "{text}");
         }
     }

@@ -197,20 +197,27 @@ mod tests {
 
     use super::*;
 
+    /// Returns a listener that silently drops new connections, and the connections that fill its backlog.
+    async fn listener_with_full_backlog(at: SocketAddr) -> (TcpListener, Vec<TcpStream>) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(at).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let address = listener.local_addr().unwrap();
+
+        let mut queued = Vec::new();
+        while let Ok(stream) = timeout(Duration::from_millis(500), TcpStream::connect(address)).await {
+            queued.push(stream.unwrap());
+            assert!(queued.len() < 100, "the queue never fills");
+        }
+        (listener, queued)
+    }
+
     #[tokio::test]
     async fn an_unresponsive_address_does_not_block_the_next_one() {
         let any = "127.0.0.1:0".parse().unwrap();
 
-        // A listener with a full backlog silently drops new connections.
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(any).unwrap();
-        let full = socket.listen(1).unwrap();
+        let (full, _queued) = listener_with_full_backlog(any).await;
         let silent = full.local_addr().unwrap();
-        let mut queued = Vec::new();
-        while let Ok(stream) = timeout(Duration::from_millis(500), TcpStream::connect(silent)).await {
-            queued.push(stream.unwrap());
-            assert!(queued.len() < 100, "the queue never fills");
-        }
 
         let open = TcpListener::bind(any).await.unwrap();
         let good = open.local_addr().unwrap();

@@ -28,7 +28,7 @@ fn node_verifier(policy: &HostKeyPolicy) -> HostCheck {
 
 /// Writes `content` to a known_hosts file, and returns it with a strict policy that reads it.
 /// The policy also names the missing file `/nonexistent/known_hosts`.
-fn strict(content: &str) -> (tempfile::NamedTempFile, HostKeyPolicy) {
+fn strict_policy_with_file(content: &str) -> (tempfile::NamedTempFile, HostKeyPolicy) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), content).unwrap();
     let policy = HostKeyPolicy::Strict { files: vec!["/nonexistent/known_hosts".into(), file.path().into()] };
@@ -39,19 +39,21 @@ fn strict(content: &str) -> (tempfile::NamedTempFile, HostKeyPolicy) {
 fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
     let key = random_key();
     let other = random_key();
-    let (file, policy) = strict(&format!("# mine\n[node.example.com]:2222 {}\n", public_text(&key)));
+    let (file, policy) =
+        strict_policy_with_file(&format!("# mine\n[node.example.com]:2222 {}\n", public_text(&key)));
     node_verifier(&policy).check(&bare_key(&key)).unwrap();
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let place = format!("{}:2", file.path().display());
     let fingerprint = other.fingerprint(HashAlg::Sha256).to_string();
-    assert!(error.to_string().contains(&place) && error.to_string().contains(&fingerprint), "{error}");
+    assert!(error.to_string().contains(&place), "{error}");
+    assert!(error.to_string().contains(&fingerprint), "{error}");
 
     // As in OpenSSH, an entry without the port is trusted, but does not make another key count as changed.
-    let (file, policy) = strict(&format!("node.example.com {}\n", public_text(&key)));
+    let (file, policy) = strict_policy_with_file(&format!("node.example.com {}\n", public_text(&key)));
     node_verifier(&policy).check(&bare_key(&key)).unwrap();
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
-    // The error for an unknown key lists every file. `strict` adds the missing one to each policy.
+    // The error for an unknown key lists every file. The policy also names a missing one.
     let named = ["'[node.example.com]:2222'", file.path().to_str().unwrap(), "/nonexistent/known_hosts"];
     assert!(named.iter().all(|n| error.to_string().contains(n)), "{error}");
 }
@@ -61,7 +63,7 @@ fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
 #[test]
 fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
     let key = random_key();
-    let (global, _) = strict(&format!("node.example.com {}\n", public_text(&key)));
+    let (global, _) = strict_policy_with_file(&format!("node.example.com {}\n", public_text(&key)));
 
     for policy in [
         HostKeyPolicy::Strict { files: vec!["/dev/null".into(), global.path().into()] },
@@ -87,30 +89,32 @@ fn an_unknown_key_needs_a_real_file_instead_of_dev_null() {
 fn revoked_keys_are_never_accepted() {
     let key = random_key();
     let other = random_key();
-    let (_known, policy) = strict(&format!("[node.example.com]:2222 {}\n", public_text(&key)));
+    let (_known, policy) =
+        strict_policy_with_file(&format!("[node.example.com]:2222 {}\n", public_text(&key)));
     let pinned = HostKeyPolicy::Pinned { fingerprints: vec![key.fingerprint(HashAlg::Sha256).to_string()] };
 
     let file = tempfile::NamedTempFile::new().unwrap();
-    // `content` becomes the host's file of revoked keys. Both policies would otherwise trust `key`.
-    let load = |policy: &HostKeyPolicy, content: &str| {
+    let load_with_revoked = |policy: &HostKeyPolicy, content: &str| {
         std::fs::write(file.path(), content).unwrap();
         let host = SshHost::new("Node.Example.com", "root", policy.clone()).port(2222);
         HostCheck::load(&host.revoked_keys(file.path()))
     };
 
+    // Both policies trust `key` unless it is revoked.
     for policy in [&policy, &pinned] {
-        load(policy, &format!("{}\n", public_text(&other))).unwrap().check(&bare_key(&key)).unwrap();
-        let error = load(policy, &format!("# gone\n{}\n", public_text(&key)))
-            .unwrap()
-            .check(&bare_key(&key))
-            .unwrap_err();
+        let other_revoked = load_with_revoked(policy, &format!("{}\n", public_text(&other))).unwrap();
+        other_revoked.check(&bare_key(&key)).unwrap();
+
+        let revoked_on_line_2 =
+            load_with_revoked(policy, &format!("# gone\n{}\n", public_text(&key))).unwrap();
+        let error = revoked_on_line_2.check(&bare_key(&key)).unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:2 revokes", file.path().display())), "{error}");
     }
 
     // A list that is missing or cannot be parsed is an error. `SSHKRL` begins OpenSSH's binary format, which
     // is not supported.
-    let error = load(&policy, &format!("{}\nSSHKRL\n", public_text(&other))).unwrap_err();
+    let error = load_with_revoked(&policy, &format!("{}\nSSHKRL\n", public_text(&other))).unwrap_err();
     assert!(error.to_string().starts_with("line 2 of the file of revoked host keys"), "{error}");
     let gone = SshHost::new("h", "root", policy).revoked_keys("/nonexistent/revoked");
     assert!(HostCheck::load(&gone).unwrap_err().to_string().contains("/nonexistent/revoked"));
@@ -171,7 +175,8 @@ fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
-    assert!(error.to_string().contains(&format!("{}:1", file.display())), "{error}");
+    let conflicting_line = format!("{}:1", file.display());
+    assert!(error.to_string().contains(&conflicting_line), "{error}");
 
     // Appending works if the last line has no line break, and a revoked key is never added.
     std::fs::write(&file, format!("@revoked * {}", public_text(&other))).unwrap();
@@ -211,6 +216,16 @@ fn accept_new_rejects_a_key_that_it_cannot_record() {
     assert_eq!(error.kind(), PortErrorKind::NotFound, "not recorded, not accepted: {error}");
 }
 
+/// Returns `true` if `ssh-keygen` is installed. In CI, panics if it is not.
+fn has_ssh_keygen() -> bool {
+    let is_installed = std::process::Command::new("ssh-keygen").arg("-?").output().is_ok();
+    assert!(is_installed || std::env::var_os("CI").is_none(), "ssh-keygen is not installed");
+    if !is_installed {
+        eprintln!("not run, because ssh-keygen is not installed: the search for a hashed name by OpenSSH");
+    }
+    is_installed
+}
+
 /// Both this crate and `ssh-keygen -F` must find the hashed entry.
 #[test]
 fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
@@ -223,23 +238,24 @@ fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
 
     // For each host, the first check records the key and the second finds it again.
     for (address, port) in hosts {
-        let check = || HostCheck::load(&SshHost::new(address, "root", policy.clone()).port(port)).unwrap();
-        check().check(&bare_key(&key)).unwrap();
-        check().check(&bare_key(&key)).unwrap();
-        assert!(check().check(&bare_key(&other)).unwrap_err().to_string().contains("has a different one"));
+        let verifier = || HostCheck::load(&SshHost::new(address, "root", policy.clone()).port(port)).unwrap();
+        verifier().check(&bare_key(&key)).unwrap();
+        verifier().check(&bare_key(&key)).unwrap();
+        let changed_key = verifier().check(&bare_key(&other)).unwrap_err();
+        assert!(changed_key.to_string().contains("has a different one"));
     }
 
     let text = std::fs::read_to_string(&file).unwrap();
     let names: std::collections::BTreeSet<&str> =
         text.lines().map(|line| line.split_once(' ').unwrap().0).collect();
-    assert_eq!((text.lines().count(), names.len()), (3, 3), "{text}");
-    assert!(names.iter().all(|n| n.starts_with("|1|")) && !text.contains("example"), "{text}");
+    assert_eq!(text.lines().count(), hosts.len(), "{text}");
+    assert_eq!(names.len(), hosts.len(), "{text}");
+    let hash_prefix = "|1|";
+    assert!(names.iter().all(|name| name.starts_with(hash_prefix)), "{text}");
+    assert!(!text.contains("example"), "{text}");
 
     // OpenSSH finds each of the hashed names.
-    let has_ssh_keygen = std::process::Command::new("ssh-keygen").arg("-?").output().is_ok();
-    assert!(has_ssh_keygen || std::env::var_os("CI").is_none(), "ssh-keygen is not installed");
-    if !has_ssh_keygen {
-        eprintln!("not run, because ssh-keygen is not installed: the search for a hashed name by OpenSSH");
+    if !has_ssh_keygen() {
         return;
     }
 
@@ -255,7 +271,7 @@ fn a_new_key_is_recorded_under_a_hash_as_ssh_does() {
 #[test]
 fn types_of_known_host_keys_are_requested_first() {
     let rsa = "ssh-rsa AAAAB3NzaC1yc2EAAAADAQABAAAAgQC7vbqajDw4o6gJy8UtmIbkcpnkO3Kwc4qsEnSZp/TR+fQi62F79RHWmwKOtFmwteURgLbj7D/WGuNLGOfa/2vse3G2eHnHl5CB8ruRX9fBl/KgwCVr2JaEuUm66bBQeP5XeBotdR4cvX38uPYivCDdPjJ1QWPdspTBKcxeFbccDw==";
-    let (_file, policy) = strict(&format!("[node.example.com]:2222 {rsa}\n"));
+    let (_file, policy) = strict_policy_with_file(&format!("[node.example.com]:2222 {rsa}\n"));
 
     let algorithms = node_verifier(&policy).algorithms();
 
@@ -264,7 +280,7 @@ fn types_of_known_host_keys_are_requested_first() {
         algorithms.iter().take(2).all(|a| matches!(a, Algorithm::Rsa { hash: Some(_) })),
         "{algorithms:?}"
     );
-    assert_eq!(algorithms.len(), ALGORITHMS.len());
+    assert_eq!(algorithms.len(), ALGORITHMS.len(), "the others are still offered");
     assert!(!node_verifier(&policy).has_known_ca());
 }
 
@@ -320,8 +336,10 @@ impl Cert {
 fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
     let authority = random_key();
     let key = random_key();
-    let (_file, policy) =
-        strict(&format!("@cert-authority *.example.com,[*.example.com]:* {}\n", public_text(&authority)));
+    let (_file, policy) = strict_policy_with_file(&format!(
+        "@cert-authority *.example.com,[*.example.com]:* {}\n",
+        public_text(&authority)
+    ));
     let verifier = node_verifier(&policy);
     assert!(verifier.has_known_ca());
 
@@ -331,12 +349,14 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
         .check(&Cert { principals: vec!["x", "node.example.com"], ..Cert::default() }.sign(&authority, &key))
         .unwrap();
 
+    // A principal must be exactly the host's name in lower case, or the certificate "is not for" that host.
+    let wrong_host = "is not for";
     let invalid_certificates = [
         (Cert { kind: CertType::User, ..Cert::default() }, "not a host certificate"),
         (Cert { principals: vec!["other.example.com"], ..Cert::default() }, "other.example.com"),
-        (Cert { principals: vec!["*.example.com", "node.example.co?"], ..Cert::default() }, "is not for"),
-        (Cert { principals: vec!["Node.Example.com"], ..Cert::default() }, "is not for"),
-        (Cert { principals: vec![], ..Cert::default() }, "is not for"),
+        (Cert { principals: vec!["*.example.com", "node.example.co?"], ..Cert::default() }, wrong_host),
+        (Cert { principals: vec!["Node.Example.com"], ..Cert::default() }, wrong_host),
+        (Cert { principals: vec![], ..Cert::default() }, wrong_host),
         (Cert { from_day: -2, to_day: -1, ..Cert::default() }, "not valid now"),
         (Cert { from_day: 1, to_day: 2, ..Cert::default() }, "not valid now"),
         (Cert { critical: true, ..Cert::default() }, "critical option"),
@@ -358,15 +378,18 @@ fn certificates_from_unknown_or_revoked_cas_are_not_trusted() {
     let key = random_key();
     let certificate = Cert::default().sign(&unknown_authority, &key);
     let known = format!("@cert-authority * {}\n", public_text(&authority));
-    assert!(node_verifier(&strict(&known).1).check(&certificate).is_err());
+    let (_file, policy) = strict_policy_with_file(&known);
+    assert!(node_verifier(&policy).check(&certificate).is_err());
 
     // The certificate is accepted if its key is itself known.
-    let (_file, policy) = strict(&format!("{known}[node.example.com]:2222 {}\n", public_text(&key)));
+    let (_file, policy) =
+        strict_policy_with_file(&format!("{known}[node.example.com]:2222 {}\n", public_text(&key)));
     node_verifier(&policy).check(&certificate).unwrap();
 
     // A revoked CA or a revoked key is rejected.
     for revoked in [&authority, &key] {
-        let (_file, policy) = strict(&format!("{known}@revoked * {}\n", public_text(revoked)));
+        let (_file, policy) =
+            strict_policy_with_file(&format!("{known}@revoked * {}\n", public_text(revoked)));
         let error = node_verifier(&policy).check(&Cert::default().sign(&authority, &key)).unwrap_err();
         assert!(error.to_string().contains("revokes"), "{error}");
     }
@@ -384,7 +407,7 @@ fn a_revoked_certificate_revokes_its_key() {
         public_text(&authority),
         public_text(&key)
     );
-    let (file, policy) = strict(&known);
+    let (file, policy) = strict_policy_with_file(&known);
 
     // Rejected: the certificate, the bare key, and another certificate for the same key.
     for presented in [&presented, &bare_key(&key), &Cert::default().sign(&authority, &key)] {
@@ -394,8 +417,10 @@ fn a_revoked_certificate_revokes_its_key() {
     }
 
     // Also rejected: a certificate that the key signed as a CA.
-    let (_file, policy) =
-        strict(&format!("@cert-authority * {}\n@revoked {host} {revoked}\n", public_text(&key)));
+    let (_file, policy) = strict_policy_with_file(&format!(
+        "@cert-authority * {}\n@revoked {host} {revoked}\n",
+        public_text(&key)
+    ));
     let error = node_verifier(&policy).check(&Cert::default().sign(&key, &random_key())).unwrap_err();
     assert!(error.to_string().contains("revokes"), "{error}");
 }
@@ -404,7 +429,8 @@ fn a_revoked_certificate_revokes_its_key() {
 fn an_unparsable_revoked_line_blocks_connections_to_that_host() {
     let key = random_key();
     let host = "[node.example.com]:2222";
-    let (file, policy) = strict(&format!("{host} {}\n@revoked {host} ssh-ed25519 AAAA\n", public_text(&key)));
+    let (file, policy) =
+        strict_policy_with_file(&format!("{host} {}\n@revoked {host} ssh-ed25519 AAAA\n", public_text(&key)));
 
     let error =
         HostCheck::load(&SshHost::new("node.example.com", "root", policy.clone()).port(2222)).unwrap_err();

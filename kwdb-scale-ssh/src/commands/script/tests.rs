@@ -1,9 +1,10 @@
 //! Runs the wrapper scripts on this machine's shells, without SSH.
 
 use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::Mutex;
 
 use proptest::prelude::*;
@@ -44,11 +45,18 @@ fn words(argv: &[&str]) -> Vec<String> {
     argv.iter().map(|&word| word.to_owned()).collect()
 }
 
+/// Returns the line that runs `argv` in the wrapper script, without input or a watcher.
+fn try_wrap(
+    privilege: &Privilege,
+    argv: &[String],
+    env: &BTreeMap<String, String>,
+) -> Result<String, PortError> {
+    run("MARK", privilege, argv, env, Input::Empty, Backstop::ExitsOnDisconnect).map(|(line, _)| line)
+}
+
 /// Returns the line that runs `argv` in the wrapper script, without sudo, input or a watcher.
 fn wrapped_line(argv: &[&str]) -> String {
-    run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect)
-        .unwrap()
-        .0
+    try_wrap(&Privilege::AsIs, &words(argv), &BTreeMap::new()).unwrap()
 }
 
 /// Splits the output into the wrapper's status and the command's stdout and stderr.
@@ -64,6 +72,7 @@ fn the_command_becomes_the_process_of_the_login_shell() {
     for shell in shells() {
         let kills_itself = wrapped_line(&["sh", "-c", "echo $$; kill -9 $$"]);
 
+        // What the login prints first must not count as the command's output.
         let output = run_in_login_shell(shell, &format!("echo noise; echo noise >&2; {kills_itself}"));
 
         // The login shell dies of the signal only if it is the same process as the command.
@@ -98,12 +107,18 @@ fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
         assert_eq!((out.as_str(), err.as_str()), ("name 2 a b -n::\n", ""), "{shell}");
 
         // `set -e` ends the script.
-        let output = run_in_login_shell(shell, &watched(&["sh", "-c", "set -e; false; echo no"]).0);
-        assert_eq!((output.status.code(), split_output(&output).1.as_str()), (Some(1), ""), "{shell}");
+        let (line, _) = watched(&["sh", "-c", "set -e; false; echo no"]);
+        let output = run_in_login_shell(shell, &line);
+        assert_eq!(output.status.code(), Some(1), "{shell}");
+        let (_, out, _) = split_output(&output);
+        assert_eq!(out, "", "{shell}");
 
         // A syntax error gives the shell's usual exit code.
-        let output = run_in_login_shell(shell, &watched(&["sh", "-c", "echo (", "name"]).0);
-        assert_eq!((output.status.code(), split_output(&output).1.as_str()), (Some(2), ""), "{shell}");
+        let (line, _) = watched(&["sh", "-c", "echo (", "name"]);
+        let output = run_in_login_shell(shell, &line);
+        assert_eq!(output.status.code(), Some(2), "{shell}");
+        let (_, out, _) = split_output(&output);
+        assert_eq!(out, "", "{shell}");
     }
 }
 
@@ -118,6 +133,31 @@ fn on_each_sh(try_it: impl Fn(&str, &str)) {
     }
 }
 
+/// Starts a line in a shell that leads its own process group, and keeps its input open.
+fn spawn_login_shell(line: &str) -> Child {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", line]).process_group(0);
+    shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+fn next_line(reader: &mut impl BufRead) -> String {
+    let mut line = String::new();
+    reader.read_line(&mut line).unwrap();
+    line
+}
+
+fn stderr_of(child: &mut Child) -> String {
+    let mut text = String::new();
+    let _ = std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut text);
+    text
+}
+
+#[track_caller]
+fn assert_gone_or_zombie(pid: u32, shell: &str) {
+    let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    assert!(state.is_empty() || state.contains(") Z "), "{shell}: {state}");
+}
+
 #[test]
 fn the_process_group_is_reported_and_terminated_on_every_shell() {
     // `select_sh` is a prefix for the line that makes `shell` the `sh` on the `PATH`.
@@ -128,37 +168,23 @@ fn the_process_group_is_reported_and_terminated_on_every_shell() {
             run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, backstop).unwrap();
         assert!(watcher_awaits_eof);
 
-        let mut child = Command::new("sh");
-        child.args(["-c", &format!("{select_sh}{text}")]).process_group(0);
-        let mut child =
-            child.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut out = std::io::BufReader::new(child.stdout.take().unwrap());
-        let mut line = || {
-            let mut line = String::new();
-            std::io::BufRead::read_line(&mut out, &mut line).unwrap();
-            line
-        };
+        let mut child = spawn_login_shell(&format!("{select_sh}{text}"));
+        let mut out = BufReader::new(child.stdout.take().unwrap());
 
         // The output is the wrapper's start line, the id of the background `sleep`, and "lives".
-        let Some((WrapperStatus::Start(process), _)) = find_status(line().as_bytes(), "MARK") else {
-            let mut more = String::new();
-            let _ = std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut more);
-            panic!("{shell}: {more}")
+        let Some((WrapperStatus::Start(process), _)) = find_status(next_line(&mut out).as_bytes(), "MARK")
+        else {
+            panic!("{shell}: {}", stderr_of(&mut child))
         };
         assert_eq!((process.pid, process.group), (child.id(), child.id()), "{shell}");
-        let sleeper: u32 = line().trim().parse().unwrap();
-        assert_eq!(line(), "lives\n", "{shell}");
+        let sleeper: u32 = next_line(&mut out).trim().parse().unwrap();
+        assert_eq!(next_line(&mut out), "lives\n", "{shell}");
 
-        // `end` builds the line that terminates the group.
-        let ended = run_in_login_shell(
-            "sh",
-            &format!("{select_sh}{}", end("MARK", &Privilege::AsIs, process).unwrap()),
-        );
+        let terminate_group = end("MARK", &Privilege::AsIs, process).unwrap();
+        let ended = run_in_login_shell("sh", &format!("{select_sh}{terminate_group}"));
         assert!(ended.status.success() || ended.status.signal().is_some(), "{shell}: {ended:?}");
         assert!(child.wait().unwrap().signal().is_some(), "{shell}");
-        // The command's child is gone too, or is a zombie (`Z`).
-        let state = std::fs::read_to_string(format!("/proc/{sleeper}/stat")).unwrap_or_default();
-        assert!(state.is_empty() || state.contains(") Z "), "{shell}: {state}");
+        assert_gone_or_zombie(sleeper, shell);
     });
 }
 
@@ -184,9 +210,7 @@ fn a_process_group_created_by_sudo_is_reported() {
 
     let privilege = Privilege::Sudo { user: None };
     let argv = words(&["sh", "-c", "echo $$"]);
-    let line = run("MARK", &privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect)
-        .unwrap()
-        .0;
+    let line = try_wrap(&privilege, &argv, &BTreeMap::new()).unwrap();
 
     on_each_sh(|shell, select_sh| {
         let output =
@@ -211,14 +235,7 @@ fn missing_programs_and_invalid_program_names_are_reported() {
 
     // These are rejected before any shell runs.
     for argv in [&[][..], &[""], &["-c"]] {
-        let line = run(
-            "MARK",
-            &Privilege::AsIs,
-            &words(argv),
-            &BTreeMap::new(),
-            Input::Empty,
-            Backstop::ExitsOnDisconnect,
-        );
+        let line = try_wrap(&Privilege::AsIs, &words(argv), &BTreeMap::new());
         assert!(line.is_err(), "{argv:?}");
     }
 }
@@ -228,15 +245,13 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
     let env: BTreeMap<_, _> =
         [("A".to_owned(), "it's\n$x".to_owned()), ("KWBASE_B".to_owned(), "b".to_owned())].into();
     for shell in shells() {
-        let line =
-            run("MARK", &Privilege::AsIs, &words(&["env"]), &env, Input::Empty, Backstop::ExitsOnDisconnect)
-                .unwrap()
-                .0;
+        let line = try_wrap(&Privilege::AsIs, &words(&["env"]), &env).unwrap();
         let (_, out, _) = split_output(&run_in_login_shell(shell, &line));
 
-        let has = |line: &str| out.lines().any(|l| l == line);
         // The value of `A` has two lines. The wrapper itself sets `LC_ALL`.
-        assert!(has("A=it's") && has("$x") && has("KWBASE_B=b") && has("LC_ALL=C"), "{shell}: {out}");
+        for expected in ["A=it's", "$x", "KWBASE_B=b", "LC_ALL=C"] {
+            assert!(out.lines().any(|line| line == expected), "{shell}: {out}");
+        }
         // `run_in_login_shell` sets this variable. The command must not inherit it.
         assert!(!out.contains("KWBASE_LEFT_OVER"), "{shell}: {out}");
     }
@@ -244,12 +259,27 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
     // These names are invalid, or belong to the shell or the wrapper.
     for name in ["A B", "UID", "PPID", "OPTIND", "_", "BASH_VERSINFO", "_kwdb_g"] {
         let env = [(name.to_owned(), "5".to_owned())].into();
-        let error =
-            run("MARK", &Privilege::AsIs, &words(&["env"]), &env, Input::Empty, Backstop::ExitsOnDisconnect);
+        let error = try_wrap(&Privilege::AsIs, &words(&["env"]), &env);
         let error = error.unwrap_err().to_string();
         assert!(error.contains(&format!("'{name}'")), "{error}");
         assert!(spawn("MARK", &Privilege::AsIs, &words(&["env"]), &env, "/dev/null").is_err(), "{name}");
     }
+}
+
+/// Runs a line in a login that has set all `names` to "the login's". The command must start, and print no
+/// error. Returns its output, or the `log` of a detached command.
+fn expect_output_in_login(shell: &str, line: &str, names: &[&str], log: &Path) -> String {
+    let mut login = Command::new("bash");
+    login.args(["-c", line]).envs(names.iter().map(|name| (name, "the login's")));
+    let output = login.stdin(Stdio::null()).process_group(0).output().unwrap();
+
+    let (begun, out, err) = split_output(&output);
+    assert!(matches!(begun, WrapperStatus::Start(_)), "{shell}: {begun:?}");
+    assert_eq!(err, "", "{shell}");
+
+    let written = std::fs::read_to_string(log).unwrap_or_default();
+    let _ = std::fs::remove_file(log);
+    out + &written
 }
 
 /// Each command is started by a shell script, the wrapper. The command's variables must not affect that
@@ -270,25 +300,14 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         let spawn_line = |argv: &[&str], env: &BTreeMap<String, String>| {
             spawn("MARK", &Privilege::AsIs, &words(argv), env, log).unwrap()
         };
-        // Runs a line in a login that has set all `names`. Returns its output, or the log of a detached
-        // command.
-        let output_of = |line: &str| {
-            let mut login = Command::new("bash");
-            login.args(["-c", &format!("{select_sh}{line}")]).envs(names.map(|name| (name, "the login's")));
-            let output = login.stdin(Stdio::null()).process_group(0).output().unwrap();
-            let (begun, out, err) = split_output(&output);
-            assert!(matches!(begun, WrapperStatus::Start(_)), "{shell}: {begun:?}");
-            assert_eq!(err, "", "{shell}");
-            let written = std::fs::read_to_string(&file).unwrap_or_default();
-            let _ = std::fs::remove_file(&file);
-            out + &written
-        };
+        let output_of =
+            |line: &str| expect_output_in_login(shell, &format!("{select_sh}{line}"), &names, &file);
         let assert_has_variable = |out: &str, name: &str, value: &str| {
             let wanted = format!("{name}={value}");
             assert!(out.lines().any(|line| line == wanted), "{shell}: {wanted} in {out}");
         };
 
-        // The variables of the login arrive unchanged, and none of the wrapper's.
+        // The login sets all `names` to "the login's". They arrive unchanged, and none of the wrapper's.
         let none = BTreeMap::new();
         let lines =
             [run_line(&["env"], &none), run_line(&["sh", "-c", "env"], &none), spawn_line(&["env"], &none)];
@@ -298,7 +317,7 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
             assert!(!out.contains("_kwdb_"), "{shell}: {out}");
         }
 
-        // The caller's variables override them.
+        // The caller's variables override them. Those that a shell would act on arrive unchanged too.
         let mut env: BTreeMap<_, _> = names.map(|name| (name.to_owned(), "5".to_owned())).into();
         for (name, value) in [("PS4", "$(exit 3)"), ("ENV", "/x"), ("LD_X", "/x"), ("BASH_ENV", "/x")] {
             env.insert(name.to_owned(), value.to_owned());
@@ -327,6 +346,7 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         // The program is looked up on the command's `PATH`.
         std::os::unix::fs::symlink(env_program, empty.path().join("only-there")).unwrap();
         assert_has_variable(&output_of(&run_line(&["only-there"], &with_shell_variables)), "n", "5");
+        // `env` and `sh` are not on that `PATH`.
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
             let output =
                 run_in_login_shell("sh", &format!("{select_sh}{}", run_line(argv, &with_shell_variables)));
@@ -339,14 +359,7 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
 fn nul_bytes_and_overlong_lines_are_rejected_without_showing_arguments() {
     let long = "x".repeat(LONGEST_LINE);
     for arg in ["a\0hunter2", &long] {
-        let error = run(
-            "MARK",
-            &Privilege::AsIs,
-            &words(&["echo", arg]),
-            &BTreeMap::new(),
-            Input::Empty,
-            Backstop::ExitsOnDisconnect,
-        );
+        let error = try_wrap(&Privilege::AsIs, &words(&["echo", arg]), &BTreeMap::new());
         let error = error.unwrap_err().to_string();
         assert!(!error.contains("hunter2") && !error.contains("xxx"), "{error}");
     }
@@ -356,9 +369,7 @@ fn nul_bytes_and_overlong_lines_are_rejected_without_showing_arguments() {
 fn the_command_line_is_prefixed_with_sudo_and_omits_the_password() {
     let user = Some("kaiwudb".to_owned());
     let argv = words(&["true"]);
-    let line = |privilege: &Privilege| {
-        run("MARK", privilege, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect).unwrap().0
-    };
+    let line = |privilege: &Privilege| try_wrap(privilege, &argv, &BTreeMap::new()).unwrap();
 
     assert!(line(&Privilege::Sudo { user: None }).starts_with("exec env 'LC_ALL=C' sudo -n -- sh -c "));
     assert!(
@@ -465,7 +476,7 @@ proptest! {
         // Without any argument, `printf` would print an empty one. "first" prevents that.
         let mut argv = words(&["printf", "%s\\0", "first"]);
         argv.extend(args.iter().cloned());
-        let line = run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, Backstop::ExitsOnDisconnect).unwrap().0;
+        let line = try_wrap(&Privilege::AsIs, &argv, &BTreeMap::new()).unwrap();
 
         for shell in shells() {
             let (_, out, err) = split_output(&run_in_login_shell(shell, &line));
@@ -480,10 +491,8 @@ proptest! {
 fn scripts_pass_shellcheck() {
     let argv = words(&["true"]);
     let env = BTreeMap::from([("NAME".to_owned(), "value".to_owned())]);
-    let watched =
-        run("MARK", &Privilege::AsIs, &argv, &env, Input::Empty, Backstop::Watcher(Duration::from_secs(30)))
-            .unwrap()
-            .0;
+    let watcher = Backstop::Watcher(Duration::from_secs(30));
+    let (watched, _) = run("MARK", &Privilege::AsIs, &argv, &env, Input::Empty, watcher).unwrap();
     let detached = spawn("MARK", &Privilege::AsIs, &argv, &env, "/dev/null").unwrap();
     let ending = end("MARK", &Privilege::AsIs, Process { pid: 2, group: 2 }).unwrap();
 

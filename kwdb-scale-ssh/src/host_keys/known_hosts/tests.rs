@@ -93,12 +93,12 @@ fn a_listed_certificate_can_name_a_ca_but_never_matches_a_host_key() {
 #[test]
 fn a_revoked_line_with_an_invalid_key_is_flagged() {
     let base64 = KEY.split_once(' ').unwrap().1;
-    let cases = ["", "ssh-ed25519", "ssh-ed25519 AAAA", "ssh-ed25519 !", "1024 65537 1"].map(str::to_owned);
+    let malformed =
+        ["", "ssh-ed25519", "ssh-ed25519 AAAA", "ssh-ed25519 !", "1024 65537 1"].map(str::to_owned);
+    let labelled_as_rsa = format!("ssh-rsa {base64}");
+    let corrupt_certificate = CERT_OF_KEY.replace("AAAA", "AAAB");
 
-    // Two more cases are an Ed25519 key that is labelled as RSA, and a corrupted certificate.
-    for invalid_key in
-        cases.into_iter().chain([format!("ssh-rsa {base64}"), CERT_OF_KEY.replace("AAAA", "AAAB")])
-    {
+    for invalid_key in malformed.into_iter().chain([labelled_as_rsa, corrupt_certificate]) {
         let text = format!("h {KEY}\n@revoked h {invalid_key}\n");
         assert_eq!(entries_for(&text, "h").unreadable, Some(at_line(2)), "{text}");
 
@@ -133,26 +133,21 @@ fn unusable_lines_are_skipped() {
 
 #[test]
 fn host_patterns_support_wildcards_negation_and_ports() {
-    let cases = [
-        ("h", "h", true),
-        ("h", "hh", false),
-        ("a,h,b", "h", true),
-        ("*.example.com", "a.example.com", true),
-        ("*.example.com", "example.com", false),
-        ("*.example.com,!a.example.com", "a.example.com", false),
-        ("!a.example.com,*.example.com", "b.example.com", true),
-        ("!a.example.com", "b.example.com", false),
-        ("H?ST", "host", true),
-        ("[h]:2222", "h", false),
-        ("[*]:2222", "[h]:2222", true),
-        ("h", "[h]:2222", false),
-        ("**a*?b*", "xaybz", true),
-        ("", "h", false),
-    ];
-
-    for (hosts, name, should_match) in cases {
-        assert_eq!(matches(hosts, name), should_match, "{hosts} {name}");
-    }
+    // The first argument is a line's list of patterns, and the second is the name that is looked up.
+    assert!(matches("h", "h"));
+    assert!(!matches("h", "hh"));
+    assert!(matches("a,h,b", "h"));
+    assert!(matches("*.example.com", "a.example.com"));
+    assert!(!matches("*.example.com", "example.com"));
+    assert!(!matches("*.example.com,!a.example.com", "a.example.com"));
+    assert!(matches("!a.example.com,*.example.com", "b.example.com"));
+    assert!(!matches("!a.example.com", "b.example.com"));
+    assert!(matches("H?ST", "host"));
+    assert!(!matches("[h]:2222", "h"));
+    assert!(matches("[*]:2222", "[h]:2222"));
+    assert!(!matches("h", "[h]:2222"));
+    assert!(matches("**a*?b*", "xaybz"));
+    assert!(!matches("", "h"));
 }
 
 #[test]
@@ -177,6 +172,11 @@ fn a_pattern_with_many_wildcards_is_matched_quickly() {
     // A matcher that tried every split would never finish.
     let pattern = "*a".repeat(500);
     assert!(!matches_glob(pattern.as_bytes(), "a".repeat(400).as_bytes()));
+}
+
+/// Returns the numbers and markers of the lines that this crate finds.
+fn found_by_us(text: &str, name: &str) -> Vec<(usize, Marker)> {
+    entries_for(text, name).entries.iter().map(|entry| (entry.place.line, entry.marker)).collect()
 }
 
 /// Returns the numbers and markers of the lines that `ssh-keygen -F` finds.
@@ -265,8 +265,7 @@ fn lookup_finds_the_same_lines_as_ssh_keygen() {
         .run(&case, |(lines, name)| {
             let text = lines.join("\n") + "\n";
             std::fs::write(&file, &text).unwrap();
-            let ours: Vec<_> =
-                entries_for(&text, name).entries.iter().map(|e| (e.place.line, e.marker)).collect();
+            let ours = found_by_us(&text, name);
             prop_assert_eq!(ours, found_by_ssh_keygen(&file, name), "{} in\n{}", name, text);
             Ok(())
         })
@@ -292,8 +291,7 @@ fn names_hashed_by_ssh_keygen_are_found() {
 
     let unlisted = ["n3", "[n1]:22"];
     for name in NAMES.iter().chain(&unlisted) {
-        let ours: Vec<_> =
-            entries_for(&text, name).entries.iter().map(|e| (e.place.line, e.marker)).collect();
+        let ours = found_by_us(&text, name);
         assert_eq!(ours, found_by_ssh_keygen(&file, name), "{name}");
     }
 }
