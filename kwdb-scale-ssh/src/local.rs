@@ -59,9 +59,11 @@ mod tests {
         ] {
             let error = read(path).unwrap_err().to_string();
             // The advice follows the reason, as in ": name a regular file".
-            assert!(error.contains(why) && error.contains(": name "), "{error}");
+            assert!(error.contains(why), "{error}");
+            assert!(error.contains(": name "), "{error}");
         }
 
+        // A device that ends can be read.
         assert_eq!(read(Path::new("/dev/null")).unwrap(), b"");
     }
 

@@ -232,6 +232,7 @@ mod tests {
     #[tokio::test]
     async fn control_characters_in_terminal_input_are_rejected_before_connecting() {
         let run = async |privilege: Privilege, answer: &str| {
+            // A harmless answer comes first, because each answer must be checked.
             let answers = ["yes", answer].map(|text| Answer::new("Password:", Secret::new(text)));
             let ssh = transport(privilege).unwrap();
             ssh.run_on_terminal(&"n1".into(), &Command::new(["true"]), answers.into()).await.unwrap_err()
@@ -250,6 +251,7 @@ mod tests {
 
         // A line break is never valid in sudo's password, so the transport cannot even be built.
         let error = transport(password("hunter2\n")).unwrap_err().chain();
-        assert!(error.starts_with("host 'n1' cannot be used") && error.contains("a line break"), "{error}");
+        assert!(error.starts_with("host 'n1' cannot be used"), "{error}");
+        assert!(error.contains("a line break"), "{error}");
     }
 }

@@ -70,8 +70,11 @@ mod tests {
         let error =
             CertificateError::NotValidForNameContext { expected: "db1".try_into().unwrap(), presented };
         let error = Error::InvalidCertificate(error);
+
+        // `chain` prints our explanation and its source, which must not repeat each other.
         let (kind, text) = super::explain(&error);
         let text = PortError::new(kind, text).with_source(error).chain();
+
         for name in ["db1", "10.0.0.1", "localhost"] {
             assert_eq!(text.matches(name).count(), 1, "{text}");
         }
@@ -82,6 +85,7 @@ mod tests {
         let kind = |e: Error| super::explain(&e).0;
         assert_eq!(kind(Error::InvalidCertificate(CertificateError::BadSignature)), Kind::Tls);
         assert_eq!(kind(Error::InvalidCertificate(CertificateError::NotValidForName)), Kind::Tls);
+        // This alert means that the server has rejected our certificate.
         assert_eq!(kind(Error::AlertReceived(AlertDescription::BadCertificate)), Kind::Authentication);
         assert_eq!(kind(Error::InvalidMessage(InvalidMessage::InvalidContentType)), Kind::Tls);
     }

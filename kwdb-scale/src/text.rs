@@ -40,11 +40,13 @@ mod tests {
     #[test]
     fn adds_host_names_to_addresses_in_messages() {
         let mut inventory = Inventory::default();
+        // The address of n11 is a prefix of that of n1, and must not be taken for it.
         for (name, address) in [("n1", "10.0.0.1:26257"), ("n11", "10.0.0.1:2625")] {
             let host =
                 InventoryHost { address: Address::new(address), sql_address: None, brpc_address: None };
             inventory.hosts.insert(HostName::new(name), host);
         }
+
         assert_eq!(
             with_host_names("10.0.0.1:26257, 10.0.0.1:2625: refused; 10.0.0.9:1: silent", &inventory),
             "n1 (10.0.0.1:26257), n11 (10.0.0.1:2625): refused; 10.0.0.9:1: silent"

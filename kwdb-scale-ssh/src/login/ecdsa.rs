@@ -80,13 +80,13 @@ mod tests {
     fn a_short_private_scalar_is_padded_with_zeros() {
         assert!(
             russh::keys::decode_secret_key(SHORT, None).is_err(),
-            "the library takes it now: delete this file"
+            "russh now reads such keys, so this workaround can be deleted"
         );
 
         let key = parse_short_scalar_key(SHORT, None).unwrap();
 
         assert_eq!(key.key_data().ecdsa().unwrap().private_key_bytes()[0], 0);
-        assert_eq!(key.comment().to_string(), "only for tests");
+        assert_eq!(key.comment().to_string(), "only for tests", "the field after the scalar is intact");
     }
 
     /// `parse_short_scalar_key` exists only for ECDSA key files that omit a leading zero byte, such as

@@ -215,27 +215,28 @@ mod tests {
         let keys = KeyCache::default();
         let file = KeyFile::new(&path).passphrase(Secret::new("secret"));
 
-        let (one, _) = keys.open(&file).await.unwrap();
-        let (two, _) = keys.open(&file).await.unwrap();
-        assert!(Arc::ptr_eq(&one, &two) && one.public_key().key_data() == first.public_key().key_data());
+        let (opened, _) = keys.open(&file).await.unwrap();
+        let (cached, _) = keys.open(&file).await.unwrap();
+        assert!(Arc::ptr_eq(&opened, &cached));
+        assert_eq!(opened.public_key().key_data(), first.public_key().key_data());
 
         // The passphrase is part of the cache key, so a wrong one still fails.
         let wrong = keys.open(&KeyFile::new(&path).passphrase(Secret::new("other"))).await.unwrap_err();
         assert!(wrong.to_string().contains("passphrase is wrong"), "{wrong}");
         assert_eq!(SshFault::of(&wrong), Some(SshFault::Passphrase));
-        let none = keys.open(&KeyFile::new(&path)).await.unwrap_err();
-        assert_eq!(SshFault::of(&none), Some(SshFault::Passphrase), "{none}");
+        let error = keys.open(&KeyFile::new(&path)).await.unwrap_err();
+        assert_eq!(SshFault::of(&error), Some(SshFault::Passphrase), "{error}");
 
         // A file that is no key gives no passphrase fault, even if it is named "passphrase".
-        let words = dir.path().join("passphrase");
-        std::fs::write(&words, "passphrase\n").unwrap();
-        let none = keys.open(&KeyFile::new(&words)).await.unwrap_err();
-        assert_eq!((SshFault::of(&none), none.kind()), (None, PortErrorKind::Config), "{none}");
+        let not_a_key = dir.path().join("passphrase");
+        std::fs::write(&not_a_key, "passphrase\n").unwrap();
+        let error = keys.open(&KeyFile::new(&not_a_key)).await.unwrap_err();
+        assert_eq!((SshFault::of(&error), error.kind()), (None, PortErrorKind::Config), "{error}");
 
         // The file is replaced.
         let second = write_encrypted_key(&path, "secret");
-        let (three, _) = keys.open(&file).await.unwrap();
-        assert_eq!(three.public_key().key_data(), second.public_key().key_data());
+        let (reopened, _) = keys.open(&file).await.unwrap();
+        assert_eq!(reopened.public_key().key_data(), second.public_key().key_data());
         assert!(!format!("{keys:?}").contains("OPENSSH"), "debug output must not show a key file");
     }
 }

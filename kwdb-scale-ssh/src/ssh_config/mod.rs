@@ -603,10 +603,12 @@ mod tests {
         };
         let expanded = |path| expand(path, None).unwrap();
 
+        // The `%` in the home directory's name must not be taken for a token.
         assert_eq!(expanded("~/.ssh/id"), "/home/u%/.ssh/id");
         assert_eq!(expanded("%d/%h-%r%%"), "/home/u%/h-r%");
         assert_eq!(expanded("/%C %i %L %n %p %u %k"), "/c0 1000 box N 22 me N");
         assert_eq!(expand("%k", Some("alias")).unwrap(), "alias");
+        // Only `${NAME}` is a variable. A bare `$x` and a stray `}` stay as they are.
         assert_eq!(expanded("/$x ${CARGO_PKG_NAME}}"), "/$x kwdb-scale-ssh}");
 
         for bad in ["~other/x", "%T", "%l", "${NO_SUCH_VARIABLE}/id", "${}", "${=}", "${X", "%", "%ä"] {
@@ -650,36 +652,35 @@ mod tests {
         let allows_defaults = |config: SshConfig| config.is_absent();
         let with_system_file = |system: PathBuf| SshConfig { system, ..SshConfig::of_user() };
 
-        // Each of these rules the defaults out: a system-wide ssh_config, a chosen `ssh`, and a chosen file.
-        assert!(
-            !allows_defaults(with_system_file(existing.clone())),
-            "there is something that only ssh reads"
-        );
+        assert!(!allows_defaults(with_system_file(existing.clone())), "a system-wide ssh_config");
+
         let no_system_file = with_system_file(home.path().join("absent"));
-        assert!(!allows_defaults(no_system_file.clone().program("/usr/bin/ssh")), "it was asked for");
-        assert!(!allows_defaults(SshConfig { file: Some(existing), ..no_system_file }));
+        assert!(!allows_defaults(no_system_file.clone().program("/usr/bin/ssh")), "a chosen `ssh`");
+        assert!(!allows_defaults(SshConfig { file: Some(existing), ..no_system_file }), "a chosen file");
     }
 
     #[test]
     fn ssh_config_cannot_turn_off_host_key_checking() {
-        for (word, accepts_new_keys) in
-            [("yes", false), ("ask", false), ("no", false), ("false", false), ("accept-new", true)]
-        {
+        let strict = HostKeyPolicy::Strict { files: ["/a", "/b", "/c"].map(PathBuf::from).into() };
+        let accept_new = HostKeyPolicy::AcceptNew {
+            file: "/a".into(),
+            also: vec!["/b".into(), "/c".into()],
+            hashed: false,
+        };
+
+        for (word, expected) in [
+            ("yes", &strict),
+            ("ask", &strict),
+            ("no", &strict),
+            ("false", &strict),
+            ("accept-new", &accept_new),
+        ] {
             let files = "userknownhostsfile /a /b\nglobalknownhostsfile /c";
             let text = format!("stricthostkeychecking {word}\nhashknownhosts no\n{files}\n");
 
             let policy = Settings::parse(&text).host_key_policy(None).unwrap();
 
-            let first = "/a".into();
-            let rest = ["/b", "/c"].map(PathBuf::from);
-            if accepts_new_keys {
-                assert_eq!(
-                    policy,
-                    HostKeyPolicy::AcceptNew { file: first, also: rest.into(), hashed: false }
-                );
-            } else {
-                assert_eq!(policy, HostKeyPolicy::Strict { files: [vec![first], rest.into()].concat() });
-            }
+            assert_eq!(&policy, expected, "{word}");
         }
     }
 
@@ -702,7 +703,8 @@ mod tests {
             // The error must not show the command's arguments, which may be secret.
             let error = host("nc secret %h").unwrap_err();
             assert_eq!(error.kind(), PortErrorKind::Unsupported);
-            assert!(error.to_string().contains(name) && !error.to_string().contains("secret"), "{error}");
+            assert!(error.to_string().contains(name), "{error}");
+            assert!(!error.to_string().contains("secret"), "{error}");
 
             // The value `none` turns the option off.
             let _host = host("none").unwrap();

@@ -118,11 +118,14 @@ mod tests {
     fn a_line_is_split_into_paths_that_may_contain_spaces() {
         // Each case has the line, the files that exist, and the expected paths.
         let cases: [(&str, &[&str], &[&str]); 9] = [
+            // After an absolute path, only `/` or `~` begins the next one.
             ("/a /b", &[], &["/a", "/b"]),
             ("/a b/c ~/d", &[], &["/a b/c", "~/d"]),
             ("/a  b  ~/d", &[], &["/a  b", "~/d"]),
+            // The longest path that exists wins.
             ("/a /b c", &["/a", "/b c"], &["/a", "/b c"]),
             ("/a /b", &["/a /b", "/a"], &["/a /b"]),
+            // Relative paths are single words, unless a longer one exists.
             ("one two", &["one"], &["one", "two"]),
             ("one two", &[], &["one", "two"]),
             ("one two", &["one two", "two"], &["one two"]),

@@ -28,6 +28,12 @@ fn read_if_complete(path: &std::path::Path) -> Option<String> {
     std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
 }
 
+async fn skip_time(duration: Duration) {
+    tokio::time::pause();
+    tokio::time::sleep(duration).await;
+    tokio::time::resume();
+}
+
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn an_idle_connection_is_closed() {
@@ -40,13 +46,11 @@ async fn an_idle_connection_is_closed() {
 
     // A task looks every 120 s, and closes a connection that was not used since its last look. So pauses of
     // 100 s never close it, and one of over 240 s always does.
-    for (idle_seconds, logins) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
+    for (idle_seconds, logins_so_far) in [(100, 1), (100, 1), (100, 1), (250, 2)] {
         sh(&ssh, "true").await;
-        tokio::time::pause();
-        tokio::time::sleep(Duration::from_secs(idle_seconds)).await;
-        tokio::time::resume();
+        skip_time(Duration::from_secs(idle_seconds)).await;
         sh(&ssh, "true").await;
-        assert_eq!(sshd.logins(), logins);
+        assert_eq!(sshd.logins(), logins_so_far);
     }
 }
 
@@ -95,7 +99,7 @@ async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
 
     let error = result.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
-    assert!(error.to_string().contains("'sh'"), "{error}");
+    assert!(error.to_string().contains("'sh'"), "the program is named: {error}");
 
     // The client can no longer terminate the command. A process that was started with it on the host, the
     // watcher, does so at the deadline.
@@ -103,6 +107,8 @@ async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
 
     // The next call reconnects without an error.
     assert_eq!(ssh.run(&n1, &command("echo back")).await.unwrap().stdout, "back\n");
+
+    // So does a call after an idle connection was lost.
     sshd.cut();
     assert_eq!(ssh.run(&n1, &command("echo again")).await.unwrap().stdout, "again\n");
 }
@@ -113,6 +119,7 @@ async fn a_host_whose_sshd_has_stopped_is_unreachable() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     let ssh = sshd.transport();
+    // Open a connection, which the transport will try to reuse.
     sh(&ssh, "true").await;
 
     sshd.cut();
@@ -178,14 +185,18 @@ async fn a_cancelled_command_that_cannot_be_terminated_is_reported_once() {
             .await;
 
     let error = ssh.wait_idle().await.unwrap_err().to_string();
-    assert!(
-        error.contains("may still run") && error.contains(&format!("127.0.0.1:{}", sshd.port)),
-        "{error}"
-    );
+    assert!(error.contains("may still run"), "{error}");
+    assert!(error.contains(&format!("127.0.0.1:{}", sshd.port)), "{error}");
     assert!(is_alive(pid));
 
     // The failure is not reported again.
     ssh.wait_idle().await.unwrap();
+}
+
+fn process_group_exists(group: &str) -> bool {
+    let output = std::process::Command::new("ps").args(["-eo", "pgid="]).output().unwrap();
+    let groups = String::from_utf8(output.stdout).unwrap();
+    groups.lines().any(|line| line.trim() == group)
 }
 
 /// Each command has a watcher process in its group, which enforces the deadline.
@@ -198,12 +209,7 @@ async fn a_finished_command_leaves_no_process_behind() {
     // The command leads its process group, so its pid is also the group's id.
     let group = sh(&sshd.transport(), "echo $$").await;
 
-    until("its watcher is gone", async || {
-        let output = std::process::Command::new("ps").args(["-eo", "pgid="]).output().unwrap();
-        let groups = String::from_utf8(output.stdout).unwrap();
-        (!groups.lines().any(|line| line.trim() == group.trim())).then_some(())
-    })
-    .await;
+    until("its watcher is gone", async || (!process_group_exists(group.trim())).then_some(())).await;
 }
 
 #[tokio::test]
@@ -248,7 +254,8 @@ async fn a_detached_command_outlives_the_connection() {
     let ssh = sshd.transport();
     let log = sshd.path("log");
     let stop = sshd.path("stop");
-    // Prints its process id, its session id and the targets of its file descriptors.
+    // Prints its process id, its session id and the targets of its file descriptors. Then it runs until the
+    // file `stop` appears or the test ends.
     let text = format!(
         "ps -o pid=,sid= -p $$; for i in 0 1 2; do readlink /proc/$$/fd/$i; done; ls /proc/$$/fd | wc -l; echo up
          while [ -d '{0}' ] && [ ! -e '{1}' ]; do sleep 0.05; done; echo finished",
@@ -264,7 +271,7 @@ async fn a_detached_command_outlives_the_connection() {
     let ids: Vec<&str> = lines[0].split_whitespace().collect();
     assert_eq!(ids, [pid.to_string(), pid.to_string()], "it leads a session of its own: {said}");
     let log_path = log.to_str().unwrap();
-    assert_eq!(lines[1..4], ["/dev/null", log_path, log_path], "{said}");
+    assert_eq!(lines[1..4], ["/dev/null", log_path, log_path], "stdin, stdout and stderr: {said}");
 
     // It survives the end of the connection.
     sshd.cut();
@@ -410,12 +417,13 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
         cat.stdin = Some(b"the input".to_vec());
         let output = ssh.run(&n1(), &cat).await.unwrap();
         assert_eq!(output.stdout, format!("{expected}\nthe input"), "{privilege:?}");
-        assert_eq!(output.stderr, "", "the prompt is not part of it: {privilege:?}");
+        assert_eq!(output.stderr, "", "sudo's prompt is removed: {privilege:?}");
 
         let path = sshd.path("file");
         let path = path.to_str().unwrap();
         ssh.put(&n1(), path, b"content", 0o600).await.unwrap();
-        assert_eq!(ssh.get(&n1(), path, 100).await.unwrap(), b"content");
+        let max_bytes = 100;
+        assert_eq!(ssh.get(&n1(), path, max_bytes).await.unwrap(), b"content");
 
         let log = sshd.path("log");
         let spawned = ssh.spawn(&n1(), &detached("exit 4", &log, PATIENCE)).await.unwrap();
@@ -470,7 +478,8 @@ async fn failures_under_sudo_are_reported_without_the_password() {
     let error = ssh.run(&n1(), &command(": hunter2")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
-    assert!(error.to_string().ends_with("(exit code 1): sudo: not allowed to run"), "{}", error.chain());
+    let cut_before_the_command = "(exit code 1): sudo: not allowed to run";
+    assert!(error.to_string().ends_with(cut_before_the_command), "{}", error.chain());
     let spawned = ssh.spawn(&n1(), &detached("true", &sshd.path("log"), PATIENCE)).await.unwrap_err();
     assert_eq!(spawned.kind(), PortErrorKind::Denied);
 }
@@ -494,17 +503,15 @@ async fn commands_run_and_are_terminated_through_the_real_sudo() {
         let on_terminal = ssh.run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
         // Whether a colon follows "unknown user" depends on the release of sudo.
         for said in [error.chain(), on_terminal.chain()] {
-            assert!(
-                said.contains("(exit code 1): sudo: unknown user") && said.contains("no-such-user"),
-                "{said}"
-            );
+            assert!(said.contains("(exit code 1): sudo: unknown user"), "{said}");
+            assert!(said.contains("no-such-user"), "{said}");
         }
     }
 
-    // A command runs as user 0, in the C locale, and without the `KWBASE_LEFT_OVER` that the test server
-    // sets. Its signal is reported.
+    // The test server sets `KWBASE_LEFT_OVER`, which the command must not inherit.
     let ssh = transport(sshd.host().privilege(sudo(None, None)));
-    assert_eq!(sh(&ssh, "id -u; echo $LC_ALL; env | grep -c ^KWBASE_LEFT || true").await, "0\nC\n0\n");
+    let printed = sh(&ssh, "id -u; echo $LC_ALL; env | grep -c ^KWBASE_LEFT || true").await;
+    assert_eq!(printed, "0\nC\n0\n", "the id of root, the C locale, and no such variable");
     let output = ssh.run(&n1(), &command("kill -9 $$")).await.unwrap();
     assert_eq!(output.end, CommandEnd::Signal(9));
 
@@ -533,7 +540,8 @@ async fn put_owned_succeeds_for_a_valid_owner_and_else_keeps_the_old_file() {
 
     let error = ssh.put_owned(&n1(), path, b"y", 0o640, "no-such-user-here").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
-    assert_eq!(ssh.get(&n1(), path, 10).await.unwrap(), b"x", "the old file stays");
+    let max_bytes = 10;
+    assert_eq!(ssh.get(&n1(), path, max_bytes).await.unwrap(), b"x", "the old file stays");
     // The temporary file of an upload has `kwdb-scale` in its name.
     let left = sh(&ssh, &format!("ls -A '{}' | grep -c kwdb-scale || true", sshd.dir.path().display())).await;
     assert_eq!(left, "0\n", "nothing is left behind");
@@ -600,15 +608,18 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     // Freeze the connection in the middle of the upload. A process on the host, the watcher, would end the
     // upload at its deadline. That is five minutes away, so only check that the watcher runs, and send its
     // SIGTERM by hand. The upload must then remove its temporary file.
-    let hang = async {
-        until("it has begun", async || (count_files(&dir) > 0).then_some(())).await;
+    let freeze_and_terminate = async {
+        until("the temporary file exists", async || (count_files(&dir) > 0).then_some(())).await;
         send_signal("-STOP", connection_pid.trim());
-        let group = until("its watcher counts", async || group_of_watched_upload(&path)).await;
-        send_signal("-TERM", &format!("-{group}"));
+        let group = until("the watcher runs", async || group_of_watched_upload(&path)).await;
+        let whole_group = format!("-{group}");
+        send_signal("-TERM", &whole_group);
         until("the host has tidied up", async || (count_files(&dir) == 0).then_some(())).await;
+
+        // The client still waits on the frozen connection.
         sshd.cut();
     };
-    let (result, ()) = tokio::join!(ssh.put(&host, &path, &content, 0o600), hang);
+    let (result, ()) = tokio::join!(ssh.put(&host, &path, &content, 0o600), freeze_and_terminate);
 
     let error = result.unwrap_err();
     assert!(error.to_string().contains(&format!("the transfer of '{path}'")), "{error}");
@@ -629,13 +640,14 @@ async fn a_failed_write_keeps_the_old_file() {
     let path = file.to_str().unwrap();
     ssh.put(&n1(), path, b"old", 0o600).await.unwrap();
 
-    // The new content exceeds the limit.
+    let over_the_limit = &[7; 1 << 20];
     let files_before = count_files(sshd.dir.path());
-    let error = ssh.put(&n1(), path, &[7; 1 << 20], 0o600).await.unwrap_err();
+    let error = ssh.put(&n1(), path, over_the_limit, 0o600).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::CommandFailed, "{}", error.chain());
     assert!(error.to_string().contains("File too large"), "{error}");
-    assert_eq!(ssh.get(&n1(), path, 10).await.unwrap(), b"old");
-    assert_eq!(count_files(sshd.dir.path()), files_before, "nothing is left");
+    let max_bytes = 10;
+    assert_eq!(ssh.get(&n1(), path, max_bytes).await.unwrap(), b"old");
+    assert_eq!(count_files(sshd.dir.path()), files_before, "the temporary file is removed");
 
     // Fake an `mv` that fails, as it does on an immutable file.
     std::fs::create_dir(sshd.path("bin")).unwrap();
@@ -679,7 +691,7 @@ async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
     // Without its execute bit, the directory cannot be entered.
     set_permissions(&sshd.path("closed"), 0o600);
 
-    // Root may enter any directory.
+    // Root may enter any directory, so it acts as `nobody`, who must be able to reach the test's files.
     let host = if user() == "root" {
         set_permissions(sshd.dir.path(), 0o755);
         let may = std::process::Command::new("sudo").args(["-n", "-u", "nobody", "true"]).status();
@@ -699,7 +711,8 @@ async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
     assert_eq!(download_error(&ssh, &sshd.path("link")).await, PortErrorKind::Denied);
 
     // Outside the closed directory, a missing file is reported as missing.
-    for absent in ["none/none/file", "id.pub/file"] {
+    let below_a_plain_file = "id.pub/file";
+    for absent in ["none/none/file", below_a_plain_file] {
         assert_eq!(upload_error(&ssh, &sshd.path(absent)).await, PortErrorKind::NotFound, "{absent}");
         assert_eq!(download_error(&ssh, &sshd.path(absent)).await, PortErrorKind::NotFound, "{absent}");
     }
@@ -818,6 +831,8 @@ async fn a_jump_host_is_shared_verified_and_reconnected() {
     assert_eq!(sh(&ssh, "echo \"${SSH_CONNECTION##* }\"").await, format!("{}\n", first.port));
     ssh.run(&"n2".into(), &command("true")).await.unwrap();
     assert_eq!((bastion.logins(), first.logins(), second.logins()), (1, 1, 1));
+
+    // Probes work through the tunnel too.
     let closed = ssh.probe(&n1(), &"127.0.0.1:1".into(), PATIENCE).await.unwrap();
     assert_eq!(closed, PortState::Closed);
 

@@ -26,17 +26,21 @@ impl Clock for LaggingClock {
     async fn sleep_until(&self, _: jiff::Timestamp) {}
 }
 
+/// Writes a `kwbase` that reports V3.2.1, unless it inherits `KWBASE_LEFT_OVER` from the login.
+fn write_fake_kwbase(path: &std::path::Path) {
+    let script = "#!/bin/sh\necho \"KaiwuDB Version:  V3.2.1${KWBASE_LEFT_OVER}\"\n";
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    kwdb_scale_sim::programs::write_program(path, script, 0o755).unwrap();
+}
+
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn inspecting_a_host_takes_one_ssh_session() {
     let Some(program) = installed() else { return };
     // At this level sshd logs every session.
     let sshd = Sshd::start(&program, "LogLevel VERBOSE");
-    // The version would be wrong if the program inherited `KWBASE_LEFT_OVER` from the login.
-    let script = "#!/bin/sh\necho \"KaiwuDB Version:  V3.2.1${KWBASE_LEFT_OVER}\"\n";
     let kwbase = sshd.path("bin/kwbase");
-    std::fs::create_dir_all(kwbase.parent().unwrap()).unwrap();
-    kwdb_scale_sim::programs::write_program(&kwbase, script, 0o755).unwrap();
+    write_fake_kwbase(&kwbase);
     let certs = sshd.path("certs");
     kwdb_scale_sim::certs::create(&certs, &["127.0.0.1"], &["root"]).unwrap();
 
@@ -45,9 +49,8 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     host.listen_addr = Some(Address::new(format!("127.0.0.1:{}", sshd.port)));
     // This directory does not exist, and its name needs quoting.
     host.stores = vec![StoreSpec::new(sshd.path("it's a $(store)").to_str().unwrap())];
-    let hosts = Kwbase::new(Arc::new(sshd.transport()), [host])
-        .unwrap()
-        .with_clock(Arc::new(LaggingClock::default()));
+    let accurate_clock = Arc::new(LaggingClock::default());
+    let hosts = Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(accurate_clock);
 
     let facts = hosts.inspect(&n1()).await.unwrap();
     let sessions = || sshd.log().matches("Starting session: ").count();
@@ -55,7 +58,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     assert_eq!(sessions(), 1, "{}", sshd.log());
     assert_eq!(sshd.log().matches("Accepted publickey").count(), 1, "{}", sshd.log());
 
-    assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
+    assert_eq!(facts.build, Fact::Known("V3.2.1".into()), "what the fake kwbase prints");
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.can_authenticate, Fact::Known(true));
     // The node's `listen_addr` is the port of the sshd, so that one port is in use.
@@ -68,7 +71,9 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     let node = dir.certificate("node.crt");
     assert!(node.known().unwrap().names_as_issuer(ca.known().unwrap()));
     assert!(node.known().unwrap().is_for("127.0.0.1"));
-    assert_eq!(dir.file("node.key").map(|f| (f.mode, f.certificate.is_some())), Some((0o600, false)));
+    let key_file = dir.file("node.key").unwrap();
+    assert_eq!(key_file.mode, 0o600);
+    assert!(key_file.certificate.is_none());
 
     // Both sides use the same clock, so the measured offset must be within the round-trip uncertainty.
     let clock = machine.clock.known().unwrap();
@@ -82,6 +87,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     let to = [Address::new(format!("127.0.0.1:{}", sshd.port)), Address::new("127.0.0.1:1")];
     let reached = hosts.reach(&n1(), &to, Duration::from_secs(10)).await.unwrap();
     assert_eq!(reached, [Fact::Known(PortState::Open), Fact::Known(PortState::Closed)]);
+
     // The inspections have left no temporary file.
     let left: Vec<_> = std::fs::read_dir(sshd.path("")).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert!(left.iter().all(|name| !name.to_str().unwrap().starts_with(".kwdb-scale")), "{left:?}");
@@ -96,9 +102,11 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let sshd = Sshd::start(&program, "");
     let host = KwbaseHost::new(n1(), Security::Insecure);
     let ssh = sshd::transport(sshd.host().connect_timeout(Duration::from_secs(2)));
-    let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(Arc::new(LaggingClock::default()));
+    let accurate_clock = Arc::new(LaggingClock::default());
+    let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(accurate_clock);
 
     sshd.hang(true);
+    // Only the first port matters: it is open, and is probed again below.
     let addresses = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
     let begun = Instant::now();
     let name = n1();

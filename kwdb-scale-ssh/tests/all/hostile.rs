@@ -81,12 +81,12 @@ struct Host {
     behaviour: Behaviour,
     methods: Vec<MethodKind>,
     /// Every command line received.
-    lines: Arc<Mutex<Vec<String>>>,
+    received_commands: Arc<Mutex<Vec<String>>>,
     logins: Arc<ConcurrentLogins>,
     /// A login with a key waits for a permit of this.
     gate: Arc<Semaphore>,
     /// Number of initial connections to close before the SSH handshake.
-    turns_away: usize,
+    connections_to_turn_away: usize,
     /// The channel of the first command, while it is open.
     first: Option<ChannelId>,
 }
@@ -96,10 +96,10 @@ impl Host {
         Self {
             behaviour,
             methods: vec![MethodKind::PublicKey],
-            lines: Arc::default(),
+            received_commands: Arc::default(),
             logins: Arc::default(),
             gate: Arc::new(Semaphore::new(1000)),
-            turns_away: 0,
+            connections_to_turn_away: 0,
             first: None,
         }
     }
@@ -154,7 +154,7 @@ impl Server {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let number = count.fetch_add(1, Ordering::SeqCst);
-                if number < host.turns_away {
+                if number < host.connections_to_turn_away {
                     // OpenSSH sometimes sends a message first and sometimes does not.
                     if number % 2 == 1 {
                         let _ = stream.write_all(b"Not allowed at this time\r\n").await;
@@ -336,7 +336,7 @@ impl server::Handler for Host {
         let line = String::from_utf8(data.to_vec()).unwrap();
         let mark = mark(&line).to_owned();
         let count = {
-            let mut lines = self.lines.lock().unwrap();
+            let mut lines = self.received_commands.lock().unwrap();
             lines.push(line);
             lines.len()
         };
@@ -429,7 +429,7 @@ async fn run_prog(transport: &SshTransport) -> Result<String, PortError> {
 
 /// Asserts that a command fails in time with `kind`, without showing its secret argument. Returns the error's
 /// text.
-async fn expect_failure(transport: &SshTransport, kind: PortErrorKind) -> String {
+async fn assert_prog_fails(transport: &SshTransport, kind: PortErrorKind) -> String {
     let start = Instant::now();
     let error = run_prog(transport).await.unwrap_err();
     assert!(start.elapsed() < PATIENCE, "it ends: {:?}", start.elapsed());
@@ -458,7 +458,7 @@ async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
     ] {
         let server = Server::start(Host::new(behaviour.clone())).await;
 
-        let text = expect_failure(&server.transport(), PortErrorKind::ConnectionLost).await;
+        let text = assert_prog_fails(&server.transport(), PortErrorKind::ConnectionLost).await;
         assert!(text.contains("'prog'"), "{behaviour:?}: {text}");
 
         let detached = Detached {
@@ -474,10 +474,10 @@ async fn a_missing_exit_status_or_start_line_is_a_lost_connection() {
 #[tokio::test]
 async fn a_command_is_not_resent_after_a_lost_connection() {
     let host = Host::new(Behaviour::DisconnectAtOnce);
-    let received_commands = Arc::clone(&host.lines);
+    let received_commands = Arc::clone(&host.received_commands);
     let server = Server::start(host).await;
 
-    expect_failure(&server.transport(), PortErrorKind::ConnectionLost).await;
+    assert_prog_fails(&server.transport(), PortErrorKind::ConnectionLost).await;
 
     assert_eq!(received_commands.lock().unwrap().len(), 1, "what may have been done is not done again");
 }
@@ -486,11 +486,11 @@ async fn a_command_is_not_resent_after_a_lost_connection() {
 async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
     // This server accepts the command and never reports its process, so there is nothing to terminate.
     let stalled = Server::start(Host::new(Behaviour::Stall)).await;
-    let text = expect_failure(&stalled.transport(), PortErrorKind::Deadline).await;
+    let text = assert_prog_fails(&stalled.transport(), PortErrorKind::Deadline).await;
     assert!(text.contains("could not be terminated"), "{text}");
 
     let login = Server::start(Host::new(Behaviour::StallLogin)).await;
-    expect_failure(&login.transport(), PortErrorKind::Unreachable).await;
+    assert_prog_fails(&login.transport(), PortErrorKind::Unreachable).await;
 
     // A stalled probe does not hold up other probes on the same connection.
     // This server never answers a probe of the host `silent`.
@@ -505,17 +505,19 @@ async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
         }
     };
     tokio::select! {
-        state = &mut silent => panic!("{state:?}"),
+        state = &mut silent => panic!("the stalled probe ended before the others: {state:?}"),
         () = others => {}
     }
 
-    let state = ssh.probe(&n1(), &"silent:1".into(), Duration::from_millis(300)).await.unwrap();
+    let short_deadline = Duration::from_millis(300);
+    let state = ssh.probe(&n1(), &"silent:1".into(), short_deadline).await.unwrap();
     assert_eq!(state, PortState::NoAnswer);
-    assert_eq!(probing_server.connections.load(Ordering::SeqCst), 1, "it is as good as before");
+    assert_eq!(probing_server.connections.load(Ordering::SeqCst), 1, "the connection is reused");
 }
 
-/// Runs a command that never exits, with `stdin` as its input, and returns the error.
-async fn error_with_input(transport: &SshTransport, stdin: Vec<u8>, deadline: Duration) -> PortError {
+/// Runs a command that never exits, with `stdin` as its input. Asserts that it fails in time and with an
+/// unknown outcome, and returns the error.
+async fn assert_fails_with_input(transport: &SshTransport, stdin: Vec<u8>, deadline: Duration) -> PortError {
     transport.connect(&n1()).await.unwrap();
     let mut command = Command::new(["prog"]).deadline(deadline);
     command.stdin = Some(stdin);
@@ -531,13 +533,13 @@ async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
     let assert_ends_at_deadline = async |behaviour: Behaviour| {
         let server = Server::start(Host::new(behaviour.clone())).await;
         let ssh = server.transport();
-        let error = error_with_input(&ssh, vec![7; 4 << 20], Duration::from_secs(2)).await;
+        let error = assert_fails_with_input(&ssh, vec![7; 4 << 20], Duration::from_secs(2)).await;
 
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{behaviour:?}: {}", error.chain());
         assert!(error.to_string().contains("its process group was terminated"), "{error}");
         // The server is slow only with its first command. The next one works, on the same connection.
         assert_eq!(run_prog(&ssh).await.unwrap(), "output", "{behaviour:?}");
-        assert_eq!(server.connections.load(Ordering::SeqCst), 1, "{behaviour:?}: it is as good as before");
+        assert_eq!(server.connections.load(Ordering::SeqCst), 1, "{behaviour:?}: the connection is reused");
     };
 
     tokio::join!(
@@ -550,7 +552,7 @@ async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
 async fn a_stalled_upload_does_not_block_other_commands() {
     // The server closes the upload's channel when the next command arrives.
     let host = Host::new(Behaviour::AcceptOneInputByte);
-    let received_commands = Arc::clone(&host.lines);
+    let received_commands = Arc::clone(&host.received_commands);
     let server = Server::start(host).await;
     let ssh = server.transport();
     let host = n1();
@@ -559,7 +561,7 @@ async fn a_stalled_upload_does_not_block_other_commands() {
     let start = Instant::now();
     let run_during_upload = async {
         while received_commands.lock().unwrap().is_empty() {
-            assert!(start.elapsed() < PATIENCE, "it begins");
+            assert!(start.elapsed() < PATIENCE, "the upload must reach the server");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         run_prog(&ssh).await.unwrap()
@@ -580,24 +582,29 @@ async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
     let mut limits = SshLimits::default();
     limits.keepalive = Duration::from_millis(200);
 
-    let goes_silent = async |size| {
+    let assert_loss_is_noticed = async |size| {
         let server = Server::start(Host::new(Behaviour::StopReading)).await;
         let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
-        let error = error_with_input(&ssh, vec![7; size], 2 * PATIENCE).await;
+        let distant_deadline = 2 * PATIENCE;
+        let error = assert_fails_with_input(&ssh, vec![7; size], distant_deadline).await;
         assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{size}: {}", error.chain());
         assert_eq!(run_prog(&ssh).await.unwrap(), "output", "the next call connects anew");
     };
 
     // A server that answers keepalives counts as connected, even if the command is silent.
-    let says_nothing = async {
+    let assert_silent_command_is_no_loss = async {
         let server = Server::start(Host::new(Behaviour::Stall)).await;
         let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
-        expect_failure(&ssh, PortErrorKind::Deadline).await;
+        assert_prog_fails(&ssh, PortErrorKind::Deadline).await;
     };
 
     let tiny_input = 1;
     let large_input = 32 << 20;
-    tokio::join!(goes_silent(tiny_input), goes_silent(large_input), says_nothing);
+    tokio::join!(
+        assert_loss_is_noticed(tiny_input),
+        assert_loss_is_noticed(large_input),
+        assert_silent_command_is_no_loss
+    );
 }
 
 #[tokio::test]
@@ -614,12 +621,12 @@ async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
     // A shell that exits without the start line has not run the command, which counts as a refusal too.
     for behaviour in [Behaviour::RefuseExec, Behaviour::RefuseSessions, Behaviour::FloodWithoutStartLine] {
         let server = Server::start(Host::new(behaviour)).await;
-        expect_failure(&server.transport(), PortErrorKind::Denied).await;
+        assert_prog_fails(&server.transport(), PortErrorKind::Denied).await;
     }
 
     // A start line that names process and group 1 is invalid: signalling that group would hit every process.
     let server = Server::start(Host::new(Behaviour::ReportProcessOne)).await;
-    expect_failure(&server.transport(), PortErrorKind::Malformed).await;
+    assert_prog_fails(&server.transport(), PortErrorKind::Malformed).await;
 }
 
 #[tokio::test]
@@ -643,11 +650,12 @@ async fn a_changed_host_key_is_rejected_on_reconnect() {
     let ssh = server.transport();
 
     // The first connection gets the old key and is cut. The second gets the new key.
-    expect_failure(&ssh, PortErrorKind::ConnectionLost).await;
+    assert_prog_fails(&ssh, PortErrorKind::ConnectionLost).await;
 
-    let text = expect_failure(&ssh, PortErrorKind::Authentication).await;
-    let place = format!("{}:1", server.path("known_hosts").display());
-    assert!(text.contains(&place) && text.contains(&new.fingerprint(HashAlg::Sha256).to_string()), "{text}");
+    let text = assert_prog_fails(&ssh, PortErrorKind::Authentication).await;
+    let file_and_line_of_old_key = format!("{}:1", server.path("known_hosts").display());
+    assert!(text.contains(&file_and_line_of_old_key), "{text}");
+    assert!(text.contains(&new.fingerprint(HashAlg::Sha256).to_string()), "{text}");
 }
 
 /// A man in the middle can present the known public key, but cannot sign with it.
@@ -668,7 +676,7 @@ async fn a_server_without_the_private_host_key_is_rejected() {
     let logins = Arc::clone(&host.logins);
     let server = Server::with_keys(host, vec![PrivateKey::new(shown, "").unwrap()]).await;
 
-    let text = expect_failure(&server.transport(), PortErrorKind::Authentication).await;
+    let text = assert_prog_fails(&server.transport(), PortErrorKind::Authentication).await;
     assert!(text.contains("could not prove that it holds its host key"), "{text}");
     assert_eq!(logins.most.load(Ordering::SeqCst), 0, "no login was tried");
 }
@@ -681,8 +689,9 @@ async fn a_valid_key_is_rejected_for_the_wrong_user() {
     let wrong_user = SshHost::new("127.0.0.1", "you", policy).port(server.port);
     let wrong_user = transport(wrong_user.login(KeyFile::new(server.path("id"))));
 
-    let text = expect_failure(&wrong_user, PortErrorKind::Authentication).await;
-    assert!(text.contains("rejected the login of 'you'") && text.contains("give a user"), "{text}");
+    let text = assert_prog_fails(&wrong_user, PortErrorKind::Authentication).await;
+    assert!(text.contains("rejected the login of 'you'"), "{text}");
+    assert!(text.contains("give a user"), "{text}");
 
     // The same key works for the right user.
     assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
@@ -708,36 +717,38 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
     assert_eq!(run_prog(&connect_with(password("hunter2"))).await.unwrap(), "output");
     assert_eq!(run_prog(&connect_with(password_and_code("123456"))).await.unwrap(), "output");
 
-    // A wrong secret is rejected, and is not offered a second time.
-    expect_failure(&connect_with(password("wrong hunter2")), PortErrorKind::Authentication).await;
-    expect_failure(&connect_with(password_and_code("hunter2 1")), PortErrorKind::Authentication).await;
-    for rejected in [password("wrong hunter2"), password_and_code("hunter2 1")] {
-        let text = expect_failure(&connect_with(rejected), PortErrorKind::Authentication).await;
+    // A wrong secret is rejected, and is not offered a second time. Each contains `hunter2`, which
+    // `assert_prog_fails` looks for to detect a leak.
+    let wrong_logins = [password("wrong hunter2"), password_and_code("hunter2 1")];
+    for wrong in &wrong_logins {
+        assert_prog_fails(&connect_with(wrong.clone()), PortErrorKind::Authentication).await;
+    }
+    for rejected in wrong_logins {
+        let text = assert_prog_fails(&connect_with(rejected), PortErrorKind::Authentication).await;
         assert!(text.contains("held back"), "{text}");
     }
 
     let for_another_prompt =
         Login::KeyboardInteractive(vec![Answer::new("Passcode", Secret::new("hunter2"))]);
-    let text = expect_failure(&connect_with(for_another_prompt), PortErrorKind::Authentication).await;
+    let text = assert_prog_fails(&connect_with(for_another_prompt), PortErrorKind::Authentication).await;
     assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");
 
     // The error lists the follow-up prompts, both answered and unanswered.
     // The server takes "hunter2 old" for an expired password, and asks for the current one.
     let unanswered = interactive_login([("Password for me", "hunter2 old"), ("no such", "hunter2 now")]);
-    let text = expect_failure(&connect_with(unanswered), PortErrorKind::Authentication).await;
+    let text = assert_prog_fails(&connect_with(unanswered), PortErrorKind::Authentication).await;
     assert!(
         text.contains("the answers to 'Password for me:' (none is given to 'Current password:')"),
         "{text}"
     );
+
     // Its next prompt is `NEW_PASSWORD`, which the error shows without control characters and cut to 60
     // characters.
     let answered = interactive_login([("Password for me", "hunter2 old"), ("Current", "hunter2 now")]);
-    let text = expect_failure(&connect_with(answered), PortErrorKind::Authentication).await;
-    let named = format!(
-        "to 'Password for me:', 'Current password:' (none is given to 'New [2Jpassword:{}…')",
-        " ".repeat(60 - "New [2Jpassword:".len())
-    );
-    assert!(text.contains(&named), "{text}");
+    let text = assert_prog_fails(&connect_with(answered), PortErrorKind::Authentication).await;
+    let answered_prompts = "'Password for me:', 'Current password:'";
+    let cut_prompt = format!("{:<60}…", "New [2Jpassword:");
+    assert!(text.contains(&format!("to {answered_prompts} (none is given to '{cut_prompt}')")), "{text}");
 
     // Methods are tried in order, and one that the server does not offer is skipped.
     let all = server
@@ -761,13 +772,16 @@ async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
     }
 
     // This transport has only the key.
-    let text = expect_failure(&server.transport(), PortErrorKind::Authentication).await;
-    assert!(text.contains("it accepted the key") && text.contains("it offers password; "), "{text}");
+    let text = assert_prog_fails(&server.transport(), PortErrorKind::Authentication).await;
+    let only_password_remains = "it offers password; ";
+    assert!(text.contains("it accepted the key"), "{text}");
+    assert!(text.contains(only_password_remains), "{text}");
 
     // The server answers this special password by asking for yet another login, every time.
     let host = server.host().login(Login::Password(Secret::new("hunter2 and more")));
-    let text = expect_failure(&transport(host), PortErrorKind::Authentication).await;
-    assert!(text.contains(", then the password, then the password"), "{text}");
+    let text = assert_prog_fails(&transport(host), PortErrorKind::Authentication).await;
+    let accepted_after_the_key = ", then the password, then the password";
+    assert!(text.contains(accepted_after_the_key), "{text}");
 }
 
 /// A server that wants a password changed neither accepts nor rejects it. The russh server cannot simulate
@@ -792,7 +806,16 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
     let error = wrong.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     let text = error.to_string();
-    assert!(text.contains("has expired") && text.contains("with ssh") && !text.contains("hunter2"), "{text}");
+    assert!(text.contains("has expired"), "{text}");
+    assert!(text.contains("with ssh"), "{text}");
+    assert!(!text.contains("hunter2"), "{text}");
+}
+
+/// Makes the server's host key valid for all host names that match `pattern`, and for no others.
+fn trust_server_as(server: &Server, pattern: &str) {
+    let entry = std::fs::read_to_string(server.path("known_hosts")).unwrap();
+    let (_address, key) = entry.split_once(' ').unwrap();
+    std::fs::write(server.path("known_hosts"), format!("{pattern} {key}")).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -805,10 +828,8 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
     let server = Server::start(host).await;
 
     // Six hosts lead to the one server. Each has its own name in known_hosts, and so its own connection.
-    let known = std::fs::read_to_string(server.path("known_hosts")).unwrap();
-    let key = known.split_once(' ').unwrap().1;
+    trust_server_as(&server, "host*");
     let names: Vec<String> = (0..6).map(|i| format!("host{i}")).collect();
-    std::fs::write(server.path("known_hosts"), format!("host* {key}")).unwrap();
     let hosts = names.iter().map(|n| (HostName::from(n.as_str()), server.host().known_as(n.as_str())));
     let mut limits = SshLimits::default();
     limits.handshakes = 2;
@@ -828,7 +849,8 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
         assert!(start.elapsed() < PATIENCE);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    gate.add_permits(1000);
+    let enough_for_all = 1000;
+    gate.add_permits(enough_for_all);
     for run in runs {
         run.await.unwrap().unwrap();
     }
@@ -840,17 +862,18 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
 async fn connecting_is_retried_when_the_server_has_too_many_logins() {
     let mut host = Host::new(Behaviour::Normal);
     // The server closes the first three connections before the handshake, as a busy sshd does.
-    host.turns_away = 3;
+    host.connections_to_turn_away = 3;
     let server = Server::start(host).await;
     assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
     assert_eq!(server.connections.load(Ordering::SeqCst), 4);
 
     // This server turns every attempt away.
     let mut host = Host::new(Behaviour::Normal);
-    host.turns_away = usize::MAX;
+    host.connections_to_turn_away = usize::MAX;
     let server = Server::start(host).await;
-    let text = expect_failure(&server.transport(), PortErrorKind::Unreachable).await;
-    assert!(text.contains("MaxStartups") && !text.contains("not an SSH server"), "{text}");
+    let text = assert_prog_fails(&server.transport(), PortErrorKind::Unreachable).await;
+    assert!(text.contains("MaxStartups"), "{text}");
+    assert!(!text.contains("not an SSH server"), "{text}");
     assert!(server.connections.load(Ordering::SeqCst) > 1);
 
     // A caller whose deadline expires before the last attempt gets the same explanation.
@@ -889,7 +912,7 @@ async fn a_non_ssh_server_is_reported_without_retries() {
     ] {
         let connections = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&connections);
-        let (other, task, _dir) = start_tcp_server(move |mut stream| {
+        let (ssh, task, _dir) = start_tcp_server(move |mut stream| {
             counted.fetch_add(1, Ordering::SeqCst);
             async move {
                 // Such a server reads the request first.
@@ -899,8 +922,9 @@ async fn a_non_ssh_server_is_reported_without_retries() {
         })
         .await;
 
-        let text = expect_failure(&other, PortErrorKind::Unreachable).await;
-        assert!(text.contains("is not an SSH server") && text.contains(shown), "{text}");
+        let text = assert_prog_fails(&ssh, PortErrorKind::Unreachable).await;
+        assert!(text.contains("is not an SSH server"), "{text}");
+        assert!(text.contains(shown), "{text}");
         assert_eq!(connections.load(Ordering::SeqCst), 1);
         task.abort();
     }
@@ -908,28 +932,26 @@ async fn a_non_ssh_server_is_reported_without_retries() {
 
 #[tokio::test]
 async fn servers_that_send_nothing_or_garbage_are_unreachable() {
-    // The cases: silence, an endless banner, another protocol, SSH 1.5, and garbage after the version.
     let (silent, task, _dir) = start_tcp_server(|stream| async move {
         pending::<()>().await;
         drop(stream);
     })
     .await;
-    expect_failure(&silent, PortErrorKind::Unreachable).await;
+    assert_prog_fails(&silent, PortErrorKind::Unreachable).await;
     task.abort();
 
-    for text in [
-        "no end\r\n",
-        "HTTP/1.1 400 Bad Request\r\n\r\n",
-        "SSH-1.5-old\r\n",
-        "SSH-2.0-x\r\n\0\0\0\x0c\x0a\x14",
-    ] {
+    let banner_line = "no end\r\n";
+    let another_protocol = "HTTP/1.1 400 Bad Request\r\n\r\n";
+    let old_version = "SSH-1.5-old\r\n";
+    let garbage_after_the_version = "SSH-2.0-x\r\n\0\0\0\x0c\x0a\x14";
+    for text in [banner_line, another_protocol, old_version, garbage_after_the_version] {
         let (flood, task, _dir) = start_tcp_server(move |mut stream| async move {
             while stream.write_all(text.as_bytes()).await.is_ok() {
                 tokio::task::yield_now().await;
             }
         })
         .await;
-        expect_failure(&flood, PortErrorKind::Unreachable).await;
+        assert_prog_fails(&flood, PortErrorKind::Unreachable).await;
         task.abort();
     }
 }
@@ -948,6 +970,6 @@ async fn a_handshake_that_trickles_in_times_out() {
     })
     .await;
 
-    expect_failure(&slow, PortErrorKind::Unreachable).await;
+    assert_prog_fails(&slow, PortErrorKind::Unreachable).await;
     task.abort();
 }

@@ -21,7 +21,7 @@ async fn log_in(host: SshHost) -> Result<(), PortError> {
 
 /// Returns the error of a login that must fail. Asserts that it is one line, without the tests' secret
 /// `hunter2`.
-async fn login_error(host: SshHost) -> PortError {
+async fn assert_login_fails(host: SshHost) -> PortError {
     let error = log_in(host).await.unwrap_err();
     assert!(!error.chain().contains("hunter2"), "no secret is shown: {}", error.chain());
     assert!(!error.to_string().contains('\n'), "one line: {error}");
@@ -63,26 +63,33 @@ async fn login_works_with_every_key_type_and_format() {
     log_in(sshd.bare_host().login(KeyFile::new(&pem))).await.unwrap();
 }
 
+/// Copies a private key from `tests/data` to the server's directory, and writes its public key next to it.
+fn copy_recorded_key(sshd: &Sshd, name: &str) -> PathBuf {
+    let private_key = sshd.path(name);
+    std::fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(name), &private_key).unwrap();
+    std::fs::set_permissions(&private_key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+
+    let public_key = Command::new("ssh-keygen").args(["-y", "-f"]).arg(&private_key).output().unwrap().stdout;
+    std::fs::write(private_key.with_extension("pub"), public_key).unwrap();
+    private_key
+}
+
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
     // This key's private scalar starts with a zero byte, like one key in 256.
-    let short = sshd.path("ecdsa-short");
-    std::fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/ecdsa-short"), &short).unwrap();
-    std::fs::set_permissions(&short, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
-    let path = short.to_str().unwrap();
-    let shown = Command::new("ssh-keygen").args(["-y", "-f", path]).output().unwrap();
-    std::fs::write(short.with_extension("pub"), shown.stdout).unwrap();
+    let short = copy_recorded_key(&sshd, "ecdsa-short");
     authorize(&sshd, &[&short]);
 
     log_in(sshd.bare_host().login(KeyFile::new(&short))).await.unwrap();
 
     // Encrypt the key with each cipher in turn, under the passphrase `hunter2`.
+    let path = short.to_str().unwrap();
     for (old_passphrase, cipher) in [("", "aes256-ctr"), ("hunter2", "aes256-gcm@openssh.com")] {
         keygen(&["-p", "-P", old_passphrase, "-N", "hunter2", "-Z", cipher, "-f", path]);
-        let error = login_error(sshd.bare_host().login(KeyFile::new(&short))).await;
+        let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(&short))).await;
         assert!(error.to_string().contains("give its passphrase"), "{error}");
         let file = KeyFile::new(&short).passphrase(Secret::new("hunter2"));
         log_in(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{cipher}: {}", e.chain()));
@@ -97,10 +104,12 @@ async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
     let sshd = Sshd::start(&program, "");
 
     let stranger = key(sshd.dir.path(), "stranger", "ed25519", "");
-    let error = login_error(sshd.bare_host().login(KeyFile::new(&stranger))).await;
+    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(&stranger))).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let text = error.to_string();
-    assert!(text.contains("stranger") && text.contains(&user()) && text.contains("publickey"), "{text}");
+    assert!(text.contains("stranger"), "the key is named: {text}");
+    assert!(text.contains(&user()), "the user is named: {text}");
+    assert!(text.contains("publickey"), "the server's method is named: {text}");
 
     // After a rejected key, the next one is tried on the same connection.
     log_in(sshd.bare_host().login(KeyFile::new(&stranger)).login(KeyFile::new(sshd.path("id"))))
@@ -109,24 +118,30 @@ async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
 
     // An encrypted key with no passphrase, and with a wrong one.
     let locked = key(sshd.dir.path(), "locked", "ed25519", "hunter2");
-    let error = login_error(sshd.bare_host().login(KeyFile::new(&locked))).await;
-    assert!(error.kind() == PortErrorKind::Config && error.to_string().contains("passphrase"), "{error}");
+    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(&locked))).await;
+    assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
+    assert!(error.to_string().contains("passphrase"), "{error}");
     let wrong = KeyFile::new(&locked).passphrase(Secret::new("hunter22"));
-    let error = login_error(sshd.bare_host().login(wrong)).await;
-    assert!(error.kind() == PortErrorKind::Config && error.to_string().contains("passphrase"), "{error}");
+    let error = assert_login_fails(sshd.bare_host().login(wrong)).await;
+    assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
+    assert!(error.to_string().contains("passphrase"), "{error}");
 
+    // This server disconnects at the first rejection. The error quotes its reason.
     let one_try_only = Sshd::start(&program, "MaxAuthTries 1");
-    let error = login_error(one_try_only.bare_host().login(KeyFile::new(&stranger))).await;
+    let error = assert_login_fails(one_try_only.bare_host().login(KeyFile::new(&stranger))).await;
     let text = error.to_string();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{text}");
-    assert!(text.contains("stranger") && text.contains("MaxAuthTries"), "{text}");
+    assert!(text.contains("stranger"), "{text}");
+    assert!(text.contains("MaxAuthTries"), "{text}");
     assert!(text.contains("'Too many authentication failures'"), "{text}");
 
     // A missing file, and a file that is no key.
-    let error = login_error(sshd.bare_host().login(KeyFile::new(sshd.path("absent")))).await;
-    assert!(error.kind() == PortErrorKind::NotFound && error.to_string().contains("absent"), "{error}");
-    let error = login_error(sshd.bare_host().login(KeyFile::new(sshd.path("sshd_config")))).await;
-    assert!(error.kind() == PortErrorKind::Config && error.to_string().contains("sshd_config"), "{error}");
+    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(sshd.path("absent")))).await;
+    assert_eq!(error.kind(), PortErrorKind::NotFound, "{error}");
+    assert!(error.to_string().contains("absent"), "{error}");
+    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(sshd.path("sshd_config")))).await;
+    assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
+    assert!(error.to_string().contains("sshd_config"), "{error}");
 
     // A key that cannot be used does not keep the next from being tried.
     log_in(sshd.bare_host().login(KeyFile::new(&locked)).login(KeyFile::new(sshd.path("id")))).await.unwrap();
@@ -139,7 +154,8 @@ async fn password_login_fails_if_the_server_disables_it() {
     // The test server has `PasswordAuthentication no` by default.
     let sshd = Sshd::start(&program, "");
     let error =
-        login_error(sshd.bare_host().login(kwdb_scale_ssh::Login::Password(Secret::new("hunter2")))).await;
+        assert_login_fails(sshd.bare_host().login(kwdb_scale_ssh::Login::Password(Secret::new("hunter2"))))
+            .await;
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{error}");
 }
 
@@ -165,14 +181,13 @@ async fn login_uses_a_user_certificate_and_falls_back_to_the_key() {
         let certificate = sshd.path(&format!("user-{kind}-cert.pub"));
 
         log_in(sshd.bare_host().login(KeyFile::new(&id).certificate(&certificate))).await.unwrap();
-        assert_eq!(
-            login_error(sshd.bare_host().login(KeyFile::new(&id))).await.kind(),
-            PortErrorKind::Authentication
-        );
-        let other = KeyFile::new(sshd.path("id")).certificate(&certificate);
-        assert!(
-            login_error(sshd.bare_host().login(other)).await.to_string().contains("belongs to another key")
-        );
+
+        let without_certificate = assert_login_fails(sshd.bare_host().login(KeyFile::new(&id))).await;
+        assert_eq!(without_certificate.kind(), PortErrorKind::Authentication);
+
+        let another_key = KeyFile::new(sshd.path("id")).certificate(&certificate);
+        let mismatch = assert_login_fails(sshd.bare_host().login(another_key)).await;
+        assert!(mismatch.to_string().contains("belongs to another key"));
     }
 
     // If the certificate is rejected or unusable, the key is tried without it.
@@ -193,11 +208,9 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
     let agent = SshAgent::start(sshd.dir.path());
 
     // The agent is still empty.
-    let error = login_error(sshd.bare_host().login(Agent::at(&agent.socket))).await;
-    assert!(
-        error.kind() == PortErrorKind::Authentication && error.to_string().contains("no matching key"),
-        "{error}"
-    );
+    let error = assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket))).await;
+    assert_eq!(error.kind(), PortErrorKind::Authentication, "{error}");
+    assert!(error.to_string().contains("no matching key"), "{error}");
 
     // Each type of key works, whether it is selected or not.
     let keys: Vec<PathBuf> =
@@ -212,17 +225,20 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
         log_in(sshd.bare_host().login(only)).await.unwrap();
     }
 
-    // The selected key is not authorized, or there is no agent.
+    // Only the last key is still authorized, so selecting the first one fails.
     let other = Agent::at(&agent.socket).only(keys[0].with_extension("pub"));
-    assert_eq!(login_error(sshd.bare_host().login(other)).await.kind(), PortErrorKind::Authentication);
-    let error = login_error(sshd.bare_host().login(Agent::at(sshd.path("absent")))).await;
+    assert_eq!(assert_login_fails(sshd.bare_host().login(other)).await.kind(), PortErrorKind::Authentication);
+
+    // No agent listens at this path.
+    let error = assert_login_fails(sshd.bare_host().login(Agent::at(sshd.path("absent")))).await;
     assert!(error.to_string().contains("absent"), "{error}");
 
     // A private key file also selects its key in the agent.
     authorize(&sshd, &[&keys[1]]);
     log_in(sshd.bare_host().login(Agent::at(&agent.socket).only(&keys[1]))).await.unwrap();
-    let error =
-        login_error(sshd.bare_host().login(Agent::at(&agent.socket).only(sshd.path("sshd_config")))).await;
+
+    let not_a_key = sshd.path("sshd_config");
+    let error = assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket).only(not_a_key))).await;
     assert!(error.to_string().contains("not an OpenSSH public key"), "{error}");
 
     // The agent holds a certificate, here for an RSA key.
@@ -256,22 +272,28 @@ async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
         agent.add(&id);
         certify(&authority, &id);
         let certificate = sshd.path(&format!("user-{kind}-cert.pub"));
+
+        // A missing certificate file is skipped.
         let login = Agent::at(&agent.socket).certificate("/nonexistent").certificate(&certificate);
         log_in(sshd.bare_host().login(login.clone()))
             .await
             .unwrap_or_else(|e| panic!("{kind}: {}", e.chain()));
         log_in(sshd.bare_host().login(login.clone().only(&id))).await.unwrap();
+
         // Without the certificate file, only the bare key is offered, which is not authorized.
-        let text = login_error(sshd.bare_host().login(Agent::at(&agent.socket).only(&id))).await.to_string();
+        let text =
+            assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket).only(&id))).await.to_string();
         assert!(!text.contains("certificate"), "{text}");
 
-        // A certificate from a CA that the server does not trust.
-        certify(&sshd.path("id"), &id);
+        let untrusted_authority = sshd.path("id");
+        certify(&untrusted_authority, &id);
         let file = KeyFile::new(&id).certificate(&certificate);
-        let text = login_error(sshd.bare_host().login(login.clone().only(&id)).login(file)).await.to_string();
+        let text =
+            assert_login_fails(sshd.bare_host().login(login.clone().only(&id)).login(file)).await.to_string();
         // The agent offers the key with and without the certificate. The key file repeats neither.
         assert_eq!(text.matches("with its certificate").count(), 1, "{text}");
-        assert_eq!(text.matches("the agent's").count(), 2, "{text}");
+        let offers_by_the_agent = text.matches("the agent's").count();
+        assert_eq!(offers_by_the_agent, 2, "{text}");
 
         // Once the bare key is authorized, it works after the rejected certificate.
         authorize(&sshd, &[&id]);
@@ -279,10 +301,18 @@ async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
     }
 }
 
+fn fingerprint_of(key_file: &Path) -> String {
+    let output = Command::new("ssh-keygen").arg("-lf").arg(key_file).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    // The first word is the size of the key.
+    text.split_whitespace().nth(1).unwrap().to_owned()
+}
+
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn host_keys_are_verified_under_each_policy() {
     let Some(program) = installed() else { return };
+    // The server has two host keys: `host` and `rsa`.
     let dir = tempfile::tempdir().unwrap();
     key(dir.path(), "host", "ed25519", "");
     let rsa = key(dir.path(), "rsa", "rsa", "");
@@ -303,7 +333,7 @@ async fn host_keys_are_verified_under_each_policy() {
     // A different key for that name is rejected, and the error gives the file and line.
     let other = key(sshd.dir.path(), "other", "ed25519", "");
     std::fs::write(&file, format!("# once\n[127.0.0.1]:{} {}", sshd.port, public(&other))).unwrap();
-    let error = login_error(host_accepting_new_keys(&sshd, &file)).await;
+    let error = assert_login_fails(host_accepting_new_keys(&sshd, &file)).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     assert!(error.to_string().contains(&format!("{}:2", file.display())), "{error}");
 
@@ -312,22 +342,22 @@ async fn host_keys_are_verified_under_each_policy() {
     let host = SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id));
     std::fs::write(&file, format!("[127.0.0.1]:{} {}", sshd.port, public(&rsa))).unwrap();
     log_in(host.clone()).await.unwrap();
-    // A key that is listed under an alias counts only with `known_as`.
+
+    // A key that is listed under an alias counts only with `known_as`, which ignores case.
     std::fs::write(&file, format!("alias {}", public(&rsa))).unwrap();
-    assert!(login_error(host.clone()).await.to_string().contains(file.to_str().unwrap()));
+    assert!(assert_login_fails(host.clone()).await.to_string().contains(file.to_str().unwrap()));
     log_in(host.known_as("Alias")).await.unwrap();
 
-    // Pinned fingerprints.
-    let output = Command::new("ssh-keygen").arg("-lf").arg(sshd.path("host")).output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    let fingerprint = text.split_whitespace().nth(1).unwrap().to_owned();
+    // A pinned fingerprint must match. Otherwise the error shows the server's own.
+    let fingerprint = fingerprint_of(&sshd.path("host"));
     let pinned = |fingerprint: String| {
         let policy = HostKeyPolicy::Pinned { fingerprints: vec![fingerprint] };
         SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id))
     };
     log_in(pinned(fingerprint.clone())).await.unwrap();
-    let error = login_error(pinned("SHA256:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA".into())).await;
+    let error = assert_login_fails(pinned("SHA256:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA".into())).await;
     assert!(error.to_string().contains(&fingerprint), "{error}");
+
     let successful_logins_above = 5;
     assert_eq!(
         sshd.logins(),
@@ -363,7 +393,7 @@ async fn a_server_with_only_outdated_algorithms_is_unsupported() {
     ];
 
     for sshd in others.map(|outdated| Sshd::start(&program, outdated)).iter().chain([&rsa]) {
-        let error = login_error(sshd.host()).await;
+        let error = assert_login_fails(sshd.host()).await;
         assert_eq!(error.kind(), PortErrorKind::Unsupported, "{}", error.chain());
         assert!(error.to_string().contains("update its SSH server"), "{error}");
     }
@@ -383,14 +413,15 @@ async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
     let dir = tempfile::tempdir().unwrap();
     let authority = key(dir.path(), "authority", "ed25519", "");
 
-    for (name, principal, names_the_host) in
+    // The host is reached as 127.0.0.1. A principal must be exactly that: a pattern does not count.
+    for (identity, principal, names_the_host) in
         [("right", "node1,127.0.0.1", true), ("wrong", "node2", false), ("pattern", "127.0.0.*", false)]
     {
         let dir = tempfile::tempdir().unwrap();
         let host_key = key(dir.path(), "host", "ed25519", "");
         let id = key(dir.path(), "id", "ed25519", "");
         std::fs::write(dir.path().join("authorized_keys"), public(&id)).unwrap();
-        certify_host(&authority, &host_key, name, principal);
+        certify_host(&authority, &host_key, identity, principal);
         let certificate = dir.path().join("host-cert.pub");
         let sshd = Sshd::start_in(dir, &program, &format!("HostCertificate {}", certificate.display()));
 
@@ -400,7 +431,7 @@ async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
         let host = SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id));
 
         if !names_the_host {
-            let error = login_error(host).await;
+            let error = assert_login_fails(host).await;
             assert!(error.to_string().contains(principal), "{error}");
             continue;
         }
@@ -411,8 +442,9 @@ async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
         for known in [format!("@cert-authority * {}", public(&authority)), format!("* {}", public(&host_key))]
         {
             std::fs::write(&file, format!("{known}@revoked [127.0.0.1]:* {certificate}")).unwrap();
-            let error = login_error(host.clone()).await;
-            assert!(error.to_string().contains("authorities:2 revokes"), "{error}");
+            let error = assert_login_fails(host.clone()).await;
+            let file_and_line = "authorities:2";
+            assert!(error.to_string().contains(&format!("{file_and_line} revokes")), "{error}");
         }
     }
 }
@@ -424,7 +456,7 @@ async fn a_closed_port_is_reported_as_unreachable() {
     let policy = HostKeyPolicy::Strict { files: vec!["/nonexistent".into()] };
     let host = SshHost::new("127.0.0.1", "u", policy).port(closed_port).login(KeyFile::new("/nonexistent"));
 
-    let error = login_error(host).await;
+    let error = assert_login_fails(host).await;
 
     assert_eq!(error.kind(), PortErrorKind::Unreachable);
     assert!(error.to_string().contains(&format!("127.0.0.1:{closed_port}")), "{error}");
@@ -451,7 +483,7 @@ async fn preferred_keys_are_offered_first_and_no_key_twice() {
     for key in strangers.iter().skip(1).chain([&id]) {
         agent.add(key);
     }
-    let error = login_error(sshd.bare_host().login(Agent::at(&agent.socket))).await;
+    let error = assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket))).await;
     assert!(error.to_string().contains("too many attempts"), "{error}");
     for first in [id.clone(), id.with_extension("pub")] {
         let agent = Agent::at(&agent.socket).first("/nonexistent").first(first);
@@ -486,7 +518,7 @@ fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         for host in hosts {
-            let _ = sender.send(Some(runtime.block_on(login_error(host))));
+            let _ = sender.send(Some(runtime.block_on(assert_login_fails(host))));
         }
         runtime.block_on(log_in(pipe_as_certificate)).unwrap();
         // Dropping the runtime waits for its blocking threads.
@@ -498,7 +530,8 @@ fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
         let error = errors.recv_timeout(sshd::PATIENCE).unwrap().unwrap();
         let said = error.chain();
         assert_eq!(error.kind(), PortErrorKind::Config, "{said}");
-        assert!(said.contains("is a pipe") && said.contains("name a regular file"), "{said}");
+        assert!(said.contains("is a pipe"), "{said}");
+        assert!(said.contains("name a regular file"), "{said}");
     }
     // The thread sends `None` once its runtime has shut down.
     assert!(errors.recv_timeout(sshd::PATIENCE).unwrap().is_none());
@@ -541,20 +574,23 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
 
     // The agent stalls when it lists its keys or, after that one answer, when it signs. Listing gets a third
     // of the connect timeout of 6 s, and signing gets half.
-    for (questions, expected_timeout) in [(0, "within 2s"), (1, "within 3s")] {
-        let socket = sshd.path(&format!("stalling{questions}"));
-        stalling_agent(&socket, agent.socket.clone(), questions);
+    for (answers_before_stall, expected_timeout) in [(0, "within 2s"), (1, "within 3s")] {
+        let socket = sshd.path(&format!("stalling{answers_before_stall}"));
+        stalling_agent(&socket, agent.socket.clone(), answers_before_stall);
         let host = sshd.bare_host().connect_timeout(Duration::from_secs(6)).login(Agent::at(&socket));
 
-        let error = login_error(host.clone()).await;
+        let error = assert_login_fails(host.clone()).await;
         let text = error.to_string();
         assert_eq!(error.kind(), PortErrorKind::Authentication, "{text}");
-        assert!(text.contains(socket.to_str().unwrap()) && text.contains(expected_timeout), "{text}");
+        assert!(text.contains(socket.to_str().unwrap()), "{text}");
+        assert!(text.contains(expected_timeout), "{text}");
 
         // If all other methods fail too, the error still names the agent.
-        let stranger = key(sshd.dir.path(), &format!("stranger{questions}"), "ed25519", "");
-        let text = login_error(host.clone().login(KeyFile::new(&stranger))).await.chain();
-        assert!(text.contains(socket.to_str().unwrap()) && text.contains("stranger"), "{text}");
+        let stranger = key(sshd.dir.path(), &format!("stranger{answers_before_stall}"), "ed25519", "");
+        let text = assert_login_fails(host.clone().login(KeyFile::new(&stranger))).await.chain();
+        assert!(text.contains(socket.to_str().unwrap()), "{text}");
+        assert!(text.contains("stranger"), "{text}");
+
         log_in(host.login(KeyFile::new(sshd.path("id")))).await.unwrap();
     }
 }
@@ -566,19 +602,23 @@ async fn a_server_can_require_two_logins_in_sequence() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "PasswordAuthentication yes\nAuthenticationMethods publickey,password");
     // `sshd.host()` has only the authorized key `id`.
-    let error = login_error(sshd.host()).await;
+    let error = assert_login_fails(sshd.host()).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
-    let id = format!("it accepted the key '{}', and requires a further login", sshd.path("id").display());
+    let key_is_not_enough =
+        format!("it accepted the key '{}', and requires a further login", sshd.path("id").display());
     let text = error.to_string();
-    assert!(text.contains(&id) && text.contains("it offers password; "), "{text}");
+    let only_password_remains = "it offers password; ";
+    assert!(text.contains(&key_is_not_enough), "{text}");
+    assert!(text.contains(only_password_remains), "{text}");
 
     // With a wrong password, the result is the same whether it is configured after the key or before it.
     let wrong = kwdb_scale_ssh::Login::Password(Secret::new("hunter2"));
-    for host in
-        [sshd.host().login(wrong.clone()), sshd.bare_host().login(wrong).login(KeyFile::new(sshd.path("id")))]
-    {
-        let text = login_error(host).await.to_string();
-        assert!(text.contains(&id) && text.contains("did not accept the password"), "{text}");
+    let key_first = sshd.host().login(wrong.clone());
+    let password_first = sshd.bare_host().login(wrong).login(KeyFile::new(sshd.path("id")));
+    for host in [key_first, password_first] {
+        let text = assert_login_fails(host).await.to_string();
+        assert!(text.contains(&key_is_not_enough), "{text}");
+        assert!(text.contains("did not accept the password"), "{text}");
     }
 
     // Two keys are required. Offering one twice would exceed `MaxAuthTries`.
@@ -590,8 +630,12 @@ async fn a_server_can_require_two_logins_in_sequence() {
     agent.add(&other);
 
     log_in(sshd.bare_host().login(Agent::at(&agent.socket))).await.unwrap();
-    let text = login_error(sshd.host()).await.to_string();
-    assert!(text.contains("it accepted the key") && text.contains("it offers publickey; "), "{text}");
+
+    // Without the agent, one key file is not enough, but two are.
+    let text = assert_login_fails(sshd.host()).await.to_string();
+    let only_keys_remain = "it offers publickey; ";
+    assert!(text.contains("it accepted the key"), "{text}");
+    assert!(text.contains(only_keys_remain), "{text}");
     log_in(sshd.host().login(KeyFile::new(&other))).await.unwrap();
 }
 
@@ -610,7 +654,9 @@ async fn a_host_that_wants_a_password_leads_to_ssh_copy_id_and_ssh_add() {
 
         let text = sshd.transport().connect(&n1()).await.unwrap_err().to_string();
 
-        assert_eq!(text.contains("ssh-copy-id") && text.contains("ssh-add"), passwords == "yes", "{text}");
-        assert_eq!(text.contains("'PubkeyAuthentication yes'"), keys == "no", "{text}");
+        let advises_installing_a_key = text.contains("ssh-copy-id") && text.contains("ssh-add");
+        assert_eq!(advises_installing_a_key, passwords == "yes", "{text}");
+        let advises_allowing_keys = text.contains("'PubkeyAuthentication yes'");
+        assert_eq!(advises_allowing_keys, keys == "no", "{text}");
     }
 }

@@ -92,19 +92,21 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
         // This host has a ProxyCommand, and the next is its own jump host.
         ("commanded", PortErrorKind::Unsupported),
         ("cycle", PortErrorKind::Config),
+        // ssh would take this name for an option.
         ("-oProxyCommand=true", PortErrorKind::Config),
         // Refused by ssh itself.
         ("$x", PortErrorKind::Config),
     ] {
         let error = config.host(name).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{name}: {}", error.chain());
-        assert_eq!(SshFault::of(&error), None, "of this host alone: {}", error.chain());
+        assert_eq!(SshFault::of(&error), None, "the error concerns only this host: {}", error.chain());
     }
 
     // This host's RevokedHostKeys lists the server's key.
     let error = log_in(&config, "revoked").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
-    assert!(error.to_string().contains("revoked:1 revokes"), "{error}");
+    let file_and_line = "revoked:1";
+    assert!(error.to_string().contains(&format!("{file_and_line} revokes")), "{error}");
 }
 
 #[tokio::test]
@@ -129,15 +131,14 @@ async fn a_timeout_an_invalid_ssh_config_and_a_missing_ssh_are_reported() {
 
     std::fs::write(&file, "NoSuchKeyword x\n").unwrap();
     let error = config.host("x").await.unwrap_err();
-    assert!(error.kind() == PortErrorKind::Config && error.to_string().contains("line 1"), "{error}");
+    assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
+    assert!(error.to_string().contains("line 1"), "{error}");
     assert_eq!(SshFault::of(&error), Some(SshFault::SshConfig));
     assert_eq!(error.chain(), error.to_string(), "the reason is told once");
 
     let error = SshConfig::in_file(&file).program("/nonexistent/ssh").host("x").await.unwrap_err();
-    assert!(
-        error.kind() == PortErrorKind::NotFound && error.to_string().contains("install OpenSSH"),
-        "{error}"
-    );
+    assert_eq!(error.kind(), PortErrorKind::NotFound, "{error}");
+    assert!(error.to_string().contains("install OpenSSH"), "{error}");
     assert_eq!(SshFault::of(&error), Some(SshFault::SshConfig));
 }
 
@@ -164,14 +165,14 @@ async fn identity_file_selects_the_matching_key_in_the_agent() {
         "Host *only
   IdentitiesOnly yes
 Host locked*
-  IdentityFile {}
+  IdentityFile {encrypted_key}
 Host token*
-  IdentityFile {}
+  IdentityFile {public_key}
 Host stem*
-  IdentityFile {}
+  IdentityFile {public_key_without_extension}
 Host bare*
   IdentityAgent none
-  IdentityFile {}
+  IdentityFile {public_key}
 Host *
   HostName 127.0.0.1
   Port {}
@@ -180,27 +181,26 @@ Host *
   UserKnownHostsFile {}
   GlobalKnownHostsFile none
 ",
-        id.display(),
-        sshd.path("token.pub").display(),
-        sshd.path("token").display(),
-        sshd.path("token.pub").display(),
         sshd.port,
         user(),
         agent.socket.display(),
         sshd.known_hosts().display(),
+        encrypted_key = id.display(),
+        public_key = sshd.path("token.pub").display(),
+        public_key_without_extension = sshd.path("token").display(),
     );
     let file = sshd.path("config");
     std::fs::write(&file, text).unwrap();
     let config = SshConfig::in_file(&file);
 
-    // IdentityFile names the encrypted key, the public key, or the public key without `.pub`.
     for name in ["locked", "locked-only", "token", "token-only", "stem", "stem-only"] {
         log_in(&config, name).await.unwrap_or_else(|error| panic!("{name}: {}", error.chain()));
     }
 
     // Without the agent, a public key cannot log in.
     let error = log_in(&config, "bare").await.unwrap_err();
-    assert!(error.to_string().contains("token.pub") && error.to_string().contains("public key"), "{error}");
+    assert!(error.to_string().contains("token.pub"), "{error}");
+    assert!(error.to_string().contains("public key"), "{error}");
 }
 
 /// The agent holds the key, and its certificate is in a file.
@@ -264,6 +264,16 @@ fn output_of(program: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
+fn assert_openssh_logs_in(config: &std::path::Path, host: &str) {
+    let output = std::process::Command::new("ssh")
+        .arg("-F")
+        .arg(config)
+        .args(["-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=yes", host, "true"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
 /// Paths with tokens and spaces must resolve to the same files as in `ssh`.
 #[tokio::test]
 #[ignore = "needs sshd"]
@@ -271,18 +281,14 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "");
 
-    // Give the key the name to which IdentityFile expands below. Its tokens are a percent sign, the local
-    // user, the host as given, the port, the user id, the alias, the remote user, and this machine's full and
-    // short name.
-    let node = output_of("uname", &["-n"]);
-    let short = node.split('.').next().unwrap();
-    let name = format!(
-        "%-{}-Node-{}-{}-alias-{}-{node}-{short}",
-        user(),
-        sshd.port,
-        output_of("id", &["-u"]),
-        user()
-    );
+    // Give the key the name to which IdentityFile expands below. `Node` is the host as it is asked for.
+    let machine = output_of("uname", &["-n"]);
+    let short_machine = machine.split('.').next().unwrap();
+    let local_user = user();
+    let port = sshd.port;
+    let user_id = output_of("id", &["-u"]);
+    let remote_user = user();
+    let name = format!("%-{local_user}-Node-{port}-{user_id}-alias-{remote_user}-{machine}-{short_machine}");
 
     let dir = sshd.path("a dir");
     std::fs::create_dir(&dir).unwrap();
@@ -310,20 +316,10 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let file = sshd.path("config");
     std::fs::write(&file, &text).unwrap();
 
-    // First confirm that ssh itself can log in with this configuration.
-    let by_ssh = [
-        "-F",
-        file.to_str().unwrap(),
-        "-o",
-        "BatchMode=yes",
-        "-o",
-        "StrictHostKeyChecking=yes",
-        "Node",
-        "true",
-    ];
-    let by_ssh = std::process::Command::new("ssh").args(by_ssh).output().unwrap();
-    assert!(by_ssh.status.success(), "{by_ssh:?}");
-    sh(&transport(SshConfig::in_file(&file).host("Node").await.unwrap()), "true").await;
+    assert_openssh_logs_in(&file, "Node");
+    // Our client logs in only if it finds the same key and the same known hosts.
+    let host = SshConfig::in_file(&file).host("Node").await.unwrap();
+    sh(&transport(host), "true").await;
 
     // The same configuration is refused once it has a KnownHostsCommand.
     std::fs::write(&file, format!("{text}  KnownHostsCommand /bin/cat secret\n")).unwrap();

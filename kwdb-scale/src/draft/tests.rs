@@ -162,70 +162,72 @@ fn values_that_cannot_be_determined_become_comments() {
     ] {
         assert!(text.contains(comment), "{comment}\n{text}");
     }
-    assert!(!text.contains("x1y2"), "{text}");
-    assert!(
-        draft
-            .open_questions()
-            .any(|(host, what)| host.is_some_and(|h| h.as_str() == "n6") && what.contains("stores"))
-    );
+    assert!(!text.contains("x1y2"), "the password is left out: {text}");
+    let asks_for_stores_of_n6 = draft
+        .open_questions()
+        .any(|(host, what)| host.is_some_and(|h| h.as_str() == "n6") && what.contains("stores"));
+    assert!(asks_for_stores_of_n6);
+}
+
+/// Drafts one host whose inspection shows only its node's process, with the extra fields in `owner`.
+fn draft_with_owner(owner: serde_json::Value) -> String {
+    let unknown = json!({"unknown": "not asked"});
+    let mut process = json!({
+        "pid": 7, "user": "kaiwudb", "start_mode": "start", "stores": ["/data"], "listen_addr": "10.0.0.1:26257",
+        "open_files": unknown, "locked_memory": unknown,
+    });
+    process.as_object_mut().unwrap().extend(owner.as_object().unwrap().clone());
+
+    let mut machine = json!({
+        "program": "kwbase", "inside": false, "file_systems": [], "writable": [], "processes": {"known": [process]},
+        "limits": {"open_files": unknown, "locked_memory": unknown, "max_map_count": unknown},
+    });
+    let others = [
+        "system",
+        "user",
+        "sudo",
+        "installed",
+        "peers",
+        "deploy_scripts",
+        "unit",
+        "container",
+        "ports",
+        "clock",
+        "certificates",
+        "leftovers",
+    ];
+    for key in others {
+        machine[key] = unknown.clone();
+    }
+
+    let mut facts = HostFacts::new("n1", false);
+    facts.machine = Some(serde_json::from_value(machine).unwrap());
+    let mut observation = observed(&[(1, "10.0.0.1:26257")]);
+    observation.hosts.insert(HostName::new("n1"), Fact::Known(facts));
+
+    let line = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --listen-addr=10.0.0.1:26257 --brpc-addr=:27257";
+    let command = StartCommand::new(NodeId(1), line.split(' '), []);
+    Draft::of(ClusterSpec::insecure("orders", []), &observation, &[command], |_| true).to_string()
 }
 
 /// The owner of a node comes from the inspection of its host.
 #[test]
 fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
-    // Drafts one host whose inspection shows only its node's process, with the extra fields in `owner`.
-    let draft_with_owner = |owner: serde_json::Value| {
-        let unknown = json!({"unknown": "not asked"});
-        let mut process = json!({
-            "pid": 7, "user": "kaiwudb", "start_mode": "start", "stores": ["/data"], "listen_addr": "10.0.0.1:26257",
-            "open_files": unknown, "locked_memory": unknown,
-        });
-        process.as_object_mut().unwrap().extend(owner.as_object().unwrap().clone());
-
-        let mut machine = json!({
-            "program": "kwbase", "inside": false, "file_systems": [], "writable": [], "processes": {"known": [process]},
-            "limits": {"open_files": unknown, "locked_memory": unknown, "max_map_count": unknown},
-        });
-        let others = [
-            "system",
-            "user",
-            "sudo",
-            "installed",
-            "peers",
-            "deploy_scripts",
-            "unit",
-            "container",
-            "ports",
-            "clock",
-            "certificates",
-            "leftovers",
-        ];
-        for key in others {
-            machine[key] = unknown.clone();
-        }
-
-        let mut facts = HostFacts::new("n1", false);
-        facts.machine = Some(serde_json::from_value(machine).unwrap());
-        let mut observation = observed(&[(1, "10.0.0.1:26257")]);
-        observation.hosts.insert(HostName::new("n1"), Fact::Known(facts));
-
-        let line = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --listen-addr=10.0.0.1:26257 --brpc-addr=:27257";
-        let command = StartCommand::new(NodeId(1), line.split(' '), []);
-        Draft::of(ClusterSpec::insecure("orders", []), &observation, &[command], |_| true).to_string()
-    };
-
     let unit = draft_with_owner(json!({"unit": "kw.service"}));
-    assert!(unit.contains("\nowner = \"systemd\"\n") && unit.contains("\nunit = \"kw.service\"\n"), "{unit}");
+    assert!(unit.contains("\nowner = \"systemd\"\n"), "{unit}");
+    assert!(unit.contains("\nunit = \"kw.service\"\n"), "{unit}");
 
     // The unit of KWDB's installer is the default, so it is not written out.
     let installers = draft_with_owner(json!({"unit": "kaiwudb.service"}));
-    assert!(installers.contains("\nowner = \"systemd\"\n") && !installers.contains("unit ="), "{installers}");
+    assert!(installers.contains("\nowner = \"systemd\"\n"), "{installers}");
+    assert!(!installers.contains("unit ="), "{installers}");
 
     let container = draft_with_owner(json!({"container": "4f1c"}));
     assert!(container.contains("# stores = [\"/data\"]  # inside its container"), "{container}");
 
     let nothing = draft_with_owner(json!({}));
-    assert!(!nothing.contains("owner") && nothing.contains("\nstores = [\"/data\"]\n"), "{nothing}");
+    assert!(!nothing.contains("owner"), "{nothing}");
+    assert!(nothing.contains("\nstores = [\"/data\"]\n"), "{nothing}");
 }
 
 #[test]
@@ -236,6 +238,7 @@ fn hosts_are_named_by_their_dns_labels_or_else_by_node_id() {
         names.into_values().map(|name| name.to_string()).collect::<Vec<_>>()
     };
     assert_eq!(names(["db-1.a.com:1", "DB-2.a.com:1"]), ["db-1", "db-2"]);
+
     // The labels are not used if two are equal, or if one host has only an IP address.
     for addresses in [
         ["db.a.com:1", "db.b.com:1"],
@@ -254,10 +257,8 @@ fn locality_is_a_default_only_if_all_hosts_agree() {
         let commands = (1..)
             .zip(zones)
             .map(|(id, zone)| command(id, &format!("kwbase start --store=/data --locality={zone}")));
-        draft(&[(1, "a:1"), (2, "b:1"), (3, "c:1")], &Vec::from_iter(commands), is_local)
-            .spec
-            .defaults
-            .locality
+        let nodes = [(1, "a:1"), (2, "b:1"), (3, "c:1")];
+        draft(&nodes, &Vec::from_iter(commands), is_local).spec.defaults.locality
     };
 
     assert_eq!(default_for(["zone=a", "zone=a", "zone=b"]), None);
@@ -268,13 +269,15 @@ fn locality_is_a_default_only_if_all_hosts_agree() {
 #[test]
 fn host_describes_the_live_node_at_its_address() {
     let commands = [1, 2].map(|id| command(id, &format!("kwbase start --store=/disk{id}")));
-    for (dead, store) in [(1, "/disk2"), (2, "/disk1")] {
+    for (dead, live_store) in [(1, "/disk2"), (2, "/disk1")] {
         let mut observation = observed(&[(1, "db1:26257"), (2, "db1:26257")]);
         observation.nodes.get_mut(&NodeId(dead)).unwrap().class = NodeClass::Dead;
 
-        let text =
-            Draft::of(ClusterSpec::insecure("orders", []), &observation, &commands, |_| false).to_string();
-        assert!(text.contains(store), "{text}");
+        let is_local = false;
+        let spec = ClusterSpec::insecure("orders", []);
+        let text = Draft::of(spec, &observation, &commands, |_| is_local).to_string();
+
+        assert!(text.contains(live_store), "{text}");
     }
 }
 

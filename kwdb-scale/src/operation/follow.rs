@@ -127,14 +127,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");
         std::fs::write(&file, "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\n").unwrap();
-        let error = Cluster::open(&file)
-            .await
-            .unwrap()
-            .event_log_error(&io::ErrorKind::PermissionDenied.into())
-            .to_string();
-        assert!(
-            error.contains(dir.path().join("kwscale-journal").to_str().unwrap()) && error.contains("chown"),
-            "{error}"
-        );
+        let cluster = Cluster::open(&file).await.unwrap();
+
+        let error = cluster.event_log_error(&io::ErrorKind::PermissionDenied.into()).to_string();
+        assert!(error.contains(dir.path().join("kwscale-journal").to_str().unwrap()), "{error}");
+        assert!(error.contains("chown"), "{error}");
     }
 }

@@ -370,6 +370,7 @@ mod tests {
     fn snapshot_displays_remaining_replicas_and_unusual_waits() {
         let mut snapshot = snapshot();
         assert_eq!(snapshot.to_string(), "scale-in of n5: step 2 of 4, wait until n5 holds no data");
+
         let at = Timestamp::UNIX_EPOCH;
         let waits = |what: &str| Progress::Waiting { waiting_for: what.to_owned(), until: at };
         let eta = Some(SignedDuration::from_secs(120));
@@ -380,9 +381,10 @@ mod tests {
         snapshot.apply(at, &waits("31 replicas to move"));
         let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left, about 2 min";
         assert_eq!(snapshot.to_string(), line);
+
         snapshot.apply(at, &waits("n1 is down"));
         assert_eq!(snapshot.to_string(), format!("{line}, waiting: n1 is down"));
-        assert_eq!(snapshot.duration(), None);
+        assert_eq!(snapshot.duration(), None, "it has not ended");
         let at = at + SignedDuration::from_secs(90);
         snapshot.apply(at, &Progress::Ended { end: End::Done(Vec::new()) });
         assert_eq!(snapshot.to_string(), "scale-in of n5: done");

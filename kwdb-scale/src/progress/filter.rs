@@ -98,18 +98,17 @@ mod tests {
     #[test]
     fn counts_pass_every_five_seconds_repeats_every_minute_and_zero_at_once() {
         let mut filter = EventFilter::default();
-        for (second, left, is_shown) in [
-            (0, 9, true),
-            (4, 8, false),
-            (5, 7, true),
-            (64, 7, false),
-            (65, 7, true),
-            (66, 0, true),
-            (80, 0, false),
-        ] {
-            let progress = Progress::Replicas { left, of: 9, per_minute: 0.0, eta: None };
-            let event = Event::Progress { at: Timestamp::from_second(second).unwrap(), progress };
-            assert_eq!(filter.admits(&event), is_shown, "at {second} s");
-        }
+        let mut is_shown = |second: i64, progress: Progress| {
+            filter.admits(&Event::Progress { at: Timestamp::from_second(second).unwrap(), progress })
+        };
+        let replicas_left = |left| Progress::Replicas { left, of: 9, per_minute: 0.0, eta: None };
+
+        assert!(is_shown(0, replicas_left(9)), "the first count");
+        assert!(!is_shown(4, replicas_left(8)), "a new count after 4 s");
+        assert!(is_shown(5, replicas_left(7)), "a new count after 5 s");
+        assert!(!is_shown(64, replicas_left(7)), "a repeat after 59 s");
+        assert!(is_shown(65, replicas_left(7)), "a repeat after 60 s");
+        assert!(is_shown(66, replicas_left(0)), "zero after 1 s");
+        assert!(!is_shown(80, replicas_left(0)), "a repeat of zero after 14 s");
     }
 }

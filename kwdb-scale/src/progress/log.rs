@@ -232,28 +232,39 @@ mod tests {
     async fn operation_appears_running_only_while_its_writer_is_alive() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(progress_line(dir.path()), None);
+
         let mut writer = Writer::create(dir.path(), beginning()).unwrap();
         writer.write(&step(2));
         assert_eq!(progress_line(dir.path()).unwrap(), "scale-in of n5: step 2 of 4, do 2");
-        let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
+        let events = follow_log(dir.path());
+
         // Simulate a killed process: the lock is released, and no `Ended` event is written.
         drop(writer);
         assert_eq!(progress_line(dir.path()), None);
         assert!(Reader::open(dir.path()).unwrap().is_none());
+
         let lines = remaining_lines(events).await;
         assert_eq!(lines, ["scale-in of n5: comparing the cluster with the plan", "[2/4] do 2"]);
+    }
+
+    /// Starts following the running operation, as another process would.
+    fn follow_log(directory: &Path) -> Events {
+        Reader::open(directory).unwrap().unwrap().follow().unwrap().unwrap()
     }
 
     #[tokio::test]
     async fn follower_sees_the_end_but_not_the_next_operation() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::create(dir.path(), beginning()).unwrap();
-        let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
+        let events = follow_log(dir.path());
+
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
-        assert_eq!(progress_line(dir.path()), None, "it has ended, and its process has not yet");
+        assert_eq!(progress_line(dir.path()), None, "the operation has ended, though its writer lives");
         drop(writer);
+
         let mut next = Writer::create(dir.path(), beginning()).unwrap();
         next.write(&step(1));
+
         // The follower stops at the end of the first operation, while a new reader sees the next one.
         assert_eq!(remaining_lines(events).await.last().unwrap(), "done");
         assert!(progress_line(dir.path()).unwrap().contains("step 1"));
@@ -264,6 +275,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::create(dir.path(), beginning()).unwrap();
         writer.write(&step(3));
+
         let long = "x".repeat(9_000);
         let mut largest_size = 0;
         // This writes more than twice the limit.
@@ -271,15 +283,19 @@ mod tests {
             writer.write(&note(&long));
             largest_size = largest_size.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
         }
+
         // The log is restarted only once it has reached the limit, so its last note goes beyond that.
-        assert!((LONGEST_LOG..LONGEST_LOG + 20_000).contains(&largest_size), "{largest_size}");
+        let room_for_two_notes = 20_000;
+        assert!((LONGEST_LOG..LONGEST_LOG + room_for_two_notes).contains(&largest_size), "{largest_size}");
+
         // The step's own event is gone, but readers and followers still learn of it from the snapshot.
         assert!(progress_line(dir.path()).unwrap().contains("step 3 of 4, do 3"));
-        let events = Reader::open(dir.path()).unwrap().unwrap().follow().unwrap().unwrap();
+        let events = follow_log(dir.path());
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
         drop(writer);
         let lines = remaining_lines(events).await;
-        assert_eq!((lines[1].as_str(), lines.last().unwrap().as_str()), ("[3/4] do 3", "done"));
+        assert_eq!(lines[1], "[3/4] do 3");
+        assert_eq!(lines.last().unwrap(), "done");
     }
 
     #[tokio::test]
@@ -288,6 +304,7 @@ mod tests {
         let directory = dir.path().join("new");
         let (sender, events) = mpsc::unbounded_channel();
         sender.send(step(2)).unwrap();
+        // The recording ends when the channel is closed.
         drop(sender);
         record(directory.clone(), beginning(), events).await;
 

@@ -191,7 +191,8 @@ mod tests {
         assert_eq!(findings_with_ts_stores("\"/c\", \"/d\"").await, NO_FINDINGS);
         for wrong in ["\"/c\"", "\"/c\", \"/d\", \"/e\""] {
             let message = findings_with_ts_stores(wrong).await.concat();
-            assert!(message.starts_with("refused [host-ts-store] host n4 has "), "{wrong}: {message}");
+            let text_before_the_counts = "refused [host-ts-store] host n4 has ";
+            assert!(message.starts_with(text_before_the_counts), "{wrong}: {message}");
         }
     }
 }

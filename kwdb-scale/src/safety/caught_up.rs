@@ -393,6 +393,8 @@ mod tests {
 
         let mut lag = Lag::default();
         lag.add(pending);
-        assert_eq!((lag.moved, lag.leaderless.len(), lag.by_node.len()), (1, 0, 0));
+        assert_eq!(lag.moved, 1);
+        assert_eq!(lag.leaderless.len(), 0);
+        assert_eq!(lag.by_node.len(), 0, "no node lags");
     }
 }

@@ -54,8 +54,10 @@ async fn wait_names_a_member_that_died_and_continues_when_it_is_back() {
         assert_eq!(balance_step(&cluster).await.ended, None);
 
         world.restart(host);
-        world.advance(Duration::from_secs(10));
+        let time_to_become_live = Duration::from_secs(10);
+        world.advance(time_to_become_live);
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+
         // The resumed wait has lasted until the new node had its share of the replicas.
         assert!(world.cluster().replica_count(NodeId(4)) > 100);
     }

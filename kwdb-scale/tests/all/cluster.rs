@@ -65,7 +65,8 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     // A subscriber that arrives after the end receives only the final snapshot.
     let mut late = operation.events();
     let Some(Event::Snapshot(last)) = late.next().await else { panic!("the snapshot comes first") };
-    assert!(matches!(last.end, Some(End::Done(_))) && late.next().await.is_none());
+    assert!(matches!(last.end, Some(End::Done(_))));
+    assert!(late.next().await.is_none());
     assert_eq!(operation.ledger().joined.values().copied().collect::<Vec<_>>(), [NodeId(6)]);
 
     let named_plan = plan(&cluster, Change::remove([NodeId(6)])).await.by("张伟 / night shift");
@@ -75,18 +76,19 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
 
     // The history shows the name that was passed to `by`, or else `user@machine`.
     let history = cluster.history().await.unwrap();
-    let [newest, oldest] = history.operations().collect::<Vec<_>>().try_into().unwrap();
-    assert_eq!(newest.by(), Some("张伟 / night shift"));
-    assert!(newest.id().is_ascii());
-    assert!(oldest.by().is_some_and(|by| by.contains('@')), "{:?}", oldest.by());
-    assert_eq!(oldest.ended(), last.ended);
-    assert_eq!(Some(oldest.duration()), last.duration());
+    let [scale_in, scale_out] = history.operations().collect::<Vec<_>>().try_into().unwrap();
+    assert_eq!(scale_in.by(), Some("张伟 / night shift"));
+    assert!(scale_in.id().is_ascii(), "the id is ASCII although the name is not");
+    assert!(scale_out.by().is_some_and(|by| by.contains('@')), "{:?}", scale_out.by());
+    assert_eq!(scale_out.ended(), last.ended);
+    assert_eq!(Some(scale_out.duration()), last.duration());
 
-    let steps = oldest.steps();
-    assert_eq!(steps.len(), oldest.ledger().plan.steps.len());
+    let steps = scale_out.steps();
+    assert_eq!(steps.len(), scale_out.ledger().plan.steps.len());
     assert!(steps.iter().all(|step| step.ended.is_some_and(|ended| ended >= step.began)), "{steps:?}");
     let sum: SignedDuration = steps.iter().map(|step| step.took).sum();
-    assert!(sum <= oldest.duration() && sum.is_positive(), "{sum} of {}", oldest.duration());
+    assert!(sum <= scale_out.duration(), "{sum} of {}", scale_out.duration());
+    assert!(sum.is_positive(), "{sum} of {}", scale_out.duration());
 }
 
 #[tokio::test]
@@ -100,27 +102,32 @@ async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     assert_eq!(format!("{stopped:?}"), stopped.to_string(), "`main` prints errors with `Debug`");
 
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    assert_eq!((paused.why(), paused.past().id()), (Why::Paused, stopped.id()));
+    assert_eq!(paused.why(), Why::Paused);
+    assert_eq!(paused.past().id(), stopped.id());
     let before = paused.past().clone();
-    assert_eq!(before.ended(), Some(before.last_record()));
-    assert!(before.steps().last().unwrap().ended.is_none(), "{:?}", before.steps());
+    assert_eq!(before.ended(), Some(before.last_record()), "the stop is the last record");
+    let stopped_step = before.steps().last().unwrap();
+    assert!(stopped_step.ended.is_none(), "{:?}", before.steps());
 
-    // Resume it ten hours later.
-    world.advance(Duration::from_secs(36_000));
+    let ten_hours = Duration::from_secs(36_000);
+    world.advance(ten_hours);
     let resumed = paused.resume().await.unwrap();
     resumed.wait().await.unwrap();
     let snapshot = resumed.snapshot();
     // `began` is the start of the operation, and `since` that of this run.
-    assert!(snapshot.since > snapshot.began && snapshot.began == before.began());
+    assert!(snapshot.since > snapshot.began);
+    assert_eq!(snapshot.began, before.began());
 
     let history = cluster.history().await.unwrap();
     let after = history.operations().next().unwrap();
     let [resumption] = after.resumed() else { panic!("{:?}", after.resumed()) };
-    assert!(resumption.at > before.last_record() && before.resumed().is_empty());
+    assert!(resumption.at > before.last_record());
+    assert!(before.resumed().is_empty());
     // The default name is `user@machine`.
     assert!(resumption.by.as_ref().is_some_and(|by| by.contains('@')), "{resumption:?}");
-    // The ten hours between the stop and the resume are not part of the duration.
-    assert!(after.duration() > before.duration() && after.duration().as_secs() < 36_000);
+
+    assert!(after.duration() > before.duration(), "the second run counts");
+    assert!(after.duration().as_secs() < 36_000, "the ten hours between the runs do not count");
     assert!(cluster.unfinished().await.unwrap().is_empty());
 }
 
@@ -144,12 +151,22 @@ fn crashed_operation_is_listed_as_interrupted_and_can_be_undone() {
         assert_eq!(interrupted.why(), Why::Interrupted);
 
         let undone = interrupted.undo().await.unwrap().wait().await.unwrap();
-        // The report names node 5, which the undo has recommissioned.
-        assert!(undone.to_string().starts_with("undone:\n") && undone.to_string().contains("5"), "{undone}");
+        let report = undone.to_string();
+        assert!(report.starts_with("undone:\n"), "{report}");
+        assert!(report.contains("5"), "the recommissioned node 5 is named: {report}");
         assert!(cluster.unfinished().await.unwrap().is_empty());
         let observation = cluster.observe().await.unwrap();
         assert!(observation.nodes.values().all(|node| node.decommissioning.known() == Some(&false)));
     });
+}
+
+async fn wait_until_it_starts_a_node(events: &mut kwdb_scale::Events) {
+    loop {
+        let event = events.next().await.unwrap();
+        if matches!(event, Event::Progress { progress: Progress::Acting { act: Act::Start { .. } }, .. }) {
+            return;
+        }
+    }
 }
 
 /// The service crashes while it adds n6. A new plan for n6 is refused, and its only cure is to resume. It
@@ -163,10 +180,7 @@ fn crash_during_a_join_is_cured_by_resuming() {
         let cluster = Cluster::simulated(&world);
         let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
         let mut events = operation.events();
-        let is_start_of_a_node = |event: &Event| {
-            matches!(event, Event::Progress { progress: Progress::Acting { act: Act::Start { .. } }, .. })
-        };
-        while !is_start_of_a_node(&events.next().await.unwrap()) {}
+        wait_until_it_starts_a_node(&mut events).await;
         // Crash after the node has started, but before the journal records that.
         wait_until_n6_listens(&world, &operation).await;
     });
@@ -228,7 +242,8 @@ async fn wait_returns_an_error_if_the_operation_was_undone() {
 
     operation.undo().await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
-    assert!(matches!(stopped.end(), End::Undone(_)) && stopped.reason().is_none(), "{stopped}");
+    assert!(matches!(stopped.end(), End::Undone(_)), "{stopped}");
+    assert!(stopped.reason().is_none(), "{stopped}");
 }
 
 #[tokio::test]
@@ -240,7 +255,8 @@ async fn handle_can_undo_its_stopped_operation_once_the_lock_is_free() {
     let held = cluster.ports().lock.acquire("a colleague").await.unwrap();
     let barred = operation.undo().await.unwrap_err();
     assert!(matches!(barred.error(), Some(Error::Busy(_))), "{barred}");
-    assert!(matches!(barred.cures()[..], [Cure::Wait(_)]) && !operation.snapshot().undoing);
+    assert!(matches!(barred.cures()[..], [Cure::Wait(_)]));
+    assert!(!operation.snapshot().undoing);
     drop(held);
 
     // A service must be able to spawn the undo as a task.
@@ -267,7 +283,8 @@ async fn second_operation_is_refused_as_busy() {
     let running = start_removing_n5(&cluster).await;
 
     let busy = cluster.start(second).await.unwrap_err();
-    assert!(matches!(busy, Error::Busy(_)) && busy.to_string().contains("scale-in"), "{busy}");
+    assert!(matches!(busy, Error::Busy(_)), "{busy}");
+    assert!(busy.to_string().contains("scale-in"), "{busy}");
     running.wait().await.unwrap();
 }
 
@@ -290,7 +307,8 @@ async fn refused_replacement_of_a_dead_node_has_a_cure_that_runs_and_no_journal(
     world.advance(Duration::from_secs(600));
     let cluster = Cluster::simulated(&world);
     world.cluster().kill_node(&SimHost::numbered(4).address);
-    world.advance(Duration::from_secs(60));
+    let time_to_count_as_down = Duration::from_secs(60);
+    world.advance(time_to_count_as_down);
 
     // The change is refused because it does not state that n4 is gone. Its cure is a change that does.
     let refused = cluster.plan(Change::replace(["n4"], ["n6"])).await.unwrap_err();
@@ -364,6 +382,7 @@ async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
 
     world.cluster().kill_node(&SimHost::numbered(2).address);
     let stopped = operation.wait().await.unwrap_err();
+    // `GateClosed` means that the cluster does not meet the conditions for continuing.
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed), "{stopped}");
     assert!(stopped.to_string().contains("restart it with its existing store; then resume"), "{stopped}");
 
@@ -400,13 +419,14 @@ fn password_file_is_read_only_once() {
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     std::thread::spawn(move || std::fs::write(pipe, "hunter2\n"));
 
+    // Open the cluster in a thread, so that a blocked read cannot hang the test.
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         sender.send(service_runtime().block_on(Cluster::open(&file)).unwrap_err().to_string())
     });
 
     // The password was read, and only the missing certificates make the opening fail.
-    let error = receiver.recv_timeout(Duration::from_secs(60)).expect("it waits for a second password");
+    let error = receiver.recv_timeout(Duration::from_secs(60)).expect("the opening must not block");
     assert!(error.contains("none/ca.crt"), "{error}");
 }
 
@@ -414,22 +434,26 @@ fn password_file_is_read_only_once() {
 #[tokio::test]
 async fn example_file_in_the_docs_lacks_only_its_certificates() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cluster.toml");
-    assert!(std::fs::read_to_string(file).unwrap().matches("\n[[host]]").count() >= 4);
+    let hosts = std::fs::read_to_string(file).unwrap().matches("\n[[host]]").count();
+    assert!(hosts >= 4, "the example shows a whole cluster");
 
     let error = Cluster::open(file).await.unwrap_err().to_string();
     assert!(error.contains("docs/certs/ca.crt' cannot be read"), "{error}");
 }
 
+/// Creates a table whose ranges take 200 s each to copy, and gives them time to spread.
+fn add_table_that_moves_slowly(world: &World) {
+    let bytes_per_range = 200 * world.cluster().config().timings.snapshot_bytes_per_second;
+    let table = TableSpec { bytes_per_range, ..TableSpec::new("app", "large", 12) };
+    world.cluster().create_table(table).unwrap();
+    world.advance(Duration::from_secs(4 * 3600));
+}
+
 #[tokio::test]
 async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
     let world = five_members_and_empty_n6();
-    // Make the copies slow, so that the leaving node holds data throughout the test.
-    let bytes_per_range = 200 * world.cluster().config().timings.snapshot_bytes_per_second;
-    world
-        .cluster()
-        .create_table(TableSpec { bytes_per_range, ..TableSpec::new("app", "large", 12) })
-        .unwrap();
-    world.advance(Duration::from_secs(4 * 3600));
+    // The leaving node must hold data throughout the test.
+    add_table_that_moves_slowly(&world);
     let cluster = Cluster::simulated(&world);
     let cures = async || match cluster.plan(Change::remove(["n4"])).await {
         Err(Error::Refused(refusal)) => refusal.cures,
@@ -505,9 +529,10 @@ async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
     // An import refuses every change for the next two minutes.
     let world = five_members_and_empty_n6();
     let job = world.cluster().add_job("IMPORT", "running", "IMPORT INTO t");
-    let ends = world.now() + SignedDuration::from_mins(2);
-    world.at(ends, move |cluster| cluster.set_job_status(job, "succeeded"));
+    let import_ends = world.now() + SignedDuration::from_mins(2);
+    world.at(import_ends, move |cluster| cluster.set_job_status(job, "succeeded"));
 
+    // Without any fault, this wrapper only counts the calls.
     let hosts = Arc::new(Faulty::new(&world, world.ports().lifecycle));
     let counted = Arc::clone(&hosts);
     let builder = ClusterBuilder::simulated(&world).ports(move |mut ports| {
@@ -526,14 +551,15 @@ async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
 
     // So does a plan that outlasts the import.
     assert!(!plan(&cluster, Change::remove(["n5"])).await.is_empty());
-    assert!((ends..=ends + cluster.policy().poll).contains(&world.now()), "{}", world.now());
-    assert_eq!(hosts.count(Call::Inspect), 4 * MEMBERS);
+    let within_one_poll = import_ends..=import_ends + cluster.policy().poll;
+    assert!(within_one_poll.contains(&world.now()), "{}", world.now());
+    assert_eq!(hosts.count(Call::Inspect), 4 * MEMBERS, "both plans together");
 }
 
 #[tokio::test]
 async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_change() {
     // Three members must remain, so the return of n2 helps only in a cluster of four.
-    for (nodes, waits) in [(4, true), (3, false)] {
+    for (nodes, return_helps) in [(4, true), (3, false)] {
         let world = World::started(nodes);
         let n2 = SimHost::numbered(2).address;
         world.cluster().freeze_node(&n2, true);
@@ -544,31 +570,33 @@ async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_cha
             panic!("not refused")
         };
         let remain = refusal.reasons().find(|finding| finding.check == "members-remain").unwrap();
-        assert_eq!(remain.cure.as_deref() == Some("bring back the members that are down"), waits, "{remain}");
+        let advises_the_return = remain.cure.as_deref() == Some("bring back the members that are down");
+        assert_eq!(advises_the_return, return_helps, "{remain}");
 
         // n2 returns while the plan still has patience.
         let back = world.now() + SignedDuration::from_mins(5);
         world.at(back, move |cluster| assert!(cluster.freeze_node(&n2, false)));
         let planned = cluster.plan_within(Change::remove(["n3"]), PATIENCE).await;
-        assert_eq!(planned.is_ok(), waits, "{planned:?}");
-        assert_eq!(world.now() >= back, waits, "{planned:?}");
+        assert_eq!(planned.is_ok(), return_helps, "{planned:?}");
+        let has_waited = world.now() >= back;
+        assert_eq!(has_waited, return_helps, "{planned:?}");
     }
+}
+
+async fn cluster_that_may_not_stop_nodes(world: &World) -> Cluster {
+    let denied = Fault::Fail(PortErrorKind::Denied);
+    let hosts = Arc::new(Faulty::new(world, world.ports().lifecycle).with(Call::Stop, Which::All, denied));
+    let builder = ClusterBuilder::simulated(world).ports(move |mut ports| {
+        ports.lifecycle = hosts.clone();
+        ports
+    });
+    builder.build().await.unwrap()
 }
 
 #[tokio::test]
 async fn undo_after_a_failed_node_stop_reports_the_recommission() {
     let world = five_members_and_empty_n6();
-    let hosts = Faulty::new(&world, world.ports().lifecycle).with(
-        Call::Stop,
-        Which::All,
-        Fault::Fail(PortErrorKind::Denied),
-    );
-    let hosts = Arc::new(hosts);
-    let builder = ClusterBuilder::simulated(&world).ports(move |mut ports| {
-        ports.lifecycle = hosts.clone();
-        ports
-    });
-    let cluster = builder.build().await.unwrap();
+    let cluster = cluster_that_may_not_stop_nodes(&world).await;
 
     let operation = cluster.start(plan(&cluster, Change::remove(["n5"])).await).await.unwrap();
     assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::ActFailed));

@@ -16,7 +16,9 @@ fn old_cluster_toml_resolves_to_the_same_values() {
     for folder in ["by-hand", "lab"] {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/c5fa08c").join(folder);
         let was = fs::read_to_string(dir.join("cluster.json")).unwrap();
-        assert_kept(&serde_json::from_str(&was).unwrap(), &resolved_json(&dir.join("cluster.toml")), folder);
+        let now = resolved_json(&dir.join("cluster.toml"));
+
+        assert_kept(&serde_json::from_str(&was).unwrap(), &now, folder);
     }
 }
 

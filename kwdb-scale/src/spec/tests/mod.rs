@@ -29,12 +29,13 @@ fn detects_hosts_that_share_a_certificate_directory() {
 #[test]
 fn local_ca_key_is_resolved_against_the_file_but_not_assumed_to_be_there() {
     let config = parse(&format!("{SECURE}[certificates]\nca_key = \"safe/ca.key\"\n")).unwrap();
-    // Without `ca_host`, no host is named as having the CA's key, so `authority` is `None`. The checks must
-    // still look for it on the hosts, so `authority_elsewhere` is `false`. That is `true` only for an
-    // insecure cluster, such as `MINIMAL`.
+
+    // The authority is the host that has the CA's key. With `authority_elsewhere`, no host is assumed to.
     let inventory = config.inventory();
-    assert_eq!((inventory.authority, inventory.authority_elsewhere), (None, false));
-    assert!(parse(MINIMAL).unwrap().inventory().authority_elsewhere, "it has no authority");
+    assert_eq!(inventory.authority, None, "the file has no `ca_host`");
+    assert!(!inventory.authority_elsewhere, "the checks must still look for the key on the hosts");
+    let insecure = parse(MINIMAL).unwrap().inventory();
+    assert!(insecure.authority_elsewhere, "an insecure cluster has no key to look for");
     let certificates = config.certificates.unwrap();
     assert_eq!(certificates.ca_key, Path::new("/c/safe/ca.key"));
     assert_eq!(certificates.ca_crt, Path::new("/c/safe/ca.crt"));
@@ -63,11 +64,12 @@ fn minimal_file_gets_defaults() {
 /// The five lines of `MINIMAL` are `[cluster]`, `secure`, `[[host]]`, `name` and `listen_addr`.
 #[test]
 fn toml_errors_have_readable_messages() {
-    for (text, words) in [
+    for (text, part_of_error) in [
         (
             MINIMAL.replace("secure", "lable = \"a\"\nsecure"),
             "line 2: unknown key `lable`: did you mean `label`?",
         ),
+        // No key is similar to this one, so the error lists them all, beginning with `name`.
         (format!("{MINIMAL}colour = 1\n"), "unknown key `colour`; the keys here are name, "),
         (MINIMAL.replace("[[host]]", "[host]"), "line 3: `[host]` must be `[[host]]`"),
         (
@@ -88,7 +90,7 @@ fn toml_errors_have_readable_messages() {
         ),
     ] {
         let error = parse(&text).unwrap_err();
-        assert!(error.contains(words), "{words}: {error}");
+        assert!(error.contains(part_of_error), "{part_of_error}: {error}");
     }
 }
 
@@ -103,16 +105,17 @@ fn unknown_key_is_reported_with_its_line() {
         (format!("{MINIMAL}[certificates]\nca_kye = \"/a\"\n"), 7, "ca_kye"),
     ] {
         let error = parse(&text).unwrap_err();
-        assert!(error.contains(&format!("line {line}:")) && error.contains(key), "{error}");
+        assert!(error.contains(&format!("line {line}:")), "{error}");
+        assert!(error.contains(key), "{error}");
     }
 }
 
-/// Each case is a file, parsed as `/c/cluster.toml`, and words of its error. `MINIMAL` is an insecure cluster
+/// Each case is a file, parsed as `/c/cluster.toml`, and part of its error. `MINIMAL` is an insecure cluster
 /// in five lines, and `SECURE` a secure one. Both end with the `[[host]]` table of n1.
 #[test]
 fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
     let host = "[[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n";
-    for (text, words) in [
+    for (text, part_of_error) in [
         ("".to_owned(), "cluster"),
         ("[cluster]\nsecure = false\n".to_owned(), "seeds"),
         (format!("[cluster]\nsecure = true\n{host}"), "certs"),
@@ -138,6 +141,7 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
             format!("{MINIMAL}[ssh]\nsudo_password_env = \"A\"\nsudo_password_file = \"b\"\n"),
             "both sudo_password_file",
         ),
+        // `PATH` stands for any variable that is set.
         (format!("{MINIMAL}[ssh]\nsudo_password_env = \"PATH\"\n"), "no [[host]] has sudo"),
         (format!("{MINIMAL}[certificates]\nca_key = \"/a\"\n"), "secure = false"),
         (format!("{SECURE}[certificates]\n"), "ca_key"),
@@ -147,8 +151,10 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
         (format!("{MINIMAL}[policy]\nsamples = 0\n"), "samples"),
         (format!("{MINIMAL}[policy]\nsamples = 1\n"), "2 to 1000"),
         (format!("{MINIMAL}[policy]\nsample_spacing = \"-1s\"\n"), "not positive"),
+        // The error points at the line of `poll`, and not at the valid key before it.
         (format!("{MINIMAL}[policy]\nlist_ranges = 3\npoll = \"1h\"\n"), "line 8"),
         (format!("{MINIMAL}[policy]\njoin_deadline = \"2562047788015215h\"\n"), "join_deadline"),
+        // An hour between polls is too long for the default `stall_after`.
         (format!("{MINIMAL}[policy]\npoll = \"1h\"\n"), "stall_after"),
         (MINIMAL.replace("26257", "0"), "port 0"),
         (MINIMAL.replace("\"n1\"", "\"99999999999\""), "a number"),
@@ -163,7 +169,8 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
         (format!("{MINIMAL}[sql]\ndeadline = \"-1s\"\n"), "deadline"),
     ] {
         let error = parse(&text).unwrap_err();
-        assert!(error.starts_with("/c/cluster.toml") && error.contains(words), "{text}\n{error}");
+        assert!(error.starts_with("/c/cluster.toml"), "{text}\n{error}");
+        assert!(error.contains(part_of_error), "{text}\n{error}");
         assert!(!error.contains('\n'), "{error}");
     }
 }
@@ -201,7 +208,7 @@ fn validates_method_and_owner_of_hosts() {
     let container = parse(&format!("{MINIMAL}owner = \"container\"\ncontainer = \"kw\"\n")).unwrap();
     assert_eq!(container.hosts[0].owner, Owner::Container { engine: "docker".into(), name: "kw".into() });
 
-    for (keys, words) in [
+    for (keys, part_of_error) in [
         ("method = \"deploy.sh\"\n", "without install_dir"),
         ("method = \"ansible\"\n", "ansible"),
         ("install_dir = \"/opt/k\"\n", "add that, or leave it out"),
@@ -212,7 +219,8 @@ fn validates_method_and_owner_of_hosts() {
         ("owner = \"systemd\"\nunit = \"a b\"\n", "owner.systemd.unit"),
     ] {
         let error = parse(&format!("{MINIMAL}{keys}")).unwrap_err();
-        assert!(error.contains(words) && !error.contains('\n'), "{keys}: {error}");
+        assert!(error.contains(part_of_error), "{keys}: {error}");
+        assert!(!error.contains('\n'), "{keys}: {error}");
     }
 }
 
@@ -235,13 +243,16 @@ fn configuration_round_trips_through_toml_and_json() {
     spec.policy.poll = jiff::SignedDuration::from_millis(250);
     spec.sql.deadline = Some(jiff::SignedDuration::from_secs(7));
     spec.defaults.cache = Some("2GiB".to_owned());
+
     let text = toml::to_string(&spec).unwrap();
     assert_eq!(toml::from_str::<ClusterSpec>(&text).unwrap(), spec, "{text}");
     let json = serde_json::to_string(&spec).unwrap();
     assert_eq!(serde_json::from_str::<ClusterSpec>(&json).unwrap(), spec, "{json}");
+
     // JSON and values from code are validated as a file is.
     let error = serde_json::from_str::<ClusterSpec>(&json.replace("samples", "smaples")).unwrap_err();
     assert!(error.to_string().contains("smaples"), "{error}");
+
     spec.policy.samples = 0;
     let wrong = Resolved::from_spec(&spec, Path::new("/"), None).unwrap_err();
     assert!(wrong.what.contains("samples"), "{wrong:?}");
@@ -254,17 +265,23 @@ fn defaults_apply_unless_a_host_overrides_them() {
                 [[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n\
                 [[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\ntransport = \"local\"\ncache = \"1GiB\"\nenv = { B = \"2\" }\n";
     let config = parse(text).unwrap();
-    // `Some(None)` is sudo to root.
-    assert_eq!(config.reach[&HostName::new("n1")], Reach::Ssh { destination: "n1".into(), sudo: Some(None) });
+
+    let sudo_to_root = Some(None);
+    assert_eq!(
+        config.reach[&HostName::new("n1")],
+        Reach::Ssh { destination: "n1".into(), sudo: sudo_to_root }
+    );
     assert_eq!(
         config.reach[&HostName::new("n2")],
         Reach::Local { sudo: None },
         "ssh and sudo are left out with their transport"
     );
-    let [first, second] = config.hosts.as_slice() else { panic!("two hosts") };
-    assert_eq!((first.cache.as_deref(), second.cache.as_deref()), (Some("2GiB"), Some("1GiB")));
-    assert_eq!((first.stores[0].path.as_str(), second.stores[0].path.as_str()), ("/d", "/d"));
-    assert_eq!((second.env["A"].as_str(), second.env["B"].as_str()), ("1", "2"));
+
+    let [n1, n2] = config.hosts.as_slice() else { panic!("two hosts") };
+    assert_eq!((n1.cache.as_deref(), n2.cache.as_deref()), (Some("2GiB"), Some("1GiB")));
+    assert_eq!((n1.stores[0].path.as_str(), n2.stores[0].path.as_str()), ("/d", "/d"));
+    assert_eq!((n2.env["A"].as_str(), n2.env["B"].as_str()), ("1", "2"), "the variables are merged");
+
     // A name cannot have a default.
     let error = parse(&text.replace("[defaults]\n", "[defaults]\nname = \"x\"\n")).unwrap_err();
     assert!(error.contains("line 3: [defaults]: name"), "{error}");
@@ -280,7 +297,9 @@ fn example_file_in_the_docs_is_a_valid_production_configuration() {
     let path = package.join("../docs/cluster.toml");
     let (spec, source) = read(&path).unwrap();
     let config = Resolved::from_spec(&spec, path.parent().unwrap(), Some(&source.file)).unwrap();
-    assert!(config.certificates.is_some() && config.hosts.len() >= 4);
+
+    assert!(config.certificates.is_some());
+    assert!(config.hosts.len() >= 4);
     for host in &config.hosts {
         assert!(matches!(config.reach[&host.name], Reach::Ssh { .. }), "{}", host.name);
         assert!(matches!(host.owner, Owner::Systemd { .. }), "{}", host.name);
@@ -300,6 +319,7 @@ fn journal_directory_includes_the_label_if_there_is_no_file() {
     let spec = |label: &str| ClusterSpec::insecure(label, [HostSpec::local("n1", "10.0.0.1:26257")]);
     let journal = |spec: &ClusterSpec| Resolved::from_spec(spec, Path::new("/s"), None).map(|r| r.journal);
     assert_eq!(journal(&spec("north")).unwrap(), Path::new("/s/kwscale-journal/north"));
+    // Characters that are unsafe in a path become dashes.
     assert_eq!(journal(&spec("../x y")).unwrap(), Path::new("/s/kwscale-journal/---x-y"));
     assert!(journal(&spec("")).unwrap_err().what.contains("give the cluster a label"));
 }
@@ -359,8 +379,8 @@ fn common_typos_get_a_suggested_correction() {
 fn mutated_files_cause_no_panic() {
     let by_hand = include_str!("../../../tests/data/c5fa08c/by-hand/cluster.toml");
     let lab = include_str!("../../../tests/data/c5fa08c/lab/cluster.toml");
-    let newer = format!(
+    let with_hooks_and_store = format!(
         "{SECURE}[hooks]\njoined = [\"a\"]\ndeadline = \"1m\"\n[store]\nname = \"n\"\naddress = \"db:1\"\ntls = false\n"
     );
-    crate::mutation::survives(&[by_hand, lab, &newer], |text| drop(parse(text)));
+    crate::mutation::survives(&[by_hand, lab, &with_hooks_and_store], |text| drop(parse(text)));
 }
