@@ -295,7 +295,8 @@ mod tests {
 
         let slow = simulated(1.0);
         let fast = simulated(20.0);
-        assert!(fast.poll < slow.poll && fast.settled_after < slow.settled_after);
+        assert!(fast.poll < slow.poll);
+        assert!(fast.settled_after < slow.settled_after);
         assert!(simulated(1e9).poll.is_positive());
 
         // Real nodes ignore the speed, and are polled once a second.

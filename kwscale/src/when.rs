@@ -96,11 +96,14 @@ mod tests {
 
     #[test]
     fn clock_shows_the_date_only_if_it_is_not_today() {
-        // In this zone, a day begins at 16:00 UTC.
+        // This zone is 8 hours ahead of UTC, so `at` is 02:14 on the 22nd there.
         let zone = TimeZone::posix("CST-8").unwrap();
         let at: Timestamp = "2026-12-21T18:14:00Z".parse().unwrap();
-        let on = |now: &str| clock_in(&zone, at, now.parse().unwrap());
-        assert_eq!(on("2026-12-22T15:59:00Z"), "02:14");
-        assert_eq!(on("2026-12-22T16:01:00Z"), "2026-12-22 02:14");
+        let shown_at = |now: &str| clock_in(&zone, at, now.parse().unwrap());
+
+        let before_next_midnight = "2026-12-22T15:59:00Z";
+        let after_next_midnight = "2026-12-22T16:01:00Z";
+        assert_eq!(shown_at(before_next_midnight), "02:14");
+        assert_eq!(shown_at(after_next_midnight), "2026-12-22 02:14");
     }
 }

@@ -53,6 +53,16 @@ impl Site {
         }
     }
 
+    /// Runs an operation only to get a snapshot, and returns that as the first event of another one.
+    async fn make_valid_first_event(&self) -> String {
+        let operation = self.start_removing_n6().await;
+        let mut snapshot = operation.snapshot();
+        snapshot.id = "the next operation".to_owned();
+        let line = Event::Snapshot(snapshot).to_json().to_string();
+        operation.wait().await.unwrap();
+        line
+    }
+
     fn next_seconds(&self, seconds: u64) -> Range<Timestamp> {
         self.world.now()..self.world.now() + Duration::from_secs(seconds)
     }
@@ -84,12 +94,7 @@ async fn replica_sees_and_pauses_the_operation_of_the_other() {
 async fn follower_waits_for_a_new_holder_and_reports_an_outage() {
     let site = Site::with_two_services().await;
 
-    // Build a valid first event, from the snapshot of an operation that runs only for that purpose.
-    let operation = site.start_removing_n6().await;
-    let mut snapshot = operation.snapshot();
-    snapshot.id = "the next operation".to_owned();
-    let first_line = Event::Snapshot(snapshot).to_json().to_string();
-    operation.wait().await.unwrap();
+    let first_line = site.make_valid_first_event().await;
 
     // Imitate an instance that takes the lock, and writes its first event 1.5 s later.
     let _lock = site.store.acquire("a slow writer").await.unwrap();
@@ -138,7 +143,8 @@ async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
     // Just before the store returns, n6 is empty but has not been stopped.
     site.let_run_for_seconds(&operation, 1190).await;
     let node = site.first.observe().await.unwrap().nodes.remove(&NodeId(6)).unwrap();
-    assert_eq!((node.replicas.known(), node.is_live.known()), (Some(&0), Some(&true)));
+    assert_eq!(node.replicas.known(), Some(&0));
+    assert_eq!(node.is_live.known(), Some(&true));
 
     operation.wait().await.unwrap();
     assert!(site.second.unfinished().await.unwrap().is_empty());
@@ -165,15 +171,20 @@ async fn pause_that_falls_due_in_an_outage_happens_after_it() {
 #[tokio::test(start_paused = true)]
 async fn wait_for_the_store_ends_when_the_cluster_needs_attention() {
     type Disturb = fn(&World);
-    const N1: &str = "127.0.0.1:26257";
+    const GATEWAY: &str = "127.0.0.1:26257";
 
-    // During the outage, a member dies, someone clears our mark, someone marks another node, or the policy's
-    // stall time of 25 minutes passes. Marks are changed through the gateway `N1`.
-    let cases: [(Disturb, &str); 4] = [
-        (|world| assert!(world.kill("n2")), "n2 (node 2) is down"),
-        (|world| drop(world.cluster().recommission(&N1.into(), &[NodeId(6)])), "was recommissioned by"),
-        (|world| drop(world.cluster().decommission(&N1.into(), &[NodeId(5)])), "was marked by"),
-        (|world| world.advance(Duration::from_secs(1500)), "has not returned within 25m"),
+    let member_dies: Disturb = |world| assert!(world.kill("n2"));
+    let someone_clears_our_mark: Disturb =
+        |world| drop(world.cluster().recommission(&GATEWAY.into(), &[NodeId(6)]));
+    let someone_marks_n5: Disturb = |world| drop(world.cluster().decommission(&GATEWAY.into(), &[NodeId(5)]));
+    let stall_time_passes: Disturb = |world| world.advance(Duration::from_secs(25 * 60));
+
+    // In the evidence, "by" is followed by "someone else".
+    let cases = [
+        (member_dies, "n2 (node 2) is down"),
+        (someone_clears_our_mark, "was recommissioned by"),
+        (someone_marks_n5, "was marked by"),
+        (stall_time_passes, "has not returned within 25m"),
     ];
 
     for (disturb, why) in cases {
@@ -197,6 +208,7 @@ async fn shutdown_does_not_wait_for_the_store() {
         site.store.fail_during(site.next_seconds(300));
         site.let_run_for_seconds(&operation, seconds_into_outage).await;
 
+        // The reason is `Journal`, because the shutdown cannot be recorded.
         assert_eq!(operation.shutdown().await.unwrap_err().reason(), Some(StopReason::Journal));
         assert!(site.second.history().await.is_err(), "the store is still down");
     }

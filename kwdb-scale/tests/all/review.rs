@@ -23,18 +23,21 @@ fn patient(change: Change) -> ReviewRequest<'static> {
 async fn review_returns_a_plan_and_forecast_or_the_same_refusals_as_plan() {
     let cluster = Cluster::simulated(&World::started(4));
 
-    // `first` would name an operation that has to end before this change.
     let review = cluster.review(patient(Change::remove(["n4"]))).await.unwrap();
-    assert!(review.forecast.is_some() && review.cures.is_empty() && review.first.is_none());
+    assert!(review.forecast.is_some());
+    assert!(review.cures.is_empty());
+    assert!(review.first.is_none(), "no operation has to end before this change");
     assert_eq!(review.findings(), review.plan.as_ref().unwrap().findings);
 
     let too_many = Change::remove(["n3", "n4"]);
     let review = cluster.review(too_many.clone()).await.unwrap();
-    assert!(review.plan.is_none() && review.forecast.is_none());
+    assert!(review.plan.is_none());
+    assert!(review.forecast.is_none());
     let Err(Error::Refused(refusal)) = cluster.plan(too_many).await else {
         panic!("two members would remain")
     };
-    assert_eq!((review.findings(), &review.cures), (&refusal.findings[..], &refusal.cures));
+    assert_eq!(review.findings(), &refusal.findings[..]);
+    assert_eq!(review.cures, refusal.cures);
 }
 
 #[tokio::test]
@@ -52,7 +55,7 @@ async fn review_names_the_unfinished_operation_to_resume_or_to_undo_first() {
     let mut waits = 0;
     let repair = ReviewRequest::new(Change::replace(["n2"], ["n7"]).gone()).patience(PATIENCE);
     let review = cluster.review(repair.on_wait(|_| waits += 1)).await.unwrap();
-    assert!(waits > 0, "the liveness of n2 had not expired");
+    assert!(waits > 0, "the review must wait until the liveness of n2 has expired");
     assert_eq!(Vec::from_iter(review.gives_way.iter().map(|past| past.id())), [past.id()]);
 }
 
@@ -190,12 +193,15 @@ async fn scale_in_warns_if_the_remaining_members_cannot_take_the_clients() {
 async fn json_of_a_review_has_a_plan_that_can_be_started() {
     let cluster = Cluster::simulated(&World::started(4));
     let json = cluster.review(Change::remove(["n4"])).await.unwrap().to_json();
-    assert!(json["refused"] == false && json["forecast"].is_object(), "{json}");
+    assert!(json["refused"] == false, "{json}");
+    assert!(json["forecast"].is_object(), "{json}");
 
     let plan = kwdb_scale::Plan::from_json(&json["plan"].to_string()).unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 
     // Only three members are left, so the next removal is refused.
     let json = cluster.review(Change::remove(["n3"])).await.unwrap().to_json();
-    assert!(json["refused"] == true && json["plan"].is_null() && json["cures"][0].is_object(), "{json}");
+    assert!(json["refused"] == true, "{json}");
+    assert!(json["plan"].is_null(), "{json}");
+    assert!(json["cures"][0].is_object(), "{json}");
 }

@@ -100,7 +100,8 @@ async fn host_without_a_node_hides_no_rejection_and_one_stranger_hides_no_outage
     // The members reject us, and a spare has no node that could answer.
     let only_members = error_of_seeds(&[Authentication, Authentication]).await;
     let beside_spare = error_of_seeds(&[Authentication, Authentication, Unreachable]).await;
-    assert_eq!((beside_spare.kind(), beside_spare.chain()), (Authentication, only_members.chain()));
+    assert_eq!(beside_spare.kind(), Authentication);
+    assert_eq!(beside_spare.chain(), only_members.chain(), "the spare must not change the message");
     assert!(only_members.chain().ends_with("(mend it)"), "{only_members}");
 
     // The members are down. Only one seed rejects the login, and it may belong to another cluster.
@@ -114,6 +115,7 @@ async fn spare_is_asked_only_if_a_live_member_does_not_answer() {
     world.kill("n3");
     world.advance(Duration::from_secs(60));
 
+    // The spare n4 is a seed too, but asking a silent seed costs seconds.
     let is_spare_asked = async || {
         let observation = Cluster::simulated(&world).observe().await.unwrap();
         observation.other_views.iter().any(|view| view.gateway == SimHost::numbered(4).address)

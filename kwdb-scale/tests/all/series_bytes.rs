@@ -224,10 +224,11 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
     let percent_per_range = 5;
     let shares = format!("n4 {} % / {} %", held.len() * percent_per_range, led * percent_per_range);
     assert!(ending.contains(&shares), "{ending}");
+    assert!(ending.contains("send clients to n4"), "{ending}");
 
     // The old nodes keep the files of the moved ranges. The ending says when KWDB deletes those, and never
     // advises a manual vacuum, which can erase rows.
-    assert!(ending.contains("send clients to n4") && ending.contains("up to 11 days"), "{ending}");
+    assert!(ending.contains("up to 11 days"), "{ending}");
     assert!(!ending.contains("VACUUM"), "{ending}");
 }
 
@@ -251,9 +252,10 @@ async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_t
         world.cluster().create_table(table).unwrap();
         let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"]).pace(Pace::Full)).await;
 
-        // The ending gives each node's shares as "held % / led %". The huge range has 100 of 120 parts of the
-        // bytes, so one node leads at least 83 %.
-        assert!((83..=100).any(|led| ending.contains(&format!("% / {led} %"))), "{ending}");
+        // The ending gives each node's shares as "held % / led %". The huge range is 100 times each of the
+        // 20 others, so the node that leads it leads at least 100 / 120 = 83 % of the bytes.
+        let some_node_leads = |percent: u32| ending.contains(&format!("% / {percent} %"));
+        assert!((83..=100).any(some_node_leads), "{ending}");
         assert_eq!(ending.contains("Even out bytes by hand"), is_advised, "{ending}");
     }
 }
@@ -288,7 +290,8 @@ async fn ending_does_not_speak_of_space_if_no_time_series_range_has_moved() {
     let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"])).await;
 
     // "0 % / 0 %" are the shares of the time-series bytes that n4 holds, and that it leads.
-    assert!(ending.contains("n4 0 % / 0 %") && !ending.contains("space"), "{ending}");
+    assert!(ending.contains("n4 0 % / 0 %"), "{ending}");
+    assert!(!ending.contains("space"), "{ending}");
 }
 
 #[tokio::test]
@@ -297,5 +300,7 @@ async fn ending_is_silent_without_time_series_data() {
     world.add_host(SimHost::numbered(4));
     let (_, ending) = apply(&Cluster::simulated(&world), Change::add(["n4"])).await;
 
-    assert!(!ending.contains("time-series") && !ending.contains("clients"), "{ending}");
+    // With such data, it would give each node's share, and advise sending clients to n4.
+    assert!(!ending.contains("time-series"), "{ending}");
+    assert!(!ending.contains("clients"), "{ending}");
 }

@@ -89,19 +89,19 @@ async fn lifecycle_wrapper_without_wrapped_causes_a_warning() {
 async fn panic_in_a_port_stops_the_operation_as_panicked() {
     let world = four_members_and_empty_n5();
 
-    // The wrapper panics with "a bug" when it is asked to stop a node.
-    let implements_wrapped = true;
-    let cluster = cluster_with_wrapped_lifecycle(&world, implements_wrapped).await;
+    // The message of the panic is "a bug".
+    let cluster = cluster_that_panics_when_it_stops_a_node(&world).await;
 
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
 
     assert_eq!(stopped.to_string(), "stopped: a port panicked: a bug");
-    assert!(!stopped.evidence().is_empty() && operation.snapshot().end.is_some());
+    assert!(!stopped.evidence().is_empty());
+    assert!(operation.snapshot().end.is_some());
     let past = newest(&cluster).await;
     assert_eq!(past.why(), Some(Why::Stopped(StopReason::Panicked)));
 
-    // A `Cluster` whose ports work can resume it.
+    // A `Cluster` whose ports work can resume it, and the history records who did.
     let options = ResumeOptions::default().by("ops");
     Cluster::simulated(&world).resume_with(&past, options).await.unwrap().wait().await.unwrap();
     assert_eq!(json!(newest(&cluster).await).pointer("/resumed/0/by"), Some(&json!("ops")));
@@ -129,10 +129,11 @@ async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_node
     let change: Change = serde_json::from_value(json!(Change::members(&members).gone())).unwrap();
     assert!(matches!(cluster.plan(Change::members(&members)).await, Err(Error::Refused(_))));
 
-    // The first operation removes the dead node, and the second the live one.
+    // The list leaves out two nodes. The first operation removes the dead n3, and the second the live n4.
     for (gone, removed) in [(vec![NodeId(3)], NodeId(3)), (Vec::new(), NodeId(4))] {
         let plan = cluster.plan_within(change.clone(), PATIENCE).await.unwrap();
-        assert_eq!((plan.gone(), &plan.change.remove), (gone, &vec![removed]));
+        assert_eq!(plan.gone(), gone);
+        assert_eq!(plan.change.remove, vec![removed]);
         cluster.start(plan).await.unwrap().wait().await.unwrap();
     }
     assert!(cluster.plan(change).await.unwrap().is_empty());
@@ -158,14 +159,10 @@ async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
     assert!(status.running.is_some());
     assert!(soon_after.contains(&status.last_progress.unwrap()), "{:?}", status.last_progress);
 
-    // Only n2 is down, and its `down_since` is soon after its death.
-    let down = Vec::from_iter(
-        status
-            .nodes
-            .iter()
-            .filter_map(|node| Some((node.host.clone()?, soon_after.contains(&node.down_since?)))),
-    );
-    assert_eq!(down, [("n2".into(), true)]);
+    let down = Vec::from_iter(status.nodes.iter().filter_map(|node| node.host.clone().zip(node.down_since)));
+    let [(host, down_since)] = &down[..] else { panic!("exactly one node must be down: {down:?}") };
+    assert_eq!(*host, HostName::from("n2"));
+    assert!(soon_after.contains(down_since), "{down_since}");
 
     // Another instance of the service sees it running, and then interrupted.
     assert_eq!(json!(other_instance.status().await.unwrap()).pointer("/last/why"), Some(&json!("running")));
@@ -182,6 +179,11 @@ async fn async_custom_check_can_refuse_a_change() {
 
     let error = builder.build().await.unwrap().plan(Change::add(["n5"])).await.unwrap_err();
     assert!(error.to_string().contains("not paid for"), "{error}");
+}
+
+async fn cluster_that_panics_when_it_stops_a_node(world: &World) -> Cluster {
+    let implements_wrapped = true;
+    cluster_with_wrapped_lifecycle(world, implements_wrapped).await
 }
 
 /// Sleeps in real time before it sets or clears a mark.
@@ -232,17 +234,20 @@ async fn error_sources_can_be_downcast() {
     assert!(cause::<SpecError>(&error).is_some());
     assert_eq!(cause::<std::io::Error>(&error).unwrap().kind(), std::io::ErrorKind::NotFound);
 
-    // A requested stop has no cause, but an undo that cannot get the lock has one.
+    // A requested stop has no cause.
     let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
     until(&operation, |now| now.replicas.is_some()).await;
     assert!(operation.stop().await.unwrap_err().source().is_none());
+
+    // An undo that cannot get the lock has a chain of causes.
     let _held = cluster.ports().lock.acquire("another operation").await.unwrap();
     let stopped = operation.undo().await.unwrap_err();
     assert!(matches!(cause(&stopped), Some(Error::Busy(_))), "{stopped}");
     assert!(cause::<PortError>(&stopped).is_some());
 
+    // The executor's own error type passes its cause on too.
     let error = ExecuteError::Lock(PortError::new(PortErrorKind::Denied, "held"));
     assert!(cause::<PortError>(&error).is_some());
 }
@@ -261,7 +266,8 @@ async fn errors_print_their_cause_once_and_debug_prints_no_secret() {
 
     let cluster = Cluster::builder(spec.clone()).directory(dir.path()).build().await.unwrap();
     let text = format!("{spec:?} {:?} {:?}", cluster.ports(), cluster.hosts());
-    assert!(text.contains("TOKEN") && !text.contains("hunter2"), "{text}");
+    assert!(text.contains("TOKEN"), "the variable's name is no secret: {text}");
+    assert!(!text.contains("hunter2"), "{text}");
 }
 
 #[derive(Clone, Default)]
@@ -303,6 +309,8 @@ async fn steps_are_logged_within_the_span_of_the_caller() {
     cluster.start(plan).instrument(tracing::info_span!("request")).await.unwrap().wait().await.unwrap();
 
     let text = log.text();
+
+    // A line begins with its spans, outermost first: `request:operation{id=…}:step{…}`.
     let has_all_spans = |line: &str| {
         line.contains("request:operation{id=") && line.contains(":step{number=2 name=\"await-empty\"}")
     };

@@ -13,6 +13,16 @@ fn remove_n4_at_64_mib() -> Change {
     Change::remove(["n4"]).rate("64MiB".parse().unwrap())
 }
 
+async fn cluster_with_settings_port(world: &World, can_reset: bool) -> Cluster {
+    let wrap = move |mut ports: Ports| {
+        if !can_reset {
+            ports.settings = Arc::new(WithoutReset(ports.settings.clone()));
+        }
+        ports
+    };
+    ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
+}
+
 /// A port that was written before `reset` existed.
 #[derive(Debug)]
 struct WithoutReset(Arc<dyn SettingsControl>);
@@ -35,13 +45,7 @@ async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
     for (can_reset, rebalance_row) in [(true, None), (false, Some("16777216"))] {
         let world = World::started(4);
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
-        let wrap = move |mut ports: Ports| {
-            if !can_reset {
-                ports.settings = Arc::new(WithoutReset(ports.settings.clone()));
-            }
-            ports
-        };
-        let cluster = ClusterBuilder::simulated(&world).ports(wrap).build().await.unwrap();
+        let cluster = cluster_with_settings_port(&world, can_reset).await;
 
         let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -71,10 +75,8 @@ async fn plan_and_undo_report_the_current_rate_settings() {
     until(&operation, |now| now.replicas.is_some()).await;
     world.cluster().set_setting(RECOVERY_RATE, "128 MiB").unwrap();
     let undone = operation.undo().await.unwrap().to_string();
-    assert!(
-        undone.contains(&format!("{RECOVERY_RATE} stays 128 MiB")) && !undone.contains("32 MiB"),
-        "{undone}"
-    );
+    assert!(undone.contains(&format!("{RECOVERY_RATE} stays 128 MiB")), "{undone}");
+    assert!(!undone.contains("32 MiB"), "the old value is not restored: {undone}");
 }
 
 #[tokio::test]

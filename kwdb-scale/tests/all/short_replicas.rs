@@ -168,7 +168,8 @@ async fn scale_out_is_refused_and_its_cure_restores_every_replica() {
 
         let refusal = plant.cluster.plan(Change::add(["n9"])).await.unwrap_err();
         let text = refusal.to_string();
-        assert!(text.contains("node 3 lacks") && text.contains("plant.meters"), "{text}");
+        assert!(text.contains("node 3 lacks"), "{text}");
+        assert!(text.contains("plant.meters"), "{text}");
         assert!(!refusal.is_transient());
 
         // The cure takes n3 out. Its last comparison covers all 12 ranges of the table `plant.meters`.
@@ -188,15 +189,16 @@ async fn only_the_cure_passes_and_no_advice_contradicts_it() {
     let without_balancing = |change: Change| change.redistribution(Redistribution::OffDuring);
 
     // The cure takes out only n3, and lets no balancing copy its short replicas meanwhile.
-    for change in [
-        Change::remove(["n1"]),
-        Change::remove(["n1", "n3"]),
-        replace("n3"),
-        without_balancing(replace("n1")),
-    ] {
+    let removes_another = Change::remove(["n1"]);
+    let removes_another_too = Change::remove(["n1", "n3"]);
+    let leaves_balancing_on = replace("n3");
+    let replaces_another = without_balancing(replace("n1"));
+    for change in [removes_another, removes_another_too, leaves_balancing_on, replaces_another] {
         assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Refuse, "{change:?}");
     }
-    for change in [Change::remove(["n3"]), without_balancing(replace("n3"))] {
+
+    let cures = [Change::remove(["n3"]), without_balancing(replace("n3"))];
+    for change in cures {
         assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Warn, "{change:?}");
     }
 
@@ -253,6 +255,8 @@ async fn replacement_with_balancing_is_not_reported_as_the_cure() {
     let change = Change::replace(["n3"], ["n9"]).await_balance(false).short_replicas(ShortReplicas::Ignore);
     let proof = plant.start(change).await.wait().await.unwrap();
     assert!(short_nodes(proof.warnings()).contains(&Some(NodeId(3))), "{proof}");
+
+    // The warning must not say of n3's loss that "its removal cures that".
     assert!(!proof.to_string().contains("cures that"), "{proof}");
 }
 
@@ -389,11 +393,14 @@ async fn repair_warns_even_if_all_replicas_end_up_equally_short() {
     plant.source.take_counts();
     let proof = plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert_eq!(plant.source.take_counts().len(), RANGES, "only its end compares");
+
+    // The loss that the plan saw is still reported, and protects the disks of n3.
     assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
     assert_eq!(plant.warned_in_history().await, [None].into(), "the warning names no node");
 
     let answer = plant.cluster.safe_to_wipe(["n3"]).await.unwrap();
-    assert!(!answer.is_yes() && answer.to_string().contains("best copy"), "{answer}");
+    assert!(!answer.is_yes(), "{answer}");
+    assert!(answer.to_string().contains("best copy"), "{answer}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -166,6 +166,12 @@ impl Run {
         self.seconds()
     }
 
+    /// Continues until the clock has moved.
+    async fn continue_briefly(&mut self) {
+        let start = self.seconds();
+        self.until(|run| run.seconds() > start).await;
+    }
+
     async fn until_n4_has_replicas(&mut self, replicas: u64) -> f64 {
         self.until(|run| run.world.cluster().replica_count(NodeId(4)) >= replicas).await
     }
@@ -180,6 +186,17 @@ impl Run {
         let end = self.operation.run().await;
         assert!(matches!(end, End::Done(_)), "{end:?}");
         self
+    }
+
+    #[track_caller]
+    fn assert_forecast_is_within_a_factor_of_two(&self, pace: Pace) {
+        let took = self.seconds();
+        let forecast = self.forecast_seconds;
+        assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
+    }
+
+    fn time_until_first_request(&self) -> Option<jiff::SignedDuration> {
+        self.queue.requests.lock().unwrap().first().map(|request| request.at.duration_since(self.began))
     }
 
     /// Returns the number of replicas that were copied since the start.
@@ -244,11 +261,8 @@ async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_fo
         let seconds_to_fill = run.seconds_until_n4_is_filled().await;
         let run = run.finish().await;
 
-        let took = run.seconds();
-        let forecast = run.forecast_seconds;
-        assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
-        let first_request =
-            run.queue.requests.lock().unwrap().first().map(|r| r.at.duration_since(run.began));
+        run.assert_forecast_is_within_a_factor_of_two(pace);
+        let first_request = run.time_until_first_request();
         results.push((seconds_to_fill, run.moves(), first_request));
     }
 
@@ -258,10 +272,14 @@ async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_fo
     let (tail_seconds, tail_moves, tail_first_request) = tail;
     let (full_seconds, full_moves, full_first_request) = full;
 
-    assert!(full_seconds <= 0.25 * server_seconds && tail_seconds < server_seconds, "{results:?}");
+    // Nudges fill n4 sooner, and may cost at most 30 % more moves.
+    assert!(full_seconds <= 0.25 * server_seconds, "{results:?}");
+    assert!(tail_seconds < server_seconds, "{results:?}");
     assert!(full_moves.max(tail_moves) <= 1.3 * server_moves, "{results:?}");
+
     assert!(server_first_request.is_none(), "{results:?}");
-    assert!(full_first_request.is_some() && full_first_request < tail_first_request, "{results:?}");
+    assert!(full_first_request.is_some(), "{results:?}");
+    assert!(full_first_request < tail_first_request, "{results:?}");
 }
 
 #[tokio::test]
@@ -329,12 +347,11 @@ async fn rebalance_rate_decides_which_ranges_count_as_large() {
     let mut run = Run::add_n4(&world, Pace::Full).await;
     run.until_n4_has_replicas(60).await;
 
-    // n4 gets three quarters of 300 ranges, at 4 s each, which makes 900 s. "large" is the table's name.
-    assert!(
-        run.count_requests(|r| is_of_table(&r.range, "large")) > 0 && run.forecast_seconds > 900.0,
-        "{} s",
-        run.forecast_seconds
-    );
+    // "large" is the table's name.
+    assert!(run.count_requests(|r| is_of_table(&r.range, "large")) > 0);
+
+    // n4 gets three quarters of 300 ranges, at 4 s each, which makes 900 s.
+    assert!(run.forecast_seconds > 900.0, "{} s", run.forecast_seconds);
 
     // Ranges that take so long to copy count as large, and are nudged one at a time.
     assert_eq!(run.overlapping_requests("large"), 0);
@@ -353,23 +370,23 @@ async fn before_v3_2_time_series_ranges_are_not_requested_and_keep_their_share_b
         let run = Run::add_n4(&world, pace).await.finish().await;
         shares.push(run.ranges_on_n4("series"));
 
+        assert_eq!(run.series_requests(), 0);
+
         // The full pace fills n4 with relational ranges. The warning `ts-pace` says that it then gets fewer
         // time-series ones.
-        assert_eq!(run.count_requests(|r| r.range.kind == RangeKind::TimeSeries), 0);
         assert_eq!(run.warnings.contains(&"ts-pace".to_owned()), pace == Pace::Full);
         if pace == Pace::Full {
-            assert!(run.requests() > 100);
+            assert!(run.requests() > 100, "most of the 200 relational ranges are requested");
         }
-        let took = run.seconds();
-        let forecast = run.forecast_seconds;
-        assert!((0.5..=2.0).contains(&(forecast / took)), "{pace:?}: {forecast} s forecast, {took} s taken");
+        run.assert_forecast_is_within_a_factor_of_two(pace);
     }
 
     println!("time-series ranges on the new node: {shares:?}");
     let [server, tail, full] = shares[..] else { panic!() };
 
-    // Of the share that KWDB alone gives n4, the default pace keeps 90 %, and the full pace 40 %.
-    assert!(tail * 10 >= server * 9 && full * 5 >= server * 2, "{shares:?}");
+    // Of the share that KWDB alone gives n4, `Tail` (the default) keeps 90 %, and `Full` 40 %.
+    assert!(tail * 100 >= server * 90, "{shares:?}");
+    assert!(full * 100 >= server * 40, "{shares:?}");
 }
 
 #[tokio::test]
@@ -422,8 +439,7 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
         let had_learners: Vec<_> =
             ranges_with_learners(&run.world).iter().map(|range| range.range_id).collect();
         let since = run.world.now();
-        let start = run.seconds();
-        run.until(|run| run.seconds() > start).await;
+        run.continue_briefly().await;
 
         // The executor cannot know of a learner that appeared after it last listed the ranges.
         let is_known =
@@ -433,7 +449,8 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
     }
 
     // The test proves something only if there were both requests and learners.
-    assert!(run.requests() > 10 && learners_seen > 30, "{learners_seen}");
+    assert!(run.requests() > 10);
+    assert!(learners_seen > 30, "{learners_seen}");
 }
 
 #[tokio::test]
@@ -461,6 +478,7 @@ async fn no_move_is_requested_while_balancing_is_off() {
     run.until(|run| run.seconds() > switched_off_at + 60.0).await;
     assert_eq!(run.requests(), before);
 
+    // With balancing on again, requests continue, because n4 still lacks hundreds of replicas.
     run.world.cluster().reset_setting(REBALANCE_THRESHOLD).unwrap();
     assert!(run.finish().await.requests() > before + 100);
 }
@@ -497,6 +515,7 @@ async fn no_move_is_requested_while_a_member_is_down() {
     run.until(|run| run.seconds() > killed_at + 50.0).await;
     assert_eq!(run.requests(), before);
 
+    // Requests continue once n3 is back. `until` panics if the operation ends without them.
     assert!(run.world.restart("n3"));
     run.until(|run| run.requests() > before + 10).await;
 }
@@ -509,9 +528,10 @@ async fn move_requests_stop_if_they_have_no_effect() {
 
     let run = Run::with(&world, change, Rpc::AnswersWithoutMoving).await.finish().await;
 
-    // Only some of the 600 ranges are nudged, and KWDB then needs minutes at its own pace.
+    // A first round tries 16 ranges. Not all 600 are nudged, and KWDB then needs minutes at its own pace.
     let requests = run.requests();
-    assert!((16..=450).contains(&requests) && run.seconds() > 300.0, "{requests} in {} s", run.seconds());
+    assert!((16..=450).contains(&requests), "{requests}");
+    assert!(run.seconds() > 300.0, "{} s", run.seconds());
 
     // If KWDB happens to move a nudged range by itself, one large batch of nudges follows, hence the wide
     // bounds above. Even so, the nudges end within a minute.

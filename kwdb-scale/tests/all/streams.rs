@@ -59,6 +59,8 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
     let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
     world.cluster().set_stream("s", true);
+
+    // A disabled stream must add no reason to the refusal.
     world.cluster().set_stream("off", false);
 
     for change in [Change::add(["n5"]), Change::remove(["n4"]), Change::replace(["n4"], ["n5"]).one_by_one()]
@@ -67,11 +69,11 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
             panic!("{change:?}")
         };
         let [reason] = refusal.reasons().collect::<Vec<_>>()[..] else { panic!("{refusal}") };
-        assert!(reason.check == "streams" && reason.message.starts_with("stream s is enabled"), "{reason}");
+        assert_eq!(reason.check, "streams", "{reason}");
+        assert!(reason.message.starts_with("stream s is enabled"), "{reason}");
 
-        assert!(warns_of_streams(
-            &cluster.plan_within(change.streams(Streams::Ignore), PATIENCE).await.unwrap()
-        ));
+        let ignoring = cluster.plan_within(change.streams(Streams::Ignore), PATIENCE).await.unwrap();
+        assert!(warns_of_streams(&ignoring));
     }
 
     // A change that does nothing is not refused.
@@ -89,7 +91,9 @@ async fn ignoring_streams_changes_the_plan_id_and_is_kept_in_cures() {
     let details = cluster.details(&plain.observation).await;
     let id_of = |request| plan_with(&plain.observation, &details, request, cluster.policy()).unwrap().id;
     assert_ne!(id_of(&plain.request), id_of(&ignoring.request));
-    assert_eq!(change.clone().streams(Streams::Ignore).streams(Streams::Refuse), change);
+
+    let back_to_default = change.clone().streams(Streams::Ignore).streams(Streams::Refuse);
+    assert_eq!(back_to_default, change);
 
     // Too few members would remain. The cure is a replacement that still ignores streams.
     let refused = cluster.plan(Change::remove(["n3", "n4"]).streams(Streams::Ignore)).await.unwrap_err();
@@ -128,7 +132,8 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
 
         let stopped =
             start_and_enable_stream_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
-        assert_eq!((stopped.reason(), is_serving()), (Some(StopReason::Streams), was_serving), "{stopped}");
+        assert_eq!(stopped.reason(), Some(StopReason::Streams), "{stopped}");
+        assert_eq!(is_serving(), was_serving, "the action must be held back: {stopped}");
 
         // A plain resume stops again. One that ignores streams finishes, and reports since when the stream's
         // target may lack rows.
@@ -138,7 +143,7 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
 
         let options = ResumeOptions::default().ignore_streams();
         let report = cluster.resume_with(unfinished.past(), options).await.unwrap().wait().await.unwrap();
-        assert_ne!(is_serving(), was_serving);
+        assert_ne!(is_serving(), was_serving, "the node must have joined or stopped now");
         assert_eq!(
             disabled_at.duration_since(rows_missing_since(&report.to_string())).as_secs(),
             CHECKPOINT_MARGIN_SECONDS,
@@ -185,6 +190,8 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
     let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
     let disabled_at = add_disabled_stream(&world);
+
+    // An hour passes, so that the time of the change cannot be mistaken for `disabled_at`.
     world.advance(Duration::from_secs(3600));
 
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();

@@ -71,6 +71,7 @@ async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
         assert_nothing_moves(&world);
         assert!(world.cluster().replica_count(N6) > 0);
 
+        // The paused operation blocks other changes.
         let other = cluster.plan(Change::add(["n7"])).await.unwrap();
         assert!(matches!(cluster.start(other).await, Err(Error::Unfinished { .. })));
 
@@ -116,8 +117,12 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
 async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
     let original = six_members();
 
-    // The scale-in of n6 is suspended or stopped. Then a remaining member dies, or n6 itself.
-    for (is_suspended, dead_host) in [(true, 2), (false, 2), (true, 6), (false, 6)] {
+    // The scale-in of n6 is suspended, or else stopped. Then a node dies.
+    let remaining = 2;
+    let leaving = 6;
+    for (is_suspended, dead_host) in
+        [(true, remaining), (false, remaining), (true, leaving), (false, leaving)]
+    {
         let world = original.fork();
         let cluster = Cluster::simulated(&world);
         let before = rate_and_balance_settings(&world);
@@ -132,7 +137,9 @@ async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
         let replace = Change::replace([format!("n{dead_host}")], ["n7"]).gone();
         let plan = cluster.plan_within(replace, PATIENCE).await.unwrap();
         let repair = cluster.start(plan).await.unwrap();
-        assert_eq!(repair.suspend().unwrap_err().reason(), Some(kwdb_scale::ErrorReason::CannotPause));
+
+        // Unlike the scale-in, the repair cannot be paused.
+        assert_eq!(repair.suspend().unwrap_err().reason(), Some(ErrorReason::CannotPause));
         repair.wait().await.unwrap();
 
         // The scale-in is undone, and n7 has taken the dead node's place.
@@ -165,6 +172,17 @@ impl Journal for Crashing {
     }
 }
 
+/// Returns ports whose journal fails its append number `record`, counted from 1.
+fn crashing_at(ports: &Ports, record: usize, stores_last_record: bool) -> Ports {
+    let journal = Crashing { inner: ports.journal.clone(), appends_left: record.into(), stores_last_record };
+    Ports { journal: Arc::new(journal), ..ports.clone() }
+}
+
+async fn begin_and_interrupt(plan: Plan, ports: Ports) {
+    let mut operation = Operation::begin(plan, ports).await.unwrap();
+    operation.advance(Duration::from_secs(15)).await;
+}
+
 /// Takes up the operation in the journal of `ports`, suspends it at once, and returns its end.
 async fn suspend(world: &World, ports: Ports) -> End {
     let mut operation = Operation::resume(ports).await.unwrap();
@@ -191,19 +209,8 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
     for (record, stores_last_record) in (2..).flat_map(|record| [(record, false), (record, true)]) {
         let world = original.fork();
         let ports = world.ports();
-        let crashing_ports = || Ports {
-            journal: Arc::new(Crashing {
-                inner: ports.journal.clone(),
-                appends_left: record.into(),
-                stores_last_record,
-            }),
-            ..ports.clone()
-        };
-        Operation::begin(Plan::clone(&plan), ports.clone())
-            .await
-            .unwrap()
-            .advance(Duration::from_secs(15))
-            .await;
+        let crashing_ports = || crashing_at(&ports, record, stores_last_record);
+        begin_and_interrupt(Plan::clone(&plan), ports.clone()).await;
 
         // The first suspension crashes, and the second succeeds.
         if !is_stopped_by(&suspend(&world, crashing_ports()).await, StopReason::Journal) {
@@ -255,8 +262,9 @@ async fn an_accepted_undo_or_pause_survives_a_crash() {
 
         // The resume completes the undo or the pause, and not the scale-in.
         let _ = cluster.resume(&past).await.unwrap().wait().await;
-        assert_eq!(newest(&cluster).await.why(), (!is_undo).then_some(Why::Suspended));
-        assert!(world.cluster().listening(&SimHost::numbered(4).address));
+        let why_unfinished = if is_undo { None } else { Some(Why::Suspended) };
+        assert_eq!(newest(&cluster).await.why(), why_unfinished);
+        assert!(world.cluster().listening(&SimHost::numbered(4).address), "n4 must not have been stopped");
     }
 }
 
@@ -273,6 +281,8 @@ async fn suspend_running_returns_when_the_journal_has_the_request() {
     cluster.simulate_crash().await;
 
     let past = newest(&cluster).await;
+
+    // The pause may or may not have finished before the crash.
     assert!(past.ledger().is_suspending() || past.why() == Some(Why::Suspended), "{past}");
 }
 
@@ -290,8 +300,9 @@ async fn pause_waits_until_an_empty_node_is_confirmed_empty() {
     operation.wait().await.unwrap();
     let past = newest(&cluster).await;
     let emptying_step = 1;
-    let just_before_confirmation = past.steps()[emptying_step].ended.unwrap().duration_since(past.began())
-        - jiff::SignedDuration::from_secs(4);
+    let confirmed_at = past.steps()[emptying_step].ended.unwrap();
+    let just_before_confirmation =
+        confirmed_at.duration_since(past.began()) - jiff::SignedDuration::from_secs(4);
 
     // The same scale-in, in a new world, is asked to pause four seconds before that.
     let (operation, cluster) = start().await;
@@ -312,7 +323,7 @@ async fn request_for_an_ended_operation_does_not_pause_the_running_one() {
     let plan = cluster.plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
     let running = cluster.start(plan).await.unwrap();
     cluster.suspend_running(&ended).await.unwrap();
-    running.wait().await.unwrap();
+    running.wait().await.expect("the running operation finishes without a pause");
 }
 
 async fn start_emptying_n6(cluster: &Cluster) -> kwdb_scale::Operation {
@@ -350,9 +361,9 @@ async fn listed_operation_is_not_resumed_after_a_person_has_halted_it() {
         operation.wait().await.unwrap_err();
         assert_eq!(listed.resume().await.unwrap_err().reason(), Some(ErrorReason::Outdated));
 
-        let listed = cluster.unfinished().await.unwrap().remove(0);
-        assert_eq!(listed.why(), halted);
-        listed.resume().await.unwrap().wait().await.unwrap();
+        let listed_afresh = cluster.unfinished().await.unwrap().remove(0);
+        assert_eq!(listed_afresh.why(), halted);
+        listed_afresh.resume().await.unwrap().wait().await.unwrap();
     }
 }
 

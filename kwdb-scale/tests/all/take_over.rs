@@ -49,6 +49,10 @@ async fn start_slow_take_over(cluster: &Cluster) -> Operation {
     cluster.start(cluster.plan(slow).await.unwrap()).await.unwrap()
 }
 
+fn is_recommission(event: &Event) -> bool {
+    matches!(event, Event::Progress { progress: Progress::Acting { act: Act::Recommission { .. } }, .. })
+}
+
 async fn class_of_n5(cluster: &Cluster) -> NodeClass {
     cluster.status().await.unwrap().nodes.iter().find(|node| node.id == NodeId(5)).unwrap().class
 }
@@ -69,16 +73,12 @@ async fn take_over_finishes_a_manual_decommission_at_any_stage() {
         let has_finding = |check: &str, words: &str| {
             plan.findings.iter().any(|it| it.check == check && it.to_string().contains(words))
         };
-        assert!(
-            has_finding("factor-shrinks", "5 → 3") && has_finding("take-over-settings", "max_rate = 1.0 GiB"),
-            "{plan}"
-        );
+        assert!(has_finding("factor-shrinks", "5 → 3"), "{plan}");
+        assert!(has_finding("take-over-settings", "max_rate = 1.0 GiB"), "{plan}");
 
         cluster.start(plan).await.unwrap().wait().await.unwrap();
-        assert_eq!(
-            (class_of_n5(&cluster).await, world.cluster().under_replicated()),
-            (NodeClass::Removed, 0)
-        );
+        assert_eq!(class_of_n5(&cluster).await, NodeClass::Removed);
+        assert_eq!(world.cluster().under_replicated(), 0);
     }
 }
 
@@ -100,23 +100,20 @@ async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up(
     assert!(matches!(cluster.plan(Change::remove(["n5"])).await, Err(Error::Refused(_))));
     assert!(matches!(first_cure(&cluster, Change::remove(["n4"]).take_over()).await, Cure::Person(_)));
 
-    // A remaining member is down, or the marked node itself.
-    for host in ["n2", "n5"] {
+    let remaining_member = "n2";
+    let marked_node = "n5";
+    for host in [remaining_member, marked_node] {
         let world = world.fork();
         assert!(world.kill(host));
         world.advance(Duration::from_secs(20));
         let cluster = Cluster::simulated(&world);
 
         let error = cluster.plan(take_over_n5()).await.unwrap_err();
-        match host {
-            "n2" => {
-                assert_eq!(first_cure(&cluster, take_over_n5()).await, Cure::Recommission(vec![NodeId(5)]))
-            }
-            _ => assert!(
-                error.cures().contains(&Cure::PlanIfGone(Change::remove(["n5"]).gone())),
-                "{:?}",
-                error.cures()
-            ),
+        if host == remaining_member {
+            assert_eq!(first_cure(&cluster, take_over_n5()).await, Cure::Recommission(vec![NodeId(5)]));
+        } else {
+            let remove_as_gone = Cure::PlanIfGone(Change::remove(["n5"]).gone());
+            assert!(error.cures().contains(&remove_as_gone), "{:?}", error.cures());
         }
     }
 }
@@ -132,24 +129,24 @@ async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
     let mut events = operation.events();
 
     // Wait until the guard recommissions n5.
-    while !matches!(
-        events.next().await.unwrap(),
-        Event::Progress { progress: Progress::Acting { act: Act::Recommission { .. } }, .. }
-    ) {}
+    while !is_recommission(&events.next().await.unwrap()) {}
     operation.stop().await.unwrap_err();
     assert_eq!(class_of_n5(&cluster).await, NodeClass::Member);
 
     assert!(world.restart("n2"));
     cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
-    assert_eq!((class_of_n5(&cluster).await, world.cluster().under_replicated()), (NodeClass::Removed, 0));
+    assert_eq!(class_of_n5(&cluster).await, NodeClass::Removed);
+    assert_eq!(world.cluster().under_replicated(), 0);
 }
 
 #[tokio::test]
 async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it() {
     // A person set the mark on n5, so an undo leaves it. A pause, however, has already cleared it. The undo's
-    // report says which is the case.
+    // report says what has become of "the mark that was taken over".
+    let mark_stays = "stays on n5";
+    let mark_is_cleared = "has been removed";
     for (is_paused, expected_text, expected_class) in
-        [(false, "stays on n5", NodeClass::Leaving), (true, "has been removed", NodeClass::Member)]
+        [(false, mark_stays, NodeClass::Leaving), (true, mark_is_cleared, NodeClass::Member)]
     {
         let (_, cluster) = five_members_with_n5_marked().await;
         let operation = start_slow_take_over(&cluster).await;
@@ -177,10 +174,8 @@ async fn decommissioning_one_of_three_members_gets_recommission_as_its_cure() {
 
         assert_eq!(refusal.cures.first(), Some(&Cure::Recommission(vec![NodeId(3)])));
         let cure = refusal.reasons().next().unwrap().cure.clone().unwrap();
-        assert!(
-            cure.starts_with("recommission") && !refusal.to_string().contains("--take-over"),
-            "{refusal}"
-        );
+        assert!(cure.starts_with("recommission"), "{refusal}");
+        assert!(!refusal.to_string().contains("--take-over"), "{refusal}");
     }
 }
 

@@ -66,13 +66,9 @@ async fn refusal_is_transient_if_the_error_behind_it_is() {
     for (kind, is_transient) in [(PortErrorKind::Unreachable, true), (PortErrorKind::Authentication, false)] {
         let world = World::started(3);
         world.add_host(SimHost::numbered(4));
-        let hosts =
-            Faulty::new(&world, world.ports().lifecycle).with(Call::Inspect, Which::All, Fault::Fail(kind));
-        let hosts = Arc::new(hosts);
+        let cluster = cluster_whose_host_inspections_fail(&world, kind).await;
 
-        let builder =
-            ClusterBuilder::simulated(&world).ports(move |ports| Ports { lifecycle: hosts.clone(), ..ports });
-        let error = builder.build().await.unwrap().plan(Change::add(["n4"])).await.unwrap_err();
+        let error = cluster.plan(Change::add(["n4"])).await.unwrap_err();
         assert_eq!(error.is_transient(), is_transient, "{error}");
     }
 }
@@ -85,6 +81,13 @@ async fn refusal_of_a_host_that_drops_packets_is_transient() {
 
     let error = Cluster::simulated(&world).plan(Change::add(["n4"])).await.unwrap_err();
     assert!(error.is_transient(), "{error}");
+}
+
+async fn cluster_whose_host_inspections_fail(world: &World, kind: PortErrorKind) -> Cluster {
+    let hosts = Faulty::new(world, world.ports().lifecycle);
+    let hosts = Arc::new(hosts.with(Call::Inspect, Which::All, Fault::Fail(kind)));
+    let wrap = move |ports: Ports| Ports { lifecycle: hosts.clone(), ..ports };
+    ClusterBuilder::simulated(world).ports(wrap).build().await.unwrap()
 }
 
 #[derive(Debug)]

@@ -65,7 +65,8 @@ async fn failed_hook_of_a_repair_is_traced_once_and_survives_a_restart() {
     assert_eq!(status["last"]["warnings"], json!(warnings));
 
     let text = log.text();
-    assert!(text.lines().count() == 1 && text.contains("kind=HookFailed node=4 hook=leaving"), "{text}");
+    assert_eq!(text.lines().count(), 1, "{text}");
+    assert!(text.contains("kind=HookFailed node=4 hook=leaving"), "{text}");
 }
 
 #[tokio::test]
@@ -142,6 +143,7 @@ async fn recommission_undoes_the_operation_only_if_all_its_nodes_are_named() {
     let partial = Recommission::plan(&cluster, ["n4"]).await.unwrap();
     assert_eq!(partial.strands().unwrap().id(), operation.id());
 
+    // With both, it is undone. Naming the unmarked n1 as well does no harm.
     let result = Recommission::plan(&cluster, ["n1", "n4", "n5"]).await.unwrap().run().await.unwrap();
     assert_eq!(result.recommissioned, [NodeId(4), NodeId(5)]);
     assert_eq!(result.not_marked, [NodeId(1)]);
@@ -156,7 +158,9 @@ async fn unused_credentials_are_named() {
     let spec = ClusterSpec::insecure("north", [HostSpec::local("n1", "127.0.0.1:1")]);
     let builder = Cluster::builder(spec).directory(dir.path()).credentials(Secure::ca_pem(""));
     let cluster = builder.build().await.unwrap();
-    assert!(cluster.status().await.unwrap_err().to_string().contains("secure = false"));
+    let error = cluster.status().await.unwrap_err().to_string();
+    let why_credentials_are_unused = "secure = false";
+    assert!(error.contains(why_credentials_are_unused), "{error}");
 
     // A status names them too. It needs an observation, which is borrowed from a simulated cluster.
     let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
@@ -223,6 +227,7 @@ async fn pause_does_not_repeat_the_recommission_that_the_guard_gave_up() {
     operation.suspend().unwrap();
     let stopped = operation.wait().await.unwrap_err();
 
+    // `GateClosed` means that the cluster does not meet the conditions for continuing.
     assert!(
         matches!(stopped.end(), End::Stopped(stop) if stop.reason == StopReason::GateClosed),
         "{stopped}"

@@ -17,6 +17,12 @@ use kwdb_scale_sim::model::TableSpec;
 
 const PATIENCE: Duration = Duration::from_secs(600);
 
+async fn apply_with_consent(cluster: &Cluster, change: Change) {
+    let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
+    let consent = plan.consent().unwrap_or_default();
+    cluster.start(plan.approve(&consent)).await.unwrap().wait().await.unwrap();
+}
+
 #[tokio::test]
 async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     let world = World::started(6);
@@ -27,31 +33,29 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     // their only copy.
     world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
     let cluster = Cluster::simulated(&world);
-    let apply = async |change: Change| {
-        let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
-        let consent = plan.consent().unwrap_or_default();
-        cluster.start(plan.approve(&consent)).await.unwrap().wait().await.unwrap();
-    };
 
     // An operation stops n6, whereas n5 dies.
-    apply(Change::remove(["n6"])).await;
+    apply_with_consent(&cluster, Change::remove(["n6"])).await;
     world.cluster().kill_node(&SimHost::numbered(5).address);
     world.advance(PATIENCE);
-    apply(Change::remove(["n5"]).gone()).await;
+    apply_with_consent(&cluster, Change::remove(["n5"]).gone()).await;
 
     let mut observation = cluster.observe().await.unwrap();
     // n5 may have been killed in the middle of a drain, so this flag must not count as a clean stop.
     observation.nodes.get_mut(&NodeId(5)).unwrap().draining = Fact::Known(true);
     let details = cluster.details(&observation).await;
     let answer = safe_to_wipe_with(&observation, &details, &[NodeId(5)]);
-    assert!(!answer.is_yes() && answer.to_string().contains("only copy"), "{answer}");
+    assert!(!answer.is_yes(), "{answer}");
+    assert!(answer.to_string().contains("only copy"), "{answer}");
 
     assert!(safe_to_wipe_with(&observation, &details, &[NodeId(6)]).is_yes());
     let answer = cluster.safe_to_wipe(["n6"]).await.unwrap();
-    assert!(answer.is_yes() && answer.to_string().contains("is not running on host n6"), "{answer}");
+    assert!(answer.is_yes(), "{answer}");
+    assert!(answer.to_string().contains("is not running on host n6"), "{answer}");
 
     // So n6 may also rejoin with its old data deleted.
-    apply(Change::add(["n6"]).options(Options { old_data: OldData::Delete, ..Options::default() })).await;
+    let delete_old_data = Options { old_data: OldData::Delete, ..Options::default() };
+    apply_with_consent(&cluster, Change::add(["n6"]).options(delete_old_data)).await;
 }
 
 /// From V3.2.0, `ts.raft_log.sync_period` makes KWDB acknowledge rows before it has replicated them. A dead

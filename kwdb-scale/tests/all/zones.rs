@@ -32,6 +32,17 @@ fn world_in_zones(ZoneLetters { members, spare }: ZoneLetters<'_>) -> World {
     world
 }
 
+fn measure_range_sizes(world: &World, gateway: &kwdb_scale::Address) -> Measured {
+    let mut measured = Measured::default();
+    measured.record(Query::Sizes, world.cluster().rows(gateway, &Query::Sizes).unwrap().rows);
+    measured
+}
+
+/// `members` has one letter for the zone of each node, from node 1.
+fn zone_of(disk: &DiskUse, members: &str) -> Option<char> {
+    members.chars().nth(disk.node.unwrap().0 as usize - 1)
+}
+
 fn replicas(world: &World, host: &str) -> u64 {
     let node = world.node_on(host).unwrap();
     world.cluster().replica_count(node)
@@ -80,18 +91,18 @@ async fn disk_forecast_accounts_for_zones() {
 
         // Skip the zone that gains a node. KWDB balances the number of replicas, so bytes need not become
         // even there.
-        let is_in_zone_of_spare =
-            |disk: &DiskUse| members.chars().nth(disk.node.unwrap().0 as usize - 1) == spare.chars().next();
-        for disk in
-            forecast.disks.iter().filter(|disk| disk.role == Role::Stays && !is_in_zone_of_spare(disk))
-        {
+        let growing_zone = spare.chars().next();
+        let is_compared = |disk: &DiskUse| disk.role == Role::Stays && zone_of(disk, members) != growing_zone;
+        for disk in forecast.disks.iter().filter(|disk| is_compared(disk)) {
             let store = &after.nodes[&disk.node.unwrap()].stores.values().next().unwrap().status;
-            let percent = 100 - 100 * store.available.unwrap() / store.capacity.unwrap();
-            assert!(percent.abs_diff(disk.after.into()) <= 3, "{members}+{spare}: {percent} %, not {disk:?}");
+            let percent_used = 100 - 100 * store.available.unwrap() / store.capacity.unwrap();
+            let error = percent_used.abs_diff(disk.after.into());
+            assert!(error <= 3, "{members}+{spare}: {percent_used} %, not {disk:?}");
         }
 
         // The only node of a new zone receives all the bytes that move.
-        if spare == "c" {
+        let adds_a_zone = spare == "c";
+        if adds_a_zone {
             let host = format!("n{}", members.len() + 1);
             let store = &after.nodes[&world.node_on(&host).unwrap()].stores.values().next().unwrap().status;
             let ratio = *forecast.bytes.known().unwrap() as f64 / store.used.unwrap() as f64;
@@ -156,7 +167,8 @@ async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
         let ending = cluster.start(plan).await.unwrap().wait().await.unwrap();
 
         let text = format!("{ending:?}");
-        assert!(text.contains("balanced") && !text.contains("uneven"), "{text}");
+        assert!(text.contains("balanced"), "{text}");
+        assert!(!text.contains("uneven"), "{text}");
     }
 }
 
@@ -170,14 +182,15 @@ async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks()
     // Imitate 8 GiB of logs on n6: its store uses more space, while its ranges keep their size. Logs do not
     // move, so the forecast for the fullest disk must stay the same.
     let mut observation = review.observation;
-    let mut measured = Measured::default();
-    measured.record(Query::Sizes, world.cluster().rows(&observation.gateway, &Query::Sizes).unwrap().rows);
+    let measured = measure_range_sizes(&world, &observation.gateway);
     for store in observation.nodes.get_mut(&world.node_on("n6").unwrap()).unwrap().stores.values_mut() {
         store.status.used = store.status.used.map(|used| used + (8 << 30));
     }
 
     let with_logs = forecast::forecast(&observation, &review.plan.unwrap(), Some(&measured)).fullest;
-    assert!(with_logs.known().unwrap().percent.abs_diff(without_logs.known().unwrap().percent) <= 1);
+    let percent_with_logs = with_logs.known().unwrap().percent;
+    let percent_without_logs = without_logs.known().unwrap().percent;
+    assert!(percent_with_logs.abs_diff(percent_without_logs) <= 1);
 }
 
 #[tokio::test]

@@ -120,12 +120,7 @@ fn random_sequences_keep_the_invariants() {
     let counts = outcomes::count(reports.iter().flat_map(|report| &report.outcomes).copied());
     println!("outcomes: {counts:?}");
 
-    let mut failures = Vec::new();
-    for report in &reports {
-        if let Err(broken) = &report.result {
-            failures.push(format!("{}: {broken}", report.name));
-        }
-    }
+    let mut failures = broken_invariants(&reports);
     for (outcome, count) in counts {
         if chosen_seeds.is_none() && count < SEVERAL {
             failures.push(format!("{outcome:?} was reached {count} times, and {SEVERAL} are needed"));
@@ -156,9 +151,13 @@ fn assert_seeds_pass(case: fn(u64) -> Case, default_seeds: &[u64]) {
     });
     println!("outcomes: {:?}", outcomes::count(reports.iter().flat_map(|report| &report.outcomes).copied()));
 
-    let failure_of = |report: &Report| Some(format!("{}: {}", report.name, report.result.as_ref().err()?));
-    let failures = Vec::from_iter(reports.iter().filter_map(failure_of));
+    let failures = broken_invariants(&reports);
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+fn broken_invariants(reports: &[Report]) -> Vec<String> {
+    let failure_of = |report: &Report| Some(format!("{}: {}", report.name, report.result.as_ref().err()?));
+    reports.iter().filter_map(failure_of).collect()
 }
 
 fn parse_seeds(text: &str) -> Range<u64> {

@@ -96,7 +96,8 @@ mod tests {
         }
         for top in command().get_subcommands() {
             for page in top.get_subcommands().chain([top]) {
-                assert!(page.get_after_help().is_some(), "{page}");
+                let examples = page.get_after_help();
+                assert!(examples.is_some(), "{page}");
             }
         }
     }
@@ -105,7 +106,12 @@ mod tests {
     fn help_of_a_scale_out_fits_a_screen_and_has_only_its_options() {
         let help = command().term_width(100).try_get_matches_from(["kwscale", "plan", "scale-out", "-h"]);
         let help = help.unwrap_err().to_string();
-        assert!(help.lines().count() <= 40 && help.lines().all(|line| line.len() <= 100), "{help}");
-        assert!(help.contains("--install") && !help.contains("--batch"), "{help}");
+        assert!(help.lines().count() <= 40, "{help}");
+        assert!(help.lines().all(|line| line.len() <= 100), "{help}");
+
+        let scale_out_option = "--install";
+        let scale_in_option = "--batch";
+        assert!(help.contains(scale_out_option), "{help}");
+        assert!(!help.contains(scale_in_option), "{help}");
     }
 }

@@ -317,6 +317,7 @@ mod tests {
 
     #[test]
     fn common_mistakes_get_a_tip_with_the_correct_command() {
+        // Each row has a part of the tip. A final `\n` proves that the command has no further arguments.
         for (line, tip) in [
             ("scale-in n4", "kwscale plan scale-in n4 -o plan.json"),
             ("scale-in n5,n6 --dry-run", "kwscale plan scale-in n5,n6 -o plan.json"),

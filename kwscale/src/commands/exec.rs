@@ -482,6 +482,21 @@ mod tests {
         Outcome { host: "h".into(), result, took: Duration::from_millis(1500) }
     }
 
+    fn write_in_background(
+        pipe: std::path::PathBuf,
+        line: &'static [u8],
+        times: usize,
+    ) -> std::thread::JoinHandle<()> {
+        use std::io::Write as _;
+
+        std::thread::spawn(move || {
+            let mut pipe = std::fs::OpenOptions::new().write(true).open(pipe).unwrap();
+            for _ in 0..times {
+                pipe.write_all(line).unwrap();
+            }
+        })
+    }
+
     /// Returns the outcome of a command that has printed `out`.
     fn ended(end: CommandEnd) -> Outcome {
         let stdout = "out\n".to_owned();
@@ -495,11 +510,16 @@ mod tests {
         assert_eq!(ended(CommandEnd::Exit(0)).exit(), Exit::Done);
         assert_eq!(ended(CommandEnd::Exit(3)).exit(), Exit::Failed);
         assert_eq!(ended(CommandEnd::Signal(9)).exit(), Exit::Failed);
+
         let error = |kind| outcome_of(Err(PortError::new(kind, "why")));
         assert_eq!(error(PortErrorKind::Deadline).exit(), Exit::Failed);
         assert_eq!(error(PortErrorKind::Authentication).exit(), Exit::Refused);
+
+        // The error's message, here "why", gets a remedy on the same line.
         let failure = error(PortErrorKind::Unreachable).failure(BELOW_OUTPUT).unwrap();
-        assert!(failure.starts_with("why; cure: ") && !failure.contains('\n'), "{failure}");
+        assert!(failure.starts_with("why; cure: "), "{failure}");
+        assert!(!failure.contains('\n'), "{failure}");
+
         // These errors already include their remedy.
         for kind in [PortErrorKind::Authentication, PortErrorKind::Config, PortErrorKind::Unsupported] {
             assert_eq!(error(kind).failure(BELOW_OUTPUT).unwrap(), "why");
@@ -520,15 +540,16 @@ mod tests {
             let failure = failure.unwrap();
             assert_eq!(failure.exit, Exit::Usage);
             let text = failure.to_string();
-            assert!(
-                text.contains("/nonexistent/file cannot be read") && text.contains("; name a file"),
-                "{text}"
-            );
+            assert!(text.contains("/nonexistent/file cannot be read"), "{text}");
+            let start_of_advice = "; name a file";
+            assert!(text.contains(start_of_advice), "{text}");
         }
     }
 
     #[test]
     fn command_fails_if_its_output_is_too_long_but_not_if_a_child_keeps_the_pipe_open() {
+        const TRUNCATED: bool = true;
+        const COMPLETE: bool = false;
         let printed = |end, length, truncated| {
             let stdout = "x".repeat(length);
             let stderr = String::new();
@@ -536,38 +557,37 @@ mod tests {
         };
         let cap = OUTPUT_MIB << 20;
         let success = CommandEnd::Exit(0);
-        let too_long = printed(success, cap, true);
+        let round = 1;
+
+        let too_long = printed(success, cap, TRUNCATED);
         assert_eq!(too_long.exit(), Exit::Failed);
-        assert_eq!(too_long.json(1)["truncated"], true);
+        assert_eq!(too_long.json(round)["truncated"], true);
         let failure = too_long.failure(BELOW_OUTPUT).unwrap();
         assert!(failure.starts_with("its output was cut at 4 MiB; cure: "), "{failure}");
+
         // The command's own failure takes precedence over the truncation.
-        let failure = printed(CommandEnd::Exit(7), cap, true).failure(BELOW_OUTPUT).unwrap();
+        let failure = printed(CommandEnd::Exit(7), cap, TRUNCATED).failure(BELOW_OUTPUT).unwrap();
         assert!(failure.starts_with("exit code 7"), "{failure}");
+
         // Truncation below the limit means that a child has kept the pipe open.
-        let pipe_kept_open = printed(success, cap - 1, true);
-        assert_eq!((pipe_kept_open.exit(), pipe_kept_open.failure(BELOW_OUTPUT)), (Exit::Done, None));
-        assert_eq!(printed(success, cap, false).exit(), Exit::Done);
+        let pipe_kept_open = printed(success, cap - 1, TRUNCATED);
+        assert_eq!(pipe_kept_open.exit(), Exit::Done);
+        assert_eq!(pipe_kept_open.failure(BELOW_OUTPUT), None);
+
+        let just_fits = printed(success, cap, COMPLETE);
+        assert_eq!(just_fits.exit(), Exit::Done);
     }
 
     #[test]
     fn only_the_script_may_be_read_from_a_pipe() {
-        use std::io::Write as _;
-
         let dir = tempfile::tempdir().unwrap();
         let pipe = dir.path().join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
 
-        let to = pipe.clone();
-        let writer = std::thread::spawn(move || {
-            let mut pipe = std::fs::OpenOptions::new().write(true).open(to).unwrap();
-
-            // More than the pipe's buffer holds.
-            for _ in 0..30_000 {
-                pipe.write_all(b"true\n").unwrap();
-            }
-        });
-        assert!(read_to_limit("the script", &pipe).unwrap() == b"true\n".repeat(30_000));
+        // More than the pipe's buffer holds.
+        let lines = 30_000;
+        let writer = write_in_background(pipe.clone(), b"true\n", lines);
+        assert!(read_to_limit("the script", &pipe).unwrap() == b"true\n".repeat(lines));
         writer.join().unwrap();
 
         let failure = read_with_mode("the file", &pipe).unwrap_err().to_string();
@@ -577,6 +597,8 @@ mod tests {
             assert_eq!(failure.exit, Exit::Usage);
             assert!(failure.to_string().contains("write it to a file"), "{failure}");
         }
+
+        // `/dev/null` is no regular file either, but is allowed as an empty one.
         assert!(must_be_readable("the known_hosts file", Path::new("/dev/null")).is_ok());
 
         // Even the script must have an end, and must not be a directory.
@@ -587,6 +609,7 @@ mod tests {
             [read_to_limit("the script", dir.path()).err(), read_with_mode("the file", dir.path()).err()]
         {
             let failure = read.unwrap().to_string();
+            // This matches both "Is a directory" and "is a directory".
             assert!(failure.contains("s a directory"), "{failure}");
         }
     }
@@ -627,7 +650,7 @@ mod tests {
 
     #[test]
     fn escapes_control_characters_in_host_output() {
-        assert_eq!(escape_controls("a\tb\r"), "a\tb");
+        assert_eq!(escape_controls("a\tb\r"), "a\tb", "a tab stays, and a final CR is dropped");
         assert_eq!(escape_controls("\u{1b}[2Jx\ry\u{7f}\u{9b}"), "\\u{1b}[2Jx\\ry\\u{7f}\\u{9b}");
     }
 
@@ -637,9 +660,11 @@ mod tests {
         let round = 2;
         let object = ended(CommandEnd::Exit(3)).json(round);
         assert_eq!(object["round"], 2);
-        assert_eq!((&object["end"], &object["stdout"]), (&"exit code 3".into(), &"out\n".into()));
-        // In JSON, the message does not refer to output above it.
+        assert_eq!(object["end"], "exit code 3");
+        assert_eq!(object["stdout"], "out\n");
+
+        // Unlike the message on a terminal, this one does not refer to output above it.
         assert_eq!(object["message"], "exit code 3");
-        assert!(!object.to_string().contains('\n'));
+        assert!(!object.to_string().contains('\n'), "each object is one line");
     }
 }

@@ -274,6 +274,15 @@ mod tests {
     use super::*;
     use crate::screen::tests::{a_ledger, a_snapshot, assert_screen, global, sample};
 
+    fn write_one_sample_a_day(journals: &JournalPlace, names: &[&str]) {
+        for (day, name) in (1..).zip(names) {
+            // The first record has the plan. A journal's id consists of its time, kind, plan and user.
+            let plan = a_ledger(name, 1).plan;
+            let id = format!("2026120{day}T021400.000Z-{}-{}-ops@bastion", plan.kind(), plan.id);
+            std::fs::write(journals.path(&id), sample(name)).unwrap();
+        }
+    }
+
     /// Replaces the digits of dates and times with zeros, because they depend on the machine's time zone.
     fn with_zeroed_times(text: &str) -> String {
         let is_time = |word: &str| {
@@ -294,17 +303,14 @@ mod tests {
         let journals = JournalPlace::new(&cluster, None);
 
         std::fs::create_dir_all(cluster.journal_directory().unwrap()).unwrap();
-        let names = [
-            "memory/journal-scale-in",
-            "lab/journal-scale-out-finished",
-            "lab/journal-scale-in-cut-at-empty",
-        ];
-        for (day, name) in (1..).zip(names.map(|name| format!("{name}.jsonl"))) {
-            // The first record has the plan. A journal's id consists of its time, kind, plan and user.
-            let plan = a_ledger(&name, 1).plan;
-            let id = format!("2026120{day}T021400.000Z-{}-{}-ops@bastion", plan.kind(), plan.id);
-            std::fs::write(journals.path(&id), sample(&name)).unwrap();
-        }
+        write_one_sample_a_day(
+            &journals,
+            &[
+                "memory/journal-scale-in.jsonl",
+                "lab/journal-scale-out-finished.jsonl",
+                "lab/journal-scale-in-cut-at-empty.jsonl",
+            ],
+        );
 
         let global = global();
         let record = Record::read(&global, None, &cluster).await.unwrap();
@@ -312,8 +318,10 @@ mod tests {
             with_zeroed_times(&operations_table(&record.survey.history, Some(size)))
         });
 
+        // The temporary directory differs in each run, so the snapshot has "j" instead.
         let directory = cluster.journal_directory().unwrap().to_str().unwrap();
-        let details = details_text(&record, find_operation(&record, "2").unwrap()).replace(directory, "j");
+        let second_oldest = find_operation(&record, "2").unwrap();
+        let details = details_text(&record, second_oldest).replace(directory, "j");
         assert_screen("history_of_one", |_| with_zeroed_times(&details));
 
         // The newest journal is cut off, as by a crash.

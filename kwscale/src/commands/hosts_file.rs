@@ -143,12 +143,15 @@ mod tests {
             ("a\nb\na", "line 3: 'a' already appears on line 1"),
             ("db1:22\nDB1:22", "line 2: 'DB1:22' already appears on line 1"),
             ("::1\n[0:0::1]", "line 2: '0:0::1' already appears on line 1"),
+            // Names that ssh, a shell or a terminal would interpret.
             ("a\n-oProxyCommand=x", "line 2"),
             ("$(touch x)", "line 1"),
             ("a;reboot", "line 1"),
             ("a b", "line 1"),
             ("a\u{1b}[2J", "line 1"),
+            // The error points to the option that gives the user.
             ("ops@a", "--user"),
+            // Invalid ports, brackets and names.
             ("a:0", "between 1 and 65535"),
             ("a:99999", "between 1 and 65535"),
             ("a:ssh", "between 1 and 65535"),

@@ -337,14 +337,18 @@ mod tests {
         write_atomically(&link, "two").unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "two");
         assert!(link.is_symlink());
+
         write_atomically(Path::new("/dev/null"), "three").unwrap();
         assert!(!std::fs::metadata("/dev/null").unwrap().is_file());
+
         // A directory and a dangling link are refused.
         assert!(write_atomically(dir.path(), "four").is_err());
         let dangling = dir.path().join("astray");
         std::os::unix::fs::symlink(dir.path().join("nowhere"), &dangling).unwrap();
-        assert!(write_atomically(&dangling, "five").is_err() && dangling.is_symlink());
+        assert!(write_atomically(&dangling, "five").is_err());
+        assert!(dangling.is_symlink());
+
         std::fs::remove_file(&dangling).unwrap();
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left of what failed");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "only `file` and `link` are left");
     }
 }

@@ -98,7 +98,8 @@ mod tests {
         // The only disk that stays must be shown, even with a forecast of 1400 %.
         all.push(disk("db1", "stays", 90, 1400));
         let lines = disks(&all);
-        assert!(lines.len() == 6 && lines[5].contains("db1"), "{lines:#?}");
+        assert_eq!(lines.len(), 6, "{lines:#?}");
+        assert!(lines[5].contains("db1"), "{lines:#?}");
         assert!(lines.iter().all(|line| line.is_ascii() && line.len() <= 80), "{lines:#?}");
     }
 }

@@ -64,9 +64,7 @@ mod tests {
             names.add_host_names(text),
             "n5 (node 6) at 10.0.0.5:26257 is down, node 61 is not; n5 (node 6) was marked; node decommission"
         );
-        assert_eq!(
-            (names.of_node(NodeId(6)), names.of_node(NodeId(7))),
-            ("n5 (node 6)".into(), "node 7".into())
-        );
+        assert_eq!(names.of_node(NodeId(6)), "n5 (node 6)");
+        assert_eq!(names.of_node(NodeId(7)), "node 7");
     }
 }

@@ -232,7 +232,7 @@ mod tests {
     use kwdb_scale::{Cure, Outlook};
 
     use super::*;
-    use crate::screen::tests::{ALL_RECORDS, a_ledger, assert_screen, global};
+    use crate::screen::tests::{ALL_EVIDENCE, ALL_RECORDS, a_ledger, assert_screen, global};
 
     /// Renders `end` for an operation that took 192 s, with at most `evidence` lines about a stop.
     fn ending(ledger: &Ledger, end: &End, evidence: usize) -> String {
@@ -250,13 +250,13 @@ mod tests {
 
     #[test]
     fn operation_results_match_snapshots() {
-        // `ending` renders a result as if it had taken 3 min 12 s. Its last argument limits the lines of
-        // evidence.
+        // `ending` renders a result as if it had taken 3 min 12 s.
         let done = a_ledger("memory/journal-scale-out.jsonl", ALL_RECORDS);
         let proof = End::Done(done.notes.clone());
-        assert_screen("ending", |_| ending(&done, &proof, usize::MAX));
-        let text = ending(&done, &proof, usize::MAX);
-        assert!(text.starts_with("done in 3 min 12 s: ") && text.lines().count() == 2, "{text}");
+        assert_screen("ending", |_| ending(&done, &proof, ALL_EVIDENCE));
+        let text = ending(&done, &proof, ALL_EVIDENCE);
+        assert!(text.starts_with("done in 3 min 12 s: "), "{text}");
+        assert_eq!(text.lines().count(), 2, "{text}");
 
         let interrupted = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         let stopped = |reason, message: &str, why: Vec<String>| {
@@ -264,15 +264,17 @@ mod tests {
             End::Stopped(Stopped { reason, message: message.to_owned(), evidence, next: Vec::new() })
         };
         let end = stopped(StopReason::Cancelled, "on request; nothing was undone", Vec::new());
-        assert_screen("stop_on_request", |_| ending(&interrupted, &end, usize::MAX));
+        assert_screen("stop_on_request", |_| ending(&interrupted, &end, ALL_EVIDENCE));
 
+        // Thirty lines of evidence are too many for a small terminal.
         let ranges: Vec<String> = (60..90)
             .map(|range| format!("r{range} at /Table/{range} of shop.orders on s1, s2, s6"))
             .collect();
         let message = "30 replicas on node 6 have not moved for 10m; no other store takes them";
         let end = stopped(StopReason::Stalled, message, ranges);
         assert_screen("stop_stalled", |size| {
-            render_to_fit(Some(size), 1, |evidence| ending(&interrupted, &end, evidence))
+            let lines_left_free = 1;
+            render_to_fit(Some(size), lines_left_free, |evidence| ending(&interrupted, &end, evidence))
         });
     }
 

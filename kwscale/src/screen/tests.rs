@@ -21,6 +21,11 @@ use crate::terminal::text::{Size, render_to_fit, safe, width, wrap};
 /// The smallest terminal that the output must fit without scrolling, and a wide one.
 const SIZES: [Size; 2] = [Size { columns: 80, lines: 24 }, Size { columns: 120, lines: 40 }];
 
+/// Sets no limit on the lines of evidence.
+pub(crate) const ALL_EVIDENCE: usize = usize::MAX;
+
+const NO_FORECAST: &[String] = &[];
+
 /// Reads a file that the release c5fa08c wrote.
 pub(crate) fn sample(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/compat/c5fa08c").join(name);
@@ -87,15 +92,19 @@ fn plans_match_snapshots() {
         let made = a_plan(file);
         assert_screen(name, |size| {
             let lines_for_apply_command = 4;
+            let verbose = false;
             render_to_fit(Some(size), lines_for_apply_command, |evidence| {
-                plan(&made, &cluster_name(Some("orders")), &[], false, evidence)
+                plan(&made, &cluster_name(Some("orders")), NO_FORECAST, verbose, evidence)
             })
         });
     }
-    let made = a_plan("lab/plan-scale-in.json");
+
     // Verbose output has the general notes too, and so does not point to `--verbose`.
-    let verbose = plan(&made, &cluster_name(None), &[], true, usize::MAX);
-    assert!(verbose.contains("info [note-rejoin]") && !verbose.contains("--verbose"), "{verbose}");
+    let made = a_plan("lab/plan-scale-in.json");
+    let verbose = true;
+    let text = plan(&made, &cluster_name(None), NO_FORECAST, verbose, ALL_EVIDENCE);
+    assert!(text.contains("info [note-rejoin]"), "{text}");
+    assert!(!text.contains("--verbose"), "{text}");
 }
 
 #[test]
@@ -206,7 +215,7 @@ fn refusals_match_snapshots() {
     assert_screen("refusal_for_many_reasons", |size| screen(&many, size));
 }
 
-/// `observation` has five live members. In `after`, node 5 is removed.
+/// `observation` has five live members, so one may stop but not two. In `after`, node 5 is removed.
 #[test]
 fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
     let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
@@ -225,17 +234,20 @@ fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
 
 #[test]
 fn status_matches_snapshots() {
-    let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
+    let mut observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
     let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
     let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
     assert_screen("status", |size| status_text(&status, Some(size.columns)));
-    assert!(status_text(&status, None).contains("locality"));
-    let mut observation = observation;
+
+    let unlimited_width = None;
+    assert!(status_text(&status, unlimited_width).contains("locality"), "the last column is shown");
+
     let node = observation.nodes.get_mut(&NodeId(3)).unwrap();
     node.class = NodeClass::Dead;
     node.is_live = Fact::Known(false);
     let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
     assert_screen("status_with_a_dead_node", |size| status_text(&status, Some(size.columns)));
+
     for id in [4, 5] {
         observation.nodes.get_mut(&NodeId(id)).unwrap().class = NodeClass::Removed;
     }

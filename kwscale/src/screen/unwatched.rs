@@ -87,7 +87,8 @@ mod tests {
         let dead = [NodeId(3)];
 
         let text = warning(&leaving, shrinking_ranges, &dead);
-        assert!(text.contains("now, because node 3 is down") && !text.contains("If a member"), "{text}");
+        assert!(text.contains("now, because node 3 is down"), "{text}");
+        assert!(!text.contains("If a member"), "{text}");
     }
 
     /// The journal ends while a node is marked. A plan shrinks ranges if it has the finding `factor-shrinks`.
@@ -105,8 +106,10 @@ mod tests {
     #[test]
     fn advice_to_resume_or_take_over_matches_snapshots() {
         let shrinking_ranges = 38;
+        let marked = [NodeId(5)];
+        let dead_members = [];
         let text =
-            |way| warning(&[NodeId(5)], shrinking_ranges, &[]) + &advice(&global(), None, &[NodeId(5)], way);
+            |way| warning(&marked, shrinking_ranges, &dead_members) + &advice(&global(), None, &marked, way);
         assert_screen("unwatched", |_| [WayToFinish::Resume, WayToFinish::TakeOver].map(text).join("\n\n"));
     }
 }

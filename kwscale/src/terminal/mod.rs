@@ -278,10 +278,8 @@ mod tests {
     fn clips_the_middle_of_a_very_long_line() {
         // About 1,500 characters are kept at each end of the line.
         let text = clip_long_lines(&format!("short\nerror: {}; cure\nshort", "数".repeat(1_000_000)));
-        assert!(
-            text.starts_with("short\nerror: 数")
-                && text.ends_with("数; cure\nshort")
-                && text.chars().count() < 3100
-        );
+        assert!(text.starts_with("short\nerror: 数"));
+        assert!(text.ends_with("数; cure\nshort"));
+        assert!(text.chars().count() < 3100);
     }
 }

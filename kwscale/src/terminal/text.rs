@@ -225,11 +225,23 @@ mod tests {
 
     #[test]
     fn wraps_at_spaces_and_indents_continuation_lines() {
-        let text = "  12. wait until the data is spread evenly, or stops moving\n  store      /data/kwdb/one: in use, and much more\nshort\n";
-        assert_eq!(
-            wrap(text, 34),
-            "  12. wait until the data is\n      spread evenly, or stops\n      moving\n  store      /data/kwdb/one: in\n             use, and much more\nshort\n"
+        // A line continues below the text after its number, or below its last column.
+        let text = concat!(
+            "  12. wait until the data is spread evenly, or stops moving\n",
+            "  store      /data/kwdb/one: in use, and much more\n",
+            "short\n"
         );
+        let wrapped = concat!(
+            "  12. wait until the data is\n",
+            "      spread evenly, or stops\n",
+            "      moving\n",
+            "  store      /data/kwdb/one: in\n",
+            "             use, and much more\n",
+            "short\n"
+        );
+        assert_eq!(wrap(text, 34), wrapped);
+
+        // Each Chinese character takes two columns.
         assert_eq!(wrap("节点 五 已经 停止 运行", 10), "节点 五\n  已经\n  停止\n  运行");
     }
 
@@ -246,8 +258,11 @@ mod tests {
         let lines = wrap(text, 30);
         assert!(lines.lines().any(|l| l.trim() == "kwscale resume --cluster c.toml --journal x,"), "{lines}");
         assert!(lines.lines().any(|l| l.trim().starts_with("kwscale resume --undo")), "{lines}");
+
         let line = "  kwscale apply --cluster /a/very/long/path/cluster.toml /a/very/long/path/plan.json";
         assert_eq!(wrap(line, 40), line);
+
+        // Text in backticks is kept together too.
         assert_eq!(wrap("add a `[[host]] table with` it", 12), "add a\n  `[[host]] table with`\n  it");
     }
 

@@ -19,13 +19,18 @@ fn accepts_options_before_or_after_the_subcommand() {
     assert_eq!(cli.global.format, Format::Json);
     let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
     assert_eq!(options.wait_healthy, Some(SignedDuration::from_secs(30)));
-    assert!(options.drain && options.options().await_balance);
+    assert!(options.drain);
+    assert!(options.options().await_balance, "an option that is not given keeps its default");
     let Goal::ScaleIn { nodes } = change.operation() else { panic!("not a scale-in") };
     assert_eq!(nodes, [NodeRef::parse("4"), NodeRef::Host("n2".into())]);
+
+    // The value of `--wipe-old-data` is optional, and the host after it is not taken for one.
     let cli = Cli::try_parse_from("kwscale plan scale-out --wipe-old-data n5".split(' ')).unwrap();
     let Command::Plan { options, .. } = cli.command else { panic!("not a plan") };
     assert_eq!(options.options().old_data, OldData::MoveAside);
-    assert!(Cli::try_parse_from("kwscale --cluster c.toml plan replace 4 --with n5".split(' ')).is_ok());
+
+    let global_option_first = "kwscale --cluster c.toml plan replace 4 --with n5";
+    assert!(Cli::try_parse_from(global_option_first.split(' ')).is_ok());
 }
 
 #[test]
@@ -47,10 +52,8 @@ fn rejects_options_that_have_no_effect_on_the_change() {
             let (exit, message) = refusal(change, option).unwrap();
             let name = option.split(' ').next().unwrap();
             assert_eq!(exit, Exit::Usage);
-            assert!(
-                message.starts_with(&format!("{name} has no effect")) && message.contains(why),
-                "{message}"
-            );
+            assert!(message.starts_with(&format!("{name} has no effect")), "{message}");
+            assert!(message.contains(why), "{message}");
         }
     }
 
@@ -69,10 +72,8 @@ fn rejects_options_that_have_no_effect_on_the_change() {
     }
 
     let accepted_everywhere = "--redistribution off --pace full --certificates present --finish stop";
-    assert_eq!(
-        (refusal("scale-in 4", accepted_everywhere), refusal("scale-out n5", accepted_everywhere)),
-        (None, None)
-    );
+    assert_eq!(refusal("scale-in 4", accepted_everywhere), None);
+    assert_eq!(refusal("scale-out n5", accepted_everywhere), None);
 }
 
 #[test]
@@ -93,13 +94,12 @@ fn formatting_a_parsed_change_gives_the_same_arguments() {
 
 #[test]
 fn invalid_batch_size_reports_the_valid_range() {
-    for batch in ["0", "-1", "x", "4294967296"] {
+    let above_u32_max = "4294967296";
+    for batch in ["0", "-1", "x", above_u32_max] {
         let line = ["kwscale", "plan", "scale-in", "4", &format!("--batch={batch}")];
         let error = Cli::try_parse_from(line).unwrap_err().to_string();
-        assert!(
-            error.contains("--batch") && error.contains("expected a number of nodes from 1 to"),
-            "{error}"
-        );
+        assert!(error.contains("--batch"), "{error}");
+        assert!(error.contains("expected a number of nodes from 1 to"), "{error}");
     }
 }
 
@@ -108,9 +108,9 @@ fn rejects_invalid_command_lines() {
     for line in [
         "kwscale",
         "kwscale plan scale-in",
-        "kwscale plan replace 4",
+        "kwscale plan replace 4", // Lacks `--with`.
         "kwscale plan scale-out n5 --finish vanish",
-        "kwscale lab up --dir d",
+        "kwscale lab up --dir d", // Lacks `--nodes`.
         "kwscale lab up --dir d --nodes 0",
         "kwscale recommission",
         "kwscale status --wait-healthy",
@@ -118,7 +118,7 @@ fn rejects_invalid_command_lines() {
         "kwscale plan scale-in 4 --wait-healthy 99999999999h",
         "kwscale plan scale-in 4 --wait-healthy soon",
         "kwscale plan scale-out n5 --wipe-old-data=all",
-        "kwscale plan scale-in 4 --rate 128",
+        "kwscale plan scale-in 4 --rate 128", // Lacks a unit.
         "kwscale plan scale-in 4 --rate 0MiB",
         "kwscale resume --undo --until 4h",
         "kwscale ok-to-stop",
@@ -126,8 +126,8 @@ fn rejects_invalid_command_lines() {
         "kwscale exec --hosts-file h",
         "kwscale exec --script s --command true",
         "kwscale exec --script s --to x",
-        "kwscale exec --put f",
-        "kwscale exec --script s --user u",
+        "kwscale exec --put f",             // Lacks `--to`.
+        "kwscale exec --script s --user u", // Lacks `--hosts-file`.
         "kwscale exec --script s --rounds 0",
         "kwscale exec --script s --at-once 0",
         "kwscale exec --script s --deadline 0s",

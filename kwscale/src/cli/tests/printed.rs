@@ -41,7 +41,7 @@ proptest! {
 
             // The text is tried as a deadline in three tables of `cluster.toml`.
             prop_assert_eq!(read_from_file(dir.path(), &text), [Some(read); 3]);
-            prop_assert!(until(&text).is_ok());
+            prop_assert!(until(&text).is_ok(), "--until takes a duration too");
         }
     }
 
@@ -53,7 +53,8 @@ proptest! {
         let text = size(bytes);
         prop_assert!(parse_size(&text).unwrap().abs_diff(bytes) <= bytes / 19);
 
-        for rate in [text.clone(), format!("{text}/s"), text.replace(' ', "")] {
+        // `Rate::new` rounds in the same way, so the rates are exactly equal.
+for rate in [text.clone(), format!("{text}/s"), text.replace(' ', "")] {
             prop_assert_eq!(rate.parse::<Rate>().ok(), Some(Rate::new(bytes).unwrap()));
         }
     }

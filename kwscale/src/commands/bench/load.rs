@@ -175,11 +175,14 @@ mod tests {
             Latencies { reads: vec![(now, Duration::from_millis(10)); 1000], writes: Vec::new() };
         latencies.writes.extend([2, 3].map(|seconds| (now, Duration::from_secs(seconds))));
 
-        let figures = latencies.until(None);
-        assert_eq!(
-            (figures.client_p99_ms, figures.longest_ms, figures.over_a_second),
-            (Some(10.0), Some(3000.0), Some(2))
-        );
-        assert_eq!(Latencies::default().until(None).over_a_second, None);
+        // Two slow statements among 1,002 are fewer than 1 %.
+        let no_end = None;
+        let figures = latencies.until(no_end);
+        assert_eq!(figures.client_p99_ms, Some(10.0));
+        assert_eq!(figures.longest_ms, Some(3000.0));
+        assert_eq!(figures.over_a_second, Some(2));
+
+        // Without statements, the count is unknown, not zero.
+        assert_eq!(Latencies::default().until(no_end).over_a_second, None);
     }
 }

@@ -24,6 +24,20 @@ enum Then {
     MemberDied,
 }
 
+impl Then {
+    /// Changes the cluster. The other events only change the journals.
+    async fn happen_in(self, world: &World) {
+        match self {
+            Self::Recommissioned => Cluster::simulated(world).recommission(&[NodeId(5)]).await.unwrap(),
+            Self::MemberDied => {
+                assert!(world.cluster().kill_node(&SimHost::numbered(3).address));
+                world.advance(Duration::from_secs(20));
+            }
+            Self::Nothing | Self::NewerOperation | Self::UndoStarted => {}
+        }
+    }
+}
+
 /// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead
 /// node that is **g**one.
 const EXPECTED_ACTIONS: [(Option<StopReason>, [&str; 5]); 15] = [
@@ -60,6 +74,22 @@ async fn scale_in_after_its_mark() -> (World, Vec<Record>) {
     (world, ports.journal.records().await.unwrap().into_iter().map(|record| record.record).collect())
 }
 
+/// Returns the journal of a scale-in that has stopped for `reason`, followed by that of any newer operation.
+fn journals_after(records: &[Record], reason: Option<StopReason>, then: Then) -> Vec<Vec<Record>> {
+    let mut ours = records.to_vec();
+    if matches!(then, Then::UndoStarted) {
+        ours.push(Record::CancelAsked { how: Cancel::Undo });
+    }
+    if let Some(reason) = reason {
+        // Older versions wrote this line, which asks nothing of a person.
+        let next = vec!["resume the operation: it looks again and goes on from here".to_owned()];
+        let stopped = Stopped { reason, message: String::new(), evidence: Vec::new(), next };
+        ours.push(Record::Ended { end: End::Stopped(stopped) });
+    }
+
+    if matches!(then, Then::NewerOperation) { vec![ours, records.to_vec()] } else { vec![ours] }
+}
+
 /// Returns a cluster with one journal for each list of records. Their ids are `0`, `1` and so on.
 async fn cluster_with_journals(world: &World, all: Vec<Vec<Record>>, lock: MemLock) -> Cluster {
     let journals = MemJournals::default();
@@ -71,6 +101,15 @@ async fn cluster_with_journals(world: &World, all: Vec<Vec<Record>>, lock: MemLo
     }
     let builder = ClusterBuilder::simulated(world).journals(Arc::new(journals));
     builder.ports(move |ports| Ports { lock: Arc::new(lock.clone()), ..ports }).build().await.unwrap()
+}
+
+/// Finds the schema's list of stop reasons, which is the `enum` that contains `gate_closed`.
+fn stop_reasons_in(schema: &Value) -> Option<&Vec<Value>> {
+    let words = schema.get("enum").and_then(Value::as_array);
+    let at_this_level = words.filter(|words| words.contains(&"gate_closed".into()));
+    let children = schema.as_object().into_iter().flat_map(|object| object.values());
+    at_this_level
+        .or_else(|| children.chain(schema.as_array().into_iter().flatten()).find_map(stop_reasons_in))
 }
 
 fn letters(cures: &[Cure]) -> String {
@@ -94,28 +133,11 @@ async fn the_library_and_the_program_offer_the_same_actions() {
         [Then::Nothing, Then::Recommissioned, Then::NewerOperation, Then::UndoStarted, Then::MemberDied];
     for (column, then) in cases.into_iter().enumerate() {
         let world = original.fork();
-        match then {
-            Then::Recommissioned => Cluster::simulated(&world).recommission(&[NodeId(5)]).await.unwrap(),
-            Then::MemberDied => {
-                assert!(world.cluster().kill_node(&SimHost::numbered(3).address));
-                world.advance(Duration::from_secs(20));
-            }
-            _ => {}
-        }
+        then.happen_in(&world).await;
+
         for (reason, expected) in EXPECTED_ACTIONS {
-            let mut ours = records.clone();
-            ours.extend(
-                matches!(then, Then::UndoStarted).then_some(Record::CancelAsked { how: Cancel::Undo }),
-            );
-            // Older versions wrote this line, which asks nothing of a person.
-            let next = vec!["resume the operation: it looks again and goes on from here".to_owned()];
-            let stopped =
-                reason.map(|reason| Stopped { reason, message: String::new(), evidence: Vec::new(), next });
-            ours.extend(stopped.map(|stopped| Record::Ended { end: End::Stopped(stopped) }));
-            let newer = matches!(then, Then::NewerOperation).then(|| records.clone());
-            let cluster =
-                cluster_with_journals(&world, [ours].into_iter().chain(newer).collect(), MemLock::default())
-                    .await;
+            let journals = journals_after(&records, reason, then);
+            let cluster = cluster_with_journals(&world, journals, MemLock::default()).await;
             let case = format!("{reason:?} and {then:?}");
             let expected = expected[column];
 
@@ -127,7 +149,8 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             assert_eq!(letters(&history.outlook(past, Some(&observation)).cures), expected, "{case}");
             let unfinished = cluster.unfinished().await.unwrap();
             let listed = unfinished.iter().find(|it| it.past().id() == "0").map(|it| letters(it.cures()));
-            assert_eq!(listed.as_deref(), past.why().map(|_| expected), "{case}");
+            let is_unfinished = past.why().is_some();
+            assert_eq!(listed.as_deref(), is_unfinished.then_some(expected), "{case}");
 
             // The program offers the same as commands and advice.
             let global = global();
@@ -144,19 +167,13 @@ async fn the_library_and_the_program_offer_the_same_actions() {
 
 #[test]
 fn expected_actions_cover_every_stop_reason_in_the_schema() {
-    /// Finds the schema's list of stop reasons, which is the `enum` that contains `gate_closed`.
-    fn reasons(schema: &Value) -> Option<&Vec<Value>> {
-        let at_this_level = schema["enum"].as_array().filter(|words| words.contains(&"gate_closed".into()));
-        let children = schema.as_object().into_iter().flat_map(|object| object.values());
-        at_this_level.or_else(|| children.chain(schema.as_array().into_iter().flatten()).find_map(reasons))
-    }
     let schema: Value = serde_json::from_str(include_str!("journal-v1.schema.json")).unwrap();
     let covered: Vec<Value> = EXPECTED_ACTIONS
         .iter()
         .filter_map(|(reason, _)| *reason)
         .map(|reason| serde_json::json!(reason))
         .collect();
-    assert_eq!(reasons(&schema), Some(&covered));
+    assert_eq!(stop_reasons_in(&schema), Some(&covered));
 }
 
 #[tokio::test]
@@ -169,13 +186,13 @@ async fn operation_counts_as_running_while_another_process_holds_its_lock() {
     // The only journal has the id "0", and records no end.
     let why = async || cluster.history().await.unwrap().get("0").unwrap().why();
 
+    // The lock's label names the plan, which ties its holder to that journal.
     let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
     assert_eq!(why().await, Some(Why::Running));
     assert!(cluster.unfinished().await.unwrap().is_empty());
-    assert!(matches!(
-        cluster.review(kwdb_scale::Change::remove(["n1"])).await.unwrap().first,
-        Some(Cure::Wait(_))
-    ));
+    let before_another_change = cluster.review(Change::remove(["n1"])).await.unwrap().first;
+    assert!(matches!(before_another_change, Some(Cure::Wait(_))));
+
     drop(held);
     assert_eq!(why().await, Some(Why::Interrupted));
 }
