@@ -195,19 +195,13 @@ mod tests {
             [(RECOVERY_RATE, "8.0 MiB", "16 MiB"), (TIME_BUDGET, "1m0s", "5m0s"), (SYNC_PERIOD, "10s", "0s")]
         {
             // Each value is the default of its own release only.
-            assert!(
-                is_default(name, old_default, old_release) && is_default(name, new_default, new_release),
-                "{name}"
-            );
-            assert!(
-                !is_default(name, new_default, old_release) && !is_default(name, old_default, new_release),
-                "{name}"
-            );
+            assert!(is_default(name, old_default, old_release), "{name}");
+            assert!(is_default(name, new_default, new_release), "{name}");
+            assert!(!is_default(name, new_default, old_release), "{name}");
+            assert!(!is_default(name, old_default, new_release), "{name}");
         }
 
-        assert!(
-            is_default(TIME_UNTIL_DEAD, "30m0s", old_release)
-                && !is_default(TIME_UNTIL_DEAD, "soon", old_release)
-        );
+        assert!(is_default(TIME_UNTIL_DEAD, "30m0s", old_release), "KWDB's spelling of 30 minutes");
+        assert!(!is_default(TIME_UNTIL_DEAD, "soon", old_release), "this is no duration");
     }
 }

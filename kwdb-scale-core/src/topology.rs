@@ -474,9 +474,10 @@ mod tests {
 
     #[test]
     fn locality_round_trips() {
-        let l = Locality::from("region=NODE1,zone=a");
-        assert!(l.has("region", "NODE1") && !l.has("region", "NODE2"));
-        assert_eq!(l.to_string(), "region=NODE1,zone=a");
+        let locality = Locality::from("region=NODE1,zone=a");
+        assert!(locality.has("region", "NODE1"));
+        assert!(!locality.has("region", "NODE2"));
+        assert_eq!(locality.to_string(), "region=NODE1,zone=a");
     }
 
     #[test]

@@ -125,8 +125,8 @@ mod tests {
             (60, "1 min"),
             (125, "2 min 5 s"),
             (3_600, "1 h"),
-            (11_459, "3 h 10 min"),
-            (187_300, "2 d 4 h"),
+            (3 * 3_600 + 10 * 60 + 59, "3 h 10 min"),
+            ((2 * 24 + 4) * 3_600 + 100, "2 d 4 h"),
         ] {
             assert_eq!(in_words(SignedDuration::from_secs(seconds)), words);
         }
@@ -148,18 +148,24 @@ mod tests {
     #[test]
     fn estimates_are_rounded() {
         for (seconds, words) in [
+            // Below 15 s, an estimate is exact, but never zero.
             (0, "about 1 s"),
             (2, "about 2 s"),
             (7, "about 7 s"),
+            // Then it is rounded to 5 s.
             (38, "about 40 s"),
+            // From 56 s, to half a minute.
             (56, "about 1 min"),
             (85, "about 1 min 30 s"),
             (110, "about 2 min"),
-            (3_569, "about 59 min"),
-            (3_590, "about 1 h"),
-            (11_459, "about 3 h 10 min"),
-            (86_399, "about 1 d"),
-            (187_300, "about 2 d 4 h"),
+            // From 2 min, to a minute.
+            (59 * 60 + 29, "about 59 min"),
+            // From just below an hour, to 10 min.
+            (59 * 60 + 50, "about 1 h"),
+            (3 * 3_600 + 10 * 60 + 59, "about 3 h 10 min"),
+            // From just below a day, to an hour.
+            (24 * 3_600 - 1, "about 1 d"),
+            ((2 * 24 + 4) * 3_600 + 100, "about 2 d 4 h"),
         ] {
             assert_eq!(about(SignedDuration::from_secs(seconds)), words, "{seconds} s");
         }

@@ -186,10 +186,9 @@ mod tests {
             ("the node did not answer", 5, LOGICAL_BYTES, BLOCK_BYTES),
         ] {
             let volume = volume_on(node, logical, STORED);
-            assert!(
-                volume.series.abs_diff(sent) < sent / 100 && !volume.is_upper_bound,
-                "{case}: {volume:?}"
-            );
+            let one_percent = sent / 100;
+            assert!(volume.series.abs_diff(sent) < one_percent, "{case}: {volume:?}");
+            assert!(!volume.is_upper_bound, "{case}: {volume:?}");
         }
     }
 

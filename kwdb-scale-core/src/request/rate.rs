@@ -106,6 +106,7 @@ mod tests {
 
     #[test]
     fn a_unit_that_may_mean_bits_is_refused_with_both_spellings_in_bytes() {
+        // The first spelling takes the text as bits, and so divides by 8. The second takes it as bytes.
         for (text, spellings) in [
             ("800Mb/s", ["100MB/s", "800MB/s"]),
             ("128M", ["16MB/s", "128MB/s"]),
@@ -115,7 +116,8 @@ mod tests {
         ] {
             let error = text.parse::<Rate>().unwrap_err().to_string();
             for spelling in spellings {
-                assert!(error.contains(spelling) && spelling.parse::<Rate>().is_ok(), "{text}: {error}");
+                assert!(error.contains(spelling), "{text}: {error}");
+                assert!(spelling.parse::<Rate>().is_ok(), "{text}: {error}");
             }
         }
         assert_eq!(parse_size("800Mb"), Some(800_000_000), "a size is never in bits");

@@ -218,7 +218,7 @@ mod tests {
             attributes_by_store("kwbase start --attrs gpu:x --store=path=/a,attrs=ssd:fast -s /b"),
             ["fast gpu ssd x", "gpu x"]
         );
-        assert_eq!(attributes_by_store("kwbase start"), [""]);
+        assert_eq!(attributes_by_store("kwbase start"), [""], "the default store has no attributes");
     }
 
     #[test]
@@ -234,10 +234,10 @@ mod tests {
         ] {
             assert_eq!(parse(&format!("kwbase start {flag}")).stores().collect::<Vec<_>>(), ["/d"], "{flag}");
         }
-        assert_eq!(
-            parse("kwbase start --store=type=mem,size=1GiB --store-encryption=/d").stores().count(),
-            0
-        );
+
+        // A store in memory has no path, and the second flag only begins like `--store`.
+        let without_path = parse("kwbase start --store=type=mem,size=1GiB --store-encryption=/d");
+        assert_eq!(without_path.stores().count(), 0);
     }
 
     #[test]
@@ -246,16 +246,20 @@ mod tests {
             parse("docker run --cluster-name x kwdb/kwdb ./kwbase --cache 1GiB start-single-replica");
         assert_eq!(parsed.flags, [("cache".to_owned(), "1GiB".to_owned())]);
         assert_eq!(parsed.mode, Some(StartMode::SingleReplica));
-        assert_eq!(parse("sudo --user db /opt/server start").flags, []);
-        assert_eq!(parse("kwbase start --cluster-name start").get("cluster-name"), Some("start"));
+
+        let renamed_kwbase = parse("sudo --user db /opt/server start");
+        assert_eq!(renamed_kwbase.flags, []);
+
+        let value_like_the_subcommand = parse("kwbase start --cluster-name start");
+        assert_eq!(value_like_the_subcommand.get("cluster-name"), Some("start"));
     }
 
     #[test]
     fn an_unknown_switch_does_not_consume_the_next_flag() {
         let parsed = parse("kwbase start --new-switch --max-offset 1s --insecure=0 --use-raft-store=T");
         assert_eq!(parsed.get("max-offset"), Some("1s"));
-        // kwbase reads `0` as false and `T` as true.
-        assert!(!parsed.is_set("insecure") && parsed.is_set("use-raft-store"));
+        assert!(!parsed.is_set("insecure"), "kwbase reads `0` as false");
+        assert!(parsed.is_set("use-raft-store"), "kwbase reads `T` as true");
     }
 
     #[test]

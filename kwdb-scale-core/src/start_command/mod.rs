@@ -145,6 +145,7 @@ mod tests {
         let flags = found.flags();
         let flags: Vec<(&str, &str)> =
             flags.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        // `--` ends the flags, so `--not` is none.
         let expected = [
             ("insecure", "true"),
             ("store", "/a"),
@@ -168,11 +169,10 @@ mod tests {
         ];
         assert_eq!(parse(&COLUMNS, &encode(&all)).unwrap(), all);
 
-        // NULL means no arguments. Arguments that are no list, and missing columns, are errors. The columns
-        // are `node_id`, `args` and `env`.
+        // The columns are `node_id`, `args` and `env`.
         let row = |args: Option<&str>| vec![vec![Some("1".to_owned()), args.map(str::to_owned), None]];
-        assert_eq!(parse(&COLUMNS, &row(None)).unwrap()[0].args, [""; 0]);
-        assert!(parse(&COLUMNS, &row(Some("{}"))).is_err());
-        assert!(parse(&["node_id"], &row(None)).is_err());
+        assert!(parse(&COLUMNS, &row(None)).unwrap()[0].args.is_empty(), "NULL means no arguments");
+        assert!(parse(&COLUMNS, &row(Some("{}"))).is_err(), "the arguments are no list");
+        assert!(parse(&["node_id"], &row(None)).is_err(), "columns are missing");
     }
 }

@@ -258,7 +258,9 @@ fn escapes_quotes_in_sql_literals() {
 #[test]
 fn other_sql_is_not_recognised_as_a_query() {
     assert_eq!(query_of("SELECT 1"), None);
-    assert_eq!(query_of(&format!("{} ", sql(&Query::Zones).replace("zones", "tables"))), None);
+
+    let near_miss = sql(&Query::Zones).replace("zones", "tables");
+    assert_eq!(query_of(&format!("{near_miss} ")), None);
 }
 
 fn row_without_nulls(cells: &[&str]) -> Vec<Option<String>> {
@@ -276,6 +278,7 @@ fn parses_the_timestamp_formats_of_every_release() {
         })
     };
 
+    // The expiration is a Unix time, followed by a logical counter.
     let (now, row) =
         read("2026-11-23 13:44:29.277952469+00:00", "1795438488.808905183,0", "2026-11-23 12:54:33.811345")
             .unwrap();
@@ -300,20 +303,24 @@ fn parses_the_timestamp_formats_of_every_release() {
 fn null_or_negative_values_are_never_parsed_as_zero() {
     let columns = ["server_time", "present", "node_id", "store_id", "ranges_unavailable"];
     let now = "2026-11-23 13:44:29+00:00";
-    let row = vec![Some(now.into()), Some("t".into()), Some("1".into()), Some("2".into()), None];
-    let Rows::Stores(rows) = parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows else {
-        panic!()
+    let store_2_with = |ranges_unavailable: Option<&str>| {
+        let (present, node_id, store_id) = ("t", "1", "2");
+        let mut row = row_without_nulls(&[now, present, node_id, store_id]);
+        row.push(ranges_unavailable.map(str::to_owned));
+        match parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows {
+            Rows::Stores(mut rows) => rows.remove(0),
+            other => panic!("{other:?}"),
+        }
     };
-    // The first is NULL, and the second has no column at all.
-    assert_eq!((rows[0].ranges_unavailable, rows[0].capacity), (None, None));
+
+    let null = store_2_with(None);
+    assert_eq!(null.ranges_unavailable, None);
+    assert_eq!(null.capacity, None, "the answer has no such column");
 
     // KWDB reported a negative gauge for a few seconds after a node was killed and restarted. The rest of the
     // row is still used.
-    let row = vec![Some(now.into()), Some("t".into()), Some("1".into()), Some("2".into()), Some("-3".into())];
-    let Rows::Stores(rows) = parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows else {
-        panic!()
-    };
-    assert_eq!((rows[0].ranges_unavailable, rows[0].store_id), (None, StoreId(2)));
+    let negative = store_2_with(Some("-3"));
+    assert_eq!((negative.ranges_unavailable, negative.store_id), (None, StoreId(2)));
 
     // An empty table still yields one row with the server's time, so no row at all is an error.
     let nothing = vec![Some(now.into()), None, None, None, None];
@@ -345,20 +352,11 @@ fn takes_the_table_id_of_a_relational_range_from_its_start_key() {
     let columns = columns(&Query::Ranges);
     let parsed_table_id = |table_id: &str, start: &str| {
         let now = "2026-11-23 13:44:29+00:00";
-        // The columns are the server's time, `present`, the range's id, type, start key and table id, the
-        // names of its database, table and index, its replicas and its learners.
+        let (present, range_id, range_type) = ("true", "7", "DEFAULT_RANGE");
+        let (database, table, index) = ("", "", "");
+        let (replicas, learners) = ("{1,2,7}", "{}");
         let row = row_without_nulls(&[
-            now,
-            "true",
-            "7",
-            "DEFAULT_RANGE",
-            start,
-            table_id,
-            "",
-            "",
-            "",
-            "{1,2,7}",
-            "{}",
+            now, present, range_id, range_type, start, table_id, database, table, index, replicas, learners,
         ]);
         let Rows::Ranges(rows) = parse(&Query::Ranges, &gateway(), columns, &[row]).unwrap().rows else {
             panic!()

@@ -15,11 +15,13 @@ const JOURNALS: [&str; 2] = [
 
 #[test]
 fn mutated_journals_and_plans_cause_no_panic() {
-    let plans = JOURNALS.map(|text| match journal::decode(text).unwrap().remove(0).record {
+    let plan_json_of = |text: &str| match journal::decode(text).unwrap().remove(0).record {
         Record::Begun { plan } => plan.to_json().unwrap(),
-        other => panic!("{other:?}"),
-    });
+        other => panic!("a journal begins with its plan, not with {other:?}"),
+    };
+    let plans = JOURNALS.map(plan_json_of);
 
+    // `survives` passes mutations of these samples to the closure, and fails if it panics.
     survives(&[JOURNALS[0], JOURNALS[1], &plans[0], &plans[1]], |text| {
         let _ = journal::decode(text);
         let _ = Plan::from_json(text);

@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn quotes_empty_arguments_and_special_characters() {
         assert_eq!(quote(""), "''");
-        assert_eq!(quote("a=b"), "'a=b'");
+        assert_eq!(quote("a=b"), "'a=b'", "a shell could take it for an assignment");
         assert_eq!(quote("it's"), r"'it'\''s'");
         assert_eq!(quote("--store=/a b"), "'--store=/a b'");
         assert_eq!(quote("~"), "'~'");

@@ -217,6 +217,7 @@ fn a_fulfilled_request_resolves_to_no_change() {
 fn informational_findings_match_the_snapshot() {
     let mut cluster = Cluster::new(5);
     cluster.remove(5);
+    // This adds the note `ts-dead-rebalance-off`.
     cluster.set("kv.allocator.ts_store_dead_rebalance.enabled", "false");
     let out = cluster.assess(scale_out(&[4, 5]));
 
@@ -232,15 +233,16 @@ fn informational_findings_match_the_snapshot() {
             a.findings.iter().filter(|f| f.severity == Severity::Info).map(ToString::to_string).collect();
         lines.join("\n")
     };
-    let text = format!(
-        "-- scale-out of a member and of a removed node's host\n{}\n-- scale-in from 5 to 4\n{}\n-- single-replica scale-out\n{}\n-- replace on V3.1.0\n{}",
-        info_text(&out),
-        info_text(&Cluster::new(5).assess(scale_in(&[5]))),
-        info_text(&single.assess(scale_out(&[4]))),
-        info_text(&old.assess(replace(&[5], &[6])))
-    );
+    let sections = [
+        ("scale-out of a member and of a removed node's host", out),
+        ("scale-in from 5 to 4", Cluster::new(5).assess(scale_in(&[5]))),
+        ("single-replica scale-out", single.assess(scale_out(&[4]))),
+        ("replace on V3.1.0", old.assess(replace(&[5], &[6]))),
+    ];
+    let text =
+        sections.map(|(title, assessment)| format!("-- {title}\n{}", info_text(&assessment))).join("\n");
 
-    assert!(!single.assess(scale_out(&[4])).refused());
+    assert!(!single.assess(scale_out(&[4])).refused(), "a single-replica cluster may grow");
     insta::with_settings!({ prepend_module_to_snapshot => false, snapshot_path => "snapshots/assess", omit_expression => true }, {
         insta::assert_snapshot!("information", text);
     });
@@ -1579,8 +1581,11 @@ fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
         let mut cluster = Cluster::new(5);
         for node in [2, 3] {
             let row = cluster.node_row(node);
-            row.address = Some(Address::new(format!("{host}:2625{node}")));
-            row.locality = locality.map(Into::into).or(row.locality.take());
+            let own_port = 26250 + node;
+            row.address = Some(Address::new(format!("{host}:{own_port}")));
+            if let Some(shared) = locality {
+                row.locality = Some(shared.into());
+            }
         }
         cluster.assess(scale_in(&[5])).findings.iter().any(|finding| finding.check == "locality-machine")
     };

@@ -35,10 +35,11 @@ fn ranges_are_healthy_with_one_or_two_stores_per_node() {
 #[test]
 fn replicas_on_every_store_of_a_dead_node_count_as_dead() {
     let mut cluster = Cluster::with_stores_per_node(5, 2);
-    // Keep one range, which needs five replicas. Store 131 is the second store of node 3.
+    let second_store_of_node_3 = StoreId(131);
+    // Keep one range, which needs five replicas.
     cluster.ranges.truncate(1);
     cluster.ranges[0].replicas =
-        vec![first_store(1), first_store(2), StoreId(131), first_store(4), first_store(5)];
+        vec![first_store(1), first_store(2), second_store_of_node_3, first_store(4), first_store(5)];
 
     cluster.kill(3);
     let found = health_for_members(&cluster, 5);
@@ -80,30 +81,34 @@ fn ranges_on_ignored_stores_are_checked_only_for_quorum() {
 
 #[test]
 fn missing_facts_never_count_as_healthy() {
+    let members = 4;
+    let no_ignored_stores = BTreeSet::new();
+
     // The server's time is taken from the answer to the liveness query.
     for (query, missing_fact) in [("Ranges", "ranges"), ("Zones", "zones"), ("Liveness", "time")] {
         let mut cluster = Cluster::new(4);
         cluster.fail_query(query, "timed out");
-        let found = range_health(&cluster.observe(), 4, &BTreeSet::new());
+        let found = range_health(&cluster.observe(), members, &no_ignored_stores);
         let why = found.why_unknown().unwrap();
         assert!(why.contains(missing_fact) && why.contains("timed out"), "{why}");
     }
 
     let mut no_ranges = Cluster::new(4);
     no_ranges.ranges.clear();
-    assert!(range_health(&no_ranges.observe(), 4, &BTreeSet::new()).why_unknown().is_some());
+    assert!(range_health(&no_ranges.observe(), members, &no_ignored_stores).why_unknown().is_some());
 
     // A range is `unmapped` if the node of one of its replicas, or that node's liveness, is unknown.
     let mut no_stores = Cluster::new(4);
     no_stores.fail_query("Stores", "timed out");
-    let found = health_for_members(&no_stores, 4);
+    let found = health_for_members(&no_stores, members);
     assert_eq!(found.unmapped.len(), found.total, "no store is known");
     assert!(!found.is_good());
 
     let mut no_expiration = Cluster::new(4);
     no_expiration.liveness_row(2).expiration = None;
-    let found = health_for_members(&no_expiration, 4);
-    assert!(!found.unmapped.is_empty() && found.unavailable.is_empty());
+    let found = health_for_members(&no_expiration, members);
+    assert!(!found.unmapped.is_empty());
+    assert!(found.unavailable.is_empty(), "unknown does not mean down");
 }
 
 #[test]
@@ -160,19 +165,14 @@ fn replicas_on_a_replaced_disk_count_as_lost() {
     cluster.stores.iter_mut().find(|store| store.store_id == lost).unwrap().store_id = StoreId(200);
 
     let found = health_for_members(&cluster, 4);
-    assert!(replicas > 0 && found.unmapped.is_empty(), "{found:?}");
+    assert!(replicas > 0, "the old disk must have held something");
+    assert!(found.unmapped.is_empty(), "its replicas are lost, not of an unknown node: {found:?}");
     assert_eq!(found.under_replicated.len(), replicas);
 
-    let refusal = cluster
-        .assess(scale_in(&[4]))
-        .refusals()
-        .find(|f| f.check == "ranges-replicated")
-        .unwrap()
-        .to_string();
-    assert!(
-        refusal.contains("s141 is lost") && refusal.contains("server.time_until_store_dead"),
-        "{refusal}"
-    );
+    let assessment = cluster.assess(scale_in(&[4]));
+    let refusal = assessment.refusals().find(|f| f.check == "ranges-replicated").unwrap().to_string();
+    assert!(refusal.contains("s141 is lost"), "{refusal}");
+    assert!(refusal.contains("server.time_until_store_dead"), "{refusal}");
 
     // Now the stores of node 1 are unknown. Store 141 may be one of them, so its replicas no longer count as
     // lost.
@@ -197,33 +197,35 @@ fn refuses_a_batch_that_may_hold_all_replicas_of_a_shrinking_range() {
     assert_eq!(advice_for_shrinking(12, 4, None).unwrap(), "remove 7 nodes at a time (--batch 7)");
     // Four nodes cannot hold all five replicas.
     assert_eq!(advice_for_shrinking(8, 3, None).unwrap(), "remove 4 nodes at a time (--batch 4)");
-    // In these cases, five members remain, or the batch that crosses the limit has at most four nodes.
-    for (members, remaining, batch) in [(12, 4, Some(7)), (12, 4, Some(4)), (12, 5, None), (7, 3, None)] {
-        assert_eq!(advice_for_shrinking(members, remaining, batch), None, "{members} to {remaining}");
-    }
+
+    assert_eq!(advice_for_shrinking(12, 4, Some(7)), None, "the last batch has one node");
+    assert_eq!(advice_for_shrinking(12, 4, Some(4)), None, "each batch has four nodes");
+    assert_eq!(advice_for_shrinking(12, 5, None), None, "no range shrinks with five members");
+    assert_eq!(advice_for_shrinking(7, 3, None), None, "only four nodes leave");
 }
 
-/// `note-rebalance` says that KWDB refuses a manual rebalance for a while after a node is removed.
-/// `drained-schedules` warns of a node that is drained and then left running.
 #[test]
 fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
     let cluster = Cluster::new(4);
-    for (finish, drain, expected) in [
-        (Finish::Stop, true, &["note-rebalance"][..]),
-        (Finish::LeaveDrained, true, &["drained-schedules"]),
-        (Finish::LeaveDrained, false, &[]),
-    ] {
+    let side_effects = |finish, drain| {
         let mut request = cluster.request(scale_in(&[4]));
         request.options.finish = finish;
         request.options.drain = drain;
 
         let found = assess(&cluster.observe(), &request, &Policy::default()).findings;
-        let names = found
-            .iter()
-            .map(|f| f.check.as_str())
-            .filter(|name| ["note-rebalance", "drained-schedules"].contains(name));
-        assert_eq!(Vec::from_iter(names), expected, "{finish:?}");
-    }
+        let checks = found.into_iter().map(|f| f.check);
+        Vec::from_iter(checks.filter(|check| check == "note-rebalance" || check == "drained-schedules"))
+    };
+    let (with_drain, without_drain) = (true, false);
+
+    // After a node is stopped, KWDB refuses a manual rebalance for a while.
+    assert_eq!(side_effects(Finish::Stop, with_drain), ["note-rebalance"]);
+
+    // Despite its name, this only leaves the node running. The drain is a separate option.
+    let leave_running = Finish::LeaveDrained;
+    // A drained node still fires SQL schedules, but cannot run them.
+    assert_eq!(side_effects(leave_running, with_drain), ["drained-schedules"]);
+    assert!(side_effects(leave_running, without_drain).is_empty());
 }
 
 /// A `Fingerprint` has the facts that a plan depends on. `drift` lists the changes since then that invalidate

@@ -171,6 +171,15 @@ mod tests {
         store
     }
 
+    /// Whether `dir` has the file that `create_store` wrote.
+    fn has_store_data(dir: &Path) -> bool {
+        dir.join("kwbase.start_mode").is_file()
+    }
+
+    fn entry_count(dir: &Path) -> usize {
+        fs::read_dir(dir).unwrap().count()
+    }
+
     #[test]
     #[ignore = "needs root"]
     fn a_store_is_moved_and_an_empty_one_takes_its_place() {
@@ -185,8 +194,8 @@ mod tests {
         let report = clear(&host(&[&a]), &consent).unwrap();
 
         assert!(report.contains("was moved to"), "{report}");
-        assert!(aside.join("kwbase.start_mode").is_file());
-        assert_eq!(fs::read_dir(&a).unwrap().count(), 0);
+        assert!(has_store_data(&aside));
+        assert_eq!(entry_count(&a), 0);
         // The new directory has the mode that `create_store` gave the old one.
         assert_eq!(fs::metadata(&a).unwrap().permissions().mode() & 0o777, 0o750);
         assert!(!Path::new("canary").exists() && !dir.join("canary").exists());
@@ -200,7 +209,7 @@ mod tests {
         // A rerun recovers from a crash between the move and the `mkdir`.
         fs::remove_dir_all(&a).unwrap();
         clear(&host(&[&a]), &consent).unwrap();
-        assert!(a.is_dir() && aside.join("kwbase.start_mode").is_file());
+        assert!(a.is_dir() && has_store_data(&aside));
     }
 
     #[test]
@@ -215,8 +224,9 @@ mod tests {
 
         clear(&host(&[&a, &b]), &[to_delete(&a), to_delete(&b)]).unwrap();
 
-        assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
-        assert!(other.join("kwbase.start_mode").is_file(), "a link is deleted, not what it leads to");
+        assert_eq!(entry_count(&a), 0);
+        assert_eq!(entry_count(&b), 0);
+        assert!(has_store_data(&other), "a link is deleted, not what it leads to");
 
         // Deleting may be repeated.
         let summary = clear(&host(&[&a]), &[to_delete(&a)]).unwrap();
@@ -227,17 +237,20 @@ mod tests {
     #[ignore = "needs root"]
     fn lost_and_found_is_not_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        let a = create_store(&dir.path().canonicalize().unwrap(), "a [*]");
+        let name_like_a_glob = "a [*]";
+        let a = create_store(&dir.path().canonicalize().unwrap(), name_like_a_glob);
         fs::create_dir_all(a.join("logs/lost+found/deep")).unwrap();
         let consent = [to_delete(&a)];
+
+        // The file system's own lost+found is created last, so that the consent does not list it.
         fs::create_dir_all(a.join("lost+found/#12")).unwrap();
         fs::write(a.join("lost+found/#13"), "recovered").unwrap();
 
         clear(&host(&[&a]), &consent).unwrap();
 
         // Only the lost+found at the top stays, with its content. The one in logs is deleted.
-        assert_eq!(fs::read_dir(&a).unwrap().count(), 1);
-        assert_eq!(fs::read_dir(a.join("lost+found")).unwrap().count(), 2);
+        assert_eq!(entry_count(&a), 1);
+        assert_eq!(entry_count(&a.join("lost+found")), 2);
     }
 
     #[test]
@@ -250,9 +263,12 @@ mod tests {
 
         let link = dir.join("link");
         std::os::unix::fs::symlink(&b, &link).unwrap();
+
+        // This path is no link itself, but reaches `b` through one.
         fs::create_dir(dir.join("sub")).unwrap();
         std::os::unix::fs::symlink(&dir, dir.join("sub/up")).unwrap();
         let detour = dir.join("sub/up/b");
+
         let file = dir.join("file");
         fs::write(&file, "x").unwrap();
 
@@ -265,7 +281,7 @@ mod tests {
             let consent = [old_directory(&a, Some(&dir.join("a.aside"))), to_delete(bad)];
             let error = clear(&host(&[&a, bad]), &consent).unwrap_err();
             assert!(error.contains(why) && error.starts_with("host n5"), "{error}");
-            assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
+            assert!(has_store_data(&a) && has_store_data(&b));
         }
 
         // A directory that the host's configuration lacks is refused too.
@@ -297,14 +313,15 @@ mod tests {
                 let error = done.unwrap_err();
                 let expected = format!("something is mounted at {}; unmount it first", at.display());
                 assert!(error.contains(&expected), "{error}");
-                assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
+                assert!(has_store_data(&a) && has_store_data(&b));
             }
         }
 
         // A mount point in another directory is no obstacle, even if the store's name begins with its name.
         let unrelated = create_store(&dir, "b");
         clear_after_mounting(&mount(&unrelated), &host(&[&a, &b]), &consent(None)).unwrap().unwrap();
-        assert!(fs::read_dir(&a).unwrap().count() == 0 && fs::read_dir(&b).unwrap().count() == 0);
+        assert_eq!(entry_count(&a), 0);
+        assert_eq!(entry_count(&b), 0);
     }
 
     #[test]
@@ -319,17 +336,19 @@ mod tests {
         let a = create_store(&dir, "a");
         let b = create_store(&dir, "b c");
         let bind = format!("mount --bind '{0}' '{0}'", b.display());
-        let consent = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
+        let move_b = [to_delete(&a), old_directory(&b, Some(&aside))];
 
-        let Some(moved) = clear_after_mounting(&bind, &host(&[&a, &b]), &consent(Some(&aside))) else {
+        let Some(moved) = clear_after_mounting(&bind, &host(&[&a, &b]), &move_b) else {
+            // This machine cannot create a mount namespace.
             return;
         };
         let error = moved.unwrap_err();
         assert!(error.contains("is a mount point and cannot be moved"), "{error}");
-        assert!(a.join("kwbase.start_mode").is_file());
+        assert!(has_store_data(&a), "the refusal also spares the other store");
 
-        clear_after_mounting(&bind, &host(&[&a, &b]), &consent(None)).unwrap().unwrap();
-        assert_eq!(fs::read_dir(&b).unwrap().count(), 0);
+        let empty_b = [to_delete(&a), to_delete(&b)];
+        clear_after_mounting(&bind, &host(&[&a, &b]), &empty_b).unwrap().unwrap();
+        assert_eq!(entry_count(&b), 0);
     }
 
     #[test]
@@ -347,7 +366,7 @@ mod tests {
             fs::write(a.join("precious.doc"), "x").unwrap();
             let error = clear(&host(&[&a]), &consent).unwrap_err();
             assert!(error.contains("does not hold what the consent was given for"), "{error}");
-            assert!(a.join("precious.doc").is_file() && a.join("kwbase.start_mode").is_file());
+            assert!(a.join("precious.doc").is_file() && has_store_data(&a));
             fs::remove_file(a.join("precious.doc")).unwrap();
         }
     }
@@ -367,7 +386,7 @@ mod tests {
 
             assert!(clear(&host(&[&a, &b]), &consent).is_err());
 
-            assert!(a.join("kwbase.start_mode").is_file() && b.join("new").is_file());
+            assert!(has_store_data(&a) && b.join("new").is_file());
             fs::remove_file(b.join("new")).unwrap();
         }
     }
@@ -397,8 +416,9 @@ mod tests {
         let open = |path: &Path| fs::File::options().create(true).append(true).open(path).unwrap();
         let assert_refused = |result: Result<String, String>| {
             let error = result.unwrap_err();
-            assert!(error.contains(&format!("process {} (", std::process::id())), "{error}");
-            assert!(a.join("kwbase.start_mode").is_file() && b.join("kwbase.start_mode").is_file());
+            let names_this_process = error.contains(&format!("process {} (", std::process::id()));
+            assert!(names_this_process, "{error}");
+            assert!(has_store_data(&a) && has_store_data(&b));
         };
 
         // A lock on one store blocks both, in either order.
@@ -414,7 +434,7 @@ mod tests {
         drop(log);
 
         clear_both(&a, &b).unwrap();
-        assert_eq!(fs::read_dir(&b).unwrap().count(), 0);
+        assert_eq!(entry_count(&b), 0);
     }
 
     #[test]
@@ -425,11 +445,14 @@ mod tests {
 
         // Covering process 1 makes /proc look as if `hidepid` hid the processes of other users.
         let hide = "mount -t tmpfs none /proc/1";
-        let Some(done) = clear_after_mounting(hide, &host(&[&a]), &[to_delete(&a)]) else { return };
+        let Some(done) = clear_after_mounting(hide, &host(&[&a]), &[to_delete(&a)]) else {
+            // This machine cannot create a mount namespace.
+            return;
+        };
 
         let error = done.unwrap_err();
         assert!(error.contains("cannot determine if a process uses the old data: /proc hides"), "{error}");
-        assert!(a.join("kwbase.start_mode").is_file());
+        assert!(has_store_data(&a));
     }
 
     #[test]
@@ -443,13 +466,20 @@ mod tests {
         };
 
         // Each item ends with NUL. `C` reports a change, `F` a failure, and `E` the end of the reply.
-        for (stdout, code) in [("", 0), ("C/d/a was moved", 0), ("C/d/a\0", 0), ("E", 1)] {
-            assert!(read_summary(&host, &output(stdout, code)).is_err(), "{stdout}");
+        for (case, stdout, exit_code) in [
+            ("no reply", "", 0),
+            ("cut within an item", "C/d/a was moved", 0),
+            ("cut before the end", "C/d/a\0", 0),
+            ("cut before the last NUL, by a failure", "E", 1),
+        ] {
+            assert!(read_summary(&host, &output(stdout, exit_code)).is_err(), "{case}");
         }
 
         // A failure also names what was changed before it.
-        let error = read_summary(&host, &output("Cone\0Ftwo\0", 1)).unwrap_err().to_string();
-        assert_eq!(error, "host n5: two: no space (before that one)");
+        let (change, failure) = ("one", "two");
+        let reply = format!("C{change}\0F{failure}\0");
+        let error = read_summary(&host, &output(&reply, 1)).unwrap_err().to_string();
+        assert_eq!(error, format!("host n5: {failure}: no space (before that {change})"));
     }
 
     #[test]

@@ -186,6 +186,8 @@ mod tests {
         read_is_running(host, &node, &text)
     }
 
+    /// The item which says that the host has a table of listening sockets. Each socket is a further item.
+    const SOCKETS_READABLE: &str = "T";
     const NODE_PROCESS: &str = "Knodes ==> /proc/17/cmdline <==\n/k/kwbase\nstart\n--store\npath=/d/5/";
 
     /// The node is at 10.0.0.5:26257 with the store /d/5. `NODE_PROCESS` is a process with that store.
@@ -193,20 +195,22 @@ mod tests {
     fn a_running_node_is_recognised_by_its_store_or_its_port() {
         let host = host();
 
-        // `T` says that the host has a table of listening sockets.
-        assert_eq!(is_running(&host, &[]), None, "a machine without such a table");
-        assert_eq!(is_running(&host, &["T"]), Some(false));
+        assert_eq!(is_running(&host, &[]), None, "a machine without a table of sockets");
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE]), Some(false));
 
         // A process counts only if it has the node's store.
         assert_eq!(is_running(&host, &[NODE_PROCESS]), Some(true));
-        assert_eq!(is_running(&host, &[&NODE_PROCESS.replace("/d/5/", "/d/6"), "T"]), Some(false));
+        assert_eq!(
+            is_running(&host, &[&NODE_PROCESS.replace("/d/5/", "/d/6"), SOCKETS_READABLE]),
+            Some(false)
+        );
 
         // `L` is a listening socket, in the hexadecimal form of /proc/net/tcp.
         let own_socket = "L0500000A:6691"; // 10.0.0.5:26257
         let other_address = "L0600000A:6691"; // 10.0.0.6:26257
         let other_port = "L0500000A:1F90"; // 10.0.0.5:8080
-        assert_eq!(is_running(&host, &["T", own_socket]), Some(true));
-        assert_eq!(is_running(&host, &["T", other_address, other_port]), Some(false));
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, own_socket]), Some(true));
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, other_address, other_port]), Some(false));
     }
 
     #[cfg(target_os = "linux")]
@@ -236,9 +240,9 @@ mod tests {
     #[test]
     fn hidden_processes_are_an_error_without_other_evidence() {
         let mut host = host();
-        // Parses a reply with readable sockets (`T`), a /proc that hides processes, and further `items`.
+        // Parses a reply with readable sockets, a /proc that hides processes, and further `items`.
         let hidden = |host: &KwbaseHost, items: &[&str]| {
-            try_is_running(host, &[&["T", "Kproc-looked hidden"], items].concat())
+            try_is_running(host, &[&[SOCKETS_READABLE, "Kproc-looked hidden"], items].concat())
         };
         let asks_for_sudo = |host: &KwbaseHost| hidden(host, &[]).unwrap_err().to_string().contains("(sudo)");
         assert!(asks_for_sudo(&host));
@@ -263,24 +267,25 @@ mod tests {
     fn the_pid_of_the_unit_shows_if_the_node_runs() {
         let mut host = host();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
-        // `O` is the unit's answer. `T` alone is a readable table of sockets in which nothing listens.
+        // `O` is the unit's answer. No reply here has a listening socket.
         let unit_with_pid = |pid| format!("Okwdb-scale pid {pid}\nkwdb-scale command x\nkwdb-scale end");
+        let no_such_unit = "Okwdb-scale absent x\nkwdb-scale end";
 
-        assert_eq!(is_running(&host, &["T", &unit_with_pid(17)]), Some(true));
-        assert_eq!(is_running(&host, &["T", &unit_with_pid(0)]), Some(false));
-        assert_eq!(is_running(&host, &["T", "Okwdb-scale absent x\nkwdb-scale end"]), Some(false));
-        assert_eq!(is_running(&host, &["T", "O"]), None, "systemd gave no answer");
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, &unit_with_pid(17)]), Some(true));
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, &unit_with_pid(0)]), Some(false));
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, no_such_unit]), Some(false));
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, "O"]), None, "systemd gave no answer");
     }
 
-    /// The node is at 10.0.0.5:26257, and `NODE_PROCESS` is a process with the path of its store. `T` is a
-    /// table of sockets in which nothing listens.
+    /// The node is at 10.0.0.5:26257, and `NODE_PROCESS` is a process with the path of its store.
     #[test]
     fn containers_with_the_same_store_path_are_distinguished_by_address() {
         let mut host = host();
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
         assert_eq!(is_running(&host, &[NODE_PROCESS]), Some(true));
 
-        let runs_with_flag = |flag: &str| is_running(&host, &[&format!("{NODE_PROCESS}\n{flag}"), "T"]);
+        let runs_with_flag =
+            |flag: &str| is_running(&host, &[&format!("{NODE_PROCESS}\n{flag}"), SOCKETS_READABLE]);
         assert_eq!(runs_with_flag("--advertise-addr=10.0.0.5"), Some(true));
         assert_eq!(runs_with_flag("--listen-addr=0.0.0.0:26257"), Some(true));
         // This is another container's node. The result is inconclusive, so the caller tries the port.

@@ -199,10 +199,16 @@ mod tests {
         };
 
         // Each item ends with NUL. `P` is a process, `U` an unusable /proc, and `E` the end of the reply.
-        for (stdout, code) in [("", 0), ("P17\0", 0), ("E\0", 1), ("U\0E\0", 0)] {
-            assert!(read_pids(&host, &output(stdout, code), |_| true).is_err(), "{stdout:?}");
+        for (case, stdout, exit_code) in [
+            ("no reply", "", 0),
+            ("cut before the end", "P17\0", 0),
+            ("the script failed", "E\0", 1),
+            ("/proc is unusable", "U\0E\0", 0),
+        ] {
+            assert!(read_pids(&host, &output(stdout, exit_code), |_| true).is_err(), "{case}");
         }
 
+        // A complete reply is filtered by the command line, which follows the pid: process 4 runs `sh`.
         let two_processes = output("P17\0P4\nsh\0E\0", 0);
         assert_eq!(read_pids(&host, &two_processes, |_| true).unwrap(), [17, 4]);
         assert_eq!(read_pids(&host, &two_processes, |words| words == ["sh"]).unwrap(), [4]);

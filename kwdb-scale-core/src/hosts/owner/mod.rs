@@ -288,6 +288,26 @@ mod tests {
         Owner::Systemd { unit: "kaiwudb".into() }
     }
 
+    /// Checks that `command` starts the node of `host`. The command of a container is JSON. Any other is that
+    /// of a unit whose variables are unknown.
+    fn check_command(host: &KwbaseHost, command: &str) -> Result<(), PortError> {
+        let launch = if command.starts_with('"') {
+            Launch::of_container(command)
+        } else {
+            Launch::of_unit(command, Err(String::new()))
+        };
+        let line = StartLine::from_command(&launch.words);
+        check_start_line(host, &StartMode::MultiReplica, line.as_ref(), &Setup::default())
+    }
+
+    fn wait_until_locked(file: &std::path::Path) {
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
+        let is_locked = || std::fs::File::open(file).unwrap().try_lock().is_err();
+        while !is_locked() {
+            assert!(std::time::Instant::now() < deadline);
+        }
+    }
+
     #[test]
     fn a_process_is_found_by_the_lock_of_its_store() {
         use std::process::{Child, Command, Stdio};
@@ -331,19 +351,16 @@ mod tests {
         assert_eq!(find_pid(), "0");
         end(named);
 
-        // Both commands hold the lock, but only the first has `start` as its first argument.
-        for (words, is_node) in [(&["start"][..], true), (&["-x", "start"], false)] {
-            let holder = spawn_lock_holder(words);
-            let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
-            let holds = || std::fs::File::open(store.join("LOCK")).unwrap().try_lock().is_err();
-            while !holds() {
-                assert!(std::time::Instant::now() < until);
-            }
+        let node = spawn_lock_holder(&["start"]);
+        wait_until_locked(&store.join("LOCK"));
+        assert_eq!(find_pid(), node.id().to_string());
+        end(node);
 
-            let wanted = if is_node { holder.id().to_string() } else { "0".to_owned() };
-            assert_eq!(find_pid(), wanted);
-            end(holder);
-        }
+        // This process holds the lock too, but `start` is not its first argument.
+        let other_holder = spawn_lock_holder(&["-x", "start"]);
+        wait_until_locked(&store.join("LOCK"));
+        assert_eq!(find_pid(), "0");
+        end(other_holder);
     }
 
     #[test]
@@ -381,21 +398,7 @@ mod tests {
         host.stores = vec![StoreSpec::new("/d/")];
         host.ts_store = vec!["/ts".into()];
 
-        // The command of a container is JSON. Any other is that of a unit whose variables are unknown.
-        let fits = |host: &KwbaseHost, command: &str| {
-            let launch = if command.starts_with('"') {
-                Launch::of_container(command)
-            } else {
-                Launch::of_unit(command, Err(String::new()))
-            };
-            check_start_line(
-                host,
-                &StartMode::MultiReplica,
-                StartLine::from_command(&launch.words).as_ref(),
-                &Setup::default(),
-            )
-        };
-        let check = |command: &str| fits(&host, command);
+        let check = |command: &str| check_command(&host, command);
 
         // Each of these spellings starts the configured node, and is accepted.
         for exec in [
@@ -412,7 +415,7 @@ mod tests {
         placed.locality = Some("region=a,zone=b".into());
         let check_placed = |flags: &str| {
             let command = format!("kwbase start --insecure --store=/d -j a:1 {flags}");
-            fits(&placed, &command)
+            check_command(&placed, &command)
         };
 
         // An unexpanded variable may contain the flag.
@@ -426,6 +429,7 @@ mod tests {
                 "--locality=region=zzz",
                 "has --locality=region=zzz, but the host is configured with region=a,zone=b",
             ),
+            // A variable does not excuse a wrong flag. The message goes on as in the case above.
             ("$MORE --locality=region=a", "has --locality=region=a,"),
         ] {
             let error = check_placed(flags).unwrap_err();
@@ -442,12 +446,14 @@ mod tests {
             ("kwbase start --store=/d -j a:1", "without --insecure"),
             ("kwbase start --insecure -j a:1", "has no --store"),
             ("kwbase start --insecure -s /e -j a:1", "has --store=/e"),
+            // /ts is configured for time-series data, not as a store.
             ("kwbase start --insecure -s /d -s /ts -j a:1", "has --store=/ts"),
             ("kwbase start --insecure -s /d -j [::]:26257", "--join=[::]:26257, where no member is alive"),
             (
                 "kwbase start --insecure -s /d --listen-addr=10.0.0.9:26257 -j a:1",
                 "advertises 10.0.0.9:26257",
             ),
+            // The node would join only its own addresses.
             (
                 "{ argv[]=/k/kwbase start --insecure -s /d --join 10.0.0.4:26257 --join=0.0.0.0:26257 ; }",
                 "--join=10.0.0.4:26257,0.0.0.0:26257",

@@ -233,6 +233,6 @@ mod tests {
         assert_eq!(found.addresses, ["10.0.0.2", "10.0.0.3"]);
         assert_eq!((found.ssh_port, found.ssh_user.as_deref()), (Some(22), Some("root")));
         assert_eq!(peers("\n").unwrap().addresses, Vec::<String>::new());
-        assert!(peers("a\nport\n").is_err());
+        assert!(peers("a\nport\n").is_err(), "the SSH port is no number");
     }
 }

@@ -104,11 +104,18 @@ mod tests {
     }
 
     /// Asserts that this process is the only user, and returns its kind of use.
-    fn hold_of_this_process(found: &Fact<Vec<DirectoryUser>>) -> DirectoryHold {
+    fn expect_only_own_hold(found: &Fact<Vec<DirectoryUser>>) -> DirectoryHold {
         let [user] = &found.known().unwrap()[..] else { panic!("{found:?}") };
         assert_eq!(user.pid, std::process::id());
         assert_eq!(user.name, fs::read_to_string("/proc/self/comm").unwrap().trim_end());
         user.hold
+    }
+
+    fn is_on_overlayfs(path: &Path) -> bool {
+        let overlayfs_type = b"794c7630\n";
+        let file_system_type =
+            Command::new("stat").args(["-f", "-c", "%t"]).arg(path).output().unwrap().stdout;
+        file_system_type == overlayfs_type
     }
 
     fn open(path: &Path) -> File {
@@ -133,28 +140,29 @@ mod tests {
         let series_and_link = [&*series, &*link];
         assert_eq!(users_of(DIRECTLY, &series_and_link).unwrap(), Fact::Known(Vec::new()));
 
-        // kwbase takes a POSIX lock, and the simulated node a BSD lock.
+        // kwbase takes a POSIX lock.
         let lock = open(&store.join("LOCK"));
         fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
-        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
+        assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
         drop(lock);
 
+        // The simulated node takes a BSD lock.
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
-        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &[&store]).unwrap()), DirectoryHold::Lock);
-        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
+        assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &[&store]).unwrap()), DirectoryHold::Lock);
+        assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
 
         // In another mount namespace, the directory has another path.
         let bind = format!("mount --bind \"$0\" {}; \"$@\"", quote::quote(series.to_str().unwrap()));
         let through = ["unshare", "-rm", "sh", "-ec", &bind, store.to_str().unwrap()];
         if let Some(found) = users_of(&through, &[&series]) {
-            assert_eq!(hold_of_this_process(&found), DirectoryHold::Lock);
+            assert_eq!(expect_only_own_hold(&found), DirectoryHold::Lock);
         }
         drop(lock);
 
         // An open file counts without a lock.
         let log = open(&store.join("log"));
-        assert_eq!(hold_of_this_process(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::File);
+        assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::File);
 
         drop(log);
         assert_eq!(users_of(DIRECTLY, &series_and_link).unwrap(), Fact::Known(Vec::new()));
@@ -177,8 +185,8 @@ mod tests {
         let store = directory_with_data("a store");
         let series = directory_with_data("ts");
         let other = directory_with_data("other");
-        let within = directory_with_data("a store/within");
-        let below = directory_with_data("ts/db");
+        let in_store = directory_with_data("a store/within");
+        let in_series = directory_with_data("ts/db");
 
         // A fake node: a shell called kwbase that runs the file `start` and waits for input. It has no data
         // file open.
@@ -188,13 +196,15 @@ mod tests {
         node.args(["start", &format!("--store=path={},size=1GiB", store.display()), "--ts-store", "ts"]);
         let mut node = node.spawn().unwrap();
 
-        for used in [&store, &series, &within, &below, &dir] {
+        let parent_of_both = &dir;
+        for used in [&store, &series, &in_store, &in_series, parent_of_both] {
             let found = users_of(DIRECTLY, &[used]).unwrap();
             let [user] = &found.known().unwrap()[..] else { panic!("{used:?}: {found:?}") };
             assert_eq!((user.hold, user.pid), (DirectoryHold::Data, node.id()), "{used:?}");
         }
         assert_eq!(users_of(DIRECTLY, &[&other]).unwrap(), Fact::Known(Vec::new()));
 
+        // Closing its input ends the node.
         drop(node.stdin.take());
         node.wait().unwrap();
         assert_eq!(users_of(DIRECTLY, &[&store, &series]).unwrap(), Fact::Known(Vec::new()));
@@ -215,7 +225,7 @@ mod tests {
 
         // Root itself sees the open file.
         assert_eq!(
-            hold_of_this_process(&users_of(DIRECTLY, &[scratch.path()]).unwrap()),
+            expect_only_own_hold(&users_of(DIRECTLY, &[scratch.path()]).unwrap()),
             DirectoryHold::File
         );
     }
@@ -225,6 +235,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
         fs::create_dir(dir.join("d")).unwrap();
+        // An empty directory would count as unused.
         fs::write(dir.join("d/data"), "").unwrap();
         fs::write(dir.join("start"), "read -r line\n").unwrap();
 
@@ -232,7 +243,7 @@ mod tests {
             let words: Vec<&str> = ["kwbase", "start"].into_iter().chain(flag.split(' ')).collect();
             assert_eq!(Arguments::parse(&words).stores().collect::<Vec<_>>(), ["d"]);
 
-            // A shell called kwbase stands in for the node, and runs until its input is closed.
+            // A shell called kwbase stands in for the node. It runs the file `start` until its input ends.
             let mut node = Command::new("sh");
             node.arg0("kwbase").args(&words[1..]).current_dir(&dir).stdin(Stdio::piped());
             let mut node = node.spawn().unwrap();
@@ -240,11 +251,8 @@ mod tests {
             drop(node.stdin.take());
             node.wait().unwrap();
 
-            assert_eq!(
-                found.known().and_then(|users| users.first()).map(|u| u.pid),
-                Some(node.id()),
-                "{flag}"
-            );
+            let found_pid = found.known().and_then(|users| users.first()).map(|user| user.pid);
+            assert_eq!(found_pid, Some(node.id()), "{flag}");
         }
     }
 
@@ -267,25 +275,24 @@ mod tests {
         let script = format!("{SEES_ALL}{USERS}users \"$1\"");
         let all = at("all").display().to_string();
 
-        for name in ["old", "new"] {
-            // The shell that runs the search has the file open itself.
+        // The shell that runs the search has the file open itself.
+        let search_while_open = |file: &str| {
             let mut shell = Command::new("unshare");
-            shell
-                .args(["-m", "sh", "-ec", mount])
-                .arg(scratch.path())
-                .args([name, "sh", "-c", &script, "sh"]);
-            let output = shell.arg(places(&[], [&*all])).stdin(Stdio::null()).output();
-            let Some(output) = output.ok().filter(|o| o.status.success()) else {
+            shell.args(["-m", "sh", "-ec", mount]).arg(scratch.path()).arg(file);
+            shell.args(["sh", "-c", &script, "sh"]).arg(places(&[], [&*all]));
+            shell.stdin(Stdio::null()).output().ok().filter(|output| output.status.success())
+        };
+
+        for file in ["old", "new"] {
+            let Some(output) = search_while_open(file) else {
                 assert!(std::env::var_os("CI").is_none(), "an overlay cannot be mounted");
                 return println!("not run: an overlay cannot be mounted");
             };
 
             let found = read(String::from_utf8_lossy(&output.stdout).lines());
             let found = found.known().unwrap();
-            assert!(
-                !found.is_empty() && found.iter().all(|user| user.hold == DirectoryHold::File),
-                "{found:?}"
-            );
+            assert!(!found.is_empty(), "{file}");
+            assert!(found.iter().all(|user| user.hold == DirectoryHold::File), "{found:?}");
         }
     }
 
@@ -307,25 +314,18 @@ mod tests {
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
 
-        let overlayfs = b"794c7630\n";
         // On overlayfs the script assumes that no outside process exists, so skip this case there.
-        let file_system_type =
-            Command::new("stat").args(["-f", "-c", "%t"]).arg(&store).output().unwrap().stdout;
+        let on_overlayfs = is_on_overlayfs(&store);
         if let Some(found) = users_of(&in_pid_namespace, &[&store])
-            && file_system_type != overlayfs
+            && !on_overlayfs
         {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");
         }
 
         // The command that should enter the node's container, as `docker exec` does, fails.
-        let nowhere = places(&["sh".into(), "-c".into(), "exit 1".into()], ["/d"]);
-        assert!(
-            run_users_script(DIRECTLY, &nowhere)
-                .unwrap()
-                .why_unknown()
-                .unwrap()
-                .contains("cannot be looked at")
-        );
+        let in_broken_container = places(&["sh".into(), "-c".into(), "exit 1".into()], ["/d"]);
+        let found = run_users_script(DIRECTLY, &in_broken_container).unwrap();
+        assert!(found.why_unknown().unwrap().contains("cannot be looked at"));
 
         for malformed in ["", "node", "node x root kwbase", "no such thing"] {
             assert!(read([malformed]).known().is_none(), "{malformed}");

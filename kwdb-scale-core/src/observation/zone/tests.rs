@@ -172,12 +172,14 @@ fn maps_recorded_ranges_to_their_zones() {
     for range in observed_ranges() {
         let found = set.candidates(&range);
         let candidates = found.known().unwrap();
-        *by_target.entry(candidates.zones[0].target.clone()).or_default() += 1;
+        // Any further candidates are those of the table's indexes and partitions.
+        let base_zone = &candidates.zones[0];
+        *by_target.entry(base_zone.target.clone()).or_default() += 1;
     }
 
     // KWDB's own `system.replication_stats` counts 35 ranges for the database system. Two of them are listed
     // apart here, because their tables have a configuration of their own.
-    assert_eq!(by_target["DATABASE system"], 33);
+    assert_eq!(by_target["DATABASE system"], 35 - 2);
     assert_eq!(by_target["TABLE system.public.replication_stats"], 1);
     assert_eq!(by_target["TABLE system.public.replication_constraint_stats"], 1);
     assert_eq!(by_target["RANGE meta"], 1);
@@ -197,6 +199,7 @@ fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
         range_id: RangeId(60),
         kind: RangeKind::Relational,
         start_key: "/Table/79/1/\"a\"".into(),
+        // KWDB reports 0 for a relational range, so only the start key names the table.
         table_id: Some(0),
         database: Some("app".into()),
         table: Some("pt".into()),

@@ -342,7 +342,8 @@ mod tests {
 
     #[test]
     fn needed_replicas_match_kwdbs_allocator() {
-        // Factor 5 on 4 members needs 3 replicas, 7 on 6 needs 5, and 3 on 2 still needs 3.
+        // With enough members, the factor is needed. Otherwise it is the largest odd number up to the number
+        // of members, but at least 3.
         for (factor, members, wanted) in [
             (3, 3, 3),
             (3, 7, 3),
@@ -356,8 +357,8 @@ mod tests {
         ] {
             assert_eq!(needed_replicas(factor, members), wanted, "factor {factor}, members {members}");
         }
-        assert_eq!(needed_replicas(1, 0), 1);
-        assert_eq!(needed_replicas(4, 3), 3);
+        assert_eq!(needed_replicas(1, 0), 1, "never more than the factor");
+        assert_eq!(needed_replicas(4, 3), 3, "an even factor follows the same rule");
     }
 
     #[test]

@@ -67,7 +67,7 @@ fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() 
         Compose::parse(text).command(&Environment::from_file(unit_environment), container_file)[2].clone()
     };
     let container_file = Some("KAIWUDB_START_ARG=\"--cache=1\"");
-    let doubled = INSTALLERS.replace(" $KAI", " $$KAI");
+    let doubled = INSTALLERS.replace(" $KAIWUDB_START_ARG", " $$KAIWUDB_START_ARG");
 
     assert_eq!(first_flag(INSTALLERS, "", container_file), "--certs-dir=/kaiwudb/certs");
     assert_eq!(first_flag(INSTALLERS, "KAIWUDB_START_ARG=--cache=2", container_file), "--cache=2");
@@ -140,7 +140,8 @@ fn further_mounts_and_rights_are_understood_but_not_copied() {
     ] {
         assert_eq!(command_on_machine(&edited(old, new)), command_on_machine(INSTALLERS));
         let why = Compose::parse(&edited(old, new)).check_may_be_copied().unwrap_err();
-        assert!(why.contains(named) && !why.contains("secret"), "{new}: {why}");
+        assert!(why.contains(named), "{new}: {why}");
+        assert!(!why.contains("secret"), "the value of `logging` must not be quoted: {why}");
     }
 }
 
@@ -173,7 +174,8 @@ fn what_can_change_the_start_is_doubted_with_its_line() {
     ] {
         let compose = Compose::parse(&edited(old, new));
         for why in [compose.check_start_is_known().unwrap_err(), compose.check_may_be_copied().unwrap_err()] {
-            assert!(why.contains(named) && !why.contains("secret"), "{named}: {why}");
+            assert!(why.contains(named), "{named}: {why}");
+            assert!(!why.contains("secret"), "{named}: {why}");
         }
     }
 }
@@ -182,9 +184,13 @@ fn what_can_change_the_start_is_doubted_with_its_line() {
 /// MiB. So the word after `kwbase start` stays `$A`.
 #[test]
 fn a_command_that_would_expand_without_reason_keeps_its_variables() {
+    // Compose passes `$$` to the shell as `$`.
     let text = edited("$KAIWUDB_START_ARG", &"$$A ".repeat(1000));
-    let file = format!("A={}", "x".repeat(10_000));
-    assert_eq!(Compose::parse(&text).command(&Environment::default(), Some(&file))[2], "$A");
+    let env_file = format!("A={}", "x".repeat(10_000));
+
+    let command = Compose::parse(&text).command(&Environment::default(), Some(&env_file));
+
+    assert_eq!(command[2], "$A");
 }
 
 /// `edit` replaces one value in the text of a Compose file. It must fail unless parsing the result gives the
@@ -196,11 +202,12 @@ fn an_edit_that_would_read_otherwise_is_refused_with_its_line() {
     for mount in ["[/data:/kaiwudb/certs]", r#"["/d\x61ta:/kaiwudb/certs"]"#] {
         // Replace the whole list of volumes, which begins at line 18 and ends with `:/dev`.
         let (before, rest) = INSTALLERS.split_once("volumes:").unwrap();
-        let compose =
-            Compose::parse(&format!("{before}volumes: {mount}{}", rest.split_once(":/dev").unwrap().1));
-        let node = compose.mounts().next().unwrap().node;
+        let (_, after) = rest.split_once(":/dev").unwrap();
+        let compose = Compose::parse(&format!("{before}volumes: {mount}{after}"));
+        let yaml_item = compose.mounts().next().unwrap().node;
 
-        let why = compose.edit(node, |_| "/dev:/dev,/a:/kaiwudb/certs".to_owned()).unwrap_err();
+        let why = compose.edit(yaml_item, |_| "/dev:/dev,/a:/kaiwudb/certs".to_owned()).unwrap_err();
+        // The message goes on: "in a way that cannot be edited safely".
         assert!(why.contains(":18 is spelled"), "{why}");
     }
 }

@@ -179,8 +179,9 @@ fn damaged_certificates_refuse_a_new_host_and_warn_on_a_member() {
         let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
         request.options.certificates = Certificates::Issue;
         let found = assess(&scene.cluster.observe(), &request, &Policy::default()).findings;
-        if words.ends_with("no directory") {
-            // A file in place of the directory prevents installing the new certificates.
+        let is_file_in_place_of_directory = words.ends_with("no directory");
+        if is_file_in_place_of_directory {
+            // That prevents installing the new certificates.
             assert!(!found.iter().any(|f| f.check == "host-certificates-replaced"), "{found:#?}");
             let refusal = found.iter().find(|f| f.check == "host-certificates").unwrap();
             assert!(refusal.severity == Severity::Refuse && refusal.message.contains(words), "{refusal}");
@@ -248,12 +249,11 @@ fn reports_a_world_readable_ca_key() {
     scene.machine(1).authority_key = key_with_mode(Some(0o644));
     scene.assert_join_warns("ca-key-open", &["host h1: /srv/ca/ca.key (mode 644)"]);
 
-    for mode in [Some(0o640), None] {
+    let (readable_by_group, unknown) = (Some(0o640), None);
+    for mode in [readable_by_group, unknown] {
         scene.machine(1).authority_key = key_with_mode(mode);
-        assert!(
-            !checks_with(&scene.assess(scale_out(&[NEW_HOST])), Severity::Warn)
-                .contains(&"ca-key-open".to_owned())
-        );
+        let assessment = scene.assess(scale_out(&[NEW_HOST]));
+        assert!(!checks_with(&assessment, Severity::Warn).contains(&"ca-key-open".to_owned()));
     }
 }
 
@@ -261,6 +261,7 @@ fn reports_a_world_readable_ca_key() {
 fn host_with_the_only_ca_key_may_not_leave_until_another_has_a_copy() {
     let mut scene = Scene::secure();
     scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
+    // The cure is to copy the key to a remaining member, and adds that "copies elsewhere do not count".
     scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
@@ -272,7 +273,7 @@ fn host_with_the_only_ca_key_may_not_leave_until_another_has_a_copy() {
 
     scene.certs_dir(1).files.push(ca_key_with_checksum("a"));
     scene.assert_allows(scale_in(&[5]));
-    assert!(scene.assess(scale_in(&[1, 5])).refused(), "not both");
+    assert!(scene.assess(scale_in(&[1, 5])).refused(), "both copies would leave");
 }
 
 /// The leaving host 5 has the CA's key. It may leave if a copy is seen on the control host, which runs
@@ -287,6 +288,7 @@ fn a_copy_of_the_ca_key_counts_on_the_control_host_but_not_on_an_uninspected_mac
     scene.certs_dir(NEW_HOST).files.push(ca_key_with_checksum("a"));
     scene.assert_allows(scale_in(&[5]));
 
+    // Replace the control host and its copy with the mere claim.
     scene.certs_dir(NEW_HOST).files.pop();
     scene.cluster.inventory.control = None;
     scene.cluster.inventory.authority_elsewhere = true;
@@ -316,7 +318,7 @@ fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
 
     scene.certs_dir(1).files.last_mut().unwrap().size = 0;
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
-    assert!(!scene.assess(scale_in(&[1])).refused(), "an empty file is no key");
+    assert!(!scene.assess(scale_in(&[1])).refused(), "host 1 may leave, because its empty file is no key");
 
     // If the leaving host's key is unreadable, no copy can be verified.
     *scene.certs_dir(1).files.last_mut().unwrap() = ca_key_with_checksum("a");
@@ -329,7 +331,7 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
     let mut scene = Scene::secure();
     // The configuration names host 5 as the holder of the CA's key, but its inspection reports no key.
     scene.cluster.inventory.authority = Some(host(5));
-    assert!(!scene.assess(scale_in(&[5])).refused(), "it was looked at, and has none");
+    assert!(!scene.assess(scale_in(&[5])).refused(), "host 5 has no key to lose");
 
     // Now it has a key. A file with the same checksum on a remaining host counts as a copy.
     scene.machine(5).authority_key = configured_key(Fact::Known(Some("a".repeat(64))));
@@ -384,7 +386,7 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
 
     assert_refusal(&refusals_if_ca_is(Fact::unknown("no such file")), Some("no such file"));
     let elsewhere = inspected_ca(&mut Scene::secure());
-    assert_eq!(refusals_if_ca_is(Fact::Known(elsewhere)), [""; 0], "it was found on h1");
+    assert_eq!(refusals_if_ca_is(Fact::Known(elsewhere)), Vec::<String>::new(), "it was found on h1");
 }
 
 /// KWDB's installer lists the cluster's machines in the file `NODE`. If only the leaving host has that file,
@@ -432,7 +434,7 @@ fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
         &["host h5 leaves", "the host's key is another one", "configure the location"],
     );
     assert!(severity_and_text(&scene, replace(&[5], &[NEW_HOST]), "ca-key-last").is_some());
-    assert_eq!(severity_and_text(&scene, scale_in(&[4]), "ca-key-last"), None, "that one was looked at");
+    assert_eq!(severity_and_text(&scene, scale_in(&[4]), "ca-key-last"), None, "host 4 was inspected");
 }
 
 #[test]
@@ -462,7 +464,7 @@ fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
     assert_eq!(last_key_finding(&scene), None);
 
     scene.machine(2).authority_key = None;
-    assert!(last_key_finding(&scene).is_some(), "it was looked at, and has none");
+    assert!(last_key_finding(&scene).is_some(), "host 2 was inspected, and has no key");
 
     // If host 2 cannot be inspected either, the configuration is believed.
     scene.cluster.hosts.insert(host(2), Fact::unknown("nobody answers"));
@@ -548,7 +550,7 @@ fn refusals_with_ca(
 #[test]
 fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
     let mut scene = Scene::secure();
-    for (mode, open) in [(Some(0o644), true), (Some(0o600), false), (None, false)] {
+    for (mode, warning_count) in [(Some(0o644), 1), (Some(0o600), 0), (None, 0)] {
         let mut facts = inspected_ca(&mut scene);
         facts.key_file =
             Some(AuthorityKeyFile { host: "operator".into(), path: "/safe/ca.key".into(), mode });
@@ -558,7 +560,7 @@ fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
 
         let warnings: Vec<&Finding> =
             assessment.findings.iter().filter(|f| f.check == "ca-key-open").collect();
-        assert_eq!(warnings.len(), usize::from(open), "{warnings:?}");
+        assert_eq!(warnings.len(), warning_count, "{warnings:?}");
         assert!(warnings.iter().all(|f| f.to_string().contains("host operator: /safe/ca.key (mode 644)")));
     }
 }
@@ -610,16 +612,23 @@ fn refuses_to_issue_certificates_if_no_ca_is_configured() {
 /// A CA normally needs 30 days left. For a repair, two hours are enough.
 #[test]
 fn only_a_repair_may_use_a_ca_that_expires_soon() {
-    for (is_repair, hours_left, expected) in
-        [(false, 240, Severity::Refuse), (true, 240, Severity::Warn), (true, 1, Severity::Refuse)]
-    {
+    enum Replacement {
+        Planned,
+        Repair,
+    }
+
+    for (replacement, hours_left, expected) in [
+        (Replacement::Planned, 10 * 24, Severity::Refuse),
+        (Replacement::Repair, 10 * 24, Severity::Warn),
+        (Replacement::Repair, 1, Severity::Refuse),
+    ] {
         let mut scene = Scene::secure();
         let mut facts = inspected_ca(&mut scene);
         facts.not_after = scene.cluster.now + SignedDuration::from_hours(hours_left);
 
         let mut request = scene.cluster.request(replace(&[5], &[NEW_HOST]));
         request.options.certificates = Certificates::Issue;
-        if is_repair {
+        if matches!(replacement, Replacement::Repair) {
             scene.cluster.kill(5);
             request.operation =
                 Goal::ReplaceGone { nodes: vec![NodeId(5).into()], hosts: vec![host(NEW_HOST)] };
@@ -644,6 +653,7 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
         (|f| f.can_sign = Fact::Known(false), Some("cannot be read on host h1")),
         (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), Some("its key does not match its certificate")),
         (|f| f.key = Some(Fact::unknown("the host has no openssl")), Some("the host has no openssl")),
+        // Another CA than the one that host h1 trusts.
         (|f| f.fingerprint = "ee".repeat(32), Some("host h1 trusts")),
         (
             |f| f.trusted = [("host h1".to_owned(), Fact::unknown("no route"))].into(),
@@ -682,7 +692,7 @@ fn a_ca_that_is_unknown_or_may_be_on_the_leaving_host_is_no_copy_of_the_key() {
     scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
     let request = || scene.cluster.request(scale_in(&[5]));
     let found = refusals_with_ca(&scene, Fact::unknown("no such file"), request(), "ca-key-last");
-    assert!(found.len() == 1 && found[0].contains("no such file"), "{found:?}");
+    assert_refusal(&found, Some("no such file"));
 
     // The CA's key file is on the leaving host, or may be the same file as that host's key.
     for (holder, path, words) in [
@@ -692,12 +702,14 @@ fn a_ca_that_is_unknown_or_may_be_on_the_leaving_host_is_no_copy_of_the_key() {
         let mut facts = inspected_ca(&mut Scene::secure());
         facts.key_file = Some(AuthorityKeyFile { host: holder, path: path.into(), mode: None });
         let found = refusals_with_ca(&scene, Fact::Known(facts), request(), "ca-key-last");
-        assert!(found.len() == 1 && found[0].contains(words), "{found:?}");
+        assert_refusal(&found, Some(words));
     }
 }
 
 #[test]
 fn warns_about_an_unusable_root_client_certificate() {
+    // Each case has a part of the warning. A wrong issuer reads "FILE was not issued by the CA of CA_FILE
+    // there, but by ISSUER".
     type Change = fn(&mut CertificateDirectory);
     let cases: [(Change, &str); 4] = [
         (|dir| certificate_of(dir, "client.root.crt").issuer = "CN=Else".into(), "but by CN=Else"),
@@ -724,7 +736,9 @@ fn warns_about_an_unusable_root_client_certificate() {
     for (change, words) in cases {
         let mut scene = Scene::secure();
         change(scene.certs_dir(NEW_HOST));
-        scene.assert_join_warns("host-credentials", &["h6", words, "client.root.key of the cluster's CA"]);
+        let file_to_provide = "client.root.key of the cluster's CA";
+        scene.assert_join_warns("host-credentials", &["h6", words, file_to_provide]);
+
         // There must be no second warning that the certificate expires soon.
         let found = scene.assess(scale_out(&[NEW_HOST]));
         assert!(!found.findings.iter().any(|f| f.check == "host-certificates-end"), "{words}");
@@ -736,14 +750,17 @@ fn warns_about_an_unusable_root_client_certificate() {
 #[test]
 fn repair_warns_to_keep_the_machine_of_the_ca_on() {
     let mut scene = Scene::secure();
-    for (gone, method, warns) in
-        [(1, Certificates::Issue, true), (2, Certificates::Issue, false), (1, Certificates::Present, false)]
-    {
+    let mut warns = |gone, method| {
         let goal = Goal::ReplaceGone { nodes: vec![host(gone).into()], hosts: vec![host(NEW_HOST)] };
         let mut request = scene.cluster.request(goal);
         request.options.certificates = method;
 
         let authority = Fact::Known(inspected_ca(&mut scene));
-        assert_eq!(assess_with_ca(&scene, authority, &request).verdicts().contains_key("gone-needed"), warns);
-    }
+        assess_with_ca(&scene, authority, &request).verdicts().contains_key("gone-needed")
+    };
+
+    let (ca_host, other_host) = (1, 2);
+    assert!(warns(ca_host, Certificates::Issue));
+    assert!(!warns(other_host, Certificates::Issue));
+    assert!(!warns(ca_host, Certificates::Present));
 }

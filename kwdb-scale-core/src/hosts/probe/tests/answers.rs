@@ -11,20 +11,15 @@ fn a_process_is_reported_with_its_unit_or_container() {
     let node =
         |pid: u32, store: &str| format!("==> /proc/{pid}/cmdline <==\nkwbase\nstart\n--store={store}\n");
     // Process 7 belongs to a unit, 8 to a container, and 9 to neither. `|` stands for the NUL after an item.
-    let text = format!(
-        "Knodes {}\n{}\n{}\n==> /dev/null <==|Kproc-looked yes|Kof-unit 7 kw.service|Kin-container 8 {id}|",
-        node(7, "/a"),
-        node(8, "/b"),
-        node(9, "/c")
-    );
+    // The probe also reads /dev/null, so that file names are printed even if there is only one node.
+    let nodes = [node(7, "/a"), node(8, "/b"), node(9, "/c"), "==> /dev/null <==".to_owned()].join("\n");
+    let text = format!("Knodes {nodes}|Kproc-looked yes|Kof-unit 7 kw.service|Kin-container 8 {id}|");
 
     let reply = SAMPLE_REPLY.replace("Kproc-looked yes|", &text).replace('|', "\0");
     let machine = parse_reply(&question(), &reply).machine;
 
-    let processes: Vec<_> = machine
-        .processes
-        .known()
-        .unwrap()
+    let reported = machine.processes.known().unwrap();
+    let processes: Vec<_> = reported
         .iter()
         .map(|p| (p.pid, p.stores.concat(), p.unit.as_deref(), p.container.as_deref()))
         .collect();
@@ -66,8 +61,10 @@ pub(super) fn question() -> Question {
 #[test]
 fn space_that_is_neither_used_nor_available_is_reserved() {
     let setup = parse_reply(&question(), &SAMPLE_REPLY.replace('|', "\0")).setup;
-    // The file system in the reply has 1000 KiB, of which 10 are used and 500 available.
-    assert_eq!(setup.reserved_bytes.get("/data x"), Some(&(490 * 1024)));
+
+    // The sample's file system, in KiB.
+    let (size, used, available) = (1000, 10, 500);
+    assert_eq!(setup.reserved_bytes.get("/data x"), Some(&((size - used - available) * 1024)));
 }
 
 /// The expected values are those of `SAMPLE_REPLY`, in which `|` stands for the NUL after an item.
@@ -76,7 +73,9 @@ fn a_complete_reply_is_parsed() {
     let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
     let trip = RoundTrip { sent: second(90), answered: second(92) };
 
-    let machine = read(&question(), &SAMPLE_REPLY.replace('|', "\0"), "", Some(trip)).machine;
+    let machine_in = |reply: &str| read(&question(), &reply.replace('|', "\0"), "", Some(trip)).machine;
+
+    let machine = machine_in(SAMPLE_REPLY);
 
     assert_eq!(machine.system.known().unwrap().to_string(), "debian 12 x86_64 kernel 6.1");
     assert_eq!(machine.installed.known().unwrap().as_ref().unwrap().start_mode, StartMode::MultiReplica);
@@ -91,7 +90,7 @@ fn a_complete_reply_is_parsed() {
     let space = machine.file_systems[0].space.known().unwrap();
     assert_eq!((space.source.as_str(), space.mount.as_str()), ("/dev/a b", "/data x"));
     // `df` has reported 1000 KiB, of which 500 are available.
-    assert_eq!((space.size, space.free), (1_024_000, 512_000));
+    assert_eq!((space.size, space.free), (1000 * 1024, 500 * 1024));
 
     assert_eq!(machine.limits.open_files, Fact::Known(Limit { soft: Some(1024), hard: None }));
     // The sample's hard limit for locked memory is malformed.
@@ -103,14 +102,15 @@ fn a_complete_reply_is_parsed() {
     assert_eq!(clock.offset, SignedDuration::from_millis(9_500));
     assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::from_millis(8_750));
 
-    // A reading without a fraction adds a second to the range.
-    let coarse = SAMPLE_REPLY.replace("100.25", "100.%N").replace("100.75", "100.").replace('|', "\0");
-    let clock = *read(&question(), &coarse, "", Some(trip)).machine.clock.known().unwrap();
+    // A `date` without nanoseconds prints `%N` or nothing. Whole seconds widen the round trip of 2 s to 3 s,
+    // and the uncertainty is half of that.
+    let whole_seconds = SAMPLE_REPLY.replace("100.25", "100.%N").replace("100.75", "100.");
+    let clock = *machine_in(&whole_seconds).clock.known().unwrap();
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(1_500));
 
-    // If the clock jumped between the readings, the offset is unknown.
-    let back = SAMPLE_REPLY.replace("100.25", "50.0").replace('|', "\0");
-    assert!(read(&question(), &back, "", Some(trip)).machine.clock.known().is_none());
+    // Readings that are 50 s apart do not fit into the round trip.
+    let clock_jumped = SAMPLE_REPLY.replace("100.25", "50.0");
+    assert!(machine_in(&clock_jumped).clock.known().is_none());
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn listen_addresses_that_the_machine_lacks_are_found() {
     assert_eq!(addresses, ["10.0.0.8", "127.0.0.0/8", "::1"]);
     assert_eq!(machine.cannot_bind(), [&Address::new("10.0.0.7:26257"), &Address::new("[::2]")]);
 
-    // Without an IPv4 address, the addresses are unknown.
+    // IPv4 addresses come from /proc/net/fib_trie. Without any, the addresses are unknown.
     let machine = read(ipv6);
     assert!(machine.cannot_bind().is_empty());
     assert!(machine.unknowns().contains(&"addresses: the host has no /proc/net/fib_trie".to_owned()));
@@ -204,11 +204,17 @@ proptest! {
 
 #[test]
 fn mutated_replies_cause_no_panic() {
+    // The second sample also reaches the parsers of units, containers and processes. `|` stands for NUL.
+    let unit = "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=active|Kunit MainPID=7|\
+        Kunit ExecStart={ argv[]=/k/kwbase start $A ; pid=7 }|Kunit LimitNOFILE=1024|\
+        Kenvironment-file A=-s d";
+    let container = r#"Kcontainer docker running kwdb "sh" ["-c","kwbase start $A"] ["A=-s d"]"#;
+    let process = "Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n--store=d\n|Kdirectory 7 /a";
     let running = SAMPLE_REPLY
-        .replace("Kunit-state denied", "Kunit-state there|Kunit LoadState=loaded|Kunit ActiveState=active|Kunit MainPID=7|\
-            Kunit ExecStart={ argv[]=/k/kwbase start $A ; pid=7 }|Kunit LimitNOFILE=1024|Kenvironment-file A=-s d")
-        .replace("Kcontainer-absent none", r#"Kcontainer docker running kwdb "sh" ["-c","kwbase start $A"] ["A=-s d"]"#)
-        .replace("Kproc-looked", "Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n--store=d\n|Kdirectory 7 /a|Kproc-looked");
+        .replace("Kunit-state denied", unit)
+        .replace("Kcontainer-absent none", container)
+        .replace("Kproc-looked", &format!("{process}|Kproc-looked"));
+
     let trip = RoundTrip { sent: jiff::Timestamp::UNIX_EPOCH, answered: jiff::Timestamp::UNIX_EPOCH };
     let question = Question { certs_dir: Some("/certs".into()), ..question() };
 

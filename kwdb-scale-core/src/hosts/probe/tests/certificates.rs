@@ -10,6 +10,7 @@ fn certificates_are_read_and_keys_are_not() {
         scratch.file(&format!("certs/{name}"), &fs::read_to_string(data.join(name)).unwrap(), 0o644);
     }
     scratch.file("certs/broken.crt", "-----BEGIN CERTIFICATE-----\n", 0o644);
+    // A line break in a name must not split the file's item in the reply.
     scratch.file("certs/odd name\nE.crt", "", 0o644);
     let secret = "KEYMATERIAL";
     scratch.file("certs/node.key", secret, 0o640);
@@ -37,24 +38,12 @@ fn certificates_are_read_and_keys_are_not() {
         assert!(found.machine.writable.iter().any(|w| w.directory == dir.path));
     }
 
-    // With a key for root, commands can log in. `key_pair` returns `false` if there is no openssl. The probe
-    // then checks only the header of a key.
-    let header_only_key = "-----BEGIN RSA PRIVATE KEY-----\nKEYMATERIAL\n";
-    if key_pair(&scratch, "made", "root") {
-        for end in ["crt", "key"] {
-            fs::rename(
-                scratch.path(&format!("made.{end}")),
-                scratch.path(&format!("certs/client.root.{end}")),
-            )
-            .unwrap();
-        }
-    } else {
-        scratch.file("certs/client.root.key", header_only_key, 0o600);
-    }
+    give_root_a_key(&scratch);
     let found = probe(&["sh"], &question, &scratch.0);
     assert_eq!(found.can_authenticate, Fact::Known(true), "{:?}", found.machine.certificates);
 
-    if key_pair(&scratch, "certs/client.root", "alice") {
+    let has_openssl = key_pair(&scratch, "certs/client.root", "alice");
+    if has_openssl {
         let found = probe(&["sh"], &question, &scratch.0);
         assert_eq!(found.can_authenticate, Fact::Known(false), "the certificate of another user");
         let damage = found.machine.certificates.known().unwrap().clone().unwrap().damage(&["client.root"]);
@@ -68,6 +57,20 @@ fn certificates_are_read_and_keys_are_not() {
     let found = probe(&["sh"], &question, &scratch.0);
     assert_eq!(found.machine.certificates, Fact::Known(None));
     assert_eq!(found.can_authenticate, Fact::Known(false));
+}
+
+/// Puts a key for root into `certs`, which the probe accepts as that of root's certificate.
+fn give_root_a_key(scratch: &Scratch) {
+    if key_pair(scratch, "made", "root") {
+        for extension in ["crt", "key"] {
+            let made = scratch.path(&format!("made.{extension}"));
+            fs::rename(made, scratch.path(&format!("certs/client.root.{extension}"))).unwrap();
+        }
+    } else {
+        // Without openssl, the probe checks only the header of a key.
+        let header_only_key = "-----BEGIN RSA PRIVATE KEY-----\nKEYMATERIAL\n";
+        scratch.file("certs/client.root.key", header_only_key, 0o600);
+    }
 }
 
 /// Generates a key and its certificate with openssl, so that none is kept in the source. Returns `false` if
@@ -103,7 +106,7 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
 
     for shell in shells() {
         let (dir, key) = inspect(&shell, &question);
-        assert_eq!(dir.damage(&["ca", "node"]), [""; 0], "{shell:?}");
+        assert_eq!(dir.damage(&["ca", "node"]), Vec::<String>::new(), "{shell:?}");
         for name in ["ca.crt", "node.crt"] {
             assert_eq!(dir.file(name).unwrap().key, Some(Fact::Known(KeyMatch::Fits)), "{shell:?} {name}");
         }
@@ -113,7 +116,7 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
         assert_eq!(dir.file("ca.key").unwrap().sha256, Some(Fact::Known(sum.clone())), "{shell:?}");
         assert_eq!(key.sha256, Fact::Known(Some(sum)), "{shell:?}");
         assert_eq!(key.mode, Some(dir.file("ca.key").unwrap().mode), "{shell:?}");
-        assert_eq!(dir.file("node.key").unwrap().sha256, None, "{shell:?}");
+        assert_eq!(dir.file("node.key").unwrap().sha256, None, "{shell:?}: only the CA's key gets a digest");
     }
 
     // Each case overwrites one file, and names a part of the damage that is reported.
@@ -125,19 +128,22 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
         ("ca.crt", "garbage".to_owned(), "ca.crt: this is not a PEM certificate"),
     ] {
         scratch.file(&format!("certs/{name}"), &text, 0o600);
-        let damage = inspect(&["sh"], &question).0.damage(&["ca", "node"]);
+        let (dir, _) = inspect(&["sh"], &question);
+        let damage = dir.damage(&["ca", "node"]);
         assert!(damage.iter().any(|line| line.contains(words)), "{words}: {damage:?}");
     }
 
     scratch.file("certs/ca.key", "", 0o600);
-    assert_eq!(inspect(&["sh"], &question).1.sha256, Fact::Known(None), "an empty file is no key");
+    let (_, empty_key) = inspect(&["sh"], &question);
+    assert_eq!(empty_key.sha256, Fact::Known(None), "an empty file is no key");
 
     question.authority_key = Some(scratch.file("elsewhere/ca.key", "x", 0o644));
-    assert_eq!(inspect(&["sh"], &question).1.mode, Some(0o644));
+    let (_, key_outside_certs) = inspect(&["sh"], &question);
+    assert_eq!(key_outside_certs.mode, Some(0o644));
 
     question.authority_key = Some(scratch.path("nowhere/ca.key"));
-    let none = inspect(&["sh"], &question).1;
-    assert_eq!((none.sha256, none.mode), (Fact::Known(None), None));
+    let (_, missing_key) = inspect(&["sh"], &question);
+    assert_eq!((missing_key.sha256, missing_key.mode), (Fact::Known(None), None));
 
     question.certs_dir = Some(scratch.file("file", "x", 0o600));
     let (dir, _) = inspect(&["sh"], &question);
@@ -157,11 +163,10 @@ fn temporary_files_of_certificates_are_leftovers() {
         let temp = format!("TMPDIR={}", scratch.dir("temp"));
         let wrapped: Vec<&str> = ["env", &temp].into_iter().chain(shell.iter().copied()).collect();
         let machine = probe(&wrapped, question, &scratch.0).machine;
-        let is_in_scratch = |l: &&Leftover| l.path.starts_with(scratch.0.to_str().unwrap());
-        let found = machine.leftovers.known().unwrap().iter().filter(is_in_scratch).cloned();
-        found
-            .map(|l| (l.path[scratch.0.to_str().unwrap().len() + 1..].to_owned(), l.mode))
-            .collect::<Vec<_>>()
+        let root = scratch.0.to_str().unwrap();
+        let relative = |path: &str| path[root.len() + "/".len()..].to_owned();
+        let in_scratch = machine.leftovers.known().unwrap().iter().filter(|l| l.path.starts_with(root));
+        in_scratch.map(|l| (relative(&l.path), l.mode)).collect::<Vec<_>>()
     };
 
     // A backup that is kept on purpose, and unrelated files, are not leftovers.
@@ -182,6 +187,7 @@ fn temporary_files_of_certificates_are_leftovers() {
         fs::set_permissions(scratch.path(dir), Permissions::from_mode(0o700)).unwrap();
     }
 
+    // Within each directory, only keys and archives are listed, so node.crt is not.
     let expected = [
         (new.clone(), 0o700),
         (format!("{new}/ca.key"), 0o644),
@@ -207,7 +213,8 @@ fn temporary_files_of_certificates_are_leftovers() {
     let leftovers_with = |more: &str| parse_reply(&question, &format!("{outer}{more}Z1\0")).machine.leftovers;
     let archive = "Kleft 644 root /tmp/kaiwudb_certs.tar.gz\0";
     assert!(leftovers_with(archive).known().unwrap().iter().any(|l| l.path == "/tmp/kaiwudb_certs.tar.gz"));
-    if !outer.contains("Kleft ") {
+    let this_machine_has_leftovers = outer.contains("Kleft ");
+    if !this_machine_has_leftovers {
         assert!(leftovers_with("").known().is_none());
     }
 }

@@ -136,6 +136,27 @@ fn parse_reply(question: &Question, stdout: &str) -> Report {
     read(question, stdout, "", None)
 }
 
+fn assert_addresses_are_those_of_this_machine(machine: &Machine, shell: &[&str]) {
+    let own = machine.addresses.known().unwrap();
+    let holds = |ip: &str| own.iter().any(|n| n.holds(ip.parse().unwrap()));
+    // All of 127.0.0.0/8 is local.
+    assert!(holds("127.0.0.1") && holds("127.9.8.7"), "{shell:?}: {own:?}");
+
+    // Each single address that is reported must be one that this machine can bind.
+    for one in own.iter().filter(|n| n.prefix == if n.ip.is_ipv4() { 32 } else { 128 }) {
+        // A link-local address cannot be bound without the name of its interface.
+        if !matches!(one.ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
+            std::net::TcpListener::bind((one.ip, 0)).unwrap_or_else(|e| panic!("{one}: {e}"));
+        }
+    }
+
+    // These addresses are reserved for documentation, so a machine normally lacks them.
+    for documented in ["203.0.113.77", "2001:db8::77"] {
+        let can_bind = std::net::TcpListener::bind((documented, 0)).is_ok();
+        assert_eq!(holds(documented), can_bind, "{shell:?}: {own:?}");
+    }
+}
+
 /// The scratch directory has a fake kwbase V3.2.1. The host is insecure, so it needs no certificates.
 #[test]
 fn the_probe_reports_the_basic_facts_of_this_machine() {
@@ -155,15 +176,13 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
         let content: Vec<_> = found.stores.iter().map(|s| s.content.known().unwrap()).collect();
         assert_eq!(content, [&StoreContent::Absent, &StoreContent::Empty], "{shell:?}");
         let asides = ["empty.node-4", "empty.node-5"].map(|name| scratch.path(name));
-        assert_eq!(
-            (found.stores[0].asides.len(), &found.stores[1].asides[..]),
-            (0, &asides[..]),
-            "{shell:?}"
-        );
+        assert!(found.stores[0].asides.is_empty(), "{shell:?}");
+        assert_eq!(found.stores[1].asides, asides, "{shell:?}");
         assert_eq!(found.can_authenticate, Fact::Known(true));
 
         let machine = found.machine;
-        assert!(!machine.user.known().unwrap().is_empty() && !machine.inside);
+        assert!(!machine.user.known().unwrap().is_empty());
+        assert!(!machine.inside, "no prefix leads into a container");
         assert_eq!(machine.certificates, Fact::Known(None));
         for file_system in &machine.file_systems {
             let space = file_system.space.known().unwrap();
@@ -187,26 +206,11 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
             let maps = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap().trim().parse().unwrap();
             assert_eq!(machine.limits.max_map_count, Fact::Known(maps), "{shell:?}");
 
-            let own = machine.addresses.known().unwrap();
-            let holds = |ip: &str| own.iter().any(|n| n.holds(ip.parse().unwrap()));
-            assert!(holds("127.0.0.1") && holds("127.9.8.7"), "{shell:?}: {own:?}");
-            // Each single address that is reported must be one that this machine can bind.
-            for one in own.iter().filter(|n| n.prefix == if n.ip.is_ipv4() { 32 } else { 128 }) {
-                // A link-local address cannot be bound without the name of its interface.
-                if !matches!(one.ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
-                    std::net::TcpListener::bind((one.ip, 0)).unwrap_or_else(|e| panic!("{one}: {e}"));
-                }
-            }
-
-            // These addresses are reserved for documentation, so a machine normally lacks them.
-            for documented in ["203.0.113.77", "2001:db8::77"] {
-                let can_bind = std::net::TcpListener::bind((documented, 0)).is_ok();
-                assert_eq!(holds(documented), can_bind, "{shell:?}: {own:?}");
-            }
+            assert_addresses_are_those_of_this_machine(&machine, &shell);
         }
     }
 
-    assert_eq!(scratch.all(), before, "a look leaves nothing");
+    assert_eq!(scratch.all(), before, "the probe leaves no file behind");
 }
 
 #[test]
@@ -291,7 +295,10 @@ fn mount_points_in_stores_are_found_in_every_shell() {
         let mounts =
             ["whole", "used/tsdb/deep", &format!("used/{odd}"), "used2/y"].map(|at| scratch.path(at));
         let args = [&mounts[..], &["--".to_owned()]].concat();
-        let Some(stores) = stores_among_mounts(&shell, &question, &scratch, mount, &args) else { return };
+        let Some(stores) = stores_among_mounts(&shell, &question, &scratch, mount, &args) else {
+            // This machine cannot create a mount namespace.
+            return;
+        };
 
         let found: Vec<Vec<String>> = stores.iter().map(|s| s.mounts.known().unwrap().clone()).collect();
         // The odd name is reported with its tab and its backslash escaped. `used2` is no store.
@@ -308,8 +315,12 @@ fn mount_points_in_stores_are_found_in_every_shell() {
 
         let link_targets: Vec<Option<&str>> = stores.iter().map(|s| s.leads_to.as_deref()).collect();
         assert_eq!(link_targets, [None, None, Some(scratch.path("used").as_str()), None, None], "{shell:?}");
-        assert!(stores[0].is_mounted() && stores[0].mounted_below().next().is_none());
-        assert!(!stores[1].is_mounted() && stores[1].mounted_below().count() == 2);
+
+        let (whole, used) = (&stores[0], &stores[1]);
+        assert!(whole.is_mounted());
+        assert!(whole.mounted_below().next().is_none());
+        assert!(!used.is_mounted());
+        assert_eq!(used.mounted_below().count(), 2);
     }
 }
 
@@ -331,6 +342,7 @@ fn a_store_whose_parent_may_not_be_written_cannot_be_moved() {
         let args = [scratch.path("closed")];
 
         let Some(stores) = stores_among_mounts(&shell, &question, &scratch, mount_read_only, &args) else {
+            // This machine cannot create a mount namespace.
             return;
         };
         let unmovable: Vec<bool> = stores.iter().map(|s| s.unmovable).collect();
@@ -349,6 +361,7 @@ fn a_directory_that_may_not_be_read_is_unknown() {
     fs::set_permissions(&locked, Permissions::from_mode(0o000)).unwrap();
     let is_root = fs::read_dir(&locked).is_ok();
     let found = probe(&["sh"], &question, &scratch.0);
+    // Unlock it before an assertion can fail, so that the scratch directory can be deleted.
     fs::set_permissions(&locked, Permissions::from_mode(0o700)).unwrap();
 
     if is_root {
@@ -409,7 +422,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     let fake_systemctl =
         |text: &str| scratch.file("home/bin/systemctl", &format!("#!/bin/sh\n{text}\n"), 0o755);
     let fake_docker = |text: &str| scratch.file("home/bin/docker", &format!("#!/bin/sh\n{text}\n"), 0o755);
-    let inspect = || probe(&["sh"], &question, Path::new(&home)).machine;
+    let inspect = |question: &Question| probe(&["sh"], question, Path::new(&home)).machine;
 
     // The unit and the container both run.
     fake_systemctl(
@@ -417,7 +430,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
          echo 'ExecStart={ path=/k ; argv[]=/k/kwbase start --join=a:1,b ; pid=0 }'",
     );
     fake_docker("echo 'running kwdb/kwdb:3.2.1 \"/k\" [\"start\",\"--join=c:2\"]'");
-    let machine = inspect();
+    let machine = inspect(&question);
     let starts = |join: &[&str]| {
         let join = join.iter().copied().map(Address::new).collect();
         Some(StartLine { start_mode: Some(StartMode::MultiReplica), join, ..StartLine::default() })
@@ -444,7 +457,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     // Neither exists.
     fake_systemctl("printf 'MainPID=0\\nLoadState=not-found\\nActiveState=inactive\\nUnitFileState=\\n'");
     fake_docker("echo 'Error: No such container: kaiwudb-container' >&2; exit 1");
-    let machine = inspect();
+    let machine = inspect(&question);
     assert_eq!((machine.unit, machine.container), (Fact::Known(None), Fact::Known(None)));
 
     // The unit is stopped, and docker denies access.
@@ -452,44 +465,47 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
         "printf 'MainPID=0\\nLoadState=loaded\\nActiveState=inactive\\nUnitFileState=disabled\\n'",
     );
     fake_docker("echo 'permission denied while trying to connect' >&2; exit 1");
-    let machine = inspect();
+    let machine = inspect(&question);
     assert!(!machine.unit.known().unwrap().as_ref().unwrap().is_up());
     // Even if this machine's podman reports no such container, docker's error leaves the state unknown.
     assert!(machine.container.why_unknown().unwrap().contains("permission denied"));
 
     // A container that owns the node is looked up by its name, and only in its engine.
     let owner = |engine: &str| Owner::Container { engine: engine.to_owned(), name: "kw7".to_owned() };
+    // This docker reports kw7 as exited, after a warning that must be ignored, and with the label of a unit.
     fake_docker(
         "case \"$*\" in *Status*' kw7') echo 'WARN[0000] words' >&2; echo 'exited kwdb:1' ;; *Labels*) echo kw.service ;; esac",
     );
     let mut question = scratch.question(&["store"]);
     question.owner = owner("docker");
-    let machine = probe(&["sh"], &question, Path::new(&home)).machine;
+    let machine = inspect(&question);
     assert_eq!(machine.container_name(), "kw7");
     // `returns` says what would restart the container: here the unit that its label names.
     let container = machine.container.known().unwrap().as_ref().unwrap();
     assert_eq!(container.state, "exited");
+    // The text goes on with the cure: "name that unit as the owner of the node".
     assert!(
         container.returns.as_ref().unwrap().starts_with("unit kw.service owns it; name"),
         "{container:?}"
     );
 
     fake_systemctl("printf 'LoadState=not-found\\n'");
-    let machine = probe(&["sh"], &question, Path::new(&home)).machine;
+    let machine = inspect(&question);
     assert_eq!(
         machine.container.known().unwrap().as_ref().unwrap().returns,
         None,
         "its unit is not installed"
     );
 
+    // An engine that is down or missing leaves the container unknown, not absent.
     fake_docker(
         "echo 'Cannot connect to the Docker daemon at unix:///x. Is the docker daemon running?' >&2; exit 1",
     );
-    let machine = probe(&["sh"], &question, Path::new(&home)).machine;
+    let machine = inspect(&question);
     assert!(machine.container.why_unknown().unwrap().contains("Cannot connect"), "{:?}", machine.container);
 
     question.owner = owner("no-such-engine");
-    let machine = probe(&["sh"], &question, Path::new(&home)).machine;
+    let machine = inspect(&question);
     assert!(machine.container.why_unknown().unwrap().contains("there is no program no-such-engine"));
 }
 
@@ -551,19 +567,21 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
 #[test]
 #[ignore = "needs root"]
 fn hidden_processes_are_unknown_rather_than_absent() {
-    let hide = "mount -t proc -o hidepid=2 none /proc";
+    let plain_proc = "mount -t proc none /proc";
+    let hidepid = "mount -t proc -o hidepid=2 none /proc";
+    let process_1_covered = "mount -t proc none /proc; mount -t tmpfs none /proc/1";
+    let with_ptrace = "";
     let without_ptrace = "setpriv --inh-caps=-sys_ptrace --bounding-set=-sys_ptrace";
+
     for shell in shells() {
-        // Each case has the mount of /proc, a wrapper that may drop the capability, and whether all processes
-        // are visible.
-        for (prepare, through, sees) in [
-            ("mount -t proc none /proc", "", true),
-            ("mount -t proc none /proc", without_ptrace, true),
-            (hide, "", true),
-            (hide, without_ptrace, false),
-            ("mount -t proc none /proc; mount -t tmpfs none /proc/1", "", false),
+        for (mount, capability, expected) in [
+            (plain_proc, with_ptrace, "yes\n"),
+            (plain_proc, without_ptrace, "yes\n"),
+            (hidepid, with_ptrace, "yes\n"),
+            (hidepid, without_ptrace, "hidden\n"),
+            (process_1_covered, with_ptrace, "hidden\n"),
         ] {
-            let text = format!("{prepare}; {through} \"$@\"");
+            let text = format!("{mount}; {capability} \"$@\"");
             let look = format!("{SEES_ALL}if sees_all; then echo yes; else echo hidden; fi");
             let mut command = Command::new("unshare");
             command.args(["-rmpf", "sh", "-ec", &text, "sh"]).args(&shell).args(["-c", &look]);
@@ -578,7 +596,6 @@ fn hidden_processes_are_unknown_rather_than_absent() {
                 return;
             };
 
-            let expected = if sees { "yes\n" } else { "hidden\n" };
             assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{shell:?} {text}");
         }
     }
@@ -635,7 +652,8 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
 
     let why = found.stores[0].content.why_unknown().unwrap();
     assert_eq!(why, "'sh' ended with exit code 7: no such container");
-    assert!(found.machine.user.known().is_some() && found.machine.limits.open_files.known().is_none());
+    assert!(found.machine.user.known().is_some(), "the outer part reads the user");
+    assert!(found.machine.limits.open_files.known().is_none(), "the inner part reads the limits");
 }
 
 #[test]
@@ -654,14 +672,18 @@ fn a_missing_or_unwritable_output_directory_is_a_fault() {
         }
     }
 
-    // A missing directory is no fault if it will be created. The item `Koutput` is inserted into a prepared
-    // reply, in which `|` stands for NUL.
+    // In the prepared reply, `|` stands for NUL.
+    let reply_with_output = |state: &str| {
+        SAMPLE_REPLY.replace("Ksudo no|", &format!("Ksudo no|Koutput {state}|")).replace('|', "\0")
+    };
+
+    // A missing directory is no fault if it will be created.
     question.creates_output_dir = true;
-    let reply = SAMPLE_REPLY.replace("Ksudo no|", "Ksudo no|Koutput absent|").replace('|', "\0");
+    let reply = reply_with_output("absent");
     assert_eq!(parse_reply(&question, &reply).machine.output_fault, None);
 
     // Root can write everywhere, so this case uses a prepared reply.
-    let reply = SAMPLE_REPLY.replace("Ksudo no|", "Ksudo no|Koutput denied|").replace('|', "\0");
+    let reply = reply_with_output("denied");
     let output = Question { output_dir: Some("/var/log".into()), ..question };
     let fault = parse_reply(&output, &reply).machine.output_fault;
     assert_eq!(fault.as_deref(), Some("cannot create a file in /var/log"));
@@ -686,11 +708,10 @@ fn an_extra_script_runs_in_the_probe_without_affecting_it() {
 
         let items = found.also.known().unwrap();
         assert_eq!(items[0], "Aa  b");
-        assert!(
-            items[1].starts_with("B$(id) ") && [" yes", " no"].iter().any(|end| items[1].ends_with(end)),
-            "{items:?}"
-        );
-        assert_eq!((&items[2..], without_script.also), (&["E".to_owned()][..], Fact::Known(vec![])));
+        assert!(items[1].starts_with("B$(id) "), "{items:?}");
+        assert!(items[1].ends_with(" yes") || items[1].ends_with(" no"), "{items:?}");
+        assert_eq!(items[2..], ["E"], "the end mark is an ordinary item here");
+        assert_eq!(without_script.also, Fact::Known(vec![]));
 
         // The probe's own results are unaffected.
         assert_eq!((found.stores, found.build), (without_script.stores, without_script.build), "{shell:?}");
@@ -719,8 +740,8 @@ fn finds_mount_points_of_fstab_that_are_not_mounted() {
     let unmounted = |line: &str, store: &str| {
         let fstab = scratch.file("fstab", &line.replace("DATA", &data.replace(' ', "\\040")), 0o644);
         let [shell, arguments @ ..] = sh(&[MOUNTS, FSTAB, "unmounted \"$@\""]);
-        String::from_utf8(Command::new(shell).args(arguments).args([&fstab, store]).output().unwrap().stdout)
-            .unwrap()
+        let output = Command::new(shell).args(arguments).args([&fstab, store]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
     };
 
     // The store is below the mount point, is the mount point, or is reached through a link.
@@ -730,11 +751,14 @@ fn finds_mount_points_of_fstab_that_are_not_mounted() {
         assert_eq!(unmounted(table, store), format!("Kunmounted {data}\0"));
     }
 
-    // A comment, mounts that are not made at boot, and another mount point do not count.
-    for line in
-        ["# a DATA xfs defaults", "a DATA xfs noauto", "a DATA xfs rw,x-systemd.automount", "a DATA2 xfs rw"]
-    {
-        assert_eq!(unmounted(line, &store), "", "{line}");
+    // These lines do not count.
+    for (case, line) in [
+        ("a comment", "# a DATA xfs defaults"),
+        ("not mounted at boot", "a DATA xfs noauto"),
+        ("mounted on demand", "a DATA xfs rw,x-systemd.automount"),
+        ("another mount point", "a DATA2 xfs rw"),
+    ] {
+        assert_eq!(unmounted(line, &store), "", "{case}");
     }
 
     // Nor does one that is mounted.

@@ -2,28 +2,38 @@
 
 use super::*;
 
+/// Runs the part of the probe that describes the processes with these `cmdline` files, and returns its reply.
+/// The programs in `fake_bin` hide the real ones.
+fn process_details(shell: &[&str], fake_bin: &str, cmdline_files: &[String]) -> String {
+    let script = format!("PATH=$0:$PATH nodes=$*\n{COMMON}{PROCESS_DETAILS}");
+    let mut command = Command::new(shell[0]);
+    command.args(&shell[1..]).args(["-c", &script, fake_bin]).args(cmdline_files);
+    String::from_utf8(command.output().unwrap().stdout).unwrap()
+}
+
 /// The script reads `/proc/PID/cgroup` to find the unit or container in which a node runs. Here a scratch
 /// directory stands in for /proc.
 #[test]
 fn control_groups_name_the_unit_or_the_container() {
     let scratch = Scratch::new("groups");
     let id = "0123456789abcdef".repeat(4);
-    // The files `/proc/PID/cgroup` of the processes 1 to 7. The two logins, 2 and 3, get no owner.
-    let groups = [
-        "0::/system.slice/kaiwudb.service\n".to_owned(),
-        // A process in a service's control group that is not its main process, such as a login.
-        "0::/system.slice/ssh.service\n".to_owned(),
-        "0::/user.slice/user-0.slice/session-3.scope\n".to_owned(),
-        format!("0::/system.slice/docker-{id}.scope\n"),
-        format!("5:cpu:/\n4:memory:/docker/{id}\n0::/system.slice/containerd.service\n"),
-        "0::/system.slice/supervisor.service\n".to_owned(),
-        "3:pids:/user.slice/user@1000.service\n0::/user.slice/user@1000.service/app.slice/db.service\n"
-            .to_owned(),
+    let in_docker_scope = format!("0::/system.slice/docker-{id}.scope\n");
+    let in_docker_directory =
+        format!("5:cpu:/\n4:memory:/docker/{id}\n0::/system.slice/containerd.service\n");
+    let groups_by_pid = [
+        (1, "0::/system.slice/kaiwudb.service\n"),
+        // Processes 2 and 3 were started from a login, so they get no owner.
+        (2, "0::/system.slice/ssh.service\n"),
+        (3, "0::/user.slice/user-0.slice/session-3.scope\n"),
+        (4, in_docker_scope.as_str()),
+        (5, in_docker_directory.as_str()),
+        (6, "0::/system.slice/supervisor.service\n"),
+        (7, "3:pids:/user.slice/user@1000.service\n0::/user.slice/user@1000.service/app.slice/db.service\n"),
     ];
 
     let mut nodes = Vec::new();
-    for (pid, text) in (1..).zip(groups) {
-        scratch.file(&format!("{pid}/cgroup"), &text, 0o644);
+    for (pid, text) in groups_by_pid {
+        scratch.file(&format!("{pid}/cgroup"), text, 0o644);
         nodes.push(scratch.path(&format!("{pid}/cmdline")));
     }
     // This process has ended, and has no files.
@@ -36,10 +46,7 @@ fn control_groups_name_the_unit_or_the_container() {
     );
 
     for shell in shells() {
-        let script = format!("PATH=$0:$PATH nodes=$*\n{COMMON}{PROCESS_DETAILS}");
-        let mut command = Command::new(shell[0]);
-        command.args(&shell[1..]).args(["-c", &script, &scratch.path("bin")]).args(&nodes);
-        let reply = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let reply = process_details(&shell, &scratch.path("bin"), &nodes);
 
         let owners = reply.split('\0').filter(|item| item.starts_with("Kof-") || item.starts_with("Kin-"));
         // `of-unit` means that the unit owns the node: systemctl names process 1 as its main process.
