@@ -74,10 +74,12 @@ mod tests {
         assert!(both.ends_with("exit code 2: stdout: cause; stderr: warning"), "{both}");
 
         let long = error_of("seq 900000; echo cause; exit 2", ample_seconds).await.to_string();
-        assert!(long.ends_with("900000\ncause") && long.len() < 2 * SHOWN_CHARS, "{long}");
+        assert!(long.ends_with("900000\ncause"), "{long}");
+        assert!(long.len() < 2 * SHOWN_CHARS, "the beginning of the output is dropped: {long}");
 
         let deadline_seconds = 3;
         let late = error_of("echo cause >&2; sleep 600", deadline_seconds).await;
-        assert!(late.kind() == PortErrorKind::Deadline && late.to_string().ends_with("cause"), "{late}");
+        assert_eq!(late.kind(), PortErrorKind::Deadline, "{late}");
+        assert!(late.to_string().ends_with("cause"), "{late}");
     }
 }

@@ -314,7 +314,8 @@ mod tests {
         // The disk works again, but the failed append may have left part of a line.
         journal.state.lock().unwrap().file = writable;
         let error = journal.append(&record(2)).await.unwrap_err();
-        assert!(error.to_string().contains("then resume"), "{error}");
+        let advice_to_reopen = "then resume";
+        assert!(error.to_string().contains(advice_to_reopen), "{error}");
         assert_eq!(journal.records().await.unwrap(), [record(1)], "it can still be read");
 
         let journal = FileJournal::open(journal.path()).await.unwrap();

@@ -138,14 +138,15 @@ mod tests {
     async fn first_returns_the_same_first_record_as_a_full_read() {
         let dir = tempfile::tempdir().unwrap();
         let journals = FileJournals::in_dir(dir.path());
-        assert!(journals.first("1").await.unwrap().is_none(), "nothing was recorded");
+        let id = "1";
+        assert!(journals.first(id).await.unwrap().is_none(), "nothing was recorded");
 
-        let journal = journals.open("1").await.unwrap();
+        let journal = journals.open(id).await.unwrap();
         for (seq, record) in (1..).zip([Record::Admitted, Record::Resumed]) {
             journal.append(&JournalRecord { seq, at: Timestamp::UNIX_EPOCH, record }).await.unwrap();
         }
 
-        let first = journals.first("1").await.unwrap();
+        let first = journals.first(id).await.unwrap();
         assert_eq!(first.as_ref(), journal.records().await.unwrap().first());
         assert!(first.is_some());
 

@@ -79,9 +79,9 @@ mod tests {
         let units = || [byte_order_mark].into_iter().chain(text.encode_utf16());
         let utf16_le: Vec<u8> = units().flat_map(u16::to_le_bytes).collect();
         let utf16_be: Vec<u8> = units().flat_map(u16::to_be_bytes).collect();
-        for bytes in
-            [text.as_bytes().to_vec(), format!("\u{feff}{text}").into_bytes(), utf16_le.clone(), utf16_be]
-        {
+        let utf8 = text.as_bytes().to_vec();
+        let utf8_with_mark = format!("\u{feff}{text}").into_bytes();
+        for bytes in [utf8, utf8_with_mark, utf16_le.clone(), utf16_be] {
             assert_eq!(decode(bytes).unwrap(), text);
         }
 
@@ -90,14 +90,12 @@ mod tests {
             assert_eq!(decode(odd.into()).unwrap().lines().collect::<Vec<_>>(), ["a", "b"], "{odd:?}");
         }
 
-        // Rejected: GBK, Latin-1, UTF-16 without a byte-order mark, UTF-32, and truncated UTF-16.
-        for bytes in [
-            b"label = \"\xb1\xb1\"".to_vec(),
-            b"caf\xe9".to_vec(),
-            b"l\0a\0".to_vec(),
-            b"\xff\xfe\0\0l\0\0\0".to_vec(),
-            utf16_le[..utf16_le.len() - 1].to_vec(),
-        ] {
+        let gbk = b"label = \"\xb1\xb1\"".to_vec();
+        let latin1 = b"caf\xe9".to_vec();
+        let utf16_without_mark = b"l\0a\0".to_vec();
+        let utf32 = b"\xff\xfe\0\0l\0\0\0".to_vec();
+        let truncated_utf16 = utf16_le[..utf16_le.len() - 1].to_vec();
+        for bytes in [gbk, latin1, utf16_without_mark, utf32, truncated_utf16] {
             assert!(decode(bytes).unwrap_err().to_string().contains("save it as UTF-8"));
         }
     }

@@ -416,7 +416,7 @@ mod tests {
             let error = port_error_for(*code, message);
 
             assert_eq!(error.kind(), *kind, "{message}");
-            assert!(error.to_string().starts_with("10.0.0.1:26257: "), "{error}");
+            assert!(error.to_string().starts_with("10.0.0.1:26257: "), "it names the server first: {error}");
             assert!(error.to_string().contains(advice), "{error}");
 
             let said = error.source().unwrap().downcast_ref::<ServerSaid>().unwrap();
@@ -429,7 +429,8 @@ mod tests {
     fn only_server_timeouts_count_as_retryable_overload() {
         // Each row has a status of the server, and the kind of error that it must become.
         for (code, message, kind, _) in SERVER_ERRORS {
-            assert_eq!(is_overload(&Status::new(*code, *message)), *kind == Kind::Deadline, "{message}");
+            let is_timeout = *kind == Kind::Deadline;
+            assert_eq!(is_overload(&Status::new(*code, *message)), is_timeout, "{message}");
         }
     }
 
@@ -466,8 +467,9 @@ mod tests {
 
     #[test]
     fn server_messages_are_reduced_to_one_short_line() {
+        // Each control character becomes a space, so the rest of a colour code remains as harmless text.
         assert_eq!(one_line("a\n\u{1b}[31mb\t c"), "a [31mb c");
-        // The text is cut after 1000 characters.
+        // The text is cut after 1000 characters, and an ellipsis is added.
         assert!(one_line(&"x".repeat(5000)).chars().count() < 1100);
     }
 }

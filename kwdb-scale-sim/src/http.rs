@@ -149,9 +149,13 @@ mod tests {
 
     #[tokio::test]
     async fn health_succeeds_but_readiness_fails_while_the_node_is_not_ready() {
-        assert!(get("/health", Readiness::Not("node is waiting")).await.starts_with("HTTP/1.1 200 OK\r\n"));
-        // The body of a healthy answer is an empty JSON object.
-        assert!(get("/health?ready=1", Readiness::Ready).await.ends_with("\r\n\r\n{\n\n}"));
+        let answer = get("/health", Readiness::Not("node is waiting")).await;
+        assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"));
+
+        let answer = get("/health?ready=1", Readiness::Ready).await;
+        let empty_json_body = "\r\n\r\n{\n\n}";
+        assert!(answer.ends_with(empty_json_body));
+
         let answer = get("/health?ready=1", Readiness::Not("node is shutting down")).await;
         assert!(answer.starts_with("HTTP/1.1 503 Service Unavailable\r\n"));
         assert!(answer.contains("\"message\": \"node is shutting down\""));

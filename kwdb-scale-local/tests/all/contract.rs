@@ -43,6 +43,8 @@ async fn the_file_lock_meets_the_lock_contract() {
     // Two separate handles, as two programs would have.
     let [first, second] = [FileLock::in_dir(dir.path()), FileLock::in_dir(dir.path())];
     contract::operation_lock(&first, &second).await;
+
+    // The suite has left the lock free.
     drop(second.acquire("the next").await.unwrap());
 }
 

@@ -72,7 +72,7 @@ async fn an_existing_journal_is_never_overwritten() {
 
     let error = FileJournal::create_at(&path).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
-    assert!(error.to_string().contains("resume"), "{error}");
+    assert!(error.to_string().contains("resume"), "it advises resuming that journal: {error}");
     assert_eq!(FileJournal::open(&path).await.unwrap().records().await.unwrap(), before);
 }
 
@@ -178,6 +178,7 @@ async fn appending_fails_after_another_writer_changed_the_file() {
 
     // The second handle has not seen that record, so it tries to write record 1 again.
     assert_eq!(second.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Malformed);
+    // After one failure, a handle accepts no more records, and advises to fix the error and then resume.
     let again = second.append(&record(1)).await.unwrap_err();
     assert!(again.to_string().contains("then resume"), "{again}");
 
@@ -199,21 +200,22 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
     // A file lock has no lease that could expire.
     assert_eq!(held.held_until(), None);
 
-    let seen = lock.must_be_free().await.unwrap_err();
+    let check_error = lock.must_be_free().await.unwrap_err();
     let error = lock.acquire("scale-out").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied);
     // The line break in the label has become a space.
     let expected = format!("held by scale-in of n4 and n5 (process {})", std::process::id());
     assert!(error.to_string().contains(&expected), "{error}");
     assert!(error.to_string().contains(lock.path().to_str().unwrap()), "{error}");
-    assert_eq!((seen.kind(), seen.to_string()), (error.kind(), error.to_string()));
+    assert_eq!((check_error.kind(), check_error.to_string()), (error.kind(), error.to_string()));
 
     drop(held);
     lock.must_be_free().await.unwrap();
     // A shorter label replaces the longer one completely.
     let held = lock.acquire("short").await.unwrap();
     let error = FileLock::at(lock.path()).acquire("third").await.unwrap_err();
-    assert!(error.to_string().contains("held by short (process"), "{error}");
+    let text_before_pid = "held by short (process";
+    assert!(error.to_string().contains(text_before_pid), "{error}");
 
     drop(held);
     assert_eq!(fs::read(lock.path()).unwrap(), b"", "nobody is named when nobody holds it");

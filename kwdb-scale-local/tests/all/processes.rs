@@ -72,7 +72,8 @@ async fn programs_that_cannot_be_started_give_the_right_error_kind() {
     let error = local.run(&n1(), &Command::new([path.clone()])).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::NotFound, "not a program: {}", error.chain());
 
-    let error = local.run(&n1(), &Command::new(["echo", "a\0hunter2"])).await.unwrap_err();
+    let argument_with_nul = "a\0hunter2";
+    let error = local.run(&n1(), &Command::new(["echo", argument_with_nul])).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "an argument may be a secret");
 }
@@ -91,6 +92,7 @@ async fn wait_idle_waits_until_cancelled_commands_are_terminated() {
         id = until("it runs", async || read_if_complete(&path).await) => id.trim().parse().unwrap(),
     };
 
+    // A clone also waits for the commands of the original.
     local.clone().wait_idle().await.unwrap();
     assert!(test_kill_process(pid(id)).is_err(), "the process must be gone");
 }
@@ -138,7 +140,8 @@ fn a_command_is_killed_when_its_runtime_shuts_down() {
         until("it is gone", || async {
             // Running another command makes tokio reap its orphaned children.
             LocalTransport::any_host().run(&n1(), &sh("true")).await.unwrap();
-            test_kill_process(pid(id)).is_err().then_some(())
+            let is_gone = test_kill_process(pid(id)).is_err();
+            is_gone.then_some(())
         })
         .await;
     });
@@ -172,25 +175,28 @@ fn command_that_waits_in(dir: &Path) -> Detached {
     Detached { command: sh(&script), output_file, wait: Duration::from_secs(300) }
 }
 
+/// Starts the command, and waits until this process is killed or interrupted. It installs its own SIGINT
+/// handler, because a background job starts with that signal ignored.
+async fn act_as_caller(dir: &Path) {
+    let mut interrupt = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap();
+    let transport = LocalTransport::any_host();
+    let host = n1();
+    let command = command_that_waits_in(dir);
+    tokio::select! {
+        ended = transport.spawn(&host, &command) => panic!("it ended before its caller: {ended:?}"),
+        _ = interrupt.recv() => std::process::exit(INTERRUPTED),
+    }
+}
+
 /// The command writes its process id to the file `started`, waits for the file `stop`, and then prints
 /// `finished` into `log`. Its caller is a copy of this test in a child process.
 #[tokio::test]
 async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
     if let Some(dir) = std::env::var_os(CHILD_DIR_VARIABLE) {
-        // The child: starts the command and waits until it is killed. It installs its own SIGINT handler,
-        // because a background job starts with that signal ignored.
-        let mut interrupt =
-            tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap();
-        let transport = LocalTransport::any_host();
-        let host = n1();
-        let command = command_that_waits_in(Path::new(&dir));
-        tokio::select! {
-            ended = transport.spawn(&host, &command) => panic!("it ended before its caller: {ended:?}"),
-            _ = interrupt.recv() => std::process::exit(INTERRUPTED),
-        }
+        return act_as_caller(Path::new(&dir)).await;
     }
 
-    for (signal, to_the_group) in [(Signal::INT, true), (Signal::KILL, false)] {
+    for signal in [Signal::INT, Signal::KILL] {
         let dir = tempfile::tempdir().unwrap();
         let mut caller =
             rerun_test_as_child("a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller", dir.path())
@@ -198,9 +204,9 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
                 .spawn()
                 .unwrap();
         let started = dir.path().join("started");
-        let id: u32 = until("it runs", || read_if_complete(&started)).await.trim().parse().unwrap();
+        let command_id: u32 = until("it runs", || read_if_complete(&started)).await.trim().parse().unwrap();
 
-        if to_the_group {
+        if signal == Signal::INT {
             // As the terminal does with Ctrl-C.
             kill_process_group(pid(caller.id()), signal).unwrap();
             assert_eq!(caller.wait().unwrap().code(), Some(INTERRUPTED));
@@ -209,7 +215,11 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
             assert_eq!(caller.wait().unwrap().signal(), Some(signal.as_raw()));
         }
 
-        assert_eq!(getpgid(Some(pid(id))).unwrap(), pid(id), "it is there and leads its own group");
+        assert_eq!(
+            getpgid(Some(pid(command_id))).unwrap(),
+            pid(command_id),
+            "it is there and leads its own group"
+        );
         std::fs::write(dir.path().join("stop"), "").unwrap();
         let log = dir.path().join("log");
         assert_eq!(until("it finishes", || read_if_complete(&log)).await, "finished\n");

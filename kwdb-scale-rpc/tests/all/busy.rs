@@ -160,8 +160,7 @@ const LATE: Reply = Reply::Code(Code::DeadlineExceeded, "context deadline exceed
 
 #[tokio::test]
 async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
-    // The server answers with two kinds of timeout, and then succeeds. `DistSender` below is a word from the
-    // text of `BUSY`.
+    // The server answers with two kinds of timeout, and then succeeds.
     let fake = Fake::start(vec![BUSY, LATE, Reply::Node4IsEmpty]).await;
     let rpc = insecure();
     let via = gateway(1, &fake.address);
@@ -176,9 +175,11 @@ async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
     let fake = Fake::start(vec![BUSY]).await;
     let error = fails(rpc.mark(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(900)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
-    assert!(error.to_string().contains("tried") && error.chain().contains("DistSender"), "{}", error.chain());
+    assert!(error.to_string().contains("tried"), "it says how often it has tried: {error}");
+    let word_from_busy_reply = "DistSender";
+    assert!(error.chain().contains(word_from_busy_reply), "{}", error.chain());
     let calls = fake.counts().calls;
-    assert!(calls > 2, "{calls} calls");
+    assert!(calls > 2, "it retries more than once: {calls} calls");
 }
 
 #[tokio::test]
@@ -200,7 +201,8 @@ async fn a_hanging_enqueue_is_not_retried() {
 
     let fake = Fake::start(vec![Reply::Hang]).await;
     let job = EnqueueRange::replicate(NodeId(1), RangeId(7));
-    let error = fails(rpc.enqueue_range(&gateway(1, &fake.address), &job, Duration::from_millis(500)).await);
+    let time_for_two_attempts = Duration::from_millis(500);
+    let error = fails(rpc.enqueue_range(&gateway(1, &fake.address), &job, time_for_two_attempts).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline);
     assert_eq!(fake.counts(), Counts { connections: 1, calls: 1 });
 }
@@ -312,12 +314,10 @@ async fn the_number_of_cached_channels_is_limited() {
     assert_eq!(other.counts(), Counts { connections: 1, calls: 1 });
 }
 
-#[tokio::test]
-async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
-    // The cases: an HTTP/1 server, a silent server, and a server that lacks the method. `hasty()` is a client
-    // with short timeouts.
+/// Starts an HTTP/1 server, which rejects every HTTP/2 connection.
+async fn start_http1_server() -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let http = Address::new(listener.local_addr().unwrap().to_string());
+    let address = Address::new(listener.local_addr().unwrap().to_string());
     tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -327,7 +327,13 @@ async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
             let _ = stream.read_to_end(&mut Vec::new()).await;
         }
     });
+    address
+}
 
+#[tokio::test]
+async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
+    // `hasty()` is a client with short timeouts.
+    let http = start_http1_server().await;
     let error = fails(hasty().status(&gateway(1, &http), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Malformed, "{}", error.chain());
     assert!(error.to_string().contains("RPC address"), "{error}");

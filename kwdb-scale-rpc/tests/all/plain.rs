@@ -26,8 +26,7 @@ fn facts(sim: &SimCluster) -> SqlSource {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rpc_client_meets_the_decommission_contract() {
     let sim = SimCluster::plain(5, Pace::Times(100.0)).await;
-    // `nobody` refuses connections, and `_taken` keeps other tests from using its port.
-    let (_taken, nobody) = refusing_address().unwrap();
+    let (_port_reservation, nobody) = refusing_address().unwrap();
     contract::decommission_control(&ControlFixture {
         control: &insecure(),
         facts: &facts(&sim),
@@ -45,7 +44,7 @@ async fn decommissioning_is_refused_on_a_single_replica_cluster() {
     let table_ranges = 0;
     let sim = SimCluster::new(3, StartMode::SingleReplica, Pace::Times(20.0), certs, table_ranges).await;
     let rpc = insecure();
-    let (_taken, nobody) = refusing_address().unwrap();
+    let (_port_reservation, nobody) = refusing_address().unwrap();
 
     contract::decommission_control_single_replica(&ControlFixture {
         control: &rpc,
@@ -74,18 +73,17 @@ async fn no_node_is_decommissioned_if_one_id_is_unknown() {
 
     let error = fails(rpc.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::UnknownNode);
-    let raw = "unable to get liveness for 99: node not in the liveness table";
-    assert!(error.chain().contains(raw), "{}", error.chain());
+    let server_message = "unable to get liveness for 99: node not in the liveness table";
+    assert!(error.chain().contains(server_message), "{}", error.chain());
     let text = error.to_string();
     assert!(text.starts_with(via.address.as_str()) && text.contains("asked about 4, 99"), "{text}");
 
     let all = rpc.status(&via, &[1, 2, 3, 4].map(NodeId), DEADLINE).await.unwrap().unwrap();
     assert!(all.iter().all(|s| !s.decommissioning && s.is_live), "{all:?}");
 
-    // Called directly, the simulated server behaves like the real one: nodes before the unknown id stay
-    // marked.
-    let raw = sim.cluster.lock().unwrap().decommission(&via.address, &[NodeId(4), NodeId(99)]);
-    assert!(raw.is_err());
+    // The client has protected node 4. Called directly, the server marks the nodes before the unknown id.
+    let direct_call = sim.cluster.lock().unwrap().decommission(&via.address, &[NodeId(4), NodeId(99)]);
+    assert!(direct_call.is_err());
     let node_4 = rpc.status(&via, &[NodeId(4), NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(node_4.len(), 1, "a repeated id gives one row");
     assert!(node_4[0].decommissioning);
@@ -97,7 +95,7 @@ async fn an_empty_list_and_impossible_ids_are_config_errors() {
     let rpc = insecure();
     let via = sim.via(1);
 
-    // The client itself rejects an empty list, and ids that no node can have.
+    // Node ids begin at 1, and must fit into an `i32`.
     for ids in [vec![], vec![NodeId(0)], vec![NodeId(u32::MAX)]] {
         let error = fails(rpc.mark(&via, &ids, DEADLINE).await);
         assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
@@ -105,16 +103,20 @@ async fn an_empty_list_and_impossible_ids_are_config_errors() {
     }
 }
 
-#[tokio::test]
-async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
-    // Nodes that wait for init.
-    let addresses = free_addresses(2).unwrap();
+/// Starts nodes that wait for init. Their ports are still closed.
+fn uninitialised_nodes(addresses: &[Address]) -> Listeners {
     let mut cluster = Cluster::new(Config::default());
-    for address in &addresses {
-        cluster.start_node(NodeStart::new(address.clone(), addresses.clone())).unwrap();
+    for address in addresses {
+        cluster.start_node(NodeStart::new(address.clone(), addresses.to_vec())).unwrap();
     }
     cluster.advance(Duration::from_secs(3));
-    let mut listeners = Listeners::new(Arc::new(Mutex::new(cluster)), Pace::Times(1.0));
+    Listeners::new(Arc::new(Mutex::new(cluster)), Pace::Times(1.0))
+}
+
+#[tokio::test]
+async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
+    let addresses = free_addresses(2).unwrap();
+    let mut listeners = uninitialised_nodes(&addresses);
     listeners.open(&addresses[0]).await.unwrap();
 
     let rpc = hasty();
@@ -133,28 +135,38 @@ async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
 
     // Nodes that have joined.
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
-    assert_eq!(readiness_of(&sim.addresses[3]).await.unwrap(), Readiness::Ready);
-    rpc.drain(&sim.addresses[3], DEADLINE, |_| {}).await.unwrap();
-    assert_eq!(readiness_of(&sim.addresses[3]).await.unwrap(), Readiness::ShuttingDown);
+    let node_4 = &sim.addresses[3];
+    assert_eq!(readiness_of(node_4).await.unwrap(), Readiness::Ready);
+    rpc.drain(node_4, DEADLINE, |_| {}).await.unwrap();
+    assert_eq!(readiness_of(node_4).await.unwrap(), Readiness::ShuttingDown);
     // A draining node still answers status requests.
     let status = rpc.status(&sim.via(4), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert!(status[0].draining && status[0].is_live, "{status:?}");
 
-    // A frozen node gives a timeout, both on the existing channel and on a new one.
-    assert_eq!(readiness_of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
-    sim.cluster.lock().unwrap().freeze_node(&sim.addresses[2], true);
-    for _ in 0..2 {
-        let error = fails(rpc.ready(&sim.addresses[2], Duration::from_millis(600)).await);
-        assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
+    // A frozen node gives a timeout.
+    let node_3 = &sim.addresses[2];
+    assert_eq!(readiness_of(node_3).await.unwrap(), Readiness::Ready);
+    sim.cluster.lock().unwrap().freeze_node(node_3, true);
+    for channel in ["existing channel", "new channel"] {
+        let error = fails(rpc.ready(node_3, Duration::from_millis(600)).await);
+        assert_eq!(error.kind(), PortErrorKind::Deadline, "{channel}: {error}");
     }
-    sim.cluster.lock().unwrap().freeze_node(&sim.addresses[2], false);
-    assert_eq!(readiness_of(&sim.addresses[2]).await.unwrap(), Readiness::Ready);
+    sim.cluster.lock().unwrap().freeze_node(node_3, false);
+    assert_eq!(readiness_of(node_3).await.unwrap(), Readiness::Ready);
 }
 
 /// Returns a request to stop node `n`, with node 1 as the gateway.
 fn stop_request(sim: &SimCluster, n: usize) -> StopNode {
     let node = sim.via(n);
     StopNode { node: node.node, address: node.address, host: None, via: sim.via(1), deadline: DEADLINE }
+}
+
+async fn wait_until_stopped(lifecycle: &impl NodeLifecycle, node: &StopNode) {
+    let begun = Instant::now();
+    while lifecycle.process(node).await.unwrap() != ProcessState::Stopped {
+        assert!(begun.elapsed() < Duration::from_secs(5), "the process is there for ever");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 #[tokio::test]
@@ -173,14 +185,16 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
     assert!(!before.is_draining && before.description.is_empty(), "{before:?}");
 
     lifecycle.drain(&four).await.unwrap();
-    // Each step says whether the node is draining, and how much work remains.
-    let steps: Vec<(bool, u64)> =
-        reports.lock().unwrap().iter().map(|(_, p)| (p.is_draining, p.remaining)).collect();
-    assert_eq!(steps[0], (false, 0), "the first report precedes the drain");
-    assert!(steps[1].0 && steps[1].1 > 1, "{steps:?}");
-    assert_eq!(*steps.last().unwrap(), (true, 0));
-    let description = reports.lock().unwrap()[1].1.description.clone();
-    assert!(description.starts_with("liveness record: 1, range lease iterations: "), "{description}");
+    let steps: Vec<_> = reports.lock().unwrap().iter().map(|(_, progress)| progress.clone()).collect();
+    assert!(!steps[0].is_draining, "the first report precedes the drain");
+    assert_eq!(steps[0].remaining, 0);
+    assert!(steps[1].is_draining, "{steps:?}");
+    assert!(steps[1].remaining > 1, "the work is one liveness record and some leases: {steps:?}");
+    let last = steps.last().unwrap();
+    assert!(last.is_draining);
+    assert_eq!(last.remaining, 0);
+    let text_before_lease_count = "liveness record: 1, range lease iterations: ";
+    assert!(steps[1].description.starts_with(text_before_lease_count), "{steps:?}");
     assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "draining ends nothing");
 
     // The stop is refused until the node is marked and empty.
@@ -193,11 +207,7 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
 
     move_replicas_off(&sim, four.node).await;
     lifecycle.stop(&four).await.unwrap();
-    let begun = Instant::now();
-    while lifecycle.process(&four).await.unwrap() != ProcessState::Stopped {
-        assert!(begun.elapsed() < Duration::from_secs(5), "the process is there for ever");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until_stopped(&lifecycle, &four).await;
 
     // The port closes shortly after the process ends.
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -209,18 +219,21 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
     assert!(status.is_some(), "nobody else was stopped");
 }
 
+fn hold_transaction_open(sim: &SimCluster, node: &Address, duration: Duration) {
+    let mut cluster = sim.cluster.lock().unwrap();
+    let until = cluster.now() + duration;
+    cluster.hold_transaction(node, until);
+}
+
 #[tokio::test]
 async fn a_drain_blocked_by_an_open_transaction_times_out() {
     let sim = SimCluster::plain(4, Pace::Times(4.0)).await;
+    // An empty node has no leases to give up, so only the transaction can delay its drain.
     insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
     move_replicas_off(&sim, NodeId(4)).await;
 
     let node_4 = &sim.addresses[3];
-    {
-        let mut cluster = sim.cluster.lock().unwrap();
-        let until = cluster.now() + Duration::from_secs(60);
-        cluster.hold_transaction(node_4, until);
-    }
+    hold_transaction_open(&sim, node_4, Duration::from_secs(60));
 
     let deadline = Duration::from_millis(700);
     let error = fails(insecure().drain(node_4, deadline, |_| {}).await);
@@ -229,11 +242,17 @@ async fn a_drain_blocked_by_an_open_transaction_times_out() {
 
 #[tokio::test]
 async fn an_empty_node_is_drained_once_and_then_shut_down() {
-    // A drain call lasts at least `drain_wait`, and reports its progress once when it returns. In the second
-    // case it exceeds the deadline, so nothing is reported, but the node is shut down anyway.
-    for (drain_wait, deadline, finished_drains) in
-        [("5s", DEADLINE, 1), ("1h0m0s", Duration::from_secs(4), 0)]
-    {
+    // A drain call lasts at least `drain_wait`, and reports its progress once when it returns. If it exceeds
+    // the deadline, nothing is reported, but the node is shut down anyway.
+    struct Case {
+        drain_wait: &'static str,
+        deadline: Duration,
+        finished_drains: usize,
+    }
+    let in_time = Case { drain_wait: "5s", deadline: DEADLINE, finished_drains: 1 };
+    let too_slow = Case { drain_wait: "1h0m0s", deadline: Duration::from_secs(4), finished_drains: 0 };
+
+    for Case { drain_wait, deadline, finished_drains } in [in_time, too_slow] {
         let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
         sim.cluster.lock().unwrap().set_setting("server.shutdown.drain_wait", drain_wait).unwrap();
         insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
@@ -249,8 +268,8 @@ async fn an_empty_node_is_drained_once_and_then_shut_down() {
         assert_eq!(*finished.lock().unwrap(), finished_drains, "{drain_wait}");
 
         let mut cluster = sim.cluster.lock().unwrap();
-        let later = cluster.now() + Duration::from_secs(1);
-        cluster.advance_to(later);
+        let after_exit = cluster.now() + Duration::from_secs(1);
+        cluster.advance_to(after_exit);
         assert!(!cluster.listening(&node.address), "{drain_wait}");
     }
 }
@@ -260,10 +279,12 @@ async fn the_client_reconnects_after_a_node_restarts() {
     let mut sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let rpc = insecure();
     let via = sim.via(4);
+    // The first call opens the channel that the restart will break.
     rpc.status(&via, &[NodeId(1)], DEADLINE).await.unwrap();
 
     sim.cluster.lock().unwrap().kill_node(&via.address);
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let time_to_close_port = Duration::from_millis(300);
+    tokio::time::sleep(time_to_close_port).await;
     let error = fails(rpc.mark(&via, &[NodeId(3)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
     assert!(error.to_string().contains("refused"), "{error}");
@@ -271,7 +292,8 @@ async fn the_client_reconnects_after_a_node_restarts() {
     let start = NodeStart::new(via.address.clone(), sim.addresses.clone());
     sim.cluster.lock().unwrap().start_node(start).unwrap();
     sim.listeners.open(&via.address).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    let time_to_start = Duration::from_millis(200);
+    tokio::time::sleep(time_to_start).await;
     let status = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(status[0].node, NodeId(4));
 
@@ -360,7 +382,7 @@ async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
     let begun = Instant::now();
     // The helper enqueues each range of node 4 until none is left, and counts the calls that moved one.
     let moved = move_replicas_off(&sim, NodeId(4)).await;
-    assert!(moved > 20, "{moved} ranges were moved by the calls");
+    assert!(moved > 20, "the calls must do much of the work, but moved only {moved} ranges");
 
     let model_seconds = begun.elapsed().as_secs_f64() * speed;
     let status = rpc.status(&sim.via(2), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
@@ -376,21 +398,22 @@ async fn enqueue_reports_why_a_range_was_not_moved() {
     let rpc = insecure();
     let via = sim.via(1);
     rpc.mark(&via, &[NodeId(3)], DEADLINE).await.unwrap();
-    let some_range = 5;
-    let range = ranges_on(&sim, NodeId(3)).await[some_range];
+    let any_index = 5;
+    let range = ranges_on(&sim, NodeId(3)).await[any_index];
 
-    // The first part of each result is the leaseholder's response. If the leaving node has the lease, it only
-    // transfers that, without an error, and a second call is needed.
-    let first = enqueue_on_every_node(&sim, range).await.0.unwrap();
-    let leaseholder_response =
-        if first.error.is_none() { enqueue_on_every_node(&sim, range).await.0.unwrap() } else { first };
-    let error = leaseholder_response.error.unwrap();
+    let mut response = enqueue_at_leaseholder(&sim, range).await.unwrap();
+    if response.error.is_none() {
+        // The leaving node had the lease, and has only transferred that.
+        response = enqueue_at_leaseholder(&sim, range).await.unwrap();
+    }
+    let error = response.error.unwrap();
     assert_eq!(error.kind, EnqueueErrorKind::NoPlace);
     let seen = "0 of 2 live stores are able to take a new replica for the range (2 already have a replica); likely not \
                 enough nodes in cluster";
     assert_eq!(error.text, seen);
-    rpc.recommission(&via, &[NodeId(3)], DEADLINE).await.unwrap();
 
+    // Without the mark the range needs no work, which the case of an idle node relies on.
+    rpc.recommission(&via, &[NodeId(3)], DEADLINE).await.unwrap();
     assert_invalid_requests_are_reported(&sim, &rpc, range).await;
     assert_idle_and_dead_nodes_are_reported(&sim, &rpc, range).await;
 }
@@ -464,10 +487,17 @@ async fn assert_idle_and_dead_nodes_are_reported(sim: &SimCluster, rpc: &AdminRp
     assert!(down.text.starts_with("failed to dial into node 2 ("), "{down:?}");
 }
 
+/// Enqueues a range, and returns the response of its leaseholder.
+async fn enqueue_at_leaseholder(sim: &SimCluster, range: RangeId) -> Option<Enqueued> {
+    let (of_leaseholder, _) = enqueue_on_every_node(sim, range).await;
+    of_leaseholder
+}
+
 /// The first call moves a replica off the marked node 4. The second call plans another change of the same
 /// range meanwhile, and finds that the range's descriptor has changed.
 #[tokio::test]
 async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
+    // A slow clock makes a move last long enough to collide with.
     let sim = SimCluster::plain(4, Pace::Times(0.2)).await;
     let rpc = insecure();
     let via = sim.via(1);
@@ -480,15 +510,15 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
         let second = async {
             tokio::time::sleep(Duration::from_millis(60)).await;
             rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
-            // The first part of the result is the leaseholder's response.
-            enqueue_on_every_node(&sim, range).await.0
+            enqueue_at_leaseholder(&sim, range).await
         };
-        let (_, second) = tokio::join!(enqueue_on_every_node(&sim, range), second);
+        let (_, second) = tokio::join!(enqueue_at_leaseholder(&sim, range), second);
 
         let Some(error) = second.and_then(|second| second.error) else { continue };
         assert_eq!(error.kind, EnqueueErrorKind::DescriptorChanged, "{error:?}");
-        let start = format!("change replicas of r{0} failed: descriptor changed: [expected] r{0}:", range.0);
-        assert!(error.text.starts_with(&start), "{error:?}");
+        let text_before_descriptor_details =
+            format!("change replicas of r{0} failed: descriptor changed: [expected] r{0}:", range.0);
+        assert!(error.text.starts_with(&text_before_descriptor_details), "{error:?}");
         return;
     }
     panic!("no call met a change");
@@ -516,11 +546,10 @@ async fn the_loser_of_two_concurrent_enqueues_reports_target_not_found() {
 
     // The race depends on timing, so try ranges until one shows it.
     for range in ranges_on(&sim, NodeId(4)).await {
-        let ((first_of_leaseholder, _), (second_of_leaseholder, _)) =
-            tokio::join!(enqueue_on_every_node(&sim, range), enqueue_on_every_node(&sim, range));
-        let errors =
-            [first_of_leaseholder, second_of_leaseholder].into_iter().flatten().filter_map(|a| a.error);
-        if let Some(error) = errors.into_iter().find(|e| e.kind == EnqueueErrorKind::TargetNotFound) {
+        let (first, second) =
+            tokio::join!(enqueue_at_leaseholder(&sim, range), enqueue_at_leaseholder(&sim, range));
+        let mut errors = [first, second].into_iter().flatten().filter_map(|response| response.error);
+        if let Some(error) = errors.find(|e| e.kind == EnqueueErrorKind::TargetNotFound) {
             let text = format!("change replicas of r{} failed: target n4,s14 not found", range.0);
             assert_eq!(error.text, text);
             return;

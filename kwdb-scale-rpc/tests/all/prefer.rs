@@ -102,7 +102,7 @@ impl NodeLifecycle for Commands {
 async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
-    let (_taken, nobody) = refusing_address().unwrap();
+    let (_port_reservation, nobody) = refusing_address().unwrap();
     let nobody = gateway(9, &nobody);
     let via = sim.via(1);
 
@@ -113,7 +113,7 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     let why = format!("node 2 at {} accepts it", sim.addresses[1]);
     assert_eq!(chosen.means, Means::AdminRpc { why, marks_on_hosts: false });
     assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
-    assert!(chosen.queue.is_some());
+    assert!(chosen.queue.is_some(), "only the RPC can nudge ranges");
 
     // Marks and questions about processes use the RPC, and no command.
     let four = NodeId(4);
@@ -121,6 +121,8 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     assert!(chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
     chosen.control.recommission(&via, &[four], DEADLINE).await.unwrap();
     assert_eq!(chosen.lifecycle.process(&stop_request(&sim, 4, None)).await.unwrap(), ProcessState::Running);
+
+    // If its host cannot be inspected, a node whose port is closed counts as stopped.
     let at_closed_port = StopNode { address: nobody.address.clone(), ..stop_request(&sim, 4, None) };
     assert_eq!(chosen.lifecycle.process(&at_closed_port).await.unwrap(), ProcessState::Stopped);
     let on_unknown_host = StopNode { host: Some(HostName::new("n5")), ..at_closed_port.clone() };
@@ -151,35 +153,48 @@ async fn scripts_and_systemd_units_use_commands_although_the_rpc_is_chosen() {
     let via = sim.via(1);
     let four = NodeId(4);
 
-    // Decommissioning through a script, and stopping a node that systemd owns, still use the commands.
+    // `with_marks_on_hosts` stands for a decommission script, and `demand` insists on the RPC.
+    let demanded_by = "a test";
     let chosen = Prefer::new(Ok(insecure()), commands.clone())
         .with_marks_on_hosts(true)
-        .demand(std::slice::from_ref(&via), "a test")
+        .demand(std::slice::from_ref(&via), demanded_by)
         .await
         .unwrap();
     assert!(chosen.means.marks_on_hosts());
-    let text =
-        format!("the admin RPC (a test; node 1 at {} accepts it; marks by commands on hosts)", via.address);
+    let text = format!(
+        "the admin RPC ({demanded_by}; node 1 at {} accepts it; marks by commands on hosts)",
+        via.address
+    );
     assert_eq!(chosen.means.to_string(), text);
 
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
-    // The fake command only records the call, so the cluster shows no mark.
-    assert!(!chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
+    let status = chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap();
+    assert!(!status[0].decommissioning, "the mark went to the fake command, which only records it");
+
     // The fake commands report that a unit owns the node on `systemd-host`.
     chosen.lifecycle.stop(&stop_request(&sim, 4, Some("systemd-host"))).await.unwrap();
     chosen.lifecycle.process(&stop_request(&sim, 4, Some("systemd-host"))).await.unwrap();
+
     // Any other node is stopped over the RPC, which refuses because node 3 is not decommissioning.
     let error = fails(chosen.lifecycle.stop(&stop_request(&sim, 3, Some("n3"))).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
     assert_eq!(commands.take_calls(), ["mark", "stop", "process"]);
 }
 
+/// Copies a client, or the kind and the full text of its error.
+fn copy_of(rpc: &Result<AdminRpc, PortError>) -> Result<AdminRpc, PortError> {
+    match rpc {
+        Ok(rpc) => Ok(rpc.clone()),
+        Err(e) => Err(PortError::new(e.kind(), e.chain())),
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
-    let (_taken, nobody) = refusing_address().unwrap();
-    let nobody = gateway(9, &nobody);
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
+    let dead_gateway = gateway(9, &closed_port);
     let certs = tempfile::tempdir().unwrap();
     kwdb_scale_sim::certs::create(certs.path(), &["127.0.0.1"], &["root"]).unwrap();
     let tls = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "root")).build();
@@ -188,27 +203,24 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
     // The RPC fails because of a closed port, no gateway, TLS to an insecure cluster, and a missing
     // certificate file.
     for (rpc, gateways, kind, words) in [
-        (Ok(hasty()), vec![nobody], PortErrorKind::Unreachable, "refused"),
+        (Ok(hasty()), vec![dead_gateway], PortErrorKind::Unreachable, "refused"),
         (Ok(hasty()), Vec::new(), PortErrorKind::Unreachable, "no live remaining member is known"),
         (tls, vec![sim.via(1)], PortErrorKind::Tls, "TLS"),
         (without_certificate, vec![sim.via(1)], PortErrorKind::NotFound, "client.nobody.crt"),
     ] {
-        let copy_of_rpc = || match &rpc {
-            Ok(rpc) => Ok(rpc.clone()),
-            Err(e) => Err(PortError::new(e.kind(), e.chain())),
-        };
-
-        let chosen = Prefer::new(copy_of_rpc(), commands.clone()).choose(&gateways).await;
+        let chosen = Prefer::new(copy_of(&rpc), commands.clone()).choose(&gateways).await;
         let Means::CommandLine { why, refused: None } = &chosen.means else { panic!("{:?}", chosen.means) };
         assert!(why.starts_with("the admin RPC is not available: ") && why.contains(words), "{why}");
-        assert!(chosen.queue.is_none() && chosen.control.means().as_ref() == Some(&chosen.means));
+        assert!(chosen.queue.is_none(), "commands cannot nudge ranges");
+        assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
         // Commands have no status call.
         assert_eq!(chosen.control.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap(), None);
 
         // A caller that demands the RPC gets the error instead.
-        let error = fails(Prefer::new(copy_of_rpc(), commands.clone()).demand(&gateways, "a test").await);
+        let error = fails(Prefer::new(copy_of(&rpc), commands.clone()).demand(&gateways, "a test").await);
         assert_eq!(error.kind(), kind, "{}", error.chain());
 
+        // After the fallback, a mark runs as a command.
         chosen.control.mark(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
         assert_eq!(commands.take_calls(), ["mark"]);
     }
@@ -219,7 +231,7 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
 /// commands.
 #[tokio::test]
 async fn raft_progress_fails_in_an_outage_and_is_absent_only_if_commands_were_asked_for() {
-    let (_taken, closed_port) = refusing_address().unwrap();
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
     let prefer = || Prefer::new(Ok(hasty()), Arc::new(Commands::default()));
     let ranges = [RangeId(1)];
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kwdb_scale_core::ports::{DecommissionControl, PortErrorKind};
+use kwdb_scale_core::ports::{DecommissionControl, Gateway, PortError, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_rpc::{AdminRpc, Readiness, Secure};
@@ -57,6 +57,28 @@ async fn a_renewed_client_certificate_is_used_after_a_refusal() {
     assert!(rpc.status(&via, &[NodeId(1)], DEADLINE).await.unwrap().is_some());
 }
 
+/// Trusts the CA of `trusted`, and presents root's certificate from `presented`.
+fn mixed_certs(trusted: &TempDir, presented: &TempDir) -> Secure {
+    let cert = presented.path().join("client.root.crt");
+    let key = presented.path().join("client.root.key");
+    Secure::ca_file(trusted.path().join("ca.crt")).client_cert_files(cert, key)
+}
+
+/// Asserts that all calls fail with the same kind of error. Returns the first error, which must be one line.
+async fn assert_all_calls_fail(via: &Gateway, secure: Secure) -> PortError {
+    let rpc = rpc(secure);
+    let [first, rest @ ..] = [
+        fails(rpc.ready(&via.address, DEADLINE).await),
+        fails(rpc.status(via, &[NodeId(4)], DEADLINE).await),
+        fails(rpc.mark(via, &[NodeId(4)], DEADLINE).await),
+        fails(rpc.drain(&via.address, DEADLINE, |_| {}).await),
+        fails(rpc.shutdown(&via.address, DEADLINE).await),
+    ];
+    assert!(rest.iter().all(|e| e.kind() == first.kind()), "{first} {rest:?}");
+    assert_eq!(first.to_string().lines().count(), 1, "{first}");
+    first
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_certificates_of_root_and_node_are_accepted() {
     let cluster_certs = &*CLUSTER_CERTS;
@@ -80,66 +102,43 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
     assert!(rpc(by_text).status(&via, &[NodeId(4)], DEADLINE).await.unwrap().is_some());
 
     let other_ca_certs = certs_of_new_ca(&["127.0.0.1"]);
-    let error_of_every_call = async |secure: Secure| {
-        let rpc = rpc(secure);
-        let errors = [
-            fails(rpc.ready(&via.address, DEADLINE).await),
-            fails(rpc.status(&via, &[NodeId(4)], DEADLINE).await),
-            fails(rpc.mark(&via, &[NodeId(4)], DEADLINE).await),
-            fails(rpc.drain(&via.address, DEADLINE, |_| {}).await),
-            fails(rpc.shutdown(&via.address, DEADLINE).await),
-        ];
-        let [first, rest @ ..] = errors;
-        assert!(rest.iter().all(|e| e.kind() == first.kind()), "{first} {rest:?}");
-        assert_eq!(first.to_string().lines().count(), 1, "{first}");
-        first
-    };
-
-    let alice = error_of_every_call(Secure::certs_dir(cluster_certs.path(), "alice")).await;
+    let alice = assert_all_calls_fail(&via, Secure::certs_dir(cluster_certs.path(), "alice")).await;
     assert_eq!(alice.kind(), PortErrorKind::Denied, "{alice}");
     assert!(alice.to_string().contains("root or node"), "{alice}");
     assert!(alice.chain().contains("user [alice] is not allowed to perform this RPC"), "{}", alice.chain());
 
-    let root_files = |dir: &Path| (dir.join("client.root.crt"), dir.join("client.root.key"));
-    let (cert, key) = root_files(other_ca_certs.path());
-    let foreign = error_of_every_call(
-        Secure::ca_file(cluster_certs.path().join("ca.crt")).client_cert_files(cert, key),
-    )
-    .await;
+    let signed_by_other_ca = mixed_certs(cluster_certs, &other_ca_certs);
+    let foreign = assert_all_calls_fail(&via, signed_by_other_ca).await;
     assert_eq!(foreign.kind(), PortErrorKind::Authentication, "{}", foreign.chain());
     assert!(foreign.to_string().contains("refused the client certificate"), "{foreign}");
 
-    let (cert, key) = root_files(cluster_certs.path());
-    let wrong_ca = error_of_every_call(
-        Secure::ca_file(other_ca_certs.path().join("ca.crt")).client_cert_files(cert, key),
-    )
-    .await;
+    let trusting_other_ca = mixed_certs(&other_ca_certs, cluster_certs);
+    let wrong_ca = assert_all_calls_fail(&via, trusting_other_ca).await;
     assert_eq!(wrong_ca.kind(), PortErrorKind::Tls, "{}", wrong_ca.chain());
     assert!(wrong_ca.to_string().contains("not signed by the given CA"), "{wrong_ca}");
 
-    for secure in [
-        Secure::certs_dir(cluster_certs.path(), "root").server_name("kw9.example"),
-        Secure::certs_dir(cluster_certs.path(), "root").server_name_of(via.address.clone(), "kw9.example"),
-    ] {
-        let name = error_of_every_call(secure).await;
+    // The client expects a name that the node's certificate lacks: of all nodes, or only of this one.
+    let as_root = || Secure::certs_dir(cluster_certs.path(), "root");
+    for secure in
+        [as_root().server_name("kw9.example"), as_root().server_name_of(via.address.clone(), "kw9.example")]
+    {
+        let name = assert_all_calls_fail(&via, secure).await;
         assert_eq!(name.kind(), PortErrorKind::Tls, "{}", name.chain());
         assert!(
             name.to_string().contains("another name") && name.to_string().contains("kw9.example"),
             "{name}"
         );
     }
-    let invalid_name =
-        error_of_every_call(Secure::certs_dir(cluster_certs.path(), "root").server_name("no name")).await;
+    let invalid_name = assert_all_calls_fail(&via, as_root().server_name("no name")).await;
     assert_eq!(invalid_name.kind(), PortErrorKind::Config, "{invalid_name}");
 
     let plaintext = fails(insecure().mark(&via, &[NodeId(4)], DEADLINE).await);
     assert_eq!(plaintext.kind(), PortErrorKind::Tls, "{}", plaintext.chain());
     assert!(plaintext.to_string().contains("secure"), "{plaintext}");
 
-    let status =
-        rpc(Secure::certs_dir(cluster_certs.path(), "root")).status(&via, &[NodeId(4)], DEADLINE).await;
+    let status = rpc(as_root()).status(&via, &[NodeId(4)], DEADLINE).await;
     let status = status.unwrap().unwrap();
-    assert!(!status[0].decommissioning && !status[0].draining, "none of them did anything: {status:?}");
+    assert!(!status[0].decommissioning && !status[0].draining, "rejected calls change nothing: {status:?}");
 }
 
 #[tokio::test]

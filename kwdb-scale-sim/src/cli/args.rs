@@ -174,8 +174,10 @@ mod tests {
     fn accepts_flags_and_arguments_in_any_order() {
         let args = parse("4 --insecure 5 --host 127.0.0.1:1 --wait=none -- -6").unwrap();
         assert_eq!(args.words, ["4", "5", "-6"]);
-        assert!(args.is_set("insecure") && !args.is_set("help"));
-        assert_eq!((args.get("host"), args.get("wait")), (Some("127.0.0.1:1"), Some("none")));
+        assert!(args.is_set("insecure"));
+        assert!(!args.is_set("help"));
+        assert_eq!(args.get("host"), Some("127.0.0.1:1"));
+        assert_eq!(args.get("wait"), Some("none"));
     }
 
     #[test]

@@ -131,9 +131,11 @@ mod tests {
         // A block has 64 ports: the first for the lab, and then three for each node.
         assert!(block >= LOWEST_PORT && (block - LOWEST_PORT).is_multiple_of(BLOCK_SIZE));
         assert_eq!(of_node(block, 0).unwrap(), [block + 1, block + 2, block + 3]);
-        assert_eq!(of_node(block, 20).unwrap().last(), Some(&(block + 63)));
-        assert_eq!(of_node(block, 21), None);
-        assert!(find_block(22).is_err());
+        let last_node_index = 20;
+        assert_eq!(of_node(block, last_node_index).unwrap().last(), Some(&(block + 63)));
+        assert_eq!(of_node(block, last_node_index + 1), None);
+        let too_many_nodes = 22;
+        assert!(find_block(too_many_nodes).is_err());
 
         let needed_ports = 1;
         // Nothing listens yet, so only the lock file reserves the block.

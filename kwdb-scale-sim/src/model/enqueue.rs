@@ -425,12 +425,10 @@ mod tests {
         let runs = run_to_end(&mut cluster, &via, &job);
 
         let error = runs[0].ended.clone().unwrap();
-        let expected = format!(
-            "change replicas of r{} failed: descriptor changed: [expected] r{}:",
-            job.range, job.range
-        );
-        assert!(error.starts_with(&expected), "{error}");
-        assert_eq!(cluster.ranges[range].change, None, "the other one ended as it would have");
+        let text_before_descriptor_details =
+            format!("change replicas of r{0} failed: descriptor changed: [expected] r{0}:", job.range);
+        assert!(error.starts_with(&text_before_descriptor_details), "{error}");
+        assert_eq!(cluster.ranges[range].change, None, "the other change has finished");
     }
 
     #[test]
@@ -439,8 +437,9 @@ mod tests {
         let Scene { world, via, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
         let holder = cluster.ranges[range].leaseholder;
-        let old = cluster.ranges[range].voters.iter().copied().find(|store| Some(*store) != holder).unwrap();
-        let leaving = cluster.node_of(old).unwrap();
+        let follower =
+            cluster.ranges[range].voters.iter().copied().find(|store| Some(*store) != holder).unwrap();
+        let leaving = cluster.node_of(follower).unwrap();
         cluster.decommission(&via, &[leaving]).unwrap();
 
         let begun = cluster.now();
@@ -450,7 +449,8 @@ mod tests {
         assert_eq!(runs[0].ended.as_deref(), Some(""), "{runs:?}");
         assert!(cluster.now().duration_since(begun).as_secs() < 2, "no scanner was waited for");
         let voters = &cluster.ranges[range].voters;
-        assert!(voters.contains(&free) && !voters.contains(&old), "{voters:?}");
+        assert!(voters.contains(&free), "{voters:?}");
+        assert!(!voters.contains(&follower), "{voters:?}");
     }
 
     /// The end of a change must free the queue that began it, even if another store has the lease by then.
@@ -485,6 +485,7 @@ mod tests {
         // A request to all nodes succeeds as a whole, and has the error in the dead node's run.
         let runs = cluster.enqueue_range(&via, &Enqueue { node: None, ..job }).unwrap();
         let error = runs.iter().find(|run| run.node == NodeId(4)).unwrap().ended.clone().unwrap();
-        assert!(error.starts_with("failed to dial into node 4 ("), "{error}");
+        let text_before_status = "failed to dial into node 4 (";
+        assert!(error.starts_with(text_before_status), "{error}");
     }
 }

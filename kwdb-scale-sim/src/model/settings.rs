@@ -134,7 +134,7 @@ mod tests {
         for (text, printed) in [("75s", "1m15s"), ("00:30:00", "30m0s"), ("2h", "2h0m0s"), ("1.5s", "1.5s")] {
             assert_eq!(print_duration(parse_duration(text).unwrap()), printed);
         }
-        assert_eq!(parse_duration("0.05"), None);
+        assert_eq!(parse_duration("0.05"), None, "the unit is missing");
         assert_eq!(parse_duration("true"), None);
     }
 }

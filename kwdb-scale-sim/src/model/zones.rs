@@ -151,7 +151,8 @@ mod tests {
     #[test]
     fn parses_constraints_as_list_and_as_map() {
         let list = parse_constraints("[-region=NODE3]").unwrap();
-        assert!(list[0].prohibited && list[0].replicas.is_none());
+        assert!(list[0].prohibited);
+        assert!(list[0].replicas.is_none(), "only a map gives numbers of replicas");
         let no_attributes = None;
         assert!(!list[0].allows(&"region=NODE3".into(), no_attributes));
         assert!(list[0].allows(&"region=NODE1".into(), no_attributes));
@@ -159,7 +160,7 @@ mod tests {
         let map = parse_constraints("{\"+region=NODE1\": 1, \"+region=NODE2\": 2}").unwrap();
         assert_eq!(map[1].replicas, Some(2));
 
-        assert_eq!(parse_constraints("region"), None);
+        assert_eq!(parse_constraints("region"), None, "neither a list nor a map");
         assert_eq!(parse_constraints("[]"), Some(Vec::new()));
     }
 

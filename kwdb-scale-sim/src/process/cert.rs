@@ -504,7 +504,7 @@ mod tests {
     fn cert_commands_match_the_recorded_output_of_kwbase() {
         let tmp = tempfile::tempdir().unwrap();
         let root = tmp.path().join("simulated").display().to_string();
-        replay_recording(&root, run_command);
+        assert_replay_matches_recording(&root, run_command);
         assert_created_files(&root);
 
         // The replay has left certificates in `c`. A single key that the group can read makes `list` fail.
@@ -514,7 +514,7 @@ mod tests {
 
         if let Some(kwbase) = std::env::var_os("KWDB_SCALE_KWBASE") {
             let root = tmp.path().join("real").display().to_string();
-            replay_recording(&root, |args| run_real(Path::new(&kwbase), args));
+            assert_replay_matches_recording(&root, |args| run_real(Path::new(&kwbase), args));
             assert_created_files(&root);
         }
     }
@@ -542,7 +542,7 @@ mod tests {
     }
 
     /// Runs the recorded commands in the new directory `root`, and compares their results.
-    fn replay_recording(root: &str, run: impl Fn(&[String]) -> Reply) {
+    fn assert_replay_matches_recording(root: &str, run: impl Fn(&[String]) -> Reply) {
         fs::create_dir(root).unwrap();
         let mut listed = String::new();
 

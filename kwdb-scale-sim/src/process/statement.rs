@@ -378,7 +378,10 @@ mod tests {
                     sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated\n\
                     FROM kwdb_internal.kv_store_status;";
         assert_eq!(Statement::parse(query), Some(Statement::Health));
-        assert_eq!(Statement::parse(&query.replace(';', " WHERE node_id < 4")), None);
+
+        let with_condition = query.replace(';', " WHERE node_id < 4");
+        assert_eq!(Statement::parse(&with_condition), None);
+        // The simulator knows only a fixed set of statements, so it rejects even valid SQL.
         for unknown in
             ["SELECT 2", "DROP TABLE app.kv", "ALTER TABLE app.kv CONFIGURE ZONE USING gc.ttlseconds = 9"]
         {

@@ -176,12 +176,14 @@ mod tests {
 
         let start_mode = Some("start");
         store.record_join("cluster-id", start_mode).unwrap();
+        // The name is the path and an id, which differs for each new store there.
         let name = store.name();
         drop(store);
         assert_eq!(fs::read_to_string(path.join(START_MODE)).unwrap(), "start");
 
         let store = Store::open(&path).unwrap();
-        assert_eq!((store.name(), store.cluster()), (name.clone(), Some("cluster-id".to_owned())));
+        assert_eq!(store.name(), name);
+        assert_eq!(store.cluster(), Some("cluster-id".to_owned()));
         drop(store);
 
         fs::remove_dir_all(&path).unwrap();

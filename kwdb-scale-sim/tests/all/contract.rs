@@ -55,7 +55,7 @@ fn add_fresh_and_broken_hosts(world: &World) -> [SimHost; 2] {
     [fresh, broken]
 }
 
-async fn check_control_contract(world: &World, control: &dyn DecommissionControl) {
+async fn assert_meets_control_contract(world: &World, control: &dyn DecommissionControl) {
     let facts = world.facts();
     let clock = world.clock();
     contract::decommission_control(&ControlFixture {
@@ -69,7 +69,7 @@ async fn check_control_contract(world: &World, control: &dyn DecommissionControl
     .await;
 }
 
-async fn check_single_replica_contract(world: &World, control: &dyn DecommissionControl) {
+async fn assert_meets_single_replica_contract(world: &World, control: &dyn DecommissionControl) {
     let facts = world.facts();
     let clock = world.clock();
     contract::decommission_control_single_replica(&ControlFixture {
@@ -83,7 +83,7 @@ async fn check_single_replica_contract(world: &World, control: &dyn Decommission
     .await;
 }
 
-async fn check_lifecycle_contract(
+async fn assert_meets_lifecycle_contract(
     world: &World,
     lifecycle: &dyn NodeLifecycle,
     control: Option<&dyn DecommissionControl>,
@@ -120,13 +120,14 @@ async fn in_memory_facts_and_settings_meet_their_contracts() {
     let settings = world.ports().settings;
 
     contract::settings_control(&*settings, &fixture).await;
+    // This suite comes last, because it kills a node for good.
     contract::fact_source(&fixture).await;
 }
 
 #[tokio::test]
 async fn in_memory_decommission_control_meets_its_contract() {
     let world = World::started(5);
-    check_control_contract(&world, &*world.ports().control).await;
+    assert_meets_control_contract(&world, &*world.ports().control).await;
 
     let world = World::started(5);
     // The status call is optional. A port without it answers `None`, and must still meet the contract.
@@ -135,19 +136,19 @@ async fn in_memory_decommission_control_meets_its_contract() {
         without_status.status(&gateway(&world, 1), &nodes_4_and_5(&world), DEADLINE).await.unwrap(),
         None
     );
-    check_control_contract(&world, &without_status).await;
+    assert_meets_control_contract(&world, &without_status).await;
 
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
-    check_single_replica_contract(&world, &*world.ports().control).await;
+    assert_meets_single_replica_contract(&world, &*world.ports().control).await;
 }
 
 #[tokio::test]
 async fn kwbase_decommission_control_meets_its_contract() {
     let world = World::started(5);
-    check_control_contract(&world, &kwbase(&world)).await;
+    assert_meets_control_contract(&world, &kwbase(&world)).await;
 
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
-    check_single_replica_contract(&world, &kwbase(&world)).await;
+    assert_meets_single_replica_contract(&world, &kwbase(&world)).await;
 }
 
 #[tokio::test]
@@ -157,7 +158,7 @@ async fn in_memory_lifecycle_meets_its_contract() {
     // The contract's tests use `control` to mark a node before they stop it. This adapter also stops unmarked
     // nodes, so it needs none.
     let control = None;
-    check_lifecycle_contract(&world, &*world.ports().lifecycle, control, added_hosts).await;
+    assert_meets_lifecycle_contract(&world, &*world.ports().lifecycle, control, added_hosts).await;
 }
 
 #[tokio::test]
@@ -166,17 +167,19 @@ async fn kwbase_lifecycle_meets_its_contract() {
     let added_hosts = add_fresh_and_broken_hosts(&world);
     let kwbase = kwbase(&world);
     // This adapter stops only marked and empty nodes, so the suite also uses it to mark them.
-    check_lifecycle_contract(&world, &kwbase, Some(&kwbase), added_hosts).await;
+    assert_meets_lifecycle_contract(&world, &kwbase, Some(&kwbase), added_hosts).await;
 }
 
 #[tokio::test]
 async fn journal_lock_and_clocks_meet_their_contracts() {
     let journal = MemJournal::default();
     contract::journal(&journal).await;
-    contract::journal_reopened(&journal.clone()).await;
+    let reopened = journal.clone();
+    contract::journal_reopened(&reopened).await;
 
     let lock = MemLock::default();
-    contract::operation_lock(&lock, &lock.clone()).await;
+    let rival = lock.clone();
+    contract::operation_lock(&lock, &rival).await;
 
     let store = MemStore::new(&World::started(1));
     contract::shared_store(&store, &store.connect()).await;

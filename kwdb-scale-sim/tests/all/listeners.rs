@@ -88,14 +88,10 @@ fn code_and_message(error: &tokio_postgres::Error) -> (String, String) {
 #[tokio::test]
 async fn core_queries_over_sql_return_the_models_rows() {
     let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
-    let client = connect(&nodes.addresses[1]).await.unwrap();
-    let stores = {
-        let cluster = nodes.model();
-        let Rows::Stores(stores) = cluster.rows(&nodes.addresses[1], &Query::Stores).unwrap().rows else {
-            panic!()
-        };
-        stores.iter().map(|s| s.store_id).collect::<Vec<_>>()
-    };
+    let address = &nodes.addresses[1];
+    let client = connect(address).await.unwrap();
+    let Rows::Stores(stores) = nodes.model().rows(address, &Query::Stores).unwrap().rows else { panic!() };
+    let stores: Vec<_> = stores.iter().map(|s| s.store_id).collect();
 
     for query in [
         Query::Cluster,
@@ -110,10 +106,9 @@ async fn core_queries_over_sql_return_the_models_rows() {
         Query::Settings(vec!["server.time_until_store_dead".to_owned()]),
     ] {
         let rows = select(&client, &statement::sql(&query)).await;
-        let answer =
-            statement::parse(&query, &nodes.addresses[1], statement::columns(&query), &rows).unwrap();
+        let answer = statement::parse(&query, address, statement::columns(&query), &rows).unwrap();
 
-        let expected = nodes.model().rows(&nodes.addresses[1], &query).unwrap();
+        let expected = nodes.model().rows(address, &query).unwrap();
         assert_eq!(answer.rows, expected.rows, "{query:?}");
     }
 }
@@ -128,23 +123,25 @@ async fn answers_simple_statements_and_rejects_unsupported_ones() {
     assert!(rows[1][0].as_deref().unwrap().starts_with("KaiwuDB V3.2.1 "));
 
     // The query from KWDB's page on scaling.
-    let page = "SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,
+    let health_query = "SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,
        sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated
     FROM kwdb_internal.kv_store_status;";
-    assert_eq!(select(&client, page).await, [[Some("0".to_owned()), Some("0".to_owned())]]);
+    assert_eq!(select(&client, health_query).await, [[Some("0".to_owned()), Some("0".to_owned())]]);
 
     client.simple_query("SET CLUSTER SETTING server.time_until_store_dead = '75s'").await.unwrap();
     let shown = client.simple_query("SHOW CLUSTER SETTING server.time_until_store_dead").await.unwrap();
     assert_eq!(cells(&shown), [[Some("1m15s".to_owned())]]);
 
+    let syntax_error = "42601";
     let error = client.simple_query("SELECT * FROM nosuch").await.unwrap_err();
     assert_eq!(
         code_and_message(&error),
-        ("42601".into(), "the simulator does not know this statement: SELECT * FROM nosuch".into())
+        (syntax_error.into(), "the simulator does not know this statement: SELECT * FROM nosuch".into())
     );
     // `query` uses the extended protocol, which is not supported.
     let error = client.query("SELECT 1", &[]).await.unwrap_err();
-    assert_eq!(code_and_message(&error).0, "0A000");
+    let feature_not_supported = "0A000";
+    assert_eq!(code_and_message(&error).0, feature_not_supported);
     // The session is still usable after both errors.
     client.simple_query("SELECT 1").await.unwrap();
 }
@@ -184,62 +181,64 @@ async fn non_admin_user_cannot_read_the_topology() {
     let (client, connection) = tokio_postgres::connect(&config, NoTls).await.unwrap();
     tokio::spawn(connection);
 
+    let insufficient_privilege = "42501";
     let error = client.simple_query(&statement::sql(&Query::Nodes)).await.unwrap_err();
     assert_eq!(
         code_and_message(&error),
         (
-            "42501".into(),
+            insufficient_privilege.into(),
             "only users with the admin role are allowed to read kwdb_internal.gossip_nodes".into()
         )
     );
 
+    let fetch = async |query: Query| {
+        let rows = select(&client, &statement::sql(&query)).await;
+        statement::parse(&query, &nodes.addresses[0], statement::columns(&query), &rows)
+    };
     // The query about the cluster works for every user, and shows that the role is missing.
-    let query = Query::Cluster;
-    let rows = select(&client, &statement::sql(&query)).await;
-    let answer = statement::parse(&query, &nodes.addresses[0], statement::columns(&query), &rows).unwrap();
+    let answer = fetch(Query::Cluster).await.unwrap();
     let Rows::Cluster(row) = answer.rows else { panic!() };
     assert_eq!(row.is_admin, Some(false));
 
-    let rows = select(&client, &statement::sql(&Query::Zones)).await;
-    // Without the role, the reply about zones is unusable.
-    let zones =
-        statement::parse(&Query::Zones, &nodes.addresses[0], statement::columns(&Query::Zones), &rows);
-    assert!(zones.is_err());
+    assert!(fetch(Query::Zones).await.is_err(), "without the role, the reply about zones is unusable");
 }
 
 #[tokio::test]
 async fn drained_node_refuses_clients_and_killed_node_closes_its_port() {
     let mut nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
-    let idle = connect(&nodes.addresses[2]).await.unwrap();
-    let transaction = connect(&nodes.addresses[2]).await.unwrap();
+    let address = nodes.addresses[2].clone();
+    let idle = connect(&address).await.unwrap();
+    let transaction = connect(&address).await.unwrap();
     transaction.simple_query("BEGIN; SELECT 1").await.unwrap();
 
     // The first phase of a drain closes idle sessions, and waits for the open transaction.
-    nodes.model().refuse_clients(&nodes.addresses[2]).unwrap();
-    assert!(nodes.model().drain_waits_until(&nodes.addresses[2]).is_some());
+    nodes.model().refuse_clients(&address).unwrap();
+    assert!(nodes.model().drain_waits_until(&address).is_some());
     wait_until_closed(&idle).await;
+    // The busy session still works, and opens another transaction for the second phase.
     transaction.simple_query("SELECT 1; ROLLBACK; BEGIN").await.unwrap();
-    let error = connect(&nodes.addresses[2]).await.unwrap_err();
-    assert_eq!(code_and_message(&error), ("57P01".into(), "server is not accepting clients".into()));
+    let admin_shutdown = "57P01";
+    let error = connect(&address).await.unwrap_err();
+    assert_eq!(code_and_message(&error), (admin_shutdown.into(), "server is not accepting clients".into()));
 
     // The second phase also cuts off the transaction. New clients are still refused.
-    nodes.model().drain(&nodes.addresses[2]).unwrap();
+    nodes.model().drain(&address).unwrap();
     wait_until_closed(&transaction).await;
-    let error = connect(&nodes.addresses[2]).await.unwrap_err();
-    assert_eq!(code_and_message(&error).0, "57P01");
+    let error = connect(&address).await.unwrap_err();
+    assert_eq!(code_and_message(&error).0, admin_shutdown);
 
-    nodes.model().kill_node(&nodes.addresses[2]);
+    nodes.model().kill_node(&address);
     // The port is closed a moment after the connections.
-    while tokio::net::TcpStream::connect(nodes.addresses[2].as_str()).await.is_ok() {
+    while tokio::net::TcpStream::connect(address.as_str()).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 
     // After a restart, the node accepts clients again.
-    let again = NodeStart::new(nodes.addresses[2].clone(), nodes.addresses.clone());
+    let again = NodeStart::new(address.clone(), nodes.addresses.clone());
     nodes.model().start_node(again).unwrap();
-    nodes.listeners.open(&nodes.addresses[2]).await.unwrap();
+    nodes.listeners.open(&address).await.unwrap();
     nodes.model().advance(Duration::from_secs(5));
-    connect(&nodes.addresses[2]).await.unwrap();
+    connect(&address).await.unwrap();
 }
 
 #[tokio::test]
@@ -254,10 +253,11 @@ async fn clients_stall_until_the_quorum_is_restored() {
     let new_connection = connect(&nodes.addresses[0]);
     let query = client.simple_query("SELECT 1");
     tokio::pin!(new_connection, query);
-    let stalled = tokio::time::timeout(Duration::from_millis(200), async {
+    let either_finishes = async {
         tokio::select! { _ = &mut new_connection => "connected", _ = &mut query => "answered" }
-    });
-    assert!(stalled.await.is_err());
+    };
+    let outcome = tokio::time::timeout(Duration::from_millis(200), either_finishes).await;
+    assert!(outcome.is_err(), "both must still be waiting: {outcome:?}");
 
     for address in &nodes.addresses[1..] {
         let again = NodeStart::new(address.clone(), nodes.addresses.clone());
@@ -304,38 +304,34 @@ async fn secure_node_requires_a_certificate_or_a_password() {
         format!("host=127.0.0.1 port={port} sslmode=require user={user} {password}")
     };
 
+    let with_root_certificate = || connector(&cluster_certs, Some(&cluster_certs));
+    let without_certificate = || connector(&cluster_certs, None);
+
     // Root's certificate authenticates root and no other user.
-    // `connector` takes the directory of the CA to trust, and that of root's certificate to present.
     let (client, connection) =
-        tokio_postgres::connect(&as_user("root", ""), connector(&cluster_certs, Some(&cluster_certs)))
-            .await
-            .unwrap();
+        tokio_postgres::connect(&as_user("root", ""), with_root_certificate()).await.unwrap();
     tokio::spawn(connection);
     client.simple_query("SELECT 1").await.unwrap();
-    let Err(error) =
-        tokio_postgres::connect(&as_user("alice", ""), connector(&cluster_certs, Some(&cluster_certs))).await
-    else {
+    let Err(error) = tokio_postgres::connect(&as_user("alice", ""), with_root_certificate()).await else {
         panic!("root's certificate authenticated alice")
     };
-    assert_eq!(code_and_message(&error).0, "XXUUU");
+    let (code, _) = code_and_message(&error);
+    assert_eq!(code, "XXUUU", "the code of errors without a category");
 
     // Passwords.
     let alice = as_user("alice", "password=Alice_12345");
-    assert!(tokio_postgres::connect(&alice, connector(&cluster_certs, None)).await.is_ok());
-    let Err(error) =
-        tokio_postgres::connect(&as_user("alice", "password=no"), connector(&cluster_certs, None)).await
+    assert!(tokio_postgres::connect(&alice, without_certificate()).await.is_ok());
+    let Err(error) = tokio_postgres::connect(&as_user("alice", "password=no"), without_certificate()).await
     else {
         panic!("a wrong password was accepted")
     };
-    assert_eq!(code_and_message(&error).1, "password authentication failed for user alice");
+    let (_, message) = code_and_message(&error);
+    assert_eq!(message, "password authentication failed for user alice");
 
-    // Reject a client that trusts another CA, and one whose certificate is from another CA.
-    assert!(tokio_postgres::connect(&alice, connector(&other_ca_certs, None)).await.is_err());
-    assert!(
-        tokio_postgres::connect(&as_user("root", ""), connector(&cluster_certs, Some(&other_ca_certs)))
-            .await
-            .is_err()
-    );
+    let trusting_other_ca = connector(&other_ca_certs, None);
+    assert!(tokio_postgres::connect(&alice, trusting_other_ca).await.is_err());
+    let signed_by_other_ca = connector(&cluster_certs, Some(&other_ca_certs));
+    assert!(tokio_postgres::connect(&as_user("root", ""), signed_by_other_ca).await.is_err());
 
     // A plaintext connection is accepted, but needs a password.
     let plain = format!("host=127.0.0.1 port={port} sslmode=disable user=alice password=Alice_12345");

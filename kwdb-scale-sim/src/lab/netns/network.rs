@@ -286,15 +286,17 @@ mod tests {
         let text = "2: eth0    inet 192.0.2.2/24 brd 192.0.2.255 scope global eth0\n\
                     default via 192.0.2.1 dev eth0\n10.0.0.0/9 via 192.0.2.1 dev eth0\n10.200.7.0/24 dev x";
         let taken = parse_prefixes(text);
-        // The fake random numbers propose 10.1.1 and 10.127.255, which lie in 10.0.0.0/9, then 10.200.7,
-        // which has a route, and then 10.200.8. Their low two bytes are the second and third octet.
-        let mut octets = [[1_u8, 1], [127, 255], [200, 7], [200, 8]].into_iter();
-        let draw = || octets.next().map_or(0, |pair| u64::from(u16::from_le_bytes(pair)));
+        // The random number that proposes these as the second and third octet of a subnet.
+        let proposing = |octets: [u8; 2]| u64::from(u16::from_le_bytes(octets));
+
+        // 10.1.1 and 10.127.255 lie in 10.0.0.0/9, and 10.200.7 has a route of its own.
+        let mut proposals = [[1, 1], [127, 255], [200, 7], [200, 8]].into_iter();
+        let draw = || proposals.next().map_or(0, proposing);
         assert_eq!(free_subnet(&taken, draw), Some([10, 200, 8]));
 
         let all_of_ten = (u32::from(Ipv4Addr::new(10, 0, 0, 0)), 0xff00_0000);
-        // The next private range is 172.16.0.0/12, in which the bytes 7 and 5 give 172.(16 + 7).5.
-        assert_eq!(free_subnet(&[all_of_ten], || 0x0507), Some([172, 23, 5]));
+        // The next private range is 172.16.0.0/12, whose second octet begins at 16.
+        assert_eq!(free_subnet(&[all_of_ten], || proposing([7, 5])), Some([172, 16 + 7, 5]));
 
         // An empty mask matches every address.
         let everything = (0, 0);

@@ -51,9 +51,9 @@ pub(crate) async fn assert_survives_fault(scene: &Scene, call: Call, which: Whic
 #[ignore = "slow"]
 async fn operations_finish_despite_one_fault_in_any_action() {
     let mut untried = Vec::from(CALLS);
-    for scene in scenes().await {
+    for scene in scenes_covering_every_call().await {
         let calls = count_calls(&scene).await;
-        fail_each_action_once(&scene, &calls).await;
+        assert_survives_one_fault_in_each_action(&scene, &calls).await;
         untried.retain(|call| calls[call] == 0);
     }
 
@@ -61,7 +61,7 @@ async fn operations_finish_despite_one_fault_in_any_action() {
 }
 
 /// Returns scenes that make every call between them.
-async fn scenes() -> [Scene; 3] {
+async fn scenes_covering_every_call() -> [Scene; 3] {
     [
         Scene::replace_with_setting_and_drain().await,
         Scene::rejoin_over_old_data().await,
@@ -77,7 +77,7 @@ async fn count_calls(scene: &Scene) -> BTreeMap<Call, u32> {
 }
 
 /// Injects every fault into every call, one per run. Reads are too many for this, so other tests sample them.
-async fn fail_each_action_once(scene: &Scene, calls: &BTreeMap<Call, u32>) {
+async fn assert_survives_one_fault_in_each_action(scene: &Scene, calls: &BTreeMap<Call, u32>) {
     for call in CALLS.into_iter().filter(|call| !matches!(call, Call::Fetch | Call::Inspect)) {
         for n in 1..=calls[&call] {
             for fault in every_fault() {
@@ -102,20 +102,26 @@ async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() 
         assert_survives_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
     }
 
-    // Inspections alternate between the first two faults, which fail with `Unreachable` and `CommandFailed`.
     for n in 1..=calls[&Call::Inspect] {
-        let fault = every_fault()[n as usize % 2].clone();
+        // Each inspection gets one error, and the two kinds take turns.
+        let kinds = [PortErrorKind::Unreachable, PortErrorKind::CommandFailed];
+        let fault = Fault::Fail(kinds[n as usize % kinds.len()]);
         assert_survives_fault(&scene, Call::Inspect, Which::Nth(n), fault).await;
     }
+}
+
+/// Returns two different faults, which rotate from sample to sample. Neither repeats the call.
+fn two_faults_for(sample: usize) -> [Fault; 2] {
+    let [faults @ .., _twice] = every_fault();
+    [sample, sample + 2].map(|n| faults[n % faults.len()].clone())
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn replace_survives_a_failed_or_delayed_read() {
     const SAMPLES: u32 = 7;
-    // The last of the six faults, which repeats the call, is left out.
-    const FAULTS_USED: usize = 5;
     let scene = Scene::replace_with_setting_and_drain().await;
+    // A run without faults counts the calls.
     let mut clean = scene.new_trial();
     clean.run(&TestJournal::default()).await.unwrap();
 
@@ -124,10 +130,9 @@ async fn replace_survives_a_failed_or_delayed_read() {
         let count = clean.calls[&call];
         let step = (count / SAMPLES).max(1) as usize;
         for (sample, call_number) in (1..=count).step_by(step).enumerate() {
-            let fault = every_fault()[sample % FAULTS_USED].clone();
-            assert_survives_fault(&scene, call, Which::Nth(call_number), fault).await;
-            let fault = every_fault()[(sample + 2) % FAULTS_USED].clone();
-            assert_survives_fault(&scene, call, Which::Nth(call_number), fault).await;
+            for fault in two_faults_for(sample) {
+                assert_survives_fault(&scene, call, Which::Nth(call_number), fault).await;
+            }
         }
     }
 }
@@ -137,13 +142,13 @@ async fn replace_survives_a_failed_or_delayed_read() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn operation_stops_when_a_port_keeps_failing_and_can_be_resumed() {
-    for scene in scenes().await {
-        keep_failing_each_call(&scene).await;
+    for scene in scenes_covering_every_call().await {
+        assert_survives_lasting_failure_of_each_call(&scene).await;
     }
 }
 
 /// Makes each kind of call fail for good, from about five starting points. The two kinds of error alternate.
-async fn keep_failing_each_call(scene: &Scene) {
+async fn assert_survives_lasting_failure_of_each_call(scene: &Scene) {
     for (call, count) in count_calls(scene).await {
         let step = (count / 5).max(1) as usize;
         for (i, n) in (1..=count).step_by(step).enumerate() {
@@ -223,15 +228,13 @@ async fn no_node_is_stopped_while_gossip_lacks_a_member() {
     });
 
     let journal = TestJournal::default();
-    let end = trial
-        .run_with_faults(&journal, &[(Call::Fetch, Which::All, Fault::Falsify(hide_node_3_after_mark))])
-        .await
-        .unwrap();
+    let fault = (Call::Fetch, Which::All, Fault::Falsify(hide_node_3_after_mark));
+    let end = trial.run_with_faults(&journal, &[fault]).await.unwrap();
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::GateClosed);
     assert!(stopped.message.contains("does not know") && stopped.message.contains("node 3"), "{stopped:?}");
     assert!(!journal.has_stop_intent().await);
 
     let end = trial.resume(&journal).await;
-    trial.assert_done(&end, "complete again");
+    trial.assert_done(&end, "resumed with complete answers");
 }

@@ -31,12 +31,10 @@ async fn certificate_installation_resumes_after_a_crash_at_any_record() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn certificate_installation_can_be_cancelled_or_undone_at_any_point() {
-    assert_can_be_cancelled_everywhere(Scene::scale_out_issuing_certificates(OldCertificates::None).await)
-        .await;
-    assert_can_be_cancelled_everywhere(
-        Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await,
-    )
-    .await;
+    for already_on_host in [OldCertificates::None, OldCertificates::RootOnly] {
+        let scene = Scene::scale_out_issuing_certificates(already_on_host).await;
+        assert_can_be_cancelled_everywhere(scene).await;
+    }
 }
 
 #[tokio::test]
@@ -67,13 +65,13 @@ async fn interrupted_installation_is_finished_or_rolled_back() {
         let journal = TestJournal::default();
         let end = trial.run(&journal).await.unwrap();
         let end = if matches!(end, End::Stopped(_)) { trial.resume(&journal).await } else { end };
-        trial.assert_done(&end, "cut");
+        trial.assert_done(&end, "interrupted");
 
         let mut trial = scene.new_trial();
         interrupt_next_installation(&trial.world);
         let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
         let end = trial.run(&journal).await.unwrap();
-        trial.assert_undone(&end, "cut, then undone");
+        trial.assert_undone(&end, "interrupted, then undone");
         let is_restore =
             |r: &Record| matches!(r, Record::Intent { act: Act::RestoreCertificates { .. }, .. });
         assert!(journal.all_records().await.iter().any(is_restore));
@@ -85,6 +83,11 @@ async fn interrupted_installation_is_finished_or_rolled_back() {
 async fn failure_report_says_whether_certificates_may_have_been_replaced() {
     const UNCHANGED: &str = "the certificates of host n5 are unchanged";
     const MAYBE_REPLACED: &str = "the certificates of host n5 may have been replaced; an undo restores them";
+    #[derive(PartialEq)]
+    enum FirstAttempt {
+        Fails,
+        StopsHalfway,
+    }
     let fail = |kind| (Call::InstallCertificates, Which::All, Fault::Fail(kind));
 
     for old in [OldCertificates::None, OldCertificates::RootOnly] {
@@ -92,13 +95,14 @@ async fn failure_report_says_whether_certificates_may_have_been_replaced() {
         let failing_retries =
             (Call::InstallCertificates, Which::From(2), Fault::Fail(PortErrorKind::Malformed));
         // Only a lost connection or an interrupted first attempt leaves the result unknown.
-        for (rule, is_interrupted, expected, unexpected) in [
-            (fail(PortErrorKind::Malformed), false, UNCHANGED, MAYBE_REPLACED),
-            (fail(PortErrorKind::Unreachable), false, UNCHANGED, MAYBE_REPLACED),
-            (fail(PortErrorKind::ConnectionLost), false, MAYBE_REPLACED, UNCHANGED),
-            (failing_retries, true, MAYBE_REPLACED, UNCHANGED),
+        for (rule, first_attempt, expected, unexpected) in [
+            (fail(PortErrorKind::Malformed), FirstAttempt::Fails, UNCHANGED, MAYBE_REPLACED),
+            (fail(PortErrorKind::Unreachable), FirstAttempt::Fails, UNCHANGED, MAYBE_REPLACED),
+            (fail(PortErrorKind::ConnectionLost), FirstAttempt::Fails, MAYBE_REPLACED, UNCHANGED),
+            (failing_retries, FirstAttempt::StopsHalfway, MAYBE_REPLACED, UNCHANGED),
         ] {
             let mut trial = scene.new_trial();
+            let is_interrupted = first_attempt == FirstAttempt::StopsHalfway;
             if is_interrupted {
                 interrupt_next_installation(&trial.world);
             }
@@ -108,7 +112,8 @@ async fn failure_report_says_whether_certificates_may_have_been_replaced() {
 
             let End::Stopped(stopped) = end else { panic!("{what}: {end:?}") };
             let has = |line: &str| stopped.evidence.iter().any(|l| l == line);
-            assert!(has(expected) && !has(unexpected), "{what}: {stopped:?}");
+            assert!(has(expected), "{what}: {stopped:?}");
+            assert!(!has(unexpected), "{what}: {stopped:?}");
             assert_eq!(lists_temporary_files(&stopped), is_interrupted, "{what}: {stopped:?}");
         }
     }
@@ -134,9 +139,9 @@ async fn failed_undo_lists_the_temporary_files_left_behind() {
     let mut trial = scene.new_trial();
     interrupt_next_installation(&trial.world);
     let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
-    let rule = (Call::RestoreCertificates, Which::All, Fault::Fail(PortErrorKind::Malformed));
+    let restore_fails = (Call::RestoreCertificates, Which::All, Fault::Fail(PortErrorKind::Malformed));
 
-    let end = trial.run_with_faults(&journal, &[rule]).await.unwrap();
+    let end = trial.run_with_faults(&journal, &[restore_fails]).await.unwrap();
 
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::ActFailed, "{stopped:?}");
@@ -160,27 +165,33 @@ async fn undo_ends_without_a_new_host_once_that_is_stated_to_be_gone() {
     assert!(report.iter().any(|line| line.contains("host n5") && line.contains("gone")), "{report:?}");
 }
 
+/// Returns the number of the record with the outcome of the first start. Records count from one.
+fn number_of_start_outcome(records: &[Record]) -> usize {
+    let is_start_intent = |r: &Record| matches!(r, Record::Intent { act: Act::Start { .. }, .. });
+    let intent_number = records.iter().position(is_start_intent).unwrap() + 1;
+    intent_number + 1
+}
+
 /// Once a start was attempted, the node may be running, so an undo keeps its certificates and reports that.
 #[tokio::test]
 async fn undo_after_a_failed_start_reports_that_certificates_remain() {
     let scene = Scene::scale_out_issuing_certificates(OldCertificates::None).await;
-    let rule = (Call::Start, Which::All, Fault::Fail(PortErrorKind::Other));
+    let start_fails = (Call::Start, Which::All, Fault::Fail(PortErrorKind::Other));
 
     // A first run finds the number of the record with the start's outcome.
     let journal = TestJournal::default();
-    let end = scene.new_trial().run_with_faults(&journal, std::slice::from_ref(&rule)).await.unwrap();
+    let end = scene.new_trial().run_with_faults(&journal, std::slice::from_ref(&start_fails)).await.unwrap();
     assert!(matches!(end, End::Stopped(_)), "{end:?}");
-    let is_start_intent = |r: &Record| matches!(r, Record::Intent { act: Act::Start { .. }, .. });
-    // Add one because records count from one, and one because the outcome follows the intent.
-    let start_outcome = journal.all_records().await.iter().position(is_start_intent).unwrap() + 2;
+    let start_outcome = number_of_start_outcome(&journal.all_records().await);
 
     let journal = TestJournal::cancelling_at(&[(Moment::Record(start_outcome), Cancel::Undo)]);
     let mut trial = scene.new_trial();
-    let end = trial.run_with_faults(&journal, &[rule]).await.unwrap();
+    let end = trial.run_with_faults(&journal, &[start_fails]).await.unwrap();
 
     trial.assert_undone(&end, "after a start that failed");
     let End::Undone(report) = end else { panic!() };
-    assert!(report.iter().any(|l| l.contains("made for host n5 stay there")), "{report:?}");
+    let certificates_remain = "made for host n5 stay there";
+    assert!(report.iter().any(|l| l.contains(certificates_remain)), "{report:?}");
 }
 
 #[tokio::test]
@@ -266,6 +277,36 @@ impl CertificateControl for AbandonedHost {
     }
 }
 
+/// Returns the record that certificates were put on `host`. Its tag is in the names of the temporary files.
+fn certification_of(host: &HostName, tag: &str) -> Certification {
+    Certification {
+        host: host.clone(),
+        method: Certificates::Archive,
+        authority: "ab".repeat(32),
+        tag: tag.to_owned(),
+        fresh: true,
+        made: Some("/etc/kaiwudb".to_owned()),
+    }
+}
+
+/// Asserts that exactly `files` are left, for a reason that contains `part_of_reason`.
+#[track_caller]
+fn assert_left(remains: &Remains, files: &[&str], part_of_reason: &str) {
+    let Remains::Left { what, why } = remains else { panic!("{remains:?}") };
+    assert_eq!(what.as_slice(), files);
+    assert!(why.contains(part_of_reason), "{remains:?}");
+}
+
+impl AbandonedHost {
+    fn with(facts: &CertificateFacts) -> Self {
+        Self { facts: facts.clone(), ..Self::default() }
+    }
+
+    fn successful_cleans(&self) -> usize {
+        self.cleaned.lock().unwrap().len()
+    }
+}
+
 /// An operation has put certificates on host n5, and no longer runs. `clean_certificates` removes its
 /// temporary files there, and only reports anything else. `AbandonedHost` is a fake of that host.
 #[tokio::test]
@@ -277,61 +318,45 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     // An operation that installed no certificates has nothing to clean.
     assert!(clean_certificates(&ledger, &AbandonedHost::default(), now).await.is_empty());
 
-    // Record that the operation has put certificates on n5. The tag is in the names of its temporary files.
-    let certification = Certification {
-        host: n5.clone(),
-        method: Certificates::Archive,
-        authority: "ab".repeat(32),
-        tag: "20260102T030405Z-0a1b2c3d-1".to_owned(),
-        fresh: true,
-        made: Some("/etc/kaiwudb".to_owned()),
-    };
-    ledger.certified.insert(n5.clone(), certification);
+    let tag = "20260102T030405Z-0a1b2c3d-1";
+    ledger.certified.insert(n5.clone(), certification_of(&n5, tag));
+    let clean =
+        async |host: &AbandonedHost| clean_certificates(&ledger, host, now).await.remove(&n5).unwrap();
 
-    let path = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1 on host n5".to_owned();
+    let tidy = AbandonedHost::default();
+    assert_eq!(clean(&tidy).await, Remains::Nothing);
+    assert_eq!(tidy.successful_cleans(), 0);
+
+    let path = format!("/etc/kaiwudb/certs.new-{tag} on host n5");
     let temporary = CertificateFacts { leftovers: vec![path.clone()], ..CertificateFacts::default() };
-    let half_installed = CertificateFacts { state: CertificateState::Half, ..temporary.clone() };
-    let archive =
-        CertificateFacts { present: vec!["kaiwudb_certs.tar.gz".to_owned()], ..CertificateFacts::default() };
-    // The expected report has the files that are left, and a part of the reason.
-    let left = |what: &[&str], why: &str| Remains::Left {
-        what: what.iter().map(|w| (*w).to_owned()).collect(),
-        why: why.to_owned(),
-    };
-    let denied = Some(PortErrorKind::Denied);
-    let unreachable = Some(PortErrorKind::Unreachable);
-    let host_with =
-        |facts: &CertificateFacts| AbandonedHost { facts: facts.clone(), ..AbandonedHost::default() };
+    let untidy = AbandonedHost::with(&temporary);
+    assert_eq!(clean(&untidy).await, Remains::Removed(vec![path.clone()]));
+    assert_eq!(untidy.successful_cleans(), 1);
 
-    for (control, successful_cleans, want) in [
-        (AbandonedHost::default(), 0, Remains::Nothing),
-        (host_with(&temporary), 1, Remains::Removed(vec![path.clone()])),
-        // A resume or an undo still needs the files of an interrupted installation.
-        (host_with(&half_installed), 0, left(&[&path], "being installed")),
-        // The archive is kept for the host's join.
-        (host_with(&archive), 0, left(&["kaiwudb_certs.tar.gz on host n5"], "join")),
-        (
-            AbandonedHost { look_error: unreachable, ..host_with(&temporary) },
-            0,
-            left(&[], "could not be inspected: "),
-        ),
-        (
-            AbandonedHost { clean_error: denied, ..host_with(&temporary) },
-            0,
-            left(&[&path], "could not be removed: "),
-        ),
-        // The removal reports success, but a second look still finds the file.
-        (AbandonedHost { stays: true, ..host_with(&temporary) }, 1, left(&[&path], "still exists")),
-    ] {
-        let mut found = clean_certificates(&ledger, &control, now).await;
-        let got = found.remove(&n5).unwrap();
+    // A resume or an undo still needs the files of an interrupted installation.
+    let half_installed =
+        AbandonedHost::with(&CertificateFacts { state: CertificateState::Half, ..temporary.clone() });
+    assert_left(&clean(&half_installed).await, &[&path], "being installed");
+    assert_eq!(half_installed.successful_cleans(), 0);
 
-        assert_eq!(control.cleaned.lock().unwrap().len(), successful_cleans, "{control:?}");
-        match (&got, &want) {
-            (Remains::Left { what, why }, Remains::Left { what: wanted, why: word }) => {
-                assert!(what == wanted && why.contains(word), "{got:?}");
-            }
-            _ => assert_eq!(got, want),
-        }
-    }
+    // The archive is kept for the host's join.
+    let present = vec!["kaiwudb_certs.tar.gz".to_owned()];
+    let with_archive = AbandonedHost::with(&CertificateFacts { present, ..CertificateFacts::default() });
+    assert_left(&clean(&with_archive).await, &["kaiwudb_certs.tar.gz on host n5"], "join");
+    assert_eq!(with_archive.successful_cleans(), 0);
+
+    let unreachable =
+        AbandonedHost { look_error: Some(PortErrorKind::Unreachable), ..AbandonedHost::with(&temporary) };
+    assert_left(&clean(&unreachable).await, &[], "could not be inspected: ");
+    assert_eq!(unreachable.successful_cleans(), 0);
+
+    let denying =
+        AbandonedHost { clean_error: Some(PortErrorKind::Denied), ..AbandonedHost::with(&temporary) };
+    assert_left(&clean(&denying).await, &[&path], "could not be removed: ");
+    assert_eq!(denying.successful_cleans(), 0);
+
+    // The removal reports success, but a second look still finds the file.
+    let file_stays = AbandonedHost { stays: true, ..AbandonedHost::with(&temporary) };
+    assert_left(&clean(&file_stays).await, &[&path], "still exists");
+    assert_eq!(file_stays.successful_cleans(), 1);
 }

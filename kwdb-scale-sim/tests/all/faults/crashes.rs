@@ -84,7 +84,7 @@ async fn undo_resumes_after_any_crash() {
     trial.assert_undone(&end, "without a crash");
     let records = journal.all_records().await.len();
     // The undo must write several records of its own, or the loop would test nothing.
-    assert!(records > 15, "{:#?}", journal.all_records().await);
+    assert!(records > UNDO_REQUEST + 2, "{:#?}", journal.all_records().await);
 
     for n in UNDO_REQUEST..=records {
         for how in [Crash::Before, Crash::After] {

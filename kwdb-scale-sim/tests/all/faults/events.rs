@@ -61,12 +61,16 @@ async fn scale_in_finishes_if_the_leaving_node_dies() {
 #[ignore = "slow"]
 async fn scale_in_finishes_if_a_remaining_node_restarts() {
     let scene = Scene::remove_one_of_five().await;
+    let gateway = 1;
+    let other_member = 3;
+    let seconds_down = 40;
+
     for second in EVENT_SECONDS {
-        for victim in [1, 3] {
+        for victim in [gateway, other_member] {
             let case = format!("n{victim} restarted at {second} s");
             let mut trial = scene.new_trial();
             schedule_after(&trial, second, kill_node(victim));
-            schedule_after(&trial, second + 40, trial.restart_event(victim));
+            schedule_after(&trial, second + seconds_down, trial.restart_event(victim));
 
             let journal = TestJournal::default();
             let end = trial.run(&journal).await.unwrap();
@@ -139,24 +143,27 @@ async fn node_recommissioned_by_another_user_is_not_marked_again() {
     assert!(runs_that_noticed > 3, "{runs_that_noticed}");
 }
 
+/// Returns an event that starts a node at the address of node 5. An empty store makes it a new node.
+fn start_new_node_on_host_5() -> impl FnOnce(&mut Cluster) + Send + 'static {
+    let mut start = SimHost::numbered(5)
+        .node_start(kwdb_scale_core::topology::StartMode::MultiReplica, vec![address(1), address(2)]);
+    start.stores = vec!["n5:/data/fresh".to_owned()];
+    move |cluster| {
+        cluster.start_node(start).unwrap();
+    }
+}
+
 /// A new node starts at the leaving node's address before the operation reaches its stop step.
 #[tokio::test]
 async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     let scene = Scene::remove_one_of_five().await;
     // The stop is sent after about 81 s. A node that joins in the last second before it cannot be seen in
     // time.
-    for (second, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
-        let case = format!("killed at {second} s, another there {gap} s later");
+    for (killed_at, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
+        let case = format!("killed at {killed_at} s, another there {gap} s later");
         let mut trial = scene.new_trial();
-        schedule_after(&trial, second, kill_node(5));
-
-        let mut start = SimHost::numbered(5)
-            .node_start(kwdb_scale_core::topology::StartMode::MultiReplica, vec![address(1), address(2)]);
-        // An empty store makes this a new node, although it has the address of node 5.
-        start.stores = vec!["n5:/data/fresh".to_owned()];
-        schedule_after(&trial, second + gap, move |cluster| {
-            cluster.start_node(start).unwrap();
-        });
+        schedule_after(&trial, killed_at, kill_node(5));
+        schedule_after(&trial, killed_at + gap, start_new_node_on_host_5());
 
         let journal = TestJournal::default();
         let mut end = trial.run(&journal).await.unwrap();
@@ -167,9 +174,10 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
         trial.assert_no_rule_broken(&case);
         assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
 
+        // A node that was stopped by mistake would no longer be live after this time.
         trial.world.advance(Duration::from_secs(60));
-        // The new node has the id 6.
-        let status = trial.world.cluster().membership_status(NodeId(6));
+        let new_node = NodeId(6);
+        let status = trial.world.cluster().membership_status(new_node);
         assert_eq!(status, Some(MembershipStatus::Live), "{case}");
     }
 }
@@ -181,7 +189,8 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
 async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
     let scene = Scene::remove_one_of_five().await;
     let mut trial = scene.new_trial();
-    schedule_after(&trial, 20, |cluster| {
+    let midway_second = 20;
+    schedule_after(&trial, midway_second, |cluster| {
         cluster.freeze_node(&address(5), true);
     });
 
@@ -191,9 +200,19 @@ async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
     assert!(!journal.has_stop_intent().await);
 
     trial.world.cluster().freeze_node(&address(5), false);
-    trial.world.advance(Duration::from_secs(30));
+    let time_to_become_live = Duration::from_secs(30);
+    trial.world.advance(time_to_become_live);
     let end = trial.resume(&journal).await;
     trial.assert_done(&end, "thawed");
+}
+
+/// Returns an event that forbids replicas of `targets` on node 3, which is in the region NODE3.
+fn ban_from_node_3(targets: [ZoneTarget; 2]) -> impl FnOnce(&mut Cluster) + Send + 'static {
+    move |cluster| {
+        for target in targets {
+            cluster.configure_zone(target, None, Some("[-region=NODE3]")).unwrap();
+        }
+    }
 }
 
 /// A constraint added after the mark leaves some replicas with no target. The operation stops and lists their
@@ -203,7 +222,8 @@ async fn stall_caused_by_a_new_constraint_lists_the_blocked_ranges() {
     let world = cluster_of(4);
     let spec = TableSpec { partitions: vec!["p0".into(), "p1".into()], ..TableSpec::new("app", "parts", 2) };
     world.cluster().create_table(spec).unwrap();
-    world.advance(Duration::from_secs(300));
+    let time_to_settle = Duration::from_secs(300);
+    world.advance(time_to_settle);
     let scene = Scene::new(&world, scale_in(&[4]), Options::default()).await;
     let mut trial = scene.new_trial();
 
@@ -213,16 +233,8 @@ async fn stall_caused_by_a_new_constraint_lists_the_blocked_ranges() {
         partition: p.into(),
     };
     let targets = ["p0", "p1"].map(partition);
-    let blocked = targets.clone();
-    trial.world.when(
-        |cluster| is_marked(cluster, NodeId(4)),
-        move |cluster| {
-            for target in blocked {
-                // Node 3 is in the region NODE3. Without it and node 4, two nodes remain for three replicas.
-                cluster.configure_zone(target, None, Some("[-region=NODE3]")).unwrap();
-            }
-        },
-    );
+    // Without nodes 3 and 4, two nodes remain for three replicas.
+    trial.world.when(|cluster| is_marked(cluster, NodeId(4)), ban_from_node_3(targets.clone()));
 
     let journal = TestJournal::default();
     let end = trial.run(&journal).await.unwrap();
@@ -230,14 +242,14 @@ async fn stall_caused_by_a_new_constraint_lists_the_blocked_ranges() {
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Stalled, "{end:?}");
     let stuck_replicas = trial.world.cluster().replica_count(NodeId(4));
-    let ranges = stopped.evidence.iter().filter(|line| line.contains("app.parts"));
-    assert_eq!(ranges.count() as u64, stuck_replicas, "{:?}", stopped.evidence);
+    let listed_ranges = stopped.evidence.iter().filter(|line| line.contains("app.parts"));
+    assert_eq!(listed_ranges.count() as u64, stuck_replicas, "{:?}", stopped.evidence);
 
     for target in &targets {
         assert!(trial.world.cluster().discard_zone(target));
     }
     let end = trial.resume(&journal).await;
-    trial.assert_done(&end, "discarded");
+    trial.assert_done(&end, "resumed without the constraint");
 }
 
 /// A stopped node that its supervisor restarts is never reported as removed. Its newer start time reveals it.

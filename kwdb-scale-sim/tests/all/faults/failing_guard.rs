@@ -18,8 +18,8 @@ const FOR_GOOD: Duration = Duration::from_secs(3600);
 const STALL_MINUTES: i64 = 4;
 /// The record of the outcome of the guard's first recommission.
 const AFTER_FIRST_RECOMMISSION: Moment = Moment::Record(7);
-/// A round of attempts asks each of the remaining members once.
-const CALLS_PER_ROUND: u32 = 4;
+/// An attempt asks each of the remaining members once.
+const CALLS_PER_ATTEMPT: u32 = 4;
 /// The first three records are: begun, admitted, and the intent to mark.
 const MARK_INTENT: usize = 3;
 
@@ -70,6 +70,7 @@ fn is_shrinking(trial: &Trial) -> bool {
 #[tokio::test]
 async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() {
     for (kind, reason, expected_minutes) in [
+        // Only an error that is not transient counts as a failed action.
         (Unreachable, StopReason::GateClosed, STALL_MINUTES),
         (Denied, StopReason::ActFailed, STALL_MINUTES),
         (Authentication, StopReason::ActFailed, 0),
@@ -80,10 +81,10 @@ async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() 
 
         assert_eq!((stopped.reason, minutes_taken), (reason, expected_minutes), "{stopped:?}");
         assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
-        // Each attempt makes `CALLS_PER_ROUND` calls, one through each remaining member. The waits between
-        // attempts grow, so there are few of them.
+
+        // The waits between attempts grow, so there are few of them.
         let attempt_limit = 15;
-        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ROUND * attempt_limit, "the pauses grow");
+        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ATTEMPT * attempt_limit, "the pauses grow");
     }
 }
 
@@ -101,7 +102,7 @@ async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() 
         ];
         run_to_stop(&mut trial, &TestJournal::default(), &faults).await;
 
-        assert_eq!(trial.calls[&Call::Recommission], CALLS_PER_ROUND * attempts);
+        assert_eq!(trial.calls[&Call::Recommission], CALLS_PER_ATTEMPT * attempts);
     }
 }
 
@@ -119,10 +120,8 @@ async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
     trial.assert_done(&end, "the guard");
 
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
-    let end = trial
-        .run_with_faults(&TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Undo)]), &faults)
-        .await
-        .unwrap();
+    let journal = TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Undo)]);
+    let end = trial.run_with_faults(&journal, &faults).await.unwrap();
     trial.assert_undone(&end, "the undo");
 }
 
@@ -149,7 +148,8 @@ async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommis
     let (stopped, _) = run_to_stop(&mut trial, &journal, &[every_recommission_fails(Unreachable)]).await;
 
     assert_eq!(stopped.reason, StopReason::Cancelled);
-    assert!(!is_shrinking(&trial) && !warns_of_dropped_replicas(&stopped), "{stopped:?}");
+    assert!(!is_shrinking(&trial), "{stopped:?}");
+    assert!(!warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
 /// When one of five nodes leaves, system ranges shrink from five replicas to three. If a member fails
@@ -164,7 +164,8 @@ async fn second_stop_names_the_danger() {
     let journal = TestJournal::cancelling_at(&[first_stop, second_stop]);
     let (stopped, _) = run_to_stop(&mut trial, &journal, &[]).await;
 
-    assert!(is_shrinking(&trial) && warns_of_dropped_replicas(&stopped), "{stopped:?}");
+    assert!(is_shrinking(&trial), "{stopped:?}");
+    assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
 /// A denied mark has not taken effect. No range drops replicas, so the report must not warn of that.
@@ -187,10 +188,8 @@ async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
     let journal = TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Leave)]);
     let (stopped, _) = run_to_stop(&mut trial, &journal, &[fault]).await;
 
-    assert!(
-        evidence_mentions(&stopped, "was recommissioned") && !warns_of_dropped_replicas(&stopped),
-        "{stopped:?}"
-    );
+    assert!(evidence_mentions(&stopped, "was recommissioned"), "{stopped:?}");
+    assert!(!warns_of_dropped_replicas(&stopped), "{stopped:?}");
 }
 
 /// The guard clears the first mark while the member is down. Every later mark takes effect, but reports an
@@ -213,7 +212,8 @@ async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
     trial.run(&journal).await.unwrap();
     // Mark node 5 by hand, as if the interrupted call had reached only that node.
     trial.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
-    trial.world.advance(Duration::from_secs(2));
+    let time_for_gossip = Duration::from_secs(2);
+    trial.world.advance(time_for_gossip);
 
     let end = trial.run(&journal.reopened()).await.unwrap();
     trial.assert_done(&end, "resumed");
@@ -225,13 +225,17 @@ async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
 #[tokio::test]
 async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
     let scene = Scene::replace_with_setting_and_drain().await;
-    // The mark follows the change of the setting, so that change is certain when the mark fails.
-    for (call, expected_evidence) in [
-        (Call::SetSetting, "may have been changed from"),
-        (Call::Mark, "was changed from"),
-        (Call::Stop, "but may still run"),
+    let setting_in_doubt = "may have been changed from";
+    let setting_confirmed = "was changed from";
+    let stop_in_doubt = "but may still run";
+
+    for (failing_call, expected_evidence) in [
+        (Call::SetSetting, setting_in_doubt),
+        // The mark follows the change of the setting, so that change is certain when the mark fails.
+        (Call::Mark, setting_confirmed),
+        (Call::Stop, stop_in_doubt),
     ] {
-        let fault = (call, Which::All, Fault::Fail(Denied));
+        let fault = (failing_call, Which::All, Fault::Fail(Denied));
 
         let (stopped, _) = run_to_stop(&mut scene.new_trial(), &TestJournal::default(), &[fault]).await;
         assert!(evidence_mentions(&stopped, expected_evidence), "{stopped:?}");

@@ -32,11 +32,11 @@ async fn replacing_all_of_three() -> Scene {
     Scene::new(&cluster_with_spares(3, 3), one_by_one(&[1, 2, 3], &[11, 12, 13]), Options::default()).await
 }
 
-/// Returns the order of the plan: `+HOST` for a join, and `-NODE` for a stop.
+/// Returns the order of the plan's joins and stops.
 fn joins_and_stops(plan: &Plan) -> Vec<String> {
     let name = |step: &Step| match step {
-        Step::Join { host, .. } => Some(format!("+{host}")),
-        Step::Stop { node } => Some(format!("-{}", node.0)),
+        Step::Join { host, .. } => Some(format!("join {host}")),
+        Step::Stop { node } => Some(format!("stop {}", node.0)),
         _ => None,
     };
     plan.steps.iter().filter_map(name).collect()
@@ -64,10 +64,12 @@ fn track_peak_of_running_nodes(world: &World) -> Arc<Mutex<usize>> {
 #[tokio::test]
 async fn replaces_all_three_nodes_with_at_most_four_running() {
     let scene = replacing_all_of_three().await;
-    // `+n11` is the join of a spare host, and `-1` the stop of a node.
-    assert_eq!(joins_and_stops(&scene.plan), ["+n11", "-1", "+n12", "-2", "+n13", "-3"]);
-    // The independent plan checker finds no violation.
-    assert_eq!(check(&scene.plan, None), []);
+    assert_eq!(
+        joins_and_stops(&scene.plan),
+        ["join n11", "stop 1", "join n12", "stop 2", "join n13", "stop 3"]
+    );
+    let violations = check(&scene.plan, None);
+    assert_eq!(violations, []);
 
     let mut trial = scene.new_trial();
     let peak = track_peak_of_running_nodes(&trial.world);
@@ -86,8 +88,10 @@ async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
     let goal = one_by_one(&[1, 2, 3, 4, 5], &[11, 12, 13, 14, 15]);
     let scene = Scene::new(&cluster_with_spares(5, 5), goal, options).await;
-    // `+n11` is the join of a spare host, and `-1` the stop of a node.
-    let expected = ["+n11", "+n12", "-1", "-2", "+n13", "+n14", "-3", "-4", "+n15", "-5"];
+    let first_batch = ["join n11", "join n12", "stop 1", "stop 2"];
+    let second_batch = ["join n13", "join n14", "stop 3", "stop 4"];
+    let rest = ["join n15", "stop 5"];
+    let expected = [first_batch.as_slice(), second_batch.as_slice(), rest.as_slice()].concat();
     assert_eq!(joins_and_stops(&scene.plan), expected);
 
     let mut trial = scene.new_trial();
@@ -98,8 +102,11 @@ async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
 async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
     let goal = Goal::ReachOneByOne { members: host_names(&[1, 11, 12, 13, 14]) };
     let scene = Scene::new(&cluster_with_spares(3, 4), goal, Options::default()).await;
-    // Nodes 1 to 3 are the members. `+n11` is the join of a spare host, and `-2` the stop of a node.
-    assert_eq!(joins_and_stops(&scene.plan), ["+n11", "-2", "+n12", "-3", "+n13", "+n14"]);
+    // Nodes 1 to 3 are the members, and hosts 11 to 14 the spares.
+    assert_eq!(
+        joins_and_stops(&scene.plan),
+        ["join n11", "stop 2", "join n12", "stop 3", "join n13", "join n14"]
+    );
 
     let mut trial = scene.new_trial();
     trial.assert_runs_to_done("reach").await;
@@ -110,8 +117,10 @@ async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
 #[tokio::test]
 async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
     let world = cluster_with_spares(4, 2);
-    world.cluster().configure_zone(ZoneTarget::Database("app".into()), Some(5), None).unwrap();
-    world.advance(Duration::from_secs(600));
+    let replicas = Some(5);
+    world.cluster().configure_zone(ZoneTarget::Database("app".into()), replicas, None).unwrap();
+    let time_to_settle = Duration::from_secs(600);
+    world.advance(time_to_settle);
     let scene = Scene::new(&world, one_by_one(&[1, 2], &[11, 12]), Options::default()).await;
 
     let mut trial = scene.new_trial();
@@ -124,11 +133,11 @@ async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
 async fn no_node_is_stopped_while_another_member_is_down() {
     let scene = replacing_all_of_three().await;
     let mut trial = scene.new_trial();
-    let third = SimHost::numbered(3).address;
+    let node_3 = SimHost::numbered(3).address;
     trial.world.when(
         |cluster| is_marked(cluster, NodeId(2)),
         move |cluster| {
-            cluster.kill_node(&third);
+            cluster.kill_node(&node_3);
         },
     );
 

@@ -14,7 +14,7 @@ use super::scene::{
 };
 
 /// Plans and runs an operation on a copy of the world, and checks its end state.
-async fn run_to_done(world: &World, operation: Goal, options: Options) -> Trial {
+async fn assert_reaches_goal(world: &World, operation: Goal, options: Options) -> Trial {
     let scene = Scene::new(world, operation, options).await;
     let mut trial = scene.new_trial();
     trial.assert_runs_to_done("done").await;
@@ -28,22 +28,24 @@ fn leave_drained() -> Options {
 /// A node that was left drained blocks no other operation, and a later scale-in stops it.
 #[tokio::test]
 async fn node_left_drained_blocks_nothing_and_can_be_stopped_later() {
-    let trial = run_to_done(&cluster_of(5), scale_in(&[5]), leave_drained()).await;
+    let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), leave_drained()).await;
     let again = try_plan(&trial.world, scale_in(&[5]), leave_drained()).await.unwrap();
-    assert!(again.is_empty(), "it is so already");
+    assert!(again.is_empty(), "node 5 is already drained");
 
     // Another node may leave meanwhile, and one may join.
-    let trial = run_to_done(&trial.world, scale_in(&[4]), Options::default()).await;
+    let trial = assert_reaches_goal(&trial.world, scale_in(&[4]), Options::default()).await;
     trial.world.add_host(SimHost::numbered(6));
-    let trial = run_to_done(&trial.world, scale_out(&[6]), Options::default()).await;
-    let trial = run_to_done(&trial.world, scale_in(&[5]), Options::default()).await;
+    let trial = assert_reaches_goal(&trial.world, scale_out(&[6]), Options::default()).await;
+
+    // With the default options, a scale-in stops the drained node.
+    let trial = assert_reaches_goal(&trial.world, scale_in(&[5]), Options::default()).await;
 
     // If it is restarted on its old store, another scale-in stops it again.
     trial.restart_now(5);
     trial.world.advance(Duration::from_secs(30));
-    let trial = run_to_done(&trial.world, scale_in(&[5]), Options::default()).await;
+    let trial = assert_reaches_goal(&trial.world, scale_in(&[5]), Options::default()).await;
     let plan = try_plan(&trial.world, scale_in(&[5]), Options::default()).await.unwrap();
-    assert!(plan.is_empty());
+    assert!(plan.is_empty(), "node 5 is already stopped");
 }
 
 #[tokio::test]
@@ -54,12 +56,12 @@ async fn reach_adds_and_removes_nodes_to_match_the_member_list() {
     let reach = |hosts: &[u16]| Goal::Reach { members: host_names(hosts) };
 
     // Hosts 5 and 6 join, and node 4 leaves. After that, the same goal needs no step.
-    let trial = run_to_done(&world, reach(&[1, 2, 3, 5, 6]), Options::default()).await;
+    let trial = assert_reaches_goal(&world, reach(&[1, 2, 3, 5, 6]), Options::default()).await;
     let again = try_plan(&trial.world, reach(&[1, 2, 3, 5, 6]), Options::default()).await.unwrap();
     assert!(again.is_empty());
 
     // Now only the node of host 6 leaves. Node 4 stays empty, and is not removed a second time.
-    let trial = run_to_done(&trial.world, reach(&[1, 2, 3, 5]), Options::default()).await;
+    let trial = assert_reaches_goal(&trial.world, reach(&[1, 2, 3, 5]), Options::default()).await;
     assert_eq!(trial.world.cluster().replica_count(NodeId(4)), 0);
     assert_eq!(trial.plan.leaving.len(), 1);
 }
@@ -70,7 +72,7 @@ async fn two_hosts_join_and_both_get_replicas() {
     world.add_host(SimHost::numbered(4));
     world.add_host(SimHost::numbered(5));
 
-    let trial = run_to_done(&world, scale_out(&[4, 5]), Options::default()).await;
+    let trial = assert_reaches_goal(&world, scale_out(&[4, 5]), Options::default()).await;
 
     for node in [4, 5] {
         assert!(trial.world.cluster().replica_count(NodeId(node)) > 0);
@@ -89,33 +91,39 @@ async fn removes_a_node_with_two_stores() {
     world.advance(Duration::from_secs(300));
     assert!(world.cluster().replica_count(NodeId(4)) > 0);
 
-    let trial = run_to_done(&world, scale_in(&[4]), Options::default()).await;
+    let trial = assert_reaches_goal(&world, scale_in(&[4]), Options::default()).await;
     assert_eq!(trial.plan.leaving[0].stores.len(), 2);
 }
 
 #[tokio::test]
 async fn wiped_machine_rejoins_at_its_old_address_with_a_new_id() {
-    let trial = run_to_done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     assert!(trial.world.cluster().wipe_store(&SimHost::numbered(5).store_key("/data/n5")));
 
-    let trial = run_to_done(&trial.world, scale_out(&[5]), Options::default()).await;
+    let trial = assert_reaches_goal(&trial.world, scale_out(&[5]), Options::default()).await;
     assert_eq!(trial.world.node_on("n5"), Some(NodeId(6)));
 
     // The new node can be removed in turn, although it shares its address with the removed node 5.
-    let trial = run_to_done(&trial.world, scale_in(&[6]), Options::default()).await;
-    assert_eq!(trial.world.cluster().membership_status(NodeId(1)), Some(MembershipStatus::Live));
+    let trial = assert_reaches_goal(&trial.world, scale_in(&[6]), Options::default()).await;
+    assert_eq!(
+        trial.world.cluster().membership_status(NodeId(1)),
+        Some(MembershipStatus::Live),
+        "other members are unaffected"
+    );
 }
 
 #[tokio::test]
 async fn scale_in_below_replication_factor_five_succeeds_with_a_finding() {
     let world = cluster_of(5);
     let target = ZoneTarget::Table { database: "app".into(), table: "kv".into() };
-    world.cluster().configure_zone(target, Some(5), None).unwrap();
-    world.advance(Duration::from_secs(600));
+    let replicas = Some(5);
+    world.cluster().configure_zone(target, replicas, None).unwrap();
+    let time_to_replicate = Duration::from_secs(600);
+    world.advance(time_to_replicate);
     assert_eq!(world.cluster().under_replicated(), 0);
 
     // Four nodes cannot hold five replicas, so the table's ranges shrink to three.
-    let trial = run_to_done(&world, scale_in(&[5]), Options::default()).await;
+    let trial = assert_reaches_goal(&world, scale_in(&[5]), Options::default()).await;
     assert!(trial.plan.findings.iter().any(|f| f.check == "factor-shrinks"));
 }
 
@@ -141,6 +149,7 @@ async fn adds_a_node_while_another_is_dead() {
     let world = cluster_of(4);
     world.cluster().set_setting("server.time_until_store_dead", "75s").unwrap();
     world.cluster().kill_node(&SimHost::numbered(4).address);
+    // This far exceeds the 75 s, so KWDB itself regards node 4 as dead.
     world.advance(Duration::from_secs(600));
     world.add_host(SimHost::numbered(5));
 
@@ -160,33 +169,45 @@ fn reasons(refusal: &Refusal) -> String {
 /// plan's consent token.
 #[tokio::test]
 async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
-    let trial = run_to_done(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), Options::default()).await;
     let refusal = try_plan(&trial.world, scale_out(&[5]), Options::default()).await.unwrap_err();
     assert!(reasons(&refusal).contains("/data/n5 of host n5 holds a node's files"), "{refusal}");
 
-    for old_data in [OldData::MoveAside, OldData::Delete] {
+    for (old_data, fate) in [
+        (OldData::MoveAside, "move /data/n5 to /data/n5.node-5"),
+        (OldData::Delete, "DELETE what is in /data/n5"),
+    ] {
         let options = Options { old_data, ..Options::default() };
         let scene = Scene::new(&trial.world, scale_out(&[5]), options).await;
-        assert_eq!(check(&scene.plan, None), []);
+        assert_eq!(check(&scene.plan, None), [], "the plan checker finds no violation");
         let text = scene.plan.to_string();
-        let fate = match old_data {
-            OldData::MoveAside => "move /data/n5 to /data/n5.node-5",
-            _ => "DELETE what is in /data/n5",
-        };
-        assert!(text.contains(fate) && text.contains(&scene.plan.consent().unwrap()), "{text}");
+        assert!(text.contains(fate), "{text}");
+        assert!(text.contains(&scene.plan.consent().unwrap()), "{text}");
 
-        for consent in [None, Some("yes"), Some("clear-0123456789abcdef")] {
+        let token_of_another_plan = "clear-0123456789abcdef";
+        for consent in [None, Some("yes"), Some(token_of_another_plan)] {
             let begun = Operation::begin_with_consent(scene.plan.clone(), trial.world.ports(), consent).await;
             assert!(matches!(begun, Err(ExecuteError::Consent { .. })), "{consent:?}");
         }
 
         // `assert_runs_to_done` passes the correct token, `plan.consent()`.
         let mut rejoin = scene.new_trial();
-        rejoin.assert_runs_to_done("back").await;
+        rejoin.assert_runs_to_done("with consent").await;
         let cluster = rejoin.world.cluster();
         let host = rejoin.world.host(&host_names(&[5])[0]).unwrap();
         assert_eq!(cluster.process(&host.address).unwrap().node, Some(NodeId(6)), "it got an id of its own");
     }
+}
+
+/// Returns a copy of a world of five hosts, in which host 5 has another address.
+fn copy_with_host_5_at(address: &str, world: &World) -> World {
+    let moved = SimHost { address: address.into(), ..SimHost::numbered(5) };
+    let copy = World::over(std::sync::Arc::new(std::sync::Mutex::new(world.cluster().clone())));
+    for n in 1..=4 {
+        copy.add_host(SimHost::numbered(n));
+    }
+    copy.add_host(moved);
+    copy
 }
 
 /// A joining host's old data is not cleared if it belongs to a member, or if it is unknown which node wrote
@@ -198,17 +219,11 @@ async fn data_of_a_member_or_an_unknown_owner_is_not_cleared() {
     let is_plan_empty = try_plan(&world, scale_out(&[5]), moved_aside()).await.map(|plan| plan.is_empty());
     assert_eq!(is_plan_empty, Ok(true), "a member is there already");
 
-    // Remove node 5, and give its host another address in a copy of the world. No removed node had that
-    // address, so nothing shows whose data the host holds.
-    let trial = run_to_done(&world, scale_in(&[5]), Options::default()).await;
-    let moved = SimHost { address: "10.0.0.77:26257".into(), ..SimHost::numbered(5) };
-    let other = World::over(std::sync::Arc::new(std::sync::Mutex::new(trial.world.cluster().clone())));
-    for n in 1..=4 {
-        other.add_host(SimHost::numbered(n));
-    }
-    other.add_host(moved);
+    let trial = assert_reaches_goal(&world, scale_in(&[5]), Options::default()).await;
+    // No removed node had this address, so nothing shows whose data the host holds.
+    let readdressed = copy_with_host_5_at("10.0.0.77:26257", &trial.world);
 
-    let refusal = try_plan(&other, scale_out(&[5]), moved_aside()).await.unwrap_err();
+    let refusal = try_plan(&readdressed, scale_out(&[5]), moved_aside()).await.unwrap_err();
     assert!(reasons(&refusal).contains("their owner is unknown"), "{refusal}");
 }
 

@@ -218,26 +218,28 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     let mut trial = trial_with_outage();
     let end = trial.run(&journal).await.unwrap();
     trial.assert_done(&end, "without a crash");
-    let all = timed_records(&journal).await;
-    assert!(has_recommission(&all), "{all:#?}");
+    let records = timed_records(&journal).await;
+    assert!(has_recommission(&records), "{records:#?}");
 
     // Record `MARK_INTENT` announces the mark. Skip earlier crashes: there is nothing to guard yet, and the
     // plan would be out of date.
-    for n in MARK_INTENT..=all.len() {
+    for n in MARK_INTENT..=records.len() {
         for how in [Crash::Before, Crash::After] {
             if n == MARK_INTENT && how == Crash::Before {
                 continue;
             }
 
-            let case = format!("crash {how:?} record {n} of {}", all.len());
+            let case = format!("crash {how:?} record {n} of {}", records.len());
             let mut trial = trial_with_outage();
             let had_five = ranges_with_five_replicas(&trial.world);
             let journal = TestJournal::crashing_at(n, how);
             let end = trial.run(&journal).await.unwrap();
+            // A crash is simulated by a journal that fails.
             assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Journal), "{case}: {end:?}");
 
             // Half of the cases resume soon, and the others only when the outage is over.
-            trial.world.advance(Duration::from_secs(if how == Crash::After { 5 } else { 90 }));
+            let seconds_until_resume = if how == Crash::After { 5 } else { 90 };
+            trial.world.advance(Duration::from_secs(seconds_until_resume));
             let end = trial.resume(&journal).await;
             trial.assert_done(&end, &case);
             let voters = live_and_total_voters(&trial.world);
@@ -317,6 +319,10 @@ async fn cancel_after_mark(scene: &Scene, queue: Queue, times: u32) -> (Trial, T
     (trial, journal, end)
 }
 
+fn count_ranges_above_three_replicas(world: &World) -> usize {
+    live_and_total_voters(world).values().filter(|(_, all)| *all > 3).count()
+}
+
 /// When one of five nodes leaves, system ranges shrink from five replicas to three, and need the guard
 /// meanwhile. So a first Ctrl-C waits until they have shrunk. A second one exits immediately.
 #[tokio::test]
@@ -328,9 +334,12 @@ async fn first_cancel_waits_for_shrinking_ranges_and_second_exits_immediately() 
         let (mut trial, journal, end) = cancel_after_mark(&scene, queue, cancels).await;
 
         assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{case}: {end:?}");
-        // Count the ranges that still have more than three replicas. A voter is a replica that is no learner.
-        let shrinking = live_and_total_voters(&trial.world).values().filter(|(_, all)| *all > 3).count();
-        assert_eq!(shrinking == 0, cancels == 1, "{case}: {shrinking} ranges are left alone");
+        let shrinking = count_ranges_above_three_replicas(&trial.world);
+        if cancels == 1 {
+            assert_eq!(shrinking, 0, "{case}: it must wait for all ranges");
+        } else {
+            assert!(shrinking > 0, "{case}: it must not wait");
+        }
 
         let end = trial.resume(&journal).await;
         trial.assert_done(&end, &case);

@@ -125,20 +125,21 @@ async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
 
         let case = format!("{nodes} nodes, {first} and {second}");
         for operator in &operators {
-            assert!(
-                operator.has_begun_to_mark().await,
-                "{case}: they were not in the same moment: this shows nothing"
-            );
+            assert!(operator.has_begun_to_mark().await, "{case}: both must mark, or there is no conflict");
         }
 
-        if second < first {
-            operators.reverse();
-        }
-        let [winner, loser] = operators.map(|operator| operator.end);
+        let [first_end, second_end] = operators.map(|operator| operator.end);
+        let (winner, loser) = if first < second { (first_end, second_end) } else { (second_end, first_end) };
         assert!(matches!(winner, Some(End::Done(_))), "{case}: {winner:?}");
         assert!(has_yielded(&loser), "{case}: {loser:?}");
         assert!(is_marked(&world.cluster(), NodeId(first.min(second))), "{case}");
         assert!(!is_marked(&world.cluster(), NodeId(first.max(second))), "{case}");
+    }
+}
+
+async fn run_until_both_mark(world: &World, operators: &mut [Operator; 2]) {
+    while !(operators[0].has_begun_to_mark().await && operators[1].has_begun_to_mark().await) {
+        run_both(world, operators, Duration::from_millis(5)).await;
     }
 }
 
@@ -147,14 +148,15 @@ async fn of_two_concurrent_scale_ins_the_one_with_the_lower_node_id_wins() {
 /// resumed `away` seconds later.
 #[tokio::test]
 async fn same_operation_wins_if_either_crashes_and_resumes() {
-    for killed in [0, 1] {
+    const WINNER: usize = 0;
+    const LOSER: usize = 1;
+
+    for killed in [WINNER, LOSER] {
         for away in [3, 40, 400] {
             let case = format!("operator {killed} killed, resumed {away} s later");
             let world = cluster_with_slow_gossip(6);
             let mut operators = begin_two_scale_ins(&world, &[5], &[6]).await;
-            while !(operators[0].has_begun_to_mark().await && operators[1].has_begun_to_mark().await) {
-                run_both(&world, &mut operators, Duration::from_millis(5)).await;
-            }
+            run_until_both_mark(&world, &mut operators).await;
             assert!([5, 6].iter().all(|n| is_marked(&world.cluster(), NodeId(*n))), "{case}");
 
             operators[killed].kill();
@@ -162,13 +164,17 @@ async fn same_operation_wins_if_either_crashes_and_resumes() {
             operators[killed].resume(&world).await;
             run_both(&world, &mut operators, ONE_HOUR).await;
 
-            assert!(has_yielded(&operators[1].end), "{case}: {:?}", operators[1].end);
-            if matches!(operators[0].end, Some(End::Stopped(_))) {
+            assert!(has_yielded(&operators[LOSER].end), "{case}: {:?}", operators[LOSER].end);
+            if matches!(operators[WINNER].end, Some(End::Stopped(_))) {
                 // The winner stopped waiting for the killed operation, so resume it.
-                operators[0].resume(&world).await;
+                operators[WINNER].resume(&world).await;
                 run_both(&world, &mut operators, ONE_HOUR).await;
             }
-            assert!(matches!(operators[0].end, Some(End::Done(_))), "{case}: {:?}", operators[0].end);
+            assert!(
+                matches!(operators[WINNER].end, Some(End::Done(_))),
+                "{case}: {:?}",
+                operators[WINNER].end
+            );
             assert!(!is_marked(&world.cluster(), NodeId(6)), "{case}");
         }
     }
@@ -178,16 +184,18 @@ async fn same_operation_wins_if_either_crashes_and_resumes() {
 /// and clears the mark of node 6, but the common node is still removed.
 #[tokio::test]
 async fn node_in_both_concurrent_scale_ins_is_still_removed() {
-    for (one, other) in [(&[4, 5][..], &[5, 6][..]), (&[4, 5], &[4, 6])] {
-        let case = format!("{one:?} and {other:?}");
+    let winners_nodes = [4, 5];
+    for losers_nodes in [[5, 6], [4, 6]] {
+        let case = format!("{winners_nodes:?} and {losers_nodes:?}");
         let world = cluster_with_slow_gossip(7);
-        let mut operators = begin_two_scale_ins(&world, one, other).await;
+        let mut operators = begin_two_scale_ins(&world, &winners_nodes, &losers_nodes).await;
 
         run_both(&world, &mut operators, ONE_HOUR).await;
 
-        assert!(matches!(operators[0].end, Some(End::Done(_))), "{case}: {:?}", operators[0].end);
-        assert!(has_yielded(&operators[1].end), "{case}: {:?}", operators[1].end);
-        assert!(one.iter().all(|n| is_marked(&world.cluster(), NodeId(*n))), "{case}");
+        let [winner, loser] = &operators;
+        assert!(matches!(winner.end, Some(End::Done(_))), "{case}: {:?}", winner.end);
+        assert!(has_yielded(&loser.end), "{case}: {:?}", loser.end);
+        assert!(winners_nodes.iter().all(|n| is_marked(&world.cluster(), NodeId(*n))), "{case}");
         assert!(!is_marked(&world.cluster(), NodeId(6)), "{case}");
     }
 }
@@ -215,8 +223,10 @@ async fn stops_and_names_a_node_that_another_user_decommissions() {
     for second in [0, 130] {
         let case = format!("marked {second} s after ours");
         let world = cluster_with_slow_gossip(7);
-        world.cluster().create_table(TableSpec::new("app", "large", 300)).unwrap();
-        world.advance(Duration::from_secs(900));
+        let many_ranges = 300;
+        world.cluster().create_table(TableSpec::new("app", "large", many_ranges)).unwrap();
+        let time_to_settle = Duration::from_secs(900);
+        world.advance(time_to_settle);
         let plan = plan_of(&world, scale_in(&[5])).await;
         // With many ranges and no nudges, the operation is still running after 130 s.
         let ports = Ports { queue: None, ..world.ports() };

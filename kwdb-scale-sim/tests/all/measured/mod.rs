@@ -145,9 +145,9 @@ fn assert_cost_near(what: &str, cost: Cost, run: &Removal) {
     assert_near(&format!("{what}, seconds"), cost.seconds, run.seconds);
 }
 
-/// Returns the fraction of moves saved by removing the nodes together instead of in sequence.
-fn saved(together: f64, in_turn: f64) -> f64 {
-    1.0 - together / in_turn
+/// Returns the percentage of moves saved by removing the nodes together instead of in sequence.
+fn percent_saved(together: f64, in_turn: f64) -> f64 {
+    (1.0 - together / in_turn) * 100.0
 }
 
 /// Two of six nodes were removed from a real cluster: once one after the other, and once together. The
@@ -161,13 +161,12 @@ fn removing_two_of_six_nodes_matches_measurements() {
     assert_cost_near("one after the other", in_turn, &TWO_IN_TURN);
     assert_cost_near("both in one mark", together, &TWO_TOGETHER);
 
-    let measured = saved(TWO_TOGETHER.moves as f64, TWO_IN_TURN.moves as f64);
-    assert_near("moves saved, %", saved(together.moves, in_turn.moves) * 100.0, measured * 100.0);
-    assert_near(
-        "part of the time, %",
-        together.seconds / in_turn.seconds * 100.0,
-        TWO_TOGETHER.seconds / TWO_IN_TURN.seconds * 100.0,
-    );
+    let measured = percent_saved(TWO_TOGETHER.moves as f64, TWO_IN_TURN.moves as f64);
+    assert_near("moves saved, %", percent_saved(together.moves, in_turn.moves), measured);
+
+    let simulated = together.seconds / in_turn.seconds * 100.0;
+    let measured = TWO_TOGETHER.seconds / TWO_IN_TURN.seconds * 100.0;
+    assert_near("time together, in % of the time in turn", simulated, measured);
 }
 
 /// Three of six nodes were removed from two real clusters: one after the other from the first, and together
@@ -176,20 +175,27 @@ fn removing_two_of_six_nodes_matches_measurements() {
 #[ignore = "slow"]
 fn removing_three_of_six_nodes_matches_measurements() {
     // Both clusters ran at once on one overloaded machine, which managed four moves a second in all. About
-    // seven replicate queues were busy at a time (three in one cluster, four in the other), so each needed 7
-    // / 4 s for a move.
+    // seven replicate queues were busy at a time (three in one cluster, four in the other).
     let busy_queues = 7.0;
-    let change = Duration::from_secs_f64(busy_queues / MACHINE_MOVES_PER_SECOND);
+    let move_time = Duration::from_secs_f64(busy_queues / MACHINE_MOVES_PER_SECOND);
     // The scanners of the real nodes paused for at most 50 ms (`KWBASE_SCAN_MAX_IDLE_TIME`).
-    let timings =
-        Timings { scan_idle: Duration::from_millis(50), change: (change, change), ..Timings::default() };
+    let timings = Timings {
+        scan_idle: Duration::from_millis(50),
+        change: (move_time, move_time),
+        ..Timings::default()
+    };
 
     let [in_turn, together] = mean_costs(&THREE_IN_TURN, &THREE_TOGETHER, &timings);
 
     assert_cost_near("one after the other", in_turn, &THREE_IN_TURN);
     assert_cost_near("all in one mark", together, &THREE_TOGETHER);
-    let measured = saved(THREE_TOGETHER.moves as f64, THREE_IN_TURN.moves as f64);
-    assert_near("moves saved, %", saved(together.moves, in_turn.moves) * 100.0, measured * 100.0);
+    let measured = percent_saved(THREE_TOGETHER.moves as f64, THREE_IN_TURN.moves as f64);
+    assert_near("moves saved, %", percent_saved(together.moves, in_turn.moves), measured);
+}
+
+/// Returns a cluster in the state in which the measured `run` began.
+fn cluster_before(run: &Removal, seed: u64) -> Cluster {
+    restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes)
 }
 
 /// One of four real nodes was decommissioned without nudges, and its remaining replicas were counted at fixed
@@ -205,8 +211,7 @@ fn removal_at_the_scanners_pace_matches_measurements() {
     let mut mean = Cost::default();
 
     for seed in SEEDS {
-        let mut cluster =
-            restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes);
+        let mut cluster = cluster_before(run, seed);
         let began = cluster.now();
         let moves_before = cluster.replicas_added();
 
@@ -218,7 +223,7 @@ fn removal_at_the_scanners_pace_matches_measurements() {
 
         advance_until(&mut cluster, |cluster| replicas_on(cluster, leaving) == 0);
         mean.moves += (cluster.replicas_added() - moves_before) as f64 / RUNS;
-        mean.seconds += cluster.now().duration_since(began).as_secs_f64() / RUNS;
+        mean.seconds += seconds_since(began, &cluster) / RUNS;
     }
 
     assert_cost_near("one of four", mean, run);
@@ -260,6 +265,11 @@ fn enqueue_three_at_a_time(cluster: &mut Cluster, stores: &[StoreId]) {
     }
 }
 
+fn stores_of(cluster: &Cluster, nodes: &[u32]) -> Vec<StoreId> {
+    let Rows::Stores(stores) = cluster.rows(&address(1), &Query::Stores).unwrap().rows else { panic!() };
+    stores.iter().filter(|s| nodes.contains(&s.node_id.0)).map(|s| s.store_id).collect()
+}
+
 /// One of four real nodes was marked, and then all its ranges were nudged, three at a time. The model must
 /// empty the node in a similar time. It is random, so the test takes the mean of `RUNS` runs.
 #[test]
@@ -270,12 +280,8 @@ fn removal_with_enqueued_ranges_matches_measurements() {
     let leaving = run.steps[0];
     let mut mean_seconds = 0.0;
     for seed in SEEDS {
-        let mut cluster =
-            restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes);
-        let Rows::Stores(stores) = cluster.rows(&address(1), &Query::Stores).unwrap().rows else { panic!() };
-        let is_leaving = |node: NodeId| leaving.contains(&node.0);
-        let stores: Vec<StoreId> =
-            stores.iter().filter(|s| is_leaving(s.node_id)).map(|s| s.store_id).collect();
+        let mut cluster = cluster_before(run, seed);
+        let stores = stores_of(&cluster, leaving);
 
         let began = cluster.now();
         mark(&mut cluster, leaving);
@@ -285,7 +291,7 @@ fn removal_with_enqueued_ranges_matches_measurements() {
             enqueue_three_at_a_time(&mut cluster, &stores);
             cluster.advance(Duration::from_millis(10));
         }
-        mean_seconds += cluster.now().duration_since(began).as_secs_f64() / RUNS;
+        mean_seconds += seconds_since(began, &cluster) / RUNS;
     }
 
     assert_near("all ranges sent, seconds", mean_seconds, SECONDS_TO_EMPTY_IF_ENQUEUED);
@@ -297,13 +303,17 @@ fn is_balanced(cluster: &Cluster, nodes: &[u32], tolerance: f64) -> bool {
     nodes.iter().all(|node| (replicas_on(cluster, &[*node]) as f64 - mean).abs() <= mean * tolerance)
 }
 
+fn seconds_since(began: jiff::Timestamp, cluster: &Cluster) -> f64 {
+    cluster.now().duration_since(began).as_secs_f64()
+}
+
 /// A fifth node joined a real cluster. `NEW_NODE_BALANCE` has the seconds until every node was within 50 %,
 /// 20 % and 10 % of the mean replica count. The model's times, as the mean of `RUNS` random runs, must come
 /// near them.
 #[test]
 #[ignore = "slow"]
 fn rebalancing_onto_a_new_node_matches_measurements() {
-    let mut times = [0.0; NEW_NODE_BALANCE.len()];
+    let mut mean_times = [0.0; NEW_NODE_BALANCE.len()];
     for seed in SEEDS {
         let nodes = 4;
         let table_ranges = 600;
@@ -313,13 +323,13 @@ fn rebalancing_onto_a_new_node_matches_measurements() {
         cluster.start_node(start(6)).unwrap();
         advance_until(&mut cluster, |cluster| replicas_on(cluster, &[6]) > 0);
 
-        for ((_, tolerance), time) in NEW_NODE_BALANCE.iter().zip(&mut times) {
+        for ((_, tolerance), mean_time) in NEW_NODE_BALANCE.iter().zip(&mut mean_times) {
             advance_until(&mut cluster, |cluster| is_balanced(cluster, &[1, 2, 3, 4, 6], *tolerance));
-            *time += cluster.now().duration_since(began).as_secs_f64() / RUNS;
+            *mean_time += seconds_since(began, &cluster) / RUNS;
         }
     }
 
-    for ((measured, tolerance), time) in NEW_NODE_BALANCE.iter().zip(times) {
-        assert_near(&format!("within {tolerance} of the mean, seconds"), time, *measured);
+    for ((measured, tolerance), simulated) in NEW_NODE_BALANCE.iter().zip(mean_times) {
+        assert_near(&format!("within {tolerance} of the mean, seconds"), simulated, *measured);
     }
 }
