@@ -6,8 +6,8 @@ use kwdb_scale::Hook::*;
 use kwdb_scale::NodeId;
 
 use crate::action::{
-    Action::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Goal::*, Host, Interruption::*,
-    Moment::*, Operator::*, Sequence, Setup,
+    Action::*, Call::*, Command::*, Course::*, Cut::*, Fault::*, Feature::*, Flag::*, Flaw, Goal::*, Host,
+    Interruption::*, Moment::*, Operator::*, Sequence, Setup,
 };
 use crate::runner::{Case, listed};
 
@@ -39,6 +39,7 @@ pub(crate) fn all() -> Vec<Case> {
         moves_are_answered_while_the_store_is_down,
         gateway_is_cut_off_while_ranges_drop_replicas,
         operator_is_cut_off_before_the_hook_of_a_recommission,
+        member_is_lost_during_the_take_over_of_a_drained_node,
     ]
 }
 
@@ -1166,6 +1167,46 @@ fn operator_is_cut_off_before_the_hook_of_a_recommission() -> Sequence {
             CutAt(AfterSeconds(2), HideAll, 280),
             Keep(NodeId(3)),
             Wait(20),
+        ],
+    }
+}
+
+fn member_is_lost_during_the_take_over_of_a_drained_node() -> Sequence {
+    Sequence {
+        setup: Setup {
+            seed: 660,
+            members: 4,
+            features: vec![TimeSeries, RepairKeepsAddress, SharedStore, IdleRanges, LostMachinesDrop],
+        },
+        actions: vec![
+            Turn(Alice),
+            Plan(
+                Replace(vec![NodeId(2)], vec![Host(5)]),
+                vec![LeaveDrained, AwaitBalance, Drain, BatchOfOne, MoveAside, FullPace, RateMiB(64)],
+            ),
+            Wait(5),
+            Start(Interrupted(AfterActs(5), LockIsTakenOver(80))),
+            Wait(120),
+            Turn(Bob),
+            Plan(Remove(vec![NodeId(2)]), vec![LeaveDrained, MoveAside, ServerPace, RateMiB(128)]),
+            Wait(5),
+            CutAt(AfterActs(2), Isolate(NodeId(2)), 20),
+            Start(Interrupted(AfterSteps(0), By(DecommissionByHand(NodeId(1))))),
+            Wait(40),
+            Turn(Alice),
+            Tell(0, Resume, Interrupted(InRecord { after: 25, is_stored: false }, Crash)),
+            Wait(120),
+            Inject(LosesRows(NodeId(1))),
+            Turn(Alice),
+            Plan(
+                Remove(vec![NodeId(2)]),
+                vec![IgnoreStreams, Delete, FullPace, RateMiB(64), IgnoreShort, TakeOver],
+            ),
+            Inject(HookFails(Joined)),
+            Wait(5),
+            FailCalls(Reads, Flaw { has_effect: true, is_transient: true }, 2000),
+            Start(Interrupted(AfterSeconds(71), By(IsLost(NodeId(1))))),
+            Wait(180),
         ],
     }
 }

@@ -78,22 +78,12 @@ impl Ledger {
 
     /// Returns the nodes that the operation recommissions when it gives way.
     ///
-    /// A node that is down stays marked, so that KWDB repairs its ranges. So does an empty, drained one,
+    /// A node that is down stays marked, so that KWDB repairs its ranges. So does a drained one,
     /// which takes no replicas until it is restarted.
     pub(in crate::execute) fn needed_for_repair(&self, observation: &Observation) -> BTreeSet<NodeId> {
         let mut nodes = self.revocable_marks();
-        nodes.retain(|id| observation.nodes.get(id).is_some_and(|node| self.could_take_replicas(node)));
+        nodes.retain(|id| observation.nodes.get(id).is_some_and(could_take_replicas));
         nodes
-    }
-
-    fn could_take_replicas(&self, node: &Node) -> bool {
-        let is_drained = node.draining == Fact::Known(true) && self.has_emptied(node.id);
-        node.is_available == Fact::Known(true) && !is_drained
-    }
-
-    fn has_emptied(&self, node: NodeId) -> bool {
-        let mut done = self.plan.steps.iter().take(self.cursor);
-        done.any(|step| matches!(step, Step::AwaitEmpty { nodes } if nodes.contains(&node)))
     }
 
     /// Changes `observation` to what it will be once this operation has been undone to let a repair start:
@@ -122,4 +112,8 @@ impl Ledger {
             }
         }
     }
+}
+
+fn could_take_replicas(node: &Node) -> bool {
+    node.is_available == Fact::Known(true) && node.draining != Fact::Known(true)
 }
