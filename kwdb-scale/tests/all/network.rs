@@ -162,7 +162,7 @@ async fn guard_recommissions_a_leaving_node_that_only_gossip_misses() {
 
     // The loss of n3 makes the guard clear the mark. It neither waits for gossip nor calls n5 down.
     assert!(cleared.time() < marked.time() + seconds(10));
-    assert_eq!(time_of_first_line_with(&lines, "down too"), None);
+    assert_eq!(time_of_first_line_with(&lines, "cannot be recommissioned"), None);
 }
 
 /// Cuts n3 off for a minute at each of the next marks of n5, and returns the moments of those marks.

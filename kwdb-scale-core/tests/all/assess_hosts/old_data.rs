@@ -277,7 +277,7 @@ fn findings_about_old_data_do_not_contradict_each_other() {
         for old_data in [OldData::MoveAside, OldData::Delete] {
             let found = old_data_findings(&scene, old_data);
             assert!(!found.is_empty() && found.iter().all(|f| f.check == "host-store-empty"), "{found:?}");
-            assert!(!cures(&found).contains("wipe"), "{found:?}");
+            assert!(!suggests_clearing(&cures(&found)), "{found:?}");
         }
     }
 }
