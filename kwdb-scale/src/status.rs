@@ -252,7 +252,8 @@ impl Cluster {
     /// instead.
     async fn diagnose_on_host(&self, node: &mut NodeStatus, observation: &Observation) -> Option<Mismatch> {
         let (mut clue, facts) = self.ask_and_inspect_host(node, observation).await;
-        if let Some((facts, address)) = facts.as_ref().zip(node.address.as_deref())
+        if let Some(facts) = &facts
+            && let Some(address) = node.address.as_deref()
             && let Some(mismatch) = Mismatch::find(observation, facts, &address.into())
         {
             return Some(mismatch);
@@ -263,8 +264,10 @@ impl Cluster {
             node.is_cut_off = whether_process_runs(clue);
         }
         // The host's disks may show why the process has ended. KWDB's own figures are from before its end.
-        if clue == Some(Clue::ProcessEnded) {
-            clue = facts.as_ref().map(Clue::of_ended_process).or(clue);
+        if clue == Some(Clue::ProcessEnded)
+            && let Some(facts) = &facts
+        {
+            clue = Some(Clue::of_ended_process(facts));
         }
         node.diagnosis = diagnose(observation, node.id, clue);
         None
@@ -361,7 +364,10 @@ impl Cluster {
         status.last = elsewhere.or(history.last()).cloned();
         status.last_progress = match &running {
             Some(running) => running.last_progress,
-            None => status.last.as_ref().filter(|past| past.why().is_some()).map(Past::last_progress),
+            None => {
+                let last_if_unfinished = status.last.as_ref().filter(|past| past.why().is_some());
+                last_if_unfinished.map(Past::last_progress)
+            }
         };
         status.running = running;
     }
@@ -383,11 +389,18 @@ impl Status {
     /// Creates a status from an observation alone, such as a saved one. It has no operations and no findings.
     pub fn new(label: &str, inventory: &Inventory, obs: &Observation, policy: &Policy) -> Self {
         let mut unknown = Unknowns::default();
+        // The membership has no field in the status, so only the note matters, if it is unknown.
         unknown.value_or_note("membership", obs.membership.clone());
 
         let hosts = HostMap::new(obs, inventory);
         let nodes = obs.nodes.values().map(|n| node_status(n, obs, &hosts, &mut unknown)).collect();
         let health = range_health(obs, obs.counted_members(), &BTreeSet::new());
+        let removed_running =
+            obs.nodes.values().filter(|node| node.is_drained()).map(|node| node.id).collect();
+
+        // A free host is new unless a node was removed from it.
+        let new_hosts =
+            hosts.free_hosts().filter(|host| hosts.removed_from(host).is_empty()).cloned().collect();
 
         Self {
             schema: "kwscale.status/v1",
@@ -398,14 +411,10 @@ impl Status {
             start_mode: unknown.value_or_note("start mode", obs.start_mode()).map(|m| m.to_string()),
             version: unknown.value_or_note("version", obs.version()).map(|v| v.to_string()),
             members: obs.members().len(),
-            removed_running: obs.nodes.values().filter(|n| n.is_drained()).map(|n| n.id).collect(),
+            removed_running,
             nodes,
             hosts_without_node: hosts.free_hosts().cloned().collect(),
-            new_hosts: hosts
-                .free_hosts()
-                .filter(|host| hosts.removed_from(host).is_empty())
-                .cloned()
-                .collect(),
+            new_hosts,
             ranges: unknown.value_or_note("range health", health).map(|h| range_status(&h, obs)),
             page_query: unknown
                 .value_or_note("the health query of KWDB's manual", page_health(obs, policy.max_status_age)),
@@ -529,13 +538,17 @@ fn node_status(node: &Node, obs: &Observation, hosts: &HostMap<'_>, unknown: &mu
     let id = Some(node.id);
 
     let address = unknown.value_of(id, "address", node.address.clone());
+
+    // A node is down once its liveness record has expired, by the server's clock.
     let expiration = node.expiration.known().copied();
+    let down_since = expiration.filter(|end| obs.server_time.known().is_some_and(|now| end <= now));
+
     let mut status = NodeStatus {
         id: node.id,
         host: hosts.host_of(node).cloned(),
         address: address.map(|a| a.to_string()),
         class: node.class,
-        down_since: expiration.filter(|end| obs.server_time.known().is_some_and(|now| end <= now)),
+        down_since,
         is_cut_off: None,
         diagnosis: diagnose(obs, node.id, None),
         live: unknown.value_of(id, "live", node.is_live.clone()),

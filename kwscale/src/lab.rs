@@ -210,9 +210,8 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
     // A host in a network namespace acts as a machine of its own. It uses the paths of KWDB's packages, which
     // are the defaults, so its pid file and a single store need no key.
     let is_machine = info.net.is_some();
-    let flags = flags_to_host_keys(
-        host.extra_flags.iter().filter(|flag| !is_machine || !flag.starts_with("--pid-file=")),
-    );
+    let is_default = |flag: &str| is_machine && flag.starts_with("--pid-file=");
+    let flags = flags_to_host_keys(host.extra_flags.iter().filter(|flag| !is_default(flag)));
     keys.extend(flags.iter().map(|(key, value)| (key.as_str(), value.clone())));
 
     if let Some(net) = &info.net {
@@ -223,8 +222,10 @@ fn host_table(info: &LabInfo, host: &LabHost) -> String {
     } else {
         keys.push(("output_file", path(&host.output_file)));
     }
-    if !flags.contains_key("stores") && (!is_machine || host.stores.len() > 1) {
-        keys.push(("stores", host.stores.iter().map(|store| path(store)).collect::<Vec<_>>().into()));
+    let has_default_store = is_machine && host.stores.len() <= 1;
+    if !flags.contains_key("stores") && !has_default_store {
+        let stores: Vec<Value> = host.stores.iter().map(|store| path(store)).collect();
+        keys.push(("stores", stores.into()));
     }
 
     if info.net.as_ref().is_some_and(|net| net.login != Login::Root) {

@@ -129,7 +129,8 @@ impl Cluster {
                 answer.objections.push(other_machine_objection(&mismatch));
                 continue;
             }
-            if inspected.insert(host) {
+            let is_first_node_of_host = inspected.insert(host);
+            if is_first_node_of_host {
                 answer = answer.with_directories(observation, &facts);
             }
 

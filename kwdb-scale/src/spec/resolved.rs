@@ -222,15 +222,13 @@ impl Resolved {
 
     /// Returns the hosts in the form that planning uses.
     pub(crate) fn inventory(&self) -> Inventory {
+        let ca_host = self.certificates.as_ref().and_then(|certificates| certificates.ca_host.clone());
+        let configured_ca_host = ca_host.filter(|host| self.reach.contains_key(host));
+
         Inventory {
             hosts: self.hosts.iter().filter_map(KwbaseHost::inventory_entry).collect(),
             control: self.control_host.clone(),
-            // This is the host with the CA's key, if it is among the configured hosts.
-            authority: self
-                .certificates
-                .as_ref()
-                .and_then(|c| c.ca_host.clone())
-                .filter(|host| self.reach.contains_key(host)),
+            authority: configured_ca_host,
             // `true` tells the checks that no host has the CA's key. That is certain only for an insecure
             // cluster, which has none. Otherwise they verify it, even if `[certificates]` names the location.
             authority_elsewhere: !self.secure,

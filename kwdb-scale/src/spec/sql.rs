@@ -75,7 +75,8 @@ impl SqlSpec {
         }
 
         let client_certificate = self.client_certificate.unwrap_or(password.is_none());
-        if secure && !has_credentials && !client_certificate && password.is_none() {
+        let can_log_in = has_credentials || client_certificate || password.is_some();
+        if secure && !can_log_in {
             let what =
                 "[sql]: client_certificate = false without a password; give password_file or password_env";
             return Err(what.to_owned());

@@ -107,7 +107,10 @@ fn validated_command(command: &[impl AsRef<str>], kept: &[&str], typed: &[String
     }
 
     let line = words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
-    (!line.contains(char::is_control)).then_some((line, cli))
+    if line.contains(char::is_control) {
+        return None;
+    }
+    Some((line, cli))
 }
 
 /// Suggests the command that the unknown subcommand `wrong` probably means. `typed` are all arguments.
@@ -181,7 +184,7 @@ fn tips_for_change(
 ) -> Option<Vec<String>> {
     let options = before.iter().filter(|word| !["plan", "check", "apply"].contains(&word.as_str()));
     let arguments: Vec<String> = rest.iter().chain(options).cloned().collect();
-    let (mut words, output) = extract_options(&["-o", "--output"], &strip_irrelevant_words(&arguments));
+    let (mut words, mut output) = extract_options(&["-o", "--output"], &strip_irrelevant_words(&arguments));
     if wipe_option_lacks_equals(&words) {
         return None;
     }
@@ -191,13 +194,18 @@ fn tips_for_change(
 
     // `check` writes no file. A user who typed neither `plan` nor `check` wants the change made, and so needs
     // a plan file to apply.
-    let verb = if output.is_none() && before.iter().any(|word| word == "check") { "check" } else { "plan" };
-    let output = output.or_else(|| (!has_plan_or_check(before)).then(|| "plan.json".to_owned()));
+    let is_check = output.is_none() && before.iter().any(|word| word == "check");
+    let verb = if is_check { "check" } else { "plan" };
+    let wants_change_made = !has_plan_or_check(before);
+    if wants_change_made && output.is_none() {
+        output = Some("plan.json".to_owned());
+    }
+
     let mut command = vec![verb, change];
     command.extend(words.iter().map(String::as_str));
     command.extend(output.iter().flat_map(|file| ["-o", file]));
     let (line, _) = validated_command(&command, &[], typed)?;
-    if has_plan_or_check(before) {
+    if !wants_change_made {
         return Some(vec![format!("write: {line}")]);
     }
 

@@ -394,22 +394,25 @@ impl RequestOptions {
 
 /// Resets the options that have no effect on `goal` to their defaults.
 pub(crate) fn effective_options(mut options: Options, goal: &Goal) -> Options {
-    // These variables hold the default values.
-    let Options { finish, drain, batch, certificates, old_data, await_balance, .. } = Options::default();
+    let defaults = Options::default();
 
     // No live node leaves.
     if goal.is_repair() || matches!(goal.base(), Goal::ScaleOut { .. }) {
-        options = Options { finish, drain, batch, ..options };
+        options.finish = defaults.finish;
+        options.drain = defaults.drain;
+        options.batch = defaults.batch;
     }
 
     // All leaving nodes are marked already.
     if goal.takes_over() {
-        options.batch = batch;
+        options.batch = defaults.batch;
     }
 
     // No host joins.
     if matches!(goal.base(), Goal::ScaleIn { .. } | Goal::ScaleInGone { .. }) {
-        options = Options { certificates, old_data, await_balance, ..options };
+        options.certificates = defaults.certificates;
+        options.old_data = defaults.old_data;
+        options.await_balance = defaults.await_balance;
     }
     options
 }

@@ -84,7 +84,8 @@ pub(crate) async fn exec(ui: &Ui, global: &Global, args: &ExecArgs) -> Result<Ex
                 worst = exit;
             }
         }
-        if outcome.ends_rounds() && round < args.rounds {
+        let skips_rounds = outcome.ends_rounds() && round < args.rounds;
+        if skips_rounds {
             lost += 1;
         }
         if json { ui.print(outcome.json(round)) } else { outcome.print(ui) }
@@ -325,7 +326,8 @@ fn work_from_args(args: &ExecArgs) -> Result<Work, Failure> {
     }
     match args.command.first() {
         Some(program) if !program.is_empty() && !program.starts_with('-') => {
-            Ok(Work::Run(command(&args.command.iter().map(String::as_str).collect::<Vec<_>>())))
+            let words: Vec<&str> = args.command.iter().map(String::as_str).collect();
+            Ok(Work::Run(command(&words)))
         }
         program => Err(Failure::usage(format!(
             "--command '{}' does not begin with a program: write its name, then its arguments",
@@ -395,8 +397,8 @@ async fn transport_and_hosts(
     let user = user(args)?;
     let host_keys = host_keys(&args.known_hosts)?;
     let host = |target: &Target| {
-        let host = SshHost::new(&target.host, &user, host_keys.clone())
-            .port(target.port.unwrap_or(args.port.unwrap_or(22)));
+        let port = target.port.or(args.port).unwrap_or(22);
+        let host = SshHost::new(&target.host, &user, host_keys.clone()).port(port);
         match &args.key {
             Some(key) => host.login(key_file(key)),
             None => host.login(Agent::from_env()),

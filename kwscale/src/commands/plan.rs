@@ -364,7 +364,8 @@ async fn suggest_commands(
         let (Cure::Resume(id) | Cure::Undo(id)) = first else { return vec![command(global, "watch")] };
         let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
         record.survey.use_observation(observation);
-        return record.survey.history.get(id).map(|past| record.actions(past).commands()).unwrap_or_default();
+        let Some(past) = record.survey.history.get(id) else { return Vec::new() };
+        return record.actions(past).commands();
     }
 
     commands(global, cluster, observation, request, assessment, output).await

@@ -185,15 +185,19 @@ fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayT
     let can_resume = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
     let resumable = survey.newest_unfinished().ok().flatten().filter(can_resume);
 
+    let can_resume_all =
+        resumable.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id)));
     let is_down = status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some());
+    let are_all_up = status.nodes.iter().all(|node| node.down_since.is_none());
+    let can_take_over = status.members >= MIN_MEMBERS && are_all_up;
 
     // Prefer to resume the operation that has set the marks. If a marked node is down, no recommission is
-    // offered beside that. A take-over needs enough members, and all nodes up.
-    if resumable.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id))) {
+    // offered beside that.
+    if can_resume_all {
         if is_down { WayToFinish::OnlyResume } else { WayToFinish::Resume }
     } else if is_down {
         WayToFinish::Gone
-    } else if status.members >= MIN_MEMBERS && status.nodes.iter().all(|node| node.down_since.is_none()) {
+    } else if can_take_over {
         WayToFinish::TakeOver
     } else {
         WayToFinish::None

@@ -130,15 +130,17 @@ impl<'a> Survey<'a> {
                 path.display()
             ));
 
-            // `why` is `None` for a finished operation, which cannot be undone. No command is offered then.
-            cures.push(overlap.by.why().map(|_| command_in(self.global, Some(&path), "resume --undo")));
+            // A finished operation cannot be undone, so no command is offered for it.
+            let is_unfinished = overlap.by.why().is_some();
+            cures.push(is_unfinished.then(|| command_in(self.global, Some(&path), "resume --undo")));
         }
 
         if reasons.is_empty() {
             return None;
         }
         let why = reasons.join("; ");
-        Some(match cures.into_iter().collect::<Option<Vec<String>>>() {
+        let cures_if_all_undoable: Option<Vec<String>> = cures.into_iter().collect();
+        Some(match cures_if_all_undoable {
             Some(cures) => {
                 format!("{why}; undo the newer one first, with {}", cures.join("\n  and then with "))
             }

@@ -80,7 +80,7 @@ impl Checked<'_> {
         let is_only_counted = severity != Severity::Refuse && self.is_refused() && self.room.is_some();
         let texts =
             findings.iter().map(|finding| render_finding(finding, self.names, evidence, self.verbose));
-        let omitted = add_what_fits(text, texts, |index, text| {
+        let without_room = add_what_fits(text, texts, |index, text| {
             // Always show the first refusal.
             if index == 0 && severity == Severity::Refuse {
                 return true;
@@ -90,7 +90,8 @@ impl Checked<'_> {
             !is_only_counted && room.is_none_or(|room| fits(&format!("{text}{follows}"), room, 4))
         });
 
-        let omitted = omitted + total - findings.len();
+        let repeats = total - findings.len();
+        let omitted = without_room + repeats;
         if omitted > 0 {
             text.push_str(&omitted_findings_line(severity, omitted, total));
         }
@@ -158,8 +159,9 @@ pub(super) fn render_finding(finding: &Finding, names: &Names, evidence: usize, 
 
     let head = if is_plain { String::new() } else { format!("{} [{}] ", finding.severity, finding.check) };
     let cure = finding.cure.map(|cure| format!("cure: {cure}"));
-    let lines: Vec<String> =
-        [head + &finding.message].into_iter().chain(finding.evidence).chain(cure).collect();
+    let mut lines = vec![head + &finding.message];
+    lines.extend(finding.evidence);
+    lines.extend(cure);
     format!("{}\n", names.add_host_names(&lines.join("\n    ")))
 }
 

@@ -99,9 +99,12 @@ impl Report<'_> {
             // A node that is down and being removed gets no advice, because starting it would disturb its
             // removal.
             let is_left_to_removal = node.decommissioning == Some(true) || self.is_being_repaired(node.id);
-            let list =
-                if is_left_to_removal && diagnosis.may_be_gone() { &mut being_removed } else { &mut sick };
-            list.push((diagnosis, node_name(node)));
+            let entry = (diagnosis, node_name(node));
+            if is_left_to_removal && diagnosis.may_be_gone() {
+                being_removed.push(entry);
+            } else {
+                sick.push(entry);
+            }
         }
 
         let mut text = String::new();
@@ -256,7 +259,8 @@ fn fit_node_table(nodes: &[&NodeStatus], max_width: Option<usize>) -> (String, S
     let mut below = String::new();
     let mut common = Vec::new();
     for name in movable {
-        if max_width.is_none_or(|max| text.lines().all(|line| width(line) <= max)) {
+        let table_fits = max_width.is_none_or(|max| text.lines().all(|line| width(line) <= max));
+        if table_fits {
             break;
         }
         let Some(column) = header.iter().position(|heading| *heading == name) else { continue };

@@ -94,8 +94,12 @@ fn split_prefix(line: &str) -> (&str, &str) {
     let last_gap = gaps.take_while(|at| indent + at <= MAX_GAP_OFFSET).last();
 
     let end = match (number, last_gap) {
-        (Some((number, _)), _) => indent + number.len() + 2,
-        (None, Some(gap)) => line.len() - text.split_at(gap).1.trim_start_matches(' ').len(),
+        (Some((number, _)), _) => indent + number.len() + ". ".len(),
+        (None, Some(gap)) => {
+            let (_, from_gap) = text.split_at(gap);
+            let last_column = from_gap.trim_start_matches(' ');
+            line.len() - last_column.len()
+        }
         (None, None) => indent,
     };
     line.split_at_checked(end).unwrap_or(("", line))
@@ -174,7 +178,8 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
     let ellipsis_width = 1;
     let mut out = String::new();
     for c in text.chars() {
-        if width(&out) + width(c.encode_utf8(&mut [0; 4])) + ellipsis_width > columns {
+        let char_width = width(c.encode_utf8(&mut [0; 4]));
+        if width(&out) + char_width + ellipsis_width > columns {
             break;
         }
         out.push(c);

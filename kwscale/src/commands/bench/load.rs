@@ -66,15 +66,11 @@ pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<()
         // Place each range before it is filled. Two of its replicas rotate over nodes 1 to 3. The third goes
         // to node 4, if there is one, in 11 of every 12 ranges.
         let is_on_fourth = lab.info().hosts.len() > 3 && range % 12 != 11;
-        let nodes = [range % 3 + 1, (range + 1) % 3 + 1, if is_on_fourth { 4 } else { (range + 2) % 3 + 1 }];
-        relocate(
-            lab,
-            format!(
-                "ALTER TABLE big EXPERIMENTAL_RELOCATE SELECT ARRAY[{}], {}",
-                nodes.map(store_id_subquery).join(", "),
-                range * rows
-            ),
-        )?;
+        let third_node = if is_on_fourth { 4 } else { (range + 2) % 3 + 1 };
+        let nodes = [range % 3 + 1, (range + 1) % 3 + 1, third_node];
+        let stores = nodes.map(store_id_subquery).join(", ");
+        let first_row = range * rows;
+        relocate(lab, format!("ALTER TABLE big EXPERIMENTAL_RELOCATE SELECT ARRAY[{stores}], {first_row}"))?;
 
         // Each row repeats a hash of 128 characters 64 times, which makes `ROW_BYTES`.
         let end = (range + 1) * rows;
@@ -84,7 +80,9 @@ pub(super) fn fill(lab: &Lab, ranges: u32, range_size: Option<u64>) -> Result<()
                 "INSERT INTO big SELECT k, repeat(sha512(random()::STRING), 64) FROM generate_series({from}, {to}) g(k)"
             )
         };
-        sql(&Vec::from_iter((range * rows..end).step_by(ROWS_AT_ONCE as usize).map(insert)))?;
+        let batch_starts = (first_row..end).step_by(ROWS_AT_ONCE as usize);
+        let inserts: Vec<String> = batch_starts.map(insert).collect();
+        sql(&inserts)?;
     }
     Ok(())
 }

@@ -197,12 +197,16 @@ fn chosen_holder(range: &RangeRow) -> Option<StoreId> {
 async fn top_up_leases(rig: &Rig<'_>) -> Result<(), Failure> {
     let store = last_store(rig);
     let rows = ranges_on_last_member(rig).await?;
-    let missing = (rig.ranges / rig.members).saturating_sub(count_leases(rig, &rows));
+    let even_share = rig.ranges / rig.members;
+    let missing = even_share.saturating_sub(count_leases(rig, &rows));
 
     let movable =
         rows.iter().filter(|row| row.lease_store != Some(store) && row.range.table.as_deref() == Some("kv"));
     // In a start key, the row's primary key follows `/1/`, the id of the primary index.
-    let keys = movable.filter_map(|row| Some(row.range.start_key.split_once("/1/")?.1));
+    let keys = movable.filter_map(|row| {
+        let (_table, key) = row.range.start_key.split_once("/1/")?;
+        Some(key)
+    });
     let moves = Vec::from_iter(keys.take(missing).map(|key| format!("({}, {key})", store.0)));
     if moves.is_empty() {
         return Ok(());

@@ -307,6 +307,8 @@ async fn start(info: &LabInfo, cluster: &Cluster, members: usize) -> Result<(), 
         let name = host.name.clone();
         tokio::spawn(blocking(move || Lab::open(&dir)?.restart(name.as_str())))
     });
+
+    // Collecting spawns every start before the first is awaited.
     for start in starts.collect::<Vec<_>>() {
         start.await.map_err(|e| Failure::other(format!("a start was cut off: {e}")))??;
     }

@@ -131,7 +131,8 @@ async fn measure_during(
     let observation = rig.cluster.observe().await?;
 
     // The leaving node has the highest id.
-    let store = observation.nodes.values().next_back().and_then(|node| node.stores.keys().next().copied());
+    let leaving_node = observation.nodes.values().next_back();
+    let store = leaving_node.and_then(|node| node.stores.keys().next().copied());
     let store =
         store.ok_or_else(|| Failure::other("the cluster does not report the store of the leaving node"))?;
     let begun = Instant::now();
@@ -149,8 +150,11 @@ async fn measure_during(
         if left == 0 {
             empty_at.get_or_insert_with(Instant::now);
         }
-        fewest_of_any_range = ranges.iter().map(|r| r.replicas.len()).chain(fewest_of_any_range).min();
-        if left <= FEW_REPLICAS && empty_at.is_none() { FAST_POLL } else { POLL }
+        let replica_counts = ranges.iter().map(|range| range.replicas.len());
+        fewest_of_any_range = replica_counts.chain(fewest_of_any_range).min();
+
+        let is_nearly_empty = left <= FEW_REPLICAS && empty_at.is_none();
+        if is_nearly_empty { FAST_POLL } else { POLL }
     };
     let work = async { Ok((work.await?, Instant::now())) };
     let ((told, ended), latencies) = rig.watch(work, on_ranges).await?;

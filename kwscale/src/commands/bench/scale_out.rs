@@ -128,7 +128,10 @@ async fn measure_during<T>(
     // No rate limits time-series data. For other data, the cluster's own setting is the fallback.
     let rate = match rig.args.ts_tables {
         Some(_) => None,
-        None => rate.or_else(|| parse_size(observation.setting(REBALANCE_RATE).known().copied()??)),
+        None => rate.or_else(|| {
+            let setting = observation.setting(REBALANCE_RATE).known().copied().flatten()?;
+            parse_size(setting)
+        }),
     };
     let begun = Instant::now();
     let mut spread_at = None;
@@ -150,7 +153,8 @@ async fn measure_during<T>(
     let work = async {
         work.await?;
         let whole = begun.elapsed();
-        settle(&rig.cluster).await.map(|_| whole)
+        settle(&rig.cluster).await?;
+        Ok(whole)
     };
     let (whole, latencies) = rig.watch(work, on_ranges).await?;
     let bytes = rig.bytes_on_last().await?;
