@@ -243,7 +243,8 @@ impl Cluster {
 
             // Record whether an operation would decommission by RPC or by command line, through the members
             // that stay.
-            let leaving = resolve(&observation, request).0.remove.into_iter().collect();
+            let (change, _) = resolve(&observation, request);
+            let leaving = change.remove.into_iter().collect();
             let gateways = gateways(&observation, request, &leaving);
             // If there is no gateway, the checks report why.
             if !gateways.is_empty() {

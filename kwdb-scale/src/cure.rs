@@ -146,7 +146,10 @@ impl Cure {
             }
             Remedy::ReplaceShort(node) => {
                 let requested = goal.joining().iter().find(|host| map.nodes_on(host).is_empty());
-                let hosts = requested.map(|host| vec![host.clone()]).or_else(|| free_hosts(&map, 1))?;
+                let hosts = match requested {
+                    Some(host) => vec![host.clone()],
+                    None => free_hosts(&map, 1)?,
+                };
                 let change = with_requested_options(Change::replace([*node], hosts), request);
                 Self::Plan(change.redistribution(Redistribution::OffDuring))
             }

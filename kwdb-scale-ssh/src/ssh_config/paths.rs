@@ -26,8 +26,8 @@ pub(crate) fn split_paths<'a>(line: &'a str, is_file: &dyn Fn(&str) -> bool) -> 
 /// wins.
 fn end_of_first_path(line: &str, is_file: &dyn Fn(&str) -> bool) -> usize {
     let gaps = line.match_indices(' ').map(|(at, _)| at).chain([line.len()]);
-    let word_ends: Vec<usize> =
-        gaps.filter(|at| !line.get(..*at).is_some_and(|path| path.ends_with(' '))).collect();
+    let follows_space = |at: usize| line.get(..at).is_some_and(|before| before.ends_with(' '));
+    let word_ends: Vec<usize> = gaps.filter(|at| !follows_space(*at)).collect();
 
     let longest_file = word_ends.iter().rev().find(|end| line.get(..**end).is_some_and(is_file));
     if let Some(end) = longest_file {
@@ -83,15 +83,16 @@ pub(crate) fn expand(
             rest = rest.get(token.len_utf8()..).unwrap_or_default();
             match token {
                 '%' => text.push('%'),
-                // `%d` is the home directory.
-                'd' => text += &split_home("~", home)?.0,
+                'd' => {
+                    let (home_directory, _) = split_home("~", home)?;
+                    text += &home_directory;
+                }
                 _ => {
-                    text += tokens.get(&token).ok_or_else(|| {
-                        path_error(
-                            path,
-                            &format!("the token %{token} is not known: write out what it stands for"),
-                        )
-                    })?
+                    let Some(value) = tokens.get(&token) else {
+                        let why = format!("the token %{token} is not known: write out what it stands for");
+                        return Err(path_error(path, &why));
+                    };
+                    text += value;
                 }
             }
         } else if c == '$'

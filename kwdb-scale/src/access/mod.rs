@@ -130,11 +130,14 @@ impl Access {
     pub(crate) fn fallback_warning(&self, means: Option<&Means>) -> Option<Warning> {
         let Means::CommandLine { why, .. } = means? else { return None };
         let real = self.real()?;
-        // Do not warn if the user chose the command line, or has no usable certificate for the RPC. An
-        // insecure cluster needs no certificate.
-        if real.resolved.control != Control::Auto
-            || !real.rpc_credentials().as_ref().is_none_or(can_configure_tls)
-        {
+        let is_chosen_by_user = real.resolved.control != Control::Auto;
+        if is_chosen_by_user {
+            return None;
+        }
+
+        // An insecure cluster has no credentials, and needs none for the RPC.
+        let could_use_rpc = real.rpc_credentials().as_ref().is_none_or(can_configure_tls);
+        if !could_use_rpc {
             return None;
         }
 

@@ -71,7 +71,7 @@ impl Controller {
         // read.
         self.memory.watch(observation.as_ref().ok(), self.now(), &self.limits);
         let observation = observation?;
-        let (mut history, revision, unknown) = match history {
+        let (mut history, revision, history_error) = match history {
             Ok((history, revision)) => (history, revision, None),
             Err(error) => (History::default(), History::default().revision(), Some(error)),
         };
@@ -81,7 +81,7 @@ impl Controller {
         }
 
         let overview = self.overview(&observation, &history);
-        let desired = match unknown {
+        let desired = match history_error {
             Some(error) => Err(error),
             None => service::ask_desired(&*self.platform, &overview).await,
         };

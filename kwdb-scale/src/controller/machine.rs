@@ -41,7 +41,8 @@ pub(super) async fn find_other_user(
 
     for node in observation.nodes.values().filter(|node| node.id != lost && node.class != NodeClass::Removed)
     {
-        if machine.is_same(&MachineSigns::of(cluster, &hosts, node).await) {
+        let its_machine = MachineSigns::of(cluster, &hosts, node).await;
+        if machine.is_same(&its_machine) {
             return Some(Objection::LiveNode(node.id));
         }
     }

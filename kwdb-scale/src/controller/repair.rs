@@ -165,7 +165,9 @@ pub(super) async fn fence(
 
     let facts = cluster.ports().facts;
     let roll_call = confirm_sole_loss(&*facts, &observation, node);
-    if tokio::time::timeout(cluster.0.access.observe_deadline(), roll_call).await != Ok(true) {
+    let deadline = cluster.0.access.observe_deadline();
+    let is_loss_confirmed = tokio::time::timeout(deadline, roll_call).await == Ok(true);
+    if !is_loss_confirmed {
         let why = format!(
             "too few members answer, or they do not agree that {node} alone is down; check the network between them, and \
              from the controller to each"

@@ -12,10 +12,12 @@ pub(super) fn hold_token(id: &str, ledger: &Ledger, records: &[JournalRecord]) -
     // An operation is also undone automatically, to give way to a repair or to another host. That neither
     // begins nor ends a person's hold, so only the records before it count.
     let before_giving_way = records.split(|entry| gives_way(&entry.record)).next()?;
-    let is_held = if before_giving_way.len() == records.len() {
-        is_halted_by_person(ledger)
+    let has_given_way = before_giving_way.len() < records.len();
+    let is_held = if has_given_way {
+        let earlier_ledger = Ledger::replay(before_giving_way.iter().map(|entry| &entry.record)).ok()?;
+        is_halted_by_person(&earlier_ledger)
     } else {
-        is_halted_by_person(&Ledger::replay(before_giving_way.iter().map(|entry| &entry.record)).ok()?)
+        is_halted_by_person(ledger)
     };
 
     // The time at the beginning of an id is unique.

@@ -174,7 +174,8 @@ fn list_cures(
     let other_dead = &nodes_of_class(observation, NodeClass::Dead) - &gone;
 
     let mut cures = Vec::new();
-    if can_resume || (can_undo && why == Why::Stopped(StopReason::Recommissioned)) {
+    let was_recommissioned = why == Why::Stopped(StopReason::Recommissioned);
+    if can_resume || (can_undo && was_recommissioned) {
         cures.extend(manual_cures(ledger));
     }
     if can_resume
@@ -238,7 +239,10 @@ fn default_manual_cure(
     observation: Option<&Observation>,
 ) -> Option<Cure> {
     // Dead nodes with the same diagnosis share one piece of advice.
-    let diagnosed = |node: &NodeId| Some((diagnose(observation?, *node, None)?, ledger.plan.name_of(*node)));
+    let diagnosed = |node: &NodeId| {
+        let diagnosis = diagnose(observation?, *node, None)?;
+        Some((diagnosis, ledger.plan.name_of(*node)))
+    };
     let groups = group(dead.iter().filter_map(diagnosed));
     if !groups.is_empty() {
         let has_series = observation.is_some_and(Observation::has_series);

@@ -312,7 +312,9 @@ fn count_failures(records: &[JournalRecord]) -> usize {
             Record::Admitted | Record::StepDone { .. } => failures = 0,
             Record::Ended { end: End::Stopped(stopped) } => {
                 let reasons = [StopReason::ActFailed, StopReason::Deadline, StopReason::GateClosed];
-                failures += usize::from(reasons.contains(&stopped.reason));
+                if reasons.contains(&stopped.reason) {
+                    failures += 1;
+                }
             }
             _ => {}
         }

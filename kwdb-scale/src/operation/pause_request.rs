@@ -77,7 +77,9 @@ pub(super) async fn listen_for_requests(
         loop {
             sleep(POLL).await;
             let directory = directory.to_owned();
-            if spawn_blocking(move || remove_request_file(&directory)).await.unwrap_or(false) {
+            let removal = spawn_blocking(move || remove_request_file(&directory));
+            let was_requested = removal.await.unwrap_or(false);
+            if was_requested {
                 canceller.suspend_at(Timestamp::MIN);
             }
         }

@@ -189,9 +189,9 @@ impl Cluster {
 
             // A repair with a local journal can take the lock while the shared store is down. An undo may do
             // the same, because a recommission needs it.
-            let is_repair = ledger.plan.request.operation.is_repair()
+            let locks_like_repair = ledger.plan.request.operation.is_repair()
                 || (self.bypasses_store() && purpose == Some(Purpose::Undo));
-            let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), is_repair).await?;
+            let lock = self.lock(&CoreOperation::lock_label(&ledger.plan), locks_like_repair).await?;
             if options.needs_listed_state {
                 lock.unlock_on_error(self.must_be_as_listed(past)).await?;
             }

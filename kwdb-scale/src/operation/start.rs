@@ -117,9 +117,9 @@ impl Cluster {
         let ports = Ports { lock: lock.clone(), ..self.acting_ports(&plan.gateways, journal).await? };
         let clock = ports.clock.clone();
         let means = ports.control.means();
-        notes.extend(
-            self.0.access.fallback_warning(means.as_ref()).into_iter().flat_map(Progress::from_warning),
-        );
+        let fallback = self.0.access.fallback_warning(means.as_ref());
+        notes.extend(fallback.into_iter().flat_map(Progress::from_warning));
+
         let operation = CoreOperation::begin_with_consent(plan, ports, consent.as_deref()).await;
         let mut operation = operation.map_err(|e| self.execution_error(e))?;
 

@@ -35,6 +35,7 @@ pub(crate) async fn record(
     };
 
     while let Some(event) = events.recv().await {
+        // A blocking task must own the writer, so it hands it back for the next event.
         let written = spawn_blocking(move || {
             writer.write(&event);
             writer

@@ -52,8 +52,11 @@ pub(crate) async fn record(
         // none means that the channel has closed.
         let mut new = Vec::new();
         let should_receive = lines.is_empty() || !events.is_empty();
-        if should_receive && events.recv_many(&mut new, 2 * BETWEEN_SNAPSHOTS).await == 0 {
-            return;
+        if should_receive {
+            let received = events.recv_many(&mut new, 2 * BETWEEN_SNAPSHOTS).await;
+            if received == 0 {
+                return;
+            }
         }
 
         for event in new {
@@ -163,7 +166,8 @@ impl Source for Reader {
             }
         };
 
-        if self.failing_since.take().is_some() {
+        let has_recovered = self.failing_since.take().is_some();
+        if has_recovered {
             // The operation's lock may have expired while the store was down, so that it seems not to run.
             // Give it time to renew the lock.
             sleep(2 * RETRY_PAUSE).await;

@@ -77,7 +77,8 @@ async fn forward_run(
                 Event::Snapshot(_) => return,
                 Event::Progress { progress, .. } => matches!(progress, Progress::Ended { .. }),
             };
-            if sender.send(event).is_err() || is_last {
+            let sent = sender.send(event);
+            if sent.is_err() || is_last {
                 return;
             }
         }

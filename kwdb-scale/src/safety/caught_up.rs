@@ -236,10 +236,10 @@ impl LagSurvey<'_> {
 
         loop {
             let leaders = self.read_leaders(&pending).await?;
-            // A range stays pending until its leader's report shows a quorum.
-            pending.retain_mut(|range| match leaders.get(&range.range.range_id) {
-                Some(progress) => !range.record(progress, self.stores),
-                None => true,
+            pending.retain_mut(|entry| {
+                let Some(progress) = leaders.get(&entry.range.range_id) else { return true };
+                let has_quorum = entry.record(progress, self.stores);
+                !has_quorum
             });
             if pending.is_empty() {
                 return Ok(());

@@ -170,9 +170,10 @@ impl Cluster {
                 answer.objections.push(missing_proof());
             }
 
-            // If other nodes share a machine with these, that is the first line of the evidence.
             let shared_machine = SharedMachine::find(&observation, &nodes, answer.is_yes());
-            answer.evidence.splice(..0, shared_machine.as_ref().map(SharedMachine::to_string));
+            if let Some(shared) = &shared_machine {
+                answer.evidence.insert(0, shared.to_string());
+            }
             Ok(Answer { shared_machine, ..Answer::new(answer, untested, observation) })
         })
     }

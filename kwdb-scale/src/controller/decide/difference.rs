@@ -41,8 +41,10 @@ impl Situation<'_> {
         }
 
         let mut missing = self.desired.members.clone();
-        missing
-            .retain(|host| !assigned.values().any(|entry| entry.host == host) && !self.shares_a_spare(host));
+        missing.retain(|host| {
+            let has_node = assigned.values().any(|entry| entry.host == host);
+            !has_node && !self.shares_a_spare(host)
+        });
 
         let present = self.observation.nodes.values().filter(|node| !has_left(node));
         let mut unlisted = BTreeSet::from_iter(present.map(|node| node.id));
@@ -117,8 +119,12 @@ fn assign<'a>(
             continue;
         }
 
-        let rival = assigned.get(node).copied();
-        if rival.is_none_or(|rival| assign(rival, assigned, tried)) {
+        let is_free_now = match assigned.get(node).copied() {
+            // Try to move the host that has this node to another one.
+            Some(rival) => assign(rival, assigned, tried),
+            None => true,
+        };
+        if is_free_now {
             assigned.insert(*node, entry);
             return true;
         }

@@ -54,7 +54,10 @@ impl Situation<'_> {
             };
             first_hold.get_or_insert(hold);
         }
-        first_hold.map_or(Ok(vec![Decision::Nothing]), Err)
+        match first_hold {
+            Some(hold) => Err(hold),
+            None => Ok(vec![Decision::Nothing]),
+        }
     }
 
     /// Returns the additions to try for the `missing` hosts, or the one reason why none is possible.
@@ -76,7 +79,8 @@ impl Situation<'_> {
         let keeps_failing = |addition: &&Decision| {
             self.memory.failure_of(Some(addition)).is_some_and(|failure| failure.alert().is_some())
         };
-        additions.truncate(additions.iter().take_while(keeps_failing).count() + 1);
+        let failing_hosts = additions.iter().take_while(keeps_failing).count();
+        additions.truncate(failing_hosts + 1);
         additions
     }
 
@@ -118,8 +122,9 @@ impl Situation<'_> {
         // The delay runs from the newest failed attempt, and grows with the number of failures in a row.
         let mut failed_attempts =
             self.history.operations().take_while(|past| is_by_controller(past) && came_to_nothing(past));
-        let due =
-            later(failed_attempts.next()?.last_record(), self.limits.retry_delay(failed_attempts.count()));
+        let newest_failure = failed_attempts.next()?;
+        let earlier_failures = failed_attempts.count();
+        let due = later(newest_failure.last_record(), self.limits.retry_delay(earlier_failures));
         (self.now < due).then_some(Wait::Retry(due))
     }
 }

@@ -74,8 +74,8 @@ impl Situation<'_> {
 
         // A successor is a new node at the same address. Its machine is on, and needs no fence.
         let is_fenced = death.successor.is_none() && self.is_fenced(death);
-        let time_until_lost =
-            self.limits.lost_after.saturating_sub(self.memory.watched(death).unwrap_or_default());
+        let time_seen_down = self.memory.watched(death).unwrap_or_default();
+        let time_until_lost = self.limits.lost_after.saturating_sub(time_seen_down);
         if !is_fenced && !time_until_lost.is_zero() {
             return Ok(Decision::Wait(Wait::NodeDown { node: node.id, left: time_until_lost }));
         }
@@ -151,7 +151,9 @@ impl Situation<'_> {
 
             // Gossip forgets a dead node after two hours.
             match node.build.known() {
-                Some(build) => drop(builds.insert(build)),
+                Some(build) => {
+                    builds.insert(build);
+                }
                 None if node.id == lost.id => {}
                 None => return true,
             }

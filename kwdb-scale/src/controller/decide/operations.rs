@@ -62,13 +62,12 @@ impl Situation<'_> {
             cures.retain(|cure| matches!(cure, Cure::Undo(_)));
         }
 
+        let needs_approval = would_continue_plan && (is_abandoned || needs_consent);
+
         // The guard gives up if members keep failing during a removal. Each further attempt can cost live
         // replicas, so a person decides.
         let can_resume = cures.iter().any(|cure| matches!(cure, Cure::Resume(_)));
-        if can_resume
-            && !ledger.has_guard_given_up()
-            && !(would_continue_plan && (is_abandoned || needs_consent))
-        {
+        if can_resume && !ledger.has_guard_given_up() && !needs_approval {
             return None;
         }
         Some(Alert::Unfinished { operation: past.id().to_owned(), goal: past.goal(), cures })
@@ -120,8 +119,10 @@ impl Situation<'_> {
 
         let is_in_use = self.memory.maintenance.contains(&host) || !self.hosts.nodes_on(&host).is_empty();
         let may_fence = self.can_fence && self.has_budget_to_fence() && deaths(self.observation).is_empty();
-        (may_fence && !is_in_use)
-            .then(|| (node, Decision::FinishRemoval { operation: past.id().to_owned(), node, host }))
+        if !may_fence || is_in_use {
+            return None;
+        }
+        Some((node, Decision::FinishRemoval { operation: past.id().to_owned(), node, host }))
     }
 
     /// Returns the action that ends a stuck operation, once it is due: to fence the silent machine of an

@@ -25,11 +25,12 @@ impl Situation<'_> {
         let mut alerts = Vec::from_iter(in_turn.clone());
         for node in self.observation.nodes.values() {
             let death = deaths.iter().find(|death| death.node == node.id);
+            let is_covered = in_turn.is_some() || (is_dealt_with && death.is_some());
             if let Some(host) = self.host_in_maintenance(node.id) {
                 if death.is_some_and(|death| self.has_lasted(death, DAY)) {
                     alerts.push(Alert::LongMaintenance(host.clone()));
                 }
-            } else if in_turn.is_none() && !(is_dealt_with && death.is_some()) {
+            } else if !is_covered {
                 alerts.extend(self.alert_for_downtime(node, death, others));
             }
         }
@@ -43,25 +44,27 @@ impl Situation<'_> {
         let mut time_down_alone = self.memory.lone_outages.by_node();
         time_down_alone
             .retain(|id, _| self.observation.nodes.get(id).is_some_and(|node| !self.is_being_removed(node)));
-        let last_seen = time_down_alone
+        let last_outages = time_down_alone
             .keys()
             .filter_map(|node| Some((self.memory.downtime(*node)?.last_seen()?, *node)));
-        let (last_seen, last_node) = last_seen.max()?;
-        if self.memory.now >= later(last_seen, self.limits.alert_after) {
+        let (last_seen_down, last_node) = last_outages.max()?;
+        if self.memory.now >= later(last_seen_down, self.limits.alert_after) {
             return None;
         }
 
         // Keep naming the node of an earlier `Down` alert, so that the key for the pager stays the same. That
         // alert came from this function if it lists `others`.
-        let (node, was_raised) =
-            match self.memory.raised.iter().find(|alert| matches!(alert, Alert::Down { .. })) {
-                Some(Alert::Down { node, others, .. }) => (*node, !others.is_empty()),
-                _ => (last_node, false),
-            };
+        let earlier_alert = self.memory.raised.iter().find(|alert| matches!(alert, Alert::Down { .. }));
+        let (node, was_raised) = match earlier_alert {
+            Some(Alert::Down { node, others, .. }) => (*node, !others.is_empty()),
+            _ => (last_node, false),
+        };
         // `lone_outages` reaches back as far as `longest_silence`.
         let is_due = !is_dealt_with
             && time_down_alone.values().sum::<Duration>() >= self.limits.longest_silence() / 4 * 3;
-        if time_down_alone.len() < 2 || !(is_due || was_raised) {
+        let should_alert = is_due || was_raised;
+        let are_several_nodes = time_down_alone.len() >= 2;
+        if !are_several_nodes || !should_alert {
             return None;
         }
 

@@ -20,7 +20,8 @@ impl Situation<'_> {
         let difference = self.compare_members();
         let is_unlisted = difference.unlisted.contains(&lost.id);
         if !is_unlisted || difference.unlisted.len() > self.removals_left().max(1) {
-            return Some(self.free_spares(lost)).filter(|spares| !spares.is_empty());
+            let spares = self.free_spares(lost);
+            return (!spares.is_empty()).then_some(spares);
         }
 
         // The lost node was to be removed anyway. If n7 was to take its place, the repair uses n7. If the

@@ -64,11 +64,10 @@ impl Situation<'_> {
 
         let mut others = self.candidates_for(past)?;
         others.retain(|other| other != host);
-        (!others.is_empty()).then(|| Decision::Withdraw {
-            operation: past.id().to_owned(),
-            host: host.clone(),
-            others,
-        })
+        if others.is_empty() {
+            return None;
+        }
+        Some(Decision::Withdraw { operation: past.id().to_owned(), host: host.clone(), others })
     }
 
     /// Returns the hosts that could be tried if the addition or repair `past` were withdrawn. Returns `None`

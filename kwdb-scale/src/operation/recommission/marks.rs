@@ -167,7 +167,8 @@ impl Cluster {
                 let why = format!("still marked after recommission: {}", list_ids(left.iter()));
                 return Err(Error::port("recommission", PortError::new(PortErrorKind::Deadline, why)));
             }
-            clock.sleep_until(now.checked_add(policy.poll).unwrap_or(until).min(until)).await;
+            let next_poll = now.checked_add(policy.poll).unwrap_or(until);
+            clock.sleep_until(next_poll.min(until)).await;
         }
     }
 
@@ -211,8 +212,11 @@ async fn record_recommission(
     };
 
     // In a journal only a resume can follow an end, so one is inserted before a second end.
-    let resume = ledger.ended.is_some().then_some(Record::Resumed);
-    let records = resume.into_iter().chain([Record::Ended { end: End::Stopped(stopped) }]);
+    let mut records = Vec::new();
+    if ledger.ended.is_some() {
+        records.push(Record::Resumed);
+    }
+    records.push(Record::Ended { end: End::Stopped(stopped) });
 
     let next = journal.records().await?.len() as u64 + 1;
     for (seq, record) in (next..).zip(records) {
