@@ -83,7 +83,10 @@ impl Connector {
         let (host, port) = host_and_port(address)?;
         let ips = self.resolve_host(&peer, host, port).await?;
 
-        let name = self.tls.as_ref().map_or(host, |(_, secure)| secure.name_of(address));
+        let name = match &self.tls {
+            Some((_, secure)) => secure.name_of(address),
+            None => host,
+        };
         let mut config = self.base.clone();
         config.port(port);
         // `tokio_postgres` connects to `hostaddr`, and verifies the certificate against `host`.
@@ -91,7 +94,8 @@ impl Connector {
             config.host(name).hostaddr(*ip);
         }
         // The timeout applies to each IP address, so divide it among the addresses of the name.
-        config.connect_timeout(self.connect_timeout / u32::try_from(ips.len()).unwrap_or(1).max(1));
+        let ip_count = u32::try_from(ips.len()).unwrap_or(1).max(1);
+        config.connect_timeout(self.connect_timeout / ip_count);
 
         let limit = self.connect_timeout.saturating_add(self.startup_timeout);
         // The TCP connect has a shorter timeout of its own. If this one expires, the node did accept the
@@ -133,12 +137,11 @@ impl Connector {
 
         let text = format!("the name '{host}' cannot be resolved");
         let unknown = || peer.error(PortErrorKind::Unreachable, &text);
-        let mut ips: Vec<IpAddr> = timeout(self.connect_timeout, tokio::net::lookup_host((host, port)))
-            .await
-            .map_err(|_| unknown())?
-            .map_err(|e| unknown().with_source(e))?
-            .map(|a: SocketAddr| a.ip())
-            .collect();
+        let lookup = tokio::net::lookup_host((host, port));
+        let answer = timeout(self.connect_timeout, lookup).await.map_err(|_elapsed| unknown())?;
+        let addresses = answer.map_err(|e| unknown().with_source(e))?;
+
+        let mut ips: Vec<IpAddr> = addresses.map(|address: SocketAddr| address.ip()).collect();
         ips.dedup();
         if ips.is_empty() { Err(unknown()) } else { Ok(ips) }
     }

@@ -201,11 +201,10 @@ impl SqlSource {
         let mut connected_seeds = self.connect_to_others(gateway);
         // Completes only if the first query should move on to another seed.
         let give_up_for_another_seed = async {
-            let (answer, ()) = tokio::join!(
-                connected_seeds.recv(),
-                tokio::time::sleep(FIRST_QUERY_WAIT - CONNECT_OTHERS_AFTER)
-            );
-            if answer.is_none() || !is_first_query {
+            let rest_of_wait = FIRST_QUERY_WAIT - CONNECT_OTHERS_AFTER;
+            let (other_seed, ()) = tokio::join!(connected_seeds.recv(), tokio::time::sleep(rest_of_wait));
+            let may_move_on = is_first_query && other_seed.is_some();
+            if !may_move_on {
                 std::future::pending::<()>().await;
             }
         };

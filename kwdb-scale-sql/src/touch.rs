@@ -36,13 +36,12 @@ pub(crate) async fn touch_ranges(
 
     let wanted = keys.len().div_ceil(FEWEST_PER_CONNECTION).min(MOST_CONNECTIONS);
     let connections = connect_up_to(wanted, connector, gateway).await?;
-    let keys_per_connection = keys.chunks(keys.len().div_ceil(connections.len()));
+    let keys_per_connection = keys.len().div_ceil(connections.len());
+    let batches = keys.chunks(keys_per_connection);
 
     let peer = connector.peer(gateway);
-    let lookups = connections
-        .into_iter()
-        .zip(keys_per_connection)
-        .map(|(connection, keys)| touch_in_turn(connection, peer, keys));
+    let lookups =
+        connections.into_iter().zip(batches).map(|(connection, keys)| touch_in_turn(connection, peer, keys));
     Ok(try_join_all(lookups).await?.concat())
 }
 

@@ -53,8 +53,10 @@ impl Cluster {
 
         let stores = self.stores_of(process);
         let mut replicas = Vec::new();
-        // Range ids count from 1, and indices from 0.
-        for range in ranges.iter().filter_map(|id| self.ranges.get((id.0 as usize).checked_sub(1)?)) {
+        for &RangeId(id) in ranges {
+            // Range ids count from 1, and indices from 0.
+            let Some(index) = (id as usize).checked_sub(1) else { continue };
+            let Some(range) = self.ranges.get(index) else { continue };
             if range.voters.iter().any(|store| stores.contains(store)) {
                 let leads = self.leader(range).is_some_and(|store| stores.contains(&store));
                 replicas.push((RangeId(range.id), leads.then(|| self.progress(range))));

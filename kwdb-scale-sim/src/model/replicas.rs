@@ -152,7 +152,8 @@ impl Cluster {
 
         let live_voters =
             range.voters.iter().copied().filter(|store| self.store_up(*store) && self.store_live(*store));
-        let new_holder = to.or_else(|| live_voters.min_by_key(|store| (self.leases_on(*store), *store)));
+        let voter_with_fewest_leases = || live_voters.min_by_key(|store| (self.leases_on(*store), *store));
+        let new_holder = to.or_else(voter_with_fewest_leases);
         if new_holder.is_some() {
             self.set_lease(range_index, new_holder);
         }

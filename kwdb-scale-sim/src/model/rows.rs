@@ -118,7 +118,9 @@ impl Cluster {
         // `false` sorts first. So copies under way come first, and ranges of dropped databases last. Among
         // equals, a named one wins.
         first_by_key(listed, limit, |range| {
-            (range.learners.is_empty(), self.dropped_after(range).is_some(), !is_named(range))
+            let is_being_copied = !range.learners.is_empty();
+            let is_dropped = self.dropped_after(range).is_some();
+            (!is_being_copied, is_dropped, !is_named(range))
         })
     }
 
@@ -244,11 +246,8 @@ impl Cluster {
     /// Returns a member's liveness as a gateway sees it, or `None` until its first heartbeat has arrived.
     fn liveness_row(&self, gateway: NodeId, member: &Member) -> Option<LivenessRow> {
         let lag = self.gossip_lag(gateway, member.id, LIVENESS_SALT, self.config.timings.liveness_lag);
-        let seen = if self.now < member.liveness.updated_at + lag {
-            &member.previous_liveness
-        } else {
-            &member.liveness
-        };
+        let is_update_in_transit = self.now < member.liveness.updated_at + lag;
+        let seen = if is_update_in_transit { &member.previous_liveness } else { &member.liveness };
         // The first heartbeat raises the epoch from 0 to 1.
         if seen.epoch <= 0 {
             return None;

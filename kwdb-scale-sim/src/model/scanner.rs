@@ -93,11 +93,10 @@ impl Cluster {
             return;
         }
 
-        let may_merge = range.bytes < MERGED_BELOW
-            && self
-                .ranges
-                .get(range_index + 1)
-                .is_some_and(|next| next.table == range.table && next.partition == range.partition);
+        let next = self.ranges.get(range_index + 1);
+        let has_next_in_partition =
+            next.is_some_and(|next| next.table == range.table && next.partition == range.partition);
+        let may_merge = range.bytes < MERGED_BELOW && has_next_in_partition;
         if may_merge || self.should_queue(range_index, store) {
             self.set_lease(range_index, Some(store));
         }

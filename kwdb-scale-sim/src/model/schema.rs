@@ -246,7 +246,9 @@ impl Cluster {
         if self.mode == Some(StartMode::SingleNode) {
             // A single-node cluster sets every replication factor to one at its first start.
             for zone in self.zones.values_mut() {
-                zone.num_replicas = zone.num_replicas.map(|_| 1);
+                if let Some(replicas) = &mut zone.num_replicas {
+                    *replicas = 1;
+                }
             }
         } else if self.is_single_replica() {
             for database in ["defaultdb", "postgres"] {

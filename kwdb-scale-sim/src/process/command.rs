@@ -91,10 +91,8 @@ impl NodeServer {
                 Ok(Reply::Rows { columns, rows }) => {
                     stdout += &separated_line(columns.iter().map(String::as_str), separator);
                     for row in &rows {
-                        stdout += &separated_line(
-                            row.iter().map(|value| value.as_deref().unwrap_or("NULL")),
-                            separator,
-                        );
+                        let cells = row.iter().map(|value| value.as_deref().unwrap_or("NULL"));
+                        stdout += &separated_line(cells, separator);
                     }
                 }
                 Err(error) => return (stdout, sql_error_text(&error), 1),

@@ -315,8 +315,10 @@ impl NodeServer {
         let (view, drained) = {
             let cluster = self.hub.cluster();
             let view = cluster.process(&self.address).filter(|view| view.process == self.process);
-            let member = view.as_ref().and_then(|view| view.node).and_then(|node| cluster.member(node));
-            (view, member.is_some_and(|member| member.liveness.draining))
+            let node = view.as_ref().and_then(|view| view.node);
+            let member = node.and_then(|node| cluster.member(node));
+            let drained = member.is_some_and(|member| member.liveness.draining);
+            (view, drained)
         };
 
         let phase = match view.as_ref().map(|view| &view.phase) {

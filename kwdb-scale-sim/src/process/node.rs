@@ -53,8 +53,8 @@ pub(crate) fn main(lab: &Path, args: &[String]) -> i32 {
         return fail_boxed(command, "failed create tsEngine, err: open TSEngineImpl Error!");
     }
 
-    // The variable is set in the child that already runs in the background.
-    if start.background && env::var_os(READY_ADDRESS_VARIABLE).is_none() {
+    let is_background_child = || env::var_os(READY_ADDRESS_VARIABLE).is_some();
+    if start.background && !is_background_child() {
         return match start_in_background(args) {
             Ok(code) => code,
             Err(error) => {
@@ -419,8 +419,8 @@ fn announce_startup(start: &StartArgs, stores: &[Store], status: &str, cluster: 
     );
 
     log(stores, &format!("node startup completed:\n{summary}"));
-    // This variable is set only for a node in the background.
-    if env::var_os(READY_ADDRESS_VARIABLE).is_none() {
+    let is_in_foreground = env::var_os(READY_ADDRESS_VARIABLE).is_none();
+    if is_in_foreground {
         print(&format!("{summary}\n"), "");
     }
 }

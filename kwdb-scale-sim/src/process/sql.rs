@@ -233,7 +233,8 @@ impl NodeServer {
             }
             Statement::GrantAdmin { to } => {
                 self.require_admin(user, "grant the admin role")?;
-                if !self.hub().grant_admin(&to) {
+                let was_granted = self.hub().grant_admin(&to);
+                if !was_granted {
                     return Err(SqlError::new("42704", format!("user or role {to} does not exist")));
                 }
                 Ok(Reply::Done("GRANT"))
@@ -253,7 +254,8 @@ impl NodeServer {
                 Ok(Reply::Done("CREATE TABLE"))
             }
             Statement::Split { database, table, points } => {
-                if !cluster.split(&database, &table, points) {
+                let was_split = cluster.split(&database, &table, points);
+                if !was_split {
                     return Err(SqlError::new(
                         "42P01",
                         format!("relation \"{database}.{table}\" does not exist"),

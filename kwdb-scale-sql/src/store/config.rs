@@ -112,10 +112,11 @@ impl PostgresStoreBuilder {
         let password = Password::new(self.password.or(of_credentials), self.password_file);
 
         let tls = match secure {
-            Some(secure) => Some((
-                MakeRustlsConnect::new(secure.store_client_config()?),
-                secure.name_of(&self.address).to_owned(),
-            )),
+            Some(secure) => {
+                let connector = MakeRustlsConnect::new(secure.store_client_config()?);
+                let certified_name = secure.name_of(&self.address).to_owned();
+                Some((connector, certified_name))
+            }
             None => None,
         };
         Ok(PostgresStore::new(self.name, Database::new(self.address, config, password, tls)))

@@ -120,7 +120,8 @@ impl PostgresStore {
             (&is_repair, Type::BOOL),
         ];
         // The statement returns a row only if it has taken the lock.
-        if self.db().query_or_fail_fast(ACQUIRE, &parameters).await?.is_empty() {
+        let is_busy = self.db().query_or_fail_fast(ACQUIRE, &parameters).await?.is_empty();
+        if is_busy {
             return Err(match self.read_holder().await? {
                 Some(holder) => busy_error(&holder.describe()),
                 None => busy_error("an operation that has just ended"),
@@ -140,7 +141,8 @@ impl PostgresStore {
         };
         let lease =
             Arc::new(Lease { store: self.clone(), token, state: state.into(), renew_now: Notify::new() });
-        Ok(Box::new(Guard { renewer: tokio::spawn(lease.clone().keep_renewing()), lease }))
+        let renewer = tokio::spawn(lease.clone().keep_renewing());
+        Ok(Box::new(Guard { renewer, lease }))
     }
 
     fn random_token(&self) -> Result<String, PortError> {
@@ -250,7 +252,8 @@ impl Lease {
         let (extension, renewal_number) = {
             let mut state = locked(&self.state);
             state.renewals += 1;
-            (state.extended_until.saturating_duration_since(asked_at).as_secs_f64(), state.renewals)
+            let extension_left = state.extended_until.saturating_duration_since(asked_at);
+            (extension_left.as_secs_f64(), state.renewals)
         };
 
         let parameters = [

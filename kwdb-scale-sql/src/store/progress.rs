@@ -40,11 +40,8 @@ impl SharedStore for PostgresStore {
 
         let parameters = [self.name_parameter(), (&token, Type::TEXT), (&stored, Type::TEXT_ARRAY)];
         // The statement returns a row only if our token still holds the lock.
-        if self.db().query(APPEND, &parameters).await?.is_empty() {
-            Err(self.takeover_error())
-        } else {
-            Ok(())
-        }
+        let rows = self.db().query(APPEND, &parameters).await?;
+        if rows.is_empty() { Err(self.takeover_error()) } else { Ok(()) }
     }
 
     /// Returns the number and the line of each event whose number is above `after`.

@@ -63,10 +63,12 @@ pub(crate) async fn spawn(
 
     // The wrapper script reports either the process or why it could not start one.
     let starting = timeout_at(until, async {
-        while exchange.wrapper_status.is_none()
-            && !exchange.was_refused()
-            && exchange.read_message().await == ChannelState::Open
-        {}
+        while exchange.wrapper_status.is_none() && !exchange.was_refused() {
+            let channel = exchange.read_message().await;
+            if channel != ChannelState::Open {
+                break;
+            }
+        }
     });
     if starting.await.is_err() {
         return Err(PortError::new(
@@ -91,7 +93,12 @@ pub(crate) async fn spawn(
     };
 
     let waiting = timeout(detached.wait, async {
-        while exchange.end.is_none() && exchange.read_message().await == ChannelState::Open {}
+        while exchange.end.is_none() {
+            let channel = exchange.read_message().await;
+            if channel != ChannelState::Open {
+                break;
+            }
+        }
     });
     let timed_out = waiting.await.is_err();
     match exchange.end {

@@ -278,8 +278,10 @@ impl Exchange {
         }
 
         // Keep the end of the output, because a prompt may arrive in several pieces.
-        let keep = PROMPT_TAIL.max(self.next_answer.as_ref().map_or(0, |a| a.prompt.len()));
-        self.recent_output.drain(..self.recent_output.len().saturating_sub(keep));
+        let next_prompt_length = self.next_answer.as_ref().map_or(0, |answer| answer.prompt.len());
+        let keep = PROMPT_TAIL.max(next_prompt_length);
+        let excess = self.recent_output.len().saturating_sub(keep);
+        self.recent_output.drain(..excess);
     }
 
     /// Returns the first expected prompt that has not appeared.

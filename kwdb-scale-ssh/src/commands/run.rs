@@ -262,7 +262,8 @@ impl Supervisor {
         let Self { program, what, deadline, .. } = self;
 
         if why == StopReason::CallerGone {
-            if !ended && exchange.end.is_none() && !exchange.was_refused() {
+            let may_still_run = !ended && exchange.end.is_none() && !exchange.was_refused();
+            if may_still_run {
                 self.pool.running.record_leftover_on(self.host.endpoint());
             }
             tracing::debug!(program, ended, "command ended because its caller went away");
@@ -312,7 +313,8 @@ impl Supervisor {
             exchange.close().await;
             Some(ended)
         };
-        timeout_at(until, send_signals).await.ok().flatten().unwrap_or(false)
+        let Ok(Some(ended)) = timeout_at(until, send_signals).await else { return false };
+        ended
     }
 }
 

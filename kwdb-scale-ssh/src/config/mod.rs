@@ -161,7 +161,10 @@ impl SshHost {
         self.check_login()?;
         self.check_sudo()?;
         self.host_keys.check()?;
-        self.via.as_ref().map_or(Ok(()), |jump| jump.check())
+        if let Some(jump) = &self.via {
+            jump.check()?;
+        }
+        Ok(())
     }
 
     fn check_login(&self) -> Result<(), PortError> {

@@ -163,13 +163,12 @@ impl Pool {
         let permit = self.handshake_permit().await?;
         let time_limit = host.time_limit(&self.limits);
         let connecting = self.connect_with_retries(host, via.as_ref(), permit, slot);
-        timeout(time_limit, connecting).await.unwrap_or_else(|_| {
-            Err(slot.last_rejection().clone().unwrap_or_else(|| {
-                unreachable_error(format!(
-                    "'{}' did not answer or complete the login within {time_limit:?}",
-                    host.endpoint()
-                ))
-            }))
+        timeout(time_limit, connecting).await.unwrap_or_else(|_| match slot.last_rejection().clone() {
+            Some(rejection) => Err(rejection),
+            None => Err(unreachable_error(format!(
+                "'{}' did not answer or complete the login within {time_limit:?}",
+                host.endpoint()
+            ))),
         })
     }
 

@@ -116,9 +116,14 @@ async fn list_identities(
         .request_identities()
         .await
         .map_err(|e| fault("does not list its keys: unlock it, or start another").with_source(e))?;
-    identities.retain(|i| only.is_empty() || only.contains(i.public_key().key_data()));
-    // A certificate that the agent holds itself must not be offered twice.
-    certificates.retain(|c| !identities.iter().any(|i| certificate_of(i) == Some(c)));
+    if !only.is_empty() {
+        identities.retain(|identity| only.contains(identity.public_key().key_data()));
+    }
+    // A certificate must not be offered twice.
+    certificates.retain(|from_file| {
+        let agent_holds_it = identities.iter().any(|identity| certificate_of(identity) == Some(from_file));
+        !agent_holds_it
+    });
     arrange_identities(&mut identities, first, &certificates);
 
     if identities.is_empty() {
@@ -135,7 +140,7 @@ fn arrange_identities(
     certificates: &[Certificate],
 ) {
     preferred.extend(certificates.iter().map(|certificate| certificate.public_key().clone()));
-    // The sort is stable, so the other keys keep the agent's order.
+    // `false` sorts first. The sort is stable, so the other keys keep the agent's order.
     identities.sort_by_key(|identity| !preferred.contains(identity.public_key().key_data()));
 
     for certificate in certificates {

@@ -35,8 +35,9 @@ pub(crate) fn parse_short_scalar_key(text: &str, passphrase: Option<&str>) -> Op
     let mut private = Vec::<u8>::decode(&mut rest).ok()?;
     if cipher.is_some() {
         let (key, iv) = kdf.derive_key_and_iv(cipher, passphrase?).ok()?;
-        // The remaining bytes are the authentication tag, if the cipher has one.
-        cipher.decrypt(&key, &iv, &mut private, rest.try_into().ok()).ok()?;
+        // No bytes remain if the cipher has no tag.
+        let authentication_tag = rest.try_into().ok();
+        cipher.decrypt(&key, &iv, &mut private, authentication_tag).ok()?;
     }
     parse_with_padded_scalar(&private)
 }
@@ -65,7 +66,8 @@ fn parse_with_padded_scalar(mut section: &[u8]) -> Option<PrivateKey> {
     curve.encode(&mut keypair).ok()?;
     point.encode(&mut keypair).ok()?;
     scalar.encode(&mut keypair).ok()?;
-    PrivateKey::new(KeypairData::decode(&mut keypair.as_slice()).ok()?, comment).ok()
+    let key_data = KeypairData::decode(&mut keypair.as_slice()).ok()?;
+    PrivateKey::new(key_data, comment).ok()
 }
 
 #[cfg(test)]

@@ -170,7 +170,10 @@ pub(crate) fn run(
         // The wrapper's own shell runs an `sh -c` script. As with `sh -c`, the next argument becomes `$0`.
         Some((script, rest)) => {
             text += &format!("exec{redirect}\nunset _kwdb_g; eval \"shift 4\n$4\"");
-            let (name, args) = rest.split_first().map_or(("sh", rest), |(name, args)| (name.as_str(), args));
+            let (name, args) = match rest.split_first() {
+                Some((name, args)) => (name.as_str(), args),
+                None => ("sh", rest),
+            };
             (name, [std::slice::from_ref(script), args].concat())
         }
         None => {
@@ -350,8 +353,9 @@ pub(crate) enum WrapperStatus {
 /// the token.
 pub(crate) fn find_status(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, usize)> {
     let begin = format!("{mark} ");
-    let at = bytes.windows(begin.len()).position(|w| w == begin.as_bytes())?;
-    let rest = bytes.get(at + mark.len()..)?;
+    let mark_start = bytes.windows(begin.len()).position(|window| window == begin.as_bytes())?;
+    let mark_end = mark_start + mark.len();
+    let rest = bytes.get(mark_end..)?;
     let length = rest.iter().position(|b| *b == b'\n')?;
     let line = String::from_utf8_lossy(rest.get(..length)?);
 
@@ -368,29 +372,31 @@ pub(crate) fn find_status(bytes: &[u8], mark: &str) -> Option<(WrapperStatus, us
         ["no-output"] => WrapperStatus::NoOutput,
         _ => WrapperStatus::Invalid,
     };
-    Some((status, at + mark.len() + length + 1))
+    let after_line = mark_end + length + 1;
+    Some((status, after_line))
 }
 
 /// Returns `true` if the output ends partway through the line `<mark> start <pid> <group>`, which shows that
 /// our script ran on the host. The random token `mark` does not count elsewhere, such as in a restricted
 /// shell's error that quotes the command line.
 pub(crate) fn ends_in_partial_start_line(bytes: &[u8], mark: &str) -> bool {
-    let tail = bytes.rsplit(|b| *b == b'\n').next().unwrap_or_default();
-    let tail = tail.get(tail.len().saturating_sub(mark.len() + START_LENGTH)..).unwrap_or_default();
-    let tail = String::from_utf8_lossy(tail);
+    let last_line = bytes.rsplit(|b| *b == b'\n').next().unwrap_or_default();
+    let longest_start_line = mark.len() + START_LENGTH;
+    let tail_start = last_line.len().saturating_sub(longest_start_line);
+    let tail = String::from_utf8_lossy(last_line.get(tail_start..).unwrap_or_default());
 
     // `MARK` is the fixed prefix of every mark, and `mark` is this command's whole random one.
     let Some(at) = tail.rfind(MARK) else { return false };
     let candidate = tail.get(at..).unwrap_or_default();
-    // The line may be cut after the token, or inside it.
-    match candidate.strip_prefix(mark) {
-        Some(rest) => {
-            let numbers = rest.strip_prefix(" start ");
-            " start ".starts_with(rest)
-                || numbers.is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit() || b == b' '))
-        }
-        None => mark.starts_with(candidate),
-    }
+    let Some(after_mark) = candidate.strip_prefix(mark) else {
+        // The line may be cut inside the mark.
+        return mark.starts_with(candidate);
+    };
+
+    let is_cut_in_keyword = " start ".starts_with(after_mark);
+    let numbers = after_mark.strip_prefix(" start ");
+    let is_cut_in_numbers = numbers.is_some_and(|text| text.bytes().all(|b| b.is_ascii_digit() || b == b' '));
+    is_cut_in_keyword || is_cut_in_numbers
 }
 
 /// Returns the end offset of the line that holds only the mark, which the wrapper prints on standard error.
