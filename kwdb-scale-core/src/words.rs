@@ -37,11 +37,18 @@ pub fn parse_duration(text: &str) -> Option<SignedDuration> {
 
     // `SignedDuration` does not parse days, so split them off.
     let (days, rest) = ["days", "day", "d"].into_iter().find_map(|unit| text.split_once(unit))?;
-    let days = SignedDuration::from_hours(24 * i64::from(days.trim().parse::<u32>().ok()?));
-    match rest.trim() {
-        "" => Some(days),
-        rest => days.checked_add(rest.parse().ok().filter(|rest: &SignedDuration| !rest.is_negative())?),
+    let day_count: u32 = days.trim().parse().ok()?;
+    let whole_days = SignedDuration::from_hours(24 * i64::from(day_count));
+    let rest = rest.trim();
+    if rest.is_empty() {
+        return Some(whole_days);
     }
+
+    let remainder: SignedDuration = rest.parse().ok()?;
+    if remainder.is_negative() {
+        return None;
+    }
+    whole_days.checked_add(remainder)
 }
 
 /// Omits the smaller amount if it is zero.

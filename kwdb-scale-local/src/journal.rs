@@ -189,7 +189,9 @@ impl State {
         self.broken = Some("an append failed");
         let failed = |e| append_error(&path, e);
         let found = self.file.metadata().map_err(failed)?;
-        if found.len() != self.length || found.nlink() == 0 {
+        let was_changed = found.len() != self.length;
+        let was_removed = found.nlink() == 0;
+        if was_changed || was_removed {
             self.broken = Some("another process changed or removed the file");
             let message = format!("the journal '{path}' was changed or removed by another process");
             return Err(PortError::new(PortErrorKind::Malformed, message));
@@ -197,11 +199,13 @@ impl State {
 
         // Remove the partial line that a crash left.
         if self.complete_length < self.length {
-            self.file.set_len(self.complete_length).and_then(|()| self.file.sync_all()).map_err(failed)?;
+            self.file.set_len(self.complete_length).map_err(failed)?;
+            self.file.sync_all().map_err(failed)?;
             self.length = self.complete_length;
         }
 
-        self.file.write_all(line).and_then(|()| self.file.sync_data()).map_err(failed)?;
+        self.file.write_all(line).map_err(failed)?;
+        self.file.sync_data().map_err(failed)?;
         self.length += line.len() as u64;
         self.complete_length = self.length;
         self.next_seq += 1;
@@ -261,7 +265,8 @@ pub(crate) fn decode_bytes(path: &Path, content: &[u8]) -> Result<Vec<JournalRec
             str::from_utf8(lines).unwrap_or_default()
         }
         Err(e) => {
-            let line = content.iter().take(e.valid_up_to()).filter(|b| **b == b'\n').count() + 1;
+            let valid_bytes = content.iter().take(e.valid_up_to());
+            let line = valid_bytes.filter(|byte| **byte == b'\n').count() + 1;
             let damaged = CodecError::Damaged { line, reason: "not UTF-8".into() };
             return Err(codec_error(path, damaged));
         }

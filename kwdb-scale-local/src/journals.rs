@@ -79,8 +79,11 @@ impl Journals for FileJournals {
         let path = self.checked_path(id)?;
         blocking(move || {
             let mut line = Vec::new();
-            let read = File::open(&path)
-                .and_then(|file| BufReader::new(file.take(LARGEST_MIB << 20)).read_until(b'\n', &mut line));
+            let max_bytes = LARGEST_MIB << 20;
+            let read = File::open(&path).and_then(|file| {
+                let mut reader = BufReader::new(file.take(max_bytes));
+                reader.read_until(b'\n', &mut line)
+            });
             match read {
                 Ok(_) => Ok(decode_bytes(&path, &line)?.into_iter().next()),
                 Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),

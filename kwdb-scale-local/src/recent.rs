@@ -40,7 +40,10 @@ impl EndTimes {
 
         let ended_last = ids.iter().max_by_key(|id| ends.get(*id)).cloned();
         let newest = ids.split_off(ids.len().saturating_sub(count));
-        ids.retain(|id| !ends.contains_key(id) || Some(id) == ended_last.as_ref());
+        ids.retain(|id| {
+            let is_unfinished = !ends.contains_key(id);
+            is_unfinished || Some(id) == ended_last.as_ref()
+        });
         ids.extend(newest);
         ids
     }

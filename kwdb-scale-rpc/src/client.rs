@@ -142,7 +142,8 @@ impl AdminRpc {
             };
 
             let left = end.saturating_duration_since(Instant::now());
-            if !failed.busy || left <= pause {
+            let may_retry = failed.busy && left > pause;
+            if !may_retry {
                 return Err(failed.into_error(attempts));
             }
 

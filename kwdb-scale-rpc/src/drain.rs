@@ -57,7 +57,8 @@ impl AdminRpc {
     ) -> Result<(), PortError> {
         let end = Instant::now() + deadline.min(MAX_DEADLINE);
         let left = || end.saturating_duration_since(Instant::now());
-        progress(&self.drain_progress(node, left()).await?);
+        let before_drain = self.drain_progress(node, left()).await?;
+        progress(&before_drain);
 
         loop {
             let do_drain = true;

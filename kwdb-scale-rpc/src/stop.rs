@@ -236,7 +236,8 @@ impl<L: NodeLifecycle + ?Sized> NodeLifecycle for RpcStop<L> {
             Err(e) => return Err(e),
         }
 
-        match self.rpc.shutdown(&node.address, end.saturating_duration_since(Instant::now())).await {
+        let left = end.saturating_duration_since(Instant::now());
+        match self.rpc.shutdown(&node.address, left).await {
             // The node exited on its own in the meantime.
             Err(e) if is_refused(&e) => Ok(()),
             ended => ended,

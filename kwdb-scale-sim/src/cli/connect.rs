@@ -43,8 +43,11 @@ impl Client {
         let address = full_address(host, args.get("port").unwrap_or("26257"));
 
         // `None` skips the comparison with the node's cluster name. An empty name is compared like any other.
-        let cluster_name = (!args.is_set("disable-cluster-name-verification"))
-            .then(|| args.get("cluster-name").unwrap_or_default().to_owned());
+        let cluster_name = if args.is_set("disable-cluster-name-verification") {
+            None
+        } else {
+            Some(args.get("cluster-name").unwrap_or_default().to_owned())
+        };
         if args.is_set("insecure") {
             return Ok(Self {
                 address,
@@ -97,8 +100,9 @@ impl Client {
         }
 
         // A node that is frozen or has not joined is silent even before the security check.
-        let answers = cluster.gateway(&address) != Err(QueryError::Hang);
-        if process.frozen || (!answers && process.node.is_none()) {
+        let hangs = cluster.gateway(&address) == Err(QueryError::Hang);
+        let waits_to_join = hangs && process.node.is_none();
+        if process.frozen || waits_to_join {
             return self.wait_or_time_out(cluster, since);
         }
 

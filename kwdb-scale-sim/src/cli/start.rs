@@ -225,10 +225,11 @@ pub(crate) fn register_flags(
     cluster.set_start_flags(address, shared_flags(&args)?);
 
     let stores = args.all("store");
-    let store_attributes =
-        stores.iter().flat_map(|store| store.split(',')).filter_map(|field| field.strip_prefix("attrs="));
-    let attributes: Vec<&str> =
-        store_attributes.chain(args.get("attrs")).flat_map(|list| list.split(':')).collect();
+    let store_fields = stores.iter().flat_map(|store| store.split(','));
+    let store_attributes = store_fields.filter_map(|field| field.strip_prefix("attrs="));
+    let node_attributes = args.get("attrs");
+    let attribute_lists = store_attributes.chain(node_attributes);
+    let attributes: Vec<&str> = attribute_lists.flat_map(|list| list.split(':')).collect();
     if !attributes.is_empty() {
         cluster.set_attributes(address, &attributes);
     }

@@ -248,7 +248,9 @@ async fn replica_counts_fall_to_zero(fixture: &ControlFixture<'_>) {
         }
 
         most_replicas = most_replicas.max(before[0] + before[1]);
-        (after == [0, 0] && marked.iter().all(|status| status.replicas == 0)).then_some(())
+        let rows_show_empty = after == [0, 0];
+        let mark_shows_empty = marked.iter().all(|status| status.replicas == 0);
+        (rows_show_empty && mark_shows_empty).then_some(())
     })
     .await;
     // The check proves nothing if the nodes were empty from the start.

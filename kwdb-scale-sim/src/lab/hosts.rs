@@ -65,8 +65,9 @@ pub(super) fn check_requirements(options: &LabOptions, dir: &Path) -> Result<(),
     }
 
     let socket = dir.join("hub").join(SOCKET);
-    if socket.as_os_str().len() > LONGEST_SOCKET || dir.to_str().is_none_or(|text| text.contains(['"', '\n']))
-    {
+    let is_too_long = socket.as_os_str().len() > LONGEST_SOCKET;
+    let is_unquotable = dir.to_str().is_none_or(|text| text.contains(['"', '\n']));
+    if is_too_long || is_unquotable {
         return Err(LabError::Unfit {
             what: format!(
                 "the path {} is too long or too strange for sockets and an ssh_config",
@@ -139,7 +140,8 @@ impl Lab {
         if let Err(error) = self.set_up_machine(&machine, &tools, index, address, role) {
             // Clean up, so that a retry starts afresh. Whatever cannot be removed now is removed with the
             // lab.
-            if machine.remove(&tools).is_ok() && fs::remove_dir_all(machine.home()).is_ok() {
+            let is_cleaned_up = machine.remove(&tools).is_ok() && fs::remove_dir_all(machine.home()).is_ok();
+            if is_cleaned_up {
                 self.info.hosts.pop();
                 self.save()?;
             }
@@ -260,7 +262,8 @@ impl Lab {
             .map_err(io_error(&what))?;
 
         let deadline = Instant::now() + START_TIMEOUT;
-        while output.code == Some(0) && Instant::now() < deadline && self.unit_is_alive(host, &what)? {
+        let has_started = output.code == Some(0);
+        while has_started && Instant::now() < deadline && self.unit_is_alive(host, &what)? {
             let socket = host.address.as_str().parse().map_err(io::Error::other);
             let socket = socket.map_err(io_error(&what))?;
             if TcpStream::connect_timeout(&socket, Duration::from_secs(1)).is_ok() {

@@ -84,10 +84,14 @@ pub(super) fn find_block(nodes: usize) -> io::Result<Block> {
     };
 
     // Try every block once. Begin at a random one, so that labs that start together rarely compete.
-    (0..block_count)
-        .map(|attempt| LOWEST_PORT + (start + attempt) % block_count * BLOCK_SIZE)
-        .find_map(|first_port| Block::take(first_port, needed))
-        .ok_or_else(|| io::Error::new(io::ErrorKind::AddrInUse, "no block of loopback ports is free"))
+    for attempt in 0..block_count {
+        let block_index = (start + attempt) % block_count;
+        let first_port = LOWEST_PORT + block_index * BLOCK_SIZE;
+        if let Some(block) = Block::take(first_port, needed) {
+            return Ok(block);
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::AddrInUse, "no block of loopback ports is free"))
 }
 
 /// Returns the RPC, HTTP and brpc ports of the `index`-th node, counted from zero, if they fit into the block

@@ -68,7 +68,9 @@ impl Process {
 /// Returns the clock ticks from the boot to the start of a process, or `None` if all its threads have ended.
 fn start_time_if_running(pid: Pid) -> Option<u64> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let after_name = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
+    // The name is in parentheses, and can itself contain spaces and parentheses.
+    let after_name = stat.rsplit(|byte| *byte == b')').next()?;
+    let after_name = str::from_utf8(after_name).ok()?;
 
     // The numbers are those of proc(5), where the name is the second field.
     let field = |number: usize| after_name.split_whitespace().nth(number - 3);

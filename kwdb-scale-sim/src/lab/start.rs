@@ -155,7 +155,8 @@ impl Lab {
                 self.init_cluster(host, deadline)?;
             }
             self.wait_until(deadline, &format!("{} did not join", host.name), || {
-                Ok(self.count_live_nodes()? > index)
+                let started_nodes = index + 1;
+                Ok(self.count_live_nodes()? >= started_nodes)
             })?;
         }
 
@@ -210,8 +211,8 @@ impl Lab {
     }
 
     fn write_simulator_config(&self, options: &LabOptions) -> Result<(), LabError> {
-        let ca =
-            self.info.certs_dir.as_ref().map(|certs| fs::read_to_string(certs.join("ca.crt"))).transpose();
+        let ca_file = self.info.certs_dir.as_ref().map(|certs| certs.join("ca.crt"));
+        let ca = ca_file.map(fs::read_to_string).transpose();
         let config = LabConfig {
             // `block` is the first of the lab's ports, which is reserved for the simulator.
             port: self.info.block,

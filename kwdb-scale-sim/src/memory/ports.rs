@@ -134,14 +134,15 @@ impl Clock for SimClock {
     async fn await_deadline(&self, deadline: Timestamp) {
         // A simulated call that gets no answer advances the virtual time itself, and wakes this task at
         // each step. Stop waiting once it has reached the deadline.
-        let mut waiting = pin!(self.wait_in_real_time(deadline));
-        poll_fn(|cx| {
-            if self.has_silent_calls() && self.now() >= deadline {
+        let mut real_wait = pin!(self.wait_in_real_time(deadline));
+        let real_or_virtual_deadline = poll_fn(|cx| {
+            let silent_call_reached_deadline = self.has_silent_calls() && self.now() >= deadline;
+            if silent_call_reached_deadline {
                 return Poll::Ready(());
             }
-            waiting.as_mut().poll(cx)
-        })
-        .await;
+            real_wait.as_mut().poll(cx)
+        });
+        real_or_virtual_deadline.await;
 
         self.sleep_until(deadline).await;
     }
@@ -333,8 +334,8 @@ impl ReplicateQueue for SimControl {
 
         let until = self.world.now() + deadline;
         self.world.connect_to_node(&via.address, deadline).await?;
-        let begun = self.world.cluster().enqueue_range(&via.address, &job);
-        let runs = finish_call(&self.world, &via.address, begun, deadline).await?;
+        let reply = self.world.cluster().enqueue_range(&via.address, &job);
+        let runs = finish_call(&self.world, &via.address, reply, deadline).await?;
 
         // Dropping `request` takes it out of this count again.
         self.world.pending_enqueues().fetch_add(1, Ordering::Relaxed);
@@ -354,7 +355,10 @@ impl ReplicateQueue for SimControl {
 
         // A run that has succeeded ends with an empty message.
         let error = request.runs.iter().find_map(|run| run.ended.clone().filter(|error| !error.is_empty()));
-        error.map_or(Ok(Enqueued::Processed), |error| EnqueueError::new(&error).into_outcome())
+        match error {
+            Some(error) => EnqueueError::new(&error).into_outcome(),
+            None => Ok(Enqueued::Processed),
+        }
     }
 }
 
@@ -569,8 +573,9 @@ fn await_start(world: &World, address: &Address, ready_at: Timestamp, deadline: 
 async fn drain(world: &World, node: &StopNode) -> Result<(), PortError> {
     let until = world.now() + node.deadline;
     loop {
-        let begun = world.cluster().refuse_clients(&node.address);
-        finish_call(world, &node.address, begun, node.deadline).await?;
+        // The model splits one call into two halves, so that time can pass between them. Either can fail.
+        let first_half = world.cluster().refuse_clients(&node.address);
+        finish_call(world, &node.address, first_half, node.deadline).await?;
 
         // A call waits for the clients, if it must, and then takes another second.
         let clients_gone_at = world.cluster().drain_waits_until(&node.address);
@@ -581,8 +586,9 @@ async fn drain(world: &World, node: &StopNode) -> Result<(), PortError> {
             return Err(world.time_out(&node.address, Duration::ZERO).await);
         }
 
-        let work_done = world.cluster().drain(&node.address);
-        if finish_call(world, &node.address, work_done, node.deadline).await? == 0 {
+        let second_half = world.cluster().drain(&node.address);
+        let remaining = finish_call(world, &node.address, second_half, node.deadline).await?;
+        if remaining == 0 {
             return Ok(());
         }
     }

@@ -301,10 +301,11 @@ impl LockGuard for Guard {
         }
         data.require_token(self.token)?;
 
-        // Count the outages that have ended since the lock was taken, and were at least as long as the lease.
         let mut lapses = data.outages_of(self.store.machine);
         lapses.retain(|outage| {
-            self.since < outage.end && outage.end <= now && outage.start + LEASE <= outage.end
+            let ended_while_held = self.since < outage.end && outage.end <= now;
+            // A lease survives an outage that is shorter than itself.
+            ended_while_held && outage.start + LEASE <= outage.end
         });
         Ok(lapses.len() as u32)
     }

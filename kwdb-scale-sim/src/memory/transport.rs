@@ -128,8 +128,8 @@ impl SimTransport {
 
         // `words` hold the command line of the script that inspects the stores: `… sh -c SCRIPT sh PROGRAM
         // CERTS CA_KEY NAME N DIR…`. Its arguments begin at `PROGRAM`.
-        let arguments =
-            words.iter().position(|word| word == "-c").and_then(|at| words.get(at + 3..)).unwrap_or_default();
+        let program_at = words.iter().position(|word| word == "-c").map(|dash_c_at| dash_c_at + 3);
+        let arguments = program_at.and_then(|at| words.get(at..)).unwrap_or_default();
         let certs_dir = word_at(arguments, 1);
         let store_count = word_at(arguments, 4).parse().unwrap_or(0);
         let store_dirs = arguments.iter().skip(5).take(store_count);
@@ -275,7 +275,8 @@ impl HostTransport for SimTransport {
         let until = self.world().now() + detached.wait;
         let Output { stdout, stderr, exit_code } = self.run_kwbase(&machine, argv, until);
         let output_file = (host.clone(), detached.output_file.clone());
-        self.world().files().entry(output_file).or_default().extend((stderr + &stdout).into_bytes());
+        let printed = stderr + &stdout;
+        self.world().files().entry(output_file).or_default().extend(printed.into_bytes());
 
         match exit_code {
             Some(code) => Ok(Spawned::Ended(CommandEnd::Exit(code))),

@@ -112,9 +112,11 @@ impl Cluster {
             }
             // The range is healthy, so only a better balance is a reason to queue it.
             Action::Consider => {
-                !self.is_held_back_by(range, "kv.allocator.ts_consider_rebalance.enabled")
-                    && (self.rebalance_targets(range_index).is_some()
-                        || self.lease_rebalance_target(range_index, store).is_some())
+                if self.is_held_back_by(range, "kv.allocator.ts_consider_rebalance.enabled") {
+                    return false;
+                }
+                let should_move_replica = self.rebalance_targets(range_index).is_some();
+                should_move_replica || self.lease_rebalance_target(range_index, store).is_some()
             }
             _ => true,
         }
@@ -153,7 +155,8 @@ impl Cluster {
                 // ends.
                 self.abandon_learner(range);
             }
-            if self.process_range(range, id, Initiator::Queue) == Processed::CopyStarted {
+            let processed = self.process_range(range, id, Initiator::Queue);
+            if processed == Processed::CopyStarted {
                 return;
             }
         }
@@ -347,7 +350,8 @@ impl Cluster {
         }
 
         let first_dead = self.voters_seen_as(range, viewer, StoreStatus::Dead).next();
-        match first_dead.or(leaving.first().copied()) {
+        let unwanted_voter = first_dead.or(leaving.first().copied());
+        match unwanted_voter {
             Some(store) if have == need => Action::Replace(store),
             Some(store) => Action::Remove(store),
             None if have > need => Action::RemoveExtra,
@@ -371,8 +375,9 @@ impl Cluster {
     pub(crate) fn would_be_fragile(&self, range_index: usize) -> bool {
         let Some(range) = self.ranges.get(range_index) else { return false };
         let with_one_more = range.voters.len() + 1;
-        if with_one_more >= self.replicas_needed_by(range_index) as usize || !with_one_more.is_multiple_of(2)
-        {
+        let needed = self.replicas_needed_by(range_index) as usize;
+        let would_be_odd = !with_one_more.is_multiple_of(2);
+        if with_one_more >= needed || would_be_odd {
             return false;
         }
 
@@ -552,7 +557,8 @@ impl Cluster {
             let diversity_at = |store: &StoreId| self.diversity_from_other_nodes(*store, &staying);
             let mut targets = self.allowed_targets(range_index, open, &staying);
             let current_diversity = self.diversity(from, &staying);
-            let best_diversity = targets.iter().map(diversity_at).fold(current_diversity, u64::max);
+            let best_of_targets = targets.iter().map(diversity_at).max().unwrap_or(0);
+            let best_diversity = current_diversity.max(best_of_targets);
 
             let mut peers: Vec<StoreId> =
                 open.iter().copied().filter(|store| diversity_at(store) == best_diversity).collect();
@@ -637,7 +643,8 @@ impl Cluster {
         let max_disk_usage = 1.0;
         let open: Vec<&Store> =
             self.stores.iter().filter(|store| self.accepts_replicas(store.id, max_disk_usage)).collect();
-        let mean = open.iter().map(|store| store.leases).sum::<u32>() as f64 / open.len().max(1) as f64;
+        let total_leases: u32 = open.iter().map(|store| store.leases).sum();
+        let mean = total_leases as f64 / open.len().max(1) as f64;
         // A store may differ from the mean by 5 %, and at least by five leases.
         let slack = (mean * 0.05).max(5.0);
 
@@ -649,7 +656,8 @@ impl Cluster {
         let is_target_underfull = holder_leases > mean && target_leases < (mean - slack).ceil();
         // One more lease must bring the target closer to the mean.
         let target_has_room = target_leases < mean - 0.5;
-        ((is_holder_overfull || is_target_underfull) && target_has_room).then_some(target)
+        let is_unbalanced = is_holder_overfull || is_target_underfull;
+        if is_unbalanced && target_has_room { Some(target) } else { None }
     }
 
     /// Queues every range again that is in purgatory, because no store could take its replica. If there were

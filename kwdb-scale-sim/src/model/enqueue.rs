@@ -107,8 +107,9 @@ impl Cluster {
             return;
         }
         let Some(range) = self.ranges.get(run.range) else { return };
-        // The change that the run waits for, or its snapshot, is still under way.
-        if range.change.is_some_and(|change| change.number == run.change) || self.now < run.arrives {
+        let awaits_change = range.change.is_some_and(|change| change.number == run.change);
+        let awaits_snapshot = self.now < run.arrives;
+        if awaits_change || awaits_snapshot {
             return;
         }
 

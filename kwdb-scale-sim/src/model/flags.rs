@@ -38,8 +38,8 @@ impl Cluster {
         // The first node has nobody to disagree with.
         let mut is_connected = receivers.is_empty();
         for (number, own) in receivers {
-            // An offset of zero on either side turns the comparison off.
-            if own.max_offset != sent.max_offset && !own.max_offset.is_zero() && !sent.max_offset.is_zero() {
+            let compares_offsets = !own.max_offset.is_zero() && !sent.max_offset.is_zero();
+            if compares_offsets && own.max_offset != sent.max_offset {
                 let message = format!(
                     "panic: locally configured maximum clock offset ({:#}) does not match that of node {address} ({:#})",
                     own.max_offset, sent.max_offset
@@ -49,9 +49,11 @@ impl Cluster {
                 continue;
             }
 
-            is_connected |= own.cluster_name == sent.cluster_name
-                || own.disable_cluster_name_verification
-                || sent.disable_cluster_name_verification;
+            let ignores_names =
+                own.disable_cluster_name_verification || sent.disable_cluster_name_verification;
+            if ignores_names || own.cluster_name == sent.cluster_name {
+                is_connected = true;
+            }
         }
         is_connected
     }

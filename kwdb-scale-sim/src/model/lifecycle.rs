@@ -224,19 +224,19 @@ impl Cluster {
 
         let node = successor.node;
         let stores = self.stores_of(process);
-        let process = self.processes.len();
+        let successor_index = self.processes.len();
         self.processes.push(successor);
         if let Some(member) = node.and_then(|node| self.member_mut(node)) {
-            member.process = process as u64;
+            member.process = successor_index as u64;
         }
 
         // After a thaw, a node resumes its periodic work, and a process that has not joined tries again.
         if frozen {
             self.abandon_queues(&stores);
-        } else if self.is_working_node(process) {
-            self.start_periodic_events(process, &stores);
+        } else if self.is_working_node(successor_index) {
+            self.start_periodic_events(successor_index, &stores);
         } else {
-            self.events.push(now, Event::Join { process });
+            self.events.push(now, Event::Join { process: successor_index });
         }
         true
     }
@@ -331,12 +331,19 @@ impl Cluster {
 
         let can_connect =
             !self.is_isolated(&start.address) && start.security.is_trusted_by(&self.config.security);
-        if !can_connect || !self.send_first_heartbeats(process) {
+        if !can_connect {
             self.wait_to_join(process);
             return;
         }
 
-        if let Some(node) = start.stores.iter().find_map(|store| self.node_on_disk(store)) {
+        let is_connected = self.send_first_heartbeats(process);
+        if !is_connected {
+            self.wait_to_join(process);
+            return;
+        }
+
+        let former_node = start.stores.iter().find_map(|store| self.node_on_disk(store));
+        if let Some(node) = former_node {
             self.schedule_catch_up(node);
             self.become_node(process, node, "restarted pre-existing node");
         } else if !self.is_initialised() && start.join.is_empty() {

@@ -294,7 +294,10 @@ impl HostProcess {
 fn processes_in(namespace: &str) -> impl Iterator<Item = HostProcess> + use<> {
     // A namespace is identified by the device and inode of its file.
     let wanted = fs::metadata(network::namespace_file(namespace)).map(|file| (file.dev(), file.ino())).ok();
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+
+    // Skip whatever cannot be read, since processes can exit during the scan.
+    let listing = fs::read_dir("/proc").into_iter().flatten();
+    let entries = listing.filter_map(Result::ok);
     entries.filter_map(move |entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let process = Process::open(pid)?;
