@@ -209,11 +209,12 @@ impl Installation {
             let parts = (1..=of).map(move |part| InstallAction::Image { part, of });
             [InstallAction::SaveImage].into_iter().chain(parts).chain([InstallAction::LoadImage])
         });
+        let image_if_any = image.into_iter().flatten();
 
         [InstallAction::Account]
             .into_iter()
             .chain(programs)
-            .chain(image.into_iter().flatten())
+            .chain(image_if_any)
             .chain([InstallAction::Service])
     }
 

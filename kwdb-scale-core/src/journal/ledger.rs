@@ -293,7 +293,10 @@ impl Ledger {
                 let run = self.hooks.iter_mut().find(|run| (run.hook, run.node) == (*hook, *node));
                 let run =
                     run.ok_or_else(|| OutOfOrder(format!("the {hook} hook ends without having started")))?;
-                run.result = Some(error.clone().map_or(Ok(()), Err));
+                run.result = match error {
+                    Some(error) => Some(Err(error.clone())),
+                    None => Some(Ok(())),
+                };
             }
             Record::Ended { end } => self.end(end),
         }
@@ -546,7 +549,8 @@ impl Ledger {
         // Outside a pause, a recommission counts as the guard's. The guard sends it to several members and
         // records only the first answer, so the other requests may still arrive.
         let is_by_guard = matches!(act, Act::Recommission { .. }) && self.suspended.is_none();
-        if is_by_guard || matches!(result, ActResult::Failed { kind, .. } if kind.may_arrive_late()) {
+        let may_arrive_late = matches!(result, ActResult::Failed { kind, .. } if kind.may_arrive_late());
+        if is_by_guard || may_arrive_late {
             self.note_unanswered(&act);
         }
 
@@ -594,7 +598,8 @@ impl Ledger {
         self.unconfirmed_settings.insert(name.to_owned());
 
         // A setting that was restored starts afresh, with its current value as the original.
-        if self.restored.remove(name) {
+        let was_restored = self.restored.remove(name);
+        if was_restored {
             self.saved.remove(name);
         }
 
@@ -662,7 +667,9 @@ impl Ledger {
                 // Except in an undo, the nodes will be marked again later. Outside a pause, it is the guard
                 // that recommissions them. `retreats` counts how often, without retries.
                 if self.cancel != Some(Cancel::Undo) {
-                    if self.withdrawn.is_empty() && self.suspended.is_none() {
+                    let is_by_guard = self.suspended.is_none();
+                    let is_first_attempt = self.withdrawn.is_empty();
+                    if is_by_guard && is_first_attempt {
                         self.retreats.add();
                     }
                     self.withdrawn.extend(nodes);
@@ -682,7 +689,10 @@ impl Ledger {
         // `server.time_until_store_dead`: a repair that replaces an older one may copy that change into its
         // own journal.
         let is_dead_time = matches!(act, Act::SetSetting { name, .. } if name == TIME_UNTIL_DEAD);
-        self.attempted |= self.suspended.is_none() && !is_dead_time;
+        if self.suspended.is_none() && !is_dead_time {
+            self.attempted = true;
+        }
+
         if !self.begun.contains(act) {
             self.begun.push(act.clone());
         }

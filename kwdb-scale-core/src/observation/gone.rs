@@ -170,7 +170,10 @@ pub(crate) fn dead_for_all(obs: &Observation, gone: &[NodeId]) -> Fact<Timestamp
 
     // A member that started too late to hear of those stores counts from its own start instead.
     let all_aware_from = latest_time(members_started_late(obs, gone));
-    all_aware_from.map(|aware_from| aware_from.map_or(latest, |at| latest.max(at)))
+    all_aware_from.map(|aware_from| match aware_from {
+        Some(aware_from) => latest.max(aware_from),
+        None => latest,
+    })
 }
 
 /// Returns the time from which all [unaware] members consider the stores of the dead nodes dead, or `None` if

@@ -259,23 +259,26 @@ pub fn gateways(observation: &Observation, request: &Request, removed: &BTreeSet
         observation.hosts.get(host).and_then(|f| f.known()).is_some_and(HostFacts::can_mark)
     };
 
-    let mut found: Vec<(bool, Gateway)> = observation
+    let has_usable_host = |gateway: &Gateway| gateway.host.as_ref().is_some_and(can_mark);
+
+    let mut found: Vec<Gateway> = observation
         .of_class(NodeClass::Member)
-        .filter(|n| !removed.contains(&n.id) && n.is_healthy() == Fact::Known(true))
-        .filter(|n| n.draining == Fact::Known(false))
-        .filter_map(|n| observation.gateway_of(n, &request.inventory))
-        .map(|gateway| (gateway.host.as_ref().is_some_and(can_mark), gateway))
+        .filter(|node| !removed.contains(&node.id) && node.is_healthy() == Fact::Known(true))
+        .filter(|node| node.draining == Fact::Known(false))
+        .filter_map(|node| observation.gateway_of(node, &request.inventory))
         .collect();
-    found.sort_by_key(|(usable, gateway)| (!*usable, gateway.node));
+    found.sort_by_key(|gateway| (!has_usable_host(gateway), gateway.node));
 
     // The commands for a gateway without a host run on the inventory's `control` host. Prefer that if no
     // gateway's host can run them, and in a one-by-one replacement, where all those hosts may leave.
-    let prefers_control = found.iter().all(|(usable, _)| !usable) || request.operation.is_one_by_one();
+    let prefers_control = !found.iter().any(has_usable_host) || request.operation.is_one_by_one();
     let only_control = prefers_control && request.inventory.control.as_ref().is_some_and(can_mark);
+    if only_control {
+        for gateway in &mut found {
+            gateway.host = None;
+        }
+    }
     found
-        .into_iter()
-        .map(|(_, gateway)| if only_control { Gateway { host: None, ..gateway } } else { gateway })
-        .collect()
 }
 
 /// Records the facts that identify a leaving node. The error names one that is unknown.

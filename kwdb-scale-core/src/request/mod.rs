@@ -134,9 +134,13 @@ impl Goal {
         if goal.is_repair() {
             options.short_replicas = ShortReplicas::default();
         }
-        options.take_over &= matches!(goal, Self::ScaleIn { .. });
+        if !matches!(goal, Self::ScaleIn { .. }) {
+            options.take_over = false;
+        }
         // Only a goal that lists all members has unlisted nodes.
-        options.unlisted_gone &= goal.members().is_some();
+        if goal.members().is_none() {
+            options.unlisted_gone = false;
+        }
 
         if options == ExtraOptions::default() {
             goal

@@ -69,8 +69,11 @@ impl Arguments {
 
             // Without `=`, the value is the next word, unless the flag is a known switch. A word with `--` is
             // never a value, so that a switch of a newer release does not swallow the flag after it.
-            let value =
-                value.or_else(|| rest.next_if(|next| !SWITCHES.contains(&name) && !next.starts_with("--")));
+            let is_switch = SWITCHES.contains(&name);
+            let value = match value {
+                None if !is_switch => rest.next_if(|next| !next.starts_with("--")),
+                attached => attached,
+            };
             parsed.flags.push((name.to_owned(), value.unwrap_or("true").to_owned()));
         }
         parsed
@@ -118,7 +121,8 @@ impl Arguments {
     /// `--listen-addr=a:1`.
     pub(crate) fn without_old_flags(mut self) -> Self {
         for names @ [current, old_host, old_port] in OLD_ADDRESS_FLAGS {
-            if self.get(old_host).or(self.get(old_port)).is_none() {
+            let has_old_flag = self.get(old_host).is_some() || self.get(old_port).is_some();
+            if !has_old_flag {
                 continue;
             }
 
@@ -127,7 +131,10 @@ impl Arguments {
             let (current_host, _) = with_port(&address);
             let host = self.get(old_host).map_or(current_host, str::to_owned);
             let port = self.get(old_port).and_then(|port| port.parse().ok()).or(address.port());
-            let value = port.map(|port| join_address(&host, port).to_string()).unwrap_or(host);
+            let value = match port {
+                Some(port) => join_address(&host, port).to_string(),
+                None => host,
+            };
 
             self.flags.retain(|(name, _)| !names.contains(&name.as_str()));
             self.flags.push((current.to_owned(), value));

@@ -106,7 +106,10 @@ fn parse_row<C: AsRef<str>>(columns: &[C], row: &[Option<String>]) -> Result<Sta
     // A missing column is an error, and NULL is `None`.
     let cell = |name: &str| {
         let index = columns.iter().position(|column| column.as_ref() == name);
-        index.map(|index| row.get(index).and_then(Option::as_deref)).ok_or_else(|| malformed(name))
+        match index {
+            Some(index) => Ok(row.get(index).and_then(Option::as_deref)),
+            None => Err(malformed(name)),
+        }
     };
 
     let id = cell("node_id")?.and_then(|id| id.parse().ok()).ok_or_else(|| malformed("node_id"))?;

@@ -57,16 +57,15 @@ impl SharedFlags {
         }
 
         let has_variable = |name| arguments.get(name).is_some_and(|value| value.contains(['$', '`']));
-        if arguments.has_variables
-            || ["max-offset", "cluster-name", "disable-cluster-name-verification"]
-                .into_iter()
-                .any(has_variable)
-        {
+        let must_be_known = ["max-offset", "cluster-name", "disable-cluster-name-verification"];
+        if arguments.has_variables || must_be_known.into_iter().any(has_variable) {
             return Err("the command has a variable whose value is unknown");
         }
 
-        let max_offset =
-            arguments.get("max-offset").map_or(Some(Self::default().max_offset), parse_go_duration);
+        let max_offset = match arguments.get("max-offset") {
+            Some(value) => parse_go_duration(value),
+            None => Some(Self::default().max_offset),
+        };
         let cluster_name = arguments.get("cluster-name");
         if cluster_name.is_some_and(|name| !is_valid_cluster_name(name)) {
             return Err("the value of --cluster-name is not a valid name");
@@ -130,8 +129,11 @@ fn parse_go_duration(text: &str) -> Option<SignedDuration> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut nanos = 0.0;
     loop {
-        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        let number_end = rest.find(|c| !is_numeric(c))?;
+        let (number, after_number) = rest.split_at(number_end);
+        let unit_end = after_number.find(is_numeric).unwrap_or(after_number.len());
+        let (unit, after) = after_number.split_at(unit_end);
+
         let nanos_per_unit = match unit {
             "ns" => 1.0,
             // The micro sign and the Greek letter mu look alike, but are different characters.

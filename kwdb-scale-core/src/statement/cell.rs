@@ -162,7 +162,7 @@ impl Cells<'_> {
 fn parse_expiration(text: &str) -> Option<Timestamp> {
     let wall = match text.split_once(',') {
         Some((wall, logical)) => {
-            logical.parse::<i64>().ok()?;
+            let _counter: i64 = logical.parse().ok()?;
             wall
         }
         None => text,

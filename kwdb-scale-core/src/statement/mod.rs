@@ -189,8 +189,10 @@ pub fn columns(query: &Query) -> &'static [&'static str] {
             "started_at",
             "node_address",
         ],
-        // These have the columns of `Moves` without the last two, which are the leaseholder and the size.
-        Query::Ranges | Query::RangesOn { .. } => MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2).0,
+        Query::Ranges | Query::RangesOn { .. } => {
+            let (range_columns, _leaseholder_and_size) = MOVE_COLUMNS.split_at(MOVE_COLUMNS.len() - 2);
+            range_columns
+        }
         Query::Moves { .. } => MOVE_COLUMNS,
         Query::Connections => &["server_time", "present", "node_id", "open_connections", "max_connections"],
         Query::Statements => &["server_time", "present", "node_id", "runs_export", "runs_vacuum"],

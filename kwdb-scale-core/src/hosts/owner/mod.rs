@@ -263,8 +263,14 @@ pub(crate) fn check_start_line(
     let described = expected_start_values(host);
 
     // Only the planner knows which members are live, so no address counts as dead here.
-    let fault = StartLine::fault(line, &described, host.secure(), Some(mode), |_| false);
-    match fault.or_else(|| line?.address_fault(&described, setup)) {
+    let mut fault = StartLine::fault(line, &described, host.secure(), Some(mode), |_| false);
+    if fault.is_none()
+        && let Some(line) = line
+    {
+        fault = line.address_fault(&described, setup);
+    }
+
+    match fault {
         None => Ok(()),
         Some((what, cure)) => Err(PortError::new(
             PortErrorKind::Config,

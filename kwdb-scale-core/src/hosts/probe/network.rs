@@ -23,7 +23,8 @@ pub(crate) fn listener(value: &str) -> Option<Listener> {
             for at in 0..4 {
                 bytes.extend(word(at)?);
             }
-            IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?)).to_canonical()
+            let octets: [u8; 16] = bytes.try_into().ok()?;
+            IpAddr::from(Ipv6Addr::from(octets)).to_canonical()
         }
         _ => return None,
     };

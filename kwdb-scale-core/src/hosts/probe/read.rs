@@ -176,19 +176,21 @@ fn read_items(
     };
 
     let mut setup = launch::setup(&outer, &unit_command);
-    // This applies only to a unit that runs the node on the machine itself, without a container.
-    if matches!(question.owner, Owner::Systemd { .. }) && !machine.inside && setup.mapping.is_none() {
+    let has_container = machine.inside || setup.mapping.is_some();
+    if matches!(question.owner, Owner::Systemd { .. }) && !has_container {
         add_what_unit_starts(&mut setup, &question.program, &unit_command.words, &inner);
     }
+
+    let can_authenticate = match &machine.certificates {
+        _ if !secure => Fact::Known(true),
+        Fact::Known(Some(dir)) if !dir.damage(&["ca", "client.root"]).is_empty() => Fact::Known(false),
+        _ => are_credentials_readable(inner_items, why_missing),
+    };
 
     Report {
         build: kwbase_release(&question.program, &inner, "version", why_missing),
         stores: store_facts(question, inner_items, why_missing),
-        can_authenticate: match &machine.certificates {
-            _ if !secure => Fact::Known(true),
-            Fact::Known(Some(dir)) if !dir.damage(&["ca", "client.root"]).is_empty() => Fact::Known(false),
-            _ => are_credentials_readable(inner_items, why_missing),
-        },
+        can_authenticate,
         machine,
         setup: Setup {
             own_ips: resolved_ips(&inner),
@@ -353,7 +355,8 @@ fn parse_stores(items: &[&str]) -> Vec<StoreFacts> {
             ENTRY => {
                 // The names that KWDB uses are listed twice.
                 let name = escape_file_name(value);
-                if seen_names.insert(name.clone()) {
+                let is_new = seen_names.insert(name.clone());
+                if is_new {
                     add_directory_entry(&mut store.content, name);
                 }
             }
@@ -665,8 +668,9 @@ fn read_rights(value: &str, directory: &str) -> Option<Rights> {
 fn clock_offset(readings: &[&str], trip: Option<RoundTrip>, why_unreported: &str) -> Fact<ClockOffset> {
     let Some(trip) = trip else { return Fact::unknown("no clock to compare with was given") };
     let [first, .., last] = readings else { return Fact::unknown(why_unreported) };
-    let Some(((first, truncation), (last, _))) = parse_clock_reading(first).zip(parse_clock_reading(last))
-    else {
+    let first = parse_clock_reading(first);
+    let last = parse_clock_reading(last);
+    let (Some((first, truncation)), Some((last, _))) = (first, last) else {
         return Fact::unknown("the host reported its time in an unexpected format");
     };
 

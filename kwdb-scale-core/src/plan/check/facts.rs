@@ -211,9 +211,10 @@ fn check_observed_members_before(case: &Case<'_>, observation: &Observation, rep
     let count = |is_marked: Option<bool>| {
         observation.nodes.values().filter(|n| n.decommissioning.known().copied() == is_marked).count()
     };
-    let least = count(Some(false)) + case.adopted_count();
-    // A node whose mark could not be read may count or not.
-    let most = least + count(None);
+    let unmarked = count(Some(false));
+    let perhaps_marked = count(None);
+    let least = unmarked + case.adopted_count();
+    let most = least + perhaps_marked;
 
     if !(least..=most).contains(&case.plan.members_before) {
         report.in_plan(format!(
@@ -308,13 +309,15 @@ fn check_observed_several(case: &Case<'_>, observation: &Observation, report: &m
 
     let remaining = remaining_members(case, observation);
     let several = remaining.iter().filter(|node| node.address.known().is_some()).count().min(2);
+    if several < 2 {
+        return;
+    }
 
-    // `1..several` contains only 1, and only if two members remain. An empty list is left to the rules
-    // `gateways-enough` and `join-list`.
-    if (1..several).contains(&case.plan.gateways.len()) {
+    // An empty list is left to the rules `gateways-enough` and `join-list`.
+    if case.plan.gateways.len() == 1 {
         report.in_plan(format!("there is one gateway where {several} members could be"));
     }
-    for join in case.joins().filter(|j| (1..several).contains(&j.join.len())) {
+    for join in case.joins().filter(|step| step.join.len() == 1) {
         report.in_step(join.index, "the join list has one address where two members stay");
     }
 }
@@ -482,9 +485,13 @@ fn check_observed_constraints(case: &Case<'_>, observation: &Observation, report
 
             // A group without a count applies to all replicas. The rule `observed-zone-need` reports an
             // unknown replication factor.
-            let need =
-                count.or_else(|| Some(needed_replicas(replication_factor(zone)?, case.plan.members_after)));
-            let Some(need) = need else { continue };
+            let need = match count {
+                Some(count) => count,
+                None => {
+                    let Some(factor) = replication_factor(zone) else { continue };
+                    needed_replicas(factor, case.plan.members_after)
+                }
+            };
             // Replicas for which there is already no matching node are placed elsewhere, and stay there.
             let matching_before = unremoved_nodes(observation).filter(|n| matches_terms(n)).count();
             let need = need.min(matching_before);

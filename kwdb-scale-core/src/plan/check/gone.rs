@@ -134,13 +134,15 @@ fn check_dead_after(case: &Case<'_>, report: &mut Report) {
         match step {
             Step::SetSetting { name, value } if name == DEAD_AFTER => {
                 set += 1;
-                if value != LOWERED_VALUE || mark != Some(index + 1) {
+                let is_just_before_mark = mark == Some(index + 1);
+                if value != LOWERED_VALUE || !is_just_before_mark {
                     report.in_step(index, format!("{name} is set to '{value}', or not just before the mark"));
                 }
             }
             Step::RestoreSetting { name } if name == DEAD_AFTER => {
                 restored += 1;
-                if repaired.is_none_or(|repaired| index != repaired + 1) {
+                let is_just_after_repair = repaired.is_some_and(|repaired| index == repaired + 1);
+                if !is_just_after_repair {
                     report.in_step(
                         index,
                         format!("{name} is not restored just when the dead nodes are emptied"),

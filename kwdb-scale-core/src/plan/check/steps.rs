@@ -407,7 +407,10 @@ fn check_balance_placed(case: &Case<'_>, report: &mut Report) {
         if last_join.is_none_or(|join| index < join) {
             report.in_step(index, "balance is awaited before the last node joined");
         }
-        if mark.is_some_and(|m| index > m) && last_wait.is_none_or(|w| index < w) {
+
+        let follows_mark = mark.is_some_and(|mark| index > mark);
+        let precedes_last_wait = last_wait.is_none_or(|wait| index < wait);
+        if follows_mark && precedes_last_wait {
             report.in_step(index, "balance is awaited while nodes are emptied");
         }
     }
@@ -461,9 +464,10 @@ fn check_mark_once(case: &Case<'_>, report: &mut Report) {
             }
         }
 
-        // Only the last batch may be smaller.
-        let still_unmarked = leaving.len().saturating_sub(marked.len());
-        if nodes.len() > at_a_time || (nodes.len() < at_a_time && still_unmarked > 0) {
+        let is_last_batch = marked.len() >= leaving.len();
+        let is_too_large = nodes.len() > at_a_time;
+        let is_too_small = nodes.len() < at_a_time && !is_last_batch;
+        if is_too_large || is_too_small {
             let asked = format!("{} nodes are marked, {at_a_time} at a time were asked for", nodes.len());
             report.in_step(index, asked);
         }
@@ -694,7 +698,8 @@ fn check_setting_as_asked(case: &Case<'_>, report: &mut Report) {
     // The step may be omitted if the setting was off at planning time. The plan records that value, so it no
     // longer matches the cluster if someone changes the setting.
     let value = case.fingerprint().settings.get(REDISTRIBUTION).and_then(|v| v.known());
-    if wants_off && !is_set && value.map(String::as_str) != Some("false") {
+    let was_off = value.map(String::as_str) == Some("false");
+    if wants_off && !is_set && !was_off {
         report.in_plan("redistribution was to be switched off and is not");
     }
 }

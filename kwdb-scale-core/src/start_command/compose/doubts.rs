@@ -55,16 +55,18 @@ fn doubt_section(section: &Field) -> Option<Fault> {
             // A repeated key or a YAML merge (`<<`) can replace the node's service. Our parser gives such a
             // map no fields, so the section and each service must have some.
             let mut maps = section.node.fields().iter().map(|service| &service.node).chain([&section.node]);
-            maps.find(|map| map.fields().is_empty())
-                .map(|map| map.find_unclear().unwrap_or(section.odd_value()))
+            let without_fields = maps.find(|map| map.fields().is_empty())?;
+            Some(without_fields.find_unclear().unwrap_or(section.odd_value()))
         }
         "networks" => {
-            let may_block_ports = section
-                .node
-                .leaves()
-                .iter()
-                .any(|(keys, _)| keys.iter().any(|key| KINDS_OF_NETWORK.contains(key)));
-            section.node.find_unclear().or(may_block_ports.then(|| section.odd_value()))
+            if let Some(unclear) = section.node.find_unclear() {
+                return Some(unclear);
+            }
+
+            let leaves = section.node.leaves();
+            let mut nested_keys = leaves.iter().flat_map(|(keys, _value)| keys);
+            let may_block_ports = nested_keys.any(|key| KINDS_OF_NETWORK.contains(key));
+            may_block_ports.then(|| section.odd_value())
         }
         // Compose ignores keys that begin with `x-`.
         key if key.starts_with("x-") || HARMLESS_SECTIONS.contains(&key) => None,
@@ -123,8 +125,10 @@ fn doubt_mount(node: &Node) -> Option<Fault> {
         // Any other mount is harmless, unless it covers one of these paths.
         _ => ![PROGRAM, STORE, "/bin/bash", "/bin/sh"].iter().any(|path| Path::new(path).starts_with(inside)),
     };
-    (!is_understood)
-        .then(|| Fault::new(node.line(), format!("the mount at '{}'", mount.inside.escape_debug())))
+    if is_understood {
+        return None;
+    }
+    Some(Fault::new(node.line(), format!("the mount at '{}'", mount.inside.escape_debug())))
 }
 
 fn doubt_port(node: &Node) -> Option<Fault> {

@@ -213,23 +213,36 @@ impl Compose {
     /// longer safe to copy to another host.
     fn try_edit(&self, scalar: &Node, edit: &dyn Fn(&str) -> String) -> Option<String> {
         let place = scalar.place_in(&self.source)?;
+        let replacement = edit(self.source.get(place.clone())?);
         let mut source = self.source.clone();
-        source.replace_range(place.clone(), &edit(self.source.get(place)?));
+        source.replace_range(place, &replacement);
 
         let edited = Self::parse(&source);
         edited.check_may_be_copied().ok()?;
         let before = self.root.as_ref().ok()?.leaves();
         let after = edited.root.as_ref().ok()?.leaves();
 
-        let intended = split(&edit(scalar.text()?.trim()));
-        let reads_as_intended = before.iter().zip(&after).all(|((_, old), (_, new))| {
-            if std::ptr::eq(*old, scalar) {
-                new.text().is_some_and(|text| split(text) == intended)
+        // Above, `edit` changed the raw YAML. Applied to the parsed value, it gives what that should mean.
+        let intended_words = split(&edit(scalar.text()?.trim()));
+        if before.len() != after.len() {
+            return None;
+        }
+
+        let old_values = before.into_iter().map(|(_keys, value)| value);
+        let new_values = after.into_iter().map(|(_keys, value)| value);
+        for (old, new) in old_values.zip(new_values) {
+            // Compare by identity, because another value may have the same text.
+            let is_edited_value = std::ptr::eq(old, scalar);
+            let reads_as_intended = if is_edited_value {
+                new.text().is_some_and(|text| split(text) == intended_words)
             } else {
                 old.text() == new.text()
+            };
+            if !reads_as_intended {
+                return None;
             }
-        });
-        (before.len() == after.len() && reads_as_intended).then_some(source)
+        }
+        Some(source)
     }
 }
 

@@ -137,14 +137,15 @@ impl Node {
         // Go to the scalar's line and column.
         let mut rest = source.trim_start_matches(BYTE_ORDER_MARK);
         for _ in 1..self.start.line() {
-            rest = rest.split_once('\n')?.1;
+            rest = after_first_line(rest)?;
         }
-        rest = rest.get(rest.char_indices().nth(self.start.col())?.0..)?;
+        let (column_offset, _) = rest.char_indices().nth(self.start.col())?;
+        rest = rest.get(column_offset..)?;
 
         // Skip an opening quote, or the header line of a block.
         match style {
             ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted => rest = rest.get(1..)?,
-            _ if rest.starts_with(['|', '>']) => rest = rest.split_once('\n')?.1,
+            _ if rest.starts_with(['|', '>']) => rest = after_first_line(rest)?,
             _ => {}
         }
 
@@ -153,8 +154,14 @@ impl Node {
         for word in text.split_whitespace() {
             rest = rest.trim_start().strip_prefix(word)?;
         }
-        Some(start..source.len() - rest.len())
+        let end = source.len() - rest.len();
+        Some(start..end)
     }
+}
+
+fn after_first_line(text: &str) -> Option<&str> {
+    let (_line, rest) = text.split_once('\n')?;
+    Some(rest)
 }
 
 /// Parses a file with one YAML document. The text of a fault completes the sentence "line N has ...".
@@ -227,7 +234,8 @@ impl<'a> Reader<'a> {
             let key = name.text().ok_or_else(|| Fault::new(line, "a key that is not plain text"))?.to_owned();
             let mut node = self.node(depth)?.ok_or_else(|| Fault::new(line, "a key without a value"))?;
 
-            if !keys.insert(key.clone()) {
+            let is_repeated = !keys.insert(key.clone());
+            if is_repeated {
                 node = Node { start: name.start, value: Value::Unclear("a key for the second time") };
             } else if key == "<<" {
                 node = Node { start: name.start, value: Value::Unclear("a merge (<<)") };
