@@ -219,8 +219,10 @@ impl<'a> Context<'a> {
     pub(super) fn bytes_on_new_host(&self, host: &HostName, peers: &[&Node], bytes: u64) -> Option<u64> {
         // These are the replicas on each member of the balanced cluster, before and after the change.
         let [before, after] = self.settled.get_or_init(|| {
-            let known = self.obs.ranges.known().zip(self.zones.known());
-            let factors = known.map(|(ranges, zones)| table_factors(ranges, zones)).unwrap_or_default();
+            let factors = match (&self.obs.ranges, &self.zones) {
+                (Fact::Known(ranges), Fact::Known(zones)) => table_factors(ranges, zones),
+                _ => BTreeMap::new(),
+            };
             [
                 self.layout_before().settled(&factors, self.counted_before()),
                 self.layout_after().settled(&factors, self.counted_after()),

@@ -151,11 +151,14 @@ impl<'a> Disks<'a> {
         let first_store = facts.stores.first();
 
         // If the configured store is not this node's, the host's figures are for the wrong disk.
-        if let Some(store) = first_store.filter(|s| s.content == Fact::Known(StoreContent::Absent)) {
+        if let Some(store) = first_store
+            && store.content == Fact::Known(StoreContent::Absent)
+        {
             return Err(format!("host {host}: its configured store {} does not exist", store.path));
         }
-        if let Some(other) =
-            first_store.and_then(|store| node_of(self.obs, store)).filter(|other| other.id != node.id)
+        if let Some(store) = first_store
+            && let Some(other) = node_of(self.obs, store)
+            && other.id != node.id
         {
             return Err(format!("host {host}: its configured store is that of {}", other.id));
         }

@@ -101,11 +101,9 @@ impl Flow {
             let mut classes: Vec<Class> = holders.iter().map(|(_, class)| *class).collect();
             classes.sort_unstable();
             let chances = cache.entry((classes, placed)).or_insert_with_key(|(classes, _)| {
-                layout
-                    .chances(classes, placed)
-                    .into_iter()
-                    .map(|chance| chance / placed.max(1) as f64)
-                    .collect()
+                let for_any_replica = layout.chances(classes, placed);
+                let new_replicas = placed.max(1) as f64;
+                for_any_replica.into_iter().map(|chance| chance / new_replicas).collect()
             });
 
             for source in &sources {

@@ -161,7 +161,9 @@ impl Layout {
         let mut layout = Self::default();
         let mut indexes = GroupIndexes::new();
         for (at, (member, tiers)) in known.iter().enumerate() {
-            let neighbours = [at.checked_sub(1), Some(at + 1)].into_iter().filter_map(|at| known.get(at?));
+            let previous = at.checked_sub(1).and_then(|before| known.get(before));
+            let next = known.get(at + 1);
+            let neighbours = previous.into_iter().chain(next);
             let common = neighbours.map(|(_, other)| common_tiers(tiers, other)).max().unwrap_or(0);
             let shared = tiers.get(..common).unwrap_or_default();
             let group = layout.find_or_add_group(&mut indexes, shared, tiers.len());
@@ -322,17 +324,14 @@ impl Layout {
 
         // Follow at most `paths` evenly spaced receivers into the later placements. Dividing by `covered`
         // scales their chances up, so that they stand for all receivers.
-        let followed: Vec<_> = receivers.iter().step_by(receivers.len().div_ceil(paths).max(1)).collect();
+        let step = receivers.len().div_ceil(paths).max(1);
+        let followed: Vec<_> = receivers.iter().step_by(step).collect();
         let covered: f64 = followed.iter().map(|(_, chance)| chance).sum();
         for (class, chance) in &followed {
+            let branch_weight = weight * chance / covered;
+            let branch_paths = (paths / followed.len()).max(1);
             holders.push(*class);
-            self.distribute(
-                holders,
-                count - 1,
-                weight * chance / covered,
-                (paths / followed.len()).max(1),
-                replicas,
-            );
+            self.distribute(holders, count - 1, branch_weight, branch_paths, replicas);
             holders.pop();
         }
     }

@@ -232,11 +232,8 @@ pub(crate) fn run_checks(
 fn offer_repair_without_hosts(when: When, cx: &Context<'_>, all: &mut [(Finding, Vec<Remedy>)]) {
     let is_refusal = |finding: &Finding| finding.severity == Severity::Refuse;
     let has_hosts = !cx.request.operation.joining().is_empty();
-    if !cx.is_repair()
-        || !has_hosts
-        || cx.leaving.is_empty()
-        || !all.iter().any(|(finding, _)| is_refusal(finding))
-    {
+    let replaces_gone_nodes = cx.is_repair() && has_hosts && !cx.leaving.is_empty();
+    if !replaces_gone_nodes || !all.iter().any(|(finding, _)| is_refusal(finding)) {
         return;
     }
 
@@ -251,8 +248,11 @@ fn offer_repair_without_hosts(when: When, cx: &Context<'_>, all: &mut [(Finding,
     let other =
         format!("to repair now, scale {} in with --gone, and add a host later", format_node_ids(dead));
     for (finding, remedies) in all.iter_mut().filter(|(finding, _)| is_refusal(finding)) {
-        finding.cure =
-            Some(finding.cure.take().map_or_else(|| other.clone(), |cure| format!("{cure}; or, {other}")));
+        let cure = match &finding.cure {
+            Some(cure) => format!("{cure}; or, {other}"),
+            None => other.clone(),
+        };
+        finding.cure = Some(cure);
         remedies.push(Remedy::RemoveDeadInstead(dead.clone()));
     }
 }

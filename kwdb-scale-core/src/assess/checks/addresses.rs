@@ -71,11 +71,9 @@ fn aliases_of_host<'a>(
     for &(node, advertised) in &candidates {
         let node_ips = resolved_ips(config, advertised);
         if !host_ips.is_disjoint(&node_ips) {
-            found.push(Alias::Of {
-                node,
-                advertised,
-                doubt: why_machines_may_differ(&(&host_ips | &node_ips), is_local),
-            });
+            let all_ips = &host_ips | &node_ips;
+            let doubt = why_machines_may_differ(&all_ips, is_local);
+            found.push(Alias::Of { node, advertised, doubt });
         }
     }
     if !found.is_empty() {
@@ -147,7 +145,8 @@ fn alias_problem(cx: &Context<'_>, host: &HostName, address: &Address, alias: Al
 
             let is_named =
                 cx.change.add.contains(host) || cx.request.operation.leaving().contains(&host.clone().into());
-            problem.warn_if(!is_named && !cx.change.remove.contains(&node.id))
+            let concerns_change = is_named || cx.change.remove.contains(&node.id);
+            problem.warn_if(!concerns_change)
         }
     }
 }

@@ -39,21 +39,23 @@ pub(super) fn percent(fraction: f64) -> String {
 }
 
 pub(super) fn find_full_stores(cx: &Context<'_>) -> Vec<Problem> {
-    staying_stores(cx)
-        .into_iter()
-        .filter_map(|(node, store, disk)| Some((node, store, disk?.fraction())))
-        .filter(|(_, _, fraction)| *fraction >= FULL)
-        .map(|(node, store, fraction)| {
-            Problem::new(format!(
+    let mut found = Vec::new();
+    for (node, store, disk) in staying_stores(cx) {
+        let Some(disk) = disk else { continue };
+        let fraction = disk.fraction();
+        if fraction >= FULL {
+            let message = format!(
                 "{store:#} of {} is {} full, and a store that is {} full takes no replica",
                 node.id,
                 percent(fraction),
                 percent(FULL)
-            ))
-            .cure(format!("free or add disk space, or {}", recommission_first(cx, "scale out first")))
-            .retry(Retry::WhenFactChanges(format!("disk of {}", node.id)))
-        })
-        .collect()
+            );
+            let cure = format!("free or add disk space, or {}", recommission_first(cx, "scale out first"));
+            let retry = Retry::WhenFactChanges(format!("disk of {}", node.id));
+            found.push(Problem::new(message).cure(cure).retry(retry));
+        }
+    }
+    found
 }
 
 /// Returns the bytes that move off a leaving store. KWDB reports `used` as 0 in the first minute after a

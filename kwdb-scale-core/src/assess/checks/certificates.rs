@@ -267,7 +267,8 @@ fn client_faults(cx: &Context<'_>, dir: &CertificateDirectory, stem: &str) -> Ve
 
     // Client certificates may have a separate CA.
     let signer = [CLIENT_CA, CA].into_iter().find(|name| dir.file(name).is_some());
-    if let Some((name, Fact::Known(ca))) = signer.map(|name| (name, dir.certificate(name)))
+    if let Some(name) = signer
+        && let Fact::Known(ca) = dir.certificate(name)
         && !client.names_as_issuer(ca)
     {
         lines.push(format!("{file} was not issued by the CA of {name} there, but by {}", client.issuer));
@@ -283,14 +284,16 @@ pub(super) fn warn_expiring(cx: &Context<'_>) -> Vec<Problem> {
 
     let mut found = Vec::new();
     for new in hosts_keeping_certificates(cx) {
-        let files = new.facts.certificates().map_or(&[][..], |dir| dir.files.as_slice());
-        let lines: Vec<String> = files
-            .iter()
-            .filter_map(|f| Some((f, f.certificate.as_ref()?.known()?.not_after)))
+        let Some(dir) = new.facts.certificates() else { continue };
+        let mut lines = Vec::new();
+        for file in &dir.files {
+            let Some(Fact::Known(certificate)) = &file.certificate else { continue };
+            let end = certificate.not_after;
             // Another check reports certificates that have already expired.
-            .filter(|(_, end)| *end > *now && end.duration_since(*now) < SOON)
-            .map(|(f, end)| format!("{}: expires at {end}", f.name))
-            .collect();
+            if end > *now && end.duration_since(*now) < SOON {
+                lines.push(format!("{}: expires at {end}", file.name));
+            }
+        }
 
         if !lines.is_empty() {
             found.push(

@@ -23,13 +23,17 @@ fn authority_keys(facts: &HostFacts) -> Vec<Key<'_>> {
     if let Some(dir) = facts.certificates()
         && let Some(file) = dir.file(CA_KEY).filter(|f| f.size > 0)
     {
-        let sum = file.sha256.as_ref().map(Fact::as_ref);
-        let sum = sum.unwrap_or_else(|| Fact::unknown("it was not read"));
-        keys.push(Key { path: format!("{}/{CA_KEY}", dir.path), sum: sum.map(String::as_str) });
+        let sum = match &file.sha256 {
+            Some(sum) => sum.as_ref().map(String::as_str),
+            None => Fact::unknown("it was not read"),
+        };
+        keys.push(Key { path: format!("{}/{CA_KEY}", dir.path), sum });
     }
 
     let configured = facts.machine.as_deref().and_then(|m| m.authority_key.as_ref());
-    if let Some(key) = configured.filter(|k| keys.iter().all(|other| other.path != k.path)) {
+    if let Some(key) = configured
+        && keys.iter().all(|listed| listed.path != key.path)
+    {
         match &key.sha256 {
             Fact::Known(Some(sum)) => keys.push(Key { path: key.path.clone(), sum: Fact::Known(sum) }),
             // The file is absent or empty.
@@ -145,15 +149,21 @@ fn verify_key_survives(cx: &Context<'_>) -> Result<(), Vec<String>> {
 
     let mut lines = vec!["no remaining host is known to have it".to_owned()];
     if cx.obs.authority.is_some() {
-        return verify_issuer_keeps_key(cx, None).map_err(|why| lines.into_iter().chain(why).collect());
+        let Err(reasons) = verify_issuer_keeps_key(cx, None) else { return Ok(()) };
+        lines.extend(reasons);
+        return Err(lines);
     }
 
     // Trust the configured location of the key, unless that host is leaving, or was inspected and has no key.
-    let declared = inventory.authority.as_ref().is_some_and(|host| {
-        let seen = others.iter().find(|(other, _)| *other == host);
-        !leaving_hosts(cx).contains(&host) && seen.is_none_or(|(_, facts)| !authority_keys(facts).is_empty())
+    let is_location_trusted = inventory.authority.as_ref().is_some_and(|host| {
+        if leaving_hosts(cx).contains(&host) {
+            return false;
+        }
+        let inspected = others.iter().find(|(other, _)| *other == host);
+        let lacks_key = inspected.is_some_and(|(_, facts)| authority_keys(facts).is_empty());
+        !lacks_key
     });
-    if inventory.authority_elsewhere || declared {
+    if inventory.authority_elsewhere || is_location_trusted {
         return Ok(());
     }
 

@@ -33,9 +33,16 @@ fn zone_sizes(cx: &Context<'_>) -> Option<BTreeMap<String, (usize, usize)>> {
 
     let mut zones: BTreeMap<String, (usize, usize)> = BTreeMap::new();
     for (member, locality) in &members {
+        let is_new = matches!(member, Member::Host(_));
+        let leaves = matches!(member, Member::Node(id) if cx.change.remove.contains(id));
+
         let (before, after) = zones.entry(zone_name(*locality, tiers)).or_default();
-        *before += usize::from(matches!(member, Member::Node(_)));
-        *after += usize::from(!matches!(member, Member::Node(id) if cx.change.remove.contains(id)));
+        if !is_new {
+            *before += 1;
+        }
+        if !leaves {
+            *after += 1;
+        }
     }
     Some(zones)
 }
@@ -52,13 +59,18 @@ pub(super) fn check_zones_kept(cx: &Context<'_>) -> Vec<Problem> {
     let known_zone_shrinks = zones.values().any(|(before, after)| after < before);
 
     let mut problems = Vec::new();
-    for (zone, (before, after)) in zones.iter().filter(|(_, (before, after))| after > before) {
-        let others = zones.iter().filter(|(other, _)| *other != zone).map(|(_, (_, after))| *after);
+    for (zone, (before, after)) in &zones {
+        if after <= before {
+            continue;
+        }
+
+        let other_zones = zones.iter().filter(|(other, _)| *other != zone);
+        let other_sizes = other_zones.map(|(_name, (_before, after))| *after);
         // If the dead node's zone is unknown, accept the growth of the smallest zone, where that node most
         // likely was.
         let loss = if known_zone_shrinks {
             "another zone loses one"
-        } else if unknown_zone_shrinks && !fills_gap(*before, *after, &Vec::from_iter(others)) {
+        } else if unknown_zone_shrinks && !fills_gap(*before, *after, &Vec::from_iter(other_sizes)) {
             "the cluster has forgotten the zone that loses one"
         } else {
             continue;
@@ -181,8 +193,9 @@ pub(super) fn check_tolerance_restored(cx: &Context<'_>) -> Vec<Problem> {
     // The more leading tiers most replicas share, the smaller is the zone whose failure ends their quorum.
     let is_worse =
         |(factor, shared)| shared > before_death.majority_tiers(needed(factor, cx.counted_before()));
+    let loses_tolerance = majority_tiers_after(cx).into_iter().any(is_worse);
     // Do not repeat what `check_zone_failure_tolerance` reports.
-    if !majority_tiers_after(cx).into_iter().any(is_worse) || !check_zone_failure_tolerance(cx).is_empty() {
+    if !loses_tolerance || !check_zone_failure_tolerance(cx).is_empty() {
         return Vec::new();
     }
 
@@ -229,11 +242,16 @@ pub(super) fn report_diversity_moves(cx: &Context<'_>) -> Vec<Problem> {
     // During the change, KWDB can use both the leaving and the new nodes. It moves replicas if that spreads
     // them better than `layout` does.
     let is_less_diverse = |layout: Layout| {
-        replication_factors(cx).into_iter().map(|factor| needed(factor, counted)).any(|replicas| {
-            layout
-                .best_diversity(replicas)
-                .is_some_and(|diversity| Some(diversity) < with_old_and_new_nodes.best_diversity(replicas))
-        })
+        for factor in replication_factors(cx) {
+            let replicas = needed(factor, counted);
+            if let Some(diversity) = layout.best_diversity(replicas)
+                && let Some(during_change) = with_old_and_new_nodes.best_diversity(replicas)
+                && diversity < during_change
+            {
+                return true;
+            }
+        }
+        false
     };
 
     let message = if is_less_diverse(cx.layout_before()) {

@@ -424,9 +424,10 @@ fn describe_low_limits(new: &Joining<'_>) -> Vec<String> {
         lines.push(format!("locked memory: {hard} bytes; KWDB's service has no limit"));
     }
 
+    let service_sets_map_count = by_service && setup.sets_map_count;
     if let Fact::Known(maps) = &limits.max_map_count
         && *maps < MAX_MAP_COUNT
-        && !(by_service && setup.sets_map_count)
+        && !service_sets_map_count
     {
         lines.push(format!("vm.max_map_count: {maps}; KWDB's service sets {MAX_MAP_COUNT}"));
     }
@@ -463,13 +464,13 @@ fn skewed_hosts<'a>(cx: &Context<'a>) -> Vec<Skewed<'a>> {
         // The operator's clock does not matter to the cluster. Use it only if no member's clock is known.
         let operator = [("the operator's machine".to_owned(), ClockOffset::OPERATOR)];
         let others = if peers.is_empty() { &operator[..] } else { &peers[..] };
-        let far: Vec<String> = others
-            .iter()
-            .filter(|(_, other)| new_clock.surely_from(*other) > max_skew)
-            .map(|(name, other)| {
-                format!("{} from {name}, or more", milliseconds(new_clock.surely_from(*other)))
-            })
-            .collect();
+        let mut far = Vec::new();
+        for (name, other_clock) in others {
+            let least_skew = new_clock.surely_from(*other_clock);
+            if least_skew > max_skew {
+                far.push(format!("{} from {name}, or more", milliseconds(least_skew)));
+            }
+        }
 
         if !far.is_empty() {
             let members = cx.obs.of_class(NodeClass::Member).count();

@@ -93,8 +93,11 @@ fn why_cannot_run_kwbase(cx: &Context<'_>, facts: &HostFacts) -> Option<String> 
         (_, Fact::Unknown(why)) => Some(why.clone()),
         (_, Fact::Known(_)) => {
             let damage = facts.certificates().map(|dir| dir.damage(&["ca", "client.root"]));
-            let why = damage.filter(|lines| !lines.is_empty()).map(|lines| format!(": {}", lines.join(", ")));
-            Some(format!("root's client certificate and key cannot be used{}", why.unwrap_or_default()))
+            let details = match damage {
+                Some(lines) if !lines.is_empty() => format!(": {}", lines.join(", ")),
+                _ => String::new(),
+            };
+            Some(format!("root's client certificate and key cannot be used{details}"))
         }
     }
 }
@@ -250,6 +253,9 @@ pub(super) fn check_a_host_can_mark(cx: &Context<'_>) -> Vec<Problem> {
                 client.root.crt and client.root.key there";
     let retry = Retry::WhenFactChanges("hosts of the members that stay".to_owned());
 
-    let problem = Problem::new(message).evidence(lines).cure(cure).retry(retry);
-    vec![causes.into_iter().fold(problem, |problem, why| problem.caused_by(why))]
+    let mut problem = Problem::new(message).evidence(lines).cure(cure).retry(retry);
+    for why in causes {
+        problem = problem.caused_by(why);
+    }
+    vec![problem]
 }

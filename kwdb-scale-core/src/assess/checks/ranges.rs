@@ -48,14 +48,10 @@ pub(super) fn check_available(cx: &Context<'_>) -> Vec<Problem> {
     }
 
     let names = RangeIndex::new(cx);
-    let down: BTreeSet<NodeId> = health
-        .unavailable
-        .iter()
-        .flat_map(|id| names.stores(*id))
-        .filter_map(|s| cx.obs.node_of_store(*s))
-        .filter(|n| !live_nodes(cx.obs).any(|live| live.id == n.id))
-        .map(|n| n.id)
-        .collect();
+    let stores = health.unavailable.iter().flat_map(|id| names.stores(*id));
+    let holders = stores.filter_map(|store| cx.obs.node_of_store(*store)).map(|node| node.id);
+    let is_live = |id: NodeId| live_nodes(cx.obs).any(|live| live.id == id);
+    let down: BTreeSet<NodeId> = holders.filter(|id| !is_live(*id)).collect();
     let cure = if cx.is_repair() {
         format!(
             "bring back enough of {} with their existing stores; if you cannot, first save the tables that still \

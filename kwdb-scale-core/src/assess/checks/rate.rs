@@ -4,6 +4,7 @@ use jiff::SignedDuration;
 
 use super::Problem;
 use crate::assess::Context;
+use crate::fact::Fact;
 use crate::policy::{RATE_SETTINGS, REBALANCE_RATE, RECOVERY_RATE, TIME_BUDGET, is_default};
 use crate::words::size;
 
@@ -77,7 +78,8 @@ pub(crate) fn time_budget(cx: &Context<'_>) -> Option<String> {
     if requested_rate.bytes_per_second() <= current_rate {
         return None;
     }
-    let current_budget: SignedDuration = cx.obs.setting(TIME_BUDGET).known().copied()??.parse().ok()?;
+    let Fact::Known(Some(budget_text)) = cx.obs.setting(TIME_BUDGET) else { return None };
+    let current_budget: SignedDuration = budget_text.parse().ok()?;
 
     // Double the size, because ranges grow during the operation.
     let largest = largest_replica_bytes(cx).unwrap_or(0).max(FULL_RANGE).saturating_mul(2);

@@ -67,7 +67,8 @@ pub(super) fn find_short_replicas(cx: &Context<'_>) -> Vec<Problem> {
         return vec![problem.cure(cure).warn_if(true)];
     }
 
-    let problem = match *Vec::from_iter(rows.short_nodes()) {
+    let short_nodes = Vec::from_iter(rows.short_nodes());
+    let problem = match short_nodes[..] {
         [node] if is_cure(cx, rows, node) => {
             let cure = format!(
                 "this change is the cure: it replaces the replicas of {node} with copies of good ones"

@@ -144,10 +144,12 @@ pub(super) fn check_data_fits(cx: &Context<'_>) -> Vec<Problem> {
 /// Checks that the time-series disk of each remaining member has room for its share of the leaving data.
 fn check_members_have_room(cx: &Context<'_>) -> Vec<Problem> {
     let series_inflow = cx.flow().inflow(cx.leaving.iter().map(|node| series_load(cx, node)));
-    let with_series_disk = cx.leaving.iter().filter(|node| separate_disk_bytes(cx, node).is_some());
+
+    // KWDB's used bytes of a store leave out a separate time-series disk, so add that.
     let store_loads = cx.leaving.iter().map(|node| store_load(cx, node));
-    let total_inflow =
-        cx.flow().inflow(store_loads.chain(with_series_disk.map(|node| series_load(cx, node))));
+    let with_series_disk = cx.leaving.iter().filter(|node| separate_disk_bytes(cx, node).is_some());
+    let separate_loads = with_series_disk.map(|node| series_load(cx, node));
+    let total_inflow = cx.flow().inflow(store_loads.chain(separate_loads));
 
     let mut found = Vec::new();
     for node in &cx.staying {
@@ -167,11 +169,13 @@ fn check_member_room(
     target: &ReceivingDisk,
     inflow: &Inflow<'_>,
 ) -> Option<Problem> {
-    let per_node = match inflow.onto(&Member::Node(node.id)).and_then(|share| share.expected) {
+    let expected = inflow.onto(&Member::Node(node.id)).and_then(|share| share.expected);
+    let is_plain_scale_in = cx.change.add.is_empty() && !cx.is_repair();
+    let per_node = match expected {
         Some(bytes) => bytes,
         // Without time-series ranges there is no share to estimate. A plain scale-in still checks that the
         // disk is not over the limit already.
-        None if !cx.has_series && cx.change.add.is_empty() && !cx.is_repair() => 0,
+        None if !cx.has_series && is_plain_scale_in => 0,
         None => return None,
     };
     // A disk that several nodes use receives the share of each.
@@ -257,7 +261,8 @@ fn bytes_to_fit_on_new_host(cx: &Context<'_>, series: &SeriesDisk<'_>) -> Option
     // `is_own` means that no store is on this disk. If one is, KWDB stops filling the disk in time, and other
     // members take the rest. They cannot if live nodes leave and so few members remain that each needs every
     // range, so only that case is checked.
-    if !series.is_own && (peers.is_empty() || cx.live_after() > MIN_MEMBERS || !cx.has_series) {
+    let must_take_all = !peers.is_empty() && cx.live_after() <= MIN_MEMBERS && cx.has_series;
+    if !series.is_own && !must_take_all {
         return None;
     }
     // In a scale-out, only balancing brings time-series data to the new node.
@@ -273,7 +278,8 @@ fn bytes_to_fit_on_new_host(cx: &Context<'_>, series: &SeriesDisk<'_>) -> Option
         Some(bytes) if !series.is_own => bytes.saturating_add(stored_bytes(node)),
         _ => series_bytes(cx, node),
     });
-    cx.bytes_on_new_host(series.host, &peers, peer_bytes.fold(0, u64::saturating_add))
+    let total = peer_bytes.fold(0, u64::saturating_add);
+    cx.bytes_on_new_host(series.host, &peers, total)
 }
 
 /// Returns `true` if KWDB moves time-series ranges to a new node although no node leaves.
@@ -290,7 +296,8 @@ pub(super) fn find_unknown_usage(cx: &Context<'_>) -> Vec<Problem> {
 
     // Nothing is read from a machine that is gone.
     let leaving = cx.leaving.iter().filter(|node| !cx.states_gone(node));
-    let mut lines = disks.unknown_series(&cx.staying.iter().chain(leaving).copied().collect::<Vec<_>>());
+    let nodes: Vec<&Node> = cx.staying.iter().chain(leaving).copied().collect();
+    let mut lines = disks.unknown_series(&nodes);
     if cx.has_series {
         lines.extend(cx.change.add.iter().filter_map(|host| disks.of_new_host(host).err()));
     }

@@ -44,13 +44,21 @@ pub(super) fn running_process_evidence(cx: &Context<'_>, node: &Node) -> Vec<Str
     }
     let Some(facts) = cx.host_facts(host) else { return Vec::new() };
 
-    let listening = facts.listening.known().into_iter().flatten();
-    let mut lines: Vec<String> =
-        listening.map(|address| format!("host {host}: something listens at {address}")).collect();
+    let mut lines = Vec::new();
+    if let Fact::Known(addresses) = &facts.listening {
+        for address in addresses {
+            lines.push(format!("host {host}: something listens at {address}"));
+        }
+    }
 
-    let processes = facts.machine.as_deref().and_then(|m| m.processes.known());
-    let using_its_stores =
-        processes.into_iter().flatten().filter(|p| p.stores.iter().any(|s| facts.has_store(s)));
-    lines.extend(using_its_stores.map(|p| format!("host {host}: process {} has its store", p.pid)));
+    if let Some(machine) = &facts.machine
+        && let Fact::Known(processes) = &machine.processes
+    {
+        for process in processes {
+            if process.stores.iter().any(|store| facts.has_store(store)) {
+                lines.push(format!("host {host}: process {} has its store", process.pid));
+            }
+        }
+    }
     lines
 }

@@ -40,7 +40,8 @@ pub(super) fn find_unknown_joins(cx: &Context<'_>) -> Vec<Problem> {
 fn leads_to(cx: &Context<'_>, address: &Address, node: &Node) -> bool {
     let Some(advertised) = node.address.known() else { return false };
     let (name, port) = with_port(address);
-    if port != with_port(advertised).1 {
+    let (_, advertised_port) = with_port(advertised);
+    if port != advertised_port {
         return false;
     }
     if address == advertised || (address.is_loopback() && advertised.is_loopback()) {

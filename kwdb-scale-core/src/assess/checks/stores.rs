@@ -262,12 +262,14 @@ fn clearing_refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fat
     let retry = |problem: Problem| problem.retry(Retry::WhenFactChanges(format!("store of host {host}")));
     let mut found: Vec<Problem> = unclearable_store_problems(cx, host, old).into_iter().map(retry).collect();
     let is_unclearable = !found.is_empty();
-    found.extend(old.in_use.iter().filter_map(|store| nested_mount_problem(host, store, fate)).map(retry));
+    let nested_mounts = old.in_use.iter().filter_map(|store| nested_mount_problem(host, store, fate));
+    found.extend(nested_mounts.map(retry));
     if is_unclearable {
         return found;
     }
 
-    found.extend(old.in_use.iter().filter_map(|store| odd_names_problem(host, store)).map(retry));
+    let odd_names = old.in_use.iter().filter_map(|store| odd_names_problem(host, store));
+    found.extend(odd_names.map(retry));
     found.extend(wipe_objections(cx, host, old));
 
     let (other, instead) = match fate {

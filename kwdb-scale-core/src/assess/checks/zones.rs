@@ -176,7 +176,9 @@ fn stranded_replicas(cx: &Context<'_>, factors: &BTreeSet<u32>, batch_size: usiz
         for &factor in factors {
             let needed_before = needed(factor, members);
             let needed_after = needed(factor, members - batch.len());
-            if needed_after < needed_before && needed_before as usize <= batch.len() {
+            let must_shrink = needed_after < needed_before;
+            let may_all_replicas_leave = needed_before as usize <= batch.len();
+            if must_shrink && may_all_replicas_leave {
                 return Some(needed_before);
             }
         }
@@ -279,10 +281,19 @@ fn may_have_leaving_replica(cx: &Context<'_>, zones: &ZoneSet, zone: &Zone) -> b
     }
 
     let is_this_zone = |other: &&Zone| other.id == zone.id && other.subzone == zone.subzone;
-    ranges
-        .iter()
-        .filter(|range| range.replicas.iter().chain(&range.learners).any(|store| stores.contains(store)))
-        .any(|range| zones.candidates(range).known().is_none_or(|found| found.zones.iter().any(is_this_zone)))
+    for range in ranges {
+        let has_leaving_replica =
+            range.replicas.iter().chain(&range.learners).any(|store| stores.contains(store));
+        if !has_leaving_replica {
+            continue;
+        }
+
+        let Fact::Known(candidates) = zones.candidates(range) else { return true };
+        if candidates.zones.iter().any(is_this_zone) {
+            return true;
+        }
+    }
+    false
 }
 
 struct Blocked<'a> {
@@ -377,6 +388,7 @@ pub(super) fn find_affected_constraints(cx: &Context<'_>) -> Vec<Problem> {
 
     let localities = cx.leaving_localities();
     for zone in zones.iter() {
+        // `unmet` borrows from `zones`, so the same zone has the same address.
         let is_unmet = unmet.iter().any(|other| std::ptr::eq(*other, zone));
         if is_unmet || !names_any_locality(zone.constraints.known(), &localities) {
             continue;
