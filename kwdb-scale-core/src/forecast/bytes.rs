@@ -147,7 +147,9 @@ impl Amount {
             // The logical size includes the time-series data on the separate disk. Subtract that, but assume
             // no less than the stores' files.
             Some(logical) => {
-                Fact::Known(logical.saturating_sub(outside_stores).max(on_disk.known().copied().unwrap_or(0)))
+                let without_series = logical.saturating_sub(outside_stores);
+                let file_bytes = on_disk.known().copied().unwrap_or(0);
+                Fact::Known(without_series.max(file_bytes))
             }
             None => on_disk,
         };
@@ -171,15 +173,18 @@ fn measured_volume(node: &Node, measured: &Measured, weights: SampleWeights) -> 
         RangeKind::TimeSeries => weights.series,
         _ => weights.relational,
     })?;
+
     // A sample can miss the few large ranges. The stores' own total has them, although it lags.
-    if weights.series > 1.0 || weights.relational > 1.0 {
+    let is_sample = weights.series > 1.0 || weights.relational > 1.0;
+    if is_sample {
         logical.scale_to(logical_bytes(node, measured)? as f64);
     }
 
-    Some(
-        logical
-            .volume(|database| logical.sent_fraction(database, measured.blocks.get(database)?, &[node.id])),
-    )
+    let volume = logical.volume(|database| {
+        let blocks = measured.blocks.get(database)?;
+        logical.sent_fraction(database, blocks, &[node.id])
+    });
+    Some(volume)
 }
 
 /// Returns the logical bytes that the stores of a node report. KWDB reports zero until its first measurement.

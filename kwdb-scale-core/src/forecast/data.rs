@@ -198,7 +198,9 @@ impl Moves {
             // node still lacks. `unrequested` is the fraction of the scanners' full balancing time that this
             // takes.
             let all = ranges.len() as f64;
-            let lacking = (all - series) * (1.0 - ratio(moves.spread.replicas_per_node, all)).max(0.0);
+            let fraction_on_a_node = ratio(moves.spread.replicas_per_node, all);
+            let other_ranges = all - series;
+            let lacking = other_ranges * (1.0 - fraction_on_a_node).max(0.0);
             moves.unrequested = ratio(series, series + lacking);
         }
 
@@ -411,11 +413,11 @@ pub(super) fn amount_sent(
         .collect();
 
     let sum = |part: fn(&Amount) -> &Fact<u64>| {
-        sum_if_known(
-            senders
-                .iter()
-                .map(|(held, share)| part(held).clone().map(|bytes| round_to_u64(bytes as f64 * share))),
-        )
+        let sent_by_each = senders.iter().map(|(held, share)| {
+            let held_bytes = part(held).clone();
+            held_bytes.map(|bytes| round_to_u64(bytes as f64 * share))
+        });
+        sum_if_known(sent_by_each)
     };
     Amount {
         bytes: sum(|held| &held.bytes),

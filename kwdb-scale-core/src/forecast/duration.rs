@@ -101,15 +101,18 @@ impl Speed {
                 // left. Requests move the rest.
                 let seconds_until_few_are_left =
                     scanner_round * (step.replicas - TAIL_REPLICAS).max(0.0) / step.replicas.max(1.0);
-                seconds_by_scanner(step.replicas)
-                    .min(self.hurry_after.min(seconds_until_few_are_left) + step.replicas / MOVES_PER_SECOND)
+                let seconds_until_requests = self.hurry_after.min(seconds_until_few_are_left);
+                let seconds_with_requests = seconds_until_requests + step.replicas / MOVES_PER_SECOND;
+                seconds_by_scanner(step.replicas).min(seconds_with_requests)
             }
             Pace::Full => step.replicas / MOVES_PER_SECOND,
         };
 
         let idle_factor = if self.pace == Pace::Server { IDLE_FACTOR } else { IDLE_FACTOR_WITH_REQUESTS };
-        let seconds_of_copying =
-            step.replicas * self.bytes_per_replica / (self.rate * step.receivers.max(1.0)) * idle_factor;
+        let bytes = step.replicas * self.bytes_per_replica;
+        let bytes_per_second = self.rate * step.receivers.max(1.0);
+        let seconds_of_copying = bytes / bytes_per_second * idle_factor;
+
         seconds_at_pace.max(seconds_by_scanner(step.series)).max(seconds_of_copying)
     }
 }
@@ -155,8 +158,8 @@ pub(super) fn estimate(
     };
     let speed_under = |setting| mixed_speed(rate.unwrap_or_else(|| obs.rate(setting)), series_fraction);
     // Nudges need the admin RPC. Without it, ranges move at the servers' own pace.
-    let possible =
-        |pace| if matches!(obs.means, Some(Means::CommandLine { .. })) { Pace::Server } else { pace };
+    let lacks_rpc = matches!(obs.means, Some(Means::CommandLine { .. }));
+    let possible = |pace| if lacks_rpc { Pace::Server } else { pace };
     let speed = Speed {
         pace: possible(plan.removal_pace()),
         rate: speed_under(RECOVERY_RATE),
@@ -314,20 +317,13 @@ fn correction_from_history(
     // If the earlier removal dropped no replicas, it copied all of them, even if this one drops some.
     let copies_ratio = if former.drops { size_ratio } else { former.replicas as f64 / copied };
     let speed = Speed { hurry_after: hurry_after(former.drops, measured), ..*speed };
-    let expected: f64 = moves
-        .emptied
-        .iter()
-        .map(|step| {
-            let replicas = step.replicas * copies_ratio;
-            let series = step.series * copies_ratio;
-            speed.seconds(&Move {
-                replicas,
-                series,
-                replicas_per_node: step.replicas_per_node * size_ratio,
-                ..*step
-            })
-        })
-        .sum();
+    let scale_to_former = |step: &Move| Move {
+        replicas: step.replicas * copies_ratio,
+        series: step.series * copies_ratio,
+        replicas_per_node: step.replicas_per_node * size_ratio,
+        ..*step
+    };
+    let expected: f64 = moves.emptied.iter().map(|step| speed.seconds(&scale_to_former(step))).sum();
 
     // Convert the duration to the servers' clocks, and leave out the samples that confirmed the empty nodes.
     let took = former.took.as_secs_f64() * measured.clock - former.samples.as_secs_f64();

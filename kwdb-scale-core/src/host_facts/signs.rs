@@ -26,20 +26,20 @@ impl Signs {
     pub(crate) fn allow(&self, address: &Address) -> bool {
         let (name, _) = with_port(address);
         let ips = address.ip().map_or_else(|| self.resolved.clone(), |ip| vec![ip]);
-        if self.has_unknown_store
-            || self.networks.known().is_none()
-            || ips.is_empty()
-            || is_wildcard_host(&name)
-        {
+        let lacks_facts = self.has_unknown_store || self.networks.known().is_none() || ips.is_empty();
+        if lacks_facts || is_wildcard_host(&name) {
             return true;
         }
 
-        // The machine has the host's IP address or one that the host listens on, or a node here advertises
-        // its name. A loopback address counts, because a machine may resolve its own name to one. Ports are
-        // ignored, because several nodes can share a machine.
-        ips.iter().any(|ip| ip.is_loopback() || self.has_ip(*ip))
-            || self.binds.iter().filter_map(Address::ip).any(|ip| self.has_ip(ip))
-            || self.advertised.iter().any(|other| with_port(other).0 == name)
+        // A loopback address counts, because a machine may resolve its own name to one.
+        let has_host_ip = ips.iter().any(|ip| ip.is_loopback() || self.has_ip(*ip));
+        let has_listening_ip = self.binds.iter().filter_map(Address::ip).any(|ip| self.has_ip(ip));
+        // Ports are ignored, because several nodes can share a machine.
+        let advertises_name = self.advertised.iter().any(|advertised| {
+            let (advertised_name, _port) = with_port(advertised);
+            advertised_name == name
+        });
+        has_host_ip || has_listening_ip || advertises_name
     }
 
     /// Returns `true` if the machine has the store, the process or the IP address of the node at `address`.

@@ -330,9 +330,10 @@ impl StartLine {
         let all = self.join.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
         let is_dead_end =
             |address: &Address| described.is_own_or_wildcard(address) || has_no_live_member(address);
-        self.join.iter().all(is_dead_end).then(|| {
-            (format!("has --join={all}, where no member is alive, so its node would never join"), CURE)
-        })
+        if !self.join.iter().all(is_dead_end) {
+            return None;
+        }
+        Some((format!("has --join={all}, where no member is alive, so its node would never join"), CURE))
     }
 }
 

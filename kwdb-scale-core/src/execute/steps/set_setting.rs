@@ -45,11 +45,13 @@ pub(super) fn ensure_set(ctx: &mut Ctx<'_>, name: &str, value: &str) -> Verdict 
 fn warn_of_rate_raised_since_plan(ctx: &mut Ctx<'_>, name: &str, found: &str) {
     let plan = ctx.plan();
     let was_default = plan.findings.iter().all(|finding| finding.check != "rate-not-default");
+    if !RATE_SETTINGS.contains(&name) || !was_default {
+        return;
+    }
+
     let mut releases = plan.fingerprint.nodes.values().map(|node| Version::parse(node.build.known()?).ok());
-    if !RATE_SETTINGS.contains(&name)
-        || !was_default
-        || releases.any(|release| is_default(name, found, release))
-    {
+    let is_still_default = releases.any(|release| is_default(name, found, release));
+    if is_still_default {
         return;
     }
 

@@ -139,6 +139,7 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
     // `expired_views` counts the members that see the node's liveness expired. A successor is another live
     // node at its address.
     let expired_views = count_expired_views(ctx, node);
+    let is_confirmed_down = expired_views >= needed;
     let process = ctx.looked.processes.get(&node).copied().unwrap_or(ProcessState::Unknown);
     let successor = successor(ctx, node);
     let has_stop_succeeded = ctx.state.ledger.ended_there.contains(&node);
@@ -146,13 +147,11 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         return stop_for_restarted_node(ctx, node);
     }
 
-    if expired_views == 0
-        && ctx.looked.processes.get(&node) == Some(&ProcessState::Unknown)
-        && !has_stop_succeeded
-    {
+    let is_host_silent = ctx.looked.processes.get(&node) == Some(&ProcessState::Unknown);
+    if expired_views == 0 && is_host_silent && !has_stop_succeeded {
         ctx.note(format!("the host of {name} does not answer; check the network if this step is slow"));
     }
-    if expired_views >= needed && process == ProcessState::Running && successor.is_none() {
+    if is_confirmed_down && process == ProcessState::Running && successor.is_none() {
         // The members see the node down, yet something runs. The node is frozen or cut off, or the process is
         // not the node's. A stop command could fail or hit the wrong process.
         let address = ctx.plan().leaving(node).map_or_else(String::new, |l| l.address.to_string());
@@ -169,11 +168,9 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         );
         return verdict::wait_or_time_out(ctx, waiting);
     }
-    if expired_views >= needed
-        && process == ProcessState::Unknown
-        && successor.is_none()
-        && !has_stop_succeeded
-    {
+
+    let lacks_proof_of_exit = process == ProcessState::Unknown && successor.is_none() && !has_stop_succeeded;
+    if is_confirmed_down && lacks_proof_of_exit {
         return if ctx.state.is_node_gone(node) {
             accept_loss(ctx, node)
         } else {
@@ -183,7 +180,7 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
 
     // A unit or a container may restart a node that is down, unless our stop command has disabled it.
     let will_not_be_restarted = has_stop_succeeded || successor.is_some() || owner_host(ctx, node).is_none();
-    if expired_views >= needed && will_not_be_restarted {
+    if is_confirmed_down && will_not_be_restarted {
         if successor.is_none()
             && let Some(waiting) = await_staying_down(ctx, node, &name)
         {
@@ -208,7 +205,8 @@ fn decide_for_node(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdict 
         ));
     }
 
-    if down::was_told_to_stop(ctx, node) || (1..needed).contains(&expired_views) {
+    let is_seen_down_by_too_few = (1..needed).contains(&expired_views);
+    if down::was_told_to_stop(ctx, node) || is_seen_down_by_too_few {
         ctx.wake(later(ctx.at, down::expires_in(ctx, node)));
         return Verdict::Wait(format!("the other members to see that {name} is gone"));
     }
@@ -284,10 +282,16 @@ pub(super) fn owner_host<'a>(ctx: &'a Ctx<'_>, node: NodeId) -> Option<&'a HostN
 /// come back.
 fn await_proof_of_exit(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
-    let (address, host) = ctx.plan().leaving(node).map_or_else(Default::default, |leaving| {
-        let host = leaving.host.as_ref().map_or_else(|| "its host".to_owned(), |host| format!("host {host}"));
-        (leaving.address.to_string(), host)
-    });
+    let (address, host) = match ctx.plan().leaving(node) {
+        Some(leaving) => {
+            let host = match &leaving.host {
+                Some(host) => format!("host {host}"),
+                None => "its host".to_owned(),
+            };
+            (leaving.address.to_string(), host)
+        }
+        None => (String::new(), String::new()),
+    };
     let waiting = format!(
         "proof that the process of {name} has ended: {host} does not answer, and a timeout at {address} is \
          no proof"

@@ -143,25 +143,24 @@ fn describe_end_state(ctx: &Ctx<'_>, views: &[GatewayView<'_>], left: &[NodeId],
     let witnesses =
         ctx.state.members().into_iter().filter(|g| views.iter().any(|view| *view.gateway == g.sql_address));
 
-    let end = if finish == Finish::Stop {
+    let end_state = if finish == Finish::Stop {
         "removed"
     } else if left.iter().all(|node| ctx.state.roster.is_leaving(*node)) {
         "empty, still marked and running"
     } else {
         "empty and still marked"
     };
-    let left = match left {
+    let about_left = match left {
         [] => String::new(),
-        _ => format!("{} {} {end}; ", names(&ctx.state.ledger, left), verb(left, "is", "are")),
+        _ => format!("{} {} {end_state}; ", names(&ctx.state.ledger, left), verb(left, "is", "are")),
     };
 
+    let witness_names: Vec<_> =
+        witnesses.map(|gateway| short_name(&ctx.state.ledger, gateway.node)).collect();
     format!(
-        "{left}{} members are live (confirmed by {}); {}",
+        "{about_left}{} members are live (confirmed by {}); {}",
         ctx.obs.members().len(),
-        witnesses
-            .map(|gateway| short_name(&ctx.state.ledger, gateway.node))
-            .collect::<Vec<_>>()
-            .join(" and "),
+        witness_names.join(" and "),
         describe_replication(ctx),
     )
 }
@@ -185,9 +184,10 @@ fn why_not_left(ctx: &Ctx<'_>, id: NodeId, finish: Finish, needed: usize) -> Opt
             // The machine may already run a new node. Accept a process at the removed node's address only if
             // the cluster knows another node there.
             let address = node.address.known()?;
-            successor(ctx, id)
-                .is_none()
-                .then(|| format!("{name} is still running on its host, or {address} is in use"))
+            if successor(ctx, id).is_some() {
+                return None;
+            }
+            Some(format!("{name} is still running on its host, or {address} is in use"))
         }
         (Fact::Known(_), Finish::Stop) => None,
     }

@@ -218,7 +218,8 @@ impl<'a> JoinOutput<'a> {
 
     /// Explains a failed join in which `deploy.sh` exited with `code`.
     fn explain_exit(&self, code: i32) -> String {
-        match output::judge(ScriptCommand::Join, CommandEnd::Exit(code), &self.before_exit.join("\n")) {
+        let printed = self.before_exit.join("\n");
+        match output::judge(ScriptCommand::Join, CommandEnd::Exit(code), &printed) {
             // The node died, so the script's own result is misleading: it was killed, or it checked too
             // early.
             Err(DeployError::NoMarker { .. } | DeployError::NotJoinedYet(_) | DeployError::Start(_))

@@ -44,8 +44,11 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
 
         // The chunks of one file are consecutive, so they form one range of bytes.
         let ranges = chunks.chunk_by(|a, b| a.path == b.path).filter_map(|file| {
-            let (first, last) = file.first().zip(file.last())?;
-            Some((first.path, first.index * CHUNK..last.index * CHUNK + last.len()))
+            let first = file.first()?;
+            let last = file.last()?;
+            let start = first.index * CHUNK;
+            let end = last.index * CHUNK + last.len();
+            Some((first.path, start..end))
         });
         self.copy_ranges(ranges.collect()).await?;
 
@@ -178,8 +181,9 @@ impl<H: HostTransport + ?Sized> Transfer<'_, H> {
             Command::new(["sh", "-c", READ_AS_BASE64, "sh", path, &start.to_string(), &len.to_string()]);
         // Base64 is a third longer than its input, and `len` is at most `PIECE`.
         let output_cap = usize::try_from(2 * PIECE).unwrap_or(usize::MAX);
+        let encoded = self.model.run(Command { output_cap, ..read }).await?;
         let bytes = STANDARD
-            .decode(self.model.run(Command { output_cap, ..read }).await?)
+            .decode(encoded)
             .ok()
             .filter(|bytes| u64::try_from(bytes.len()) == Ok(len))
             .ok_or_else(|| self.model.changed_error(path))?;

@@ -98,8 +98,11 @@ pub(super) fn replace_host(text: &str, old: &str, new: &str) -> String {
     for (at, _) in text.match_indices(old) {
         let before = text.get(..at).unwrap_or_default();
         let after = text.get(at + old.len()..).unwrap_or_default();
-        if !before.ends_with(continues_name) && !after.starts_with(continues_name) {
-            edited.extend([before.get(copied_until..).unwrap_or_default(), new]);
+        let is_whole_name = !before.ends_with(continues_name) && !after.starts_with(continues_name);
+        if is_whole_name {
+            let unchanged = before.get(copied_until..).unwrap_or_default();
+            edited.push_str(unchanged);
+            edited.push_str(new);
             copied_until = at + old.len();
         }
     }

@@ -161,8 +161,11 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
         }
         if sum_command.len() > 1 {
             let sums = self.model.run_model_script(&sum_command).await?;
-            in_recipe
-                .extend(sum_command.into_iter().skip(1).zip(Reply::read(&sums).all('H').map(str::to_owned)));
+            let reply = Reply::read(&sums);
+            let programs = sum_command.into_iter().skip(1);
+            for (path, checksum) in programs.zip(reply.all('H')) {
+                in_recipe.insert(path, checksum.to_owned());
+            }
         }
 
         let equal =
@@ -200,7 +203,9 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
 
         // The image is copied as an archive, which needs room on both hosts.
         let free = reply.items().iter().filter_map(|item| keyed(item)).find(|(key, _)| *key == "free");
-        if let Some((bytes, (_, free))) = container.bytes.zip(free) {
+        if let Some(bytes) = container.bytes
+            && let Some((_, free)) = free
+        {
             in_the_way.extend(obstacles::no_room(self.host.host.name.as_str(), bytes, free.parse().ok()));
             in_the_way.extend(obstacles::no_room(self.model.host.name.as_str(), bytes, service.free));
         }
@@ -316,9 +321,8 @@ impl<H: HostTransport + ?Sized> Installer<'_, H> {
     ) -> Result<Recipe, PortError> {
         let recipe = self.derive_recipe(join).await?;
         let Service { user, group, home, .. } = &recipe.service;
-        if account(installation) != [user, group]
-            || installation.home.as_ref().is_some_and(|planned| planned != home)
-        {
+        let has_other_home = installation.home.as_ref().is_some_and(|planned| planned != home);
+        if account(installation) != [user, group] || has_other_home {
             return Err(self.model.changed_error("the node's account"));
         }
 

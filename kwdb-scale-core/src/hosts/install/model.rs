@@ -119,10 +119,12 @@ impl Files {
             match (item.split_at_checked(1), keyed(item)) {
                 (Some(("F", file)), _) => files.programs.push(parse_program(file).ok_or(MALFORMED)?),
                 (Some(("L", path)), _) => {
-                    files.links.push((path.to_owned(), items.next().ok_or(MALFORMED)?.to_owned()))
+                    let target = items.next().ok_or(MALFORMED)?;
+                    files.links.push((path.to_owned(), target.to_owned()));
                 }
                 (Some(("S", path)), _) => {
-                    files.system_links.push((path.to_owned(), items.next().ok_or(MALFORMED)?.to_owned()))
+                    let target = items.next().ok_or(MALFORMED)?;
+                    files.system_links.push((path.to_owned(), target.to_owned()));
                 }
                 (Some(("N", path)), _) => files.library_path.push(path.trim().to_owned()),
                 (Some(("T", head)), _) => files.texts.push(parse_file(head, items.next())?),

@@ -218,12 +218,14 @@ pub(super) fn conflicts(
     }
 
     // A directory that others may write in matters only if a file is installed below it.
-    let holds_file = |open: &&str| {
-        paths.iter().any(|(path, kind)| !is_directory(kind) && Path::new(path).starts_with(open))
-    };
-    let open = Vec::from_iter(
-        found.all(WRITABLE_BY_OTHERS).filter(holds_file).filter(|open| !different.contains(open)),
-    );
+    let mut writable = Vec::new();
+    for directory in found.all(WRITABLE_BY_OTHERS) {
+        let holds_file =
+            paths.iter().any(|(path, kind)| !is_directory(kind) && Path::new(path).starts_with(directory));
+        if holds_file && !different.contains(&directory) {
+            writable.push(directory);
+        }
+    }
 
     let mut obstacles = Vec::new();
     let different = quote::line(different);
@@ -233,11 +235,11 @@ pub(super) fn conflicts(
             "move them away",
         ));
     }
-    let open = quote::line(open);
-    if !open.is_empty() {
+    let writable = quote::line(writable);
+    if !writable.is_empty() {
         obstacles.push(obstacle(
             "other users than root could change files that root reads or runs",
-            format!("run chown root: {open} && chmod go-w {open}"),
+            format!("run chown root: {writable} && chmod go-w {writable}"),
         ));
     }
     obstacles

@@ -53,7 +53,9 @@ pub(super) fn own_flags(model: &Arguments, host: &KwbaseHost, join: &[Address]) 
     // If an option already has the same value on the model host, keep the model's spelling.
     let options = options(host);
     for (name, _) in &options.flags {
-        if flags.iter().all(|(listed, _)| listed != name) && model.all(name).ne(options.all(name)) {
+        let is_listed = flags.iter().any(|(listed, _)| listed == name);
+        let differs_from_model = model.all(name).ne(options.all(name));
+        if !is_listed && differs_from_model {
             flags.push((name.clone(), options.all(name).map(str::to_owned).collect()));
         }
     }

@@ -186,11 +186,14 @@ fn has_path_below(paths: &BTreeMap<String, PathKind>, directory: &str) -> bool {
 /// Fails if a link beside the programs leads out of their directory, to something that is not copied.
 fn add_links(paths: &mut BTreeMap<String, PathKind>, files: &Files) -> Result<(), String> {
     for (path, target) in &files.links {
-        // `top` is the directory of the installation. A link to something in it that is not copied, such as a
-        // log, is dropped.
         if has_path_below(paths, target) {
             paths.insert(path.clone(), PathKind::Link { target: target.clone() });
-        } else if !files.top.as_ref().is_some_and(|top| Path::new(target).starts_with(top)) {
+            continue;
+        }
+
+        // A link to a part of the installation that is not copied, such as a log, is dropped.
+        let is_in_installation = files.top.as_ref().is_some_and(|top| Path::new(target).starts_with(top));
+        if !is_in_installation {
             return Err(format!("the link {path} leads to {target}, outside of the files that are copied"));
         }
     }
@@ -216,16 +219,16 @@ fn add_directories(paths: &mut BTreeMap<String, PathKind>, service: &Service) ->
         return Err(format!("the node writes in {directory}, which also holds programs or configuration"));
     }
 
-    // The user also owns its home, unless that is outside /home or holds installed files.
-    let home =
-        Some(service.home.as_str()).filter(|home| home.starts_with("/home/") && !has_path_below(paths, home));
-    paths.extend(directories().chain(home).map(|path| (path.to_owned(), PathKind::DataDirectory)));
+    let home = service.home.as_str();
+    let user_owns_home = home.starts_with("/home/") && !has_path_below(paths, home);
+    let owned_home = user_owns_home.then_some(home);
+    paths.extend(directories().chain(owned_home).map(|path| (path.to_owned(), PathKind::DataDirectory)));
 
     // The `*` makes the working directory itself count as a parent.
     let working = service.working_directory().map(|path| format!("{}/*", path.trim_end_matches('/')));
     let outputs = service.output_files();
-    let parents =
-        paths.keys().chain(&working).chain(&outputs).flat_map(|path| Path::new(path).ancestors().skip(1));
+    let children = paths.keys().chain(&working).chain(&outputs);
+    let parents = children.flat_map(|path| Path::new(path).ancestors().skip(1));
     // The test of the length leaves out `/`.
     let parents: Vec<String> =
         parents.filter_map(Path::to_str).filter(|path| path.len() > 1).map(str::to_owned).collect();

@@ -98,10 +98,12 @@ pub(super) fn adapt(
 fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String) -> Result<(), String> {
     const SHORT: &[(&str, &str)] = &[("-s", "store"), ("-j", "join")];
     // A unit must spell `%` as `%%`, as in `--cache=25%%`.
-    let escaped: Flags = own
-        .iter()
-        .map(|(name, values)| (name.clone(), values.iter().map(|value| value.replace('%', "%%")).collect()))
-        .collect();
+    let mut escaped = own.clone();
+    for (_, values) in &mut escaped {
+        for value in values {
+            *value = value.replace('%', "%%");
+        }
+    }
 
     for file in service.environments.iter_mut().chain(&mut service.container_environment) {
         file.text = flags::replace(&rename(&file.text), own, &[]);
@@ -117,15 +119,17 @@ fn set_flags(service: &mut Service, own: &Flags, rename: &dyn Fn(&str) -> String
     edit_compose_command(service, |start| flags::replace(&rename(start), own, SHORT))?;
 
     let present = service.arguments();
-    let missing = |all: &Flags| -> String {
+    let spell_missing = |all: &Flags| -> String {
         let missing = all.iter().filter(|(name, values)| !values.is_empty() && present.get(name).is_none());
         missing.map(|(name, values)| format!(" {}", flags::spell(name, values))).collect()
     };
-    match service.compose_file {
-        Some(_) => edit_compose_command(service, |start| format!("{start}{}", missing(own)))?,
-        None => {
-            edit_exec_start(service, |start| start.insert_str(start.trim_end().len(), &missing(&escaped)))
-        }
+    if service.compose_file.is_some() {
+        edit_compose_command(service, |start| format!("{start}{}", spell_missing(own)))?;
+    } else {
+        edit_exec_start(service, |start| {
+            let end_of_command = start.trim_end().len();
+            start.insert_str(end_of_command, &spell_missing(&escaped));
+        });
     }
     Ok(())
 }
@@ -149,10 +153,9 @@ fn verify_flags(
 
     let unapplied_flag =
         own.iter().find(|(name, values)| copied.all(name).ne(values)).map(|(name, _)| name.as_str());
-    if unapplied_flag.is_none()
-        && other_flags(&copied) == other_flags(&model.arguments())
-        && !copy.command().contains(&String::new())
-    {
+    let keeps_other_flags = || other_flags(&copied) == other_flags(&model.arguments());
+    let has_empty_argument = || copy.command().contains(&String::new());
+    if unapplied_flag.is_none() && keeps_other_flags() && !has_empty_argument() {
         return Ok(());
     }
 
@@ -180,10 +183,11 @@ fn redacted_command(service: &Service, own: &Flags, options: &Arguments) -> Stri
 
     for (name, value) in arguments.flags.iter().filter(|(name, _)| name != "join") {
         let is_switch = value == "true";
-        // `is_written` means that the command has the value itself, and not a variable such as `$ARGS`.
-        let is_configured = own.iter().any(|(own, _)| own == name) || options.get(name).is_some();
-        let is_written = || written.all(name).any(|written| written == value);
-        if is_switch || (!may_be_secret(name, value) && (is_configured || is_written())) {
+        let is_configured = own.iter().any(|(own_name, _)| own_name == name) || options.get(name).is_some();
+        // The command may have a variable such as `$ARGS` instead.
+        let is_literal = || written.all(name).any(|written_value| written_value == value);
+        let may_show = is_switch || (!may_be_secret(name, value) && (is_configured || is_literal()));
+        if may_show {
             words.push(quote::quote(&flags::spell(name, std::slice::from_ref(value))));
         } else {
             words.push(format!("--{name}=[redacted]"));

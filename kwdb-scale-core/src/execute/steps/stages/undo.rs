@@ -271,11 +271,11 @@ fn find_removed_nodes(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<
     let views = gateway_views(ctx.looked);
     let needed = ctx.state.views_needed();
     let mut nodes = ctx.state.ledger.revocable_marks();
-    // First keep the nodes that are marked and down. The second filter keeps those without replicas.
     nodes.retain(|node| {
-        let mut rows = views.iter().filter_map(|view| view.liveness_of(*node));
-        mark_state(ctx.looked, *node, needed) == MarkState::Set
-            && rows.all(|(row, now)| row.expiration.is_some_and(|e| e <= now))
+        let is_marked = mark_state(ctx.looked, *node, needed) == MarkState::Set;
+        let mut liveness_rows = views.iter().filter_map(|view| view.liveness_of(*node));
+        is_marked
+            && liveness_rows.all(|(row, now)| row.expiration.is_some_and(|expiration| expiration <= now))
     });
     if !nodes.is_empty() && !work.counts_replicas {
         work.counts_replicas = true;
@@ -284,10 +284,13 @@ fn find_removed_nodes(ctx: &mut Ctx<'_>, work: &mut Undoing) -> Option<BTreeSet<
 
     nodes.retain(|node| {
         let stores = planned_stores(&ctx.state.ledger.plan, &[*node]);
-        views.iter().filter(|view| matches!(view.replica_count(&stores), Some((0, _)))).count() >= needed
+        let views_without_replicas =
+            views.iter().filter(|view| matches!(view.replica_count(&stores), Some((0, _))));
+        views_without_replicas.count() >= needed
     });
     work.counts_replicas = false;
-    Some(work.removed.insert(nodes).clone())
+    work.removed = Some(nodes.clone());
+    Some(nodes)
 }
 
 /// Journals the node that the current step has started, if it has joined without the operation noticing. Even

@@ -294,15 +294,16 @@ fn waiting_for_the_dead(ctx: &Ctx<'_>, health: &RangeHealth) -> BTreeSet<RangeId
     }
 
     let ranges = ctx.obs.ranges.known().into_iter().flatten();
-    let dead_replicas: BTreeMap<RangeId, usize> = ranges
-        .map(|range| {
-            (range.range_id, range.replicas.iter().filter(|store| dead_stores.contains(store)).count())
-        })
-        .collect();
+    let mut dead_replicas: BTreeMap<RangeId, usize> = BTreeMap::new();
+    for range in ranges {
+        let on_dead_stores = range.replicas.iter().filter(|store| dead_stores.contains(store)).count();
+        dead_replicas.insert(range.range_id, on_dead_stores);
+    }
 
     let waiting = health.under_replicated.iter().filter(|entry| {
         let dead = dead_replicas.get(&entry.range).copied().unwrap_or(0);
-        usize::try_from(entry.need.saturating_sub(entry.have)).is_ok_and(|lacking| lacking <= dead)
+        let lacking = entry.need.saturating_sub(entry.have);
+        usize::try_from(lacking).is_ok_and(|lacking| lacking <= dead)
     });
     waiting.map(|entry| entry.range).collect()
 }

@@ -74,5 +74,6 @@ fn gap_start(ctx: &Ctx<'_>, stream: &StreamRow) -> Option<Timestamp> {
     // A stream stops capturing rows when a node dies, which is before KWDB notices the death.
     let gone = ledger.plan.gone();
     let deaths = gone.iter().filter_map(|id| ctx.obs.nodes.get(id)?.expiration.known().copied());
-    deaths.fold(stopped, Timestamp::min).checked_sub(MARGIN).ok()
+    let earliest_stop = deaths.fold(stopped, Timestamp::min);
+    earliest_stop.checked_sub(MARGIN).ok()
 }

@@ -91,7 +91,8 @@ impl Installation {
 
         // With a missing reload, a drop-in or a continuation line, the script would edit a line that is not
         // in effect.
-        if self.exec_start_loaded.as_deref().and_then(unexpanded_start_line).as_ref() != Some(&line) {
+        let loaded_line = self.exec_start_loaded.as_deref().and_then(unexpanded_start_line);
+        if loaded_line.as_ref() != Some(&line) {
             return fault(
                 "has a different command line in its file than systemd has loaded",
                 "run systemctl daemon-reload; ExecStart must be set only in that file, on one line",
