@@ -26,7 +26,7 @@ fn write_value(value: &Value, out: &mut String) {
     match value {
         Value::Object(map) => {
             let mut entries: Vec<_> = map.iter().collect();
-            entries.sort_by(|a, b| a.0.cmp(b.0));
+            entries.sort_by_key(|(key, _)| *key);
 
             out.push('{');
             for (i, (key, item)) in entries.into_iter().enumerate() {

@@ -135,13 +135,15 @@ impl Certificate {
             subject: body.subject.to_string(),
             common_name: common_name.map(|a| String::from_utf8_lossy(a.value.value()).into_owned()),
             issuer: body.issuer.to_string(),
-            names: alt_names.map(|a| a.0.iter().filter_map(dns_name_or_ip).collect()).unwrap_or_default(),
+            names: alt_names
+                .map(|SubjectAltName(names)| names.iter().filter_map(dns_name_or_ip).collect())
+                .unwrap_or_default(),
             not_before: to_timestamp(body.validity.not_before)?,
             not_after: to_timestamp(body.validity.not_after)?,
             is_ca: constraints.is_some_and(|c| c.ca),
-            purposes: purposes.map(|list| list.0.iter().map(ToString::to_string).collect()),
+            purposes: purposes.map(|ExtendedKeyUsage(ids)| ids.iter().map(ToString::to_string).collect()),
             fingerprint: hex(&Sha256::digest(x509.to_der()?)),
-            subject_key: subject_key.map(|k| key_id_hex(&k.0)),
+            subject_key: subject_key.map(|SubjectKeyIdentifier(id)| key_id_hex(&id)),
             authority_key: authority_key.and_then(|k| k.key_identifier).map(|k| key_id_hex(&k)),
             others: Vec::new(),
         })

@@ -146,7 +146,8 @@ fn sees_majority(obs: &Observation) -> bool {
     let (heard, unheard): (Vec<&Node>, Vec<&Node>) = obs.nodes.values().partition(is_heard);
 
     // Marked nodes do not count against the majority, because removed nodes stay listed and marked for ever.
-    if heard.len() > unheard.iter().filter(|node| node.decommissioning != Fact::Known(true)).count() {
+    let unheard_members = unheard.iter().filter(|node| node.decommissioning != Fact::Known(true)).count();
+    if heard.len() > unheard_members {
         return true;
     }
 

@@ -60,7 +60,7 @@ impl Recovering {
     pub(super) fn decide(&mut self, health: &Health) -> Recovery {
         self.is_confirmed = health.marks == Marks::Cleared;
         let is_calm = !health.has_trouble && health.marks != Marks::Disputed;
-        self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(health.at));
+        self.calm_since = if is_calm { Some(self.calm_since.unwrap_or(health.at)) } else { None };
 
         if !self.is_confirmed && health.has_trouble {
             return Recovery::AwaitClearedMarks;

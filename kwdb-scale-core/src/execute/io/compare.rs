@@ -289,7 +289,8 @@ impl<'a> Counter<'a> {
         self.left_out.extend(holders.map(|node| node.id).filter(|node| !nodes.contains(node)));
 
         let first = self.count(range.range_id, &nodes).await?;
-        if first.values().min() == first.values().max() {
+        let are_all_equal = first.values().min() == first.values().max();
+        if are_all_equal {
             return Ok(Vec::new());
         }
         // Writers can cause a difference too, so count once more.

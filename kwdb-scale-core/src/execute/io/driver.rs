@@ -261,13 +261,11 @@ impl Driver {
         // the state machine gets the guard's answers instead.
         let polling = unless_emergency(&self.ports, &self.machine, polling)
             .map(|polled| polled.unwrap_or_else(|answers| Input::Event(Event::Looked(*answers))));
-        let mut input =
-            match select(pin!(self.canceller.wait_for_request()), pin!(self.requests.drive_during(polling)))
-                .await
-            {
-                Either::Left(_) => return,
-                Either::Right((input, _)) => input,
-            };
+        let polling = self.requests.drive_during(polling);
+        let mut input = match select(pin!(self.canceller.wait_for_request()), pin!(polling)).await {
+            Either::Left(_) => return,
+            Either::Right((input, _)) => input,
+        };
 
         if let Input::Event(Event::Looked(looked)) | Input::Checked(looked, _) = &mut input {
             looked.nudged = self.requests.take_answers();

@@ -132,9 +132,13 @@ impl ObserveError {
 
         let tried =
             failures.iter().map(|(seed, error)| (seed.clone(), error.kind(), error.chain())).collect();
-        let no_seed =
-            || PortError::new(PortErrorKind::Config, "no seed is configured; give at least one SQL address");
-        Self { tried, last: failures.pop().map_or_else(no_seed, |(_, error)| error) }
+        let last = match failures.pop() {
+            Some((_, error)) => error,
+            None => {
+                PortError::new(PortErrorKind::Config, "no seed is configured; give at least one SQL address")
+            }
+        };
+        Self { tried, last }
     }
 
     /// Returns the category of the last error.
@@ -395,7 +399,9 @@ async fn greet(
     }
 
     let liveness = fetch_reply(facts, seed, Query::Liveness).await;
-    let fitness = if node.is_some_and(|node| avoided.ids.contains(&node) || shows_expired(&liveness, node)) {
+    let is_leaving_or_cut_off =
+        node.is_some_and(|node| avoided.ids.contains(&node) || shows_expired(&liveness, node));
+    let fitness = if is_leaving_or_cut_off {
         Fitness::LeavingOrCutOff
     } else if avoided.addresses.contains(seed) {
         Fitness::OnLeavingHost

@@ -32,8 +32,12 @@ pub(super) async fn test_connections(
 
     // A node that has just died counts as a member until its liveness expires. New nodes need not reach one
     // that is being removed as dead.
-    let gone =
-        if request.operation.is_repair() { resolve(observation, request).0.remove } else { Vec::new() };
+    let gone = if request.operation.is_repair() {
+        let (change, _) = resolve(observation, request);
+        change.remove
+    } else {
+        Vec::new()
+    };
     let members: Vec<&Node> =
         observation.of_class(NodeClass::Member).filter(|node| !gone.contains(&node.id)).collect();
 

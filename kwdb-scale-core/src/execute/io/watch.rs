@@ -118,23 +118,27 @@ pub(super) async fn recommission_through_any(
         let next_is_due =
             async { if has_others { sleep(ports, NEXT_MEMBER_AFTER).await } else { pending().await } };
         let answer = match select(select_all(&mut calls), pin!(next_is_due)).await {
-            Either::Left((((member, result), index, _), _)) => Some((index, member, result)),
+            Either::Left((first_finished, _)) => {
+                let ((member, result), index, _) = first_finished;
+                Some((index, member, result))
+            }
             Either::Right(_) => None,
         };
 
         if let Some((index, member, result)) = answer {
             drop(calls.remove(index));
             // A call that has timed out or lost its connection may still arrive, so it stays unanswered.
-            if !result.as_ref().is_err_and(|error| error.kind().may_arrive_late()) {
+            let may_arrive_late = result.as_ref().is_err_and(|error| error.kind().may_arrive_late());
+            if !may_arrive_late {
                 unanswered.retain(|other| *other != member);
             }
 
             let error = match result {
                 Ok(done) => return (Ok(done), unanswered),
-                Err(error) => most_telling_error
-                    .take()
-                    .filter(|earlier| error_rank(earlier) > error_rank(&error))
-                    .unwrap_or(error),
+                Err(error) => match most_telling_error.take() {
+                    Some(earlier) if error_rank(&earlier) > error_rank(&error) => earlier,
+                    _ => error,
+                },
             };
             if calls.is_empty() && !has_others {
                 return (Err(error), unanswered);

@@ -42,7 +42,10 @@ pub(super) fn clear_the_way(ctx: &mut Ctx<'_>, verdict: Verdict) -> Verdict {
     }
     if may_leave(ctx.state, &verdict, ctx.at) {
         // A stop that has waited for the recommission takes effect now.
-        return ctx.state.deferred_stop.take().map_or(verdict, Verdict::Stop);
+        return match ctx.state.deferred_stop.take() {
+            Some(stopped) => Verdict::Stop(stopped),
+            None => verdict,
+        };
     }
 
     let exposed = exposed_nodes(ctx.state, ctx.at);

@@ -107,7 +107,8 @@ impl Machine {
     /// is down.
     fn release_poll(&mut self, at: Timestamp, mut look: Look) -> Output {
         // The first poll of a repair's steps has to wait until the operations that block it are undone.
-        if self.state.stage == Stage::Step && mem::take(&mut self.must_make_way) {
+        if self.state.stage == Stage::Step && self.must_make_way {
+            self.must_make_way = false;
             self.effects.push_front(Effect::Look(look));
             return Output::MakeWay;
         }

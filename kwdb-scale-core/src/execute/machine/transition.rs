@@ -81,7 +81,8 @@ impl Transition<'_> {
     /// Ends the run on the caller's request. While ranges drop replicas, a first request is only noted, so
     /// that the guard keeps watching. A second one ends the run at once.
     fn halt(&mut self, halt: Halt) {
-        let is_first = self.state.ending.halt.replace(halt).is_none();
+        let is_first = self.state.ending.halt.is_none();
+        self.state.ending.halt = Some(halt);
         if is_first && !exit::may_leave(self.state, &Verdict::Again, self.at) {
             return self.poll();
         }
@@ -169,10 +170,8 @@ impl Transition<'_> {
 
         state.hooks.set_awaited(false);
         state.schedule.end_rest();
-        if state.stage == Stage::Step
-            && state.current_step().is_none()
-            && state.hooks.next_interrupted().is_none()
-        {
+        let is_past_last_step = state.stage == Stage::Step && state.current_step().is_none();
+        if is_past_last_step && state.hooks.next_interrupted().is_none() {
             return self.finish_plan();
         }
 
@@ -242,7 +241,10 @@ impl Transition<'_> {
 
         // If the driver has run checks for this poll, it has built the observation too.
         let (obs, assessment) = match self.state.checked.take() {
-            Some(checked) => (checked.0, Some(checked.1)),
+            Some(checked) => {
+                let (obs, assessment) = *checked;
+                (obs, Some(assessment))
+            }
             None => (sight::observation(self.state, looked), None),
         };
         self.state.roster.update(&self.state.ledger, &obs);
@@ -254,7 +256,8 @@ impl Transition<'_> {
         // The step does not see the answers of members that are cut off from the others.
         let believed = sight::believed(self.state, self.state.witnesses.roll_call(), looked);
         let verdict = self.ask_step(&believed, &obs, assessment);
-        if !matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_)) {
+        let keeps_polling = matches!(verdict, Verdict::Again | Verdict::Wait(_) | Verdict::Moving(_));
+        if !keeps_polling {
             self.state.requests.cancel_unsent();
         }
 
@@ -263,9 +266,9 @@ impl Transition<'_> {
         let is_stop = matches!(verdict, Verdict::Stop(_));
 
         // An undo begins with a recommission, so it takes the place of the guard.
-        if self.state.is_undo_pending()
-            && (may_leave || is_stop || matches!(verdict, Verdict::Yield(_) | Verdict::Act(Act::Mark { .. })))
-        {
+        let yields_or_marks = matches!(verdict, Verdict::Yield(_) | Verdict::Act(Act::Mark { .. }));
+        let may_begin_undo = may_leave || is_stop || yields_or_marks;
+        if self.state.is_undo_pending() && may_begin_undo {
             self.state.requests.cancel_unsent();
             return self.begin(Stage::Undo);
         }
@@ -438,11 +441,12 @@ impl Transition<'_> {
         // Within one step, the guard may recommission nodes, and they are then marked again. Each such switch
         // is a new action, so restart the count of failed attempts.
         let last = self.state.ledger.last.as_ref().map(|(last, _)| last);
-        if matches!(
+        let reverses_last_action = matches!(
             (last, &act),
             (Some(Act::Mark { .. }), Act::Recommission { .. })
                 | (Some(Act::Recommission { .. }), Act::Mark { .. })
-        ) {
+        );
+        if reverses_last_action {
             self.state.timers.turn_to_next_action();
         }
 

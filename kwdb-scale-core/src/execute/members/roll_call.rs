@@ -169,11 +169,8 @@ fn find_witnesses(views: &BTreeMap<NodeId, View>) -> Vec<NodeId> {
         live.iter().any(|other| other != member && sees_live(member, other) && sees_live(other, member))
     };
     let connected = Vec::from_iter(live.iter().copied().filter(has_partner));
-    connected
-        .iter()
-        .copied()
-        .filter(|member| connected.iter().all(|other| sees_live(member, other)))
-        .collect()
+    let sees_all_connected = |member: &NodeId| connected.iter().all(|other| sees_live(member, other));
+    connected.iter().copied().filter(sees_all_connected).collect()
 }
 
 /// Reads from the `replies` of `member` which nodes it sees live and marked. Returns `None` if they have no

@@ -228,14 +228,14 @@ impl Nudges {
         if sender.gone.is_empty() {
             self.back_off_if_queues_grow(at, obs, leaving);
         }
-        // Back off while more ranges lack replicas than at the first poll, whose number `self.short` keeps.
-        if let Some(lacking_replicas) = short_of_replicas(obs, leaving)
-            && lacking_replicas > *self.short.get_or_insert(lacking_replicas)
-        {
-            self.back_off(at);
-            sender.notes.push(
-                "other ranges are under-replicated: KWDB moves these at its own pace until those recover",
-            );
+        if let Some(lacking_replicas) = short_of_replicas(obs, leaving) {
+            let lacking_at_first_poll = *self.short.get_or_insert(lacking_replicas);
+            if lacking_replicas > lacking_at_first_poll {
+                self.back_off(at);
+                sender.notes.push(
+                    "other ranges are under-replicated: KWDB moves these at its own pace until those recover",
+                );
+            }
         }
 
         if !self.requests_small && (pace == Pace::Full || left <= LAST_REPLICAS || watch.is_fading(at)) {
@@ -266,8 +266,9 @@ impl Nudges {
         let not_being_copied = wanted.filter(|row| !is_being_copied(obs, &sender.gone, &row.range));
         let ready = not_being_copied.filter(|row| sender.requests.is_free(row.range.range_id));
         // A relational range that only drops a replica copies nothing, so it counts as small.
+        let needs_copy = |row: &MoveRow| row.range.is_series() || !moving.only_drops;
         let (mut large, small): (Vec<&MoveRow>, Vec<&MoveRow>) =
-            ready.partition(|row| speed.is_large(row) && (row.range.is_series() || !moving.only_drops));
+            ready.partition(|row| speed.is_large(row) && needs_copy(row));
 
         self.small.clear();
         if self.requests_small {

@@ -102,7 +102,9 @@ impl Requests {
                 let Some(removed_at) = row.at else { continue };
 
                 // Compare ages, because the two times come from different clocks.
-                if answer.server_time.duration_since(removed_at) <= at.duration_since(open.since) {
+                let removal_age = answer.server_time.duration_since(removed_at);
+                let nudge_age = at.duration_since(open.since);
+                if removal_age <= nudge_age {
                     self.open.remove(&row.range_id);
                     self.lost.push(row.range_id);
                     self.rest(row.range_id, later(at, AFTER_ERROR));

@@ -106,7 +106,9 @@ impl Urgent {
             let found = leases.get(&range).zip(wanted.get(&range));
             let stores = found.into_iter().flat_map(|(holder, wanted)| holder.iter().chain(&wanted.voters));
             let mut nodes = stores.filter_map(|store| obs.node_of_store(*store));
-            match nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false)) {
+            let first_live =
+                nodes.find(|n| n.is_available == Fact::Known(true) && n.is_live != Fact::Known(false));
+            match first_live {
                 Some(node) => self.to_ask.push_back((range, node.id)),
                 None if kind == RangeKind::Relational => sender.requests.rest(range, later(at, LOOKUP_PAUSE)),
                 // A time-series range may never qualify for a nudge, for example if it is large. It waits
@@ -167,13 +169,14 @@ impl Urgent {
 /// that are being copied have no entry. Nor have large time-series ranges: these nudges do not limit how many
 /// copies one store receives at a time.
 fn requestable_leases(sender: &Sender<'_>) -> BTreeMap<RangeId, Option<StoreId>> {
-    let relational =
-        sender.looked.replies.iter().filter_map(|reply| match &reply.result.as_ref().ok()?.rows {
-            Rows::Leases(rows) => Some(rows),
-            _ => None,
-        });
-    let mut leases: BTreeMap<_, _> =
-        relational.flatten().map(|row| (row.range_id, row.lease_store)).collect();
+    let mut leases = BTreeMap::new();
+    for reply in &sender.looked.replies {
+        if let Ok(answer) = &reply.result
+            && let Rows::Leases(relational) = &answer.rows
+        {
+            leases.extend(relational.iter().map(|row| (row.range_id, row.lease_store)));
+        }
+    }
 
     let speed = Speed::from_settings(sender.obs, &[]);
     for row in listed_moves(sender.looked).unwrap_or_default() {

@@ -74,8 +74,9 @@ struct Count {
 /// Nudges ranges towards the new nodes, and waits until the stores' numbers of ranges and leases are even, or
 /// no longer improve.
 pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
-    let has_ranges = std::mem::take(&mut work.lists_ranges)
-        || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
+    let has_asked_for_ranges = std::mem::take(&mut work.lists_ranges);
+    let has_ranges =
+        has_asked_for_ranges || ctx.looked.replies.iter().any(|reply| reply.query == Query::Ranges);
     // While move requests are being sent, only the polls that list the ranges read the stores' counts.
     let lacks_counts = work.rounds.is_on && !has_ranges;
     spread::request_moves(ctx, work);
@@ -83,8 +84,9 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     // Without the counts, keep waiting. Ask for a full poll if the requests have ended or the deadline has
     // passed.
     if lacks_counts {
-        work.lists_ranges = ctx.at.duration_since(ctx.entered()) >= ctx.state.policy().balance_deadline;
-        if work.rounds.is_on && !work.lists_ranges {
+        let is_late = ctx.at.duration_since(ctx.entered()) >= ctx.state.policy().balance_deadline;
+        work.lists_ranges = is_late;
+        if work.rounds.is_on && !is_late {
             return Verdict::Moving(WaitReason::Spread { nodes: ctx.state.ledger.joined.clone() });
         }
         return Verdict::Again;
@@ -159,9 +161,8 @@ fn record_ranges(ctx: &Ctx<'_>, work: &mut Balancing) {
 /// or a watched copy that has finished.
 fn time_without_progress(ctx: &Ctx<'_>, work: &mut Balancing, uneven: f64) -> SignedDuration {
     let (lowest_unevenness, last_progress) = work.best.get_or_insert((uneven, ctx.at));
-    if uneven + RANGE_TOLERANCE < *lowest_unevenness
-        || work.stalled.as_ref().is_some_and(Copies::has_succeeded)
-    {
+    let is_more_even = uneven + RANGE_TOLERANCE < *lowest_unevenness;
+    if is_more_even || work.stalled.as_ref().is_some_and(Copies::has_succeeded) {
         *lowest_unevenness = lowest_unevenness.min(uneven);
         *last_progress = ctx.at;
         work.stalled = None;
@@ -279,7 +280,8 @@ fn decide_from_counts(ctx: &mut Ctx<'_>, work: &mut Balancing) -> Verdict {
     let patience = if is_near { policy.settled_after.min(SETTLES_AFTER) } else { policy.settled_after };
     let is_late = ctx.at.duration_since(ctx.entered()) >= policy.balance_deadline;
 
-    if !even && idle >= patience && !is_late {
+    let has_settled_unevenly = !even && idle >= patience;
+    if has_settled_unevenly && !is_late {
         // A large copy can outlast the patience.
         let healthy_copies = work.stalled.as_ref().filter(|copies| !copies.keep_failing());
         if let Some((range, store)) = healthy_copies.and_then(Copies::under_way) {

@@ -289,7 +289,8 @@ fn request_repairs(
             // "unaware"). As the lease holder of a range with too many replicas, it would drop a live one.
             let is_holder_aware = row.lease_store.is_some_and(|store| !unaware_stores.contains(&store));
             let range = &row.range.range_id;
-            moves.to_request.contains(range) && (is_holder_aware || !moves.need_aware_holder.contains(range))
+            let is_safe = is_holder_aware || !moves.need_aware_holder.contains(range);
+            moves.to_request.contains(range) && is_safe
         },
     };
     ctx.send(|sender| moves.nudges.send_due(sender, &moving));
@@ -398,7 +399,8 @@ fn wait_unless_stalled(
     };
     // Copies that keep failing show that the repair has begun.
     let has_begun = moves.watch.copies().keep_failing();
-    if idle < limit || (may_begin_later && !has_begun && hindered.is_none()) {
+    let awaits_beginning = may_begin_later && !has_begun && hindered.is_none();
+    if idle < limit || awaits_beginning {
         return waiting;
     }
 

@@ -128,7 +128,8 @@ pub(super) fn decide(
         work.is_unchanged = true;
     }
 
-    if facts.faults.is_empty() && facts.state != CertificateState::Half {
+    let are_usable = facts.faults.is_empty() && facts.state != CertificateState::Half;
+    if are_usable {
         if !facts.leftovers.is_empty() {
             let act = Act::CleanCertificates { job: certification };
             return verdict::attempt(ctx, act, &format!("removing temporary files of {host}'s certificates"));
@@ -238,7 +239,9 @@ pub(super) fn clean_up_after_joins(ctx: &mut Ctx<'_>) -> Option<Verdict> {
         }
 
         let act = Act::RestoreCertificates { job: certification.clone() };
-        if matches!(&ctx.state.ledger.last, Some((last, ActResult::Done(_))) if *last == act) {
+        let has_just_cleaned =
+            matches!(&ctx.state.ledger.last, Some((last, ActResult::Done(_))) if *last == act);
+        if has_just_cleaned {
             return Some(Verdict::stop_with(
                 StopReason::ActFailed,
                 format!("the files that the join left on host {host} could not be removed"),
@@ -313,7 +316,8 @@ fn restore_on_host(ctx: &Ctx<'_>, certification: &Certification) -> Option<Verdi
     }
 
     let act = Act::RestoreCertificates { job: certification.clone() };
-    if matches!(&ledger.last, Some((last, ActResult::Done(_))) if *last == act) {
+    let has_just_restored = matches!(&ledger.last, Some((last, ActResult::Done(_))) if *last == act);
+    if has_just_restored {
         let message = format!("certificates of host {host} were restored, but these files remain");
         let left = facts.remains.iter().chain(&facts.leftovers).chain(&facts.present);
         return Some(Verdict::stop_with(StopReason::ActFailed, message, left.cloned().collect(), Vec::new()));

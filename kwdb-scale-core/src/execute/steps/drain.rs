@@ -29,11 +29,11 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, node: NodeId) -> Verdic
     if count_expired_views(ctx, node) >= needed {
         return Verdict::Done(format!("{name} is down already"));
     }
-    if gateway_views(ctx.looked)
+    let all_see_it_drained = gateway_views(ctx.looked)
         .iter()
         .filter_map(|view| view.liveness_of(node))
-        .all(|(row, _)| row.draining == Some(true))
-    {
+        .all(|(row, _)| row.draining == Some(true));
+    if all_see_it_drained {
         return Verdict::Done(format!("{name} is drained"));
     }
     if matches!(ctx.state.ledger.last, Some((Act::Drain { .. }, ActResult::Done(_)))) {

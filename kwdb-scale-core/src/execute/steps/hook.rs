@@ -151,7 +151,8 @@ pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     let verdict = start_or_skip(ctx, hook, node);
     if matches!(verdict, Verdict::Wait(_)) {
         // The repair continues meanwhile, but later hooks must not overtake this one.
-        return matches!(ctx.state.current_step(), Some(Step::Hook { .. }) | None).then_some(verdict);
+        let is_at_hook_or_end = matches!(ctx.state.current_step(), Some(Step::Hook { .. }) | None);
+        return if is_at_hook_or_end { Some(verdict) } else { None };
     }
 
     ctx.state.hooks.note_repeated();
@@ -168,14 +169,17 @@ pub(super) fn repeat_interrupted(ctx: &mut Ctx<'_>) -> Option<Verdict> {
 pub(super) fn start_undo_hook(ctx: &Ctx<'_>, emptied: &BTreeSet<NodeId>) -> Option<Verdict> {
     let state = &*ctx.state;
     let ledger = &state.ledger;
-    let left = &(&ledger.stopped | &ledger.removed_gone()) | emptied;
+    let stopped_or_gone = &ledger.stopped | &ledger.removed_gone();
+    let departed = &stopped_or_gone | emptied;
     // A node that has had `leaving` or `removed` needs `joined` if it is a member again.
     let announced_as_leaving = ledger.hooks.iter().filter(|run| run.hook != Hook::Joined).map(|run| run.node);
     // If we took over a node's mark, the operation that set it may have run `leaving`.
     let taken_over = ledger.marked.iter().copied().filter(|node| ledger.plan.adopts(*node));
     let may_stay = announced_as_leaving.chain(taken_over).chain(ledger.joined.values().copied());
-    let candidates =
-        left.into_iter().map(|node| (Hook::Removed, node)).chain(may_stay.map(|node| (Hook::Joined, node)));
+
+    let removed_hooks = departed.into_iter().map(|node| (Hook::Removed, node));
+    let joined_hooks = may_stay.map(|node| (Hook::Joined, node));
+    let candidates = removed_hooks.chain(joined_hooks);
 
     let configured_hooks = ledger.goal.extra_options().hooks;
     let mut due = candidates

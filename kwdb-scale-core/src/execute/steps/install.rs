@@ -63,15 +63,11 @@ pub(super) fn stop_if_refused(ctx: &mut Ctx<'_>, host: &HostName) -> Option<Verd
         }
     }
 
-    // Without a refusal, this returns `None`.
-    let message = format!("{}; the node was not started", refusals.first()?.message);
+    let first_refusal = refusals.first()?;
+    let message = format!("{}; the node was not started", first_refusal.message);
     let cures = refusals.iter().filter_map(|finding| finding.cure.clone()).collect();
-    Some(Verdict::stop_with(
-        StopReason::GateClosed,
-        message,
-        refusals.iter().map(ToString::to_string).collect(),
-        cures,
-    ))
+    let evidence = refusals.iter().map(ToString::to_string).collect();
+    Some(Verdict::stop_with(StopReason::GateClosed, message, evidence, cures))
 }
 
 /// Removes an installation whose node was never started. Returns `None` if there is none left.

@@ -277,19 +277,15 @@ fn stop_if_join_list_stale(ctx: &Ctx<'_>, host: &HostName, join: &[Address]) -> 
 /// Stops the operation if the new node's start flags conflict with those of the members, and waits if those
 /// are unknown. This was checked when the operation began, but that may be hours ago.
 fn block_if_flags_conflict(ctx: &mut Ctx<'_>, host: &HostFacts) -> Option<Verdict> {
-    Some(match flag_conflicts(ctx.obs, &ctx.details(), host).into_iter().next()? {
-        FlagConflict::MembersUnknown(why) => verdict::await_preconditions(
-            ctx,
-            vec![format!("the start flags of the members are unknown: {why}")],
-        ),
+    let first_conflict = flag_conflicts(ctx.obs, &ctx.details(), host).into_iter().next()?;
+    Some(match first_conflict {
+        FlagConflict::MembersUnknown(why) => {
+            let problem = format!("the start flags of the members are unknown: {why}");
+            verdict::await_preconditions(ctx, vec![problem])
+        }
         FlagConflict::Host { message, cure } => {
-            let next = vec![cure];
-            Verdict::stop_with(
-                StopReason::GateClosed,
-                format!("{message}; the node was not started"),
-                Vec::new(),
-                next,
-            )
+            let message = format!("{message}; the node was not started");
+            Verdict::stop_with(StopReason::GateClosed, message, Vec::new(), vec![cure])
         }
     })
 }
@@ -473,7 +469,8 @@ fn ensure_restartable(
 
     let act = Act::WriteStartMode { host: host.clone(), mode: mode.clone() };
     let tries = ctx.state.timers.failures();
-    match ctx.state.ledger.last.as_ref().filter(|(last, _)| *last == act) {
+    let last_attempt = ctx.state.ledger.last.as_ref().filter(|(last, _)| *last == act);
+    match last_attempt {
         Some((_, ActResult::Failed { kind, message })) if !kind.is_transient() || tries >= verdict::TRIES => {
             return Ok(format!(
                 "; it will not start again before you write '{mode}' into {START_MODE} of its first store: \

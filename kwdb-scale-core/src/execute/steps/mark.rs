@@ -86,9 +86,10 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
         return verdict::await_preconditions(ctx, why);
     }
     // An earlier recommission without an answer could still arrive, and clear the new mark.
-    arrivals::await_arrival(ctx, Call::Recommission, nodes).unwrap_or_else(|| {
-        verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &format!("marking {names}"))
-    })
+    if let Some(waiting) = arrivals::await_arrival(ctx, Call::Recommission, nodes) {
+        return waiting;
+    }
+    verdict::attempt(ctx, Act::Mark { nodes: nodes.to_vec() }, &format!("marking {names}"))
 }
 
 /// Describes a leaving node whose address or stores differ from the plan's. Returns `None` if all match, or

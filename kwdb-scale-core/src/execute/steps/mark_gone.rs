@@ -265,9 +265,8 @@ fn await_aware_members(ctx: &mut Ctx<'_>, work: &mut Marking, nodes: &[NodeId]) 
 
     // During the wait, the polls follow the repair instead of testing the health for the mark.
     work.gate.reads_health = false;
-    if let Some((node, why)) =
-        unaware_members.iter().find_map(|(node, until)| Some((node, until.why_unknown()?)))
-    {
+    let first_unknown = unaware_members.iter().find_map(|(node, until)| Some((node, until.why_unknown()?)));
+    if let Some((node, why)) = first_unknown {
         let member = name(&ctx.state.ledger, *node);
         let dead = names(&ctx.state.ledger, nodes);
         let waiting = format!("{member} to report when it counts the stores of {dead} as dead ({why})");

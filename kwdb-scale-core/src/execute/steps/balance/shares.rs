@@ -72,7 +72,10 @@ fn describe_member_shares(ctx: &Ctx<'_>) -> Option<String> {
     let mut text = format!("time-series bytes held / led: {}", shares.join(", "));
     let even = held_by.iter().map(|(_, held)| held).sum::<f64>() / held_by.len() as f64;
     held_by.retain(|(node, _)| !ledger.joined.values().any(|new| *new == node.id));
-    held_by.retain(|(node, held)| is_noticeable_on_disk((held - even) / 100.0 * all_bytes as f64, node));
+    held_by.retain(|(node, held)| {
+        let excess_bytes = (held - even) / 100.0 * all_bytes as f64;
+        is_noticeable_on_disk(excess_bytes, node)
+    });
     if let Some((node, _)) = held_by.iter().find(|(_, held)| *held > even * FAR_ABOVE_EVEN) {
         text.push_str(&format!(
             "; {} holds far more than an even {even:.0} %: see \"Even out bytes by hand\" in docs/time-series.md",

@@ -200,9 +200,10 @@ fn score_last_round(rounds: &mut Rounds, ranges: &[RangeRow], new: &[&Node]) {
         *rounds.tries.entry(*range).or_default() += 1;
     }
 
-    let has_moved = ranges.iter().filter(|range| answered.contains(&range.range_id)).any(|range| {
+    let has_gained_replica = |range: &RangeRow| {
         rounds.before.get(&range.range_id).is_some_and(|before| replicas_on(new, range) > *before)
-    });
+    };
+    let has_moved = ranges.iter().filter(|range| answered.contains(&range.range_id)).any(has_gained_replica);
     rounds.futile = Some(if has_moved { 0 } else { rounds.futile.unwrap_or(0) + 1 });
 }
 
@@ -273,10 +274,11 @@ fn lacking_ranges_by_node(obs: &Observation, ranges: &[RangeRow], kind: RangeKin
     }
 
     let threshold = Threshold::read(obs).unwrap_or_default();
+    let ranges_by_factor = count_by_factor(ranges);
+    let targets = target_range_counts(obs, &ranges_by_factor, stores.iter().copied());
+
     let mut lacking = BTreeMap::new();
-    for ((node, count), target) in
-        stores.iter().zip(target_range_counts(obs, &count_by_factor(ranges), stores.iter().copied()))
-    {
+    for ((node, count), target) in stores.iter().zip(targets) {
         let needed = if kind == RangeKind::TimeSeries {
             target.round() as u64
         } else {

@@ -266,7 +266,8 @@ fn report_bytes(ctx: &mut Ctx<'_>, work: &mut Removal, nodes: &[NodeId], replica
     let watch = &mut work.moves.watch;
     // `of` is the highest size so far, which serves as the total. There is none if nothing has changed.
     let Some(of) = watch.record_bytes(ctx.at, left.total(), speed.round() as u64) else { return };
-    ctx.notify.push(Progress::Bytes { left: left.total(), of, eta: watch.rate_and_eta().1 });
+    let (_, eta) = watch.rate_and_eta();
+    ctx.notify.push(Progress::Bytes { left: left.total(), of, eta });
 
     let of = work.sizes.most_series(left.series);
     if of > 0 {

@@ -357,7 +357,8 @@ fn request_regrowth(ctx: &mut Ctx<'_>, errands: &mut Errands) {
     ctx.send(|sender| errands.urgent.send_due(sender, &wanted));
 
     // A new lowest number of missing replicas is progress, and postpones the timeout.
-    if ctx.obs.ranges.known().is_some() && errands.least_lacking.is_none_or(|least| lacking < least) {
+    let is_new_low = errands.least_lacking.is_none_or(|least| lacking < least);
+    if ctx.obs.ranges.known().is_some() && is_new_low {
         errands.least_lacking = Some(lacking);
         ctx.state.timers.note_progress();
     }
