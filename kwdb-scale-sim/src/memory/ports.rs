@@ -129,11 +129,13 @@ impl Clock for SimClock {
         self.world().advance_to(until);
     }
 
-    /// Gives a pending call one real second for each virtual one that is left, and then advances the virtual
-    /// time to its deadline.
+    /// Waits for the deadline of a call that has not answered, and advances the virtual time to it.
+    ///
+    /// The call may be to a port of the user's that does real I/O. A jump of the clock would always time that
+    /// out, so it gets one real second for each virtual one that is left.
     async fn await_deadline(&self, deadline: Timestamp) {
-        // A simulated call that gets no answer advances the virtual time itself, and wakes this task at
-        // each step. Stop waiting once it has reached the deadline.
+        // A silent call is a simulated one that will never answer, so it needs no real time. It advances the
+        // virtual time itself, and wakes this task at each step.
         let mut real_wait = pin!(self.wait_in_real_time(deadline));
         let real_or_virtual_deadline = poll_fn(|cx| {
             let silent_call_reached_deadline = self.has_silent_calls() && self.now() >= deadline;

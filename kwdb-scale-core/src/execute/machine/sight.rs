@@ -186,14 +186,14 @@ pub(super) fn believed<'a>(state: &State, call: &RollCall, looked: &'a Looked) -
 /// Builds the observation of a poll through the first witness, which is a member that is live for its peers
 /// and sees them live.
 ///
-/// Its other views include those of members that are no witnesses, because any of them may see a gone node
-/// live.
+/// What the other members have answered goes into `other_views`. That includes those that are no witnesses,
+/// because any of them may see a gone node live.
 pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
     let roll_call = RollCall::new(&state.members(), &looked.replies);
-    let is_believed =
+    let is_from_witness =
         |reply: &&Reply| reply.query == Query::Liveness && !is_doubted(state, &roll_call, &reply.gateway);
 
-    let mut obs = if let Some(witness) = looked.replies.iter().find(is_believed) {
+    let mut obs = if let Some(witness) = looked.replies.iter().find(is_from_witness) {
         Observation::build(&witness.gateway, &looked.replies, looked.hosts.clone())
     } else {
         // Without a witness, the members' answers become errors, so that their facts are unknown.
@@ -202,6 +202,8 @@ pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
             replies.first().map_or_else(|| Address::new("(no gateway)"), |reply| reply.gateway.clone());
         Observation::build(&first, replies, looked.hosts.clone())
     };
+
+    // These facts come from the hosts and the ports, so they need no witness.
     obs.authority.clone_from(&looked.authority);
     obs.means.clone_from(&looked.means);
     obs.owned.clone_from(&looked.owned);

@@ -278,8 +278,8 @@ pub(super) fn owner_host<'a>(ctx: &'a Ctx<'_>, node: NodeId) -> Option<&'a HostN
     ctx.looked.owned.contains(host).then_some(host)
 }
 
-/// Handles a node whose liveness has expired but whose process cannot be checked. It may only be cut off, and
-/// come back.
+/// Warns, waits, and stops at the deadline, if a node's liveness has expired but its process cannot be
+/// checked. It may only be cut off, and come back.
 fn await_proof_of_exit(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
     let name = name(&ctx.state.ledger, node);
     let (address, host) = match ctx.plan().leaving(node) {
@@ -290,6 +290,7 @@ fn await_proof_of_exit(ctx: &mut Ctx<'_>, node: NodeId) -> Verdict {
             };
             (leaving.address.to_string(), host)
         }
+        // A valid plan stops only its leaving nodes.
         None => (String::new(), String::new()),
     };
     let waiting = format!(

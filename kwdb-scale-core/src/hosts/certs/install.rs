@@ -282,19 +282,15 @@ impl<H: HostTransport + ?Sized> CertificateDirectory<'_, H> {
         self.run("commit", &[yes_or_no(drop_ca_key), yes_or_no(fresh)], None).await.map(|_| ())
     }
 
-    /// Puts the host's old certificates back, even if their replacement was interrupted. `fresh` says that it
-    /// had none, so the new ones are only removed. `made` is the topmost directory that the operation
-    /// created.
-    ///
-    /// `keep_ca_key` says that the installation left `ca.key` on the host, so the restore must remove that
-    /// too.
+    /// Puts the host's old certificates back, even if their replacement was interrupted. If it `had_none`,
+    /// the new ones are only removed. `made` is the topmost directory that the operation created.
     pub(crate) async fn restore(
         &self,
-        fresh: bool,
-        keep_ca_key: bool,
+        had_none: bool,
+        removes_ca_key: bool,
         made: Option<&str>,
     ) -> Result<(), PortError> {
-        let args = [yes_or_no(fresh), yes_or_no(keep_ca_key), made.unwrap_or_default()];
+        let args = [yes_or_no(had_none), yes_or_no(removes_ca_key), made.unwrap_or_default()];
         self.run("restore", &args, None).await.map(|_| ())
     }
 
