@@ -8,7 +8,7 @@ impl PostgresStore {
     /// Returns the database's encoding if it lacks some characters. Asks the server only once.
     async fn limited_encoding(&self) -> Result<Option<&str>, PortError> {
         let read = async || self.query_strings("SHOW server_encoding", &[]).await.map(|rows| rows.concat());
-        match self.inner.encoding.get_or_try_init(read).await?.as_str() {
+        match self.0.encoding.get_or_try_init(read).await?.as_str() {
             // SQL_ASCII stores any bytes.
             "UTF8" | "SQL_ASCII" => Ok(None),
             encoding => Ok(Some(encoding)),

@@ -84,7 +84,7 @@ struct Guard {
 impl PostgresStore {
     /// Returns the token with which this handle holds the lock.
     pub(super) fn held_token(&self) -> Result<String, PortError> {
-        let claim = locked(&self.inner.claim);
+        let claim = locked(&self.0.claim);
         if claim.label.is_none() {
             return Err(self.db().error(PortErrorKind::Denied, "only the holder of its lock may write"));
         }
@@ -105,7 +105,7 @@ impl PostgresStore {
 
         let label = self.storable(&label.replace(char::is_control, " ")).await?;
         let token = self.random_token()?;
-        let _one_attempt_at_a_time = self.inner.taking.lock().await;
+        let _one_attempt_at_a_time = self.0.taking.lock().await;
         // The server may still have the token of our previous attempt. That must not keep us out.
         let earlier_token = self.replace_token(&token)?;
 
@@ -128,7 +128,7 @@ impl PostgresStore {
             });
         }
 
-        locked(&self.inner.claim).label = Some(label);
+        locked(&self.0.claim).label = Some(label);
         self.db().set_holds_lock(true);
 
         let state = State {
@@ -156,7 +156,7 @@ impl PostgresStore {
     /// Records the random token that identifies a new attempt to take the lock, and returns that of the
     /// previous attempt.
     fn replace_token(&self, token: &str) -> Result<String, PortError> {
-        let mut claim = locked(&self.inner.claim);
+        let mut claim = locked(&self.0.claim);
         // The label is set until this process releases the lock. Refuse even if the lock was lost meanwhile,
         // because the old operation would otherwise append to its journal with the new token.
         if let Some(holder) = &claim.label {
@@ -283,7 +283,7 @@ impl Lease {
     /// Notes in this process that it no longer holds the lock. Returns `true` only the first time, when the
     /// caller must also release the lock on the server.
     fn end_claim(&self) -> bool {
-        let mut claim = locked(&self.store.inner.claim);
+        let mut claim = locked(&self.store.0.claim);
         // This process has since tried to take the lock again, with a new token.
         if claim.token != self.token {
             return false;

@@ -45,9 +45,7 @@ const NOT_POSTGRESQL: &str = "it is not a PostgreSQL server; a KWDB cluster cann
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-pub struct PostgresStore {
-    inner: Arc<Inner>,
-}
+pub struct PostgresStore(Arc<Inner>);
 
 struct Inner {
     name: String,
@@ -74,23 +72,23 @@ impl PostgresStore {
             claim: Mutex::default(),
             taking: tokio::sync::Mutex::default(),
         };
-        Self { inner: Arc::new(inner) }
+        Self(Arc::new(inner))
     }
 
     fn db(&self) -> &Database {
-        &self.inner.database
+        &self.0.database
     }
 
     /// Returns the cluster's name in the store, which statements take as `$1`.
     fn name_parameter(&self) -> (&(dyn ToSql + Sync), Type) {
-        (&self.inner.name, Type::TEXT)
+        (&self.0.name, Type::TEXT)
     }
 }
 
 impl fmt::Debug for PostgresStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PostgresStore")
-            .field("name", &self.inner.name)
+            .field("name", &self.0.name)
             .field("address", &self.db().address)
             .finish_non_exhaustive()
     }

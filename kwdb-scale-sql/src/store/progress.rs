@@ -66,7 +66,7 @@ impl SharedStore for PostgresStore {
 
     async fn describe(&self) -> Result<StoreDescription, PortError> {
         let place = self.query_strings(LOCATION, &[]).await?.concat().replace(char::is_control, " ");
-        let location = format!("{}, {place}, name \"{}\"", self.db().address, self.inner.name);
+        let location = format!("{}, {place}, name \"{}\"", self.db().address, self.0.name);
         Ok(StoreDescription { location: Some(location), warning: self.encoding_warning().await? })
     }
 }
