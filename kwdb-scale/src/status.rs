@@ -284,16 +284,16 @@ impl Cluster {
         let question = pin!(self.ask_host(observation, node.id));
         let inspection = pin!(self.inspect_host(node));
 
-        // `Left` means that the question was answered first, and `Right` that the inspection ended first.
-        match select(question, inspection).await {
-            Either::Left((clue, inspection)) if whether_process_runs(clue).is_some() => {
+        // The inspection is polled first. In a simulation it ends at once, so that no tokio timer is needed.
+        match select(inspection, question).await {
+            Either::Left((facts, question)) => (question.await, facts),
+            Either::Right((clue, inspection)) if whether_process_runs(clue).is_some() => {
                 (clue, inspection.await)
             }
-            Either::Left((Some(Clue::HostSilent), _)) => (Some(Clue::HostSilent), None),
-            Either::Left((clue, inspection)) => {
+            Either::Right((Some(Clue::HostSilent), _)) => (Some(Clue::HostSilent), None),
+            Either::Right((clue, inspection)) => {
                 (clue, timeout(HOST_DEADLINE, inspection).await.ok().flatten())
             }
-            Either::Right((facts, question)) => (question.await, facts),
         }
     }
 
