@@ -131,7 +131,7 @@ struct Resolver<'a> {
     findings: Vec<(Finding, Vec<Remedy>)>,
 }
 
-/// What to do if a named host belongs to a member that is down.
+/// The treatment of a named host that belongs to a member that is down.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum DeadMember {
     /// Count the host as a member already.
@@ -139,7 +139,7 @@ enum DeadMember {
     Refuse,
 }
 
-/// Who has the address of a joining host.
+/// The holder of the address of a joining host.
 enum Occupant<'a> {
     Free,
     Member(&'a Node),

@@ -304,7 +304,9 @@ fn null_or_negative_values_are_never_parsed_as_zero() {
     let columns = ["server_time", "present", "node_id", "store_id", "ranges_unavailable"];
     let now = "2026-11-23 13:44:29+00:00";
     let store_2_with = |ranges_unavailable: Option<&str>| {
-        let (present, node_id, store_id) = ("t", "1", "2");
+        let present = "t";
+        let node_id = "1";
+        let store_id = "2";
         let mut row = row_without_nulls(&[now, present, node_id, store_id]);
         row.push(ranges_unavailable.map(str::to_owned));
         match parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows {
@@ -352,9 +354,14 @@ fn takes_the_table_id_of_a_relational_range_from_its_start_key() {
     let columns = columns(&Query::Ranges);
     let parsed_table_id = |table_id: &str, start: &str| {
         let now = "2026-11-23 13:44:29+00:00";
-        let (present, range_id, range_type) = ("true", "7", "DEFAULT_RANGE");
-        let (database, table, index) = ("", "", "");
-        let (replicas, learners) = ("{1,2,7}", "{}");
+        let present = "true";
+        let range_id = "7";
+        let range_type = "DEFAULT_RANGE";
+        let database = "";
+        let table = "";
+        let index = "";
+        let replicas = "{1,2,7}";
+        let learners = "{}";
         let row = row_without_nulls(&[
             now, present, range_id, range_type, start, table_id, database, table, index, replicas, learners,
         ]);

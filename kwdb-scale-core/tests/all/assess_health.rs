@@ -216,7 +216,8 @@ fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
         let checks = found.into_iter().map(|f| f.check);
         Vec::from_iter(checks.filter(|check| check == "note-rebalance" || check == "drained-schedules"))
     };
-    let (with_drain, without_drain) = (true, false);
+    let with_drain = true;
+    let without_drain = false;
 
     // After a node is stopped, KWDB refuses a manual rebalance for a while.
     assert_eq!(side_effects(Finish::Stop, with_drain), ["note-rebalance"]);

@@ -148,7 +148,8 @@ fn create_table_with_constraint(world: &World, constraint: &str) {
 #[tokio::test]
 async fn zone_constraints_are_checked_against_the_remaining_members_attributes() {
     // The table needs three members that satisfy the constraint after node 4 has left.
-    let (refused, accepted) = (true, false);
+    let refused = true;
+    let accepted = false;
     for (constraint, hosts_with_ssd, is_refused) in [
         ("[+ssd]", 1..=4, accepted),
         // Only n2 and n3 would have an SSD.
@@ -178,7 +179,8 @@ async fn zone_constraints_are_checked_against_the_remaining_members_attributes()
 
 #[tokio::test]
 async fn use_raft_store_is_refused_on_a_release_without_that_flag() {
-    let (without_flag, with_flag) = ("V3.0.0", "V3.0.1");
+    let without_flag = "V3.0.0";
+    let with_flag = "V3.0.1";
     for version in [without_flag, with_flag] {
         let config = Config { version: version.into(), ..Config::default() };
         let world = World::started_with(config, StartMode::MultiReplica, 3);

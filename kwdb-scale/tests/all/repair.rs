@@ -381,7 +381,8 @@ async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
 
     // A new node learns that n3 is dead only after the dead time. That matters only for ranges with more than
     // three replicas, which take five nodes, counting the new one.
-    let (lowered, kept) = (true, false);
+    let lowered = true;
+    let kept = false;
     for (members, change, configured_dead_time, lowers) in [
         (3, replace_n3(), "30m", kept),
         (4, replace_n3(), "30m", lowered),

@@ -52,7 +52,7 @@ pub(super) fn aliases<'a>(cx: &Context<'a>) -> Vec<(&'a HostName, &'a Address, A
 }
 
 /// Returns the nodes that share a port and an IP address with `host`. If there are none, returns those that
-/// cannot be told from it because a name resolves to a loopback address.
+/// may be the same machine, because a name resolves to a loopback address.
 fn aliases_of_host<'a>(
     cx: &Context<'a>,
     config: &Configuration,

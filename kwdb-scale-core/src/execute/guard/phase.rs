@@ -45,7 +45,7 @@ pub(in crate::execute) enum LivenessProof {
     Lacks(Expirations),
 }
 
-/// What the guard learns. One poll gives several inputs, in this order. A phase ignores those that do not
+/// An input of the guard. One poll gives several inputs, in this order. A phase ignores those that do not
 /// concern it.
 pub(in crate::execute) enum Input<'a> {
     /// The ranges were counted while the marks were set.

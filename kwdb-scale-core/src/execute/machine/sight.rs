@@ -186,7 +186,7 @@ pub(super) fn believed<'a>(state: &State, call: &RollCall, looked: &'a Looked) -
 /// Builds the observation of a poll through the first witness, which is a member that is live for its peers
 /// and sees them live.
 ///
-/// What the other members have answered goes into `other_views`. That includes those that are no witnesses,
+/// The other members' answers go into `other_views`. That includes members that are not witnesses,
 /// because any of them may see a gone node live.
 pub(super) fn observation(state: &State, looked: &Looked) -> Observation {
     let roll_call = RollCall::new(&state.members(), &looked.replies);

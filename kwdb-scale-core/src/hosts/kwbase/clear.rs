@@ -171,7 +171,7 @@ mod tests {
         store
     }
 
-    /// Whether `dir` has the file that `create_store` wrote.
+    /// Returns `true` if `dir` has the file that `create_store` wrote.
     fn has_store_data(dir: &Path) -> bool {
         dir.join("kwbase.start_mode").is_file()
     }
@@ -476,7 +476,8 @@ mod tests {
         }
 
         // A failure also names what was changed before it.
-        let (change, failure) = ("one", "two");
+        let change = "one";
+        let failure = "two";
         let reply = format!("C{change}\0F{failure}\0");
         let error = read_summary(&host, &output(&reply, 1)).unwrap_err().to_string();
         assert_eq!(error, format!("host n5: {failure}: no space (before that {change})"));

@@ -249,7 +249,8 @@ fn reports_a_world_readable_ca_key() {
     scene.machine(1).authority_key = key_with_mode(Some(0o644));
     scene.assert_join_warns("ca-key-open", &["host h1: /srv/ca/ca.key (mode 644)"]);
 
-    let (readable_by_group, unknown) = (Some(0o640), None);
+    let readable_by_group = Some(0o640);
+    let unknown = None;
     for mode in [readable_by_group, unknown] {
         scene.machine(1).authority_key = key_with_mode(mode);
         let assessment = scene.assess(scale_out(&[NEW_HOST]));
@@ -759,7 +760,8 @@ fn repair_warns_to_keep_the_machine_of_the_ca_on() {
         assess_with_ca(&scene, authority, &request).verdicts().contains_key("gone-needed")
     };
 
-    let (ca_host, other_host) = (1, 2);
+    let ca_host = 1;
+    let other_host = 2;
     assert!(warns(ca_host, Certificates::Issue));
     assert!(!warns(other_host, Certificates::Issue));
     assert!(!warns(ca_host, Certificates::Present));

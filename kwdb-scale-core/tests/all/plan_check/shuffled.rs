@@ -146,7 +146,8 @@ proptest! {
 fn checker_rejects_a_stop_before_the_node_is_empty() {
     for node in [5, 6] {
         // The plan begins by marking nodes 5 and 6, and waiting until they are empty.
-        let (before_mark, before_wait) = (0, 1);
+        let before_mark = 0;
+        let before_wait = 1;
         for too_early in [before_mark, before_wait] {
             let mut world = scale_in();
             let stop = world.plan.steps.iter().position(|s| *s == Step::Stop { node: NodeId(node) }).unwrap();

@@ -44,11 +44,8 @@ impl Fleet<'_> {
     #[track_caller]
     fn try_entries(&self, command: &str, refused: &[Machine]) {
         for (entry, machine) in ENTRIES {
-            let out = self.run_until_host_answers(entry, command).exit(if refused.contains(&machine) {
-                3
-            } else {
-                0
-            });
+            let code = if refused.contains(&machine) { 3 } else { 0 };
+            let out = self.run_until_host_answers(entry, command).exit(code);
             let text = out.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
 
             assert_eq!(text.contains("that of node 2"), machine == Machine::OfNode2, "{out}");

@@ -424,7 +424,7 @@ impl World {
         Looked {
             statuses,
             nudged: look.nudges.iter().map(|n| (n.range, self.nudge(n))).collect(),
-            owned: (1..10).filter(|_| self.has_service_manager).map(host).collect(),
+            owned: if self.has_service_manager { (1..10).map(host).collect() } else { Default::default() },
             can_nudge: self.queue != Queue::Absent,
             quickest: Some(SignedDuration::from_millis(1)),
             replies: look.asks.iter().map(|(g, q)| self.reply(g, q)).collect(),

@@ -130,7 +130,7 @@ pub(in crate::execute) fn await_ends(ctx: &mut Ctx<'_>) -> Option<Verdict> {
     verdict
 }
 
-/// What is known about the end of an interrupted action.
+/// The evidence for the end of an interrupted action.
 enum ActEnd {
     Seen,
     /// It could not be checked, and the action's deadline has passed.

@@ -63,7 +63,9 @@ fn space_that_is_neither_used_nor_available_is_reserved() {
     let setup = parse_reply(&question(), &SAMPLE_REPLY.replace('|', "\0")).setup;
 
     // The sample's file system, in KiB.
-    let (size, used, available) = (1000, 10, 500);
+    let size = 1000;
+    let used = 10;
+    let available = 500;
     assert_eq!(setup.reserved_bytes.get("/data x"), Some(&((size - used - available) * 1024)));
 }
 

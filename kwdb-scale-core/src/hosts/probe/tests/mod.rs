@@ -316,7 +316,8 @@ fn mount_points_in_stores_are_found_in_every_shell() {
         let link_targets: Vec<Option<&str>> = stores.iter().map(|s| s.leads_to.as_deref()).collect();
         assert_eq!(link_targets, [None, None, Some(scratch.path("used").as_str()), None, None], "{shell:?}");
 
-        let (whole, used) = (&stores[0], &stores[1]);
+        let whole = &stores[0];
+        let used = &stores[1];
         assert!(whole.is_mounted());
         assert!(whole.mounted_below().next().is_none());
         assert!(!used.is_mounted());
