@@ -47,7 +47,8 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
         wait_until_idle(ui, &cluster).await?;
     } else {
         prepare_journal_dir(&cluster, global, journal)?;
-        running::run(ui, &cluster.suspend(&past).await?, None, None).await?;
+        let operation = cluster.suspend(&past).await?;
+        running::run(ui, global, &operation, args.journal.as_deref(), None, None).await?;
     }
 
     // Read the journal again, to report how the pause has ended.

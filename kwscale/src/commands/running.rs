@@ -62,7 +62,7 @@ pub(crate) async fn follow_undo(
     undo: &Operation,
     journal: Option<&Path>,
 ) -> Result<(), Failure> {
-    let (end, outlook) = run(ui, undo, None, None).await?;
+    let (end, outlook) = run(ui, global, undo, journal, None, None).await?;
     let End::Stopped(stopped) = &end else { return Ok(()) };
 
     let lines = NextSteps::new(global, journal, &undo.ledger().plan, &outlook).lines();
@@ -73,7 +73,9 @@ pub(crate) async fn follow_undo(
 /// its end and, after a stop, what can be done next.
 pub(crate) async fn run(
     ui: &Ui,
+    global: &Global,
     operation: &Operation,
+    journal: Option<&Path>,
     events: Option<EventsArg>,
     until: Option<Timestamp>,
 ) -> Result<(End, Outlook), Failure> {
@@ -88,7 +90,8 @@ pub(crate) async fn run(
         ui.say(describe_means(&operation.ledger().plan, means));
     }
 
-    watch_signals(*ui, operation.clone(), until.is_some())?;
+    let resume_command = command_in(global, journal, "resume");
+    watch_signals(*ui, operation.clone(), until.is_some(), resume_command)?;
     watch::show(ui, operation.events(), events).await;
 
     match operation.wait().await {
@@ -110,7 +113,7 @@ pub(super) async fn run_and_report(
     given: Option<&Path>,
     args: RunArgs,
 ) -> Result<Exit, Failure> {
-    let (end, outlook) = run(ui, &operation, args.events, args.until).await?;
+    let (end, outlook) = run(ui, global, &operation, given, args.events, args.until).await?;
     let exit = exit_of(&end);
 
     if args.events.is_some() {
@@ -141,7 +144,12 @@ pub(super) async fn run_and_report(
 ///
 /// A pause scheduled with `--until` needs this process. If the terminal closes before that time, the
 /// operation therefore pauses at once.
-fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), Failure> {
+fn watch_signals(
+    ui: Ui,
+    operation: Operation,
+    plans_pause: bool,
+    resume_command: String,
+) -> Result<(), Failure> {
     let mut signals = StopSignals::watch()?;
     tokio::spawn(async move {
         let first = signals.next().await;
@@ -163,8 +171,10 @@ fn watch_signals(ui: Ui, operation: Operation, plans_pause: bool) -> Result<(), 
         }
 
         signals.next().await;
-        if let Some(warning) = unwatched::warning_from_journal(&operation.ledger()) {
-            ui.say(format_args!("{warning}. Keep every member up, and run `kwscale resume` at once"));
+        if let Some(warning) = unwatched::warning_at_exit(&operation) {
+            ui.say(format_args!(
+                "{warning}. Keep every member up, and continue at once with {resume_command}"
+            ));
         }
         std::process::exit(i32::from(Exit::Stopped as u8));
     });

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
+use kwdb_scale::Operation;
 use kwdb_scale_core::execute::Ledger;
+use kwdb_scale_core::plan::{Plan, Step};
 use kwdb_scale_core::topology::NodeId;
 
 use super::status::ids;
@@ -42,15 +44,34 @@ pub(crate) fn warning(nodes: &[NodeId], ranges: usize, down: &[NodeId]) -> Strin
 /// example from five to three. That is dangerous without the guard. Only the journal is used, not the
 /// cluster.
 pub(crate) fn warning_from_journal(ledger: &Ledger) -> Option<String> {
-    let nodes = ledger.guarded_marks();
-    if nodes.is_empty() || !ledger.plan.drops_replicas() {
+    warning_of_possible_marks(&ledger.plan, &ledger.guarded_marks())
+}
+
+/// Returns the same warning for an operation whose process is about to exit.
+///
+/// A running operation updates its ledger only between actions, so the ledger lacks a mark that is under way.
+/// The current step shows which nodes that can be.
+pub(crate) fn warning_at_exit(operation: &Operation) -> Option<String> {
+    let ledger = operation.ledger();
+    let step_index = operation.snapshot().step.checked_sub(1);
+
+    match step_index.and_then(|index| ledger.plan.steps.get(index)) {
+        Some(Step::Mark { nodes } | Step::AwaitEmpty { nodes }) => {
+            warning_of_possible_marks(&ledger.plan, nodes)
+        }
+        _ => warning_from_journal(&ledger),
+    }
+}
+
+fn warning_of_possible_marks(plan: &Plan, nodes: &[NodeId]) -> Option<String> {
+    if nodes.is_empty() || !plan.drops_replicas() {
         return None;
     }
 
     Some(format!(
         "warning: node {} may be marked, and ranges may still be shrinking. KWDB then removes live replicas while any \
          member is down",
-        ids(&nodes)
+        ids(nodes)
     ))
 }
 

@@ -435,6 +435,11 @@ const SLOW: &[Entry] = &[
         change::scale_in_honours_leave_drained_and_redistribution,
     ),
     both("scale_in_resumes_after_ctrl_c", middle::scale_in_resumes_after_ctrl_c),
+    sim_only(
+        "second_ctrl_c_names_the_danger_and_the_resume",
+        middle::second_ctrl_c_names_the_danger_and_the_resume,
+        "it puts a slow program in the place of the simulator's",
+    ),
     both("scale_in_resumes_after_sigkill", middle::scale_in_resumes_after_sigkill),
     sim_only(
         "undo_waits_for_a_decommission_command_that_still_runs",

@@ -1,6 +1,7 @@
 //! Signals, node failures and recommissions during a scale-in.
 
 use std::fs;
+use std::path::PathBuf;
 
 use rustix::process::Signal;
 
@@ -22,6 +23,32 @@ fn start_emptying_n5(case: &Case, lab: &TestLab<'_>) -> Running {
     assert!(status.marked(5) && status.class(5) == "leaving", "node 5 is {}", status.class(5));
     assert!(status.node(5).unwrap()["replicas"].as_u64().unwrap() > 0);
     running
+}
+
+/// The files that show how far a held `kwbase node decommission` has come.
+struct HeldMark {
+    begun: PathBuf,
+    over: PathBuf,
+}
+
+/// Wraps kwbase, so that a decommission creates `begun` and waits until that file is removed.
+fn hold_marks(lab: &TestLab<'_>) -> HeldMark {
+    // Use the command line: an RPC ends with its connection, but a command outlives its caller.
+    lab.control("command-line");
+
+    let program = lab.inside("bin/kwbase");
+    let at_once = lab.inside("bin/kwbase-at-once");
+    let begun = lab.inside("mark.begun");
+    let over = lab.inside("mark.over");
+    fs::rename(&program, &at_once).unwrap();
+    let slow = format!(
+        "#!/bin/sh\n[ \"$2\" = decommission ] || exec '{kwbase}' \"$@\"\n: >'{begun}'\nwhile [ -e '{begun}' ]; do sleep 0.1; done\n'{kwbase}' \"$@\"\n: >'{over}'\n",
+        kwbase = at_once.display(),
+        begun = begun.display(),
+        over = over.display()
+    );
+    kwdb_scale_sim::programs::write_program(&program, &slow, 0o755).unwrap();
+    HeldMark { begun, over }
 }
 
 fn assert_scaled_in(lab: &TestLab<'_>) {
@@ -51,6 +78,28 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     lab.kwscale(&["resume", "--yes"]).exit(0);
     assert_scaled_in(&lab);
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
+}
+
+/// A second Ctrl-C ends the guard too, so the warning must lead to a resume on this very cluster.
+pub(crate) fn second_ctrl_c_names_the_danger_and_the_resume(case: &Case) {
+    let lab = case.lab(5, SPEED, RANGES);
+    let mark = hold_marks(&lab);
+    let plan = lab.plan(&["scale-in", "5"]);
+    let mut running = lab.start(&["apply", &plan, "--yes"]);
+    case.until("the mark is begun", 60, || mark.begun.exists());
+
+    // The first signal waits for the mark. Signals in quick succession count as one, so keep sending them.
+    case.until("kwscale exits", 30, || {
+        running.signal(Signal::INT);
+        !running.runs()
+    });
+
+    let resume = format!("kwscale resume --cluster {}", lab.cluster_file());
+    running.end(case).exit(4).says(&["node 5 may be marked", "removes live replicas", &resume]);
+
+    // The warning is true: the command outlives `kwscale`, and sets the mark.
+    fs::remove_file(&mark.begun).unwrap();
+    case.until("node 5 is marked", 60, || mark.over.exists() && lab.status().marked(5));
 }
 
 pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
@@ -142,22 +191,7 @@ pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
 /// command.
 pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case) {
     let lab = case.lab(4, SPEED, RANGES);
-    // Use the command line: an RPC ends with its connection, but a command outlives its caller.
-    lab.control("command-line");
-
-    // Wrap kwbase, so that a decommission creates `begun` and waits until that file is removed.
-    let program = lab.inside("bin/kwbase");
-    let at_once = lab.inside("bin/kwbase-at-once");
-    let begun = lab.inside("mark.begun");
-    let over = lab.inside("mark.over");
-    fs::rename(&program, &at_once).unwrap();
-    let slow = format!(
-        "#!/bin/sh\n[ \"$2\" = decommission ] || exec '{kwbase}' \"$@\"\n: >'{begun}'\nwhile [ -e '{begun}' ]; do sleep 0.1; done\n'{kwbase}' \"$@\"\n: >'{over}'\n",
-        kwbase = at_once.display(),
-        begun = begun.display(),
-        over = over.display()
-    );
-    kwdb_scale_sim::programs::write_program(&program, &slow, 0o755).unwrap();
+    let HeldMark { begun, over } = hold_marks(&lab);
 
     let plan = lab.plan(&["scale-in", "4"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
