@@ -263,7 +263,7 @@ mod tests {
             let evidence = [why, interrupted.standing(reason)].concat();
             End::Stopped(Stopped { reason, message: message.to_owned(), evidence, next: Vec::new() })
         };
-        let end = stopped(StopReason::Cancelled, "on request; nothing was undone", Vec::new());
+        let end = stopped(StopReason::Cancelled, "on request, without an undo", Vec::new());
         assert_screen("stop_on_request", |_| ending(&interrupted, &end, ALL_EVIDENCE));
 
         // Thirty lines of evidence are too many for a small terminal.

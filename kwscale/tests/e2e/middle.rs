@@ -65,9 +65,7 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     let out = running.end(case).exit(4).says(&["kwscale resume", "kwscale recommission", "marked"]);
     assert!(out.stdout.contains(&lab.cluster_file()), "the commands can be copied as they are");
     assert!(lab.status().marked(5), "the mark is left");
-    lab.kwscale(&["status"])
-        .exit(0)
-        .says(&["on request; nothing was undone", "continue with kwscale resume"]);
+    lab.kwscale(&["status"]).exit(0).says(&["on request, without an undo", "continue with kwscale resume"]);
 
     // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
     let other = lab.kwscale(&["plan", "scale-in", "4"]);

@@ -96,7 +96,7 @@ fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan
         &[
             "stopped ",
             "of 4 steps done",
-            "on request; nothing was undone",
+            "on request, without an undo",
             "kwscale resume",
             "kwscale recommission",
         ],

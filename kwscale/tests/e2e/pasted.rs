@@ -223,7 +223,7 @@ impl Operator<'_> {
         self.lab
             .kwscale(&[&["status"], journal].concat())
             .exit(0)
-            .says(&["on request; nothing was undone", "undo with"]);
+            .says(&["on request, without an undo", "undo with"]);
         self.pastes(&self.slips(&["undo"], journal), "resume --undo").says(&["undone"]);
         assert_eq!(self.lab.status().members(), members);
 

@@ -91,12 +91,12 @@ impl Transition<'_> {
             Halt::Shutdown => {
                 self.stop(Stopped::new(
                     StopReason::Shutdown,
-                    "its process is shutting down; nothing was undone",
+                    "its process is shutting down, without an undo",
                 ));
             }
             Halt::Stop => {
                 self.record(Record::CancelAsked { how: Cancel::Leave });
-                self.stop(Stopped::new(StopReason::Cancelled, "on request; nothing was undone"));
+                self.stop(Stopped::new(StopReason::Cancelled, "on request, without an undo"));
             }
         }
     }
