@@ -239,13 +239,13 @@ fn with_large_ranges(kind: RangeKind, ranges: u32, seconds: u64) -> World {
     world
 }
 
-/// Copying one range takes over 20 minutes, as with time-series ranges that are no longer split. The
-/// operation must finish, although it lasts longer than the stall timeout of 25 minutes.
+/// Copying one range takes longer than the stall timeout of 25 minutes, as with time-series ranges that are
+/// no longer split. The operation must finish anyway.
 #[tokio::test]
 #[ignore = "slow"]
 async fn long_running_copy_is_not_a_stall() {
     let ranges = 5;
-    let seconds_per_copy = 1300;
+    let seconds_per_copy = 1600;
 
     for kind in [RangeKind::Relational, RangeKind::TimeSeries] {
         let world = with_large_ranges(kind, ranges, seconds_per_copy);

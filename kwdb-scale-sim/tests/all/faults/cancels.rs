@@ -101,16 +101,16 @@ async fn replace_can_be_cancelled_or_undone_at_any_point() {
 /// Ctrl-C during an undo stops it, and a resume finishes it.
 #[tokio::test]
 async fn interrupted_undo_is_finished_by_a_resume() {
-    let scene = Scene::remove_one_of_five().await;
+    let scene = Scene::replace_with_setting_and_drain().await;
     let mut trial = scene.new_trial();
-    // The undo is requested at the operation's twelfth sleep, and Ctrl-C comes at the journal's sixth record.
-    let ask_for_undo = (Moment::Sleep(12), Cancel::Undo);
-    let interrupt_undo = (Moment::Record(6), Cancel::Leave);
+    // The undo is requested while record 12 is written, so record 13 holds the request.
+    let ask_for_undo = (Moment::Record(12), Cancel::Undo);
+    let interrupt_undo = (Moment::Record(13), Cancel::Leave);
     let journal = TestJournal::cancelling_at(&[ask_for_undo, interrupt_undo]);
 
     let end = trial.run(&journal).await.unwrap();
-    // The undo may finish before it notices the interruption.
-    assert!(matches!(end, End::Stopped(_) | End::Undone(_)), "{end:?}");
+    let End::Stopped(stopped) = end else { panic!("the undo was not interrupted: {end:?}") };
+    assert_eq!(stopped.reason, StopReason::Cancelled);
 
     let end = trial.resume(&journal).await;
     trial.assert_undone(&end, "undo, left, resumed");
