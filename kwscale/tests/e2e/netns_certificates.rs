@@ -424,7 +424,9 @@ pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case
     let mut cut = false;
     scene.kill_when(&["resume", "--yes"], "verify waits", |running| {
         let said = running.stderr();
-        if !cut && said.contains("to see that n5 (node 5) is gone") {
+        // The first of these waits is skipped if the node's liveness has expired before the resume.
+        let waits = ["to see that n5 (node 5) is gone", "n5 (node 5) to stay down"];
+        if !cut && waits.iter().any(|wait| said.contains(wait)) {
             scene.lab.lab("cut", &["n4"]);
             cut = true;
         }
