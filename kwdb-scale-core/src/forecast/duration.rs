@@ -29,7 +29,7 @@ use jiff::SignedDuration;
 
 use super::bytes::Amount;
 use super::data::{Move, Moves};
-use super::measured::{Measured, drops_replicas, sampling_time};
+use super::measured::{Measured, sampling_time};
 use crate::assess::{balances_series, may_wait_for_new_node};
 use crate::fact::Fact;
 use crate::observation::gone::{all_aware_from, time_until_dead};
@@ -164,11 +164,11 @@ pub(super) fn estimate(
         pace: possible(plan.removal_pace()),
         rate: speed_under(RECOVERY_RATE),
         bytes_per_replica: bytes_to_copy / moves.replicas().max(1.0),
-        hurry_after: hurry_after(drops_replicas(plan), measured),
+        hurry_after: hurry_after(plan.drops_replicas(), measured),
     };
     let balance_speed =
         Speed { pace: possible(plan.request.options.pace), rate: speed_under(REBALANCE_RATE), ..speed };
-    let (factor, basis) = correction_from_history(&speed, moves, drops_replicas(plan), measured)
+    let (factor, basis) = correction_from_history(&speed, moves, plan.drops_replicas(), measured)
         .unwrap_or_else(|| {
             let why = if moves.leaving > 0.0 { " (no such removal was measured here)" } else { "" };
             (1.0, format!("the servers' settings{why}"))

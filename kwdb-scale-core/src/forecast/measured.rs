@@ -161,15 +161,10 @@ impl Former {
             replicas,
             took,
             pace: plan.removal_pace(),
-            drops: drops_replicas(plan),
+            drops: plan.drops_replicas(),
             samples: sampling_time(&plan.policy) * i32::try_from(batches).ok()?,
         })
     }
-}
-
-/// Returns `true` if ranges drop replicas that the smaller cluster does not need.
-pub(super) fn drops_replicas(plan: &Plan) -> bool {
-    plan.findings.iter().any(|finding| finding.check == "factor-shrinks")
 }
 
 /// Returns the time for which samples must agree, by the servers' clocks.
