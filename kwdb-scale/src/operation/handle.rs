@@ -84,6 +84,8 @@ impl Operation {
     }
 
     /// Returns the state that the journal records: marked nodes, joined hosts and changed settings.
+    ///
+    /// It is updated between actions, so it lacks the records of an action that is under way.
     pub fn ledger(&self) -> Arc<Ledger> {
         self.0.shared.live().ledger.clone()
     }
