@@ -4,10 +4,10 @@ use kwdb_scale::{Cluster, Error, HostName};
 use kwdb_scale_core::host_facts::CONTAINER;
 use kwdb_scale_core::plan::Plan as CorePlan;
 
-use super::unfinished::Survey;
 use crate::cli::Global;
 use crate::failure::Exit;
 use crate::open::JournalPlace;
+use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;
 
 /// Lists the service and the stores that `cluster.toml` configures for each host that the plan removes with

@@ -12,12 +12,12 @@ use super::plan::{
     show_plan_summary,
 };
 use super::running::{must_be_idle, open_with_journals, run_and_report};
-use super::unfinished::Survey;
 use super::until;
 use crate::cli::{ApplyArgs, Global};
 use crate::failure::{Exit, Failure};
 use crate::open::prepare_journal_dir;
 use crate::screen::outcome::nothing_to_do;
+use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;
 use crate::when::clock;
 

@@ -20,6 +20,5 @@ mod rows;
 mod running;
 pub(crate) mod safety;
 pub(crate) mod status;
-pub(crate) mod unfinished;
 mod until;
 pub(crate) mod watch;

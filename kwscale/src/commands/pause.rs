@@ -6,13 +6,13 @@ use std::time::Duration;
 use kwdb_scale::{Cluster, Past, Why};
 use kwdb_scale_core::execute::{End, StopReason};
 
-use super::history::Record;
 use super::running;
-use super::unfinished::Survey;
 use super::until::must_be_pausable;
 use crate::cli::{Global, PauseArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{directory_of, open_with, operation_of, prepare_journal_dir};
+use crate::screen::operations::Record;
+use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;
 
 const POLL: Duration = Duration::from_millis(200);

@@ -11,12 +11,12 @@ use kwdb_scale_core::topology::{HostName, PORT};
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 
-use super::history::Record;
 use super::status::{must_have_directory, write_atomically};
 use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;
 use crate::screen::history::describe_running;
+use crate::screen::operations::Record;
 use crate::screen::suggested_commands::{self, command, commands};
 use crate::screen::suggested_options::with_options;
 use crate::screen::{self, Checked, Names, cluster_name};

@@ -11,13 +11,13 @@ use kwdb_scale_local::{FileJournal, FileLock};
 use super::afterwards::{describe_gone_machines, tidy_after_success, warn_never_start_again};
 use super::detach::{detach, leave_terminal};
 use super::running::{must_be_idle, open_with_journals, run_and_report};
-use super::unfinished::{self, Survey};
 use super::until;
 use crate::cli::{Global, ResumeArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, configured_journal_dir, directory_of, operation_of, prepare_journal_dir};
 use crate::screen::history;
 use crate::screen::suggested_commands::command;
+use crate::screen::unfinished::{self, Survey};
 use crate::terminal::Ui;
 
 /// Runs `kwscale resume`: finds the operation, checks that none is running, asks for confirmation, and then

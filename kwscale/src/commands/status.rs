@@ -12,16 +12,16 @@ use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::{HostName, NodeClass, NodeId};
 use serde_json::{Value, json};
 
-use super::history::Record;
 use super::rows;
-use super::unfinished::Survey;
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::open::{configured_journal_dir, open, open_with};
 use crate::screen::Names;
 use crate::screen::deploy_status::{DeployStatus, print_deploy_statuses};
 use crate::screen::history::describe_running;
+use crate::screen::operations::Record;
 use crate::screen::status::Report;
+use crate::screen::unfinished::Survey;
 use crate::screen::unwatched::{self, WayToFinish};
 use crate::terminal::Ui;
 

@@ -4,11 +4,11 @@ use kwdb_scale::{Cluster, Event, Events, Snapshot};
 use kwdb_scale_core::execute::Progress;
 use serde_json::json;
 
-use super::history::Record;
 use crate::cli::{EventsArg, Global, WatchArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::open_with;
 use crate::screen::history::{describe_running, short_replicas};
+use crate::screen::operations::Record;
 use crate::screen::outcome::{self, exit_of};
 use crate::screen::progress;
 use crate::terminal::Ui;

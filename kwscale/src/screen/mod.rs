@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(crate) mod hosts;
 mod names;
 pub(crate) mod next_steps;
+pub(crate) mod operations;
 pub(crate) mod outcome;
 pub(crate) mod progress;
 pub(crate) mod status;
@@ -15,6 +16,7 @@ pub(crate) mod suggested_commands;
 pub(crate) mod suggested_options;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod unfinished;
 pub(crate) mod unwatched;
 
 pub(crate) use change::{NO_LABEL, cluster_name, plan, question};

@@ -10,9 +10,9 @@ use kwdb_scale_core::ports::{Journals as _, OperationLock as _};
 use kwdb_scale_core::topology::NodeId;
 use serde_json::Value;
 
-use crate::commands::unfinished::Survey;
 use crate::open::JournalPlace;
 use crate::screen::tests::global;
+use crate::screen::unfinished::Survey;
 
 /// The event that follows after a scale-in has marked n5 as decommissioning.
 #[derive(Clone, Copy, Debug)]

@@ -6,11 +6,11 @@ use kwdb_scale::{Cluster, Damaged, Error, History, Obstacle, Outlook, Past, Why}
 use kwdb_scale_core::execute::{Cancel, End, StopReason};
 use kwdb_scale_core::observation::Observation;
 
+use super::next_steps::{NextSteps, PATIENCE};
+use super::suggested_commands::command_in;
 use crate::cli::Global;
 use crate::failure::Failure;
 use crate::open::JournalPlace;
-use crate::screen::next_steps::{NextSteps, PATIENCE};
-use crate::screen::suggested_commands::command_in;
 use crate::terminal::Ui;
 
 /// Returns the error for an unreadable journal.
