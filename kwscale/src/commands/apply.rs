@@ -5,17 +5,18 @@ use std::ffi::OsString;
 use kwdb_scale::{Cluster, Error, Plan, Review};
 use kwdb_scale_core::execute::End;
 
-use super::afterwards::{describe_gone_machines, tidy_after_success, warn_never_start_again};
 use super::detach::{detach, leave_terminal};
 use super::plan::{
     commands_after_refusal, confirm_plan, describe_displaced_operations, read_plan, review_without_rows,
     show_plan_summary,
 };
 use super::running::{must_be_idle, open_with_journals, run_and_report};
+use super::tidy::tidy_after_success;
 use super::until;
 use crate::cli::{ApplyArgs, Global};
 use crate::failure::{Exit, Failure};
 use crate::open::prepare_journal_dir;
+use crate::screen::gone_machines::{describe_gone_machines, warn_never_start_again};
 use crate::screen::outcome::nothing_to_do;
 use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;

@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 use kwdb_scale::{Cluster, Snapshot};
 use kwdb_scale_core::logout::{self, Logout};
 use rustix::process::{Pid, Signal, kill_process, setsid};
-use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
-use crate::open::{configured_journal_dir, directory_of};
-use crate::screen::suggested_commands::command_in;
+use crate::open::configured_journal_dir;
+use crate::screen::detached::report_started;
 use crate::terminal::Ui;
 
 /// The log of the background process. Each detached operation overwrites it.
@@ -153,38 +152,6 @@ fn send_sigterm(child: &Child) {
     }
 }
 
-/// Says that the operation runs in the background, where its log is, and how to watch it.
-fn report_started(
-    ui: &Ui,
-    global: &Global,
-    journal: Option<&Path>,
-    running: &Snapshot,
-    log: &Path,
-) -> Result<Exit, Failure> {
-    let watch = command_in(global, journal.and_then(directory_of), "watch");
-    if ui.json() {
-        ui.print_json(&json!({
-            "schema": "kwscale.detached/v1",
-            "operation": running,
-            "log": log.display().to_string(),
-            "next": [watch],
-        }))?;
-    } else {
-        ui.show(started_text(running, &watch, log));
-    }
-    Ok(Exit::Done)
-}
-
-fn started_text(running: &Snapshot, watch: &str, log: &Path) -> String {
-    let goal = &running.goal;
-    let pid = running.pid;
-    let log = log.display();
-    format!(
-        "{goal} has started, and continues in the background\n  follow it with {watch}\n  it runs as \
-         process {pid}, and logs to {log}"
-    )
-}
-
 /// Relays the output and the exit code of a background process that has already exited.
 fn relay_result(ui: &Ui, status: ExitStatus, log: &Path, result: &Path) -> Result<Exit, Failure> {
     let read = |path: &Path| fs::read(path).map(|text| String::from_utf8_lossy(&text).into_owned());
@@ -223,17 +190,4 @@ fn duplicate_log(file: &File) -> Result<File, Failure> {
 
 fn launch_failure(what: &str, error: &std::io::Error) -> Failure {
     Failure::other(format!("{what}: {error}; nothing was done"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::screen::tests::{a_snapshot, assert_screen, global};
-
-    #[test]
-    fn detach_message_matches_snapshots() {
-        let watch = command_in(&global(), None, "watch");
-        let log = Path::new("kwscale-journal/operation.log");
-        assert_screen("detached", |_| started_text(&a_snapshot(), &watch, log));
-    }
 }

@@ -1,6 +1,5 @@
 //! The implementations of the subcommands.
 
-mod afterwards;
 pub(crate) mod apply;
 #[cfg(feature = "bench")]
 pub(crate) mod bench;
@@ -20,5 +19,6 @@ mod rows;
 mod running;
 pub(crate) mod safety;
 pub(crate) mod status;
+mod tidy;
 mod until;
 pub(crate) mod watch;

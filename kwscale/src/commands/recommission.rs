@@ -1,12 +1,12 @@
 //! `recommission`: cancels the decommissioning of nodes.
 
-use kwdb_scale::{Cluster, Cure, Error, NodeId, NodeRef, Recommission, Recommissioned};
-use serde::Serialize;
+use kwdb_scale::{Cluster, Cure, Error, NodeRef, Recommission};
 
 use super::running;
 use crate::cli::{Global, RecommissionArgs, names_in};
 use crate::failure::{Exit, Failure};
 use crate::open::{open_with, prepare_journal_dir};
+use crate::screen::recommissioned::print_result;
 use crate::screen::suggested_commands::{command_in, plan};
 use crate::terminal::Ui;
 
@@ -47,44 +47,6 @@ pub(crate) async fn recommission(ui: &Ui, global: &Global, args: &RecommissionAr
     Ok(if result.going.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
-/// The output of `--format json`.
-#[derive(Serialize)]
-struct JsonResult<'a> {
-    schema: &'static str,
-    #[serde(flatten)]
-    result: &'a Recommissioned,
-}
-
-fn print_result(ui: &Ui, result: &Recommissioned) -> Result<(), Failure> {
-    for id in &result.not_marked {
-        ui.say(format_args!("{id} is not marked: nothing to do for it"));
-    }
-    for id in &result.going {
-        ui.say(format_args!("{id} was already told to stop, so it stays marked and leaves"));
-    }
-    if ui.json() {
-        return ui.print_json(&JsonResult { schema: "kwscale.recommission/v1", result });
-    }
-
-    let [message, result] = undo_and_result_texts(&result.undone, &result.recommissioned);
-    if let Some(message) = message {
-        ui.say(message);
-    }
-    if let Some(result) = result {
-        ui.print(result);
-    }
-    Ok(())
-}
-
-/// Returns the message about the undo and the list of recommissioned nodes, each if there is one.
-fn undo_and_result_texts(undone: &[String], recommissioned: &[NodeId]) -> [Option<String>; 2] {
-    [
-        (!undone.is_empty()).then(|| format!("the stopped operation was undone: {}", undone.join("; "))),
-        (!recommissioned.is_empty())
-            .then(|| format!("recommissioned: {}", crate::screen::status::ids(recommissioned))),
-    ]
-}
-
 /// Converts a refusal. If its last cure is another change, appends the command that plans that change.
 async fn explain_refusal(global: &Global, cluster: &Cluster, refusal: Error) -> Failure {
     let cure = refusal.cures().pop();
@@ -95,21 +57,4 @@ async fn explain_refusal(global: &Global, cluster: &Cluster, refusal: Error) -> 
         failure.message.push_str(&format!("; do that with {command}"));
     }
     failure
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::screen::tests::{ALL_RECORDS, a_ledger, assert_screen};
-
-    #[test]
-    fn recommission_output_matches_snapshots() {
-        let ledger = a_ledger("memory/journal-undone.jsonl", ALL_RECORDS);
-        let Some(kwdb_scale_core::execute::End::Undone(undone)) = &ledger.ended else {
-            panic!("{:?}", ledger.ended)
-        };
-        assert_screen("recommission", |_| {
-            undo_and_result_texts(undone, &ledger.plan.change.remove).map(Option::unwrap).join("\n")
-        });
-    }
 }

@@ -8,13 +8,14 @@ use kwdb_scale_core::execute::{Cancel, Ledger};
 use kwdb_scale_core::ports::Journal as _;
 use kwdb_scale_local::{FileJournal, FileLock};
 
-use super::afterwards::{describe_gone_machines, tidy_after_success, warn_never_start_again};
 use super::detach::{detach, leave_terminal};
 use super::running::{must_be_idle, open_with_journals, run_and_report};
+use super::tidy::tidy_after_success;
 use super::until;
 use crate::cli::{Global, ResumeArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{JournalPlace, configured_journal_dir, directory_of, operation_of, prepare_journal_dir};
+use crate::screen::gone_machines::{describe_gone_machines, warn_never_start_again};
 use crate::screen::history;
 use crate::screen::suggested_commands::command;
 use crate::screen::unfinished::{self, Survey};

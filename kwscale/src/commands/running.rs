@@ -5,8 +5,6 @@ use std::path::Path;
 use jiff::Timestamp;
 use kwdb_scale::{Cluster, Operation, Outlook, WarningKind};
 use kwdb_scale_core::execute::{End, StopReason};
-use kwdb_scale_core::plan::Plan as CorePlan;
-use kwdb_scale_core::ports::Means;
 
 use super::watch;
 use crate::cli::{EventsArg, Global, RunArgs};
@@ -15,6 +13,7 @@ use crate::open::{JournalPlace, open_with};
 use crate::screen::history;
 use crate::screen::next_steps::NextSteps;
 use crate::screen::outcome::{self, exit_of};
+use crate::screen::progress::describe_means;
 use crate::screen::suggested_commands::{command, command_in};
 use crate::screen::unwatched;
 use crate::signals::{StopSignal, StopSignals};
@@ -179,19 +178,4 @@ fn watch_signals(
         std::process::exit(i32::from(Exit::Stopped as u8));
     });
     Ok(())
-}
-
-/// Says whether the admin RPC or `kwbase` commands (the `means`) are used to mark nodes and to count their
-/// replicas. If no node leaves, says instead how new nodes are found to be ready.
-fn describe_means(plan: &CorePlan, means: &Means) -> String {
-    match means {
-        Means::AdminRpc { .. } if plan.leaving.is_empty() => {
-            format!("new nodes report their readiness through {means}")
-        }
-        Means::CommandLine { why, .. } if plan.leaving.is_empty() => {
-            format!("whether new nodes are ready is judged by SQL ({why})")
-        }
-        _ if plan.marks_dead_nodes() => format!("dead nodes are marked and counted by {means}"),
-        _ => format!("nodes are marked and counted by {means}"),
-    }
 }

@@ -2,15 +2,19 @@
 
 mod change;
 pub(crate) mod deploy_status;
+pub(crate) mod detached;
 mod disks;
 mod findings;
+pub(crate) mod gone_machines;
 pub(crate) mod history;
 pub(crate) mod hosts;
 mod names;
+pub(crate) mod new_configuration;
 pub(crate) mod next_steps;
 pub(crate) mod operations;
 pub(crate) mod outcome;
 pub(crate) mod progress;
+pub(crate) mod recommissioned;
 pub(crate) mod status;
 pub(crate) mod suggested_commands;
 pub(crate) mod suggested_options;

@@ -6,6 +6,8 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kwdb_scale::{Event, EventFilter, Events};
 use kwdb_scale_core::execute::{Act, Progress};
 use kwdb_scale_core::installation::InstallAction;
+use kwdb_scale_core::plan::Plan as CorePlan;
+use kwdb_scale_core::ports::Means;
 
 use crate::terminal::Ui;
 use crate::terminal::text::{cut, safe, width, wrap};
@@ -14,6 +16,21 @@ use crate::terminal::text::{cut, safe, width, wrap};
 const CAPTION_COLUMNS: usize = 60;
 /// Columns that the spinner and the space after it take.
 const SPINNER_COLUMNS: usize = 2;
+
+/// Says whether the admin RPC or `kwbase` commands (the `means`) are used to mark nodes and to count their
+/// replicas. If no node leaves, says instead how new nodes are found to be ready.
+pub(crate) fn describe_means(plan: &CorePlan, means: &Means) -> String {
+    match means {
+        Means::AdminRpc { .. } if plan.leaving.is_empty() => {
+            format!("new nodes report their readiness through {means}")
+        }
+        Means::CommandLine { why, .. } if plan.leaving.is_empty() => {
+            format!("whether new nodes are ready is judged by SQL ({why})")
+        }
+        _ if plan.marks_dead_nodes() => format!("dead nodes are marked and counted by {means}"),
+        _ => format!("nodes are marked and counted by {means}"),
+    }
+}
 
 /// Shows events until the stream ends.
 pub(crate) async fn follow(ui: Ui, mut events: Events) {

@@ -1,0 +1,57 @@
+//! The result of `--detach`: where the operation runs, and how to follow it.
+
+use std::path::Path;
+
+use kwdb_scale::Snapshot;
+use serde_json::json;
+
+use super::suggested_commands::command_in;
+use crate::cli::Global;
+use crate::failure::{Exit, Failure};
+use crate::open::directory_of;
+use crate::terminal::Ui;
+
+/// Says that the operation runs in the background, where its log is, and how to watch it.
+pub(crate) fn report_started(
+    ui: &Ui,
+    global: &Global,
+    journal: Option<&Path>,
+    running: &Snapshot,
+    log: &Path,
+) -> Result<Exit, Failure> {
+    let watch = command_in(global, journal.and_then(directory_of), "watch");
+    if ui.json() {
+        ui.print_json(&json!({
+            "schema": "kwscale.detached/v1",
+            "operation": running,
+            "log": log.display().to_string(),
+            "next": [watch],
+        }))?;
+    } else {
+        ui.show(started_text(running, &watch, log));
+    }
+    Ok(Exit::Done)
+}
+
+fn started_text(running: &Snapshot, watch: &str, log: &Path) -> String {
+    let goal = &running.goal;
+    let pid = running.pid;
+    let log = log.display();
+    format!(
+        "{goal} has started, and continues in the background\n  follow it with {watch}\n  it runs as \
+         process {pid}, and logs to {log}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::screen::tests::{a_snapshot, assert_screen, global};
+
+    #[test]
+    fn detach_message_matches_snapshots() {
+        let watch = command_in(&global(), None, "watch");
+        let log = Path::new("kwscale-journal/operation.log");
+        assert_screen("detached", |_| started_text(&a_snapshot(), &watch, log));
+    }
+}

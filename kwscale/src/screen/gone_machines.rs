@@ -1,0 +1,43 @@
+//! The warning about machines that were removed with `--gone`, and must never start again.
+
+use kwdb_scale::{Cluster, HostName};
+use kwdb_scale_core::host_facts::CONTAINER;
+use kwdb_scale_core::plan::Plan as CorePlan;
+
+use crate::failure::Exit;
+use crate::terminal::Ui;
+
+/// Lists the service and the stores that `cluster.toml` configures for each host that the plan removes with
+/// `--gone`.
+pub(crate) fn describe_gone_machines(cluster: &Cluster, plan: &CorePlan) -> Vec<String> {
+    let hosts = plan.gone().into_iter().filter_map(|node| plan.leaving(node)?.host.clone());
+    hosts.filter_map(|name| describe_services_and_stores(cluster, &name)).collect()
+}
+
+/// Names the service, the container and the stores of a host's node. Returns `None` for an unknown host.
+fn describe_services_and_stores(cluster: &Cluster, name: &HostName) -> Option<String> {
+    let host = cluster.hosts().iter().find(|host| host.name == *name)?;
+    let uses_deploy_script =
+        cluster.deploy_script().is_some_and(|(_, hosts)| hosts.iter().any(|host| host.name == *name));
+
+    let mut what = match &host.owner {
+        _ if uses_deploy_script => vec!["unit kaiwudb".to_owned()],
+        owner if owner.is_service() => vec![owner.to_string()],
+        _ => Vec::new(),
+    };
+    // Docker restarts the installer's container without its unit.
+    if host.has_program_in_image() {
+        what.push(format!("container {CONTAINER}"));
+    }
+    what.extend(host.stores.iter().map(|store| format!("store {}", store.path)));
+    Some(format!("host {name}: {}", what.join(", ")))
+}
+
+/// After a successful removal with `--gone`, names the services and stores that must never be started again.
+pub(crate) fn warn_never_start_again(ui: &Ui, exit: Exit, machines: &[String]) {
+    if exit == Exit::Done {
+        for line in machines {
+            ui.say(format_args!("never start again: {line}"));
+        }
+    }
+}
