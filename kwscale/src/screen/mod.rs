@@ -1,5 +1,7 @@
 //! What `kwscale` prints. Each file is named by what it shows, and [`crate::terminal`] writes the text.
 
+#[cfg(feature = "bench")]
+pub(crate) mod bench;
 mod change;
 pub(crate) mod deploy_status;
 pub(crate) mod detached;

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kwdb_scale_sim::lab::{Lab, LabError};
-use serde::Serialize;
 use tokio::time::sleep;
 
 use super::LONGEST;
 use super::series::Sensors;
 use super::session::Session;
 use crate::failure::Failure;
+use crate::screen::bench::Percentiles;
 
 /// The size of a row. Its text repeats, so that the stores stay small.
 const ROW_BYTES: u64 = 8192;
@@ -94,19 +94,6 @@ type Sample = (Instant, Duration);
 pub(super) struct Latencies {
     writes: Vec<Sample>,
     reads: Vec<Sample>,
-}
-
-/// The 99th percentiles of the client's latency, and its slowest statements. They are not measured on a
-/// secure cluster.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Percentiles {
-    /// Of reads and writes together.
-    client_p99_ms: Option<f64>,
-    pub read_p99_ms: Option<f64>,
-    pub write_p99_ms: Option<f64>,
-    /// Unlike a percentile, these two can be compared between runs of different lengths.
-    pub longest_ms: Option<f64>,
-    pub over_a_second: Option<usize>,
 }
 
 impl Latencies {

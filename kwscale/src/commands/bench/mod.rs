@@ -23,7 +23,6 @@ use crate::failure::{Exit, Failure};
 use crate::lab;
 use crate::signals::StopSignals;
 use crate::terminal::Ui;
-use load::Percentiles;
 use rig::Rig;
 
 /// Number of hosts of a scale-in or a scale-out. The last one leaves or joins.
@@ -124,38 +123,4 @@ async fn compare<W: Clone>(
     };
     let (baseline, with_kwscale) = runs.iter().cloned().unzip();
     Ok((median(baseline), median(with_kwscale), runs))
-}
-
-fn seconds(value: Option<f64>) -> String {
-    value.map_or("-".to_owned(), |s| format!("{s:.1} s"))
-}
-
-fn ratio(ours: Option<f64>, theirs: Option<f64>) -> String {
-    match (ours, theirs) {
-        (Some(a), Some(b)) if b > 0.0 => format!("{:.3}", a / b),
-        _ => "-".to_owned(),
-    }
-}
-
-/// Compares a client's latencies under the documented commands (`theirs`) and under kwscale (`ours`).
-fn latencies(theirs: Percentiles, ours: Percentiles) -> String {
-    let count = |count: Option<usize>| count.map_or_else(|| "-".to_owned(), |count| count.to_string());
-    format!(
-        "99th percentile of a client's reads: {} with the documented commands, {} with kwscale\n\
-         99th percentile of its writes: {} with the documented commands, {} with kwscale\n\
-         its longest statement: {} with the documented commands, {} with kwscale\n\
-         its statements over a second: {} with the documented commands, {} with kwscale",
-        milliseconds(theirs.read_p99_ms),
-        milliseconds(ours.read_p99_ms),
-        milliseconds(theirs.write_p99_ms),
-        milliseconds(ours.write_p99_ms),
-        milliseconds(theirs.longest_ms),
-        milliseconds(ours.longest_ms),
-        count(theirs.over_a_second),
-        count(ours.over_a_second),
-    )
-}
-
-fn milliseconds(value: Option<f64>) -> String {
-    value.map_or("-".to_owned(), |ms| format!("{ms:.0} ms"))
 }

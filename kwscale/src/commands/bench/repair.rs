@@ -6,14 +6,13 @@ use kwdb_scale::Change;
 use kwdb_scale_core::rows::{MoveRow, Query, RangeRow, Rows};
 use kwdb_scale_core::topology::StoreId;
 use kwdb_scale_sim::lab::Lab;
-use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use super::load::Percentiles;
 use super::rig::Rig;
-use super::{POLL, compare, latencies, ratio, seconds};
+use super::{POLL, compare};
 use crate::commands::lab::blocking;
 use crate::failure::Failure;
+use crate::screen::bench::repair::{Measurement, Report};
 use crate::terminal::Ui;
 
 /// The time for which the members run before the death, so that all have heard of every store.
@@ -24,46 +23,6 @@ const DEAD_FOR: Duration = Duration::from_secs(150);
 const LONGEST_BASELINE: Duration = Duration::from_secs(15 * 60);
 /// A range with fewer live replicas is at risk.
 const SAFE_REPLICAS: usize = 3;
-
-/// The measurements of one repair. Times are in seconds since its start.
-#[derive(Clone, Debug, Serialize)]
-struct Measurement {
-    /// The time from which every range had three live replicas. `None` if the commands were given up before.
-    at_risk_s: Option<f64>,
-    /// When the commands ended, or were given up.
-    whole_s: f64,
-    /// Number of leases that the node held when it died.
-    leases: usize,
-    /// A client's latency during the time at risk.
-    #[serde(flatten)]
-    latency: Percentiles,
-}
-
-impl Measurement {
-    /// Returns the time at risk, or its lower bound.
-    fn least_at_risk_s(&self) -> f64 {
-        self.at_risk_s.unwrap_or(self.whole_s)
-    }
-
-    fn table_row(&self, name: &str) -> String {
-        let over = if self.at_risk_s.is_none() { "over " } else { "" };
-        let at_risk = format!("{over}{}", seconds(Some(self.least_at_risk_s())));
-        format!("{name:<24}{at_risk:>14}{:>14}{:>14}", seconds(Some(self.whole_s)), self.leases)
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct Report {
-    schema: &'static str,
-    members: usize,
-    ranges: usize,
-    documented: Measurement,
-    kwscale: Measurement,
-    /// Ratio of the times at risk. It is an upper bound if the documented commands were given up.
-    ratio: Option<f64>,
-    /// The documented commands and kwscale in each run.
-    runs: Vec<(Measurement, Measurement)>,
-}
 
 /// Compares how long ranges lack a replica when KWDB's documented commands replace a dead node, and when
 /// kwscale does. Prints the report.
@@ -85,26 +44,8 @@ pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     if ui.json() {
         return ui.print_json(&report);
     }
-    ui.print(report.text(rig));
+    ui.print(report.text(&rig.our_name()));
     Ok(())
-}
-
-impl Report {
-    fn text(&self, rig: &Rig<'_>) -> String {
-        let lines = [
-            format!("{} ranges, one of {} nodes is replaced\n", self.ranges, self.members),
-            format!("{:<24}{:>14}{:>14}{:>14}", "", "at risk", "commands", "lost leases"),
-            self.documented.table_row("documented commands"),
-            self.kwscale.table_row(&rig.our_name()),
-            format!(
-                "{:<24}{:>14}\n",
-                "ratio",
-                ratio(self.kwscale.at_risk_s, Some(self.documented.least_at_risk_s()))
-            ),
-            latencies(self.documented.latency, self.kwscale.latency),
-        ];
-        lines.join("\n") + "\n"
-    }
 }
 
 /// Runs the steps of KWDB's manual: `start --join` and `node decommission`.

@@ -2,59 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use kwdb_scale::{Change, Forecast};
+use kwdb_scale::Change;
 use kwdb_scale_core::rows::RangeRow;
-use kwdb_scale_core::words::size;
-use serde::Serialize;
 
-use super::load::Percentiles;
 use super::program::Finished;
 use super::rig::Rig;
-use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
+use super::{HOSTS, POLL, compare};
 use crate::failure::Failure;
+use crate::screen::bench::scale_in::{Measurement, Report};
 use crate::terminal::Ui;
 
 /// Once at most this many replicas are left, the ranges are polled at `FAST_POLL`.
 const FEW_REPLICAS: u64 = 32;
 const FAST_POLL: Duration = Duration::from_millis(200);
-
-/// The measurements of one scale-in. Times are in seconds since its start.
-#[derive(Clone, Debug, Serialize)]
-struct Measurement {
-    /// When the count of replicas on the leaving node was first seen to be zero.
-    empty_s: Option<f64>,
-    /// When kwscale first reported zero replicas, before confirming it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    noticed_s: Option<f64>,
-    /// When `node decommission` returned or, for kwscale, when `apply` ended.
-    told_s: f64,
-    /// When all commands had ended, including the one that stops the node.
-    whole_s: f64,
-    /// The fewest replicas that any range had.
-    fewest_replicas: Option<usize>,
-    /// Replicas on the leaving node at the beginning.
-    replicas: Option<u64>,
-    /// A client's latency until the node was empty.
-    #[serde(flatten)]
-    latency: Percentiles,
-    /// The plan's forecast.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    forecast: Option<Forecast>,
-}
-
-#[derive(Debug, Serialize)]
-struct Report {
-    schema: &'static str,
-    ranges: usize,
-    documented: Measurement,
-    kwscale: Measurement,
-    /// kwscale's total time divided by that of the documented commands.
-    ratio: f64,
-    /// The uncompressed bytes on the leaving node.
-    bytes: Option<u64>,
-    /// The documented commands and kwscale in each run.
-    runs: Vec<(Measurement, Measurement)>,
-}
 
 /// Compares a scale-in by KWDB's documented commands with one by kwscale, and prints the report.
 pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
@@ -75,52 +35,8 @@ pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     if ui.json() {
         return ui.print_json(&report);
     }
-    ui.print(report.text(rig));
+    ui.print(report.text(&rig.our_name()));
     Ok(())
-}
-
-impl Report {
-    /// Formats the table of both methods. Its times say when the node was empty, when kwscale noticed that,
-    /// when the command returned and so told the user, and when the node was stopped.
-    fn text(&self, rig: &Rig<'_>) -> String {
-        let line = |name: &str, way: &Measurement| {
-            format!(
-                "{name:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n",
-                seconds(way.empty_s),
-                seconds(way.noticed_s),
-                seconds(Some(way.told_s)),
-                seconds(Some(way.whole_s)),
-                way.fewest_replicas.map_or("-".to_owned(), |n| n.to_string()),
-            )
-        };
-        let replicas = self.documented.replicas.map_or("unknown".to_owned(), |n| n.to_string());
-        let kwscale = &self.kwscale;
-        let documented = &self.documented;
-        format!(
-            "{} ranges, {replicas} replicas on the leaving node, 4 nodes to 3\n\n{:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n{}{}{:<24}{:>12}{:>12}{:>12}{:>12}\n",
-            self.ranges,
-            "",
-            "empty",
-            "noticed",
-            "told",
-            "stopped",
-            "fewest replicas",
-            line("documented commands", documented),
-            line(&rig.our_name(), kwscale),
-            "ratio",
-            ratio(kwscale.empty_s, documented.empty_s),
-            "",
-            ratio(Some(kwscale.told_s), Some(documented.told_s)),
-            ratio(Some(kwscale.whole_s), Some(documented.whole_s)),
-        ) + &self.details()
-    }
-
-    fn details(&self) -> String {
-        let latencies = latencies(self.documented.latency, self.kwscale.latency);
-        let bytes = self.bytes.map_or("an unknown amount".to_owned(), size);
-        let forecast = self.kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default();
-        format!("\n{latencies}\nthe node held {bytes}, uncompressed; the plan said:\n{forecast}")
-    }
 }
 
 /// Runs `work`, and counts the replicas on the leaving node meanwhile.

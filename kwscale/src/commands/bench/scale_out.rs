@@ -3,53 +3,20 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use kwdb_scale::{Change, Forecast};
+use kwdb_scale::Change;
 use kwdb_scale_core::policy::REBALANCE_RATE;
 use kwdb_scale_core::rows::RangeRow;
 use kwdb_scale_core::topology::StoreId;
-use kwdb_scale_core::words::{parse_size, size};
-use serde::Serialize;
+use kwdb_scale_core::words::parse_size;
 
-use super::load::Percentiles;
 use super::rig::{Rig, settle};
-use super::{HOSTS, POLL, compare, latencies, ratio, seconds};
+use super::{HOSTS, POLL, compare};
 use crate::failure::Failure;
+use crate::screen::bench::scale_out::{Measurement, Report};
 use crate::terminal::Ui;
 
 /// The data counts as spread when the new node has this fraction of its even share of the replicas.
 const SPREAD: f64 = 0.9;
-
-/// The measurements of one scale-out. Times are in seconds since its start.
-#[derive(Clone, Debug, Serialize)]
-struct Measurement {
-    /// When the new node had 90 % of its share of the replicas. `None` if the moves ended before that.
-    spread_s: Option<f64>,
-    /// When the command ended. `kwbase start` does not wait for any data.
-    whole_s: f64,
-    /// Number of replicas that were added to any store before the cluster settled.
-    moves: usize,
-    /// The uncompressed bytes on the new node at that time.
-    bytes: Option<u64>,
-    /// The time that those bytes take at the rate limit for balancing. Time-series data has none.
-    limit_s: Option<f64>,
-    /// A client's latency until the data was spread.
-    #[serde(flatten)]
-    latency: Percentiles,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    forecast: Option<Forecast>,
-}
-
-#[derive(Debug, Serialize)]
-struct Report {
-    schema: &'static str,
-    ranges: usize,
-    documented: Measurement,
-    kwscale: Measurement,
-    /// Ratio of the times until the data was spread.
-    ratio: Option<f64>,
-    /// The documented command and kwscale in each run.
-    runs: Vec<(Measurement, Measurement)>,
-}
 
 /// Compares how soon a new node has its share of the replicas after KWDB's documented command, and with
 /// kwscale. Prints the report.
@@ -69,49 +36,8 @@ pub(super) async fn measure(ui: &Ui, rig: &Rig<'_>) -> Result<(), Failure> {
     if ui.json() {
         return ui.print_json(&report);
     }
-    ui.print(report.text(rig));
+    ui.print(report.text(&rig.our_name()));
     Ok(())
-}
-
-impl Report {
-    /// Formats the table of both methods. "limit" is the time that the new node's bytes take at the rate
-    /// limit.
-    fn text(&self, rig: &Rig<'_>) -> String {
-        let line = |name: &str, cells: [String; 5]| {
-            let cells = cells.map(|cell| format!("{cell:>12}")).concat();
-            format!("{name:<24}{}\n", cells.trim_end())
-        };
-        let cells = |way: &Measurement| {
-            let bytes = way.bytes.map_or("-".to_owned(), size);
-            [
-                seconds(way.spread_s),
-                way.moves.to_string(),
-                bytes,
-                seconds(way.limit_s),
-                seconds(Some(way.whole_s)),
-            ]
-        };
-        let kwscale = &self.kwscale;
-        let documented = &self.documented;
-        let moves = ratio(Some(kwscale.moves as f64), Some(documented.moves as f64));
-        let ratios = [
-            ratio(kwscale.spread_s, documented.spread_s),
-            moves,
-            String::new(),
-            String::new(),
-            String::new(),
-        ];
-        format!(
-            "{} ranges, 3 nodes to 4\n\n{}{}{}{}\n{}\nthe plan said:\n{}",
-            self.ranges,
-            line("", ["90 % spread", "moves", "on the node", "limit", "command"].map(str::to_owned)),
-            line("documented command", cells(documented)),
-            line(&rig.our_name(), cells(kwscale)),
-            line("ratio", ratios),
-            latencies(documented.latency, kwscale.latency),
-            kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default(),
-        )
-    }
 }
 
 /// Runs the scale-out `work`, and measures how soon the new node has its share of the replicas, how many
