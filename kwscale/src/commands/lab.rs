@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kwdb_scale_sim::lab::{Hosts, Lab, LabError, LabHost, LabOptions, Login, NetnsOptions};
-use serde_json::json;
+use kwdb_scale_sim::lab::{Hosts, Lab, LabError, LabOptions, Login, NetnsOptions};
 
 use crate::cli::{HostsArg, LabAdd, LabCommand, LabNode, LabRun, LoginArg, MethodArg, UpArgs};
 use crate::failure::{Exit, Failure};
 use crate::lab;
+use crate::screen::lab::{print_added, print_hosts, print_started, report_done, suggest_first_commands};
 use crate::signals::StopSignals;
 use crate::terminal::Ui;
-use crate::terminal::text::quoted;
 
 impl From<LabError> for Failure {
     fn from(error: LabError) -> Self {
@@ -93,19 +92,7 @@ async fn up(ui: &Ui, args: &UpArgs) -> Result<Exit, Failure> {
         let _ = tokio::time::timeout(Duration::from_secs(10), await_measured_disks(&file)).await;
     }
 
-    if ui.json() {
-        let hosts = info.hosts.iter().map(|host| json!({"name": host.name, "address": host.address}));
-        ui.print_json(&json!({
-            "schema": "kwscale.lab/v1",
-            "dir": info.dir,
-            "cluster": file,
-            "kwbase": info.kwbase,
-            "real": info.real,
-            "hosts": hosts.collect::<Vec<_>>(),
-        }))?;
-    } else {
-        ui.print(file.display());
-    }
+    print_started(ui, info, &file)?;
     suggest_first_commands(ui, args, &file, info.hosts.len());
     Ok(Exit::Done)
 }
@@ -189,33 +176,6 @@ fn lab_options(args: &UpArgs) -> Result<LabOptions, Failure> {
     })
 }
 
-/// Prints commands to try on a new lab, whose configuration is in `file`.
-fn suggest_first_commands(ui: &Ui, args: &UpArgs, file: &Path, nodes: usize) {
-    let dir = quoted(&args.dir);
-    let next = nodes + 1;
-    // A single-replica cluster is never scaled in.
-    let scale_in = if args.single_replica {
-        String::new()
-    } else {
-        format!("\n  kwscale plan scale-in {nodes} -o in.json\n  kwscale apply in.json")
-    };
-    // `deploy.sh` issues the new node's certificates itself, so it needs the CA key from the archive.
-    let archive =
-        if args.method == MethodArg::DeploySh && args.secure { " --certificates archive" } else { "" };
-
-    ui.say(format_args!(
-        "{} nodes are up. Try:\n  \
-         export KWSCALE_CLUSTER={}\n  \
-         kwscale status\n  \
-         kwscale lab add --dir {dir}\n  \
-         kwscale plan scale-out n{next}{archive} -o out.json\n  \
-         kwscale apply out.json{scale_in}\n  \
-         kwscale lab down --dir {dir}",
-        nodes,
-        quoted(file)
-    ));
-}
-
 /// Starts a lab. On a signal, stops whatever has been started.
 pub(super) async fn make(
     options: LabOptions,
@@ -250,14 +210,7 @@ async fn add(ui: &Ui, args: &LabAdd) -> Result<Exit, Failure> {
     let host =
         blocking(move || if certs { lab::add(&mut lab) } else { lab::add_without_certs(&mut lab) }).await?;
 
-    if ui.json() {
-        ui.print_json(
-            &json!({"schema": "kwscale.lab/v1", "host": {"name": host.name, "address": host.address}}),
-        )?;
-    } else {
-        ui.print(&host.name);
-    }
-    ui.say(format_args!("host {} at {} is configured; no node was started", host.name, host.address));
+    print_added(ui, &host)?;
     Ok(Exit::Done)
 }
 
@@ -291,36 +244,7 @@ fn status(ui: &Ui, dir: &Path) -> Result<Exit, Failure> {
         hosts.push((host, lab.runs(host.name.as_str())?));
     }
 
-    if ui.json() {
-        let host_json = |(host, runs): &(&LabHost, bool)| {
-            json!({
-                "name": host.name,
-                "address": host.address,
-                "http_address": host.http_address,
-                "namespace": info.net.as_ref().map(|net| net.namespace(host.name.as_str())),
-                "runs": runs,
-            })
-        };
-        ui.print_json(&json!({
-            "schema": "kwscale.lab/v1",
-            "dir": info.dir,
-            "cluster": lab::cluster_file(info),
-            "real": info.real,
-            "hosts": hosts.iter().map(host_json).collect::<Vec<_>>(),
-        }))?;
-        return Ok(Exit::Done);
-    }
-
-    for (host, runs) in hosts {
-        let runs = if runs { "runs" } else { "no node" };
-        let namespace = info.net.as_ref().map(|net| format!("  {}", net.namespace(host.name.as_str())));
-        ui.print(format_args!(
-            "{:<5} {:<22} {runs:<8}{}",
-            host.name,
-            host.address,
-            namespace.unwrap_or_default()
-        ));
-    }
+    print_hosts(ui, info, &hosts)?;
     Ok(Exit::Done)
 }
 
@@ -368,14 +292,4 @@ async fn act_on_host(
     let name = args.name.clone();
     blocking(move || what(&lab, &name)).await?;
     report_done(ui, &args.name, how)
-}
-
-/// Reports a success, such as `n2 killed`. In JSON, `how` is the key and `what` is its value.
-fn report_done(ui: &Ui, what: &str, how: &str) -> Result<Exit, Failure> {
-    if ui.json() {
-        ui.print_json(&json!({"schema": "kwscale.lab/v1", how: what}))?;
-    } else {
-        ui.say(format_args!("{what} {}", how.replace('_', " ")));
-    }
-    Ok(Exit::Done)
 }

@@ -10,6 +10,8 @@ mod findings;
 pub(crate) mod gone_machines;
 pub(crate) mod history;
 pub(crate) mod hosts;
+#[cfg(feature = "lab")]
+pub(crate) mod lab;
 mod names;
 pub(crate) mod new_configuration;
 pub(crate) mod next_steps;
