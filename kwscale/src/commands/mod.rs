@@ -7,7 +7,6 @@ mod detach;
 pub(crate) mod exec;
 pub(crate) mod history;
 pub(crate) mod hosts;
-mod hosts_file;
 pub(crate) mod init;
 #[cfg(feature = "lab")]
 pub(crate) mod lab;

@@ -6,6 +6,7 @@ mod change;
 pub(crate) mod deploy_status;
 pub(crate) mod detached;
 mod disks;
+pub(crate) mod exec_output;
 mod findings;
 pub(crate) mod gone_machines;
 pub(crate) mod history;

@@ -1,0 +1,273 @@
+//! The output of `exec`: what a command has printed on a host, and why it has failed.
+
+use std::time::Duration;
+
+use kwdb_scale_core::ports::{CommandOutput, PortError, PortErrorKind};
+use kwdb_scale_core::topology::HostName;
+use kwdb_scale_ssh::SshFault;
+use serde_json::json;
+
+use crate::failure::Exit;
+use crate::terminal::Ui;
+
+/// Limit for each of a command's standard output and standard error, per host. The output of all hosts may be
+/// in memory at once.
+pub(crate) const OUTPUT_MIB: usize = 4;
+
+/// The result of one round on one host.
+pub(crate) struct Outcome {
+    pub(crate) host: HostName,
+    pub(crate) result: Result<Option<CommandOutput>, PortError>,
+    pub(crate) took: Duration,
+}
+
+impl Outcome {
+    /// Returns the exit code: 1 if the command failed or its output was truncated, 2 if the local key is
+    /// missing or unusable, and 3 if connecting or logging in failed.
+    pub(crate) fn exit(&self) -> Exit {
+        use PortErrorKind as Kind;
+        match &self.result {
+            Ok(Some(output)) if exceeded_output_limit(output) => Exit::Failed,
+            // A successful `--put` has no output.
+            Ok(output) if output.as_ref().is_none_or(|o| o.end.success()) => Exit::Done,
+            Ok(_) => Exit::Failed,
+            Err(e) => match e.kind() {
+                Kind::Unreachable | Kind::Authentication | Kind::ConnectionLost | Kind::Unsupported => {
+                    Exit::Refused
+                }
+                Kind::Config => Exit::Usage,
+                _ => Exit::Failed,
+            },
+        }
+    }
+
+    /// Returns `true` if further rounds would fail in the same way.
+    pub(crate) fn ends_rounds(&self) -> bool {
+        matches!(self.exit(), Exit::Refused | Exit::Usage)
+    }
+
+    /// Returns `true` if the command printed anything.
+    fn printed(&self) -> bool {
+        matches!(&self.result, Ok(Some(output)) if !output.stdout.is_empty() || !output.stderr.is_empty())
+    }
+
+    /// Returns one line with the error and its remedy, or `None` after a success. `above` is `true` if the
+    /// command's output is printed above that line.
+    fn failure(&self, above: bool) -> Option<String> {
+        use PortErrorKind as Kind;
+        let (why, cure) = match &self.result {
+            Ok(Some(output)) if !output.end.success() => {
+                let why = output.end.to_string();
+                if !above {
+                    return Some(escape_controls(&why));
+                }
+                (why, "read what it printed above")
+            }
+            Ok(Some(output)) if exceeded_output_limit(output) => (
+                format!("its output was cut at {OUTPUT_MIB} MiB"),
+                "reduce its output, or redirect it to a file on the host",
+            ),
+            Ok(_) => return None,
+            Err(e) => {
+                let why = e.chain();
+                let cure = match e.kind() {
+                    Kind::Unreachable => "check that the host is up and that its SSH server listens there",
+                    Kind::Config if SshFault::of(e) == Some(SshFault::Passphrase) => {
+                        "set KWSCALE_KEY_PASSPHRASE for an encrypted key given with --key; otherwise add the \
+                         key to an agent"
+                    }
+                    // These errors already include their remedy.
+                    Kind::Authentication | Kind::Config | Kind::Unsupported => {
+                        return Some(escape_controls(&why));
+                    }
+                    Kind::ConnectionLost => "it may have completed: check the host before trying again",
+                    Kind::Deadline => "give a longer --deadline, or a command that terminates",
+                    Kind::NotFound => "create or install it there, or name another",
+                    Kind::Denied => "grant that user permission on the host, or use another user",
+                    _ => "fix the reported problem",
+                };
+                (why, cure)
+            }
+        };
+        Some(escape_controls(&format!("{why}; cure: {cure}")))
+    }
+
+    /// Prints the output and the error, with the host's name on every line.
+    pub(crate) fn print(&self, ui: &Ui) {
+        let host = &self.host;
+        let prefixed = |text: &str| {
+            let lines =
+                text.split_terminator('\n').map(|line| format!("{host}: {}\n", escape_controls(line)));
+            lines.collect::<String>()
+        };
+        if let Ok(Some(output)) = &self.result {
+            if !output.stdout.is_empty() {
+                ui.print(prefixed(&output.stdout));
+            }
+            if !output.stderr.is_empty() {
+                ui.say(prefixed(&output.stderr).trim_end_matches('\n'));
+            }
+            if exceeded_output_limit(output) && !output.end.success() {
+                ui.say(format_args!("{host}: its output was cut at {OUTPUT_MIB} MiB"));
+            } else if output.truncated && !exceeded_output_limit(output) {
+                ui.say(format_args!(
+                    "{host}: the command ended, but something that it started holds its output open: what that prints is not shown"
+                ));
+            }
+        }
+        if let Some(failure) = self.failure(self.printed()) {
+            ui.say(format_args!("kwscale: {host}: {failure}"));
+        }
+    }
+
+    /// Returns the JSON line for one round on one host.
+    pub(crate) fn json(&self, round: u32) -> serde_json::Value {
+        let mut object = json!({
+            "schema": "kwscale.exec/v1",
+            "host": self.host.as_str(),
+            "round": round,
+            "exit": self.exit() as u8,
+            "seconds": self.took.as_secs_f64(),
+        });
+        let Some(map) = object.as_object_mut() else { return object };
+        if let Ok(Some(output)) = &self.result {
+            map.insert("end".to_owned(), output.end.to_string().into());
+            map.insert("stdout".to_owned(), output.stdout.clone().into());
+            map.insert("stderr".to_owned(), output.stderr.clone().into());
+            map.insert("truncated".to_owned(), output.truncated.into());
+        }
+        let is_output_above = false;
+        if let Some(failure) = self.failure(is_output_above) {
+            map.insert("message".to_owned(), failure.into());
+        }
+        object
+    }
+}
+
+/// Returns `true` if the output exceeded the limit. `truncated` is also set if the output was still open when
+/// the command ended, as when it started a daemon. That is not a failure.
+fn exceeded_output_limit(output: &CommandOutput) -> bool {
+    // Replacing invalid UTF-8 never shortens the output, so its length can be compared with the limit.
+    output.truncated && output.stdout.len().max(output.stderr.len()) >= OUTPUT_MIB << 20
+}
+
+/// Escapes control characters other than tabs, so that a line cannot manipulate the terminal.
+fn escape_controls(text: &str) -> String {
+    let mut plain = String::with_capacity(text.len());
+    for c in text.strip_suffix('\r').unwrap_or(text).chars() {
+        match c {
+            '\t' => plain.push(c),
+            c if c.is_control() => plain.extend(c.escape_default()),
+            c => plain.push(c),
+        }
+    }
+    plain
+}
+
+#[cfg(test)]
+mod tests {
+    use kwdb_scale_core::ports::CommandEnd;
+
+    use super::*;
+
+    /// The argument of `Outcome::failure` if the command's output is printed above the error.
+    const BELOW_OUTPUT: bool = true;
+
+    fn outcome_of(result: Result<Option<CommandOutput>, PortError>) -> Outcome {
+        Outcome { host: "h".into(), result, took: Duration::from_millis(1500) }
+    }
+
+    /// Returns the outcome of a command that has printed `out`.
+    fn ended(end: CommandEnd) -> Outcome {
+        let stdout = "out\n".to_owned();
+        let stderr = String::new();
+        outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated: false })))
+    }
+
+    /// `Exit::Failed` is code 1, and `Exit::Refused` is code 3.
+    #[test]
+    fn exit_code_is_1_for_a_failed_command_and_3_for_a_failed_login() {
+        assert_eq!(ended(CommandEnd::Exit(0)).exit(), Exit::Done);
+        assert_eq!(ended(CommandEnd::Exit(3)).exit(), Exit::Failed);
+        assert_eq!(ended(CommandEnd::Signal(9)).exit(), Exit::Failed);
+
+        let error = |kind| outcome_of(Err(PortError::new(kind, "why")));
+        assert_eq!(error(PortErrorKind::Deadline).exit(), Exit::Failed);
+        assert_eq!(error(PortErrorKind::Authentication).exit(), Exit::Refused);
+
+        // The error's message, here "why", gets a remedy on the same line.
+        let failure = error(PortErrorKind::Unreachable).failure(BELOW_OUTPUT).unwrap();
+        assert!(failure.starts_with("why; cure: "), "{failure}");
+        assert!(!failure.contains('\n'), "{failure}");
+
+        // These errors already include their remedy.
+        for kind in [PortErrorKind::Authentication, PortErrorKind::Config, PortErrorKind::Unsupported] {
+            assert_eq!(error(kind).failure(BELOW_OUTPUT).unwrap(), "why");
+        }
+    }
+
+    #[test]
+    fn command_fails_if_its_output_is_too_long_but_not_if_a_child_keeps_the_pipe_open() {
+        const TRUNCATED: bool = true;
+        const COMPLETE: bool = false;
+        let printed = |end, length, truncated| {
+            let stdout = "x".repeat(length);
+            let stderr = String::new();
+            outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
+        };
+        let cap = OUTPUT_MIB << 20;
+        let success = CommandEnd::Exit(0);
+        let round = 1;
+
+        let too_long = printed(success, cap, TRUNCATED);
+        assert_eq!(too_long.exit(), Exit::Failed);
+        assert_eq!(too_long.json(round)["truncated"], true);
+        let failure = too_long.failure(BELOW_OUTPUT).unwrap();
+        assert!(failure.starts_with("its output was cut at 4 MiB; cure: "), "{failure}");
+
+        // The command's own failure takes precedence over the truncation.
+        let failure = printed(CommandEnd::Exit(7), cap, TRUNCATED).failure(BELOW_OUTPUT).unwrap();
+        assert!(failure.starts_with("exit code 7"), "{failure}");
+
+        // Truncation below the limit means that a child has kept the pipe open.
+        let pipe_kept_open = printed(success, cap - 1, TRUNCATED);
+        assert_eq!(pipe_kept_open.exit(), Exit::Done);
+        assert_eq!(pipe_kept_open.failure(BELOW_OUTPUT), None);
+
+        let just_fits = printed(success, cap, COMPLETE);
+        assert_eq!(just_fits.exit(), Exit::Done);
+    }
+
+    #[test]
+    fn error_refers_to_the_commands_output_only_if_there_is_any() {
+        // This command has printed one line.
+        let mut outcome = ended(CommandEnd::Exit(3));
+        assert!(outcome.printed());
+        assert_eq!(outcome.failure(BELOW_OUTPUT).unwrap(), "exit code 3; cure: read what it printed above");
+        if let Ok(Some(output)) = &mut outcome.result {
+            output.stdout.clear();
+        }
+        assert!(!outcome.printed());
+        assert_eq!(outcome.failure(outcome.printed()).unwrap(), "exit code 3");
+    }
+
+    #[test]
+    fn escapes_control_characters_in_host_output() {
+        assert_eq!(escape_controls("a\tb\r"), "a\tb", "a tab stays, and a final CR is dropped");
+        assert_eq!(escape_controls("\u{1b}[2Jx\ry\u{7f}\u{9b}"), "\\u{1b}[2Jx\\ry\\u{7f}\\u{9b}");
+    }
+
+    #[test]
+    fn json_has_the_round_the_exit_status_and_the_raw_output() {
+        // The command has printed "out".
+        let round = 2;
+        let object = ended(CommandEnd::Exit(3)).json(round);
+        assert_eq!(object["round"], 2);
+        assert_eq!(object["end"], "exit code 3");
+        assert_eq!(object["stdout"], "out\n");
+
+        // Unlike the message on a terminal, this one does not refer to output above it.
+        assert_eq!(object["message"], "exit code 3");
+        assert!(!object.to_string().contains('\n'), "each object is one line");
+    }
+}
