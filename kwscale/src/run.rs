@@ -88,7 +88,7 @@ async fn run(cli: &Cli, ui: &Ui) -> Result<Exit, Failure> {
             let extras = commands::status::Extras { deploy: *deploy, rows: *rows };
             commands::status::status(ui, global, extras, journal.as_deref()).await
         }
-        Command::Observe { output } => commands::status::observe(ui, global, output.as_deref()).await,
+        Command::Observe { output } => commands::observe::observe(ui, global, output.as_deref()).await,
         Command::Hosts { hosts } => commands::hosts::hosts(ui, global, &cli::names_in(hosts)).await,
         Command::Check { options, change } => commands::plan::check(ui, global, options, change).await,
         Command::Plan { options, change } => commands::plan::plan(ui, global, options, change).await,

@@ -9,7 +9,7 @@ use clap::CommandFactory as _;
 use kwdb_scale::{Cluster, ClusterSpec, Error};
 use kwdb_scale_core::ports::PortErrorKind;
 
-use super::status::must_have_directory;
+use super::output_file::must_have_directory;
 use crate::cli::{Cli, CompletionsArgs, Global, InitArgs};
 use crate::failure::{Exit, Failure};
 use crate::screen::new_configuration::{report_draft, warn_of_gaps};

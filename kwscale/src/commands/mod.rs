@@ -10,6 +10,8 @@ pub(crate) mod hosts;
 pub(crate) mod init;
 #[cfg(feature = "lab")]
 pub(crate) mod lab;
+pub(crate) mod observe;
+mod output_file;
 pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod recommission;

@@ -11,7 +11,7 @@ use kwdb_scale_core::topology::{HostName, PORT};
 use kwdb_scale_local::read_text;
 use serde::Serialize;
 
-use super::status::{must_have_directory, write_atomically};
+use super::output_file::{must_have_directory, write_atomically};
 use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;

@@ -2,14 +2,18 @@
 
 use std::path::Path;
 
-use kwdb_scale::Operation;
+use kwdb_scale::{Cure, Operation, Past, Status};
 use kwdb_scale_core::execute::Ledger;
 use kwdb_scale_core::plan::{Plan, Step};
-use kwdb_scale_core::topology::NodeId;
+use kwdb_scale_core::policy::MIN_MEMBERS;
+use kwdb_scale_core::topology::{NodeClass, NodeId};
 
+use super::operations::Record;
 use super::status::ids;
 use super::suggested_commands::{command, command_in, recommission};
+use super::unfinished::Survey;
 use crate::cli::Global;
+use crate::terminal::Ui;
 
 /// The way to finish a decommission.
 #[derive(Clone, Copy)]
@@ -24,9 +28,64 @@ pub(crate) enum WayToFinish {
     None,
 }
 
+/// Warns about a decommission that no operation guards, or that no recorded operation began.
+pub(crate) fn warn_of_unguarded_decommission(
+    ui: &Ui,
+    journal: Option<&Path>,
+    record: &Record<'_>,
+    status: &Status,
+    is_locked: bool,
+) {
+    let advice = |nodes: &[NodeId]| {
+        let way = way_to_finish(&record.survey, status, nodes);
+        advice(record.survey.global, journal, nodes, way)
+    };
+
+    if let Some(found) = &status.unwatched {
+        let dead = status.nodes.iter().filter(|node| node.class == NodeClass::Dead);
+        let dead = Vec::from_iter(dead.map(|node| node.id));
+        ui.say(warning(&found.nodes, found.ranges, &dead) + &advice(&found.nodes));
+        return;
+    }
+
+    let unexplained = &status.leaving_without_record;
+    if let Some(first) = unexplained.first()
+        && !is_locked
+    {
+        ui.say(format_args!(
+            "{first} is being decommissioned, but not by an operation recorded here{}",
+            advice(unexplained)
+        ));
+    }
+}
+
+/// Chooses the advice for finishing the decommission of `nodes`, which no running operation guards.
+fn way_to_finish(survey: &Survey<'_>, status: &Status, nodes: &[NodeId]) -> WayToFinish {
+    let can_resume = |past: &&Past| survey.outlook(past).cures.contains(&Cure::Resume(past.id().to_owned()));
+    let resumable = survey.newest_unfinished().ok().flatten().filter(can_resume);
+
+    let can_resume_all =
+        resumable.is_some_and(|past| nodes.iter().all(|id| past.ledger().marked.contains(id)));
+    let is_down = status.nodes.iter().any(|node| nodes.contains(&node.id) && node.down_since.is_some());
+    let are_all_up = status.nodes.iter().all(|node| node.down_since.is_none());
+    let can_take_over = status.members >= MIN_MEMBERS && are_all_up;
+
+    // Prefer to resume the operation that has set the marks. If a marked node is down, no recommission is
+    // offered beside that.
+    if can_resume_all {
+        if is_down { WayToFinish::OnlyResume } else { WayToFinish::Resume }
+    } else if is_down {
+        WayToFinish::Gone
+    } else if can_take_over {
+        WayToFinish::TakeOver
+    } else {
+        WayToFinish::None
+    }
+}
+
 /// Warns that nothing guards the decommission of `nodes`, while `ranges` ranges have yet to drop replicas.
 /// `down` are the dead members.
-pub(crate) fn warning(nodes: &[NodeId], ranges: usize, down: &[NodeId]) -> String {
+fn warning(nodes: &[NodeId], ranges: usize, down: &[NodeId]) -> String {
     let danger = match down {
         [] => "If a member goes down now, KWDB removes live replicas".to_owned(),
         _ => {
