@@ -9,7 +9,7 @@ use crate::cli::{Global, HistoryArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::open_with;
 use crate::screen::next_steps::PATIENCE;
-use crate::screen::operations::{Record, print_details, print_list};
+use crate::screen::operations::{Overview, print_details, print_list};
 use crate::screen::suggested_commands::command_in;
 use crate::terminal::Ui;
 
@@ -17,17 +17,17 @@ pub(crate) async fn history(ui: &Ui, global: &Global, args: &HistoryArgs) -> Res
     let cluster = open_with(global, args.journal.as_deref()).await?;
     cluster.check_store().await?;
 
-    let mut record = Record::read_all(global, args.journal.as_deref(), &cluster).await?;
-    record.survey.history = without_other_clusters(ui, &cluster, record.survey.history).await;
-    record.survey.warn_of_damage(ui);
+    let mut overview = Overview::read_all(global, args.journal.as_deref(), &cluster).await?;
+    overview.survey.history = without_other_clusters(ui, &cluster, overview.survey.history).await;
+    overview.survey.warn_of_damage(ui);
     // The cluster's current state is needed only to suggest next commands, and the table suggests none.
     if args.id.is_some() || ui.json() {
-        record.survey.observe_if_unfinished(&cluster).await;
+        overview.survey.observe_if_unfinished(&cluster).await;
     }
 
     match &args.id {
-        None => print_list(ui, &record),
-        Some(id) => print_details(ui, &record, find_operation(&record, id)?),
+        None => print_list(ui, &overview),
+        Some(id) => print_details(ui, &overview, find_operation(&overview, id)?),
     }
 }
 
@@ -51,8 +51,8 @@ async fn without_other_clusters(ui: &Ui, cluster: &Cluster, history: History) ->
 
 /// Finds an operation by its number, or by a prefix of its id or of its plan's id. Numbers count from the
 /// oldest operation, so they do not change.
-fn find_operation<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Failure> {
-    let history = &record.survey.history;
+fn find_operation<'a>(overview: &'a Overview<'_>, id: &str) -> Result<&'a Past, Failure> {
+    let history = &overview.survey.history;
 
     // `operations` lists the newest first, so number 1 is its last.
     if let Ok(number) = id.parse()
@@ -68,7 +68,7 @@ fn find_operation<'a>(record: &'a Record<'_>, id: &str) -> Result<&'a Past, Fail
         [past] => Ok(past),
         [] => Err(Failure::usage(format!(
             "no operation has the id {id}: see {}",
-            command_in(record.survey.global, record.survey.journals.given(), "history")
+            command_in(overview.survey.global, overview.survey.journals.given(), "history")
         ))),
         many => {
             let ids: Vec<&str> = many.iter().map(|past| past.id()).collect();
@@ -126,19 +126,19 @@ mod tests {
         );
 
         let global = global();
-        let record = Record::read(&global, None, &cluster).await.unwrap();
+        let overview = Overview::read(&global, None, &cluster).await.unwrap();
         assert_screen("history", |size| {
-            with_zeroed_times(&operations_table(&record.survey.history, Some(size)))
+            with_zeroed_times(&operations_table(&overview.survey.history, Some(size)))
         });
 
         // The temporary directory differs in each run, so the snapshot has "j" instead.
         let directory = cluster.journal_directory().unwrap().to_str().unwrap();
-        let second_oldest = find_operation(&record, "2").unwrap();
-        let details = details_text(&record, second_oldest).replace(directory, "j");
+        let second_oldest = find_operation(&overview, "2").unwrap();
+        let details = details_text(&overview, second_oldest).replace(directory, "j");
         assert_screen("history_of_one", |_| with_zeroed_times(&details));
 
         // The newest journal is cut off, as by a crash.
-        assert_screen("status_after_a_crash", |_| with_zeroed_times(&record.last_text()));
+        assert_screen("status_after_a_crash", |_| with_zeroed_times(&overview.last_text()));
         assert_screen("status_while_one_runs", |_| with_zeroed_times(&describe_running(&a_snapshot())));
     }
 }

@@ -11,7 +11,7 @@ use super::until::must_be_pausable;
 use crate::cli::{Global, PauseArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::{directory_of, open_with, operation_of, prepare_journal_dir};
-use crate::screen::operations::Record;
+use crate::screen::operations::Overview;
 use crate::screen::unfinished::Survey;
 use crate::terminal::Ui;
 
@@ -22,17 +22,17 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     let journal = args.journal.as_deref().and_then(directory_of);
     let cluster = open_with(global, journal).await?;
     cluster.check_store().await?;
-    let mut record = Record::read(global, journal, &cluster).await?;
-    record.survey.observe_if_unfinished(&cluster).await;
+    let mut overview = Overview::read(global, journal, &cluster).await?;
+    overview.survey.observe_if_unfinished(&cluster).await;
 
-    let past = find_operation_to_pause(&record.survey, args.journal.as_deref())?.clone();
+    let past = find_operation_to_pause(&overview.survey, args.journal.as_deref())?.clone();
     let plan = &past.ledger().plan;
     must_be_pausable(plan)?;
 
     // In some plans, data moves even during a pause. For example, ranges that have dropped replicas copy them
     // back once the marks are cleared.
     if let Some(warning) = plan.regrowth()
-        && may_have_marked_nodes(&record.survey, &past)
+        && may_have_marked_nodes(&overview.survey, &past)
     {
         ui.say(format_args!("warning: {warning}"));
         if !args.yes && ui.can_ask && !ui.confirm("Pause anyway?")? {
@@ -52,13 +52,13 @@ pub(crate) async fn pause(ui: &Ui, global: &Global, args: &PauseArgs) -> Result<
     }
 
     // Read the journal again, to report how the pause has ended.
-    let mut record = Record::read(global, journal, &cluster).await?;
-    record.survey.observe_if_unfinished(&cluster).await;
-    let past = record.survey.history.get(past.id()).unwrap_or(&past);
+    let mut overview = Overview::read(global, journal, &cluster).await?;
+    overview.survey.observe_if_unfinished(&cluster).await;
+    let past = overview.survey.history.get(past.id()).unwrap_or(&past);
     if ui.json() {
-        ui.print_json(&record.entry(past))?;
+        ui.print_json(&overview.entry(past))?;
     } else {
-        ui.show(record.text(past));
+        ui.show(overview.text(past));
     }
 
     Ok(match &past.ledger().ended {

@@ -16,7 +16,7 @@ use crate::cli::{ChangeCommand, Global, RequestOptions, change_line};
 use crate::failure::{Exit, Failure};
 use crate::open::open;
 use crate::screen::history::describe_running;
-use crate::screen::operations::Record;
+use crate::screen::operations::Overview;
 use crate::screen::suggested_commands::{self, command, commands};
 use crate::screen::suggested_options::with_options;
 use crate::screen::{self, Checked, Names, cluster_name};
@@ -177,11 +177,11 @@ async fn why_cannot_start(
     observation: &Observation,
     plan: &Plan,
 ) -> Option<String> {
-    let mut record = Record::read(global, None, cluster).await.ok()?;
-    record.survey.use_observation(observation);
+    let mut overview = Overview::read(global, None, cluster).await.ok()?;
+    overview.survey.use_observation(observation);
 
     // `may_start` briefly takes the operation lock, so call it only if there are settings to restore.
-    let unfinished = record.survey.newest_unfinished().ok().flatten()?;
+    let unfinished = overview.survey.newest_unfinished().ok().flatten()?;
     if unfinished.ledger().restorable().is_empty() {
         return None;
     }
@@ -190,7 +190,7 @@ async fn why_cannot_start(
     let Err(Error::Unfinished { id, settings }) = cluster.may_start(&approved_plan).await else {
         return None;
     };
-    Some(record.survey.describe_unrestored_settings(&id, &settings))
+    Some(overview.survey.describe_unrestored_settings(&id, &settings))
 }
 
 /// Returns the commands to suggest after `apply` has refused the plan in `file`.
@@ -362,10 +362,10 @@ async fn suggest_commands(
         // `first` is what must precede any change: a resume, an undo, or else a wait for the running
         // operation.
         let (Cure::Resume(id) | Cure::Undo(id)) = first else { return vec![command(global, "watch")] };
-        let Ok(mut record) = Record::read(global, None, cluster).await else { return Vec::new() };
-        record.survey.use_observation(observation);
-        let Some(past) = record.survey.history.get(id) else { return Vec::new() };
-        return record.actions(past).commands();
+        let Ok(mut overview) = Overview::read(global, None, cluster).await else { return Vec::new() };
+        overview.survey.use_observation(observation);
+        let Some(past) = overview.survey.history.get(id) else { return Vec::new() };
+        return overview.actions(past).commands();
     }
 
     commands(global, cluster, observation, request, assessment, output).await

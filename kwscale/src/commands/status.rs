@@ -15,7 +15,7 @@ use crate::open::{configured_journal_dir, open_with};
 use crate::screen::Names;
 use crate::screen::deploy_status::{DeployStatus, print_deploy_statuses};
 use crate::screen::history::describe_running;
-use crate::screen::operations::Record;
+use crate::screen::operations::Overview;
 use crate::screen::status::Report;
 use crate::screen::unwatched::{self, warn_of_unguarded_decommission};
 use crate::terminal::Ui;
@@ -36,17 +36,17 @@ pub(crate) async fn status(
     journal: Option<&Path>,
 ) -> Result<Exit, Failure> {
     let cluster = open_with(global, journal).await?;
-    let mut record = match Record::read(global, journal, &cluster).await {
-        Ok(record) => record,
+    let mut overview = match Overview::read(global, journal, &cluster).await {
+        Ok(overview) => overview,
         Err(e) => {
             ui.say(format_args!("warning: the operations of this cluster cannot be read: {e}"));
             warn_of_local_operations(ui, global, &cluster).await;
-            Record::empty(global, &cluster)
+            Overview::empty(global, &cluster)
         }
     };
 
     // Print the running operation first: it is known even if the cluster is slow or unreachable.
-    if let Some(snapshot) = &record.running
+    if let Some(snapshot) = &overview.running
         && !ui.json()
     {
         ui.show(format_args!("{}\n\n", describe_running(snapshot)));
@@ -57,11 +57,11 @@ pub(crate) async fn status(
         Err(e) => {
             // The cluster cannot be read. Before failing, print what the journals say: the last operation,
             // the dangers that it left, and the nodes that must stay off.
-            if !ui.json() && record.running.is_none() {
-                print_last(ui, &record);
+            if !ui.json() && overview.running.is_none() {
+                print_last(ui, &overview);
             }
-            for past in record.survey.history.unfinished() {
-                if record.running.is_none()
+            for past in overview.survey.history.unfinished() {
+                if overview.running.is_none()
                     && let Some(warning) = unwatched::warning_from_journal(past.ledger())
                 {
                     let advice = "If the nodes are off, start all members together, and resume at once";
@@ -70,7 +70,7 @@ pub(crate) async fn status(
             }
 
             let removed =
-                Record::read_all(global, journal, &cluster).await.unwrap_or(record).removed_node_names();
+                Overview::read_all(global, journal, &cluster).await.unwrap_or(overview).removed_node_names();
             if !ui.json() && !removed.is_empty() {
                 ui.show(format_args!("removed, and never start again: {}\n\n", removed.join(", ")));
             }
@@ -78,23 +78,23 @@ pub(crate) async fn status(
         }
     };
 
-    record.survey.use_observation(&observation);
+    overview.survey.use_observation(&observation);
     let mut status = cluster.status_of(&observation).await;
     cluster.find_cut_off_nodes(&mut status, &observation).await;
     let deploy_statuses = if extras.deploy { Some(read_deploy_statuses(&cluster).await) } else { None };
     if ui.json() {
         let rows = if extras.rows { Some(rows::compare(ui, &cluster).await?) } else { None };
-        ui.print_json(&status_json(&status, &record, deploy_statuses, rows.as_ref()))?;
+        ui.print_json(&status_json(&status, &overview, deploy_statuses, rows.as_ref()))?;
         return Ok(rows.as_ref().map_or(Exit::Done, rows::exit_of));
     }
 
     let holder = cluster.ports().lock.holder().await.ok().flatten();
     let is_locked = holder.is_some();
-    match (&record.running, &holder) {
+    match (&overview.running, &holder) {
         (Some(_), _) => {}
         // The lock is held without progress data: the operation has just begun, or an older version runs it.
         (None, Some(holder)) => ui.show(format_args!("{holder}\n\n")),
-        (None, None) => print_last(ui, &record),
+        (None, None) => print_last(ui, &overview),
     }
     if let Some(store) = &status.store {
         ui.show(format_args!("shared store: {store}\n"));
@@ -104,9 +104,9 @@ pub(crate) async fn status(
         ui.say(finding);
     }
 
-    warn_of_unguarded_decommission(ui, journal, &record, &status, is_locked);
-    let already_printed = if record.running.is_none() && !is_locked { record.last() } else { None };
-    record.survey.warn_except(ui, already_printed);
+    warn_of_unguarded_decommission(ui, journal, &overview, &status, is_locked);
+    let already_printed = if overview.running.is_none() && !is_locked { overview.last() } else { None };
+    overview.survey.warn_except(ui, already_printed);
 
     if let Some(statuses) = &deploy_statuses {
         print_deploy_statuses(ui, statuses);
@@ -124,15 +124,15 @@ pub(crate) async fn status(
 /// each operation, and with the view of `deploy.sh` and the row counts if those were read.
 fn status_json(
     status: &Status,
-    record: &Record<'_>,
+    overview: &Overview<'_>,
     deploy_statuses: Option<BTreeMap<HostName, DeployStatus>>,
     rows: Option<&RowStatus>,
 ) -> Value {
     let mut object = json!(status);
     let Some(fields) = object.as_object_mut() else { return object };
 
-    let last = record.last().map(|past| record.entry(past));
-    let unfinished: Vec<_> = status.unfinished.iter().map(|past| record.entry(past)).collect();
+    let last = overview.last().map(|past| overview.entry(past));
+    let unfinished: Vec<_> = status.unfinished.iter().map(|past| overview.entry(past)).collect();
     fields.insert("last".to_owned(), json!(last));
     fields.insert("unfinished".to_owned(), json!(unfinished));
     if let Some(statuses) = deploy_statuses {
@@ -149,15 +149,15 @@ async fn warn_of_local_operations(ui: &Ui, global: &Global, cluster: &Cluster) {
     let journal_dir = Some(configured_journal_dir(cluster));
     if cluster.store().is_some()
         && let Ok(local) = open_with(global, journal_dir).await
-        && let Ok(record) = Record::read(global, journal_dir, &local).await
+        && let Ok(overview) = Overview::read(global, journal_dir, &local).await
     {
-        record.survey.warn(ui);
+        overview.survey.warn(ui);
     }
 }
 
 /// Prints how the last operation ended, and how to continue it.
-fn print_last(ui: &Ui, record: &Record<'_>) {
-    ui.show(format_args!("{}\n\n", record.last_text()));
+fn print_last(ui: &Ui, overview: &Overview<'_>) {
+    ui.show(format_args!("{}\n\n", overview.last_text()));
 }
 
 /// Asks KWDB's `deploy.sh` for its view of the cluster, on every host that has the script.

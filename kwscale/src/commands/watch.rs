@@ -8,7 +8,7 @@ use crate::cli::{EventsArg, Global, WatchArgs};
 use crate::failure::{Exit, Failure};
 use crate::open::open_with;
 use crate::screen::history::{describe_running, short_replicas};
-use crate::screen::operations::Record;
+use crate::screen::operations::Overview;
 use crate::screen::outcome::{self, exit_of};
 use crate::screen::progress;
 use crate::terminal::Ui;
@@ -44,19 +44,19 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
     cluster.check_store().await?;
     let followed = follow_to_end(ui, &cluster, args.events).await?;
 
-    let mut record = Record::read(global, args.journal.as_deref(), &cluster).await?;
+    let mut overview = Overview::read(global, args.journal.as_deref(), &cluster).await?;
     if args.events.is_none() {
-        record.survey.observe_if_unfinished(&cluster).await;
+        overview.survey.observe_if_unfinished(&cluster).await;
     }
-    record.survey.warn_of_damage(ui);
+    overview.survey.warn_of_damage(ui);
 
     let past = match &followed {
-        Some(snapshot) => record.survey.history.get(&snapshot.id),
-        None => record.last(),
+        Some(snapshot) => overview.survey.history.get(&snapshot.id),
+        None => overview.last(),
     };
     if followed.is_none() {
         if past.is_none() {
-            let dir = &record.survey.journals;
+            let dir = &overview.survey.journals;
             return Err(Failure::usage(format!("no operation is running, and none is recorded in {dir}")));
         }
         if args.events.is_none() {
@@ -71,12 +71,12 @@ pub(crate) async fn watch(ui: &Ui, global: &Global, args: &WatchArgs) -> Result<
 
     match (past, &followed) {
         _ if args.events.is_some() => print_exit_event(ui, exit, followed.as_ref()),
-        (Some(past), _) if ui.json() => ui.print_json(&record.entry(past))?,
+        (Some(past), _) if ui.json() => ui.print_json(&overview.entry(past))?,
         (Some(past), Some(last @ Snapshot { end: Some(end), .. })) => {
-            outcome::print_text(ui, past.ledger(), end, &record.actions(past), last);
+            outcome::print_text(ui, past.ledger(), end, &overview.actions(past), last);
         }
         (Some(past), _) => {
-            ui.show(record.text(past));
+            ui.show(overview.text(past));
             for gap in &past.ledger().stream_gaps {
                 ui.show(gap);
             }

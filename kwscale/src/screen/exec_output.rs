@@ -15,13 +15,13 @@ use crate::terminal::Ui;
 pub(crate) const OUTPUT_MIB: usize = 4;
 
 /// The result of one round on one host.
-pub(crate) struct Outcome {
+pub(crate) struct HostResult {
     pub(crate) host: HostName,
     pub(crate) result: Result<Option<CommandOutput>, PortError>,
     pub(crate) took: Duration,
 }
 
-impl Outcome {
+impl HostResult {
     /// Returns the exit code: 1 if the command failed or its output was truncated, 2 if the local key is
     /// missing or unusable, and 3 if connecting or logging in failed.
     pub(crate) fn exit(&self) -> Exit {
@@ -170,15 +170,15 @@ mod tests {
 
     use super::*;
 
-    /// The argument of `Outcome::failure` if the command's output is printed above the error.
+    /// The argument of `HostResult::failure` if the command's output is printed above the error.
     const BELOW_OUTPUT: bool = true;
 
-    fn outcome_of(result: Result<Option<CommandOutput>, PortError>) -> Outcome {
-        Outcome { host: "h".into(), result, took: Duration::from_millis(1500) }
+    fn outcome_of(result: Result<Option<CommandOutput>, PortError>) -> HostResult {
+        HostResult { host: "h".into(), result, took: Duration::from_millis(1500) }
     }
 
     /// Returns the outcome of a command that has printed `out`.
-    fn ended(end: CommandEnd) -> Outcome {
+    fn ended(end: CommandEnd) -> HostResult {
         let stdout = "out\n".to_owned();
         let stderr = String::new();
         outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated: false })))

@@ -28,14 +28,14 @@ pub(crate) struct Entry {
 }
 
 /// The past operations of a cluster, and the running one.
-pub(crate) struct Record<'a> {
+pub(crate) struct Overview<'a> {
     pub(crate) survey: Survey<'a>,
     pub(crate) running: Option<Snapshot>,
     /// `false` if the journals could not be read.
     is_known: bool,
 }
 
-impl<'a> Record<'a> {
+impl<'a> Overview<'a> {
     /// Reads the journals without contacting the cluster. `given` is the directory in `--journal`.
     pub(crate) async fn read(
         global: &'a Global,
@@ -70,7 +70,7 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// Returns a record without operations, as a fallback if the journals cannot be read.
+    /// Returns an overview without operations, as a fallback if the journals cannot be read.
     pub(crate) fn empty(global: &'a Global, cluster: &Cluster) -> Self {
         let journals = JournalPlace::new(cluster, None);
         let survey = Survey::new(global, journals, History::default());
@@ -147,16 +147,16 @@ impl<'a> Record<'a> {
     }
 }
 
-pub(crate) fn print_list(ui: &Ui, record: &Record<'_>) -> Result<Exit, Failure> {
-    let mut operations = record.survey.history.operations();
+pub(crate) fn print_list(ui: &Ui, overview: &Overview<'_>) -> Result<Exit, Failure> {
+    let mut operations = overview.survey.history.operations();
     if ui.json() {
-        let operations: Vec<Entry> = operations.map(|past| record.entry(past)).collect();
+        let operations: Vec<Entry> = operations.map(|past| overview.entry(past)).collect();
         ui.print_json(&serde_json::json!({ "schema": "kwscale.history/v1", "operations": operations }))?;
     } else if operations.next().is_none() {
         // With an empty history, this text says that there is no operation.
-        ui.say(record.last_text());
+        ui.say(overview.last_text());
     } else {
-        ui.print(operations_table(&record.survey.history, ui.stdout_size()));
+        ui.print(operations_table(&overview.survey.history, ui.stdout_size()));
     }
     Ok(Exit::Done)
 }
@@ -173,29 +173,29 @@ struct Details<'a> {
     stream_gaps: &'a [StreamGap],
 }
 
-pub(crate) fn print_details(ui: &Ui, record: &Record<'_>, past: &Past) -> Result<Exit, Failure> {
+pub(crate) fn print_details(ui: &Ui, overview: &Overview<'_>, past: &Past) -> Result<Exit, Failure> {
     if ui.json() {
         let details = Details {
             schema: "kwscale.operation/v1",
-            entry: record.entry(past),
+            entry: overview.entry(past),
             begun: past.steps(),
             stream_gaps: &past.ledger().stream_gaps,
         };
         ui.print_json(&details)?;
     } else {
-        ui.show(details_text(record, past));
+        ui.show(details_text(overview, past));
     }
     Ok(Exit::Done)
 }
 
 /// Describes one operation: its progress or result, its steps, and the place of its journal.
-pub(crate) fn details_text(record: &Record<'_>, past: &Past) -> String {
-    let mut text = match &record.running {
+pub(crate) fn details_text(overview: &Overview<'_>, past: &Past) -> String {
+    let mut text = match &overview.running {
         Some(snapshot) if past.why() == Some(Why::Running) => describe_running(snapshot),
-        _ => record.text(past),
+        _ => overview.text(past),
     };
 
     text.push_str(&describe_times_and_steps(past));
-    text.push_str(&format!("journal: {}", record.survey.path(past).display()));
+    text.push_str(&format!("journal: {}", overview.survey.path(past).display()));
     text
 }

@@ -8,7 +8,7 @@ use kwdb_scale_core::plan::{Plan, Step};
 use kwdb_scale_core::policy::MIN_MEMBERS;
 use kwdb_scale_core::topology::{NodeClass, NodeId};
 
-use super::operations::Record;
+use super::operations::Overview;
 use super::status::ids;
 use super::suggested_commands::{command, command_in, recommission};
 use super::unfinished::Survey;
@@ -32,13 +32,13 @@ pub(crate) enum WayToFinish {
 pub(crate) fn warn_of_unguarded_decommission(
     ui: &Ui,
     journal: Option<&Path>,
-    record: &Record<'_>,
+    overview: &Overview<'_>,
     status: &Status,
     is_locked: bool,
 ) {
     let advice = |nodes: &[NodeId]| {
-        let way = way_to_finish(&record.survey, status, nodes);
-        advice(record.survey.global, journal, nodes, way)
+        let way = way_to_finish(&overview.survey, status, nodes);
+        advice(overview.survey.global, journal, nodes, way)
     };
 
     if let Some(found) = &status.unwatched {

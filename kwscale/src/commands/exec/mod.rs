@@ -13,7 +13,7 @@ use kwdb_scale_core::topology::HostName;
 
 use crate::cli::{ExecArgs, Global};
 use crate::failure::{Exit, Failure};
-use crate::screen::exec_output::Outcome;
+use crate::screen::exec_output::HostResult;
 use crate::signals::StopSignals;
 use crate::terminal::Ui;
 use login::transport_and_hosts;
@@ -94,7 +94,7 @@ fn rounds<'a>(
     host: HostName,
     work: &'a Work,
     rounds: u32,
-) -> impl Stream<Item = (u32, Outcome)> + 'a {
+) -> impl Stream<Item = (u32, HostResult)> + 'a {
     stream::unfold(1, move |round| {
         let host = host.clone();
         async move {
@@ -110,13 +110,13 @@ fn rounds<'a>(
     })
 }
 
-async fn run_round(fleet: &dyn HostTransport, host: HostName, work: &Work) -> Outcome {
+async fn run_round(fleet: &dyn HostTransport, host: HostName, work: &Work) -> HostResult {
     let begun = Instant::now();
     let result = match work {
         Work::Run(command) => fleet.run(&host, command).await.map(Some),
         Work::Put { content, path, mode } => fleet.put(&host, path, content, *mode).await.map(|()| None),
     };
-    Outcome { host, result, took: begun.elapsed() }
+    HostResult { host, result, took: begun.elapsed() }
 }
 
 #[cfg(test)]
