@@ -3,6 +3,8 @@
 pub(crate) mod repair;
 pub(crate) mod scale_in;
 pub(crate) mod scale_out;
+#[cfg(test)]
+mod tests;
 
 use serde::Serialize;
 
