@@ -6,6 +6,8 @@ pub(crate) mod scale_out;
 #[cfg(test)]
 mod tests;
 
+use std::fmt::Display;
+
 use serde::Serialize;
 
 /// The 99th percentiles of the client's latency, and its slowest statements. They are not measured on a
@@ -19,6 +21,12 @@ pub(crate) struct Percentiles {
     /// Unlike a percentile, these two can be compared between runs of different lengths.
     pub(crate) longest_ms: Option<f64>,
     pub(crate) over_a_second: Option<usize>,
+}
+
+/// Formats a row of a table: its name on the left, and each cell aligned to the right.
+fn row(name: &str, cells: &[impl Display]) -> String {
+    let cells = Vec::from_iter(cells.iter().map(|cell| format!("{cell:>12}")));
+    format!("{name:<24}{}", cells.concat())
 }
 
 fn seconds(value: Option<f64>) -> String {

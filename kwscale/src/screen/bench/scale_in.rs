@@ -4,7 +4,7 @@ use kwdb_scale::Forecast;
 use kwdb_scale_core::words::size;
 use serde::Serialize;
 
-use super::{Percentiles, latencies, ratio, seconds};
+use super::{Percentiles, latencies, ratio, row, seconds};
 
 /// The measurements of one scale-in. Times are in seconds since its start.
 #[derive(Clone, Debug, Serialize)]
@@ -30,6 +30,14 @@ pub(crate) struct Measurement {
     pub(crate) forecast: Option<Forecast>,
 }
 
+impl Measurement {
+    fn table_row(&self, name: &str) -> String {
+        let times = [self.empty_s, self.noticed_s, Some(self.told_s), Some(self.whole_s)].map(seconds);
+        let fewest_replicas = self.fewest_replicas.map_or("-".to_owned(), |n| n.to_string());
+        format!("{}{fewest_replicas:>18}", row(name, &times))
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) schema: &'static str,
@@ -48,36 +56,24 @@ impl Report {
     /// Formats the table of both methods. Its times say when the node was empty, when kwscale noticed that,
     /// when the command returned and so told the user, and when the node was stopped.
     pub(crate) fn text(&self, our_name: &str) -> String {
-        let line = |name: &str, way: &Measurement| {
-            format!(
-                "{name:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n",
-                seconds(way.empty_s),
-                seconds(way.noticed_s),
-                seconds(Some(way.told_s)),
-                seconds(Some(way.whole_s)),
-                way.fewest_replicas.map_or("-".to_owned(), |n| n.to_string()),
-            )
-        };
-        let replicas = self.documented.replicas.map_or("unknown".to_owned(), |n| n.to_string());
-        let kwscale = &self.kwscale;
-        let documented = &self.documented;
-        format!(
-            "{} ranges, {replicas} replicas on the leaving node, 4 nodes to 3\n\n{:<24}{:>12}{:>12}{:>12}{:>12}{:>18}\n{}{}{:<24}{:>12}{:>12}{:>12}{:>12}\n",
-            self.ranges,
-            "",
-            "empty",
-            "noticed",
-            "told",
-            "stopped",
-            "fewest replicas",
-            line("documented commands", documented),
-            line(our_name, kwscale),
-            "ratio",
+        let Self { ranges, documented, kwscale, .. } = self;
+        let replicas = documented.replicas.map_or("unknown".to_owned(), |n| n.to_string());
+        let ratios = [
             ratio(kwscale.empty_s, documented.empty_s),
-            "",
+            String::new(),
             ratio(Some(kwscale.told_s), Some(documented.told_s)),
             ratio(Some(kwscale.whole_s), Some(documented.whole_s)),
-        ) + &self.details()
+        ];
+
+        let lines = [
+            format!("{ranges} ranges, {replicas} replicas on the leaving node, 4 nodes to 3\n"),
+            format!("{}{:>18}", row("", &["empty", "noticed", "told", "stopped"]), "fewest replicas"),
+            documented.table_row("documented commands"),
+            kwscale.table_row(our_name),
+            row("ratio", &ratios),
+            self.details(),
+        ];
+        lines.join("\n")
     }
 
     fn details(&self) -> String {

@@ -4,7 +4,7 @@ use kwdb_scale::Forecast;
 use kwdb_scale_core::words::size;
 use serde::Serialize;
 
-use super::{Percentiles, latencies, ratio, seconds};
+use super::{Percentiles, latencies, ratio, row, seconds};
 
 /// The measurements of one scale-out. Times are in seconds since its start.
 #[derive(Clone, Debug, Serialize)]
@@ -26,6 +26,19 @@ pub(crate) struct Measurement {
     pub(crate) forecast: Option<Forecast>,
 }
 
+impl Measurement {
+    fn table_row(&self, name: &str) -> String {
+        let cells = [
+            seconds(self.spread_s),
+            self.moves.to_string(),
+            self.bytes.map_or("-".to_owned(), size),
+            seconds(self.limit_s),
+            seconds(Some(self.whole_s)),
+        ];
+        row(name, &cells)
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) schema: &'static str,
@@ -42,39 +55,21 @@ impl Report {
     /// Formats the table of both methods. "limit" is the time that the new node's bytes take at the rate
     /// limit.
     pub(crate) fn text(&self, our_name: &str) -> String {
-        let line = |name: &str, cells: [String; 5]| {
-            let cells = cells.map(|cell| format!("{cell:>12}")).concat();
-            format!("{name:<24}{}\n", cells.trim_end())
-        };
-        let cells = |way: &Measurement| {
-            let bytes = way.bytes.map_or("-".to_owned(), size);
-            [
-                seconds(way.spread_s),
-                way.moves.to_string(),
-                bytes,
-                seconds(way.limit_s),
-                seconds(Some(way.whole_s)),
-            ]
-        };
-        let kwscale = &self.kwscale;
-        let documented = &self.documented;
-        let moves = ratio(Some(kwscale.moves as f64), Some(documented.moves as f64));
-        let ratios = [
-            ratio(kwscale.spread_s, documented.spread_s),
-            moves,
+        let Self { ranges, documented, kwscale, .. } = self;
+        let spread_ratio = ratio(kwscale.spread_s, documented.spread_s);
+        let moves_ratio = ratio(Some(kwscale.moves as f64), Some(documented.moves as f64));
+        let forecast = kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default();
+
+        let lines = [
+            format!("{ranges} ranges, 3 nodes to 4\n"),
+            row("", &["90 % spread", "moves", "on the node", "limit", "command"]),
+            documented.table_row("documented command"),
+            kwscale.table_row(our_name),
+            row("ratio", &[spread_ratio, moves_ratio]),
             String::new(),
-            String::new(),
-            String::new(),
-        ];
-        format!(
-            "{} ranges, 3 nodes to 4\n\n{}{}{}{}\n{}\nthe plan said:\n{}",
-            self.ranges,
-            line("", ["90 % spread", "moves", "on the node", "limit", "command"].map(str::to_owned)),
-            line("documented command", cells(documented)),
-            line(our_name, cells(kwscale)),
-            line("ratio", ratios),
             latencies(documented.latency, kwscale.latency),
-            kwscale.forecast.as_ref().map(ToString::to_string).unwrap_or_default(),
-        )
+            format!("the plan said:\n{forecast}"),
+        ];
+        lines.join("\n")
     }
 }
