@@ -21,6 +21,13 @@ pub(crate) struct HostResult {
     pub(crate) took: Duration,
 }
 
+/// Where the line about a failure is shown.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Place {
+    BelowOutput,
+    Alone,
+}
+
 impl HostResult {
     /// Returns the exit code: 1 if the command failed or its output was truncated, 2 if the local key is
     /// missing or unusable, and 3 if connecting or logging in failed.
@@ -46,50 +53,31 @@ impl HostResult {
         matches!(self.exit(), Exit::Refused | Exit::Usage)
     }
 
-    /// Returns `true` if the command printed anything.
-    fn printed(&self) -> bool {
-        matches!(&self.result, Ok(Some(output)) if !output.stdout.is_empty() || !output.stderr.is_empty())
+    fn place_on_terminal(&self) -> Place {
+        match &self.result {
+            Ok(Some(output)) if !output.stdout.is_empty() || !output.stderr.is_empty() => Place::BelowOutput,
+            _ => Place::Alone,
+        }
     }
 
-    /// Returns one line with the error and its remedy, or `None` after a success. `above` is `true` if the
-    /// command's output is printed above that line.
-    fn failure(&self, above: bool) -> Option<String> {
-        use PortErrorKind as Kind;
-        let (why, cure) = match &self.result {
-            Ok(Some(output)) if !output.end.success() => {
-                let why = output.end.to_string();
-                if !above {
-                    return Some(escape_controls(&why));
-                }
-                (why, "read what it printed above")
-            }
-            Ok(Some(output)) if exceeded_output_limit(output) => (
-                format!("its output was cut at {OUTPUT_MIB} MiB"),
-                "reduce its output, or redirect it to a file on the host",
+    /// Returns one line with the error and its remedy, or `None` after a success.
+    fn failure(&self, place: Place) -> Option<String> {
+        let line = match &self.result {
+            Ok(Some(output)) if !output.end.success() => match place {
+                Place::BelowOutput => format!("{}; cure: read what it printed above", output.end),
+                Place::Alone => output.end.to_string(),
+            },
+            Ok(Some(output)) if exceeded_output_limit(output) => format!(
+                "its output was cut at {OUTPUT_MIB} MiB; cure: reduce its output, or redirect it to a file \
+                 on the host"
             ),
             Ok(_) => return None,
-            Err(e) => {
-                let why = e.chain();
-                let cure = match e.kind() {
-                    Kind::Unreachable => "check that the host is up and that its SSH server listens there",
-                    Kind::Config if SshFault::of(e) == Some(SshFault::Passphrase) => {
-                        "set KWSCALE_KEY_PASSPHRASE for an encrypted key given with --key; otherwise add the \
-                         key to an agent"
-                    }
-                    // These errors already include their remedy.
-                    Kind::Authentication | Kind::Config | Kind::Unsupported => {
-                        return Some(escape_controls(&why));
-                    }
-                    Kind::ConnectionLost => "it may have completed: check the host before trying again",
-                    Kind::Deadline => "give a longer --deadline, or a command that terminates",
-                    Kind::NotFound => "create or install it there, or name another",
-                    Kind::Denied => "grant that user permission on the host, or use another user",
-                    _ => "fix the reported problem",
-                };
-                (why, cure)
-            }
+            Err(error) => match cure_of(error) {
+                Some(cure) => format!("{}; cure: {cure}", error.chain()),
+                None => error.chain(),
+            },
         };
-        Some(escape_controls(&format!("{why}; cure: {cure}")))
+        Some(escape_controls(&line))
     }
 
     /// Prints the output and the error, with the host's name on every line.
@@ -115,7 +103,7 @@ impl HostResult {
                 ));
             }
         }
-        if let Some(failure) = self.failure(self.printed()) {
+        if let Some(failure) = self.failure(self.place_on_terminal()) {
             ui.say(format_args!("kwscale: {host}: {failure}"));
         }
     }
@@ -136,12 +124,30 @@ impl HostResult {
             map.insert("stderr".to_owned(), output.stderr.clone().into());
             map.insert("truncated".to_owned(), output.truncated.into());
         }
-        let is_output_above = false;
-        if let Some(failure) = self.failure(is_output_above) {
+        if let Some(failure) = self.failure(Place::Alone) {
             map.insert("message".to_owned(), failure.into());
         }
         object
     }
+}
+
+/// Returns the remedy for an error, unless its message already includes one.
+fn cure_of(error: &PortError) -> Option<&'static str> {
+    use PortErrorKind as Kind;
+
+    Some(match error.kind() {
+        Kind::Unreachable => "check that the host is up and that its SSH server listens there",
+        Kind::Config if SshFault::of(error) == Some(SshFault::Passphrase) => {
+            "set KWSCALE_KEY_PASSPHRASE for an encrypted key given with --key; otherwise add the key to an \
+             agent"
+        }
+        Kind::Authentication | Kind::Config | Kind::Unsupported => return None,
+        Kind::ConnectionLost => "it may have completed: check the host before trying again",
+        Kind::Deadline => "give a longer --deadline, or a command that terminates",
+        Kind::NotFound => "create or install it there, or name another",
+        Kind::Denied => "grant that user permission on the host, or use another user",
+        _ => "fix the reported problem",
+    })
 }
 
 /// Returns `true` if the output exceeded the limit. `truncated` is also set if the output was still open when
@@ -170,9 +176,6 @@ mod tests {
 
     use super::*;
 
-    /// The argument of `HostResult::failure` if the command's output is printed above the error.
-    const BELOW_OUTPUT: bool = true;
-
     fn outcome_of(result: Result<Option<CommandOutput>, PortError>) -> HostResult {
         HostResult { host: "h".into(), result, took: Duration::from_millis(1500) }
     }
@@ -196,13 +199,13 @@ mod tests {
         assert_eq!(error(PortErrorKind::Authentication).exit(), Exit::Refused);
 
         // The error's message, here "why", gets a remedy on the same line.
-        let failure = error(PortErrorKind::Unreachable).failure(BELOW_OUTPUT).unwrap();
+        let failure = error(PortErrorKind::Unreachable).failure(Place::BelowOutput).unwrap();
         assert!(failure.starts_with("why; cure: "), "{failure}");
         assert!(!failure.contains('\n'), "{failure}");
 
         // These errors already include their remedy.
         for kind in [PortErrorKind::Authentication, PortErrorKind::Config, PortErrorKind::Unsupported] {
-            assert_eq!(error(kind).failure(BELOW_OUTPUT).unwrap(), "why");
+            assert_eq!(error(kind).failure(Place::BelowOutput).unwrap(), "why");
         }
     }
 
@@ -222,17 +225,17 @@ mod tests {
         let too_long = printed(success, cap, TRUNCATED);
         assert_eq!(too_long.exit(), Exit::Failed);
         assert_eq!(too_long.json(round)["truncated"], true);
-        let failure = too_long.failure(BELOW_OUTPUT).unwrap();
+        let failure = too_long.failure(Place::BelowOutput).unwrap();
         assert!(failure.starts_with("its output was cut at 4 MiB; cure: "), "{failure}");
 
         // The command's own failure takes precedence over the truncation.
-        let failure = printed(CommandEnd::Exit(7), cap, TRUNCATED).failure(BELOW_OUTPUT).unwrap();
+        let failure = printed(CommandEnd::Exit(7), cap, TRUNCATED).failure(Place::BelowOutput).unwrap();
         assert!(failure.starts_with("exit code 7"), "{failure}");
 
         // Truncation below the limit means that a child has kept the pipe open.
         let pipe_kept_open = printed(success, cap - 1, TRUNCATED);
         assert_eq!(pipe_kept_open.exit(), Exit::Done);
-        assert_eq!(pipe_kept_open.failure(BELOW_OUTPUT), None);
+        assert_eq!(pipe_kept_open.failure(Place::BelowOutput), None);
 
         let just_fits = printed(success, cap, COMPLETE);
         assert_eq!(just_fits.exit(), Exit::Done);
@@ -242,13 +245,17 @@ mod tests {
     fn error_refers_to_the_commands_output_only_if_there_is_any() {
         // This command has printed one line.
         let mut outcome = ended(CommandEnd::Exit(3));
-        assert!(outcome.printed());
-        assert_eq!(outcome.failure(BELOW_OUTPUT).unwrap(), "exit code 3; cure: read what it printed above");
+        assert_eq!(outcome.place_on_terminal(), Place::BelowOutput);
+        assert_eq!(
+            outcome.failure(Place::BelowOutput).unwrap(),
+            "exit code 3; cure: read what it printed above"
+        );
+
         if let Ok(Some(output)) = &mut outcome.result {
             output.stdout.clear();
         }
-        assert!(!outcome.printed());
-        assert_eq!(outcome.failure(outcome.printed()).unwrap(), "exit code 3");
+        assert_eq!(outcome.place_on_terminal(), Place::Alone);
+        assert_eq!(outcome.failure(outcome.place_on_terminal()).unwrap(), "exit code 3");
     }
 
     #[test]

@@ -22,24 +22,38 @@ pub(super) async fn transport_and_hosts(
     global: &Global,
     args: &ExecArgs,
 ) -> Result<(Arc<dyn HostTransport>, Vec<HostName>), Failure> {
-    let Some(file) = &args.hosts_file else {
-        // A file of hosts helps if the configuration is missing or invalid, but not if SSH itself fails.
-        let suggest_hosts_file = |e: Error| {
-            let is_ssh_error =
-                matches!(&e, Error::Port { error, .. } if error.kind() != PortErrorKind::NotFound);
-            let mut failure = Failure::from(e);
-            if !is_ssh_error {
-                failure.message.push_str("\n  or name a file of hosts with --hosts-file");
-            }
-            failure
-        };
-        let builder = ClusterBuilder::read(&global.cluster).map_err(suggest_hosts_file)?;
-        let names = builder.spec().host.iter().filter_map(|host| host.name.clone()).collect();
-        return Ok((builder.build_transport().await.map_err(suggest_hosts_file)?, names));
+    match &args.hosts_file {
+        Some(file) => from_hosts_file(file, args),
+        None => from_cluster_file(global).await,
+    }
+}
+
+async fn from_cluster_file(global: &Global) -> Result<(Arc<dyn HostTransport>, Vec<HostName>), Failure> {
+    // A file of hosts helps if the configuration is missing or invalid, but not if SSH itself fails.
+    let suggest_hosts_file = |e: Error| {
+        let is_ssh_error = matches!(&e, Error::Port { error, .. } if error.kind() != PortErrorKind::NotFound);
+        let mut failure = Failure::from(e);
+        if !is_ssh_error {
+            failure.message.push_str("\n  or name a file of hosts with --hosts-file");
+        }
+        failure
     };
+
+    let builder = ClusterBuilder::read(&global.cluster).map_err(suggest_hosts_file)?;
+    let names = builder.spec().host.iter().filter_map(|host| host.name.clone()).collect();
+    Ok((builder.build_transport().await.map_err(suggest_hosts_file)?, names))
+}
+
+fn from_hosts_file(file: &Path, args: &ExecArgs) -> Result<(Arc<dyn HostTransport>, Vec<HostName>), Failure> {
     let targets = hosts_file::read(file)?;
     let user = user(args)?;
     let host_keys = host_keys(&args.known_hosts)?;
+    if let Some(key) = &args.key {
+        must_be_readable("the key file", key)?;
+    } else if std::env::var_os("SSH_AUTH_SOCK").is_none() {
+        return Err(Failure::usage("no way to log in: give --key FILE, or start an SSH agent"));
+    }
+
     let host = |target: &Target| {
         let port = target.port.or(args.port).unwrap_or(22);
         let host = SshHost::new(&target.host, &user, host_keys.clone()).port(port);
@@ -48,13 +62,9 @@ pub(super) async fn transport_and_hosts(
             None => host.login(Agent::from_env()),
         }
     };
-    if let Some(key) = &args.key {
-        must_be_readable("the key file", key)?;
-    } else if std::env::var_os("SSH_AUTH_SOCK").is_none() {
-        return Err(Failure::usage("no way to log in: give --key FILE, or start an SSH agent"));
-    }
     let names: Vec<HostName> = targets.iter().map(Target::name).collect();
     let hosts: Vec<(HostName, SshHost)> = names.iter().cloned().zip(targets.iter().map(host)).collect();
+
     let mut limits = SshLimits::default();
     limits.handshakes = limits.handshakes.min(args.at_once);
     let transport = SshTransport::with_limits(hosts, limits).map_err(|e| Failure::usage(e.chain()))?;
