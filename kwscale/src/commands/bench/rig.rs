@@ -15,7 +15,7 @@ use kwdb_scale_core::topology::NodeClass;
 use kwdb_scale_sim::lab::{Lab, LabHost, LabInfo};
 use tokio::time::{sleep, timeout};
 
-use super::program::{Finished, finished};
+use super::program::{Finished, run_to_end};
 use super::series::Sensors;
 use super::session::Session;
 use super::{LONGEST, POLL, load};
@@ -136,7 +136,7 @@ impl<'a> Rig<'a> {
             Some(dir) => format!("--certs-dir={}", dir.display()),
             None => "--insecure".to_owned(),
         };
-        finished(&self.info.kwbase, &[arguments, &[security.as_str()]].concat()).await
+        run_to_end(&self.info.kwbase, &[arguments, &[security.as_str()]].concat()).await
     }
 
     /// Runs `kwbase start --join` on the last host.
@@ -151,7 +151,7 @@ impl<'a> Rig<'a> {
         let program = std::env::current_exe()
             .map_err(|e| Failure::other(format!("cannot find the path of this program: {e}")))?;
         let file = rpc_cluster_file(&self.info).display().to_string();
-        finished(&program, &[&["--cluster", file.as_str()], arguments].concat()).await
+        run_to_end(&program, &[&["--cluster", file.as_str()], arguments].concat()).await
     }
 
     /// Returns the forecast of a change with the benchmark's options, and a future that runs `kwscale plan`
