@@ -4,7 +4,7 @@ use std::fmt::{self, Write as _};
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread::sleep;
@@ -28,6 +28,13 @@ const CLUSTER: &str = "KWSCALE_CLUSTER";
 const BUSY: u32 = 5;
 /// Number of characters of each stream that the transcript keeps.
 const SHOWN: usize = 6000;
+
+// The exit codes of `kwscale`, named as in its `Exit`.
+pub(crate) const FAILED: i32 = 1;
+pub(crate) const USAGE: i32 = 2;
+pub(crate) const REFUSED: i32 = 3;
+pub(crate) const STOPPED: i32 = 4;
+pub(crate) const NEEDS_PERSON: i32 = 5;
 
 /// Runs an asynchronous case to its end.
 pub(crate) fn run<T>(case: impl Future<Output = T>) -> T {
@@ -69,7 +76,7 @@ pub(crate) struct Case {
     /// Print the transcript even if the case passes.
     show: bool,
     /// Set while `printed.rs` runs suggested commands, so that their own output is not checked in turn.
-    tries: AtomicBool,
+    runs_suggestions: AtomicBool,
 }
 
 impl Drop for Case {
@@ -126,7 +133,14 @@ impl Case {
         control: Option<String>,
         show: bool,
     ) -> Self {
-        Self { real, control, name, transcript: Mutex::default(), show, tries: AtomicBool::new(false) }
+        Self {
+            real,
+            control,
+            name,
+            transcript: Mutex::default(),
+            show,
+            runs_suggestions: AtomicBool::new(false),
+        }
     }
 
     /// Returns the release of the real kwbase, or the one that the simulator follows.
@@ -172,7 +186,8 @@ impl Case {
             .env("SHELL", "/bin/sh")
             .env("NO_COLOR", "1");
         let mut running = Running::start(terminal.stdin(Stdio::piped()), line.to_owned());
-        let asks = |running: &Running| running.said("out").contains("[y/N]");
+
+        let asks = |running: &Running| running.stdout().contains("[y/N]");
         self.until("it asks or ends", 180, || asks(&running) || !running.runs());
         if asks(&running) {
             running.child.stdin.as_mut().unwrap().write_all(b"y\n").unwrap();
@@ -207,6 +222,7 @@ impl Case {
     pub(crate) fn lab_up(&self, nodes: u32, speed: u32, more: &[&str]) -> (TestLab<'_>, Out) {
         // Create the guard first, so that the lab is stopped even if its start fails.
         let lab = self.place();
+
         let nodes = nodes.to_string();
         let speed = speed.to_string();
         let mut args = vec!["lab", "up", "--dir", &lab.dir, "--nodes", &nodes];
@@ -216,6 +232,7 @@ impl Case {
             Some(path) => args.extend(["--kwbase", path]),
             None => args.extend(["--speed", &speed]),
         }
+
         let out = self.kwscale(&args).exit(0);
         if let Some(control) = &self.control {
             lab.control(control);
@@ -271,7 +288,7 @@ impl Running {
     #[track_caller]
     pub(crate) fn assert_running(&mut self) {
         let runs = self.runs();
-        assert!(runs, "`{}` ended too early:\n{}{}", self.line, self.said("out"), self.stderr());
+        assert!(runs, "`{}` ended too early:\n{}{}", self.line, self.stdout(), self.stderr());
     }
 
     /// Waits until the scale-in of node 5 is blocked by the killed member `without`. While ranges still
@@ -279,20 +296,27 @@ impl Running {
     #[track_caller]
     pub(crate) fn is_held_up(&mut self, case: &Case, without: u64) {
         let later = format!("held up: n{without} (node {without}) is down");
-        let [withdrawn, cause] = ["to mark n5 (node 5) again", &format!("(node {without}) is")];
+        let withdrawn = "to mark n5 (node 5) again";
+        let cause = format!("(node {without}) is");
+
         case.until("nothing goes on", 240, || {
             self.assert_running();
-            let said = self.stderr();
-            said.contains(&later) || said.lines().any(|line| line.contains(withdrawn) && line.contains(cause))
+            let stderr = self.stderr();
+            stderr.contains(&later)
+                || stderr.lines().any(|line| line.contains(withdrawn) && line.contains(&cause))
         });
     }
 
     /// Returns the standard error so far.
     pub(crate) fn stderr(&self) -> String {
-        self.said("err")
+        self.read("err")
     }
 
-    fn said(&self, stream: &str) -> String {
+    fn stdout(&self) -> String {
+        self.read("out")
+    }
+
+    fn read(&self, stream: &str) -> String {
         fs::read_to_string(self.dir.path().join(stream)).unwrap_or_default()
     }
 
@@ -301,14 +325,8 @@ impl Running {
     #[track_caller]
     pub(crate) fn end(mut self, case: &Case) -> Out {
         let limit = BUSY * Duration::from_secs(if case.real.is_some() { 180 } else { 60 });
-        let deadline = self.begun + limit;
-        let status = loop {
-            match self.child.try_wait().unwrap() {
-                Some(status) => break Some(status),
-                None if Instant::now() > deadline => break None,
-                None => sleep(Duration::from_millis(20)),
-            }
-        };
+        let status = self.wait_until(self.begun + limit);
+
         let read =
             |name: &str| String::from_utf8_lossy(&fs::read(self.dir.path().join(name)).unwrap()).into_owned();
         let out = Out {
@@ -317,24 +335,40 @@ impl Running {
             stderr: read("err"),
             line: self.line.clone(),
         };
-        let cut = |text: &str| match text.char_indices().nth(SHOWN) {
-            Some((at, _)) => format!("{}…\n", &text[..at]),
-            None => text.to_owned(),
-        };
+
         case.note(&format!(
             "$ {}   ({:.1} s)\n{}{}[exit {:?}]",
             self.line,
             self.begun.elapsed().as_secs_f32(),
-            cut(&out.stdout),
-            cut(&out.stderr),
+            shortened(&out.stdout),
+            shortened(&out.stderr),
             out.code
         ));
         assert!(status.is_some(), "`{}` did not end within {limit:?}", self.line);
-        if !case.tries.swap(true, Ordering::SeqCst) {
+
+        if !case.runs_suggestions.swap(true, Ordering::SeqCst) {
             crate::printed::work(case, &out);
-            case.tries.store(false, Ordering::SeqCst);
+            case.runs_suggestions.store(false, Ordering::SeqCst);
         }
         out
+    }
+
+    /// Returns `None` if the command still runs at the deadline.
+    fn wait_until(&mut self, deadline: Instant) -> Option<ExitStatus> {
+        loop {
+            match self.child.try_wait().unwrap() {
+                Some(status) => break Some(status),
+                None if Instant::now() > deadline => break None,
+                None => sleep(Duration::from_millis(20)),
+            }
+        }
+    }
+}
+
+fn shortened(text: &str) -> String {
+    match text.char_indices().nth(SHOWN) {
+        Some((at, _)) => format!("{}…\n", &text[..at]),
+        None => text.to_owned(),
     }
 }
 
@@ -342,7 +376,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         // The transcript has only the commands that ended, but a timeout is explained by one that did not.
         if std::thread::panicking() && matches!(self.child.try_wait(), Ok(None)) {
-            println!("$ {}   (still running)\n{}{}", self.line, self.said("out"), self.stderr());
+            println!("$ {}   (still running)\n{}{}", self.line, self.stdout(), self.stderr());
         }
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -530,8 +564,8 @@ impl TestLab<'_> {
     pub(crate) fn control(&self, control: &str) {
         let text = fs::read_to_string(self.cluster_file()).unwrap();
         let others: Vec<&str> = text.lines().filter(|line| !line.starts_with("control = ")).collect();
-        let said = format!("[cluster]\ncontrol = \"{control}\"");
-        let text = others.join("\n").replacen("[cluster]", &said, 1);
+        let header = format!("[cluster]\ncontrol = \"{control}\"");
+        let text = others.join("\n").replacen("[cluster]", &header, 1);
         fs::write(self.cluster_file(), text + "\n").unwrap();
     }
 
@@ -542,6 +576,7 @@ impl TestLab<'_> {
         let certs = self.inside("certs");
         let ssl = if certs.exists() { "require" } else { "disable" };
         let config = format!("host={host} port={port} user=root dbname=system sslmode={ssl}");
+
         run(async {
             // With `sslmode=disable`, this connector is not used.
             let tls = MakeRustlsConnect::new(tls(&certs));
@@ -570,6 +605,7 @@ fn tls(certs: &Path) -> rustls::ClientConfig {
     if !certs.exists() {
         return builder.unwrap().with_root_certificates(roots).with_no_client_auth();
     }
+
     let read = |name: &str| CertificateDer::from_pem_file(certs.join(name)).unwrap();
     roots.add(read("ca.crt")).unwrap();
     let key = PrivateKeyDer::from_pem_file(certs.join("client.root.key")).unwrap();
