@@ -1,6 +1,8 @@
 //! Tests of labs and simulated nodes. They use the lab library and the `kwbase` command line, but not
 //! `kwscale`.
 
+use std::ffi::OsStr;
+use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
@@ -13,47 +15,61 @@ use crate::support::Case;
 /// Simulated seconds per real second.
 const SPEED: f64 = 20.0;
 
+// The columns of `kwbase node status`.
+const ID: usize = 0;
+const ADDRESS: usize = 1;
+const START_MODE: usize = 7;
+const IS_AVAILABLE: usize = 8;
+const IS_LIVE: usize = 9;
+/// With `--decommission` as the only flag.
+const IS_DECOMMISSIONING: usize = 11;
+/// With `--ranges`.
+const RANGES: usize = 12;
+
 struct Bench {
     lab: ScopedLab,
     tmp: tempfile::TempDir,
 }
 
-fn bench(change: impl FnOnce(&mut LabOptions)) -> Bench {
+fn start_bench(change: impl FnOnce(&mut LabOptions)) -> Bench {
     let tmp = tempfile::tempdir().unwrap();
     let mut options = LabOptions { speed: SPEED, ranges: 5, ..LabOptions::new(tmp.path().join("lab")) };
     change(&mut options);
     Bench { lab: Lab::up(options).unwrap().scoped(), tmp }
 }
 
-struct Ran {
+struct KwbaseOutput {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
 impl Bench {
-    fn host(&self, index: usize) -> &LabHost {
-        &self.lab.info().hosts[index]
+    fn host(&self, name: &str) -> &LabHost {
+        self.lab.info().hosts.iter().find(|host| host.name.as_str() == name).unwrap()
+    }
+
+    fn host_flag(&self, name: &str) -> String {
+        format!("--host={}", self.host(name).address)
     }
 
     /// Runs the lab's kwbase with exactly these arguments, adding no security flags.
-    fn raw(&self, args: &[&str]) -> Ran {
+    fn kwbase(&self, args: &[impl AsRef<OsStr>]) -> KwbaseOutput {
         let output = Command::new(&self.lab.info().kwbase).args(args).stdin(Stdio::null()).output().unwrap();
-        Ran {
+        KwbaseOutput {
             code: output.status.code(),
             out: String::from_utf8(output.stdout).unwrap(),
             err: String::from_utf8(output.stderr).unwrap(),
         }
     }
 
-    fn insecure(&self, host: usize, args: &[&str]) -> Ran {
-        let host = format!("--host={}", self.host(host).address);
-        self.raw(&[args, &["--insecure", &host]].concat())
+    fn insecure(&self, host: &str, args: &[&str]) -> KwbaseOutput {
+        self.kwbase(&[args, &["--insecure", &self.host_flag(host)]].concat())
     }
 
     /// Returns the rows of `node status --format=csv` through the first node, without the header.
     fn status(&self, flags: &[&str]) -> Vec<Vec<String>> {
-        let host = format!("--host={}", self.host(0).address);
+        let host = self.host_flag("n1");
         let args = [&["node", "status", "--format=csv", &host], flags].concat();
         let text = self.lab.kwbase(&args, Duration::from_secs(20)).unwrap();
         text.lines().skip(1).map(|line| line.split(',').map(str::to_owned).collect()).collect()
@@ -75,11 +91,21 @@ impl Bench {
         args
     }
 
-    /// Runs `kwbase start` with its output in a file, and returns the exit code.
+    /// Returns the host's start arguments, with `replacement` in place of `flag` and its value.
+    fn start_args_replacing(&self, host: &LabHost, flag: &str, replacement: &str) -> Vec<String> {
+        let args = self.start_args(host).into_iter();
+        args.map(|arg| if arg.starts_with(flag) { replacement.to_owned() } else { arg }).collect()
+    }
+
     fn start(&self, host: &LabHost) -> Option<i32> {
-        let output = std::fs::File::create(&host.output_file).unwrap();
+        self.start_with(host, &self.start_args(host))
+    }
+
+    /// Runs `kwbase start` with its output in a file, and returns the exit code.
+    fn start_with(&self, host: &LabHost, args: &[String]) -> Option<i32> {
+        let output = fs::File::create(&host.output_file).unwrap();
         Command::new(&self.lab.info().kwbase)
-            .args(self.start_args(host))
+            .args(args)
             .stdin(Stdio::null())
             .stdout(output.try_clone().unwrap())
             .stderr(output)
@@ -93,7 +119,16 @@ fn column(rows: &[Vec<String>], column: usize) -> Vec<&str> {
     rows.iter().map(|row| row[column].as_str()).collect()
 }
 
-fn curl(address: &str, target: &str) -> String {
+/// `rows` must list the nodes from 1 on, without a gap.
+fn row_of_node(rows: &[Vec<String>], id: usize) -> &[String] {
+    &rows[id - 1]
+}
+
+fn read_pid(host: &LabHost) -> String {
+    fs::read_to_string(&host.pid_file).unwrap().trim().to_owned()
+}
+
+fn http_get(address: &str, target: &str) -> String {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(address).unwrap();
     write!(stream, "GET {target} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
@@ -103,29 +138,34 @@ fn curl(address: &str, target: &str) -> String {
 }
 
 pub(crate) fn cluster_starts_and_answers_kwbase_commands(_: &Case) {
-    let bench = bench(|_| {});
+    let bench = start_bench(|_| {});
+
     let rows = bench.status(&[]);
-    assert_eq!(column(&rows, 0), ["1", "2", "3", "4"]);
-    assert_eq!(column(&rows, 9), ["true"; 4]);
+    assert_eq!(column(&rows, ID), ["1", "2", "3", "4"]);
+    assert_eq!(column(&rows, IS_LIVE), ["true"; 4]);
     for (row, host) in rows.iter().zip(&bench.lab.info().hosts) {
-        assert_eq!(row[1], host.address.as_str());
+        assert_eq!(row[ADDRESS], host.address.as_str());
     }
-    let again = bench.insecure(0, &["init"]);
+
+    let again = bench.insecure("n1", &["init"]);
     assert_eq!(again.code, Some(1));
     assert!(again.err.contains("cluster has already been initialized"), "{}", again.err);
-    assert!(bench.raw(&["version"]).out.starts_with("KaiwuDB Version:  V3.2.1\n"));
-    let bogus = bench.raw(&["bogus"]);
-    assert_eq!(bogus.code, Some(1));
-    let secure = bench.raw(&["node", "status", "--certs-dir=/nonexistent", "--host=127.0.0.1:1"]);
-    assert!(secure.err.starts_with("ERROR: cannot load certificates."), "{}", secure.err);
-    let there = bench.insecure(1, &["sql", "--format=csv", "-e", "SELECT 1; CREATE USER alice"]);
-    assert_eq!((there.out.as_str(), there.code), ("?column?\n1\nCREATE USER\n", Some(0)));
 
-    let health = bench.host(0).http_address.to_string();
-    assert!(curl(&health, "/health?ready=1").starts_with("HTTP/1.1 200 OK"));
+    assert!(bench.kwbase(&["version"]).out.starts_with("KaiwuDB Version:  V3.2.1\n"));
+    let bogus = bench.kwbase(&["bogus"]);
+    assert_eq!(bogus.code, Some(1));
+
+    let secure = bench.kwbase(&["node", "status", "--certs-dir=/nonexistent", "--host=127.0.0.1:1"]);
+    assert!(secure.err.starts_with("ERROR: cannot load certificates."), "{}", secure.err);
+
+    let sql = bench.insecure("n2", &["sql", "--format=csv", "-e", "SELECT 1; CREATE USER alice"]);
+    assert_eq!((sql.out.as_str(), sql.code), ("?column?\n1\nCREATE USER\n", Some(0)));
+
+    let health = bench.host("n1").http_address.to_string();
+    assert!(http_get(&health, "/health?ready=1").starts_with("HTTP/1.1 200 OK"));
 
     if let Ok(psql) = Command::new("psql")
-        .arg(format!("postgresql://root@{}/defaultdb?sslmode=disable", bench.host(2).sql_address))
+        .arg(format!("postgresql://root@{}/defaultdb?sslmode=disable", bench.host("n3").sql_address))
         .args(["-At", "-c", "select version()"])
         .output()
     {
@@ -134,193 +174,250 @@ pub(crate) fn cluster_starts_and_answers_kwbase_commands(_: &Case) {
 }
 
 pub(crate) fn node_joins_and_is_decommissioned_with_kwbase(case: &Case) {
-    let mut bench = bench(|_| {});
-    let host = bench.lab.add().unwrap();
-    assert_eq!(host.name.as_str(), "n5");
+    let mut bench = start_bench(|_| {});
+    let n5 = bench.lab.add().unwrap();
+    assert_eq!(n5.name.as_str(), "n5");
     assert!(!bench.lab.runs("n5").unwrap());
-    assert_eq!(bench.start(&host), Some(0), "{}", std::fs::read_to_string(&host.output_file).unwrap());
-    case.until("n5 joined", 15, || bench.status(&[]).len() == 5);
-    let files: Vec<_> =
-        ["kwbase.start_mode", "CURRENT", "logs"].map(|f| host.stores[0].join(f).exists()).into();
-    assert_eq!(files, [true; 3]);
-    assert_eq!(std::fs::read_to_string(host.stores[0].join("kwbase.start_mode")).unwrap(), "start");
 
-    let marked = bench.insecure(0, &["node", "decommission", "5", "--wait=none", "--format=csv"]);
+    n5_joins(case, &bench);
+    n5_is_decommissioned(&bench);
+    n5_quits(case, &bench);
+    n5_is_still_decommissioning_on_its_old_store(case, &bench);
+    n5_gets_a_new_id_on_an_empty_store(case, &bench);
+}
+
+fn n5_joins(case: &Case, bench: &Bench) {
+    let host = bench.host("n5");
+    assert_eq!(bench.start(host), Some(0), "{}", fs::read_to_string(&host.output_file).unwrap());
+    case.until("n5 joined", 15, || bench.status(&[]).len() == 5);
+
+    let store = &host.stores[0];
+    for file in ["kwbase.start_mode", "CURRENT", "logs"] {
+        assert!(store.join(file).exists(), "{file}");
+    }
+    assert_eq!(fs::read_to_string(store.join("kwbase.start_mode")).unwrap(), "start");
+}
+
+fn n5_is_decommissioned(bench: &Bench) {
+    let marked = bench.insecure("n1", &["node", "decommission", "5", "--wait=none", "--format=csv"]);
     assert_eq!(marked.code, Some(0), "{}", marked.err);
     assert!(marked.out.starts_with("id,is_live,replicas,is_decommissioning,is_draining\n5,true,"));
-    let finished = bench.insecure(0, &["node", "decommission", "5", "--wait=all", "--format=csv"]);
+
+    let finished = bench.insecure("n1", &["node", "decommission", "5", "--wait=all", "--format=csv"]);
     assert_eq!(finished.code, Some(0));
     assert!(finished.out.contains("\n5,true,0,true,false\n"), "{}", finished.out);
     assert!(finished.out.ends_with(
         "\nNo more data reported on target nodes. Please verify cluster health before removing the nodes.\n"
     ));
-    // The empty node still serves SQL until it is told to quit.
-    assert_eq!(bench.insecure(4, &["sql", "-e", "SELECT 1"]).code, Some(0));
 
-    let quit = bench.insecure(4, &["quit"]);
+    // The empty node still serves SQL until it is told to quit.
+    assert_eq!(bench.insecure("n5", &["sql", "-e", "SELECT 1"]).code, Some(0));
+}
+
+fn n5_quits(case: &Case, bench: &Bench) {
+    let quit = bench.insecure("n5", &["quit"]);
     assert_eq!((quit.code, quit.out.as_str()), (Some(0), "ok\n"), "{}", quit.err);
     assert!(quit.err.contains("node is draining... remaining: 0 (complete)\n"), "{}", quit.err);
     case.until("the process ended", 15, || !bench.lab.runs("n5").unwrap());
-    let dead = bench.insecure(4, &["quit"]);
+
+    let dead = bench.insecure("n5", &["quit"]);
     assert_eq!(dead.code, Some(1));
     assert!(dead.err.contains("connect: connection refused"), "{}", dead.err);
+
     case.until("n5 left the status", 15, || bench.status(&[]).len() == 4);
     assert_eq!(bench.status(&["--decommission"]).len(), 5);
+}
 
-    // On its old store, the node restarts with its id and is still decommissioning. On an empty store, it
-    // gets a new id.
-    assert_eq!(bench.start(&host), Some(0));
+fn n5_is_still_decommissioning_on_its_old_store(case: &Case, bench: &Bench) {
+    assert_eq!(bench.start(bench.host("n5")), Some(0));
+
     case.until("n5 is back", 15, || bench.status(&[]).len() == 5);
-    assert_eq!(column(&bench.status(&["--decommission"]), 11)[4], "true");
+    assert_eq!(row_of_node(&bench.status(&["--decommission"]), 5)[IS_DECOMMISSIONING], "true");
+}
+
+fn n5_gets_a_new_id_on_an_empty_store(case: &Case, bench: &Bench) {
+    let host = bench.host("n5");
     bench.lab.kill("n5").unwrap();
-    std::fs::remove_dir_all(&host.stores[0]).unwrap();
-    assert_eq!(bench.start(&host), Some(0));
-    case.until("n6 joined", 15, || column(&bench.status(&[]), 0).contains(&"6"));
+    fs::remove_dir_all(&host.stores[0]).unwrap();
+
+    assert_eq!(bench.start(host), Some(0));
+    case.until("n6 joined", 15, || column(&bench.status(&[]), ID).contains(&"6"));
 }
 
 pub(crate) fn killed_node_is_not_live_until_restarted(case: &Case) {
-    let bench = bench(|_| {});
-    let pid = std::fs::read_to_string(&bench.host(3).pid_file).unwrap();
-    assert!(Path::new(&format!("/proc/{}", pid.trim())).exists());
+    let bench = start_bench(|_| {});
+    let n4 = bench.host("n4");
+    assert!(Path::new("/proc").join(read_pid(n4)).exists());
+
     bench.lab.kill("n4").unwrap();
     assert!(matches!(bench.lab.kill("n4"), Err(LabError::NotRunning(_))));
     assert!(matches!(bench.lab.kill("n9"), Err(LabError::NoHost(_))));
-    case.until("n4 is not live", 15, || column(&bench.status(&[]), 9)[3] == "false");
-    case.until("n4 is not available", 15, || column(&bench.status(&[]), 8)[3] == "false");
-    assert!(bench.insecure(3, &["node", "status"]).err.contains("cannot dial server"));
+    case.until("n4 is not live", 15, || row_of_node(&bench.status(&[]), 4)[IS_LIVE] == "false");
+    case.until("n4 is not available", 15, || row_of_node(&bench.status(&[]), 4)[IS_AVAILABLE] == "false");
+    assert!(bench.insecure("n4", &["node", "status"]).err.contains("cannot dial server"));
+
     bench.lab.restart("n4").unwrap();
     assert!(matches!(bench.lab.restart("n4"), Err(LabError::Running(_))));
-    case.until("n4 is back", 15, || column(&bench.status(&[]), 9) == ["true"; 4]);
+    case.until("n4 is back", 15, || column(&bench.status(&[]), IS_LIVE) == ["true"; 4]);
 
     // SIGTERM drains the node before it exits.
-    let pid = std::fs::read_to_string(&bench.host(3).pid_file).unwrap();
-    assert!(Command::new("kill").args(["-TERM", pid.trim()]).status().unwrap().success());
+    assert!(Command::new("kill").args(["-TERM", &read_pid(n4)]).status().unwrap().success());
     case.until("n4 ended", 15, || !bench.lab.runs("n4").unwrap());
-    let log = std::fs::read_to_string(bench.host(3).stores[0].join("logs/kwbase.log")).unwrap();
+    let log = fs::read_to_string(n4.stores[0].join("logs/kwbase.log")).unwrap();
     assert!(log.contains("status:              restarted pre-existing node"), "{log}");
     assert!(log.ends_with("server drained and shutdown completed\n"), "{log}");
 }
 
 pub(crate) fn secure_cluster_rejects_wrong_certificates(case: &Case) {
-    let mut bench = bench(|options| {
+    let mut bench = start_bench(|options| {
         options.secure = true;
         options.nodes = 3;
     });
     assert_eq!(bench.status(&[]).len(), 3);
-    let certs = bench.lab.info().certs_dir.clone().unwrap();
-    let host = format!("--host={}", bench.host(0).address);
+    let our_certs = bench.lab.info().certs_dir.clone().unwrap();
 
-    // A client without TLS.
-    let insecure = bench.raw(&["node", "status", "--insecure", &host]);
-    assert_eq!(
-        insecure.err,
-        "ERROR: password authentication failed for user root\nFailed running \"node status\"\n"
-    );
-    let insecure = bench.raw(&["quit", "--insecure", &host]);
-    assert!(insecure.err.starts_with("ERROR: server closed the connection.\n"), "{}", insecure.err);
+    client_without_tls_is_rejected(&bench);
 
-    // A client with another CA's certificates.
-    let other = bench.tmp.path().join("other");
-    kwdb_scale_sim::certs::create(&other, &["127.0.0.1"], &["root"]).unwrap();
-    let certs_flag = format!("--certs-dir={}", other.display());
-    let wrong = bench.raw(&["node", "decommission", "3", "--wait=none", &certs_flag, &host]);
-    assert_eq!(wrong.code, Some(1));
-    assert!(wrong.err.starts_with("ERROR: SSL authentication error while connecting."), "{}", wrong.err);
-
-    // A node with another CA's certificates starts, but never joins.
-    let host4 = bench.lab.add().unwrap();
-    let args: Vec<String> = bench
-        .start_args(&host4)
-        .into_iter()
-        .map(|a| if a == "--insecure" { certs_flag.clone() } else { a })
-        .collect();
-    let output = std::fs::File::create(&host4.output_file).unwrap();
-    let mut command = Command::new(&bench.lab.info().kwbase);
-    command.args(args).stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
-    assert!(command.status().unwrap().success());
-    let node_output = || std::fs::read_to_string(&host4.output_file).unwrap();
-    case.until("the node says that it waits", 15, || {
-        node_output().contains("INFO: initial startup completed.")
-    });
-    thread::sleep(Duration::from_millis(500));
-    assert_eq!(bench.status(&[]).len(), 3);
-
-    // A client that trusts the right CA but presents another CA's certificate is refused too.
-    let mixed = bench.tmp.path().join("mixed");
-    std::fs::create_dir(&mixed).unwrap();
-    for (from, name) in [(&certs, "ca.crt"), (&other, "client.root.crt"), (&other, "client.root.key")] {
-        std::fs::copy(from.join(name), mixed.join(name)).unwrap();
-    }
-    let certs_flag = format!("--certs-dir={}", mixed.display());
-    assert_eq!(bench.raw(&["node", "status", &certs_flag, &host]).code, Some(1));
-    assert!(column(&bench.status(&["--decommission"]), 11).iter().all(|bit| *bit == "false"));
+    let foreign_certs = bench.tmp.path().join("other");
+    kwdb_scale_sim::certs::create(&foreign_certs, &["127.0.0.1"], &["root"]).unwrap();
+    foreign_client_cannot_decommission(&bench, &foreign_certs);
+    foreign_node_starts_but_never_joins(case, &mut bench, &foreign_certs);
+    foreign_client_that_trusts_our_ca_is_rejected(&bench, &our_certs, &foreign_certs);
+    assert!(column(&bench.status(&["--decommission"]), IS_DECOMMISSIONING).iter().all(|bit| *bit == "false"));
 
     if Command::new("psql").arg("--version").output().is_ok() {
-        let url = |user: &str, ca: &Path| {
-            format!(
-                "postgresql://{user}@{}/defaultdb?sslmode=verify-full&sslrootcert={}/ca.crt&sslcert={}/client.root.crt&sslkey={}/client.root.key",
-                bench.host(1).sql_address,
-                ca.display(),
-                certs.display(),
-                certs.display()
-            )
-        };
-        let psql =
-            |url: String| Command::new("psql").args([&url, "-w", "-At", "-c", "select 1"]).output().unwrap();
-        let ran = psql(url("root", &certs));
-        assert_eq!(ran.stdout, b"1\n", "{}", String::from_utf8_lossy(&ran.stderr));
-        assert!(!psql(url("alice", &certs)).status.success());
-        assert!(!psql(url("root", &other)).status.success());
+        psql_needs_the_right_user_and_ca(&bench, &our_certs, &foreign_certs);
     }
 }
 
+fn certs_flag(dir: &Path) -> String {
+    format!("--certs-dir={}", dir.display())
+}
+
+fn client_without_tls_is_rejected(bench: &Bench) {
+    let status = bench.insecure("n1", &["node", "status"]);
+    assert_eq!(
+        status.err,
+        "ERROR: password authentication failed for user root\nFailed running \"node status\"\n"
+    );
+
+    let quit = bench.insecure("n1", &["quit"]);
+    assert!(quit.err.starts_with("ERROR: server closed the connection.\n"), "{}", quit.err);
+}
+
+fn foreign_client_cannot_decommission(bench: &Bench, foreign_certs: &Path) {
+    let host = bench.host_flag("n1");
+    let out = bench.kwbase(&["node", "decommission", "3", "--wait=none", &certs_flag(foreign_certs), &host]);
+
+    assert_eq!(out.code, Some(1));
+    assert!(out.err.starts_with("ERROR: SSL authentication error while connecting."), "{}", out.err);
+}
+
+fn foreign_node_starts_but_never_joins(case: &Case, bench: &mut Bench, foreign_certs: &Path) {
+    let host = bench.lab.add().unwrap();
+    let args = bench.start_args_replacing(&host, "--insecure", &certs_flag(foreign_certs));
+
+    assert_eq!(bench.start_with(&host, &args), Some(0));
+
+    case.until("the node says that it waits", 15, || {
+        fs::read_to_string(&host.output_file).unwrap().contains("INFO: initial startup completed.")
+    });
+    thread::sleep(Duration::from_millis(500));
+    assert_eq!(bench.status(&[]).len(), 3);
+}
+
+fn foreign_client_that_trusts_our_ca_is_rejected(bench: &Bench, our_certs: &Path, foreign_certs: &Path) {
+    let mixed = bench.tmp.path().join("mixed");
+    fs::create_dir(&mixed).unwrap();
+    fs::copy(our_certs.join("ca.crt"), mixed.join("ca.crt")).unwrap();
+    for name in ["client.root.crt", "client.root.key"] {
+        fs::copy(foreign_certs.join(name), mixed.join(name)).unwrap();
+    }
+
+    let status = bench.kwbase(&["node", "status", &certs_flag(&mixed), &bench.host_flag("n1")]);
+    assert_eq!(status.code, Some(1));
+}
+
+fn psql_needs_the_right_user_and_ca(bench: &Bench, our_certs: &Path, foreign_certs: &Path) {
+    let psql = |user: &str, trusted: &Path| {
+        let url = format!(
+            "postgresql://{user}@{address}/defaultdb?sslmode=verify-full&sslrootcert={trusted}/ca.crt\
+             &sslcert={ours}/client.root.crt&sslkey={ours}/client.root.key",
+            address = bench.host("n2").sql_address,
+            trusted = trusted.display(),
+            ours = our_certs.display(),
+        );
+        Command::new("psql").args([&url, "-w", "-At", "-c", "select 1"]).output().unwrap()
+    };
+
+    let accepted = psql("root", our_certs);
+    assert_eq!(accepted.stdout, b"1\n", "{}", String::from_utf8_lossy(&accepted.stderr));
+    assert!(!psql("alice", our_certs).status.success());
+    assert!(!psql("root", foreign_certs).status.success());
+}
+
 pub(crate) fn single_replica_cluster_refuses_decommission(_: &Case) {
-    let bench = bench(|options| {
+    let bench = start_bench(|options| {
         options.single_replica = true;
         options.nodes = 3;
     });
-    assert_eq!(column(&bench.status(&[]), 7), ["start-single-replica"; 3]);
-    let refused = bench.insecure(0, &["node", "decommission", "3"]);
+    assert_eq!(column(&bench.status(&[]), START_MODE), ["start-single-replica"; 3]);
+
+    let refused = bench.insecure("n1", &["node", "decommission", "3"]);
     assert_eq!(refused.code, Some(1));
     assert!(refused.err.contains("node cannot be decommissioned in mpp mode"), "{}", refused.err);
 }
 
 pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
-    let mut bench = bench(|options| options.nodes = 3);
+    let mut bench = start_bench(|options| options.nodes = 3);
     let host = bench.lab.add().unwrap();
     let alone = bench.lab.add().unwrap();
-    let args = bench.start_args(&host);
-    let start_with_edited_args = |change: &dyn Fn(&str) -> Option<String>| {
-        let args: Vec<String> = args.iter().filter_map(|a| change(a)).collect();
-        bench.raw(&args.iter().map(String::as_str).collect::<Vec<_>>())
-    };
 
-    let no_brpc = start_with_edited_args(&|a| (!a.starts_with("--brpc-addr")).then(|| a.to_owned()));
+    brpc_address_is_required(&bench, &host);
+    unknown_flag_is_named(&bench, &host);
+    missing_certificates_are_reported(&bench, &host);
+    unusable_listen_addresses_are_reported(&bench, &host);
+    store_of_a_running_node_is_locked(&bench, &host);
+    node_with_nobody_to_join_keeps_waiting(case, &bench, &alone, host.brpc_address.as_str());
+    wrong_start_mode_is_detected(&bench, &host);
+
+    assert_eq!(bench.status(&["--all"]).len(), 3);
+}
+
+fn brpc_address_is_required(bench: &Bench, host: &LabHost) {
+    let mut args = bench.start_args(host);
+    args.retain(|arg| !arg.starts_with("--brpc-addr"));
+
+    let no_brpc = bench.kwbase(&args);
     assert_eq!(no_brpc.code, Some(1));
     assert!(no_brpc.err.contains("\nERROR: failed to start server: --brpc-addr's port not specified\n"));
     assert!(no_brpc.err.ends_with("Failed running \"start\"\n"));
+}
 
-    let unknown = start_with_edited_args(&|a| Some(a.replace("--http-addr", "--htp-addr")));
+fn unknown_flag_is_named(bench: &Bench, host: &LabHost) {
+    let misspelled = format!("--htp-addr={}", host.http_address);
+
+    let unknown = bench.kwbase(&bench.start_args_replacing(host, "--http-addr", &misspelled));
     assert_eq!(unknown.code, Some(1));
     assert!(unknown.err.contains("ERROR: unknown flag: --htp-addr\n"), "{}", unknown.err);
+}
 
-    let no_certs = start_with_edited_args(&|a| {
-        Some(if a == "--insecure" { "--certs-dir=/nonexistent".to_owned() } else { a.to_owned() })
-    });
+fn missing_certificates_are_reported(bench: &Bench, host: &LabHost) {
+    let no_certs = bench.kwbase(&bench.start_args_replacing(host, "--insecure", "--certs-dir=/nonexistent"));
+
     assert_eq!(no_certs.code, Some(1));
-    assert!(
-        no_certs
-            .err
-            .starts_with("*\n* ERROR: ERROR: cannot load certificates.\n* Check your certificate settings"),
-        "{}",
-        no_certs.err
-    );
+    let expected = "*\n* ERROR: ERROR: cannot load certificates.\n* Check your certificate settings";
+    assert!(no_certs.err.starts_with(expected), "{}", no_certs.err);
     assert!(no_certs.err.contains("\nfailed to start server: problem with CA certificate: not found\n"));
+}
 
-    let taken = bench.host(0).address.to_string();
-    let in_use = start_with_edited_args(&|a| {
-        Some(if a.starts_with("--listen-addr") { format!("--listen-addr={taken}") } else { a.to_owned() })
-    });
+fn unusable_listen_addresses_are_reported(bench: &Bench, host: &LabHost) {
+    let listen_at = |address: &str| {
+        bench.kwbase(&bench.start_args_replacing(host, "--listen-addr", &format!("--listen-addr={address}")))
+    };
+
+    let taken = bench.host("n1").address.to_string();
+    let in_use = listen_at(&taken);
     assert_eq!(in_use.code, Some(1));
     let expected = format!(
         "ERROR: kwbase server exited with error: consider changing the port via --listen-addr: listen tcp {taken}: bind: address already in use\n"
@@ -328,66 +425,52 @@ pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
     assert!(in_use.err.contains(&expected), "{}", in_use.err);
 
     // An address that this machine does not have. The message is that of a real V3.2.1.
-    let foreign = start_with_edited_args(&|a| {
-        let is_listen = a.starts_with("--listen-addr");
-        Some(if is_listen { "--listen-addr=203.0.113.77:26257".to_owned() } else { a.to_owned() })
-    });
+    let foreign = listen_at("203.0.113.77:26257");
     let expected = "consider changing the port via --listen-addr: listen tcp 203.0.113.77:26257: bind: cannot assign requested address\n";
     assert!(foreign.err.contains(expected), "{}", foreign.err);
 
     // Host names are resolved, as in a real kwbase.
-    let error_listening_at = |name: &str| {
-        let listen = format!("--listen-addr={name}:{}", taken.rsplit_once(':').unwrap().1);
-        start_with_edited_args(&|a| {
-            Some(if a.starts_with("--listen-addr") { listen.clone() } else { a.to_owned() })
-        })
-        .err
-    };
+    let (_, taken_port) = taken.rsplit_once(':').unwrap();
+    let unresolved = listen_at(&format!("nosuch.invalid:{taken_port}"));
     let expected =
         "ERROR: failed to start server: invalid --listen-addr: lookup nosuch.invalid: no such host\n";
-    assert!(
-        error_listening_at("nosuch.invalid").contains(expected),
-        "{}",
-        error_listening_at("nosuch.invalid")
-    );
-    assert!(
-        error_listening_at("LOCALHOST").contains("bind: address already in use"),
-        "{}",
-        error_listening_at("LOCALHOST")
-    );
+    assert!(unresolved.err.contains(expected), "{}", unresolved.err);
 
-    let store = bench.host(0).stores[0].display().to_string();
-    let locked = start_with_edited_args(&|a| {
-        Some(if a.starts_with("--store") { format!("--store={store}") } else { a.to_owned() })
-    });
+    let resolved = listen_at(&format!("LOCALHOST:{taken_port}"));
+    assert!(resolved.err.contains("bind: address already in use"), "{}", resolved.err);
+}
+
+fn store_of_a_running_node_is_locked(bench: &Bench, host: &LabHost) {
+    let store_of_n1 = format!("--store={}", bench.host("n1").stores[0].display());
+
+    let locked = bench.kwbase(&bench.start_args_replacing(host, "--store", &store_of_n1));
     assert!(locked.err.contains("Resource temporarily unavailable"), "{}", locked.err);
+}
 
-    // A node whose `--join` address has no node keeps waiting, and is not ready.
-    let args_alone: Vec<String> = bench
-        .start_args(&alone)
-        .into_iter()
-        .map(|a| if a.starts_with("--join") { format!("--join={}", host.brpc_address) } else { a })
-        .collect();
-    let output = std::fs::File::create(&alone.output_file).unwrap();
-    let mut command = Command::new(&bench.lab.info().kwbase);
-    command.args(args_alone).stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
-    assert!(command.status().unwrap().success());
+fn node_with_nobody_to_join_keeps_waiting(case: &Case, bench: &Bench, alone: &LabHost, unused_address: &str) {
+    let args = bench.start_args_replacing(alone, "--join", &format!("--join={unused_address}"));
+    assert_eq!(bench.start_with(alone, &args), Some(0));
+
     case.until("the node is ready to wait", 15, || {
-        curl(alone.http_address.as_str(), "/health?ready=1").starts_with("HTTP/1.1 503 Service Unavailable")
+        http_get(alone.http_address.as_str(), "/health?ready=1")
+            .starts_with("HTTP/1.1 503 Service Unavailable")
     });
-    assert!(curl(alone.http_address.as_str(), "/health").starts_with("HTTP/1.1 200 OK"));
-    let quit = bench.raw(&["quit", "--insecure", &format!("--host={}", alone.address)]);
-    assert!(quit.err.contains("node cannot be drained before it has been initialized"), "{}", quit.err);
+    assert!(http_get(alone.http_address.as_str(), "/health").starts_with("HTTP/1.1 200 OK"));
 
+    let quit = bench.insecure(alone.name.as_str(), &["quit"]);
+    assert!(quit.err.contains("node cannot be drained before it has been initialized"), "{}", quit.err);
+}
+
+fn wrong_start_mode_is_detected(bench: &Bench, host: &LabHost) {
+    let mut args = bench.start_args_replacing(host, "start", "start-single-replica");
     // A wrong start mode is detected only while joining, after the ports are bound.
-    let other = start_with_edited_args(&|a| {
-        (a != "--background").then(|| a.replace("start", "start-single-replica"))
-    });
-    assert_eq!(other.code, Some(1));
+    args.retain(|arg| arg != "--background");
+
+    let wrong_mode = bench.kwbase(&args);
+    assert_eq!(wrong_mode.code, Some(1));
     let expected =
         "ERROR: Check start mode failed! Node start mode is start-single-replica, should be start\n";
-    assert!(other.out.contains(expected), "{}\n{}", other.out, other.err);
-    assert_eq!(bench.status(&["--all"]).len(), 3);
+    assert!(wrong_mode.out.contains(expected), "{}\n{}", wrong_mode.out, wrong_mode.err);
 }
 
 pub(crate) fn down_works_without_a_quorum(case: &Case) {
@@ -398,16 +481,16 @@ pub(crate) fn down_works_without_a_quorum(case: &Case) {
     assert!(matches!(Lab::up(options()), Err(LabError::NotEmpty(_))));
 
     // Two of the three nodes die.
-
     lab.kill("n1").unwrap();
     lab.kill("n2").unwrap();
-    let host = format!("--host={}", lab.info().hosts[2].address);
+    let survivor = &lab.info().hosts[2];
+    let host = format!("--host={}", survivor.address);
     assert!(lab.kwbase(&["node", "status", &host], Duration::from_secs(20)).is_err());
-    let pid = std::fs::read_to_string(&lab.info().hosts[2].pid_file).unwrap();
+    let pid = read_pid(survivor);
 
     // Open the lab by its directory alone, as a separate `kwscale` process does.
     Lab::open(&dir).unwrap().down().unwrap();
-    case.until("the last node ended", 15, || !is_running(pid.trim()));
+    case.until("the last node ended", 15, || !is_running(&pid));
     assert!(!dir.exists());
     assert!(matches!(Lab::open(&dir), Err(LabError::NoLab(_))));
 }
@@ -415,15 +498,16 @@ pub(crate) fn down_works_without_a_quorum(case: &Case) {
 pub(crate) fn processes_exit_when_the_directory_is_deleted(case: &Case) {
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("lab");
-    let lab = Lab::up(LabOptions { speed: SPEED, nodes: 1, single_replica: true, ..LabOptions::new(&dir) })
-        .unwrap();
-    let pid = std::fs::read_to_string(&lab.info().hosts[0].pid_file).unwrap();
-    let address = dir.join("twin.addr");
-    let text = std::fs::read_to_string(&address).unwrap();
-    let pids =
-        [pid.trim().to_owned(), text.split("\"pid\":").nth(1).unwrap().trim_end_matches('}').to_owned()];
+    let options = LabOptions { speed: SPEED, nodes: 1, single_replica: true, ..LabOptions::new(&dir) };
+    let lab = Lab::up(options).unwrap();
+
+    let node_pid = read_pid(&lab.info().hosts[0]);
+    let twin = fs::read_to_string(dir.join("twin.addr")).unwrap();
+    let lab_pid = twin.split("\"pid\":").nth(1).unwrap().trim_end_matches('}');
+    let pids = [node_pid.as_str(), lab_pid];
     assert!(pids.iter().all(|pid| is_running(pid)), "{pids:?}");
-    std::fs::remove_dir_all(&dir).unwrap();
+
+    fs::remove_dir_all(&dir).unwrap();
     case.until("lab and node ended", 15, || !pids.iter().any(|pid| is_running(pid)));
 }
 
@@ -432,32 +516,34 @@ pub(crate) fn starts_nodes_after_its_executable_is_replaced(case: &Case) {
     let place = tempfile::tempdir().unwrap();
     let own = std::env::current_exe().unwrap();
     let executable = place.path().join("twin");
-    if std::fs::hard_link(&own, &executable).is_err() {
-        std::fs::copy(&own, &executable).unwrap();
+    if fs::hard_link(&own, &executable).is_err() {
+        fs::copy(&own, &executable).unwrap();
     }
-    let mut bench = bench(|options| options.executable = Some(executable.clone()));
-    std::fs::remove_file(&executable).unwrap();
-    std::fs::write(&executable, "no program").unwrap();
+    let mut bench = start_bench(|options| options.executable = Some(executable.clone()));
+
+    fs::remove_file(&executable).unwrap();
+    fs::write(&executable, "no program").unwrap();
+
     bench.lab.kill("n2").unwrap();
     bench.lab.restart("n2").unwrap();
     let host = bench.lab.add().unwrap();
     assert_eq!(bench.start(&host), Some(0));
-    case.until("it joined", 15, || column(&bench.status(&["--insecure"]), 0) == ["1", "2", "3", "4", "5"]);
+    case.until("it joined", 15, || column(&bench.status(&["--insecure"]), ID) == ["1", "2", "3", "4", "5"]);
 }
 
 pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
-    let mut bench = bench(|options| {
+    let mut bench = start_bench(|options| {
         options.kwbase = case.real.clone();
         options.ranges = 20;
     });
     assert_eq!(bench.lab.info().speed, if case.real.is_some() { 1.0 } else { SPEED });
 
     let rows = bench.status(&["--ranges", "--decommission"]);
-    assert_eq!(column(&rows, 0), ["1", "2", "3", "4"]);
+    assert_eq!(column(&rows, ID), ["1", "2", "3", "4"]);
     for (row, host) in rows.iter().zip(&bench.lab.info().hosts) {
-        assert_eq!(row[1], host.address.as_str());
+        assert_eq!(row[ADDRESS], host.address.as_str());
     }
-    let ranges: usize = column(&rows, 12).iter().map(|n| n.parse::<usize>().unwrap()).sum();
+    let ranges: usize = column(&rows, RANGES).iter().map(|n| n.parse::<usize>().unwrap()).sum();
     assert!(ranges >= 3 * 20, "{rows:?}");
 
     let host = bench.lab.add().unwrap();
@@ -465,14 +551,14 @@ pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
     case.until("n5 joined", 15, || bench.status(&[]).len() == 5);
 
     bench.lab.kill("n5").unwrap();
-    case.until("n5 is not live", 15, || column(&bench.status(&[]), 9)[4] == "false");
+    case.until("n5 is not live", 15, || row_of_node(&bench.status(&[]), 5)[IS_LIVE] == "false");
 
     bench.lab.restart("n5").unwrap();
-    case.until("n5 is back", 15, || column(&bench.status(&[]), 9) == ["true"; 5]);
+    case.until("n5 is back", 15, || column(&bench.status(&[]), IS_LIVE) == ["true"; 5]);
 }
 
 pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
-    let bench = bench(|options| {
+    let bench = start_bench(|options| {
         options.kwbase = case.real.clone();
         options.ranges = 0;
         options.nodes = 3;
@@ -483,11 +569,11 @@ pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
     assert_eq!(bench.status(&[]).len(), 3);
     // The simulated `kwbase sql` does not support this query.
     if case.real.is_some() {
-        let host = format!("--host={}", bench.host(0).address);
+        let host = bench.host_flag("n1");
         let stores = "SELECT node_id, store_id FROM kwdb_internal.kv_store_status";
         let text =
             bench.lab.kwbase(&["sql", "--format=csv", &host, "-e", stores], Duration::from_secs(20)).unwrap();
-        assert_eq!(text.lines().count(), 1 + 6, "{text}");
+        assert_eq!(text.lines().skip(1).count(), 3 * 2, "{text}");
     }
 
     // Lose the quorum, so that no node can drain. Dropping the lab must still stop it.
@@ -497,5 +583,5 @@ pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
 
 /// Returns `true` if the process runs. A zombie does not count: its command line is empty.
 fn is_running(pid: &str) -> bool {
-    std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty())
+    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty())
 }
