@@ -1,7 +1,7 @@
 //! Runs the contract suites against the real ports: kwbase as a local process, the admin RPC, and SQL.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -22,28 +22,42 @@ use kwdb_scale_sql::SqlSource;
 
 use crate::support::{Case, first_member};
 
+const RPC_DEADLINE: Duration = Duration::from_secs(30);
+
 fn run(suite: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(suite);
 }
 
 pub(crate) fn kwbase_and_sql_ports_pass_their_contracts(case: &Case) {
-    run(everything(bench(5, false, false, case.real.as_ref())));
+    run(kwbase_and_sql_suites(Bench::start(case, Cluster::Insecure)));
 }
 
 pub(crate) fn control_ports_pass_the_single_replica_contract(case: &Case) {
-    run(single_replica(bench(3, true, false, case.real.as_ref())));
+    run(single_replica_suites(Bench::start(case, Cluster::SingleReplica)));
 }
 
 /// On simulated nodes this runs only the secure variant, because the RPC crate's own tests cover the insecure
 /// one.
 pub(crate) fn rpc_ports_pass_their_contracts(case: &Case) {
-    for secure in [true, false].into_iter().take(1 + usize::from(case.real.is_some())) {
+    let run_on = |cluster| {
         run(async {
-            let poll = over_rpc(bench(5, false, secure, case.real.as_ref())).await;
+            let poll = rpc_suites(Bench::start(case, cluster)).await;
             case.note(&format!("a poll over RPC: {poll:.1?}"));
         });
+    };
+
+    run_on(Cluster::Secure);
+    if case.real.is_some() {
+        run_on(Cluster::Insecure);
     }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Cluster {
+    Insecure,
+    Secure,
+    SingleReplica,
 }
 
 struct Bench {
@@ -56,47 +70,7 @@ struct Bench {
     _tmp: tempfile::TempDir,
 }
 
-fn bench(nodes: usize, single_replica: bool, secure: bool, kwbase: Option<&PathBuf>) -> Bench {
-    let tmp = tempfile::tempdir().unwrap();
-    let options = LabOptions {
-        nodes,
-        single_replica,
-        secure,
-        speed: 20.0,
-        kwbase: kwbase.cloned(),
-        ..LabOptions::new(tmp.path().join("lab"))
-    };
-    let mut lab = Lab::up(options).unwrap().scoped();
-    let fresh = lab.add().unwrap();
-
-    let info = lab.info();
-    let mut hosts: Vec<KwbaseHost> = info.hosts.iter().map(|host| described(info, host)).collect();
-    // A host on which a node cannot start, because it has the first node's port.
-    let mut broken = described(info, &fresh);
-    broken.name = "broken".into();
-    broken.listen_addr = Some(info.hosts[0].address.clone());
-    broken.pid_file = None;
-    broken.stores = vec![StoreSpec::new(tmp.path().join("broken").to_str().unwrap())];
-    hosts.push(broken);
-
-    let transport = LocalTransport::new(hosts.iter().map(|h| h.name.clone()));
-    Bench {
-        kwbase: Kwbase::new(Arc::new(transport), hosts).unwrap(),
-        source: match &info.certs_dir {
-            None => SqlSource::builder(info.seeds()),
-            Some(dir) => SqlSource::builder(info.seeds()).security(Secure::certs_dir(dir, "root")),
-        }
-        .build()
-        .unwrap(),
-        clock: SystemClock::new(),
-        fresh,
-        nobody: free_addresses(1).unwrap().remove(0),
-        lab,
-        _tmp: tmp,
-    }
-}
-
-fn described(info: &LabInfo, host: &LabHost) -> KwbaseHost {
+fn kwbase_host(info: &LabInfo, host: &LabHost) -> KwbaseHost {
     KwbaseHost {
         program: info.kwbase.to_str().unwrap().to_owned(),
         stores: host.stores.iter().map(|s| StoreSpec::new(s.to_str().unwrap())).collect(),
@@ -129,6 +103,47 @@ impl Drop for Bench {
 }
 
 impl Bench {
+    fn start(case: &Case, cluster: Cluster) -> Self {
+        let tmp = tempfile::tempdir().unwrap();
+        let single_replica = cluster == Cluster::SingleReplica;
+        let options = LabOptions {
+            nodes: if single_replica { 3 } else { 5 },
+            single_replica,
+            secure: cluster == Cluster::Secure,
+            speed: 20.0,
+            kwbase: case.real.clone(),
+            ..LabOptions::new(tmp.path().join("lab"))
+        };
+        let mut lab = Lab::up(options).unwrap().scoped();
+        let fresh = lab.add().unwrap();
+
+        let info = lab.info();
+        let mut hosts: Vec<KwbaseHost> = info.hosts.iter().map(|host| kwbase_host(info, host)).collect();
+        // A host on which a node cannot start, because it has the first node's port.
+        let mut broken = kwbase_host(info, &fresh);
+        broken.name = "broken".into();
+        broken.listen_addr = Some(info.hosts[0].address.clone());
+        broken.pid_file = None;
+        broken.stores = vec![StoreSpec::new(tmp.path().join("broken").to_str().unwrap())];
+        hosts.push(broken);
+
+        let transport = LocalTransport::new(hosts.iter().map(|h| h.name.clone()));
+        Self {
+            kwbase: Kwbase::new(Arc::new(transport), hosts).unwrap(),
+            source: match &info.certs_dir {
+                None => SqlSource::builder(info.seeds()),
+                Some(dir) => SqlSource::builder(info.seeds()).security(Secure::certs_dir(dir, "root")),
+            }
+            .build()
+            .unwrap(),
+            clock: SystemClock::new(),
+            fresh,
+            nobody: free_addresses(1).unwrap().remove(0),
+            lab,
+            _tmp: tmp,
+        }
+    }
+
     fn via(&self) -> Gateway {
         first_member(self.lab.info())
     }
@@ -162,18 +177,20 @@ impl Bench {
     }
 }
 
-async fn everything(bench: Bench) {
-    let hosts = &bench.lab.info().hosts;
+async fn kwbase_and_sql_suites(bench: Bench) {
     // Run this suite first, because the lifecycle suite leaves a stopped node decommissioning.
     contract::decommission_control(&bench.control([NodeId(4), NodeId(5)])).await;
     contract::node_lifecycle(&bench.lifecycle(&bench.kwbase, &bench.kwbase)).await;
+
+    let hosts = &bench.lab.info().hosts;
+    let members = &hosts[..5];
     let kill = |address: &Address| {
         let host = hosts.iter().find(|h| h.sql_address == *address).unwrap();
         bench.lab.kill(host.name.as_str()).unwrap();
     };
     let facts = FactsFixture {
         source: &bench.source,
-        gateways: hosts[..5].iter().map(|h| h.sql_address.clone()).collect(),
+        gateways: members.iter().map(|h| h.sql_address.clone()).collect(),
         nobody: bench.nobody.clone(),
         clock: &bench.clock,
         kill: Mutex::new(Some(Box::new(kill))),
@@ -183,118 +200,118 @@ async fn everything(bench: Bench) {
 }
 
 /// Runs the control and lifecycle suites over RPC. Returns the median duration of a status poll.
-async fn over_rpc(bench: Bench) -> Duration {
+async fn rpc_suites(bench: Bench) -> Duration {
     let rpc = match &bench.lab.info().certs_dir {
         None => AdminRpc::builder(),
         Some(dir) => AdminRpc::builder().security(Secure::certs_dir(dir, "root")),
     };
     let rpc = rpc.build().unwrap();
+
     if let Some(dir) = bench.lab.info().certs_dir.clone() {
-        certificates(&bench, &dir).await;
+        only_certificates_of_root_and_node_are_accepted(&bench, &dir).await;
     }
-    let poll = ranges(&bench, &rpc).await;
+    readiness_is_reported(&bench, &rpc).await;
+    every_node_replies_and_the_leaseholder_processes_the_range(&bench.via(), &rpc).await;
+    unknown_ranges_and_nodes_are_reported(&bench.via(), &rpc).await;
+    let poll = median_status_poll(&bench.via(), &rpc).await;
+
     // Run this suite first, because the lifecycle suite leaves a stopped node decommissioning.
-    contract::decommission_control(&ControlFixture {
-        control: &rpc,
-        ..bench.control([NodeId(4), NodeId(5)])
-    })
-    .await;
+    let control = ControlFixture { control: &rpc, ..bench.control([NodeId(4), NodeId(5)]) };
+    contract::decommission_control(&control).await;
+
     let lifecycle = RpcStop::new(rpc.clone(), Arc::new(bench.kwbase.clone()));
     contract::node_lifecycle(&bench.lifecycle(&lifecycle, &rpc)).await;
     poll
 }
 
-/// Checks which client certificates the RPC accepts, and the errors for the others. Changes nothing in the
-/// cluster.
-async fn certificates(bench: &Bench, ours: &Path) {
-    let via = bench.via();
-    let deadline = Duration::from_secs(10);
+async fn only_certificates_of_root_and_node_are_accepted(bench: &Bench, ours: &Path) {
+    use PortErrorKind::{Authentication, Denied, Tls};
+
     let theirs = tempfile::tempdir().unwrap();
     certs::create(theirs.path(), &["127.0.0.1"], &["root"]).unwrap();
     certs::create_client(ours, "alice").unwrap();
 
-    let cert = "client.root.crt";
-    let key = "client.root.key";
-    let with_ca_and_client = |ca: &Path, own: &Path| {
-        Some(Secure::ca_file(ca.join("ca.crt")).client_cert_files(own.join(cert), own.join(key)))
+    let as_user = |user: &str| Secure::certs_dir(ours, user);
+    let with_ca_and_client = |ca: &Path, client: &Path| {
+        Secure::ca_file(ca.join("ca.crt"))
+            .client_cert_files(client.join("client.root.crt"), client.join("client.root.key"))
+    };
+    let status_with = async |security: RpcSecurity| {
+        let rpc = AdminRpc::builder().security(security).build().unwrap();
+        rpc.status(&bench.via(), &[NodeId(4)], Duration::from_secs(10)).await
     };
 
-    for (secure, expected, words) in [
-        (Some(Secure::certs_dir(ours, "node")), None, ""),
-        (Some(Secure::certs_dir(ours, "root").server_name("localhost")), None, ""),
-        (Some(Secure::certs_dir(ours, "alice")), Some(PortErrorKind::Denied), "user [alice] is not allowed"),
-        (
-            with_ca_and_client(ours, theirs.path()),
-            Some(PortErrorKind::Authentication),
-            "refused the client certificate",
-        ),
-        (with_ca_and_client(theirs.path(), ours), Some(PortErrorKind::Tls), "not signed by the given CA"),
-        (
-            Some(Secure::certs_dir(ours, "root").server_name("kw9.example")),
-            Some(PortErrorKind::Tls),
-            "for another name",
-        ),
-        (None, Some(PortErrorKind::Tls), "as a secure one does to plaintext"),
+    for accepted in [as_user("node"), as_user("root").server_name("localhost")] {
+        assert!(status_with(accepted.into()).await.unwrap().is_some());
+    }
+
+    for (rejected, kind, words) in [
+        (as_user("alice").into(), Denied, "user [alice] is not allowed"),
+        (with_ca_and_client(ours, theirs.path()).into(), Authentication, "refused the client certificate"),
+        (with_ca_and_client(theirs.path(), ours).into(), Tls, "not signed by the given CA"),
+        (as_user("root").server_name("kw9.example").into(), Tls, "for another name"),
+        (RpcSecurity::Insecure, Tls, "as a secure one does to plaintext"),
     ] {
-        let rpc = AdminRpc::builder().security(secure.map_or(RpcSecurity::Insecure, RpcSecurity::from));
-        match (rpc.build().unwrap().status(&via, &[NodeId(4)], deadline).await, expected) {
-            (Ok(status), None) => assert!(status.is_some()),
-            (Err(error), Some(kind)) => {
-                assert_eq!(error.kind(), kind, "{}", error.chain());
-                assert!(error.chain().contains(words), "{}", error.chain());
-            }
-            (other, expected) => panic!("{expected:?} was expected: {other:?}"),
-        }
+        let error = status_with(rejected).await.expect_err(words);
+        assert_eq!(error.kind(), kind, "{}", error.chain());
+        assert!(error.chain().contains(words), "{}", error.chain());
     }
 }
 
-/// Checks readiness and `enqueue_range`: every node replies, and only the leaseholder processes the range.
-/// Returns the median duration of a status poll.
-async fn ranges(bench: &Bench, rpc: &AdminRpc) -> Duration {
-    let via = bench.via();
-    let deadline = Duration::from_secs(30);
-    let ready = rpc.ready(&via.address, deadline).await.unwrap();
+async fn readiness_is_reported(bench: &Bench, rpc: &AdminRpc) {
+    let ready = rpc.ready(&bench.via().address, RPC_DEADLINE).await.unwrap();
     assert_eq!(ready, Readiness::Ready);
-    let nobody = rpc.ready(&bench.nobody, deadline).await.unwrap();
-    assert!(matches!(nobody, Readiness::Unreachable(_)), "{nobody:?}");
 
+    let nobody = rpc.ready(&bench.nobody, RPC_DEADLINE).await.unwrap();
+    assert!(matches!(nobody, Readiness::Unreachable(_)), "{nobody:?}");
+}
+
+async fn every_node_replies_and_the_leaseholder_processes_the_range(via: &Gateway, rpc: &AdminRpc) {
     let everywhere = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), RangeId(20)) };
+
     // Repeat, because a lease that moves during the request may be seen by neither node.
-    let mut ran = false;
+    let mut ever_processed = false;
     for _ in 0..5 {
-        let said = rpc.enqueue_range(&via, &everywhere, deadline).await.unwrap();
-        let nodes: BTreeSet<_> = said.iter().filter_map(|s| s.node).collect();
-        assert_eq!(nodes, (1..=5).map(NodeId).collect(), "{said:?}");
-        for said in &said {
-            let kind = said.error.as_ref().map(|e| e.kind);
-            let runs = kind.is_none() && !said.events.is_empty();
-            assert!(runs || matches!(kind, Some(Kind::NoReplica | Kind::NotLeaseholder)), "{said:?}");
-            ran |= runs;
+        let replies = rpc.enqueue_range(via, &everywhere, RPC_DEADLINE).await.unwrap();
+        let nodes: BTreeSet<_> = replies.iter().filter_map(|s| s.node).collect();
+        assert_eq!(nodes, (1..=5).map(NodeId).collect(), "{replies:?}");
+
+        for reply in &replies {
+            let kind = reply.error.as_ref().map(|e| e.kind);
+            let processed = kind.is_none() && !reply.events.is_empty();
+            assert!(processed || matches!(kind, Some(Kind::NoReplica | Kind::NotLeaseholder)), "{reply:?}");
+            ever_processed |= processed;
         }
     }
-    assert!(ran, "nobody has the lease");
+    assert!(ever_processed, "nobody has the lease");
+}
 
+async fn unknown_ranges_and_nodes_are_reported(via: &Gateway, rpc: &AdminRpc) {
     let stale = EnqueueRange::replicate(NodeId(2), RangeId(9_999));
-    let said = rpc.enqueue_range(&via, &stale, deadline).await.unwrap();
-    assert_eq!(said[0].error.as_ref().unwrap().text, "n2 has no replica for r9999");
-    let nobody = EnqueueRange::replicate(NodeId(99), RangeId(20));
-    let error = rpc.enqueue_range(&via, &nobody, deadline).await.unwrap_err();
-    assert_eq!(error.kind(), PortErrorKind::UnknownNode, "{}", error.chain());
+    let replies = rpc.enqueue_range(via, &stale, RPC_DEADLINE).await.unwrap();
+    assert_eq!(replies[0].error.as_ref().unwrap().text, "n2 has no replica for r9999");
 
-    // Measure the median time of a status call.
+    let nobody = EnqueueRange::replicate(NodeId(99), RangeId(20));
+    let error = rpc.enqueue_range(via, &nobody, RPC_DEADLINE).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::UnknownNode, "{}", error.chain());
+}
+
+async fn median_status_poll(via: &Gateway, rpc: &AdminRpc) -> Duration {
     let mut polls = Vec::new();
     for _ in 0..101 {
         let begun = Instant::now();
-        rpc.status(&via, &[NodeId(4)], deadline).await.unwrap();
+        rpc.status(via, &[NodeId(4)], RPC_DEADLINE).await.unwrap();
         polls.push(begun.elapsed());
     }
+
     polls.sort();
-    polls[50]
+    polls[polls.len() / 2]
 }
 
-async fn single_replica(bench: Bench) {
+async fn single_replica_suites(bench: Bench) {
     let control = bench.control([NodeId(2), NodeId(3)]);
     contract::decommission_control_single_replica(&control).await;
+
     let rpc = AdminRpc::builder().build().unwrap();
     contract::decommission_control_single_replica(&ControlFixture { control: &rpc, ..control }).await;
 }

@@ -3,24 +3,27 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 
 use rustix::process::Signal;
+use serde_json::Value;
 
-use crate::support::{Case, Running, TestLab};
+use crate::support::{Case, NEEDS_PERSON, REFUSED, Running, STOPPED, TestLab};
 
 const SPEED: u32 = 10;
 const RANGES: &[&str] = &["--ranges", "40"];
 const SECURE: &[&str] = &["--ranges", "40", "--secure"];
 
 /// Asserts that node 5 is removed, the others are members, and all ranges are healthy.
-fn scaled_in(lab: &TestLab<'_>) {
+fn assert_scaled_in(lab: &TestLab<'_>) {
     let status = lab.status();
-    assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
+    assert_eq!(status.members(), [1, 2, 3, 4]);
+    assert_eq!(status.class(5), "removed");
     assert!(status.good());
 }
 
 /// Starts the scale-in of node 5 with `--pace server`, and returns once replicas move.
-fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
+fn begin_scale_in(case: &Case, lab: &TestLab<'_>) -> Running {
     let plan = lab.plan(&["--pace", "server", "scale-in", "5"]);
     let mut running = lab.start(&["apply", &plan, "--yes", "--verbose"]);
     case.until("replicas move", 60, || {
@@ -34,74 +37,92 @@ fn begin(case: &Case, lab: &TestLab<'_>) -> Running {
 /// A scale-in needs only the RPC, even if no host has a working kwbase. Two labs must reach the same final
 /// state: one with `--pace server` and interruptions, and a secure one with `--pace full`.
 pub(crate) fn scale_in_works_without_kwbase(case: &Case) {
-    let outcomes = std::thread::scope(|scope| {
-        let labs = [false, true].map(|is_at_full_speed| {
-            scope.spawn(move || {
-                let lab = case.lab(5, SPEED, if is_at_full_speed { SECURE } else { RANGES });
-                without_kwbase(&lab);
-
-                if is_at_full_speed {
-                    at_full_speed(&lab)
-                } else {
-                    stopped_on_the_way(case, &lab)
-                }
-                scaled_in(&lab);
-
-                let status = lab.status();
-                let replicas = |id| status.node(id).unwrap()["replicas"].as_u64().unwrap();
-                let all_replicas: u64 = (1..=5).map(replicas).sum();
-                (status.members(), all_replicas, replicas(5), status.0["ranges"].clone())
-            })
-        });
-        labs.map(|lab| lab.join().unwrap_or_else(|why| std::panic::resume_unwind(why)))
+    let [interrupted, at_full_speed] = std::thread::scope(|scope| {
+        let threads = [
+            scope
+                .spawn(|| outcome_without_kwbase(case, RANGES, |lab| scale_in_with_interruptions(case, lab))),
+            scope.spawn(|| outcome_without_kwbase(case, SECURE, scale_in_at_full_speed)),
+        ];
+        threads.map(|thread| thread.join().unwrap_or_else(|why| std::panic::resume_unwind(why)))
     });
 
-    // An interrupted scale-in leaves the same cluster as one at full speed.
-    assert_eq!(outcomes[0], outcomes[1]);
+    assert_eq!(interrupted, at_full_speed);
+}
+
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    members: Vec<u64>,
+    all_replicas: u64,
+    replicas_of_node_5: u64,
+    ranges: Value,
+}
+
+fn outcome_without_kwbase(case: &Case, lab_args: &[&str], scale_in: impl FnOnce(&TestLab<'_>)) -> Outcome {
+    let lab = case.lab(5, SPEED, lab_args);
+    make_kwbase_unusable(&lab);
+
+    scale_in(&lab);
+    assert_scaled_in(&lab);
+
+    let status = lab.status();
+    let replicas = |id| status.node(id).unwrap()["replicas"].as_u64().unwrap();
+    Outcome {
+        members: status.members(),
+        all_replicas: (1..=5).map(replicas).sum(),
+        replicas_of_node_5: replicas(5),
+        ranges: status.0["ranges"].clone(),
+    }
 }
 
 /// Points every host's `program` at a missing or non-executable file.
-fn without_kwbase(lab: &TestLab<'_>) {
+fn make_kwbase_unusable(lab: &TestLab<'_>) {
     let program = lab.inside("not-executable");
     fs::write(&program, "#!/bin/sh\necho 'KaiwuDB Version:  V3.2.1'\n").unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o644)).unwrap();
+
     let programs =
         [format!("program = \"{}\"", program.display()), "program = \"/nonexistent/kwbase\"".to_owned()];
     let mut programs = programs.iter().cycle();
     lab.rewrite(|text| {
-        let mut program = |line: &str| line.starts_with("program = ").then(|| programs.next().cloned())?;
-        let lines: Vec<_> =
-            text.lines().map(|line| program(line).unwrap_or_else(|| line.to_owned())).collect();
+        let mut lines: Vec<&str> = text.lines().collect();
+        for line in lines.iter_mut().filter(|line| line.starts_with("program = ")) {
+            *line = programs.next().unwrap();
+        }
         lines.join("\n") + "\n"
     });
 }
 
-fn stopped_on_the_way(case: &Case, lab: &TestLab<'_>) {
+fn scale_in_with_interruptions(case: &Case, lab: &TestLab<'_>) {
     lab.control("command-line");
-    lab.kwscale(&["plan", "scale-in", "5"]).exit(3).says(&["can run kwbase node decommission", "cure"]);
+    lab.kwscale(&["plan", "scale-in", "5"]).exit(REFUSED).says(&["can run kwbase node decommission", "cure"]);
+
     lab.control("auto");
     let planned = lab.kwscale(&["plan", "--format", "json", "scale-in", "5"]).exit(0).json();
     let findings = planned["findings"].as_array().unwrap();
     let means = findings.iter().find(|f| f["check"] == "means").unwrap()["message"].as_str().unwrap();
     assert!(means.contains("by the admin RPC (node 1 at ") && means.ends_with("accepts it)"), "{means}");
+
     lab.control("rpc");
-    let running = begin(case, lab);
+    let running = begin_scale_in(case, lab);
     running.signal(Signal::INT);
-    running.end(case).exit(4);
+    running.end(case).exit(STOPPED);
     assert!(lab.status().marked(5));
+
     lab.kwscale(&["recommission", "5"]).exit(0).says(&["recommissioned: 5"]);
     assert!(!lab.status().marked(5));
-    let running = begin(case, lab);
+
+    let running = begin_scale_in(case, lab);
     running.signal(Signal::KILL);
     running.end(case);
     lab.kwscale(&["resume", "--yes", "--verbose"]).exit(0).says(&["by the admin RPC", "(node 5) is removed"]);
 }
 
-fn at_full_speed(lab: &TestLab<'_>) {
+fn scale_in_at_full_speed(lab: &TestLab<'_>) {
     lab.control("rpc");
     // Remove all hosts from the configuration. Nodes can still be named by id.
     let seeds = format!("seeds = [{:?}]", lab.listen_addr("n1"));
     lab.rewrite(|text| text[..text.find("[[host]]").unwrap()].replace("seeds = []", &seeds));
+
     let plan = lab.path("in.json");
     lab.kwscale(&["plan", "--verbose", "--pace", "full", "-o", &plan, "scale-in", "5"]).exit(0).says(&[
         "by the admin RPC (control = \"rpc\" in the configuration file; node 1 at",
@@ -115,25 +136,37 @@ fn at_full_speed(lab: &TestLab<'_>) {
 }
 
 /// Asserts that the command exits with 3 and prints one line that contains `words`.
-fn refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str]) {
-    let out = lab.with(file, command).exit(3).says(words);
+fn assert_refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str]) {
+    let out = lab.with(file, command).exit(REFUSED).says(words);
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
 }
 
-/// Tests certificates that SQL accepts but the admin RPC rejects, then TLS settings that both reject.
 pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure"]);
     let certs = lab.inside("certs");
     let theirs = lab.inside("theirs");
-    let mixed = lab.inside("mixed");
     kwdb_scale_sim::certs::create(&theirs, &["127.0.0.1"], &["root"]).unwrap();
     kwdb_scale_sim::certs::create_client(&certs, "alice").unwrap();
     lab.sql(&["CREATE USER alice", "GRANT admin TO alice"]);
+
     lab.control("rpc");
     let plan = lab.plan(&["scale-in", "4"]);
     let commands = [&["plan", "scale-in", "4"][..], &["apply", &plan, "--yes"]];
 
+    certificates_that_only_the_rpc_rejects(&lab, &commands, &certs, &theirs);
+    tls_settings_that_sql_rejects_too(&lab, &commands);
+
+    assert!(!lab.status().marked(4));
+}
+
+fn certificates_that_only_the_rpc_rejects(
+    lab: &TestLab<'_>,
+    commands: &[&[&str]],
+    certs: &Path,
+    theirs: &Path,
+) {
     // Connect to SQL as alice, whose certificate is valid.
+    let mixed = lab.inside("mixed");
     fs::create_dir_all(&mixed).unwrap();
     for name in ["ca.crt", "client.alice.crt", "client.alice.key"] {
         fs::copy(certs.join(name), mixed.join(name)).unwrap();
@@ -148,8 +181,8 @@ pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
 
     // The RPC uses root's files. Replace them with those of another CA, and then of another user.
     for (from, name, words) in [
-        (&theirs, "root", "the node refused the client certificate"),
-        (&certs, "alice", "use the certificate of root or node"),
+        (theirs, "root", "the node refused the client certificate"),
+        (certs, "alice", "use the certificate of root or node"),
     ] {
         for file in ["crt", "key"] {
             let to = mixed.join(format!("client.root.{file}"));
@@ -159,64 +192,77 @@ pub(crate) fn rejected_certificates_are_reported_with_the_reason(case: &Case) {
 
         let file = as_alice("rpc");
         for command in commands {
-            refused(&lab, &file, command, &["not available, but control = \"rpc\" requires it", words]);
+            assert_refused(lab, &file, command, &["not available, but control = \"rpc\" requires it", words]);
         }
-        lab.with(&as_alice("auto"), &["plan", "scale-in", "4", "--verbose"]).exit(3).says(&[
+        lab.with(&as_alice("auto"), &["plan", "scale-in", "4", "--verbose"]).exit(REFUSED).says(&[
             "the admin RPC is not available: ",
             words,
             "the same certificate that a member refused",
         ]);
     }
-
-    // A wrong CA, a wrong server name, and no TLS.
-    let edits: [(_, _, &dyn Fn(String) -> String); 3] = [
-        ("ca.toml", "not signed by the given CA", &|t| {
-            t.replacen("certs = \"certs\"", "certs = \"theirs\"", 1)
-        }),
-        ("name.toml", "for another name", &|t| {
-            t.replacen("[sql]", "[sql]\nserver_name = \"kw9.example\"", 1)
-        }),
-        ("plaintext.toml", "secure", &|t| {
-            t.replacen("secure = true", "secure = false", 1).replacen("certs = \"certs\"\n", "", 1)
-        }),
-    ];
-    for (name, words, edit) in edits {
-        let file = lab.edited(name, edit);
-        for command in commands {
-            refused(&lab, &file, command, &[words]);
-        }
-    }
-
-    assert!(!lab.status().marked(4));
 }
 
-/// First someone else recommissions the node: the operation reports that and stops no node. Then the gateway
-/// dies: the operation switches to another, and stops the node once all members are back.
+fn tls_settings_that_sql_rejects_too(lab: &TestLab<'_>, commands: &[&[&str]]) {
+    let assert_all_refused = |file: &str, words: &str| {
+        for command in commands {
+            assert_refused(lab, file, command, &[words]);
+        }
+    };
+
+    let wrong_ca = lab.edited("ca.toml", |text| text.replacen("certs = \"certs\"", "certs = \"theirs\"", 1));
+    assert_all_refused(&wrong_ca, "not signed by the given CA");
+
+    let wrong_name =
+        lab.edited("name.toml", |text| text.replacen("[sql]", "[sql]\nserver_name = \"kw9.example\"", 1));
+    assert_all_refused(&wrong_name, "for another name");
+
+    let plaintext = lab.edited("plaintext.toml", |text| {
+        text.replacen("secure = true", "secure = false", 1).replacen("certs = \"certs\"\n", "", 1)
+    });
+    assert_all_refused(&plaintext, "secure");
+}
+
 pub(crate) fn scale_in_detects_a_recommission_and_survives_a_dead_gateway(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     lab.control("rpc");
-    // A TLS connection to an insecure node is refused.
+
+    tls_to_an_insecure_node_is_refused(&lab);
+    recommission_by_someone_else_stops_no_node(case, &lab);
+    scale_in_ends_once_its_dead_gateway_is_back(case, &lab);
+}
+
+fn tls_to_an_insecure_node_is_refused(lab: &TestLab<'_>) {
     kwdb_scale_sim::certs::create(&lab.inside("theirs"), &["127.0.0.1"], &["root"]).unwrap();
     let tls =
         lab.edited("tls.toml", |t| t.replacen("secure = false", "secure = true\ncerts = \"theirs\"", 1));
-    refused(&lab, &tls, &["plan", "scale-in", "5"], &["TLS"]);
+    assert_refused(lab, &tls, &["plan", "scale-in", "5"], &["TLS"]);
+}
 
-    let running = begin(case, &lab);
+fn recommission_by_someone_else_stops_no_node(case: &Case, lab: &TestLab<'_>) {
+    let running = begin_scale_in(case, lab);
+
     let address = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
     let host = format!("--host={address}");
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host]).exit(0);
-    let out = running.end(case).exit(5).says(&["was recommissioned by someone else"]);
+
+    let out = running.end(case).exit(NEEDS_PERSON).says(&["was recommissioned by someone else"]);
     assert!(!out.stdout.contains("(node 5) was told to stop"), "{}", out.stdout);
     let status = lab.status();
-    assert_eq!((status.class(5), status.marked(5)), ("member", false));
+    assert_eq!(status.class(5), "member");
+    assert!(!status.marked(5));
+}
 
-    let mut running = begin(case, &lab);
+/// The operation switches to another gateway, but stops the node only when all members are back.
+fn scale_in_ends_once_its_dead_gateway_is_back(case: &Case, lab: &TestLab<'_>) {
+    let mut running = begin_scale_in(case, lab);
+
     lab.lab("kill", &["n1"]);
     running.is_held_up(case, 1);
     assert_ne!(lab.status().class(5), "removed");
+
     lab.lab("restart", &["n1"]);
     running.end(case).exit(0).says(&["(node 5) is removed"]);
-    scaled_in(&lab);
+    assert_scaled_in(lab);
 }
 
 pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
@@ -231,7 +277,7 @@ pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
     };
     restart_n3_with_rate("1KiB");
     case.until("n3 is live", 30, || lab.status().class(3) == "member");
-    lab.kwscale(&["ok-to-stop", "n2", "--wait", "3s"]).exit(3).says(&["node 3 is catching up on"]);
+    lab.kwscale(&["ok-to-stop", "n2", "--wait", "3s"]).exit(REFUSED).says(&["node 3 is catching up on"]);
 
     lab.control("command-line");
     lab.kwscale(&["ok-to-stop", "n2"]).exit(0).says(&["was not tested", "command-line"]);
