@@ -11,10 +11,11 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::sshd::{self, Sshd};
-use crate::support::{Case, Out, Running};
+use crate::support::{Case, FAILED, Out, REFUSED, Running, USAGE};
 
 /// An upper bound for a command with a deadline of two seconds, including cleanup on a busy machine.
 const SOON: Duration = Duration::from_secs(25);
+const BOTH_HOSTS: &str = "# both\n127.0.0.1 # the first\n127.0.0.2\n";
 
 /// An sshd, with the hosts files and key files for it.
 struct Fleet<'a> {
@@ -37,17 +38,21 @@ impl<'a> Fleet<'a> {
         Self { case, server }
     }
 
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.server.port)
+    }
+
     fn path(&self, name: &str) -> String {
         self.server.path(name).display().to_string()
     }
 
-    fn file(&self, name: &str, content: impl AsRef<[u8]>) -> String {
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) -> String {
         fs::write(self.server.path(name), content).unwrap();
         self.path(name)
     }
 
     fn args(&self, hosts: &str, known: &str, more: &[&str]) -> Vec<String> {
-        let hosts = self.file("hosts", hosts);
+        let hosts = self.write("hosts", hosts);
         let key = self.path("id");
         let port = self.server.port.to_string();
         let mut args: Vec<String> = vec!["exec".into()];
@@ -60,10 +65,10 @@ impl<'a> Fleet<'a> {
     }
 
     fn exec(&self, hosts: &str, more: &[&str]) -> Out {
-        self.exec_known(hosts, &self.path("known"), more)
+        self.exec_trusting(hosts, &self.path("known"), more)
     }
 
-    fn exec_known(&self, hosts: &str, known: &str, more: &[&str]) -> Out {
+    fn exec_trusting(&self, hosts: &str, known: &str, more: &[&str]) -> Out {
         let args = self.args(hosts, known, more);
         self.case.kwscale(&args.iter().map(String::as_str).collect::<Vec<_>>())
     }
@@ -79,112 +84,142 @@ impl<'a> Fleet<'a> {
     }
 }
 
-fn lines(out: &Out) -> Vec<Value> {
+fn json_lines(out: &Out) -> Vec<Value> {
     out.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn errors_about<'a>(out: &'a Out, host: &str) -> Vec<&'a str> {
+    out.stderr.lines().filter(|line| line.starts_with(&format!("kwscale: {host}: "))).collect()
 }
 
 pub(crate) fn exec_runs_scripts_and_copies_files_on_every_host(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     // `exec` must work with one session per connection.
     let fleet = Fleet::start(case, &program, &["127.0.0.2".to_owned()], "MaxSessions 1");
-    let hosts = "# both\n127.0.0.1 # the first\n127.0.0.2\n";
-    let script = fleet.file("script", "a='from a script'\necho \"out $a\"\necho err >&2\n");
 
-    let out = fleet.exec(hosts, &["--script", &script, "--rounds", "3"]).exit(0);
+    rounds_share_one_connection(&fleet);
+    json_has_a_line_for_each_host_and_round(&fleet);
+    invalid_utf8_is_replaced_and_control_characters_are_escaped(&fleet);
+
+    let pipe = fleet.path("pipe");
+    put_replaces_only_regular_files(&fleet, &pipe);
+    script_can_come_from_a_pipe(&fleet, pipe);
+    assert!(!fleet.canary().exists());
+}
+
+fn rounds_share_one_connection(fleet: &Fleet<'_>) {
+    let script = fleet.write("script", "a='from a script'\necho \"out $a\"\necho err >&2\n");
+
+    let out = fleet.exec(BOTH_HOSTS, &["--script", &script, "--rounds", "3"]).exit(0);
     for host in ["127.0.0.1", "127.0.0.2"] {
         assert_eq!(out.stdout.matches(&format!("{host}: out from a script\n")).count(), 3);
         assert_eq!(out.stderr.matches(&format!("{host}: err\n")).count(), 3);
     }
     assert_eq!(fleet.server.logins(), 2, "one connection a host");
+}
 
-    let out =
-        fleet.exec(hosts, &["--json", "--rounds", "2", "--command", "printf", "%s\\n", "a b", "-x"]).exit(0);
-    let lines = lines(&out);
+fn json_has_a_line_for_each_host_and_round(fleet: &Fleet<'_>) {
+    let args = ["--json", "--rounds", "2", "--command", "printf", "%s\\n", "a b", "-x"];
+    let lines = json_lines(&fleet.exec(BOTH_HOSTS, &args).exit(0));
+
     assert_eq!(lines.len(), 4);
     for host in ["127.0.0.1", "127.0.0.2"] {
-        let of_it = lines.iter().filter(|line| line["host"] == host);
-        let rounds: Vec<_> = of_it.map(|line| line["round"].as_u64()).collect();
+        let of_host = lines.iter().filter(|line| line["host"] == host);
+        let rounds: Vec<_> = of_host.map(|line| line["round"].as_u64()).collect();
         assert_eq!(rounds, [Some(1), Some(2)], "a round of a host ends before its next begins");
     }
     for line in &lines {
-        assert_eq!((&line["schema"], &line["exit"]), (&"kwscale.exec/v1".into(), &0.into()));
-        assert_eq!((&line["stdout"], &line["end"]), (&"a b\n-x\n".into(), &"exit code 0".into()));
+        assert_eq!(line["schema"], "kwscale.exec/v1");
+        assert_eq!(line["exit"], 0);
+        assert_eq!(line["stdout"], "a b\n-x\n");
+        assert_eq!(line["end"], "exit code 0");
     }
+}
 
-    // Invalid UTF-8 is replaced, and terminal control characters are escaped.
+fn invalid_utf8_is_replaced_and_control_characters_are_escaped(fleet: &Fleet<'_>) {
     let script =
-        fleet.file("script", b"printf 'a\\377b\\n\\033[2Jc\\rd\\n'; printf '\xff\\n'; printf last\n");
+        fleet.write("script", b"printf 'a\\377b\\n\\033[2Jc\\rd\\n'; printf '\xff\\n'; printf last\n");
     let out = fleet.exec("127.0.0.1\n", &["--script", &script]).exit(0);
-    let expected = "a\u{fffd}b|\\u{1b}[2Jc\\rd|\u{fffd}|last|".replace('|', "\n");
-    let expected: String = expected.lines().map(|line| format!("127.0.0.1: {line}\n")).collect();
-    assert_eq!(out.stdout, expected);
 
-    // `--put` replaces an existing file with the full content and the permission bits.
+    let expected = ["a\u{fffd}b", "\\u{1b}[2Jc\\rd", "\u{fffd}", "last"];
+    assert_eq!(out.stdout, expected.map(|line| format!("127.0.0.1: {line}\n")).concat());
+}
+
+/// Leaves a named pipe at `pipe`.
+fn put_replaces_only_regular_files(fleet: &Fleet<'_>, pipe: &str) {
     let content: Vec<u8> = (0..300_000u32).flat_map(|n| n.to_le_bytes()).collect();
-    let local = fleet.file("local", &content);
+    let local = fleet.write("local", &content);
     fs::set_permissions(&local, fs::Permissions::from_mode(0o640)).unwrap();
-    let there = fleet.file("there '$(touch canary)'", "old");
-    fleet.exec(hosts, &["--put", &local, "--to", &there]).exit(0);
-    assert_eq!(fs::read(&there).unwrap(), content);
-    assert_eq!(fs::metadata(&there).unwrap().permissions().mode() & 0o777, 0o640);
+    let target = fleet.write("there '$(touch canary)'", "old");
 
-    fleet.exec(hosts, &["--put", &local, "--to", &fleet.path("no/dir")]).exit(1).says(&["no/dir", "cure"]);
-    let pipe = fleet.path("pipe");
-    case.run(Path::new("mkfifo"), &[&pipe]).exit(0);
+    fleet.exec(BOTH_HOSTS, &["--put", &local, "--to", &target]).exit(0);
+    assert_eq!(fs::read(&target).unwrap(), content);
+    assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o777, 0o640);
+
     fleet
-        .exec("127.0.0.1\n", &["--put", &local, "--to", &pipe])
-        .exit(1)
-        .says(&["pipe", "not a regular file"]);
-    assert!(!fs::metadata(&pipe).unwrap().is_file(), "what is no file stays");
+        .exec(BOTH_HOSTS, &["--put", &local, "--to", &fleet.path("no/dir")])
+        .exit(FAILED)
+        .says(&["no/dir", "cure"]);
 
-    // The script can come from a pipe, as with the shell's process substitution.
-    let script = fleet.start_exec("127.0.0.1\n", &["--script", &pipe]);
+    fleet.case.run(Path::new("mkfifo"), &[pipe]).exit(0);
+    fleet
+        .exec("127.0.0.1\n", &["--put", &local, "--to", pipe])
+        .exit(FAILED)
+        .says(&["pipe", "not a regular file"]);
+    assert!(!fs::metadata(pipe).unwrap().is_file(), "what is no file stays");
+}
+
+/// The shell's process substitution passes a script this way.
+fn script_can_come_from_a_pipe(fleet: &Fleet<'_>, pipe: String) {
+    let running = fleet.start_exec("127.0.0.1\n", &["--script", &pipe]);
     // Write on a separate thread, because opening the pipe blocks until it has a reader.
     std::thread::spawn(move || fs::write(&pipe, "echo piped\n"));
-    assert_eq!(script.end(case).exit(0).stdout, "127.0.0.1: piped\n");
-    assert!(!fleet.canary().exists());
+
+    assert_eq!(running.end(fleet.case).exit(0).stdout, "127.0.0.1: piped\n");
 }
 
 pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let fleet = Fleet::start(case, &program, &[], "");
-    let good = format!("127.0.0.1:{}", fleet.server.port);
+    let good = fleet.address();
     // One address refuses connections. The other accepts them but never replies.
     let silent_listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (_taken, free) = refusing_address().unwrap();
+    let (_taken, refusing) = refusing_address().unwrap();
     let silent = silent_listener.local_addr().unwrap().to_string();
-    let script = fleet.file("script", "echo here\n");
+    let script = fleet.write("script", "echo here\n");
 
     let begun = Instant::now();
-    let hosts = format!("{free}\n{silent}\n{good}\n");
-    let out = fleet.exec(&hosts, &["--script", &script, "--deadline", "2s", "--rounds", "2"]).exit(3);
+    let hosts = format!("{refusing}\n{silent}\n{good}\n");
+    let out = fleet.exec(&hosts, &["--script", &script, "--deadline", "2s", "--rounds", "2"]).exit(REFUSED);
     assert!(begun.elapsed() < SOON);
     assert_eq!(out.stdout, format!("{good}: here\n{good}: here\n"));
-    for host in [free.to_string(), silent] {
-        let told: Vec<&str> =
-            out.stderr.lines().filter(|l| l.starts_with(&format!("kwscale: {host}: "))).collect();
-        assert!(told.len() == 1 && told[0].contains("cure: "), "{told:?}");
+    for host in [refusing.to_string(), silent] {
+        let errors = errors_about(&out, &host);
+        assert!(errors.len() == 1 && errors[0].contains("cure: "), "{errors:?}");
     }
 
     failed_commands_exit_with_1(&fleet);
+    output_over_the_limit_is_a_failure(&fleet);
+    output_that_a_background_process_keeps_open_is_no_failure(&fleet);
 
     // Exit code 3 for an unreachable host takes precedence over 1 for a failed command.
-    fleet.exec(&format!("{free}\n{good}\n"), &["--command", "false"]).exit(3);
-    let out = fleet.exec(&format!("{free}\n{good}\n"), &["--json", "--command", "false"]).exit(3);
-    let mut exits: Vec<i64> = lines(&out).iter().map(|l| l["exit"].as_i64().unwrap()).collect();
+    fleet.exec(&format!("{refusing}\n{good}\n"), &["--command", "false"]).exit(REFUSED);
+    let out = fleet.exec(&format!("{refusing}\n{good}\n"), &["--json", "--command", "false"]).exit(REFUSED);
+    let mut exits: Vec<i64> = json_lines(&out).iter().map(|l| l["exit"].as_i64().unwrap()).collect();
     exits.sort_unstable();
-    assert_eq!(exits, [1, 3]);
+    assert_eq!(exits, [FAILED, REFUSED].map(i64::from));
 
-    unusable_keys_and_files_are_named(&fleet, &script);
+    unusable_keys_are_named(&fleet);
+    missing_and_empty_files_are_named(&fleet, &script);
 }
 
 fn failed_commands_exit_with_1(fleet: &Fleet<'_>) {
-    let good = format!("127.0.0.1:{}", fleet.server.port);
+    let good = fleet.address();
     // Commands that fail, are killed by a signal, do not exist, or time out.
     let assert_fails = |command: &[&str], words: &[&str]| {
-        let args: Vec<&str> = ["--deadline", "2s", "--command"].iter().chain(command).copied().collect();
+        let args = [&["--deadline", "2s", "--command"], command].concat();
         let begun = Instant::now();
-        let out = fleet.exec(&good, &args).exit(1).says(words);
+        let out = fleet.exec(&good, &args).exit(FAILED).says(words);
         assert!(begun.elapsed() < SOON && out.stderr.contains("cure: "), "{}", out.stderr);
     };
 
@@ -192,32 +227,38 @@ fn failed_commands_exit_with_1(fleet: &Fleet<'_>) {
         &["sh", "-c", "echo why >&2; exit 7"],
         &["why", "exit code 7", "read what it printed above"],
     );
+
     // If the command printed nothing, the error does not advise reading its output.
     for command in [&["false"][..], &["sh", "-c", "kill -9 $$"]] {
-        let args: Vec<&str> = ["--command"].iter().chain(command).copied().collect();
-        let out = fleet.exec(&good, &args).exit(1);
+        let args = [&["--command"], command].concat();
+        let out = fleet.exec(&good, &args).exit(FAILED);
         assert!(out.stderr.contains(&good) && !out.stderr.contains("cure"), "{}", out.stderr);
     }
+
     assert_fails(&["no-such-program"], &["no-such-program"]);
     assert_fails(&["sleep", "300"], &["2s", "terminated"]);
-
-    // Output over the limit is a failure. Output that a background process keeps open is not.
-    for (end, words) in [("", good.as_str()), ("; exit 7", "exit code 7")] {
-        let flood = format!("yes {} | head -c 5000000{end}", "y".repeat(200));
-        fleet.exec(&good, &["--command", "sh", "-c", &flood]).exit(1).says(&[
-            words,
-            "cut at 4 MiB",
-            "cure: ",
-        ]);
-    }
-    let left = ["--json", "--command", "sh", "-c", "echo ready; sleep 5 &"];
-    let line = lines(&fleet.exec(&good, &left).exit(0)).remove(0);
-    assert_eq!((&line["stdout"], &line["truncated"]), (&"ready\n".into(), &true.into()));
 }
 
-fn unusable_keys_and_files_are_named(fleet: &Fleet<'_>, script: &str) {
-    let good = format!("127.0.0.1:{}", fleet.server.port);
-    // A rejected login, and unusable keys.
+fn output_over_the_limit_is_a_failure(fleet: &Fleet<'_>) {
+    let good = fleet.address();
+    for (end, words) in [("", good.as_str()), ("; exit 7", "exit code 7")] {
+        let flood = format!("yes {} | head -c 5000000{end}", "y".repeat(200));
+        let out = fleet.exec(&good, &["--command", "sh", "-c", &flood]);
+        out.exit(FAILED).says(&[words, "cut at 4 MiB", "cure: "]);
+    }
+}
+
+fn output_that_a_background_process_keeps_open_is_no_failure(fleet: &Fleet<'_>) {
+    let args = ["--json", "--command", "sh", "-c", "echo ready; sleep 5 &"];
+    let out = fleet.exec(&fleet.address(), &args).exit(0);
+
+    let line = json_lines(&out).remove(0);
+    assert_eq!(line["stdout"], "ready\n");
+    assert_eq!(line["truncated"], true);
+}
+
+fn unusable_keys_are_named(fleet: &Fleet<'_>) {
+    let good = fleet.address();
     sshd::key(fleet.server.dir.path(), "stranger", "ed25519", "");
     let mut args = fleet.args(&good, &fleet.path("known"), &["--command", "true"]);
     let key = args.iter().position(|a| *a == fleet.path("id")).unwrap();
@@ -226,31 +267,31 @@ fn unusable_keys_and_files_are_named(fleet: &Fleet<'_>, script: &str) {
         fleet.case.kwscale(&args.iter().map(String::as_str).collect::<Vec<_>>())
     };
 
-    with_key(fleet.path("stranger")).exit(3).says(&["rejected the login", "stranger", "give a user"]);
+    with_key(fleet.path("stranger")).exit(REFUSED).says(&["rejected the login", "stranger", "give a user"]);
     sshd::key(fleet.server.dir.path(), "locked", "ed25519", "secret");
-    with_key(fleet.path("locked")).exit(2).says(&["encrypted", "KWSCALE_KEY_PASSPHRASE"]);
+    with_key(fleet.path("locked")).exit(USAGE).says(&["encrypted", "KWSCALE_KEY_PASSPHRASE"]);
 
     // The error depends on the file's content, not on words such as "passphrase" in its name.
     for name in ["no-key", "passphrase"] {
-        let out = with_key(fleet.file(name, "words\n")).exit(2).says(&[name, "name a private key"]);
+        let out = with_key(fleet.write(name, "words\n")).exit(USAGE).says(&[name, "name a private key"]);
         assert!(!out.stderr.contains("cure: ") && !out.stderr.contains("known_hosts"), "{}", out.stderr);
     }
 
-    with_key(fleet.path("none")).exit(2).says(&["key file", "none", "name a file"]);
-    fleet.exec_known(&good, &fleet.path("none"), &["--command", "true"]).exit(2).says(&[
-        "known_hosts",
-        "none",
-        "name a file",
-    ]);
-    fleet.exec(&good, &["--script", &fleet.path("none")]).exit(2).says(&["script", "none", "name a file"]);
+    with_key(fleet.path("none")).exit(USAGE).says(&["key file", "none", "name a file"]);
+}
+
+fn missing_and_empty_files_are_named(fleet: &Fleet<'_>, script: &str) {
+    let good = fleet.address();
     let none = fleet.path("none");
-    fleet.exec(&good, &["--put", &none, "--to", "/x"]).exit(2).says(&["the file", "none", "name a file"]);
-    fleet
-        .case
-        .kwscale(&["exec", "--hosts-file", &none, "--script", script])
-        .exit(2)
-        .says(&["none", "name a file"]);
-    fleet.exec("# nobody\n", &["--script", script]).exit(2).says(&["names no host"]);
+
+    let no_known_hosts = fleet.exec_trusting(&good, &none, &["--command", "true"]);
+    no_known_hosts.exit(USAGE).says(&["known_hosts", "none", "name a file"]);
+    fleet.exec(&good, &["--script", &none]).exit(USAGE).says(&["script", "none", "name a file"]);
+    fleet.exec(&good, &["--put", &none, "--to", "/x"]).exit(USAGE).says(&["the file", "none", "name a file"]);
+
+    let no_hosts_file = fleet.case.kwscale(&["exec", "--hosts-file", &none, "--script", script]);
+    no_hosts_file.exit(USAGE).says(&["none", "name a file"]);
+    fleet.exec("# nobody\n", &["--script", script]).exit(USAGE).says(&["names no host"]);
 }
 
 pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
@@ -258,9 +299,22 @@ pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     let fleet = Fleet::start(case, &program, &[], "");
     let canary = fleet.canary().display().to_string();
     let touch = format!("touch {canary}");
-    let script = fleet.file("script $(touch canary) 'x'", &touch);
+    let script = fleet.write("script $(touch canary) 'x'", &touch);
 
-    // Malicious host names are rejected with their line number, before any host is contacted.
+    malicious_host_names_are_rejected_before_any_login(&fleet, &touch, &script);
+    changed_and_unknown_host_keys_are_refused(&fleet, &script);
+    assert!(!fleet.canary().exists());
+
+    arguments_and_scripts_arrive_unchanged(&fleet, &touch);
+    malformed_programs_and_targets_are_rejected(&fleet, &script);
+    assert!(!fleet.canary().exists(), "something was executed");
+
+    // Control: the script does create the canary when it is really run.
+    fleet.exec("127.0.0.1\n", &["--script", &script]).exit(0);
+    assert!(fleet.canary().exists());
+}
+
+fn malicious_host_names_are_rejected_before_any_login(fleet: &Fleet<'_>, touch: &str, script: &str) {
     let names = [
         format!("$({touch})"),
         format!("`{touch}`"),
@@ -274,36 +328,38 @@ pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     ];
     for name in &names {
         let hosts = format!("127.0.0.1\n{name}\n");
-        let out = fleet.exec(&hosts, &["--script", &script]).exit(2).says(&["line 2", "cannot be used"]);
+        let out = fleet.exec(&hosts, &["--script", script]).exit(USAGE).says(&["line 2", "cannot be used"]);
         assert!(!out.stderr.contains('\u{7}'));
     }
 
-    let hosts = fleet.file("hosts", b"127.0.0.1\n\xff\n");
-    case.kwscale(&["exec", "--hosts-file", &hosts, "--script", &script]).exit(2).says(&["UTF-8"]);
+    let hosts = fleet.write("hosts", b"127.0.0.1\n\xff\n");
+    fleet.case.kwscale(&["exec", "--hosts-file", &hosts, "--script", script]).exit(USAGE).says(&["UTF-8"]);
     assert_eq!(fleet.server.logins(), 0);
+}
 
-    // A host whose key has changed or is unknown is refused.
+fn changed_and_unknown_host_keys_are_refused(fleet: &Fleet<'_>, script: &str) {
     sshd::key(fleet.server.dir.path(), "other", "ed25519", "");
     let other = format!(
         "# a comment\n[127.0.0.1]:{} {}",
         fleet.server.port,
         sshd::public(&fleet.server.path("other"))
     );
-    let known = fleet.file("known-other", other);
-    let out = fleet.exec_known("127.0.0.1\n", &known, &["--script", &script]).exit(3);
+    let known = fleet.write("known-other", other);
+
+    let out = fleet.exec_trusting("127.0.0.1\n", &known, &["--script", script]).exit(REFUSED);
     assert!(out.stderr.contains(&format!("{known}:2")) && out.stdout.is_empty(), "{}", out.stderr);
     // The error includes its own remedy, and no generic one is added.
     assert!(out.stderr.contains("correct that line") && !out.stderr.contains("cure: "), "{}", out.stderr);
 
-    let known = fleet.file("known-none", "");
+    let known = fleet.write("known-none", "");
     fleet
-        .exec_known("127.0.0.1\n", &known, &["--script", &script])
-        .exit(3)
+        .exec_trusting("127.0.0.1\n", &known, &["--script", script])
+        .exit(REFUSED)
         .says(&["fingerprint", "known-none"]);
     assert_eq!(fleet.server.logins(), 0);
-    assert!(!fleet.canary().exists());
+}
 
-    // Arguments and scripts reach the host unchanged.
+fn arguments_and_scripts_arrive_unchanged(fleet: &Fleet<'_>, touch: &str) {
     let hostile = [
         format!("$({touch})"),
         format!("`{touch}`"),
@@ -318,23 +374,21 @@ pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     ];
     let mut args = vec!["--json", "--command", "printf", "%s\\0"];
     args.extend(hostile.iter().map(String::as_str));
+
     let out = fleet.exec("127.0.0.1\n", &args).exit(0);
     let expected: String = hostile.iter().map(|arg| format!("{arg}\0")).collect();
-    assert_eq!(lines(&out)[0]["stdout"], expected);
+    assert_eq!(json_lines(&out)[0]["stdout"], expected);
 
-    let quoted = fleet.file("quoted", format!("printf '%s\\n' '$({touch})' '`{touch}`'; exit 0\n{touch}\n"));
+    let quoted = fleet.write("quoted", format!("printf '%s\\n' '$({touch})' '`{touch}`'; exit 0\n{touch}\n"));
     let out = fleet.exec("127.0.0.1\n", &["--script", &quoted]).exit(0);
     assert_eq!(out.stdout.lines().count(), 2);
+}
 
-    fleet.exec("127.0.0.1\n", &["--command", "--help"]).exit(2).says(&["does not begin with a program"]);
+fn malformed_programs_and_targets_are_rejected(fleet: &Fleet<'_>, script: &str) {
+    fleet.exec("127.0.0.1\n", &["--command", "--help"]).exit(USAGE).says(&["does not begin with a program"]);
     for path in ["-rf", "", "a/", "a\nb/", "srv/f"] {
-        fleet.exec("127.0.0.1\n", &["--put", &script, &format!("--to={path}")]).exit(2).says(&["--to"]);
+        fleet.exec("127.0.0.1\n", &["--put", script, &format!("--to={path}")]).exit(USAGE).says(&["--to"]);
     }
-    assert!(!fleet.canary().exists(), "something was executed");
-
-    // Control: the script does create the canary when it is really run.
-    fleet.exec("127.0.0.1\n", &["--script", &script]).exit(0);
-    assert!(fleet.canary().exists());
 }
 
 pub(crate) fn exec_reaches_all_hosts_although_sshd_drops_connections(case: &Case) {
@@ -344,7 +398,9 @@ pub(crate) fn exec_reaches_all_hosts_although_sshd_drops_connections(case: &Case
     // sshd drops new connections while four are logging in. By default it starts dropping at ten.
     let fleet = Fleet::start(case, &program, &addresses, "MaxStartups 4:100:4");
     let hosts = addresses.join("\n");
+
     let out = fleet.exec(&hosts, &["--rounds", "2", "--command", "echo", "here"]).exit(0);
+
     for address in &addresses {
         assert_eq!(out.stdout.matches(&format!("{address}: here\n")).count(), 2, "{address}");
     }
@@ -363,13 +419,14 @@ pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
     let args = ["--deadline", "300s", "--command", "sh", "-c", &text];
     let started = || fs::read_to_string(&pids).unwrap_or_default();
 
-    for (signal, commands) in [(Signal::INT, 2), (Signal::TERM, 4)] {
+    for (signal, started_so_far) in [(Signal::INT, 2), (Signal::TERM, 4)] {
         let running = fleet.start_exec("127.0.0.1\n127.0.0.2\n", &args);
-        case.until("both run", 60, || started().lines().count() == commands);
+        case.until("both run", 60, || started().lines().count() == started_so_far);
 
-        fleet.file("slow", "");
+        fleet.write("slow", "");
         running.signal(signal);
-        let out = running.end(case).exit(1).says(&["interrupted"]);
+
+        let out = running.end(case).exit(FAILED).says(&["interrupted"]);
         assert!(!out.stderr.contains("may still run"));
         for pid in started().lines() {
             assert!(!Path::new("/proc").join(pid).exists(), "process {pid} outlived kwscale");
@@ -377,13 +434,26 @@ pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
     }
 }
 
+/// Entries of an ssh_config for three hosts, each unusable for another reason.
+const UNUSABLE_ENTRIES: &str = "\
+Host proxied
+  ProxyCommand nc %h %p
+Host keyless
+  IdentityFile /nonexistent/key
+Host wrong
+  ProxyJump wrong
+Host proxied keyless wrong
+  HostName 127.0.0.1
+  IdentityAgent none
+";
+
 fn host_table(name: &str, port: u16) -> String {
     format!("[[host]]\nname = \"{name}\"\nlisten_addr = \"127.0.0.1:{port}\"\n")
 }
 
 /// Returns each host's exit code from the output of `exec --json`.
 fn exit_codes(out: &Out) -> std::collections::BTreeMap<String, i64> {
-    lines(out)
+    json_lines(out)
         .iter()
         .map(|line| (line["host"].as_str().unwrap().to_owned(), line["exit"].as_i64().unwrap()))
         .collect()
@@ -400,7 +470,7 @@ pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
         fleet.path("id"),
         fleet.path("known"),
     );
-    fleet.file("ssh_config", config);
+    fleet.write("ssh_config", config);
 
     // The host `near` is local, and `far` is reached over SSH.
     let text = format!(
@@ -408,52 +478,63 @@ pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
         host_table("near", 1),
         host_table("far", 2)
     );
-    let cluster = fleet.file("cluster.toml", text);
-    let script = fleet.file("script", "echo \"${SSH_CONNECTION:+over ssh}\"\n");
+    let cluster = fleet.write("cluster.toml", text);
+    let script = fleet.write("script", "echo \"${SSH_CONNECTION:+over ssh}\"\n");
 
     let out = case.kwscale(&["--cluster", &cluster, "exec", "--script", &script]).exit(0);
     assert!(out.stdout.contains("far: over ssh\n") && out.stdout.contains("near: \n"), "{}", out.stdout);
 
-    // A host with an unusable ssh_config entry fails without affecting the others.
+    let two_rounds = ["--cluster", &cluster, "exec", "--script", &script, "--rounds", "2"];
+    add_unusable_hosts(&fleet);
+    unusable_hosts_do_not_affect_the_others(case, &two_rounds);
+
+    // The same holds for `kwscale hosts`.
+    let out =
+        case.kwscale(&["--cluster", &cluster, "hosts"]).exit(REFUSED).says(&["ProxyJump", "IdentityFile"]);
+    assert!(out.stderr.contains("could be inspected: keyless, proxied, wrong\n"), "{}", out.stderr);
+
+    malformed_ssh_config_is_reported_once_and_nothing_runs(&fleet, &two_rounds);
+    case.kwscale(&["--cluster", &fleet.path("none.toml"), "exec", "--script", &script])
+        .exit(USAGE)
+        .says(&["none.toml", "--hosts-file"]);
+}
+
+fn add_unusable_hosts(fleet: &Fleet<'_>) {
     let text = fs::read_to_string(fleet.path("ssh_config")).unwrap();
-    let unusable_entries = "Host proxied\n  ProxyCommand nc %h %p\nHost keyless\n  IdentityFile /nonexistent/key\nHost wrong\n  \
-                ProxyJump wrong\nHost proxied keyless wrong\n  HostName 127.0.0.1\n  IdentityAgent none\n";
-    fleet.file("ssh_config", format!("{text}{unusable_entries}"));
-    let mut text = fs::read_to_string(&cluster).unwrap();
+    fleet.write("ssh_config", format!("{text}{UNUSABLE_ENTRIES}"));
+
+    let mut text = fs::read_to_string(fleet.path("cluster.toml")).unwrap();
     for (name, port) in [("proxied", 3), ("keyless", 4), ("wrong", 5)] {
         text.push_str(&format!("{}transport = \"ssh\"\n", host_table(name, port)));
     }
-    fleet.file("cluster.toml", text);
-    let exec = |more: &[&str]| {
-        let mut args = vec!["--cluster", &cluster, "exec", "--script", &script, "--rounds", "2"];
-        args.extend(more);
-        case.kwscale(&args)
-    };
+    fleet.write("cluster.toml", text);
+}
 
-    let out = exec(&[]).exit(3).says(&["failed on 3 of 5 hosts", "no further rounds on 3 of 5 hosts"]);
-    let ran = ["far: over ssh\n", "near: \n"].map(|line| out.stdout.matches(line).count());
-    assert_eq!((ran, out.stdout.lines().count()), ([2, 2], 4), "{}", out.stdout);
+fn unusable_hosts_do_not_affect_the_others(case: &Case, two_rounds: &[&str]) {
+    let out = case
+        .kwscale(two_rounds)
+        .exit(REFUSED)
+        .says(&["failed on 3 of 5 hosts", "no further rounds on 3 of 5 hosts"]);
+    for line in ["far: over ssh\n", "near: \n"] {
+        assert_eq!(out.stdout.matches(line).count(), 2, "{}", out.stdout);
+    }
+    assert_eq!(out.stdout.lines().count(), 4, "{}", out.stdout);
     for (name, why) in [("proxied", "ProxyJump"), ("keyless", "IdentityFile"), ("wrong", "form a cycle")] {
-        let told = out.stderr.lines().filter(|l| l.starts_with(&format!("kwscale: {name}: ")));
-        let told: Vec<&str> = told.collect();
-        assert!(told.len() == 1 && told[0].contains(why) && !told[0].contains("SSH server"), "{told:?}");
+        let errors = errors_about(&out, name);
+        assert!(
+            errors.len() == 1 && errors[0].contains(why) && !errors[0].contains("SSH server"),
+            "{errors:?}"
+        );
     }
 
-    let expected = [("far", 0), ("keyless", 2), ("near", 0), ("proxied", 3), ("wrong", 2)];
-    assert_eq!(
-        exit_codes(&exec(&["--json"]).exit(3)),
-        expected.map(|(name, exit)| (name.to_owned(), exit)).into()
-    );
+    let json = case.kwscale(&[two_rounds, &["--json"]].concat()).exit(REFUSED);
+    let expected = [("far", 0), ("keyless", USAGE), ("near", 0), ("proxied", REFUSED), ("wrong", USAGE)];
+    assert_eq!(exit_codes(&json), expected.map(|(name, exit)| (name.to_owned(), i64::from(exit))).into());
+}
 
-    // The same holds for `kwscale hosts`.
-    let out = case.kwscale(&["--cluster", &cluster, "hosts"]).exit(3).says(&["ProxyJump", "IdentityFile"]);
-    assert!(out.stderr.contains("could be inspected: keyless, proxied, wrong\n"), "{}", out.stderr);
+fn malformed_ssh_config_is_reported_once_and_nothing_runs(fleet: &Fleet<'_>, exec: &[&str]) {
+    fleet.write("ssh_config", format!("Host other\n  NoSuchKeyword x\n{UNUSABLE_ENTRIES}"));
 
-    // An error that affects all hosts is reported once, and nothing runs.
-    fleet.file("ssh_config", format!("Host other\n  NoSuchKeyword x\n{unusable_entries}"));
-    let out = exec(&[]).exit(2).says(&["ssh_config: line 2", "configuration option"]);
+    let out = fleet.case.kwscale(exec).exit(USAGE).says(&["ssh_config: line 2", "configuration option"]);
     assert!(out.stdout.is_empty() && !out.stderr.contains("hosts"), "{} {}", out.stdout, out.stderr);
-    case.kwscale(&["--cluster", &fleet.path("none.toml"), "exec", "--script", &script])
-        .exit(2)
-        .says(&["none.toml", "--hosts-file"]);
 }

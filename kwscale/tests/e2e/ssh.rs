@@ -1,9 +1,10 @@
 //! Runs the commands of all hosts over SSH, through an OpenSSH server that the case starts.
 
 use std::fs;
+use std::path::Path;
 
 use crate::sshd::{self, Sshd};
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, TestLab};
 
 const SPEED: u32 = 40;
 
@@ -12,7 +13,20 @@ pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
     let server = Sshd::start(&program, "");
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);
     lab.lab("add", &[]);
+    let file = configure_ssh(&lab, &server);
 
+    unknown_and_changed_host_keys_are_refused(&lab, &file);
+
+    trust_host_key(&lab, &server.path("host"));
+    n5_joins_and_leaves(&lab, &file);
+    assert!(server.logins() > 0);
+
+    unusable_entries_affect_only_their_hosts(&lab, &file);
+    rejected_login_is_not_taken_for_an_empty_host(&lab, &file, &server);
+}
+
+/// Returns the path of a copy of `cluster.toml` that reaches every host through `server`.
+fn configure_ssh(lab: &TestLab<'_>, server: &Sshd) -> String {
     // In this ssh_config, every host name is an alias for this machine.
     let text = format!(
         "Host n*\n  HostName 127.0.0.1\n  HostKeyAlias lab\n  Port {}\n  User {}\n  IdentityFile {}\n  IdentitiesOnly yes\n  \
@@ -23,43 +37,53 @@ pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
         lab.inside("known_hosts").display(),
     );
     fs::write(lab.inside("ssh_config"), text).unwrap();
-    let file = lab.edited("ssh.toml", |text| {
+
+    lab.edited("ssh.toml", |text| {
         let text = text.replace("transport = \"local\"", "transport = \"ssh\"");
         format!("[ssh]\nconfig = \"ssh_config\"\n{text}")
-    });
+    })
+}
 
+fn trust_host_key(lab: &TestLab<'_>, key: &Path) {
+    fs::write(lab.inside("known_hosts"), format!("lab {}", sshd::public(key))).unwrap();
+}
+
+fn unknown_and_changed_host_keys_are_refused(lab: &TestLab<'_>, file: &str) {
+    lab.with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "fingerprint", "known_hosts"]);
+
+    sshd::key(&lab.inside(""), "other", "ed25519", "");
+    trust_host_key(lab, &lab.inside("other"));
+    lab.with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "known_hosts"]);
+    assert_eq!(lab.status().members(), [1, 2, 3, 4]);
+}
+
+fn n5_joins_and_leaves(lab: &TestLab<'_>, file: &str) {
     let plan = lab.path("plan.json");
     let change = |args: &[&str]| {
         let mut all = vec!["plan", "-o", plan.as_str(), "--wait-healthy", "90s"];
         all.extend(args);
-        lab.with(&file, &all).exit(0);
-        lab.with(&file, &["apply", &plan, "--yes"]).exit(0)
+        lab.with(file, &all).exit(0);
+        lab.with(file, &["apply", &plan, "--yes"]).exit(0)
     };
 
-    // A host with an unknown or changed key is refused.
-    lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "fingerprint", "known_hosts"]);
-    sshd::key(&lab.inside(""), "other", "ed25519", "");
-    let trust_host_key = |key: &str| fs::write(lab.inside("known_hosts"), format!("lab {key}")).unwrap();
-    trust_host_key(&sshd::public(&lab.inside("other")));
-    lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "known_hosts"]);
-    assert_eq!(lab.status().members(), [1, 2, 3, 4]);
-
-    trust_host_key(&sshd::public(&server.path("host")));
     change(&["scale-out", "n5"]).says(&["joined as node 5"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
+
     change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     let status = lab.status();
-    assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
-    assert!(status.good() && server.logins() > 0);
+    assert_eq!(status.members(), [1, 2, 3, 4]);
+    assert_eq!(status.class(5), "removed");
+    assert!(status.good());
+}
 
-    unusable_entries_affect_only_their_hosts(&lab, &file);
+fn rejected_login_is_not_taken_for_an_empty_host(lab: &TestLab<'_>, file: &str, server: &Sshd) {
+    lab.with(file, &["hosts", "n5"]).exit(0).says(&["n5", "holds data", sshd::user().as_str()]);
 
-    // A rejected login is reported, and the host is not assumed to be empty.
-    lab.with(&file, &["hosts", "n5"]).exit(0).says(&["n5", "holds data", sshd::user().as_str()]);
     fs::write(server.path("authorized_keys"), "").unwrap();
-    lab.with(&file, &["hosts", "n5"]).exit(3).says(&["n5", "could be inspected"]);
+    lab.with(file, &["hosts", "n5"]).exit(REFUSED).says(&["n5", "could be inspected"]);
+
     fs::remove_dir_all(lab.inside("nodes/n5/store")).unwrap();
-    lab.with(&file, &["plan", "scale-out", "n5"]).exit(3).says(&["n5", "cure"]);
+    lab.with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "cure"]);
 }
 
 fn unusable_entries_affect_only_their_hosts(lab: &TestLab<'_>, file: &str) {
@@ -67,17 +91,18 @@ fn unusable_entries_affect_only_their_hosts(lab: &TestLab<'_>, file: &str) {
     let text = fs::read_to_string(lab.inside("ssh_config")).unwrap();
     sshd::key(&lab.inside(""), "locked", "ed25519", "secret");
     let locked = lab.inside("locked").display().to_string();
-    let more =
+    let unusable =
         format!("Host n1\n  ProxyCommand nc %h %p\nHost n2\n  IdentityFile {locked}\n  IdentityAgent none\n");
-    fs::write(lab.inside("ssh_config"), format!("{more}{text}")).unwrap();
+    fs::write(lab.inside("ssh_config"), format!("{unusable}{text}")).unwrap();
 
     lab.with(file, &["status"]).exit(0);
     lab.with(file, &["check", "scale-in", "4"]).exit(0);
-    lab.with(file, &["hosts", "n1"]).exit(3).says(&["ProxyJump"]);
+    lab.with(file, &["hosts", "n1"]).exit(REFUSED).says(&["ProxyJump"]);
     lab.with(file, &["hosts", "n2"]).exit(0);
 
     // The encrypted key is now the only one.
-    fs::write(lab.inside("ssh_config"), more + &text.replace("IdentityFile", "#")).unwrap();
-    lab.with(file, &["hosts", "n2"]).exit(3).says(&[&format!("ssh-add {locked}")]);
+    fs::write(lab.inside("ssh_config"), unusable + &text.replace("IdentityFile", "#")).unwrap();
+    lab.with(file, &["hosts", "n2"]).exit(REFUSED).says(&[&format!("ssh-add {locked}")]);
+
     fs::write(lab.inside("ssh_config"), text).unwrap();
 }
