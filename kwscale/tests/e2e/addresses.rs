@@ -2,7 +2,10 @@
 
 use rustix::process::Signal;
 
-use crate::support::Case;
+use crate::support::{Case, REFUSED, TestLab, USAGE};
+
+const SPEED: u32 = 40;
+const GONE: &str = "127.0.0.1:1";
 
 /// Replaces the seeds in a configuration, and converts it to Windows line endings.
 fn with_seeds(text: &str, seeds: &[&str]) -> String {
@@ -11,96 +14,127 @@ fn with_seeds(text: &str, seeds: &[&str]) -> String {
     text.lines().map(line).collect::<Vec<_>>().join("\r\n")
 }
 
+fn without_hosts(text: &str) -> &str {
+    text.split("[[host]]").next().unwrap()
+}
+
+fn with_host_line(text: &str, host: &str, line: &str) -> String {
+    text.replace(&format!("name = \"{host}\"\n"), &format!("name = \"{host}\"\n{line}\n"))
+}
+
 /// If no remaining member is a seed, one is found through a leaving seed, a configured host, or the plan in
 /// the journal.
 pub(crate) fn finds_a_member_although_the_seeds_are_gone(case: &Case) {
-    const GONE: &str = "127.0.0.1:1";
-    const NAMED: &str = "no member runs at seed 127.0.0.1:1";
-    let lab = case.lab(4, 40, &["--ranges", "10"]);
+    let lab = case.lab(4, SPEED, &["--ranges", "10"]);
     lab.control("rpc");
     lab.slow_the_stop();
-    let last = lab.listen_addr("n4");
-    let stale = lab.edited("stale.toml", |text| with_seeds(&text, &[GONE, &last]));
-    for change in ["4", "n4"] {
-        lab.with(&stale, &["check", "scale-in", change, "--wait-healthy", "90s"]).exit(0).says(&[NAMED]);
-    }
-    let gone = lab.edited("gone.toml", |text| format!("\u{feff}{}", with_seeds(&text, &[GONE])));
-    lab.with(&gone, &["status"]).exit(0).says(&[NAMED]);
-    let nameless = lab.edited("nameless.toml", |text| with_seeds(&text, &["gone.invalid:26257", &last]));
-    lab.with(&nameless, &["status"]).exit(0).says(&["cannot resolve seed gone.invalid:26257"]);
 
-    let bare = lab.edited("bare.toml", |text| with_seeds(text.split("[[host]]").next().unwrap(), &[GONE]));
-    lab.with(&bare, &["status"]).exit(3).says(&["cannot be read"]);
-    for (words, class) in [(&["resume", "--undo", "--yes"][..], "member"), (&["resume", "--yes"], "removed")]
+    unusable_seeds_are_named_and_skipped(&lab);
+    resume_finds_a_member_in_the_journal(case, &lab);
+    seed_of_the_removed_node_is_named_with_its_host(&lab);
+}
+
+fn unusable_seeds_are_named_and_skipped(lab: &TestLab<'_>) {
+    const NAMED: &str = "no member runs at seed 127.0.0.1:1";
+    const BYTE_ORDER_MARK: char = '\u{feff}';
+    let leaving = lab.listen_addr("n4");
+
+    let stale = lab.edited("stale.toml", |text| with_seeds(&text, &[GONE, &leaving]));
+    for node in ["4", "n4"] {
+        lab.with(&stale, &["check", "scale-in", node, "--wait-healthy", "90s"]).exit(0).says(&[NAMED]);
+    }
+
+    let gone = lab.edited("gone.toml", |text| format!("{BYTE_ORDER_MARK}{}", with_seeds(&text, &[GONE])));
+    lab.with(&gone, &["status"]).exit(0).says(&[NAMED]);
+
+    let nameless = lab.edited("nameless.toml", |text| with_seeds(&text, &["gone.invalid:26257", &leaving]));
+    lab.with(&nameless, &["status"]).exit(0).says(&["cannot resolve seed gone.invalid:26257"]);
+}
+
+fn resume_finds_a_member_in_the_journal(case: &Case, lab: &TestLab<'_>) {
+    let bare = lab.edited("bare.toml", |text| with_seeds(without_hosts(&text), &[GONE]));
+    lab.with(&bare, &["status"]).exit(REFUSED).says(&["cannot be read"]);
+
+    for (resume, class) in [(&["resume", "--undo", "--yes"][..], "member"), (&["resume", "--yes"], "removed")]
     {
         let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
         let running = lab.start(&["apply", &plan, "--yes"]);
         case.until("the node is marked", 60, || running.stderr().contains("[2/4]"));
         running.signal(Signal::KILL);
         running.end(case);
-        lab.with(&bare, words).exit(0);
+
+        lab.with(&bare, resume).exit(0);
         assert_eq!(lab.status().class(4), class);
     }
+}
 
-    let [removed, member] = [last, lab.listen_addr("n2")].map(|at| at.replace("127.0.0.1", "localhost"));
+fn seed_of_the_removed_node_is_named_with_its_host(lab: &TestLab<'_>) {
+    let [removed, member] = ["n4", "n2"].map(|host| lab.listen_addr(host).replace("127.0.0.1", "localhost"));
     let named =
         lab.edited("named.toml", |text| with_seeds(&text, &[&removed, &lab.listen_addr("n1"), &member]));
+
     lab.with(&named, &["status"]).exit(0).says(&[&format!("no member runs at seed {removed} (host n4)")]);
 }
 
 pub(crate) fn addresses_match_in_any_letter_case_but_aliases_are_refused(case: &Case) {
-    let lab = case.lab(3, 40, &["--ranges", "4"]);
+    let lab = case.lab(3, SPEED, &["--ranges", "4"]);
     lab.lab("add", &[]);
-    let with_line = |text: String, host: &str, line: &str| {
-        text.replace(&format!("name = \"{host}\"\n"), &format!("name = \"{host}\"\n{line}\n"))
-    };
 
-    // KWDB reports the address with its capital letters.
-    let capitals = lab.listen_addr("n4").replace("127.0.0.1", "LocalHost");
-    lab.rewrite(|text| with_line(text, "n4", &format!("advertise_addr = \"{capitals}\"")));
-    lab.change(&["scale-out", "n4", "--no-await-balance"]).says(&["joined as node 4"]);
-    let seeds = [lab.listen_addr("n1"), lab.listen_addr("n4")];
-    lab.rewrite(|text| {
-        with_seeds(&text, &[&seeds[0], &seeds[1]]).replace("\r\n", "\n").replace("LocalHost", "localHOST")
-    });
-    let status = lab.status();
-    assert_eq!(
-        (&status.node(4).unwrap()["host"], &status.0["findings"]),
-        (&"n4".into(), &serde_json::json!([]))
-    );
-
-    // A host name in place of the IP address matches no node. That is refused, or the host's `owner` would be
-    // ignored.
-    let first = lab.listen_addr("n1");
-    let named = first.replace("127.0.0.1", "localhost");
-    let alias = lab.edited("alias.toml", |text| {
-        let text = text.replace(&format!("listen_addr = \"{first}\""), &format!("listen_addr = \"{named}\""));
-        with_line(text, "n1", "owner = \"systemd\"")
-    });
-    let words = [&*format!("host n1 has the address {named}"), "another name of node 1", &first];
-    lab.with(&alias, &["status"]).exit(0).says(&words).says(&["n1 is configured but runs no node"]);
-    lab.with(&alias, &["status", "--format", "json"]).exit(0).says(&words);
-    for change in
-        [&["scale-out", "n1"][..], &["scale-in", "n1"], &["scale-in", "1"], &["reach", "n2", "n3", "n4"]]
-    {
-        let refused =
-            lab.with(&alias, &[&["check"], change].concat()).exit(3).says(&["refused [host-alias]"]);
-        assert!(
-            !refused.stdout.contains("stop that program") && !refused.stdout.contains("clear"),
-            "node 1 is a member"
-        );
-        refused.says(&words);
-    }
+    n4_joins_and_matches_in_another_letter_case(&lab);
+    alias_of_n1_is_refused(&lab);
 
     lab.change(&["scale-in", "n4"]);
     assert_eq!(lab.status().node(4).unwrap()["draining"], true);
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["no process uses the directories of host n4"]);
 }
 
+fn n4_joins_and_matches_in_another_letter_case(lab: &TestLab<'_>) {
+    // KWDB reports the address with its capital letters.
+    let capitals = lab.listen_addr("n4").replace("127.0.0.1", "LocalHost");
+    lab.rewrite(|text| with_host_line(&text, "n4", &format!("advertise_addr = \"{capitals}\"")));
+    lab.change(&["scale-out", "n4", "--no-await-balance"]).says(&["joined as node 4"]);
+
+    let seeds = [lab.listen_addr("n1"), lab.listen_addr("n4")];
+    lab.rewrite(|text| {
+        with_seeds(&text, &[&seeds[0], &seeds[1]]).replace("\r\n", "\n").replace("LocalHost", "localHOST")
+    });
+
+    let status = lab.status();
+    assert_eq!(status.node(4).unwrap()["host"], "n4");
+    assert_eq!(status.0["findings"], serde_json::json!([]));
+}
+
+/// A host name in place of the IP address matches no node. That is refused, or the host's `owner` would be
+/// ignored.
+fn alias_of_n1_is_refused(lab: &TestLab<'_>) {
+    let first = lab.listen_addr("n1");
+    let named = first.replace("127.0.0.1", "localhost");
+    let alias = lab.edited("alias.toml", |text| {
+        let text = text.replace(&format!("listen_addr = \"{first}\""), &format!("listen_addr = \"{named}\""));
+        with_host_line(&text, "n1", "owner = \"systemd\"")
+    });
+
+    let words = [&*format!("host n1 has the address {named}"), "another name of node 1", &first];
+    lab.with(&alias, &["status"]).exit(0).says(&words).says(&["n1 is configured but runs no node"]);
+    lab.with(&alias, &["status", "--format", "json"]).exit(0).says(&words);
+
+    for change in
+        [&["scale-out", "n1"][..], &["scale-in", "n1"], &["scale-in", "1"], &["reach", "n2", "n3", "n4"]]
+    {
+        let refused =
+            lab.with(&alias, &[&["check"], change].concat()).exit(REFUSED).says(&["refused [host-alias]"]);
+        assert!(
+            !refused.stdout.contains("stop that program") && !refused.stdout.contains("clear"),
+            "node 1 is a member"
+        );
+        refused.says(&words);
+    }
+}
+
 /// Another cluster answers at the address of the first host.
 pub(crate) fn seed_of_another_cluster_is_skipped(case: &Case) {
-    let other = case.lab(3, 40, &[]);
-    let lab = case.lab(3, 40, &[]);
+    let other = case.lab(3, SPEED, &[]);
+    let lab = case.lab(3, SPEED, &[]);
     let foreign = other.listen_addr("n1");
 
     let mixed = lab.edited("mixed.toml", |text| with_seeds(&text, &[&foreign]));
@@ -108,7 +142,6 @@ pub(crate) fn seed_of_another_cluster_is_skipped(case: &Case) {
     lab.with(&mixed, &["status"]).exit(0).says(&[&via, &format!("{foreign} is skipped")]);
     lab.with(&mixed, &["check", "reach", "n1", "n2", "n3", "--wait-healthy", "90s"]).exit(0);
 
-    let only =
-        lab.edited("only.toml", |text| with_seeds(text.split("[[host]]").next().unwrap(), &[&foreign]));
-    lab.with(&only, &["status"]).exit(2).says(&["correct the address or the id"]);
+    let only = lab.edited("only.toml", |text| with_seeds(without_hosts(&text), &[&foreign]));
+    lab.with(&only, &["status"]).exit(USAGE).says(&["correct the address or the id"]);
 }

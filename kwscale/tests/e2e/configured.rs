@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, TestLab, USAGE};
 
+const SPEED: u32 = 20;
 const FLAGS: [&str; 8] = [
     "--flag=--sql-addr={sql}",
     "--flag=--cluster-name=orders",
@@ -32,8 +33,8 @@ rm ../issuing.*
 kill -HUP $(cat ../nodes/*/pid)
 "#;
 
-fn configured(case: &Case) -> TestLab<'_> {
-    let lab = case.lab(3, 20, &[&["--secure", "--ranges", "8"], &FLAGS[..]].concat());
+fn configured_lab(case: &Case) -> TestLab<'_> {
+    let lab = case.lab(3, SPEED, &[&["--secure", "--ranges", "8"], &FLAGS[..]].concat());
     lab.sql(&[
         "CREATE USER ops",
         "GRANT admin TO ops",
@@ -43,19 +44,21 @@ fn configured(case: &Case) -> TestLab<'_> {
          (PARTITION north VALUES IN ('a'), PARTITION south VALUES IN ('b'))",
         "ALTER PARTITION north OF TABLE app.orders CONFIGURE ZONE USING num_replicas = 3, constraints = '[+ssd]'",
     ]);
+
     case.run(Path::new("bash"), &["-ec", INTERMEDIATE, "bash", lab.inside("").to_str().unwrap()]).exit(0);
     lab.rewrite(|text| text.replace("user = \"root\"", "user = \"ops\""));
     lab
 }
 
-/// Asserts that `init` detects the same settings that the lab's own `cluster.toml` has.
-fn init(lab: &TestLab<'_>) {
+fn init_detects_the_settings_of_the_lab(lab: &TestLab<'_>) {
     let read = |path: &str| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
     let own = read(&lab.cluster_file());
     let file = lab.path("found.toml");
     let certs = lab.inside("certs");
     let seed = own["host"][0]["sql_addr"].as_str().unwrap();
+
     lab.with(&file, &["init", "--seed", seed, "--certs", certs.to_str().unwrap(), "--user", "ops"]).exit(0);
+
     let found = read(&file);
     for index in 0..3 {
         for key in ["sql_addr", "extra_flags", "max_offset", "stores", "ts_store", "locality"] {
@@ -66,19 +69,19 @@ fn init(lab: &TestLab<'_>) {
     lab.with(&file, &["status"]).exit(0);
 }
 
-fn add(lab: &TestLab<'_>) -> String {
+fn add_host(lab: &TestLab<'_>) -> String {
     lab.lab("add", &[]).stdout.trim().to_owned()
 }
 
 pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
-    let lab = configured(case);
-    init(&lab);
+    let lab = configured_lab(case);
+    init_detects_the_settings_of_the_lab(&lab);
 
     // Add and remove a host with each way to control and to stop a node.
     for (control, owner) in
         [("rpc", "quit"), ("rpc", "pid"), ("command-line", "quit"), ("command-line", "pid")]
     {
-        let host = add(&lab);
+        let host = add_host(&lab);
         lab.control(control);
         let name = format!("name = \"{host}\"\n");
         lab.rewrite(|text| text.replace(&name, &format!("{name}owner = \"{owner}\"\n")));
@@ -90,16 +93,18 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
     }
 
     lab.control("auto");
-    lab.change(&["replace", "n3", "--with", &add(&lab), "--no-await-balance"]);
+    lab.change(&["replace", "n3", "--with", &add_host(&lab), "--no-await-balance"]);
 
     // Remove a dead node, after adding one so that three remain.
-    lab.change(&["scale-out", &add(&lab), "--no-await-balance"]);
-    lab.await_store_gossip(20);
+    lab.change(&["scale-out", &add_host(&lab), "--no-await-balance"]);
+    lab.await_store_gossip(SPEED);
     lab.lab("kill", &["n2"]);
     case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
+
     lab.change(&["scale-in", "n2", "--gone"]);
     let status = lab.status();
-    assert!(status.members() == [1, 8, 9] && status.good());
+    assert_eq!(status.members(), [1, 8, 9]);
+    assert!(status.good());
 }
 
 pub(crate) fn lab_up_rejects_reserved_or_malformed_flags(case: &Case) {
@@ -111,7 +116,7 @@ pub(crate) fn lab_up_rejects_reserved_or_malformed_flags(case: &Case) {
         ("--store=/data", "{dir}/"),
     ] {
         case.kwscale(&["lab", "up", "--dir", &dir, "--nodes", "3", "--flag", flag])
-            .exit(2)
+            .exit(USAGE)
             .says(&[flag, cure]);
         assert!(!Path::new(&dir).exists());
     }

@@ -2,7 +2,12 @@
 //! `--ts-store`.
 
 use crate::netns::{on, possible, up};
-use crate::support::Case;
+use crate::support::{Case, REFUSED, TestLab};
+
+const DEFAULT_DIR: &str = "/var/lib/kaiwudb/tsdb";
+const OTHER_DIR: &str = "/tmp/ts";
+/// The time-series directory of each node that stays.
+const DIRECTORIES: [(u64, &str); 3] = [(1, DEFAULT_DIR), (2, DEFAULT_DIR), (3, OTHER_DIR)];
 
 pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
     if !possible("scale_in_is_refused_if_time_series_disks_are_full") {
@@ -10,23 +15,39 @@ pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
     }
     let lab = up(case, &[]);
 
-    // KWDB's own capacity figures omit a disk that is mounted or linked below the store.
+    mount_full_disks(&lab);
+    refusal_names_each_full_disk(&lab);
+
+    // With space on the disks, the scale-in can be planned.
+    for (node, directory) in DIRECTORIES {
+        on(&lab, &format!("n{node}"), &["rm", &format!("{directory}/rows")]);
+    }
+    lab.plan(&["scale-in", "n4"]);
+
+    // This shares the lab, which is slow to start.
+    status_diagnoses_the_disk_of_a_dead_node(case, &lab);
+}
+
+fn mount_full_disks(lab: &TestLab<'_>) {
     let mount_full_disk = |at: &str| {
         format!("mkdir -p {at}; mount -t tmpfs -o size=1000k none {at}; head -c 940k /dev/zero >{at}/rows")
     };
-    let default = "/var/lib/kaiwudb/tsdb";
-    on(&lab, "n1", &["sh", "-ec", &mount_full_disk(default)]);
-    on(
-        &lab,
-        "n2",
-        &["sh", "-ec", &format!("{}; rm -rf {default}; ln -s /tmp/ts {default}", mount_full_disk("/tmp/ts"))],
-    );
-    on(&lab, "n3", &["sh", "-ec", &mount_full_disk("/tmp/ts")]);
-    lab.rewrite(|text| text.replace("name = \"n3\"\n", "name = \"n3\"\nts_store = [\"/tmp/ts\"]\n"));
 
-    let refused = lab.kwscale(&["check", "scale-in", "n4"]).exit(3);
+    // KWDB's own capacity figures omit a disk that is mounted or linked below the store.
+    on(lab, "n1", &["sh", "-ec", &mount_full_disk(DEFAULT_DIR)]);
+    let link = format!("rm -rf {DEFAULT_DIR}; ln -s {OTHER_DIR} {DEFAULT_DIR}");
+    on(lab, "n2", &["sh", "-ec", &format!("{}; {link}", mount_full_disk(OTHER_DIR))]);
+
+    on(lab, "n3", &["sh", "-ec", &mount_full_disk(OTHER_DIR)]);
+    let with_ts_store = format!("name = \"n3\"\nts_store = [\"{OTHER_DIR}\"]\n");
+    lab.rewrite(|text| text.replace("name = \"n3\"\n", &with_ts_store));
+}
+
+fn refusal_names_each_full_disk(lab: &TestLab<'_>) {
+    let refused = lab.kwscale(&["check", "scale-in", "n4"]).exit(REFUSED);
+
     let status = lab.status();
-    for (node, directory) in [(1, default), (2, default), (3, "/tmp/ts")] {
+    for (node, directory) in DIRECTORIES {
         let store = &status.node(node).unwrap()["stores"][0];
         let disk = format!("disk of s{store} (host n{node}, {directory})");
         // The disk is 94 % full, and the limit is 92.5 %. The difference is 15360 bytes.
@@ -35,21 +56,18 @@ pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
             "{disk}"
         );
     }
+}
 
-    // With space on the disks, the scale-in can be planned.
-    for (host, directory) in [("n1", default), ("n2", default), ("n3", "/tmp/ts")] {
-        on(&lab, host, &["rm", &format!("{directory}/rows")]);
-    }
-    lab.plan(&["scale-in", "n4"]);
-
-    // This shares the lab, which is slow to start.
-    lab.lab("kill", &["n1"]);
-    on(&lab, "n1", &["sh", "-c", &format!("head -c 1M /dev/zero >{default}/backup; true")]);
+fn status_diagnoses_the_disk_of_a_dead_node(case: &Case, lab: &TestLab<'_>) {
     let is_diagnosed = |cause: &str| {
         lab.try_status().is_some_and(|status| status.node(1).unwrap()["diagnosis"]["cause"] == cause)
     };
+    lab.lab("kill", &["n1"]);
+
+    on(lab, "n1", &["sh", "-c", &format!("head -c 1M /dev/zero >{DEFAULT_DIR}/backup; true")]);
     case.until("the full disk is named", 60, || is_diagnosed("disk_full"));
-    on(&lab, "n1", &["mount", "-o", "remount,ro", default]);
+
+    on(lab, "n1", &["mount", "-o", "remount,ro", DEFAULT_DIR]);
     case.until("the read-only disk is named", 20, || is_diagnosed("disk_read_only"));
 }
 

@@ -30,7 +30,8 @@ pub(crate) fn service_needs_no_files(case: &Case) {
         host.ssh = Some(format!("{}@127.0.0.1:{}", sshd::user(), server.port));
         host.certs_dir = Some(lab.inside("certs"));
     }
-    spec.host[3].certs_dir = Some(lab.inside("n4-certs"));
+    let joining = &mut spec.host[3];
+    joining.certs_dir = Some(lab.inside("n4-certs"));
 
     // The service is this program again, with an empty home directory and no `ssh` in its path.
     let home = tempfile::tempdir().unwrap();
@@ -48,16 +49,17 @@ pub(crate) fn service_needs_no_files(case: &Case) {
     case.start_command(&mut service, "the service".to_owned()).end(case).exit(0);
 
     assert_eq!(lab.status().class(4), "removed");
-    assert!(lab.inside("n4-certs/node.key").exists() && !lab.inside("n4-certs/ca.key").exists());
+    assert!(lab.inside("n4-certs/node.key").exists());
+    assert!(!lab.inside("n4-certs/ca.key").exists());
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
 }
 
 pub(crate) async fn service() {
     let add = Change::add(["n4"]).certificates(Certificates::Issue).await_balance(false);
-    let refusal = open(String::new()).await.plan(add.clone()).await.unwrap_err().to_string();
+    let refusal = open_with_known_hosts(String::new()).await.plan(add.clone()).await.unwrap_err().to_string();
     assert!(refusal.contains("is not in the given known_hosts"), "{refusal}");
 
-    let cluster = open(variable("KNOWN_HOSTS")).await;
+    let cluster = open_with_known_hosts(variable("KNOWN_HOSTS")).await;
     for change in [add, Change::remove(["n4"])] {
         let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
@@ -68,7 +70,7 @@ pub(crate) async fn service() {
     assert!(answer.is_yes(), "{answer}");
 }
 
-async fn open(known_hosts: String) -> Cluster {
+async fn open_with_known_hosts(known_hosts: String) -> Cluster {
     let root =
         Secure::ca_pem(variable("CA")).client_cert_pem(variable("CERTIFICATE"), Secret::new(variable("KEY")));
     let ssh = SshConfig::in_memory(KeyFile::from_text(Secret::new(variable("SSH_KEY"))), known_hosts);

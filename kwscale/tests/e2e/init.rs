@@ -5,21 +5,15 @@ use std::time::{Duration, Instant};
 
 use kwdb_scale_core::version::Capabilities;
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, TestLab, USAGE};
 
 const SPEED: u32 = 40;
-
-/// The SQL address of a host of the lab.
-fn address(lab: &TestLab<'_>, index: usize) -> String {
-    let file: toml::Table = fs::read_to_string(lab.cluster_file()).unwrap().parse().unwrap();
-    file["host"][index]["listen_addr"].as_str().unwrap().to_owned()
-}
 
 /// The file that `init` writes works without editing.
 pub(crate) fn writes_a_working_configuration(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
     let file = lab.path("found.toml");
-    let seed = address(&lab, 1);
+    let seed = lab.listen_addr("n2");
 
     lab.with(&file, &["init", "--seed", &seed]).exit(0).says(&[
         "n1, n2, n3, n4",
@@ -27,15 +21,21 @@ pub(crate) fn writes_a_working_configuration(case: &Case) {
         "found.toml",
     ]);
     lab.with(&file, &["check", "scale-in", "n4"]).exit(0);
+    assert_same_host_settings_as_the_lab(case, &lab, &file);
 
-    // The generated file has the same host settings as the lab's own.
+    existing_file_is_not_overwritten(&lab, &file, &seed);
+    nothing_is_written_without_a_seed_that_answers(&lab);
+}
+
+fn assert_same_host_settings_as_the_lab(case: &Case, lab: &TestLab<'_>, file: &str) {
     let read = |path: &str| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
     let own = read(&lab.cluster_file());
-    let found = read(&file);
+    let found = read(file);
     let mut keys = vec!["name", "listen_addr", "http_addr", "stores", "pid_file"];
     if Capabilities::of(Some(case.release())).brpc_addr {
         keys.push("brpc_addr");
     }
+
     let hosts = own["host"].as_array().unwrap().iter().zip(found["host"].as_array().unwrap());
     for (own, found) in hosts {
         for &key in &keys {
@@ -45,26 +45,30 @@ pub(crate) fn writes_a_working_configuration(case: &Case) {
     for key in ["program", "cache", "max_sql_memory"] {
         assert_eq!(own["host"][0][key], found["defaults"][key], "{key}");
     }
+}
 
-    // An existing file is never overwritten.
-    let before = fs::read_to_string(&file).unwrap();
-    lab.with(&file, &["init", "--seed", &seed]).exit(2).says(&["already exists", "--cluster"]);
-    assert_eq!(fs::read_to_string(&file).unwrap(), before);
+fn existing_file_is_not_overwritten(lab: &TestLab<'_>, file: &str, seed: &str) {
+    let before = fs::read_to_string(file).unwrap();
+    lab.with(file, &["init", "--seed", seed]).exit(USAGE).says(&["already exists", "--cluster"]);
+    assert_eq!(fs::read_to_string(file).unwrap(), before);
+}
 
-    // No file is written without a seed that answers.
+fn nothing_is_written_without_a_seed_that_answers(lab: &TestLab<'_>) {
     let other = lab.path("other.toml");
-    lab.with(&other, &["init"]).exit(2).says(&["--seed", "kwscale init --seed"]);
-    lab.with(&other, &["init", "--seed", "127.0.0.1"]).exit(2).says(&["such as 10.0.0.1:26257"]);
-    lab.with(&other, &["init", "--seed", "127.0.0.1:1"]).exit(3).says(&["127.0.0.1:1"]);
+    lab.with(&other, &["init"]).exit(USAGE).says(&["--seed", "kwscale init --seed"]);
+    lab.with(&other, &["init", "--seed", "127.0.0.1"]).exit(USAGE).says(&["such as 10.0.0.1:26257"]);
+    lab.with(&other, &["init", "--seed", "127.0.0.1:1"]).exit(REFUSED).says(&["127.0.0.1:1"]);
     assert!(!std::path::Path::new(&other).exists());
 }
 
 pub(crate) fn needs_certs_for_a_secure_cluster(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure"]);
     let file = lab.path("found.toml");
-    let seed = address(&lab, 0);
+    let seed = lab.listen_addr("n1");
     let certs = lab.inside("certs").display().to_string();
-    lab.with(&file, &["init", "--seed", &seed]).exit(3).says(&["secure mode", "add --certs DIR"]);
+
+    lab.with(&file, &["init", "--seed", &seed]).exit(REFUSED).says(&["secure mode", "add --certs DIR"]);
+
     lab.with(&file, &["init", "--seed", &seed, "--certs", &certs]).exit(0);
     lab.with(&file, &["check", "scale-in", "n4"]).exit(0);
 }
@@ -73,16 +77,21 @@ pub(crate) fn needs_certs_for_a_secure_cluster(case: &Case) {
 pub(crate) fn status_fails_quickly_without_a_quorum(case: &Case) {
     let lab = case.lab(5, SPEED, &[]);
     lab.kwscale(&["status"]).exit(0);
-    let gone = [2, 3, 4].map(|index| address(&lab, index));
-    for name in ["n3", "n4", "n5"] {
+
+    let majority = ["n3", "n4", "n5"];
+    let gone = majority.map(|name| lab.listen_addr(name));
+    for name in majority {
         lab.lab("kill", &[name]);
     }
     // Wait until the killed nodes' liveness expires.
-    case.until("nobody answers", 30, || lab.kwscale(&["status"]).code == Some(3));
+    case.until("nobody answers", 30, || lab.kwscale(&["status"]).code == Some(REFUSED));
+
     let begun = Instant::now();
-    let said = lab.kwscale(&["status"]).exit(3).says(&["sent nothing", "most of its members see each other"]);
+    let out =
+        lab.kwscale(&["status"]).exit(REFUSED).says(&["sent nothing", "most of its members see each other"]);
     let took = begun.elapsed();
-    assert!(gone.iter().all(|address| said.stderr.contains(address)), "{}", said.stderr);
+
+    assert!(gone.iter().all(|address| out.stderr.contains(address)), "{}", out.stderr);
     // 8.5 s on an idle machine.
     assert!(took < Duration::from_secs(14), "{took:?}");
 }
@@ -100,14 +109,16 @@ pub(crate) fn completions_are_generated_for_every_shell(case: &Case) {
         let script = case.kwscale(&["completions", shell]).exit(0).says(&[word, "scale-in"]).stdout;
         fs::write(home.path().join(shell), script).unwrap();
     }
+
     // Complete `kwscale plan scale-` in bash.
     let bash = format!(
         "source {}/bash && COMP_WORDS=(kwscale plan scale-) COMP_CWORD=2 && _kwscale kwscale scale- plan && echo \"${{COMPREPLY[@]}}\"",
         home.path().display()
     );
     case.run(std::path::Path::new("bash"), &["-c", &bash]).exit(0).says(&["scale-out", "scale-in"]);
+
     case.kwscale(&["completions", "--help"]).exit(0).says(&["bash-completion/completions/kwscale", "fpath"]);
-    case.kwscale(&["completions", "tcsh"]).exit(2).says(&["bash", "fish"]);
+    case.kwscale(&["completions", "tcsh"]).exit(USAGE).says(&["bash", "fish"]);
 }
 
 pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
@@ -115,7 +126,7 @@ pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
     lab.lab("add", &[]);
 
     lab.rewrite(|text| text + "extra_flags = [\"--buffer-pool-size 4096\"]\n");
-    lab.kwscale(&["check", "scale-out", "n4"]).exit(3).says(&["[host-extra-flags]", "--name=value"]);
+    lab.kwscale(&["check", "scale-out", "n4"]).exit(REFUSED).says(&["[host-extra-flags]", "--name=value"]);
     lab.rewrite(|text| text.replace("-size 4096", "-size=4096"));
 
     // The hosts of real nodes have variables already.

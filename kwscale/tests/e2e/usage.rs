@@ -3,127 +3,176 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::Case;
+use kwdb_scale_core::plan::Plan;
 
-pub(crate) fn usage_errors_exit_with_2_and_name_the_cause(case: &Case) {
-    let home = tempfile::tempdir().unwrap();
-    let path = |name: &str| home.path().join(name).display().to_string();
+use crate::support::{Case, REFUSED, TestLab, USAGE};
 
-    case.kwscale(&["--help"]).exit(0).says(&["scale", "exit codes", "resume"]);
-    case.kwscale(&[]).exit(2);
-    case.kwscale(&["plan"]).exit(2);
-    case.kwscale(&["frobnicate"]).exit(2);
-    case.kwscale(&["--cluster", &path("none.toml"), "status"]).exit(2).says(&["none.toml", "--cluster"]);
-    fs::write(path("bad.toml"), "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\nsedes = 1\n").unwrap();
-    case.kwscale(&["--cluster", &path("bad.toml"), "status"]).exit(2).says(&["line 4", "sedes"]);
+/// The directory for the files of the case.
+struct Home(tempfile::TempDir);
 
-    // Plan files that are missing or invalid.
-    fs::write(path("c.toml"), "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\n").unwrap();
-    let cluster = path("c.toml");
-    case.kwscale(&["show", &path("none.json")]).exit(2).says(&["none.json"]);
-    fs::write(path("x.json"), "{}").unwrap();
-    case.kwscale(&["--cluster", &cluster, "apply", &path("x.json"), "--yes"])
-        .exit(2)
-        .says(&["x.json", "this is not a plan"]);
-    fs::write(path("y.json"), "{\"schema\": \"kwdb-scale.plan/v9\"}").unwrap();
-    case.kwscale(&["--cluster", &cluster, "show", &path("y.json")]).exit(2).says(&["v9"]);
-
-    // Options without effect are rejected before the cluster is contacted.
-    for command in ["plan", "check"] {
-        case.kwscale(&["--cluster", &cluster, command, "scale-in", "n4", "--certificates", "issue"])
-            .exit(2)
-            .says(&["--certificates has no effect on a scale-in", "no host joins"]);
-    }
-    case.kwscale(&["--cluster", &cluster, "plan", "scale-in", "n4", "--wipe-old-data"])
-        .exit(2)
-        .says(&["--wipe-old-data has no effect on a scale-in"]);
-    case.kwscale(&["--cluster", &cluster, "plan", "scale-out", "n4", "--drain", "--batch", "1"])
-        .exit(2)
-        .says(&["--drain and --batch have no effect on a scale-out", "no node leaves"]);
-    case.kwscale(&["plan", "scale-in", "n4", "--batch", "0"]).exit(2).says(&["--batch", "a number of nodes"]);
-
-    case.kwscale(&["--cluster", &cluster, "plan", "-o", "/nonexistent/p.json", "scale-in", "4"])
-        .exit(2)
-        .says(&["there is no directory /nonexistent"]);
-    let host = "[[host]]\nname = \"n1\"\nlisten_addr = \"127.0.0.1:1\"\nlocality = \"region\"\n";
-    fs::write(path("tier.toml"), format!("[cluster]\nsecure = false\n{host}")).unwrap();
-    case.kwscale(&["--cluster", &path("tier.toml"), "status"]).exit(2).says(&["each tier is key=value"]);
-
-    // Nothing to resume.
-    case.kwscale(&["--cluster", &cluster, "resume", "--journal", &path("no-dir")])
-        .exit(2)
-        .says(&["no-dir: there is no such directory"]);
-    case.kwscale(&["--cluster", &cluster, "resume", "--yes"]).exit(2).says(&["no operation to resume"]);
-
-    let none = path("no-kwbase");
-    let dir = path("bench");
-    for change in ["scale-in", "scale-out"] {
-        case.kwscale(&["bench", change, "--kwbase", &none, "--dir", &dir])
-            .exit(2)
-            .says(&["no-kwbase", "no such program"]);
+impl Home {
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
     }
 
-    invalid_lab_arguments_are_rejected(case, home.path());
-    usage_errors_leave_a_running_lab_unchanged(case, home.path());
+    /// Writes a file, and returns its path.
+    fn write(&self, name: &str, text: &str) -> String {
+        let path = self.path(name);
+        fs::write(&path, text).unwrap();
+        path
+    }
 }
 
-fn invalid_lab_arguments_are_rejected(case: &Case, home: &Path) {
-    let path = |name: &str| home.join(name).display().to_string();
+pub(crate) fn usage_errors_exit_with_2_and_name_the_cause(case: &Case) {
+    let home = Home(tempfile::tempdir().unwrap());
 
-    case.kwscale(&["lab", "down", "--dir", &path("no-lab")]).exit(2).says(&["no lab"]);
-    case.kwscale(&["lab", "up", "--dir", &home.display().to_string(), "--nodes", "3"])
-        .exit(2)
+    a_known_subcommand_is_required(case);
+    missing_and_misspelled_configurations_are_named(case, &home);
+
+    let cluster = home.write("c.toml", "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\n");
+    missing_and_invalid_plans_are_named(case, &home, &cluster);
+    useless_options_are_rejected_before_the_cluster_is_contacted(case, &cluster);
+    malformed_locality_is_rejected(case, &home);
+    resume_needs_an_operation(case, &home, &cluster);
+    bench_needs_a_kwbase(case, &home);
+    invalid_lab_arguments_are_rejected(case, &home);
+    usage_errors_leave_a_running_lab_unchanged(case, &home);
+}
+
+fn a_known_subcommand_is_required(case: &Case) {
+    case.kwscale(&["--help"]).exit(0).says(&["scale", "exit codes", "resume"]);
+    case.kwscale(&[]).exit(USAGE);
+    case.kwscale(&["plan"]).exit(USAGE);
+    case.kwscale(&["frobnicate"]).exit(USAGE);
+}
+
+fn missing_and_misspelled_configurations_are_named(case: &Case, home: &Home) {
+    case.kwscale(&["--cluster", &home.path("none.toml"), "status"])
+        .exit(USAGE)
+        .says(&["none.toml", "--cluster"]);
+
+    let misspelled =
+        home.write("bad.toml", "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\nsedes = 1\n");
+    case.kwscale(&["--cluster", &misspelled, "status"]).exit(USAGE).says(&["line 4", "sedes"]);
+}
+
+fn missing_and_invalid_plans_are_named(case: &Case, home: &Home, cluster: &str) {
+    case.kwscale(&["show", &home.path("none.json")]).exit(USAGE).says(&["none.json"]);
+
+    let empty = home.write("x.json", "{}");
+    case.kwscale(&["--cluster", cluster, "apply", &empty, "--yes"])
+        .exit(USAGE)
+        .says(&["x.json", "this is not a plan"]);
+
+    let too_new = home.write("y.json", "{\"schema\": \"kwdb-scale.plan/v9\"}");
+    case.kwscale(&["--cluster", cluster, "show", &too_new]).exit(USAGE).says(&["v9"]);
+}
+
+fn useless_options_are_rejected_before_the_cluster_is_contacted(case: &Case, cluster: &str) {
+    for command in ["plan", "check"] {
+        case.kwscale(&["--cluster", cluster, command, "scale-in", "n4", "--certificates", "issue"])
+            .exit(USAGE)
+            .says(&["--certificates has no effect on a scale-in", "no host joins"]);
+    }
+    case.kwscale(&["--cluster", cluster, "plan", "scale-in", "n4", "--wipe-old-data"])
+        .exit(USAGE)
+        .says(&["--wipe-old-data has no effect on a scale-in"]);
+    case.kwscale(&["--cluster", cluster, "plan", "scale-out", "n4", "--drain", "--batch", "1"])
+        .exit(USAGE)
+        .says(&["--drain and --batch have no effect on a scale-out", "no node leaves"]);
+    case.kwscale(&["plan", "scale-in", "n4", "--batch", "0"])
+        .exit(USAGE)
+        .says(&["--batch", "a number of nodes"]);
+
+    case.kwscale(&["--cluster", cluster, "plan", "-o", "/nonexistent/p.json", "scale-in", "4"])
+        .exit(USAGE)
+        .says(&["there is no directory /nonexistent"]);
+}
+
+fn malformed_locality_is_rejected(case: &Case, home: &Home) {
+    let host = "[[host]]\nname = \"n1\"\nlisten_addr = \"127.0.0.1:1\"\nlocality = \"region\"\n";
+    let file = home.write("tier.toml", &format!("[cluster]\nsecure = false\n{host}"));
+
+    case.kwscale(&["--cluster", &file, "status"]).exit(USAGE).says(&["each tier is key=value"]);
+}
+
+fn resume_needs_an_operation(case: &Case, home: &Home, cluster: &str) {
+    case.kwscale(&["--cluster", cluster, "resume", "--journal", &home.path("no-dir")])
+        .exit(USAGE)
+        .says(&["no-dir: there is no such directory"]);
+    case.kwscale(&["--cluster", cluster, "resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
+}
+
+fn bench_needs_a_kwbase(case: &Case, home: &Home) {
+    let none = home.path("no-kwbase");
+    let dir = home.path("bench");
+    for change in ["scale-in", "scale-out"] {
+        case.kwscale(&["bench", change, "--kwbase", &none, "--dir", &dir])
+            .exit(USAGE)
+            .says(&["no-kwbase", "no such program"]);
+    }
+}
+
+fn invalid_lab_arguments_are_rejected(case: &Case, home: &Home) {
+    let dir = home.path("l");
+
+    case.kwscale(&["lab", "down", "--dir", &home.path("no-lab")]).exit(USAGE).says(&["no lab"]);
+    case.kwscale(&["lab", "up", "--dir", &home.0.path().display().to_string(), "--nodes", "3"])
+        .exit(USAGE)
         .says(&["not empty"]);
-    case.kwscale(&["lab", "up", "--dir", &path("l"), "--nodes", "3", "--kwbase", &path("no-kwbase")])
-        .exit(2)
+    case.kwscale(&["lab", "up", "--dir", &dir, "--nodes", "3", "--kwbase", &home.path("no-kwbase")])
+        .exit(USAGE)
         .says(&["no-kwbase"]);
 
     // These fail at once, without waiting for a cluster that cannot start.
     let begun = std::time::Instant::now();
-    let other = case.kwscale(&["lab", "up", "--dir", &path("l"), "--nodes", "3", "--kwbase", "/bin/true"]);
-    other.exit(2).says(&["/true is no kwbase"]);
-    case.kwscale(&["lab", "up", "--dir", &path("l"), "--nodes", "2"]).exit(2).says(&["2 nodes", "3 or more"]);
-    assert!(begun.elapsed().as_secs() < 30 && !Path::new(&path("l")).exists());
+    let other = case.kwscale(&["lab", "up", "--dir", &dir, "--nodes", "3", "--kwbase", "/bin/true"]);
+    other.exit(USAGE).says(&["/true is no kwbase"]);
+    case.kwscale(&["lab", "up", "--dir", &dir, "--nodes", "2"]).exit(USAGE).says(&["2 nodes", "3 or more"]);
+    assert!(begun.elapsed().as_secs() < 30);
+    assert!(!Path::new(&dir).exists());
 }
 
-fn usage_errors_leave_a_running_lab_unchanged(case: &Case, home: &Path) {
-    let path = |name: &str| home.join(name).display().to_string();
+fn usage_errors_leave_a_running_lab_unchanged(case: &Case, home: &Home) {
     let lab = case.lab(3, 40, &[]);
+    let dir = lab.inside("").display().to_string();
 
-    case.kwscale(&["lab", "kill", "--dir", &lab.inside("").display().to_string(), "n9"])
-        .exit(2)
-        .says(&["n9"]);
-    case.kwscale(&["lab", "restart", "--dir", &lab.inside("").display().to_string(), "n1"])
-        .exit(2)
-        .says(&["runs"]);
+    case.kwscale(&["lab", "kill", "--dir", &dir, "n9"]).exit(USAGE).says(&["n9"]);
+    case.kwscale(&["lab", "restart", "--dir", &dir, "n1"]).exit(USAGE).says(&["runs"]);
 
     lab.lab("add", &[]);
     let plan = lab.plan(&["scale-out", "n4"]);
     lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-1"])
-        .exit(2)
+        .exit(USAGE)
         .says(&["--consent has no effect"]);
 
     // Without a terminal, `apply` needs `--yes`.
-    lab.kwscale(&["apply", &plan]).exit(2).says(&["--yes"]);
+    lab.kwscale(&["apply", &plan]).exit(USAGE).says(&["--yes"]);
 
-    // A plan that was edited by hand.
-    let text =
-        fs::read_to_string(&plan).unwrap().replace("\"await_balance\":true", "\"await_balance\":false");
-    fs::write(path("edited.json"), text).unwrap();
-    lab.kwscale(&["apply", &path("edited.json"), "--yes"]).exit(2).says(&["changed"]);
+    edited_plans_are_rejected(&lab, home, &plan);
+    observe_writes_only_into_an_existing_directory(&lab, home);
+    assert_eq!(lab.status().members(), [1, 2, 3]);
+}
+
+fn edited_plans_are_rejected(lab: &TestLab<'_>, home: &Home, plan: &str) {
+    let text = fs::read_to_string(plan).unwrap();
+    let edited =
+        home.write("edited.json", &text.replace("\"await_balance\":true", "\"await_balance\":false"));
+    lab.kwscale(&["apply", &edited, "--yes"]).exit(USAGE).says(&["changed"]);
 
     // An edited plan with a recomputed id is still refused, because it lacks the verify step.
-    let mut careful: kwdb_scale_core::plan::Plan =
-        serde_json::from_str(&fs::read_to_string(&plan).unwrap()).unwrap();
-    careful.steps.pop();
-    careful.id = careful.content_id().unwrap();
-    fs::write(path("careful.json"), careful.to_json().unwrap()).unwrap();
-    lab.kwscale(&["apply", &path("careful.json"), "--yes"]).exit(3).says(&["breaks rules", "verify"]);
+    let mut unverified: Plan = serde_json::from_str(&text).unwrap();
+    unverified.steps.pop();
+    unverified.id = unverified.content_id().unwrap();
+    let file = home.write("careful.json", &unverified.to_json().unwrap());
+    lab.kwscale(&["apply", &file, "--yes"]).exit(REFUSED).says(&["breaks rules", "verify"]);
+}
 
-    lab.kwscale(&["observe", "-o", &path("obs.json")]).exit(0);
+fn observe_writes_only_into_an_existing_directory(lab: &TestLab<'_>, home: &Home) {
+    lab.kwscale(&["observe", "-o", &home.path("obs.json")]).exit(0);
     let observation: serde_json::Value =
-        serde_json::from_str(&fs::read_to_string(path("obs.json")).unwrap()).unwrap();
+        serde_json::from_str(&fs::read_to_string(home.path("obs.json")).unwrap()).unwrap();
     assert_eq!(observation["schema"], "kwdb-scale.observation/v1");
-    lab.kwscale(&["observe", "-o", "/nonexistent/obs.json"]).exit(2).says(&["/nonexistent/obs.json"]);
-    assert_eq!(lab.status().members(), [1, 2, 3]);
+
+    lab.kwscale(&["observe", "-o", "/nonexistent/obs.json"]).exit(USAGE).says(&["/nonexistent/obs.json"]);
 }
