@@ -1,0 +1,179 @@
+//! A command that runs, and its output once it has ended.
+
+use std::process::{Child, Command, ExitStatus};
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use std::{fmt, fs};
+
+use serde_json::Value;
+
+use super::{BUSY, Case};
+
+/// Number of characters of each stream that the transcript keeps.
+const SHOWN: usize = 6000;
+
+/// The exit code and output of a finished command.
+pub(crate) struct Out {
+    pub(crate) code: Option<i32>,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+    pub(crate) line: String,
+}
+
+impl fmt::Display for Out {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{}`, which printed:\n{}{}", self.line, self.stdout, self.stderr)
+    }
+}
+
+impl Out {
+    /// Asserts the exit code.
+    #[track_caller]
+    pub(crate) fn exit(self, code: i32) -> Self {
+        assert_eq!(self.code, Some(code), "exit code of {self}");
+        self
+    }
+
+    /// Asserts that the output contains each of `words`, in either stream and ignoring case.
+    #[track_caller]
+    pub(crate) fn says(self, words: &[&str]) -> Self {
+        let all = format!("{}\n{}", self.stdout, self.stderr).to_lowercase();
+        for word in words {
+            assert!(all.contains(&word.to_lowercase()), "'{word}' is not in the output of {self}");
+        }
+        self
+    }
+
+    /// Parses standard output as JSON.
+    #[track_caller]
+    pub(crate) fn json(&self) -> Value {
+        serde_json::from_str(&self.stdout).unwrap_or_else(|e| panic!("`{}` printed no JSON: {e}", self.line))
+    }
+}
+
+/// A running command, which is killed on drop.
+pub(crate) struct Running {
+    pub(super) child: Child,
+    dir: tempfile::TempDir,
+    line: String,
+    begun: Instant,
+}
+
+impl Running {
+    pub(super) fn start(command: &mut Command, line: String) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| fs::File::create(dir.path().join(name)).unwrap();
+        let (name, value) = kwdb_scale_sim::lab::NO_REPORTS;
+        let child = command.env(name, value).stdout(file("out")).stderr(file("err")).spawn().unwrap();
+        Self { child, dir, line, begun: Instant::now() }
+    }
+
+    /// Sends a signal to the process, but not to its group.
+    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
+        let pid = rustix::process::Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();
+        rustix::process::kill_process(pid, signal).unwrap();
+    }
+
+    pub(crate) fn runs(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_none()
+    }
+
+    /// Asserts that the command is still running, and shows its output if it is not.
+    #[track_caller]
+    pub(crate) fn assert_running(&mut self) {
+        let runs = self.runs();
+        assert!(runs, "`{}` ended too early:\n{}{}", self.line, self.stdout(), self.stderr());
+    }
+
+    /// Waits until the scale-in of node 5 is blocked by the killed member `without`. While ranges still
+    /// shrink, the operation recommissions node 5. Later it only waits, and stops no node.
+    #[track_caller]
+    pub(crate) fn is_held_up(&mut self, case: &Case, without: u64) {
+        let later = format!("held up: n{without} (node {without}) is down");
+        let withdrawn = "to mark n5 (node 5) again";
+        let cause = format!("(node {without}) is");
+
+        case.until("nothing goes on", 240, || {
+            self.assert_running();
+            let stderr = self.stderr();
+            stderr.contains(&later)
+                || stderr.lines().any(|line| line.contains(withdrawn) && line.contains(&cause))
+        });
+    }
+
+    /// Returns the standard error so far.
+    pub(crate) fn stderr(&self) -> String {
+        self.read("err")
+    }
+
+    pub(super) fn stdout(&self) -> String {
+        self.read("out")
+    }
+
+    fn read(&self, stream: &str) -> String {
+        fs::read_to_string(self.dir.path().join(stream)).unwrap_or_default()
+    }
+
+    /// Waits for the command to exit. The timeout is one minute, or three on a real KWDB, multiplied by
+    /// `BUSY`.
+    #[track_caller]
+    pub(crate) fn end(mut self, case: &Case) -> Out {
+        let limit = BUSY * Duration::from_secs(if case.real.is_some() { 180 } else { 60 });
+        let status = self.wait_until(self.begun + limit);
+
+        let read =
+            |name: &str| String::from_utf8_lossy(&fs::read(self.dir.path().join(name)).unwrap()).into_owned();
+        let out = Out {
+            code: status.and_then(|s| s.code()),
+            stdout: read("out"),
+            stderr: read("err"),
+            line: self.line.clone(),
+        };
+
+        case.note(&format!(
+            "$ {}   ({:.1} s)\n{}{}[exit {:?}]",
+            self.line,
+            self.begun.elapsed().as_secs_f32(),
+            shortened(&out.stdout),
+            shortened(&out.stderr),
+            out.code
+        ));
+        assert!(status.is_some(), "`{}` did not end within {limit:?}", self.line);
+
+        if !case.runs_suggestions.swap(true, Ordering::SeqCst) {
+            crate::printed::work(case, &out);
+            case.runs_suggestions.store(false, Ordering::SeqCst);
+        }
+        out
+    }
+
+    /// Returns `None` if the command still runs at the deadline.
+    fn wait_until(&mut self, deadline: Instant) -> Option<ExitStatus> {
+        loop {
+            match self.child.try_wait().unwrap() {
+                Some(status) => break Some(status),
+                None if Instant::now() > deadline => break None,
+                None => sleep(Duration::from_millis(20)),
+            }
+        }
+    }
+}
+
+fn shortened(text: &str) -> String {
+    match text.char_indices().nth(SHOWN) {
+        Some((at, _)) => format!("{}…\n", &text[..at]),
+        None => text.to_owned(),
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // The transcript has only the commands that ended, but a timeout is explained by one that did not.
+        if std::thread::panicking() && matches!(self.child.try_wait(), Ok(None)) {
+            println!("$ {}   (still running)\n{}{}", self.line, self.stdout(), self.stderr());
+        }
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
