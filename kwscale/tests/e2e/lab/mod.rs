@@ -1,16 +1,21 @@
 //! Tests of labs and simulated nodes. They use the lab library and the `kwbase` command line, but not
 //! `kwscale`.
 
+mod certificates;
+mod start_errors;
+
 use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::thread;
 use std::time::Duration;
 
 use kwdb_scale_sim::lab::{Lab, LabError, LabHost, LabOptions, ScopedLab};
 
 use crate::support::Case;
+
+pub(crate) use certificates::secure_cluster_rejects_wrong_certificates;
+pub(crate) use start_errors::start_fails_with_the_errors_of_a_real_kwbase;
 
 /// Simulated seconds per real second.
 const SPEED: f64 = 20.0;
@@ -268,94 +273,6 @@ pub(crate) fn killed_node_is_not_live_until_restarted(case: &Case) {
     assert!(log.ends_with("server drained and shutdown completed\n"), "{log}");
 }
 
-pub(crate) fn secure_cluster_rejects_wrong_certificates(case: &Case) {
-    let mut bench = start_bench(|options| {
-        options.secure = true;
-        options.nodes = 3;
-    });
-    assert_eq!(bench.status(&[]).len(), 3);
-    let our_certs = bench.lab.info().certs_dir.clone().unwrap();
-
-    client_without_tls_is_rejected(&bench);
-
-    let foreign_certs = bench.tmp.path().join("other");
-    kwdb_scale_sim::certs::create(&foreign_certs, &["127.0.0.1"], &["root"]).unwrap();
-    foreign_client_cannot_decommission(&bench, &foreign_certs);
-    foreign_node_starts_but_never_joins(case, &mut bench, &foreign_certs);
-    foreign_client_that_trusts_our_ca_is_rejected(&bench, &our_certs, &foreign_certs);
-    assert!(column(&bench.status(&["--decommission"]), IS_DECOMMISSIONING).iter().all(|bit| *bit == "false"));
-
-    if Command::new("psql").arg("--version").output().is_ok() {
-        psql_needs_the_right_user_and_ca(&bench, &our_certs, &foreign_certs);
-    }
-}
-
-fn certs_flag(dir: &Path) -> String {
-    format!("--certs-dir={}", dir.display())
-}
-
-fn client_without_tls_is_rejected(bench: &Bench) {
-    let status = bench.insecure("n1", &["node", "status"]);
-    assert_eq!(
-        status.err,
-        "ERROR: password authentication failed for user root\nFailed running \"node status\"\n"
-    );
-
-    let quit = bench.insecure("n1", &["quit"]);
-    assert!(quit.err.starts_with("ERROR: server closed the connection.\n"), "{}", quit.err);
-}
-
-fn foreign_client_cannot_decommission(bench: &Bench, foreign_certs: &Path) {
-    let host = bench.host_flag("n1");
-    let out = bench.kwbase(&["node", "decommission", "3", "--wait=none", &certs_flag(foreign_certs), &host]);
-
-    assert_eq!(out.code, Some(1));
-    assert!(out.err.starts_with("ERROR: SSL authentication error while connecting."), "{}", out.err);
-}
-
-fn foreign_node_starts_but_never_joins(case: &Case, bench: &mut Bench, foreign_certs: &Path) {
-    let host = bench.lab.add().unwrap();
-    let args = bench.start_args_replacing(&host, "--insecure", &certs_flag(foreign_certs));
-
-    assert_eq!(bench.start_with(&host, &args), Some(0));
-
-    case.until("the node says that it waits", 15, || {
-        fs::read_to_string(&host.output_file).unwrap().contains("INFO: initial startup completed.")
-    });
-    thread::sleep(Duration::from_millis(500));
-    assert_eq!(bench.status(&[]).len(), 3);
-}
-
-fn foreign_client_that_trusts_our_ca_is_rejected(bench: &Bench, our_certs: &Path, foreign_certs: &Path) {
-    let mixed = bench.tmp.path().join("mixed");
-    fs::create_dir(&mixed).unwrap();
-    fs::copy(our_certs.join("ca.crt"), mixed.join("ca.crt")).unwrap();
-    for name in ["client.root.crt", "client.root.key"] {
-        fs::copy(foreign_certs.join(name), mixed.join(name)).unwrap();
-    }
-
-    let status = bench.kwbase(&["node", "status", &certs_flag(&mixed), &bench.host_flag("n1")]);
-    assert_eq!(status.code, Some(1));
-}
-
-fn psql_needs_the_right_user_and_ca(bench: &Bench, our_certs: &Path, foreign_certs: &Path) {
-    let psql = |user: &str, trusted: &Path| {
-        let url = format!(
-            "postgresql://{user}@{address}/defaultdb?sslmode=verify-full&sslrootcert={trusted}/ca.crt\
-             &sslcert={ours}/client.root.crt&sslkey={ours}/client.root.key",
-            address = bench.host("n2").sql_address,
-            trusted = trusted.display(),
-            ours = our_certs.display(),
-        );
-        Command::new("psql").args([&url, "-w", "-At", "-c", "select 1"]).output().unwrap()
-    };
-
-    let accepted = psql("root", our_certs);
-    assert_eq!(accepted.stdout, b"1\n", "{}", String::from_utf8_lossy(&accepted.stderr));
-    assert!(!psql("alice", our_certs).status.success());
-    assert!(!psql("root", foreign_certs).status.success());
-}
-
 pub(crate) fn single_replica_cluster_refuses_decommission(_: &Case) {
     let bench = start_bench(|options| {
         options.single_replica = true;
@@ -366,111 +283,6 @@ pub(crate) fn single_replica_cluster_refuses_decommission(_: &Case) {
     let refused = bench.insecure("n1", &["node", "decommission", "3"]);
     assert_eq!(refused.code, Some(1));
     assert!(refused.err.contains("node cannot be decommissioned in mpp mode"), "{}", refused.err);
-}
-
-pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
-    let mut bench = start_bench(|options| options.nodes = 3);
-    let host = bench.lab.add().unwrap();
-    let alone = bench.lab.add().unwrap();
-
-    brpc_address_is_required(&bench, &host);
-    unknown_flag_is_named(&bench, &host);
-    missing_certificates_are_reported(&bench, &host);
-    unusable_listen_addresses_are_reported(&bench, &host);
-    store_of_a_running_node_is_locked(&bench, &host);
-    node_with_nobody_to_join_keeps_waiting(case, &bench, &alone, host.brpc_address.as_str());
-    wrong_start_mode_is_detected(&bench, &host);
-
-    assert_eq!(bench.status(&["--all"]).len(), 3);
-}
-
-fn brpc_address_is_required(bench: &Bench, host: &LabHost) {
-    let mut args = bench.start_args(host);
-    args.retain(|arg| !arg.starts_with("--brpc-addr"));
-
-    let no_brpc = bench.kwbase(&args);
-    assert_eq!(no_brpc.code, Some(1));
-    assert!(no_brpc.err.contains("\nERROR: failed to start server: --brpc-addr's port not specified\n"));
-    assert!(no_brpc.err.ends_with("Failed running \"start\"\n"));
-}
-
-fn unknown_flag_is_named(bench: &Bench, host: &LabHost) {
-    let misspelled = format!("--htp-addr={}", host.http_address);
-
-    let unknown = bench.kwbase(&bench.start_args_replacing(host, "--http-addr", &misspelled));
-    assert_eq!(unknown.code, Some(1));
-    assert!(unknown.err.contains("ERROR: unknown flag: --htp-addr\n"), "{}", unknown.err);
-}
-
-fn missing_certificates_are_reported(bench: &Bench, host: &LabHost) {
-    let no_certs = bench.kwbase(&bench.start_args_replacing(host, "--insecure", "--certs-dir=/nonexistent"));
-
-    assert_eq!(no_certs.code, Some(1));
-    let expected = "*\n* ERROR: ERROR: cannot load certificates.\n* Check your certificate settings";
-    assert!(no_certs.err.starts_with(expected), "{}", no_certs.err);
-    assert!(no_certs.err.contains("\nfailed to start server: problem with CA certificate: not found\n"));
-}
-
-fn unusable_listen_addresses_are_reported(bench: &Bench, host: &LabHost) {
-    let listen_at = |address: &str| {
-        bench.kwbase(&bench.start_args_replacing(host, "--listen-addr", &format!("--listen-addr={address}")))
-    };
-
-    let taken = bench.host("n1").address.to_string();
-    let in_use = listen_at(&taken);
-    assert_eq!(in_use.code, Some(1));
-    let expected = format!(
-        "ERROR: kwbase server exited with error: consider changing the port via --listen-addr: listen tcp {taken}: bind: address already in use\n"
-    );
-    assert!(in_use.err.contains(&expected), "{}", in_use.err);
-
-    // An address that this machine does not have. The message is that of a real V3.2.1.
-    let foreign = listen_at("203.0.113.77:26257");
-    let expected = "consider changing the port via --listen-addr: listen tcp 203.0.113.77:26257: bind: cannot assign requested address\n";
-    assert!(foreign.err.contains(expected), "{}", foreign.err);
-
-    // Host names are resolved, as in a real kwbase.
-    let (_, taken_port) = taken.rsplit_once(':').unwrap();
-    let unresolved = listen_at(&format!("nosuch.invalid:{taken_port}"));
-    let expected =
-        "ERROR: failed to start server: invalid --listen-addr: lookup nosuch.invalid: no such host\n";
-    assert!(unresolved.err.contains(expected), "{}", unresolved.err);
-
-    let resolved = listen_at(&format!("LOCALHOST:{taken_port}"));
-    assert!(resolved.err.contains("bind: address already in use"), "{}", resolved.err);
-}
-
-fn store_of_a_running_node_is_locked(bench: &Bench, host: &LabHost) {
-    let store_of_n1 = format!("--store={}", bench.host("n1").stores[0].display());
-
-    let locked = bench.kwbase(&bench.start_args_replacing(host, "--store", &store_of_n1));
-    assert!(locked.err.contains("Resource temporarily unavailable"), "{}", locked.err);
-}
-
-fn node_with_nobody_to_join_keeps_waiting(case: &Case, bench: &Bench, alone: &LabHost, unused_address: &str) {
-    let args = bench.start_args_replacing(alone, "--join", &format!("--join={unused_address}"));
-    assert_eq!(bench.start_with(alone, &args), Some(0));
-
-    case.until("the node is ready to wait", 15, || {
-        http_get(alone.http_address.as_str(), "/health?ready=1")
-            .starts_with("HTTP/1.1 503 Service Unavailable")
-    });
-    assert!(http_get(alone.http_address.as_str(), "/health").starts_with("HTTP/1.1 200 OK"));
-
-    let quit = bench.insecure(alone.name.as_str(), &["quit"]);
-    assert!(quit.err.contains("node cannot be drained before it has been initialized"), "{}", quit.err);
-}
-
-fn wrong_start_mode_is_detected(bench: &Bench, host: &LabHost) {
-    let mut args = bench.start_args_replacing(host, "start", "start-single-replica");
-    // A wrong start mode is detected only while joining, after the ports are bound.
-    args.retain(|arg| arg != "--background");
-
-    let wrong_mode = bench.kwbase(&args);
-    assert_eq!(wrong_mode.code, Some(1));
-    let expected =
-        "ERROR: Check start mode failed! Node start mode is start-single-replica, should be start\n";
-    assert!(wrong_mode.out.contains(expected), "{}\n{}", wrong_mode.out, wrong_mode.err);
 }
 
 pub(crate) fn down_works_without_a_quorum(case: &Case) {
