@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::deploy::bench::{Bench, bench};
-use crate::deploy::kwscale::{change, file, kwscale, said, scripted};
+use crate::deploy::command::{change, file, kwscale, said, scripted};
 
 const UNIT: &str = "/etc/systemd/system/kaiwudb.service";
 const ENVIRONMENT: &str = "/etc/kaiwudb/script/kaiwudb_env";

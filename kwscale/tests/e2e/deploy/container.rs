@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::bench::{Bench, secure_bench};
 use super::cases::nothing_left;
-use super::kwscale::{change, file, kwscale, said, scripted};
+use super::command::{change, file, kwscale, said, scripted};
 
 const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
 

@@ -5,5 +5,6 @@
 
 pub(crate) mod bench;
 pub(crate) mod cases;
+pub(crate) mod command;
 pub(crate) mod container;
 pub(crate) mod kwscale;
