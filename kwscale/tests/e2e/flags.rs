@@ -1,84 +1,95 @@
 //! A new node's `--max-offset` is compared with the members', wherever it is configured.
 
-use std::fs;
+use crate::deploy::bench::{Bench, COMPOSE, ENVIRONMENT, UNIT};
+use crate::deploy::command::{
+    REFUSED, SYSTEMD_KEYS, WRONG_USAGE, assert_prints, both_streams, deploy_sh_keys, kwscale, plan_and_apply,
+    write_cluster_file,
+};
 
-use crate::deploy::bench::{Bench, bench};
-use crate::deploy::command::{change, file, kwscale, said, scripted};
+/// A value in d1's environment file that must never be shown.
+const PASSWORD: &str = "hunter2";
 
-const UNIT: &str = "/etc/systemd/system/kaiwudb.service";
-const ENVIRONMENT: &str = "/etc/kaiwudb/script/kaiwudb_env";
-const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
-
-/// Checks a scale-out to `host`, which has `keys` in `cluster.toml`. Asserts that the check refuses
-/// `offset`, or that it refuses no flag if that is `None`.
-fn assert_refused_offset(bench: &Bench, keys: &str, host: &str, offset: Option<&str>) {
-    let file = file(bench, |name| if name == host { keys.to_owned() } else { scripted(bench, name) });
-    let output = kwscale(&file, &["check", "scale-out", host, "--wait-healthy", "90s"]);
-
-    let text = said(&output);
-    assert!(matches!(output.status.code(), Some(0 | 3)), "{keys}: {text}");
-    assert_eq!(text.contains("refused [host-flags]"), offset.is_some(), "{keys}: {text}");
-    let expected = offset.map(|own| format!("would start with --max-offset={own}, but nodes 1, 2"));
-    assert!(expected.is_none_or(|expected| text.contains(&expected)), "{keys}: {text}");
-
-    let observed = said(&kwscale(&file, &["hosts", host, "--format", "json"]));
-    assert!(!(text + &observed).contains("hunter2"), "a value of the environment file is shown");
-}
-
-fn replace_in_file(bench: &Bench, host: &str, path: &str, from: &str, to: &str) {
-    let path = bench.file(host, path);
-    let text = fs::read_to_string(&path).unwrap();
-    assert!(text.contains(from), "{text}");
-    fs::write(&path, text.replace(from, to)).unwrap();
+/// What a check says about the offset of a new node.
+#[derive(Clone, Copy)]
+enum Verdict {
+    Accepted,
+    Refused { shown_as: &'static str },
 }
 
 /// The members run with the default of 500 ms. Host d1 has a unit, d2 has a container, and d3 is started as a
 /// plain process.
 pub(crate) async fn different_max_offset_is_refused_wherever_it_is_set() {
-    let bench = bench(3, |index, standin, _| standin.container = index == 2);
-    let unit = scripted(&bench, "d1");
-    let container = scripted(&bench, "d2");
-    let unit_alone = "owner = \"systemd\"\n";
+    let bench = Bench::adjusted(3, |name, standin, _| standin.container = name == "d2");
+    hosts_without_an_offset_are_accepted(&bench);
 
-    // No host sets an offset yet.
-    for (keys, host) in [("", "d3"), (unit_alone, "d1"), (&unit, "d1"), (&container, "d2")] {
-        assert_refused_offset(&bench, keys, host, None);
+    let with_password = format!("PASSWORD={PASSWORD}\nKAIWUDB_START_ARG=");
+    bench.replace_in_file("d1", ENVIRONMENT, "KAIWUDB_START_ARG=", &with_password);
+    assert_verdict_in_each_place(&bench, "100ms", Verdict::Refused { shown_as: "100ms" });
+    assert_verdict_in_each_place(&bench, "1s", Verdict::Refused { shown_as: "1000ms" });
+    assert_verdict_in_each_place(&bench, "0.5s", Verdict::Accepted);
+
+    // `cluster.toml` accepts the offset only as `max_offset`, not in `extra_flags`.
+    assert_extra_flag_fails(&bench, "--max-offset", "1s", WRONG_USAGE);
+    assert_extra_flag_fails(&bench, "--cluster-name", "other", REFUSED);
+
+    host_with_the_members_offset_joins(&bench);
+}
+
+fn hosts_without_an_offset_are_accepted(bench: &Bench) {
+    assert_verdict(bench, "d3", "", Verdict::Accepted);
+    assert_verdict(bench, "d1", SYSTEMD_KEYS, Verdict::Accepted);
+    assert_verdict(bench, "d1", &deploy_sh_keys(bench, "d1"), Verdict::Accepted);
+    assert_verdict(bench, "d2", &deploy_sh_keys(bench, "d2"), Verdict::Accepted);
+}
+
+fn assert_verdict_in_each_place(bench: &Bench, offset: &str, expected: Verdict) {
+    assert_verdict(bench, "d3", &format!("max_offset = \"{offset}\"\n"), expected);
+
+    for (host, keys, path, existing_flag) in [
+        ("d1", SYSTEMD_KEYS, ENVIRONMENT, "--cache"),
+        ("d1", &deploy_sh_keys(bench, "d1"), ENVIRONMENT, "--cache"),
+        ("d1", &deploy_sh_keys(bench, "d1"), UNIT, "--insecure"),
+        ("d2", &deploy_sh_keys(bench, "d2"), COMPOSE, "--insecure"),
+    ] {
+        let with_offset = format!("--max-offset {offset} {existing_flag}");
+        bench.replace_in_file(host, path, existing_flag, &with_offset);
+        assert_verdict(bench, host, keys, expected);
+        bench.replace_in_file(host, path, &with_offset, existing_flag);
     }
+}
 
-    // Set a lower, a higher and the same offset in each place. The password must never be shown.
-    replace_in_file(&bench, "d1", ENVIRONMENT, "KAIWUDB_START_ARG=", "PASSWORD=hunter2\nKAIWUDB_START_ARG=");
-    for (value, offset) in [("100ms", Some("100ms")), ("1s", Some("1000ms")), ("0.5s", None)] {
-        assert_refused_offset(&bench, &format!("max_offset = \"{value}\"\n"), "d3", offset);
-        for (keys, host, path, before) in [
-            (unit_alone, "d1", ENVIRONMENT, "--cache"),
-            (&unit, "d1", ENVIRONMENT, "--cache"),
-            (&unit, "d1", UNIT, "--insecure"),
-            (&container, "d2", COMPOSE, "--insecure"),
-        ] {
-            let with_flag = format!("--max-offset {value} {before}");
-            replace_in_file(&bench, host, path, before, &with_flag);
-            assert_refused_offset(&bench, keys, host, offset);
-            replace_in_file(&bench, host, path, &with_flag, before);
+fn assert_extra_flag_fails(bench: &Bench, flag: &str, value: &str, exit_code: i32) {
+    let file = write_cluster_file(bench, |_| format!("extra_flags = [\"{flag}={value}\"]\n"));
+
+    let checked = kwscale(&file, &["check", "scale-out", "d3"]).exit(exit_code);
+    assert_prints(&checked, &[flag]);
+}
+
+fn host_with_the_members_offset_joins(bench: &Bench) {
+    bench.replace_in_file("d1", ENVIRONMENT, "--cache", "--max-offset=0.5s --cache");
+    let file = write_cluster_file(bench, |name| deploy_sh_keys(bench, name));
+
+    plan_and_apply(bench, &file, &["scale-out", "d1", "--no-await-balance"]).exit(0);
+}
+
+/// Checks a scale-out to `host`, which has `keys` in `cluster.toml`.
+fn assert_verdict(bench: &Bench, host: &str, keys: &str, expected: Verdict) {
+    let keys_of = |name: &str| if name == host { keys.to_owned() } else { deploy_sh_keys(bench, name) };
+    let file = write_cluster_file(bench, keys_of);
+
+    let checked = kwscale(&file, &["check", "scale-out", host, "--wait-healthy", "90s"]);
+
+    let text = both_streams(&checked);
+    assert!(matches!(checked.code, Some(0 | REFUSED)), "{keys}: {text}");
+    let refuses_a_flag = text.contains("refused [host-flags]");
+    match expected {
+        Verdict::Accepted => assert!(!refuses_a_flag, "{keys}: {text}"),
+        Verdict::Refused { shown_as } => {
+            let reason = format!("would start with --max-offset={shown_as}, but nodes 1, 2");
+            assert!(refuses_a_flag && text.contains(&reason), "{keys}: {text}");
         }
     }
 
-    // `cluster.toml` accepts the offset only as `max_offset`, not in `extra_flags`.
-    for (flag, code) in [("--max-offset=1s", 2), ("--cluster-name=other", 3)] {
-        let file = file(&bench, |_| format!("extra_flags = [{flag:?}]\n"));
-        let output = kwscale(&file, &["check", "scale-out", "d3"]);
-        let text = said(&output);
-        assert!(
-            output.status.code() == Some(code) && text.contains(flag.split('=').next().unwrap()),
-            "{text}"
-        );
-    }
-
-    // A host with the members' offset joins.
-    replace_in_file(&bench, "d1", ENVIRONMENT, "--cache", "--max-offset=0.5s --cache");
-    let applied = change(
-        &bench,
-        &file(&bench, |name| scripted(&bench, name)),
-        &["scale-out", "d1", "--no-await-balance"],
-    );
-    assert!(applied.status.success(), "{}", said(&applied));
+    let facts = both_streams(&kwscale(&file, &["hosts", host, "--format", "json"]));
+    assert!(!(text + &facts).contains(PASSWORD), "a value of the environment file is shown");
 }

@@ -2,9 +2,18 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Command;
 
-use super::bench::{Bench, prefix, program};
+use super::bench::{Bench, exec_prefix, program};
+use crate::support::{KWSCALE, Out};
+
+// Exit codes of `kwscale`.
+pub(crate) const WRONG_USAGE: i32 = 2;
+pub(crate) const REFUSED: i32 = 3;
+pub(crate) const NEEDS_OPERATOR: i32 = 5;
+
+/// The keys of a host that uses the kwbase method, and whose node runs in a unit.
+pub(crate) const SYSTEMD_KEYS: &str = "owner = \"systemd\"\n";
 
 /// Deadlines and intervals for a lab. Simulated nodes run at twenty times real speed.
 const POLICY: &str = "[policy]\npoll = \"200ms\"\nsample_spacing = \"2s\"\nstall_after = \"2m\"\njoin_deadline = \"3m\"\n\
@@ -12,7 +21,7 @@ const POLICY: &str = "[policy]\npoll = \"200ms\"\nsample_spacing = \"2s\"\nstall
 
 /// Writes the bench's `cluster.toml`. Members use the kwbase method, and each other host gets the lines that
 /// `keys` returns. `TERM` is always xterm, so that the scripts' prompts end with escape codes and no newline.
-pub(crate) fn file(bench: &Bench, keys: impl Fn(&str) -> String) -> String {
+pub(crate) fn write_cluster_file(bench: &Bench, keys: impl Fn(&str) -> String) -> String {
     let info = bench.lab.info();
     let seeds: Vec<String> = info.seeds().iter().map(|s| format!("\"{s}\"")).collect();
     let mut text = format!("[cluster]\nseeds = [{}]\n", seeds.join(", "));
@@ -28,7 +37,7 @@ pub(crate) fn file(bench: &Bench, keys: impl Fn(&str) -> String) -> String {
         }
     };
 
-    for host in &info.hosts[..3] {
+    for host in bench.members() {
         let _ = write!(
             text,
             "[[host]]\nname = \"{}\"\nprogram = \"{}\"\nlisten_addr = \"{}\"\nstores = [\"{}\"]\nhttp_addr = \"{}\"\n\
@@ -64,33 +73,47 @@ pub(crate) fn file(bench: &Bench, keys: impl Fn(&str) -> String) -> String {
     path.to_str().unwrap().to_owned()
 }
 
-pub(crate) fn scripted(bench: &Bench, name: &str) -> String {
+pub(crate) fn deploy_sh_keys(bench: &Bench, name: &str) -> String {
     let standin = &bench.standins[name];
     format!(
         "method = \"deploy.sh\"\ninstall_dir = \"{}\"\nroot = \"{}\"\nexec_prefix = {:?}\n",
         standin.install_dir.display(),
         standin.root.display(),
-        prefix(standin)
+        exec_prefix(standin)
     )
 }
 
-pub(crate) fn kwscale(file: &str, args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kwscale"));
+pub(crate) fn kwscale(file: &str, args: &[&str]) -> Out {
+    let mut command = Command::new(KWSCALE);
     command.env_remove("KWSCALE_CLUSTER").args(["--cluster", file]).args(args);
-    command.output().unwrap()
+    let output = command.output().unwrap();
+    Out {
+        code: output.status.code(),
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        line: format!("kwscale --cluster {file} {}", args.join(" ")),
+    }
 }
 
-pub(crate) fn said(output: &Output) -> String {
-    let all = [&output.stdout[..], &output.stderr[..]].concat();
-    String::from_utf8_lossy(&all).into_owned()
+pub(crate) fn both_streams(out: &Out) -> String {
+    format!("{}{}", out.stdout, out.stderr)
 }
 
+/// Like [`Out::says`], but case-sensitive.
 #[track_caller]
-pub(crate) fn change(bench: &Bench, file: &str, args: &[&str]) -> Output {
+pub(crate) fn assert_prints(out: &Out, phrases: &[&str]) {
+    for phrase in phrases {
+        assert!(both_streams(out).contains(phrase), "'{phrase}' is not in the output of {out}");
+    }
+}
+
+/// Makes a plan, which must not be refused, and returns the output of `apply`.
+#[track_caller]
+pub(crate) fn plan_and_apply(bench: &Bench, file: &str, args: &[&str]) -> Out {
     let plan = bench.tmp.path().join("plan.json");
     let plan = plan.to_str().unwrap();
     let _ = fs::remove_file(plan);
-    let planned = kwscale(file, &[&["plan", "-o", plan, "--wait-healthy", "90s"], args].concat());
-    assert!(planned.status.success(), "{}", said(&planned));
+
+    kwscale(file, &[&["plan", "-o", plan, "--wait-healthy", "90s"], args].concat()).exit(0);
     kwscale(file, &["apply", plan, "--yes"])
 }

@@ -4,11 +4,90 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::bench::{Bench, secure_bench};
-use super::cases::nothing_left;
-use super::command::{change, file, kwscale, said, scripted};
+use super::bench::{Bench, CA_CERT, COMPOSE};
+use super::command::{
+    NEEDS_OPERATOR, REFUSED, assert_prints, deploy_sh_keys, kwscale, plan_and_apply, write_cluster_file,
+};
+use crate::support::Out;
 
-const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
+const SCALE_OUT: &[&str] = &["--certificates", "archive", "scale-out", "d1"];
+
+pub(crate) async fn adds_and_removes_a_container_node() {
+    let bench = Bench::secure(1, |_, standin, _| standin.container = true);
+    let file = write_cluster_file(&bench, |name| deploy_sh_keys(&bench, name) + "all_seeds = true\n");
+    bench.write("d1", CA_CERT, "old");
+    let installed = settings(&bench);
+    let compose = bench.read("d1", COMPOSE);
+
+    compose_file_that_contradicts_the_configuration_is_refused(&bench, &file, &compose);
+    failed_join_restores_the_files_and_removes_the_container(&bench, &file, &compose);
+    bench.write("d1", COMPOSE, &compose);
+    assert!(settings(&bench) == installed);
+
+    plan_and_apply(&bench, &file, SCALE_OUT).exit(0);
+    bench.assert_no_leftovers("d1");
+    assert_joined(&bench).await;
+
+    plan_and_apply(&bench, &file, &["scale-in", "4"]).exit(0);
+    bench.assert_no_process_on("d1");
+    bench.assert_no_leftovers("d1");
+
+    // The old data is detected although no container runs.
+    assert_prints(&check_scale_out(&file), &["holds a node's files"]);
+}
+
+fn compose_file_that_contradicts_the_configuration_is_refused(bench: &Bench, file: &str, compose: &str) {
+    let store_volume = format!("- {}:", bench.standins["d1"].data_root().display());
+    for (from, to, reason) in [
+        (store_volume.as_str(), "- /other:", "mounts /other as its store"),
+        ("--certs-dir=/kaiwudb/certs", "--insecure", "runs kwbase with --insecure"),
+    ] {
+        assert!(compose.contains(from), "{compose}");
+        bench.write("d1", COMPOSE, &compose.replace(from, to));
+
+        let refused = check_scale_out(file).exit(REFUSED);
+        assert_prints(&refused, &["script-join", reason]);
+    }
+}
+
+/// docker keeps restarting a node that fails.
+fn failed_join_restores_the_files_and_removes_the_container(bench: &Bench, file: &str, compose: &str) {
+    bench.write("d1", COMPOSE, &compose.replace("$KAIWUDB_START_ARG", "--no-such-flag=1"));
+    let before = settings(bench);
+
+    let failed = plan_and_apply(bench, file, SCALE_OUT).exit(NEEDS_OPERATOR);
+    assert_prints(&failed, &["its process ended"]);
+    assert!(settings(bench) == before, "the host's settings are as they were");
+    bench.assert_no_process_on("d1");
+
+    kwscale(file, &["resume", "--undo", "--yes"]).exit(0);
+    bench.assert_no_leftovers("d1");
+}
+
+async fn assert_joined(bench: &Bench) {
+    let compose = bench.read("d1", COMPOSE);
+    for member in bench.members() {
+        assert!(compose.contains(&format!("--join {}", member.address)), "{compose}");
+    }
+    assert_eq!(compose.matches("--join").count(), bench.members().len(), "{compose}");
+
+    let store = bench.standins["d1"].data_root();
+    assert!(fs::read_dir(store).unwrap().next().is_some(), "the node has its data on the machine");
+
+    let certs = fs::read_dir(bench.file("d1", "/etc/kaiwudb/certs")).unwrap();
+    let mut certs: Vec<_> = certs.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    certs.sort();
+    assert_eq!(certs, ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"]);
+
+    let shown = bench.deploy.show(&"d1".into()).await.unwrap();
+    assert_eq!(shown.running, Some(true), "{shown:?}");
+    assert_eq!(shown.cluster.len(), 4, "{shown:?}");
+    assert_eq!(shown.kw_status.len(), 4, "{shown:?}");
+}
+
+fn check_scale_out(file: &str) -> Out {
+    kwscale(file, &[&["check"], SCALE_OUT].concat())
+}
 
 /// Returns the path and content of every file below d1's `/etc`.
 fn settings(bench: &Bench) -> BTreeMap<String, Vec<u8>> {
@@ -21,77 +100,8 @@ fn settings(bench: &Bench) -> BTreeMap<String, Vec<u8>> {
             }
         }
     }
+
     let mut found = BTreeMap::new();
     walk(&bench.file("d1", "/etc"), &mut found);
     found
-}
-
-/// Asserts that d1 has no running process.
-#[track_caller]
-fn at_rest(bench: &Bench) {
-    assert_eq!(bench.processes("/d1/"), Vec::<String>::new(), "a process is left on the host");
-}
-
-pub(crate) async fn adds_and_removes_a_container_node() {
-    let bench = secure_bench(1, |_, standin, _| standin.container = true);
-    let cluster = file(&bench, |name| scripted(&bench, name) + "all_seeds = true\n");
-    let archive = ["--certificates", "archive"];
-    let out = [&archive[..], &["scale-out", "d1"]].concat();
-    fs::write(bench.file("d1", "/etc/kaiwudb/certs/ca.crt"), "old").unwrap();
-    let installed = settings(&bench);
-    let compose = bench.file("d1", COMPOSE);
-    let good = fs::read_to_string(&compose).unwrap();
-
-    // The compose file is compared with `cluster.toml`, as a unit is.
-    let store = bench.standins["d1"].data_root().display().to_string();
-    for (from, to, told) in [
-        (format!("- {store}:"), "- /other:".to_owned(), "mounts /other as its store"),
-        ("--certs-dir=/kaiwudb/certs".to_owned(), "--insecure".to_owned(), "runs kwbase with --insecure"),
-    ] {
-        assert!(good.contains(&from), "{good}");
-        fs::write(&compose, good.replace(&from, &to)).unwrap();
-        let refused = kwscale(&cluster, &[&["check"], &out[..]].concat());
-        let words = said(&refused);
-        assert_eq!(refused.status.code(), Some(3), "{words}");
-        assert!(words.contains("script-join") && words.contains(told), "{told}: {words}");
-    }
-
-    // docker keeps restarting a node that fails. The failed join restores the host's files and removes the
-    // container.
-    fs::write(&compose, good.replace("$KAIWUDB_START_ARG", "--no-such-flag=1")).unwrap();
-    let before = settings(&bench);
-    let failed = change(&bench, &cluster, &out);
-    let words = said(&failed);
-    assert_eq!(failed.status.code(), Some(5), "{words}");
-    assert!(words.contains("its process ended"), "{words}");
-    assert!(settings(&bench) == before, "the host's settings are as they were");
-    at_rest(&bench);
-    let undone = kwscale(&cluster, &["resume", "--undo", "--yes"]);
-    assert!(undone.status.success(), "{}", said(&undone));
-    nothing_left(&bench, "d1");
-    fs::write(&compose, &good).unwrap();
-    assert!(settings(&bench) == installed);
-
-    let applied = change(&bench, &cluster, &out);
-    assert!(applied.status.success(), "{}", said(&applied));
-    nothing_left(&bench, "d1");
-    let joined = fs::read_to_string(&compose).unwrap();
-    let members = &bench.lab.info().hosts[..3];
-    let all = members.iter().all(|host| joined.contains(&format!("--join {}", host.address)));
-    assert!(all && joined.matches("--join").count() == 3, "{joined}");
-    assert!(fs::read_dir(&store).unwrap().next().is_some(), "the node has its data on the machine");
-    let certs = fs::read_dir(bench.file("d1", "/etc/kaiwudb/certs")).unwrap();
-    let mut certs: Vec<_> = certs.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    certs.sort();
-    assert_eq!(certs, ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"]);
-    let shown = bench.deploy.show(&"d1".into()).await.unwrap();
-    assert_eq!((shown.running, shown.cluster.len(), shown.kw_status.len()), (Some(true), 4, 4), "{shown:?}");
-
-    let applied = change(&bench, &cluster, &["scale-in", "4"]);
-    assert!(applied.status.success(), "{}", said(&applied));
-    at_rest(&bench);
-    nothing_left(&bench, "d1");
-    // The old data is detected although no container runs.
-    let refused = kwscale(&cluster, &[&["check"], &out[..]].concat());
-    assert!(said(&refused).contains("holds a node's files"), "{}", said(&refused));
 }

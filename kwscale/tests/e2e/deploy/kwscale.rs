@@ -1,146 +1,126 @@
 //! Tests of `kwscale` on hosts with a fake `deploy.sh` installation.
 
 use std::fs;
-use std::process::Command;
+use std::os::unix::fs::PermissionsExt;
 
-use super::bench::{Bench, bench, program};
-use super::cases::nothing_left;
-use super::command::{change, file, kwscale, said, scripted};
+use super::bench::{Bench, ENVIRONMENT, MODE, UNIT, program};
+use super::command::{
+    REFUSED, SYSTEMD_KEYS, assert_prints, both_streams, deploy_sh_keys, kwscale, plan_and_apply,
+    write_cluster_file,
+};
 
 pub(crate) async fn adds_and_removes_two_nodes() {
-    let bench = bench(2, |_, _, _| {});
-    let file = file(&bench, |name| scripted(&bench, name));
+    let bench = Bench::new(2);
+    let file = write_cluster_file(&bench, |name| deploy_sh_keys(&bench, name));
 
-    unusable_installations_are_refused(&bench, &file);
+    installation_for_another_address_is_refused(&bench, &file);
+    unit_that_contradicts_the_configuration_is_refused(&bench, &file);
 
-    let applied = change(&bench, &file, &["scale-out", "d1", "d2"]);
-    assert!(applied.status.success(), "{}", said(&applied));
-    let unit = fs::read_to_string(bench.file("d1", "/etc/systemd/system/kaiwudb.service")).unwrap();
+    plan_and_apply(&bench, &file, &["scale-out", "d1", "d2"]).exit(0);
+    let unit = bench.read("d1", UNIT);
     assert!(unit.contains("--join 127.0.0.1:"), "{unit}");
 
-    let applied = change(&bench, &file, &["scale-in", "4", "5"]);
-    assert!(applied.status.success(), "{}", said(&applied));
-    let status = kwscale(&file, &["status", "--format", "json"]);
-    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+    plan_and_apply(&bench, &file, &["scale-in", "4", "5"]).exit(0);
+    let status = kwscale(&file, &["status", "--format", "json"]).json();
     assert!(status.to_string().contains("removed"), "{status}");
     for name in ["d1", "d2"] {
-        nothing_left(&bench, name);
+        bench.assert_no_leftovers(name);
     }
-    let left = bench.processes("/d1/").into_iter().chain(bench.processes("/d2/")).collect::<Vec<_>>();
-    assert_eq!(left, Vec::<String>::new(), "no process is left on the hosts");
+    bench.assert_no_process_on("d1");
+    bench.assert_no_process_on("d2");
 }
 
-fn unusable_installations_are_refused(bench: &Bench, file: &str) {
-    // An installation on which `deploy.sh join` would fail is refused beforehand.
-    let mode = bench.file("d2", "/etc/kaiwudb/info/MODE");
-    let text = fs::read_to_string(&mode).unwrap();
-    fs::write(&mode, text.replace("127.0.0.1", "127.0.0.9")).unwrap();
-    let refused = kwscale(file, &["check", "scale-out", "d1", "d2"]);
-    assert_eq!(refused.status.code(), Some(3), "{}", said(&refused));
-    let words = said(&refused);
-    assert!(words.contains("deploy.sh join cannot add a node on host d2"), "{words}");
-    assert!(words.contains("it is installed for the address 127.0.0.92:"), "{words}");
-    fs::write(&mode, text).unwrap();
+fn installation_for_another_address_is_refused(bench: &Bench, file: &str) {
+    let installed = bench.read("d2", MODE);
+    bench.write("d2", MODE, &installed.replace("127.0.0.1", "127.0.0.9"));
 
-    // So is an edited unit or environment file that contradicts the configuration.
-    for (path, from, to, told) in [
-        (
-            "/etc/systemd/system/kaiwudb.service",
-            "/var/lib/kaiwudb",
-            "/var/lib/other",
-            "lib/other, but the host",
-        ),
-        ("/etc/systemd/system/kaiwudb.service", "--insecure", "", "runs kwbase without --insecure"),
-        ("/etc/systemd/system/kaiwudb.service", "ExecStart=", "ExecStart=/bin/sh ", "through a shell"),
-        ("/etc/systemd/system/kaiwudb.service", "ExecStart=", "# ", "no line that begins with ExecStart="),
-        ("/etc/kaiwudb/script/kaiwudb_env", "--cache", "--store=/other --cache", "has --store=/other, but"),
+    let refused = kwscale(file, &["check", "scale-out", "d1", "d2"]).exit(REFUSED);
+    assert_prints(&refused, &["deploy.sh join cannot add a node on host d2"]);
+    assert_prints(&refused, &["it is installed for the address 127.0.0.92:"]);
+
+    bench.write("d2", MODE, &installed);
+}
+
+fn unit_that_contradicts_the_configuration_is_refused(bench: &Bench, file: &str) {
+    for (path, from, to, reason) in [
+        (UNIT, "/var/lib/kaiwudb", "/var/lib/other", "lib/other, but the host"),
+        (UNIT, "--insecure", "", "runs kwbase without --insecure"),
+        (UNIT, "ExecStart=", "ExecStart=/bin/sh ", "through a shell"),
+        (UNIT, "ExecStart=", "# ", "no line that begins with ExecStart="),
+        (ENVIRONMENT, "--cache", "--store=/other --cache", "has --store=/other, but"),
     ] {
-        let path = bench.file("d2", path);
-        let text = fs::read_to_string(&path).unwrap();
-        assert!(text.contains(from), "{text}");
-        fs::write(&path, text.replace(from, to)).unwrap();
+        let installed = bench.replace_in_file("d2", path, from, to);
 
-        let refused = kwscale(file, &["check", "scale-out", "d2"]);
-        let words = said(&refused);
-        assert_eq!(refused.status.code(), Some(3), "{words}");
-        assert!(words.contains("script-join") && words.contains(told), "{told}: {words}");
-        fs::write(&path, text).unwrap();
+        let refused = kwscale(file, &["check", "scale-out", "d2"]).exit(REFUSED);
+        assert_prints(&refused, &["script-join", reason]);
+
+        bench.write("d2", path, &installed);
     }
 }
 
 /// d1's unit has `Restart=always`, but `cluster.toml` does not mention the unit. The refusal's remedy makes
 /// the scale-in work.
 pub(crate) async fn scale_in_is_refused_until_the_nodes_unit_is_configured() {
-    let bench = bench(1, |_, standin, _| standin.service = vec!["Restart=always".to_owned()]);
+    let bench = Bench::adjusted(1, |_, standin, _| standin.service = vec!["Restart=always".to_owned()]);
     bench.join("d1").await;
-    let nobody = file(&bench, |_| String::new());
-    let refused = kwscale(&nobody, &["check", "scale-in", "4"]);
-    let words = said(&refused);
-    assert_eq!(refused.status.code(), Some(3), "{words}");
-    assert!(words.contains("process-owner") && words.contains("unit kaiwudb.service of host d1"), "{words}");
-    assert!(words.contains("cure: configure host d1 with owner = \"systemd\""), "{words}");
 
-    let owned = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
-    let applied = change(&bench, &owned, &["scale-in", "4"]);
-    assert!(applied.status.success(), "{}", said(&applied));
-    assert_eq!(bench.processes("/d1/"), Vec::<String>::new(), "no process is left on the host");
+    let without_owner = write_cluster_file(&bench, |_| String::new());
+    let refused = kwscale(&without_owner, &["check", "scale-in", "4"]).exit(REFUSED);
+    assert_prints(&refused, &["process-owner", "unit kaiwudb.service of host d1"]);
+    assert_prints(&refused, &["cure: configure host d1 with owner = \"systemd\""]);
+
+    let with_owner = write_cluster_file(&bench, |_| SYSTEMD_KEYS.to_owned());
+    plan_and_apply(&bench, &with_owner, &["scale-in", "4"]).exit(0);
+    bench.assert_no_process_on("d1");
 }
 
 /// systemd reports no main process for such a unit, and keeps it active after its node has ended.
 pub(crate) async fn scale_in_stops_a_oneshot_unit() {
-    let bench = bench(1, |_, _, _| {});
-    let unit = bench.file("d1", "/etc/systemd/system/kaiwudb.service");
-    let oneshot = fs::read_to_string(&unit)
-        .unwrap()
-        .replace("[Install]", "Type=oneshot\nRemainAfterExit=yes\n[Install]");
-    let seed = bench.lab.info().hosts[0].address.to_string();
-    fs::write(&unit, oneshot.replace(&format!("--join {}", bench.address("d1")), &format!("--join {seed}")))
-        .unwrap();
-    let systemctl =
-        |verb| Command::new(bench.file("d1", "/usr/bin/systemctl")).args([verb, "kaiwudb"]).output().unwrap();
-    let owned = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
-    let applied = change(&bench, &owned, &["scale-out", "d1", "--no-await-balance"]);
-    assert!(applied.status.success(), "{}", said(&applied));
-    let applied = change(&bench, &owned, &["scale-in", "4"]);
-    assert!(applied.status.success(), "{}", said(&applied));
-    assert_eq!(bench.processes("/d1/"), Vec::<String>::new());
-    assert_eq!(said(&systemctl("is-active")).trim(), "inactive");
+    let bench = Bench::new(1);
+    let oneshot = bench.read("d1", UNIT).replace("[Install]", "Type=oneshot\nRemainAfterExit=yes\n[Install]");
+    let join_itself = format!("--join {}", bench.address("d1"));
+    let join_member = format!("--join {}", bench.members()[0].address);
+    bench.write("d1", UNIT, &oneshot.replace(&join_itself, &join_member));
+    let file = write_cluster_file(&bench, |_| SYSTEMD_KEYS.to_owned());
+    plan_and_apply(&bench, &file, &["scale-out", "d1", "--no-await-balance"]).exit(0);
+
+    plan_and_apply(&bench, &file, &["scale-in", "4"]).exit(0);
+
+    bench.assert_no_process_on("d1");
+    let is_active = bench.systemctl("d1", "is-active");
+    let answer = [is_active.stdout, is_active.stderr].concat();
+    assert_eq!(String::from_utf8_lossy(&answer).trim(), "inactive");
 }
 
 /// The host's kwbase reports its version, but cannot query the cluster.
 pub(crate) async fn scale_in_is_refused_if_the_hosts_kwbase_cannot_stop_the_node() {
-    let bench = bench(1, |_, _, _| {});
+    let bench = Bench::new(1);
     bench.join("d1").await;
-    let cluster_file = file(&bench, |_| "owner = \"systemd\"\n".to_owned());
+    let cluster_file = write_cluster_file(&bench, |_| SYSTEMD_KEYS.to_owned());
     let check_scale_in =
         |more: &[&str]| kwscale(&cluster_file, &[&["check", "scale-in", "4"], more].concat());
-    assert!(check_scale_in(&["--wait-healthy", "90s"]).status.success());
+    check_scale_in(&["--wait-healthy", "90s"]).exit(0);
 
-    // Configure a kwbase that can only report its version.
-    let real = program(&bench.standins["d1"]);
-    let wrapper = bench.tmp.path().join("kwbase");
-    fs::write(
-        &wrapper,
-        format!("#!/bin/sh\n[ $1 = version ] || {{ echo no route >&2; exit 1; }}\nexec {real} version\n"),
-    )
-    .unwrap();
-    fs::set_permissions(&wrapper, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    fs::write(
-        &cluster_file,
-        fs::read_to_string(&cluster_file).unwrap().replace(&real, wrapper.to_str().unwrap()),
-    )
-    .unwrap();
-
-    let refused = check_scale_in(&[]);
-    let text = said(&refused);
-    assert_eq!(refused.status.code(), Some(3), "{text}");
-    assert!(text.contains("[stop-works]") && text.contains("no route"), "{text}");
+    configure_kwbase_that_only_reports_its_version(&bench, &cluster_file);
+    let refused = check_scale_in(&[]).exit(REFUSED);
+    assert_prints(&refused, &["[stop-works]", "no route"]);
 
     // A scale-in that stops no node is still allowed.
-    assert!(check_scale_in(&["--finish", "leave-drained"]).status.success());
-    let status = said(&kwscale(&cluster_file, &["status", "--format", "json"]));
-    assert!(
-        !status.contains("leaving") && bench.processes("/d1/").len() == 1,
-        "the trials changed something: {status}"
-    );
+    check_scale_in(&["--finish", "leave-drained"]).exit(0);
+
+    let status = both_streams(&kwscale(&cluster_file, &["status", "--format", "json"]));
+    assert!(!status.contains("leaving"), "the checks marked a node: {status}");
+    assert_eq!(bench.processes("/d1/").len(), 1, "the checks changed the processes of d1: {status}");
+}
+
+fn configure_kwbase_that_only_reports_its_version(bench: &Bench, cluster_file: &str) {
+    let real = program(&bench.standins["d1"]);
+    let wrapper = bench.tmp.path().join("kwbase");
+    let script =
+        format!("#!/bin/sh\n[ $1 = version ] || {{ echo no route >&2; exit 1; }}\nexec {real} version\n");
+    fs::write(&wrapper, script).unwrap();
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
+
+    let configuration = fs::read_to_string(cluster_file).unwrap();
+    fs::write(cluster_file, configuration.replace(&real, wrapper.to_str().unwrap())).unwrap();
 }
