@@ -22,22 +22,27 @@ pub(super) struct Engine {
     pub(super) program: PathBuf,
     /// Flags that `create` and `run` need on this machine.
     flags: Vec<String>,
-    /// The path of dockerd, and its process.
-    daemon: Option<(PathBuf, Child)>,
+    daemon: Option<Daemon>,
 }
 
-fn found(program: &str) -> Option<PathBuf> {
+/// A running dockerd.
+struct Daemon {
+    program: PathBuf,
+    child: Child,
+}
+
+fn find_program(program: &str) -> Option<PathBuf> {
     let path = std::env::var("PATH").unwrap_or_default();
     let places = path.split(':').chain(["/usr/sbin", "/sbin"]);
     places.map(|dir| Path::new(dir).join(program)).find(|file| file.is_file())
 }
 
-pub(super) fn program(path: &Path, text: &str) {
+pub(super) fn write_script(path: &Path, text: &str) {
     kwdb_scale_sim::programs::write_program(path, text, 0o755).unwrap();
 }
 
 /// Builds a minimal image as a tar file: mount points, and the links of a merged `/usr`.
-fn image(dir: &Path) -> PathBuf {
+fn build_image(dir: &Path) -> PathBuf {
     let tree = dir.join("tree");
     for name in ["usr", "proc", "sys", "dev", "tmp", "run", "etc", "var", "root", "kaiwudb"] {
         fs::create_dir_all(tree.join(name)).unwrap();
@@ -48,6 +53,7 @@ fn image(dir: &Path) -> PathBuf {
         }
     }
     fs::write(tree.join("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\n").unwrap();
+
     let tar = dir.join("image.tar");
     let made = Command::new("tar").arg("-C").arg(&tree).arg("-cf").arg(&tar).arg(".").status().unwrap();
     assert!(made.success());
@@ -65,9 +71,10 @@ impl Engine {
     /// in a mount namespace with only v2, which it is told not to use. A container's resource limits cannot
     /// exceed this process's.
     pub(super) fn podman(dir: PathBuf) -> Result<Self, String> {
-        let real = found("podman").ok_or("podman is not installed")?;
-        found("unshare").ok_or("unshare (util-linux) is not installed")?;
+        let real = find_program("podman").ok_or("podman is not installed")?;
+        find_program("unshare").ok_or("unshare (util-linux) is not installed")?;
         let mut engine = Self::new(dir, &real);
+
         // Use a private TMPDIR, because other cases check this machine's directories for new files.
         fs::create_dir(engine.dir.join("unpacked")).unwrap();
         let dir = engine.dir.display();
@@ -77,32 +84,34 @@ impl Engine {
              mount -t cgroup2 none /sys/fs/cgroup || exit 125\nexec \"$@\"' sh {real} --storage-driver vfs \
              --root {dir}/root --runroot {dir}/run --tmpdir {dir}/tmp \"$@\"\n"
         );
-        program(&engine.program, &text);
+        write_script(&engine.program, &text);
+
+        engine.flags.extend(["--cgroups", "disabled"].map(str::to_owned));
         // Podman's default limits are higher than it may set here. A node needs much less.
-        let limit = |of, most: u64| {
-            let most = getrlimit(of).current.map_or(most, |own| own.min(most));
-            format!("{most}:{most}")
+        let limit = |resource, wanted: u64| {
+            let allowed = getrlimit(resource).current.map_or(wanted, |own| own.min(wanted));
+            format!("{allowed}:{allowed}")
         };
-        let more = ["--cgroups".to_owned(), "disabled".to_owned()];
-        engine.flags.extend(more);
         engine.flags.push(format!("--ulimit=nofile={}", limit(Resource::Nofile, 8192)));
         engine.flags.push(format!("--ulimit=nproc={}", limit(Resource::Nproc, 4096)));
-        engine.ready()
+        engine.with_image()
     }
 
     /// Sets up docker with a private daemon and no bridge network.
     pub(super) fn docker(dir: PathBuf) -> Result<Self, String> {
-        let real = found("docker").ok_or("docker is not installed")?;
-        let daemon = found("dockerd").ok_or("dockerd is not installed")?;
+        let real = find_program("docker").ok_or("docker is not installed")?;
+        let daemon = find_program("dockerd").ok_or("dockerd is not installed")?;
         let mut engine = Self::new(dir, &real);
+
         let text = format!(
             "#!/bin/sh\nexec {} --host unix://{}/socket \"$@\"\n",
             real.display(),
             engine.dir.display()
         );
-        program(&engine.program, &text);
+        write_script(&engine.program, &text);
+
         engine.start_daemon(&daemon)?;
-        engine.ready()
+        engine.with_image()
     }
 
     fn start_daemon(&mut self, daemon: &Path) -> Result<(), String> {
@@ -119,23 +128,25 @@ impl Engine {
             .stderr(log)
             .spawn()
             .map_err(|e| format!("unshare: {e}"))?;
-        self.daemon = Some((daemon.to_owned(), child));
+        self.daemon = Some(Daemon { program: daemon.to_owned(), child });
+
         for _ in 0..200 {
             if self.call(&["version"]).is_ok() {
                 return Ok(());
             }
-            let ended = self.daemon.as_mut().is_some_and(|(_, child)| child.try_wait().unwrap().is_some());
+            let ended = self.daemon.as_mut().is_some_and(|daemon| daemon.child.try_wait().unwrap().is_some());
             if ended {
                 break;
             }
             std::thread::sleep(Duration::from_millis(50));
         }
+
         let log = fs::read_to_string(at("dockerd.log")).unwrap_or_default();
         Err(format!("dockerd does not come up: {}", log.lines().last().unwrap_or_default()))
     }
 
     fn end_daemon(&mut self) -> Option<PathBuf> {
-        let (program, mut child) = self.daemon.take()?;
+        let Daemon { program, mut child } = self.daemon.take()?;
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
         let _ = kill_process(pid, Signal::TERM);
         let _ = child.wait();
@@ -151,10 +162,10 @@ impl Engine {
     }
 
     /// Imports the image, and checks that a container can run.
-    fn ready(self) -> Result<Self, String> {
-        let tar = image(&self.dir);
+    fn with_image(self) -> Result<Self, String> {
+        let tar = build_image(&self.dir);
         self.call(&["import", tar.to_str().unwrap(), IMAGE])?;
-        self.make("run", &["--rm"], &["true"])?;
+        self.new_container("run", &["--rm"], &["true"])?;
         Ok(self)
     }
 
@@ -170,32 +181,37 @@ impl Engine {
     }
 
     /// Runs the engine's `create` or `run` with the test image.
-    pub(super) fn make(&self, verb: &str, more: &[&str], command: &[&str]) -> Result<String, String> {
+    pub(super) fn new_container(
+        &self,
+        verb: &str,
+        more: &[&str],
+        command: &[&str],
+    ) -> Result<String, String> {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         self.call(&[&[verb], flags.as_slice(), &["--volume=/usr:/usr:ro"], more, &[IMAGE], command].concat())
     }
 
     /// Returns a field of `inspect` for a container.
-    pub(super) fn field(&self, name: &str, format: &str) -> String {
+    pub(super) fn inspect(&self, name: &str, format: &str) -> String {
         self.call(&["inspect", "--type", "container", "-f", format, name]).unwrap()
     }
 
     pub(super) fn state(&self, name: &str) -> String {
-        self.field(name, "{{.State.Status}}")
+        self.inspect(name, "{{.State.Status}}")
     }
 
     /// Returns the pid of a container's first process, as seen outside of it.
     pub(super) fn pid(&self, name: &str) -> u32 {
-        self.field(name, "{{.State.Pid}}").parse().unwrap()
+        self.inspect(name, "{{.State.Pid}}").parse().unwrap()
     }
 
     /// Returns an `exec_prefix` that runs commands in the running container.
-    pub(super) fn exec(&self) -> String {
+    pub(super) fn exec_prefix(&self) -> String {
         format!("[{:?}, \"exec\", \"-i\", {NAME:?}]", self.program)
     }
 
     /// Returns an `exec_prefix` that runs each command in a new container with the same volumes.
-    pub(super) fn beside(&self) -> String {
+    pub(super) fn volumes_from_prefix(&self) -> String {
         let flags = self.flags.iter().map(|flag| format!("{flag:?}, ")).collect::<String>();
         format!(
             "[{:?}, \"run\", \"--rm\", \"-i\", {flags}\"--volumes-from\", {NAME:?}, {IMAGE:?}]",
@@ -212,6 +228,7 @@ impl Drop for Engine {
                 let _ = self.call(&[&["rm", "-f"], ids.as_slice()].concat());
             }
         }
+
         if self.end_daemon().is_some() {
             // Remove our daemon's cgroups. Those in use by another daemon are not empty, so they stay.
             for entry in fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {
@@ -224,7 +241,7 @@ impl Drop for Engine {
 
 /// Returns the engine if this machine can run it. Otherwise panics in CI, and elsewhere prints why the case
 /// is skipped.
-pub(super) fn possible(case: &str, make: impl FnOnce() -> Result<Engine, String>) -> Option<Engine> {
+pub(super) fn engine_or_skip(case: &str, make: impl FnOnce() -> Result<Engine, String>) -> Option<Engine> {
     let made = if rustix::process::geteuid().is_root() { make() } else { Err("it needs root".to_owned()) };
     match made {
         Ok(engine) => Some(engine),
