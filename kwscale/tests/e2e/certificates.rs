@@ -5,12 +5,16 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Case, Out, TestLab};
+use crate::support::{Case, Out, Running, TestLab};
 
 const SPEED: u32 = 40;
 const FILES: [&str; 5] = ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"];
+
+// Exit codes of `kwscale`.
+const WRONG_USAGE: i32 = 2;
+const REFUSED: i32 = 3;
 
 /// A secure lab with a `[certificates]` table, and a directory for `kwscale`'s temporary files.
 struct Scene<'a> {
@@ -24,6 +28,7 @@ impl<'a> Scene<'a> {
         let lab = case.lab(3, SPEED, &["--secure", "--ranges", "4"]);
         let temp = PathBuf::from(lab.path("temp"));
         fs::create_dir(&temp).unwrap();
+
         // A kwbase wrapper that delays `create-client` while `be-slow` exists, so that the test can interrupt
         // it.
         let slow = lab.path("slow-kwbase");
@@ -37,20 +42,17 @@ impl<'a> Scene<'a> {
     }
 
     /// Adds a host to `cluster.toml`, and returns its own certificate directory.
-    fn add(&self) -> PathBuf {
+    fn add_host(&self) -> PathBuf {
         let name = self.lab.lab("add", &[]).stdout.trim().to_owned();
         let dir = self.lab.inside(&format!("{name}-certs"));
-        let file = self.lab.cluster_file();
-        let text = fs::read_to_string(&file).unwrap();
-        fs::write(&file, format!("{text}certs_dir = \"{}\"\n", dir.display())).unwrap();
+        self.lab.rewrite(|text| format!("{text}certs_dir = \"{}\"\n", dir.display()));
         dir
     }
 
-    /// Writes a configuration in which n1 issues certificates with `ca_key`. `more` is appended to
-    /// `[certificates]`.
-    fn file(&self, ca_key: &Path, more: &str) -> String {
+    /// Writes a configuration in which n1 issues certificates with `ca_key`. Returns its path.
+    fn configure_ca_key(&self, ca_key: &Path) -> String {
         let table = format!(
-            "\n[certificates]\nca_host = \"n1\"\nca_key = \"{}\"\nprogram = \"{}\"\nnames = [\"db.example.com\"]\n{more}",
+            "\n[certificates]\nca_host = \"n1\"\nca_key = \"{}\"\nprogram = \"{}\"\nnames = [\"db.example.com\"]\n",
             ca_key.display(),
             self.lab.path("slow-kwbase")
         );
@@ -58,30 +60,34 @@ impl<'a> Scene<'a> {
     }
 
     /// Configures the CA key to be on the machine that runs `kwscale`.
-    fn by_operator(&self) {
-        self.configure_issuing();
-        let file = self.lab.inside("issuing.toml");
+    fn configure_issuing_locally(&self) {
+        let file = self.configure_issuing();
         let text = fs::read_to_string(&file).unwrap();
-        let here = text.replace("ca_host = \"n1\"\n", "");
-        assert_ne!(text, here);
-        fs::write(&file, here).unwrap();
+        let without_ca_host = text.replace("ca_host = \"n1\"\n", "");
+        assert_ne!(text, without_ca_host);
+        fs::write(&file, without_ca_host).unwrap();
     }
 
     fn configure_issuing(&self) -> String {
-        self.file(&self.lab.inside("certs/ca.key"), "")
+        self.configure_ca_key(&self.lab.inside("certs/ca.key"))
+    }
+
+    fn start(&self, args: &[&str]) -> Running {
+        let file = self.lab.inside("issuing.toml").display().to_string();
+        let args = [&["--cluster", &file], args].concat();
+        self.case.start(&args, &[("TMPDIR", self.temp.to_str().unwrap())])
     }
 
     fn kwscale(&self, args: &[&str]) -> Out {
-        let file = self.lab.inside("issuing.toml").display().to_string();
-        let all: Vec<&str> = ["--cluster", &file].into_iter().chain(args.iter().copied()).collect();
-        self.case.start(&all, &[("TMPDIR", self.temp.to_str().unwrap())]).end(self.case)
+        self.start(args).end(self.case)
     }
 
-    fn plan(&self, args: &[&str]) -> String {
+    /// Writes a plan that adds `host` with `--certificates METHOD`, and returns its path.
+    fn plan_scale_out(&self, method: &str, host: &str) -> String {
         let plan = self.lab.path("plan.json");
-        let all: Vec<&str> =
-            ["plan", "-o", &plan, "--wait-healthy", "90s"].into_iter().chain(args.iter().copied()).collect();
-        self.kwscale(&all).exit(0);
+        let write_plan = ["plan", "-o", &plan, "--wait-healthy", "90s"];
+        let change = ["--certificates", method, "scale-out", host, "--no-await-balance"];
+        self.kwscale(&[write_plan, change].concat()).exit(0);
         plan
     }
 
@@ -90,15 +96,15 @@ impl<'a> Scene<'a> {
         let slow = self.lab.path("be-slow");
         let seen = self.lab.path("be-slow.seen");
         fs::write(&slow, "").unwrap();
-        let file = self.lab.inside("issuing.toml").display().to_string();
-        let args = ["--cluster", &file, "apply", plan, "--yes"];
-        let mut running = self.case.start(&args, &[("TMPDIR", self.temp.to_str().unwrap())]);
+
+        let mut running = self.start(&["apply", plan, "--yes"]);
         self.case.until("certificates are made", 60, || {
             running.assert_running();
             Path::new(&seen).exists()
         });
         running.signal(Signal::KILL);
         drop(running);
+
         fs::remove_file(&slow).unwrap();
         fs::remove_file(&seen).unwrap();
     }
@@ -110,6 +116,7 @@ impl<'a> Scene<'a> {
             entries.map(|e| e.unwrap().file_name().into_string().unwrap()).collect()
         };
         assert_eq!(names(&self.temp), Vec::<String>::new(), "in the temporary directory");
+
         let own = dir.file_name().unwrap().to_str().unwrap();
         for name in names(dir.parent().unwrap()).iter().filter(|n| n.starts_with(own)) {
             assert!(name == own || name.contains(".old-"), "{name} is left");
@@ -119,75 +126,80 @@ impl<'a> Scene<'a> {
 
     fn assert_installed(&self, dir: &Path) {
         self.assert_nothing_left(dir);
+
         for name in FILES {
-            let mode = fs::metadata(dir.join(name)).unwrap().permissions().mode() & 0o777;
+            let mode = permissions(dir.join(name));
             assert_eq!(mode, if name.ends_with(".key") { 0o600 } else { 0o644 }, "{name}");
         }
-        assert_eq!(fs::metadata(dir).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(permissions(dir), 0o700);
+
         let flag = format!("--certs-dir={}", dir.display());
         let listed = self.case.run(&self.lab.kwbase(), &["cert", "list", &flag]).exit(0);
         listed.says(&["db.example.com", "127.0.0.1", "user: root"]);
     }
 }
 
+fn permissions(path: impl AsRef<Path>) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+fn chmod(path: impl AsRef<Path>, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
 pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: &Case) {
     let scene = Scene::new(case);
-    let n4 = scene.add();
+    let n4 = scene.add_host();
     let other_ca = scene.lab.path("other");
 
-    unusable_authorities_are_refused(&scene, &other_ca);
+    missing_or_foreign_ca_is_refused(&scene, &other_ca);
+    key_of_another_ca_is_refused(&scene, &other_ca);
+    missing_program_is_refused_only_for_issue(&scene);
     assert!(!n4.exists());
 
     issue_moves_foreign_files_aside(&scene, &n4, &other_ca);
     archive_copies_the_ca_key(&scene);
     killed_issue_is_undone_or_resumed(&scene);
-    another_plan_after_a_kill(&scene);
-
-    // A certificate directory that two hosts share is refused.
-    let shared = scene.lab.lab("add", &[]).stdout.trim().to_owned();
-    scene.configure_issuing();
-    scene
-        .kwscale(&["plan", "--certificates", "issue", "scale-out", &shared])
-        .exit(2)
-        .says(&["share a certificate directory", "certs_dir"]);
+    next_operation_cleans_up_after_a_killed_one(&scene);
+    shared_certificate_directory_is_refused(&scene);
 }
 
 /// Leaves a second CA in the directory `other_ca`.
-fn unusable_authorities_are_refused(scene: &Scene<'_>, other_ca: &str) {
-    // The plan is refused if no CA is configured, if it is the wrong CA, or if its key is missing.
-    scene
-        .lab
-        .kwscale(&["plan", "--certificates", "issue", "scale-out", "n4"])
-        .exit(3)
-        .says(&["certificates-authority", "cure"]);
+fn missing_or_foreign_ca_is_refused(scene: &Scene<'_>, other_ca: &str) {
+    let plan_issue = ["plan", "--certificates", "issue", "scale-out", "n4"];
+    scene.lab.kwscale(&plan_issue).exit(REFUSED).says(&["certificates-authority", "cure"]);
 
     let dir = format!("--certs-dir={other_ca}");
     let key = format!("--ca-key={other_ca}/ca.key");
     scene.case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir, &key]).exit(0);
-    scene.file(&Path::new(other_ca).join("ca.key"), "");
-    scene
-        .kwscale(&["plan", "--certificates", "issue", "scale-out", "n4"])
-        .exit(3)
-        .says(&["not the one that the cluster trusts", "cure"]);
-    scene.file(&scene.lab.inside("certs/no.key"), "");
-    scene.kwscale(&["plan", "--certificates", "issue", "scale-out", "n4"]).exit(3).says(&["cannot be read"]);
+    scene.configure_ca_key(&Path::new(other_ca).join("ca.key"));
+    scene.kwscale(&plan_issue).exit(REFUSED).says(&["not the one that the cluster trusts", "cure"]);
 
-    // It is also refused if the key does not match the CA certificate, or if the issuing program is missing.
+    scene.configure_ca_key(&scene.lab.inside("certs/no.key"));
+    scene.kwscale(&plan_issue).exit(REFUSED).says(&["cannot be read"]);
+}
+
+fn key_of_another_ca_is_refused(scene: &Scene<'_>, other_ca: &str) {
     fs::copy(format!("{other_ca}/ca.key"), scene.lab.inside("certs/other.key")).unwrap();
-    scene.file(&scene.lab.inside("certs/other.key"), "");
+    scene.configure_ca_key(&scene.lab.inside("certs/other.key"));
+
     // Comparing the key with the certificate needs openssl on the host.
     if std::process::Command::new("openssl").arg("version").output().is_ok() {
         scene
             .kwscale(&["check", "--certificates", "issue", "scale-out", "n4"])
-            .exit(3)
+            .exit(REFUSED)
             .says(&["certificates-authority", "its key does not match its certificate"]);
     }
-    fs::remove_file(scene.lab.inside("certs/other.key")).unwrap();
 
+    fs::remove_file(scene.lab.inside("certs/other.key")).unwrap();
+}
+
+fn missing_program_is_refused_only_for_issue(scene: &Scene<'_>) {
     let file = scene.configure_issuing();
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("slow-kwbase", "no-kwbase")).unwrap();
-    scene.kwscale(&["check", "--certificates", "issue", "scale-out", "n4"]).exit(3).says(&[
+
+    scene.kwscale(&["check", "--certificates", "issue", "scale-out", "n4"]).exit(REFUSED).says(&[
         "certificates-authority",
         "no-kwbase: the program is not there",
         "[certificates]",
@@ -195,59 +207,65 @@ fn unusable_authorities_are_refused(scene: &Scene<'_>, other_ca: &str) {
     scene.kwscale(&["check", "--certificates", "archive", "scale-out", "n4"]).exit(0);
 }
 
+/// `issue` creates the certificates on the host with the CA key. Another CA's files on the new host are
+/// moved aside.
 fn issue_moves_foreign_files_aside(scene: &Scene<'_>, n4: &Path, other_ca: &str) {
-    // `issue` creates the certificates on the host with the CA key. Another CA's files on the new host are
-    // moved aside.
     scene.configure_issuing();
     fs::create_dir(n4).unwrap();
-    fs::set_permissions(n4, fs::Permissions::from_mode(0o700)).unwrap();
+    chmod(n4, 0o700);
     fs::copy(format!("{other_ca}/ca.crt"), n4.join("ca.crt")).unwrap();
     fs::copy(format!("{other_ca}/ca.key"), n4.join("ca.key")).unwrap();
     fs::write(n4.join("notes.txt"), "not a certificate").unwrap();
 
-    let plan = scene.plan(&["--certificates", "issue", "scale-out", "n4", "--no-await-balance"]);
+    let plan = scene.plan_scale_out("issue", "n4");
     scene.kwscale(&["show", &plan]).exit(0).says(&["issue certificates for host n4"]);
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["old ones are kept in", ".old-"]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4]);
     scene.assert_installed(n4);
     assert!(n4.join("notes.txt").exists());
 
-    let old: Vec<PathBuf> = fs::read_dir(scene.lab.inside(""))
+    let moved_aside: Vec<PathBuf> = fs::read_dir(scene.lab.inside(""))
         .unwrap()
         .map(|e| e.unwrap().path())
         .filter(|p| p.to_str().unwrap().contains("n4-certs.old-"))
         .collect();
-    assert_eq!(old.len(), 1, "{old:?}");
-    assert_eq!(fs::metadata(&old[0]).unwrap().permissions().mode() & 0o777, 0o700);
-    assert_eq!(fs::read(old[0].join("ca.key")).unwrap(), fs::read(format!("{other_ca}/ca.key")).unwrap());
+    assert_eq!(moved_aside.len(), 1, "{moved_aside:?}");
+    assert_eq!(permissions(&moved_aside[0]), 0o700);
+    assert_eq!(
+        fs::read(moved_aside[0].join("ca.key")).unwrap(),
+        fs::read(format!("{other_ca}/ca.key")).unwrap()
+    );
 }
 
+/// `archive` is the method of KWDB's scaling page: it copies the CA key to the new host.
 fn archive_copies_the_ca_key(scene: &Scene<'_>) {
-    // `archive` is the method of KWDB's scaling page: it copies the CA key to the new host.
-    let n5 = scene.add();
+    let n5 = scene.add_host();
     scene.configure_issuing();
-    let text = scene.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"]).exit(0);
-    text.says(&["certificates-key-travels", "copied from host n1"]);
-    let plan = scene.plan(&["--certificates", "archive", "scale-out", "n5", "--no-await-balance"]);
+
+    let planned = scene.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"]).exit(0);
+    planned.says(&["certificates-key-travels", "copied from host n1"]);
+
+    let plan = scene.plan_scale_out("archive", "n5");
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
     scene.assert_installed(&n5);
 }
 
 fn killed_issue_is_undone_or_resumed(scene: &Scene<'_>) {
-    // Kill `kwscale` while it issues certificates. Undo the first attempt, and resume the second.
-    let n6 = scene.add();
+    let n6 = scene.add_host();
     scene.configure_issuing();
-    let plan = scene.plan(&["--certificates", "issue", "scale-out", "n6", "--no-await-balance"]);
+    let plan = scene.plan_scale_out("issue", "n6");
     scene.kill_while_issuing(&plan);
+
     scene.kwscale(&["resume", "--undo", "--yes"]).exit(0);
     std::thread::sleep(Duration::from_secs(4));
     scene.assert_nothing_left(&n6);
     assert!(!n6.join("node.crt").exists());
 
-    scene.by_operator();
-    let plan = scene.plan(&["--certificates", "issue", "scale-out", "n6", "--no-await-balance"]);
+    scene.configure_issuing_locally();
+    let plan = scene.plan_scale_out("issue", "n6");
     scene.kill_while_issuing(&plan);
+
     scene.kwscale(&["resume", "--yes"]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6]);
     scene.assert_installed(&n6);
@@ -255,41 +273,73 @@ fn killed_issue_is_undone_or_resumed(scene: &Scene<'_>) {
 
 /// If a killed operation is not resumed, its leftover files are reported, and the next operation removes
 /// them.
-fn another_plan_after_a_kill(scene: &Scene<'_>) {
-    let n7 = scene.add();
-    // With `archive`, the new host issues its own certificates, so its kwbase must be the slow one.
+fn next_operation_cleans_up_after_a_killed_one(scene: &Scene<'_>) {
+    let n7 = scene.add_host();
+    configure_slow_kwbase_on_n7(scene);
+    let plan = scene.plan_scale_out("archive", "n7");
+    scene.kill_while_issuing(&plan);
+
+    scene.configure_issuing();
+    let killed_journal = scene.lab.journal_files().pop().unwrap().display().to_string();
+    let staging = staging_dir(&n7, &killed_journal);
+    // The command that was left running on the host finishes and cleans up by itself.
+    scene.case.until("it has tidied up", 60, || !staging.exists());
+    scene.assert_nothing_left(&n7);
+
+    create_leftovers_of_a_crash(&staging);
+    leftovers_are_reported(scene, &staging);
+
+    let plan = scene.plan_scale_out("issue", "n7");
+    scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&[
+        "has not ended",
+        "current step: ",
+        &format!("--journal {killed_journal}"),
+        "--undo",
+        "removed what plan",
+        &staging.display().to_string(),
+    ]);
+    assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
+    scene.assert_installed(&n7);
+
+    older_operation_can_be_resumed_but_not_undone(scene, &n7, &killed_journal);
+}
+
+/// With `archive`, the new host issues its own certificates, so its kwbase must be the slow one.
+fn configure_slow_kwbase_on_n7(scene: &Scene<'_>) {
     let file = scene.configure_issuing();
     let text = fs::read_to_string(&file).unwrap();
     let (others, own) = text.split_once("name = \"n7\"").unwrap();
     let slow = own.replacen(&scene.lab.kwbase().display().to_string(), &scene.lab.path("slow-kwbase"), 1);
     assert_ne!(own, slow);
     fs::write(&file, format!("{others}name = \"n7\"{slow}")).unwrap();
-    let plan = scene.plan(&["--certificates", "archive", "scale-out", "n7", "--no-await-balance"]);
-    scene.kill_while_issuing(&plan);
+}
 
-    scene.configure_issuing();
-    let killed = scene.lab.journal_files().pop().unwrap().display().to_string();
-    // The command that was left running on the host finishes and cleans up by itself.
-    let text = fs::read_to_string(&killed).unwrap();
+/// Returns the directory in which the operation of `journal` prepares the files for `certs_dir`.
+fn staging_dir(certs_dir: &Path, journal: &str) -> PathBuf {
+    let text = fs::read_to_string(journal).unwrap();
     let tag = text.split("\"tag\":\"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
-    let new = PathBuf::from(format!("{}.new-{tag}", n7.display()));
-    scene.case.until("it has tidied up", 60, || !new.exists());
-    scene.assert_nothing_left(&n7);
+    PathBuf::from(format!("{}.new-{tag}", certs_dir.display()))
+}
 
-    // Create the leftovers of a host that crashed while issuing.
-    fs::create_dir(&new).unwrap();
-    fs::set_permissions(&new, fs::Permissions::from_mode(0o700)).unwrap();
-    let space = fs::read_link("/proc/self/ns/pid").unwrap();
+fn create_leftovers_of_a_crash(staging: &Path) {
+    fs::create_dir(staging).unwrap();
+    chmod(staging, 0o700);
+    let create = |name: &str, text: &str, mode| {
+        fs::write(staging.join(name), text).unwrap();
+        chmod(staging.join(name), mode);
+    };
+
+    let namespace = fs::read_link("/proc/self/ns/pid").unwrap();
     // This pid is above Linux's maximum, so no process has it.
-    let pid = format!("4194304 {}\n", space.display());
-    for (name, text, mode) in [("pid", &*pid, 0o600), ("client.root.key", "x", 0o600), ("ca.key", "x", 0o644)]
-    {
-        fs::write(new.join(name), text).unwrap();
-        fs::set_permissions(new.join(name), fs::Permissions::from_mode(mode)).unwrap();
-    }
+    create("pid", &format!("4194304 {}\n", namespace.display()), 0o600);
+    create("client.root.key", "x", 0o600);
+    create("ca.key", "x", 0o644);
+}
 
-    let dir = new.display().to_string();
-    let key = new.join("ca.key").display().to_string();
+fn leftovers_are_reported(scene: &Scene<'_>, staging: &Path) {
+    let dir = staging.display().to_string();
+    let key = staging.join("ca.key").display().to_string();
+
     scene.kwscale(&["hosts"]).exit(0).says(&[
         &format!("{dir} (mode 700, owner "),
         &format!("{dir}/client.root.key (mode 600, owner "),
@@ -302,40 +352,39 @@ fn another_plan_after_a_kill(scene: &Scene<'_>) {
         "ca-key-open",
         &format!("{key} (mode 644"),
     ]);
+}
 
-    let plan = scene.plan(&["--certificates", "issue", "scale-out", "n7", "--no-await-balance"]);
-    scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&[
-        "has not ended",
-        "current step: ",
-        &format!("--journal {killed}"),
-        "--undo",
-        "removed what plan",
-        &dir,
-    ]);
-    assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
-    scene.assert_installed(&n7);
-
-    // The killed operation is still listed and can be resumed. It cannot be undone, because that would revert
-    // the newer one.
-    let out = scene.kwscale(&["resume", "--yes"]).exit(2);
+/// An undo would revert the newer operation.
+fn older_operation_can_be_resumed_but_not_undone(scene: &Scene<'_>, n7: &Path, killed_journal: &str) {
+    let out = scene.kwscale(&["resume", "--yes"]).exit(WRONG_USAGE);
     out.says(&[
         "no operation to resume",
         "an older one has not",
-        &format!("--journal {killed}"),
+        &format!("--journal {killed_journal}"),
         "cannot be undone",
     ]);
-    let out = scene.kwscale(&["resume", "--undo", "--yes", "--journal", &killed]).exit(3);
+    let out = scene.kwscale(&["resume", "--undo", "--yes", "--journal", killed_journal]).exit(REFUSED);
     out.says(&["is not undone", "host n7"]);
-    scene.assert_installed(&n7);
+    scene.assert_installed(n7);
 
-    scene.kwscale(&["resume", "--yes", "--journal", &killed]).exit(0);
+    scene.kwscale(&["resume", "--yes", "--journal", killed_journal]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
-    scene.assert_installed(&n7);
+    scene.assert_installed(n7);
 
-    let out = scene.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
+    let out = scene.kwscale(&["resume", "--yes"]).exit(WRONG_USAGE).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("an older one"), "{}", out.stderr);
-    let out = scene.kwscale(&["resume", "--yes", "--journal", &killed]).exit(3);
+    let out = scene.kwscale(&["resume", "--yes", "--journal", killed_journal]).exit(REFUSED);
     out.says(&["has ended"]);
+}
+
+fn shared_certificate_directory_is_refused(scene: &Scene<'_>) {
+    let shared = scene.lab.lab("add", &[]).stdout.trim().to_owned();
+    scene.configure_issuing();
+
+    scene
+        .kwscale(&["plan", "--certificates", "issue", "scale-out", &shared])
+        .exit(WRONG_USAGE)
+        .says(&["share a certificate directory", "certs_dir"]);
 }
 
 /// Returns the process ids of the lab's three nodes.
@@ -344,9 +393,12 @@ fn node_pids(lab: &TestLab<'_>) -> Vec<i32> {
     let processes =
         hosts["hosts"]["n1"]["known"]["machine"]["processes"]["known"].as_array().unwrap().clone();
 
-    let own = lab.inside("nodes").display().to_string();
-    let own = processes.iter().filter(|p| p["stores"][0].as_str().is_some_and(|s| s.starts_with(&own)));
-    let pids: Vec<i32> = own.map(|p| i32::try_from(p["pid"].as_i64().unwrap()).unwrap()).collect();
+    let nodes_dir = lab.inside("nodes").display().to_string();
+    let pids: Vec<i32> = processes
+        .iter()
+        .filter(|process| process["stores"][0].as_str().is_some_and(|store| store.starts_with(&nodes_dir)))
+        .map(|process| i32::try_from(process["pid"].as_i64().unwrap()).unwrap())
+        .collect();
     assert_eq!(pids.len(), 3, "{processes:#?}");
     pids
 }
@@ -358,18 +410,18 @@ pub(crate) fn scale_out_works_after_the_ca_is_rotated(case: &Case) {
     let certs = lab.inside("certs");
     let dir = format!("--certs-dir={}", certs.display());
     let key = format!("--ca-key={}", certs.join("new.key").display());
-    let kwbase_cert = |command: &[&str]| {
-        let flags = ["cert", command[0], &dir, &key, "--overwrite"];
-        case.run(&lab.kwbase(), &[&flags, &command[1..]].concat()).exit(0);
+    let kwbase_cert = |verb: &str, names: &[&str]| {
+        let flags = ["cert", verb, &dir, &key, "--overwrite"];
+        case.run(&lab.kwbase(), &[&flags, names].concat()).exit(0);
     };
 
     // Rotate the CA. SIGHUP makes the nodes read it.
-    kwbase_cert(&["create-ca"]);
+    kwbase_cert("create-ca", &[]);
     for pid in node_pids(&lab) {
-        rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), Signal::HUP).unwrap();
+        kill_process(Pid::from_raw(pid).unwrap(), Signal::HUP).unwrap();
     }
-    kwbase_cert(&["create-node", "localhost", "127.0.0.1"]);
-    kwbase_cert(&["create-client", "root"]);
+    kwbase_cert("create-node", &["localhost", "127.0.0.1"]);
+    kwbase_cert("create-client", &["root"]);
     case.until("the members take the new certificates", 20, || lab.try_status().is_some());
 
     let checked = lab.kwscale(&["check", "scale-out", "n4", "--wait-healthy", "90s"]).exit(0);
