@@ -1,13 +1,7 @@
 //! Installation, logout and reboot on hosts with a real systemd.
 
-use super::{Fleet, Layout, SECRET};
-use crate::support::{Case, Out};
-
-pub(super) const INSTALL: &str = "--install --certificates issue --no-await-balance";
-/// Prints a host's accounts, and every file that an installation could change.
-pub(super) const STATE: &str = "cat /etc/passwd /etc/group /etc/shadow /etc/sudoers /proc/sys/vm/max_map_count; \
-    find /etc /home /opt /usr/local /usr/bin /usr/lib/lib* /var/lib ! -path '/var/lib/s[uy]*' ! -path '/var/lib/docker/*' ! -path '/var/lib/containerd/*' ! -name '*-' ! -name .pwd.lock \
-    -printf '%p %m %u %l\\n' | sort";
+use super::{Fleet, INSTALL, Layout, SECRET, STATE, follow, killed_at};
+use crate::support::Case;
 
 pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
@@ -57,19 +51,6 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     let token = plan.split_whitespace().find(|word| word.starts_with("clear-")).unwrap();
     fleet.ops(&format!("kwscale apply plan.json --yes --consent {token}")).exit(0);
     reboot_and_expect_members(&[1, 2, 3, 5]);
-}
-
-/// Runs `kwscale`, and kills it as soon as it reports an action.
-pub(super) fn killed_at(fleet: &Fleet<'_>, command: &str, action: &str) {
-    let script = format!(
-        "exec 3< <(exec kwscale {command} --yes --verbose 2>&1)
-         while read -r line <&3; do
-           echo \"$line\"
-           case $line in *'{action}'*) kill -9 $!; exit ;; esac
-         done
-         exit 1"
-    );
-    fleet.ops(&script).exit(0);
 }
 
 pub(crate) fn an_installation_is_undone_and_repairs_a_cluster(case: &Case) {
@@ -123,13 +104,6 @@ const INSTALLED: &str = "cat /proc/sys/vm/max_map_count; id -Gn kaiwudb; \
     stat -c '%N %a %U:%G' $paths /var/lib/kaiwudb; \
     for path in $paths; do case $path in */certs/* | */NODE) ;; *) [ ! -f $path ] || \
     sed -e 's/--join=[^ ]*//' -e \"s/$(getent hosts $(hostname) | cut -d ' ' -f 1)/OWN/g\" $path | cksum ;; esac; done";
-
-/// Runs the shell commands that `kwscale` has printed between `start` and `end`.
-pub(super) fn follow(fleet: &Fleet<'_>, host: &str, out: &Out, start: &str, end: &str) {
-    let text = Vec::from_iter(out.stdout.split_whitespace().chain(out.stderr.split_whitespace())).join(" ");
-    let from = text.find(start).unwrap_or_else(|| panic!("no {start} in {text}"));
-    fleet.root(host, &text[from..from + text[from..].find(end).unwrap() + end.len()]);
-}
 
 pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };

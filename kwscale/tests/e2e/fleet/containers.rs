@@ -1,7 +1,6 @@
 //! Hosts whose unit runs the installer's compose file, with a real Docker.
 
-use super::cases::{INSTALL, STATE, follow, killed_at};
-use super::{Fleet, Layout, SECRET};
+use super::{Fleet, INSTALL, Layout, SECRET, STATE, follow, killed_at};
 use crate::support::Case;
 
 const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";

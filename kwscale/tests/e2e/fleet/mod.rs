@@ -20,6 +20,11 @@ use crate::support::{Case, KWSCALE, Out, Running, Status};
 const MEMBERS: [&str; 3] = ["db1", "db2", "db3"];
 /// A value in the members' environment file.
 const SECRET: &str = "not-for-plans-or-journals";
+const INSTALL: &str = "--install --certificates issue --no-await-balance";
+/// Prints a host's accounts, and every file that an installation could change.
+const STATE: &str = "cat /etc/passwd /etc/group /etc/shadow /etc/sudoers /proc/sys/vm/max_map_count; \
+    find /etc /home /opt /usr/local /usr/bin /usr/lib/lib* /var/lib ! -path '/var/lib/s[uy]*' ! -path '/var/lib/docker/*' ! -path '/var/lib/containerd/*' ! -name '*-' ! -name .pwd.lock \
+    -printf '%p %m %u %l\\n' | sort";
 
 fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/fleet").join(name)
@@ -239,4 +244,24 @@ impl Drop for Fleet<'_> {
             let _ = simulator.wait();
         }
     }
+}
+
+/// Runs `kwscale`, and kills it as soon as it reports an action.
+fn killed_at(fleet: &Fleet<'_>, command: &str, action: &str) {
+    let script = format!(
+        "exec 3< <(exec kwscale {command} --yes --verbose 2>&1)
+         while read -r line <&3; do
+           echo \"$line\"
+           case $line in *'{action}'*) kill -9 $!; exit ;; esac
+         done
+         exit 1"
+    );
+    fleet.ops(&script).exit(0);
+}
+
+/// Runs the shell commands that `kwscale` has printed between `start` and `end`.
+fn follow(fleet: &Fleet<'_>, host: &str, out: &Out, start: &str, end: &str) {
+    let text = Vec::from_iter(out.stdout.split_whitespace().chain(out.stderr.split_whitespace())).join(" ");
+    let from = text.find(start).unwrap_or_else(|| panic!("no {start} in {text}"));
+    fleet.root(host, &text[from..from + text[from..].find(end).unwrap() + end.len()]);
 }

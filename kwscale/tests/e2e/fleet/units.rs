@@ -1,7 +1,6 @@
 //! Leaving nodes whose units were written by hand.
 
-use super::cases::follow;
-use super::{Fleet, Layout};
+use super::{Fleet, Layout, follow};
 use crate::support::Case;
 
 const WORKING_DIRECTORY: &str = "/usr/local/kaiwudb/bin";
