@@ -18,6 +18,10 @@ use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 20;
 const RANGES: &str = "20";
+/// The four members, and the host that a case adds.
+pub(crate) const HOSTS: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
+/// The start command's log. It is kept on purpose, because it explains why a node failed to start.
+pub(crate) const START_LOG: &str = "/var/lib/kaiwudb.start.log";
 /// Directories to search for leftover files: those that are private to a host, and the temporary ones.
 /// Searching the whole file system would take too long.
 pub(crate) const PLACES: &[&str] = &[
@@ -35,6 +39,15 @@ pub(crate) const PLACES: &[&str] = &[
 
 /// The file that an injected shell command would create.
 const CANARY: &str = "/var/tmp/kwdb-scale-canary";
+/// The part of the sudo password that no quoting changes.
+const PASSWORD_MARKER: &str = "cn4ry-5";
+
+/// The expected state of a host's node.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Node {
+    Running,
+    Stopped,
+}
 
 /// Returns `true` if this machine can create hosts in namespaces. Otherwise panics in CI, and elsewhere
 /// prints why the case is skipped.
@@ -59,7 +72,7 @@ pub(crate) fn on(lab: &TestLab<'_>, host: &str, command: &[&str]) -> Vec<String>
 
 /// Returns the files that were created or changed on a host since the host was set up, except those in its
 /// store.
-pub(crate) fn files(lab: &TestLab<'_>, host: &str) -> BTreeSet<String> {
+pub(crate) fn changed_files(lab: &TestLab<'_>, host: &str) -> BTreeSet<String> {
     let wanted = [
         "-path",
         "/var/lib/kaiwudb/*",
@@ -73,23 +86,28 @@ pub(crate) fn files(lab: &TestLab<'_>, host: &str) -> BTreeSet<String> {
         "/etc/ssh/sshd_config",
         "-print",
     ];
-    let made = lab.inside(&format!("hosts/{host}/root/etc/ssh/sshd_config"));
-    let made = fs::metadata(made).unwrap().ctime();
+
+    let sshd_config = lab.inside(&format!("hosts/{host}/root/etc/ssh/sshd_config"));
+    let set_up_at = fs::metadata(sshd_config).unwrap().ctime();
     // Outside its private directories, a host also sees this machine's new files, such as the key that a
     // container engine creates on its first run. Ignore those.
-    let of_this_machine = |path: &str| fs::symlink_metadata(path).is_ok_and(|file| file.ctime() >= made);
-    let found = on(lab, host, &[&["find"], PLACES, &wanted].concat());
+    let of_this_machine = |path: &str| fs::symlink_metadata(path).is_ok_and(|file| file.ctime() >= set_up_at);
     // These are hard links to the lab's executable. Every new lab adds a link, which changes their ctime.
     let is_linked = |path: &str| ["/run/init", "/usr/local/kaiwudb/lib/kwbase"].contains(&path);
+
+    let found = on(lab, host, &[&["find"], PLACES, &wanted].concat());
     found.into_iter().filter(|path| !of_this_machine(path) && !is_linked(path)).collect()
 }
 
-/// Waits until a host runs only init, sshd and, if `node` is set, a node.
+/// Waits until a host runs only init, sshd and, if it is to be running, its node.
 #[track_caller]
-pub(crate) fn only_sshd_and(case: &Case, lab: &TestLab<'_>, host: &str, node: bool) {
+pub(crate) fn await_processes(case: &Case, lab: &TestLab<'_>, host: &str, node: Node) {
     let mut wanted = vec!["init", "sshd"];
-    wanted.extend(node.then_some("kwbase"));
+    if node == Node::Running {
+        wanted.push("kwbase");
+    }
     wanted.sort_unstable();
+
     // An SSH session's processes end shortly after its connection.
     case.until(&format!("only {wanted:?} run on {host}"), 20, || {
         let mut all = on(lab, host, &["ps", "-eo", "comm="]);
@@ -103,15 +121,17 @@ pub(crate) fn only_sshd_and(case: &Case, lab: &TestLab<'_>, host: &str, node: bo
 /// Lists a lab's namespaces, network interfaces, mounts and processes on this machine.
 fn traces(id: &str, dir: &Path) -> Vec<String> {
     let dir = dir.display().to_string();
-    let names = |of: &str| {
-        let all = fs::read_dir(of).into_iter().flatten().flatten();
+    let entries_with_id = |parent: &str| {
+        let all = fs::read_dir(parent).into_iter().flatten().flatten();
         all.map(|entry| entry.path().display().to_string())
             .filter(|path| path.contains(id))
             .collect::<Vec<_>>()
     };
-    let mut found = [names("/run/netns"), names("/sys/class/net")].concat();
+    let mut found = [entries_with_id("/run/netns"), entries_with_id("/sys/class/net")].concat();
+
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     found.extend(mounts.lines().filter(|line| line.contains(id) || line.contains(&dir)).map(str::to_owned));
+
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let Ok(command) = fs::read(entry.path().join("cmdline")) else { continue };
         let command = String::from_utf8_lossy(&command).replace('\0', " ");
@@ -123,18 +143,20 @@ fn traces(id: &str, dir: &Path) -> Vec<String> {
     found
 }
 
-fn id(lab: &TestLab<'_>) -> String {
-    let text = fs::read_to_string(lab.inside("lab.json")).unwrap_or_default();
-    let info: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-    info["net"]["id"].as_str().unwrap_or_default().to_owned()
+/// Returns the id of the network of the lab in `dir`, once `lab up` has recorded it.
+fn network_id(dir: &Path) -> Option<String> {
+    let text = fs::read_to_string(dir.join("lab.json")).ok()?;
+    let info: serde_json::Value = serde_json::from_str(&text).ok()?;
+    info["net"]["id"].as_str().map(str::to_owned)
 }
 
 /// Runs `lab down`, and asserts that nothing of the lab is left.
 #[track_caller]
 pub(crate) fn down(lab: TestLab<'_>) {
-    let id = id(&lab);
     let dir = lab.inside("");
+    let id = network_id(&dir).unwrap_or_default();
     assert!(id.len() > 8 && !traces(&id, &dir).is_empty(), "the test looks where something is");
+
     lab.lab("down", &[]);
     assert_eq!(traces(&id, &dir), Vec::<String>::new());
     assert!(!dir.exists(), "{} is left", dir.display());
@@ -151,9 +173,30 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
     let file = lab.cluster_file();
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("[policy]\n", "[policy]\nstart_deadline = \"5s\"\n")).unwrap();
-    let before: Vec<_> = (1..=5).map(|n| files(&lab, &format!("n{n}"))).collect();
+    let before = HOSTS.map(|host| changed_files(&lab, host));
 
-    // A host whose `ssh` setting leads to another node's machine is refused.
+    ssh_to_another_nodes_machine_is_refused(&lab);
+
+    let actions = ["start a node on n5", "ranges on the new nodes"];
+    apply_with_kills(case, &lab, &["scale-out", "n5"], &actions);
+    let status = lab.status();
+    assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 5], "member"));
+    assert!(status.good());
+
+    let actions = ["mark node 5", "drain node 5", "stop node 5"];
+    apply_with_kills(case, &lab, &["scale-in", "n5", "--drain"], &actions);
+    let status = lab.status();
+    assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
+    assert!(status.good());
+
+    assert_only_the_start_log_is_left(case, &lab, &before);
+
+    disconnected_node_is_dead_and_returns_with_its_id(case, &lab);
+    removed_when_its_host_says_so(case, &lab);
+    down(lab);
+}
+
+fn ssh_to_another_nodes_machine_is_refused(lab: &TestLab<'_>) {
     let other =
         lab.edited("other.toml", |text| text.replace("name = \"n5\"\n", "name = \"n5\"\nssh = \"n4\"\n"));
     lab.with(&other, &["check", "scale-out", "n5"]).exit(3).says(&[
@@ -162,51 +205,35 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
         "correct transport or ssh of host n5",
     ]);
     fs::remove_file(other).unwrap();
+}
 
-    // Kill `kwscale` during each action, and resume. Each action is a command on a host.
-    for (change, moments) in [
-        (&["scale-out", "n5"][..], &["start a node on n5", "ranges on the new nodes"][..]),
-        (&["scale-in", "n5", "--drain"], &["mark node 5", "drain node 5", "stop node 5"]),
-    ] {
-        apply_with_kills(case, &lab, change, moments);
+fn assert_only_the_start_log_is_left(case: &Case, lab: &TestLab<'_>, before: &[BTreeSet<String>]) {
+    for (host, old_files) in HOSTS.into_iter().zip(before) {
+        await_processes(case, lab, host, if host == "n5" { Node::Stopped } else { Node::Running });
 
-        let status = lab.status();
-        let expected = if change[0] == "scale-out" {
-            (vec![1, 2, 3, 4, 5], "member")
-        } else {
-            (vec![1, 2, 3, 4], "removed")
-        };
-        assert_eq!((status.members(), status.class(5)), expected);
-        assert!(status.good());
-    }
-
-    for number in 1..=5 {
-        let host = format!("n{number}");
-        only_sshd_and(case, &lab, &host, number != 5);
-        let left: Vec<_> = files(&lab, &host).difference(&before[number - 1]).cloned().collect();
-        // The start command's log is kept on purpose: it explains why a node failed to start.
-        let expected: &[&str] = if number == 5 { &["/var/lib/kaiwudb.start.log"] } else { &[] };
+        let left: Vec<_> = changed_files(lab, host).difference(old_files).cloned().collect();
+        let expected: &[&str] = if host == "n5" { &[START_LOG] } else { &[] };
         assert_eq!(left, expected, "left on {host}");
     }
+}
 
-    // A disconnected node counts as dead, and returns with the same id.
+fn disconnected_node_is_dead_and_returns_with_its_id(case: &Case, lab: &TestLab<'_>) {
     lab.lab("cut", &["n4"]);
     case.until("node 4 is dead", 30, || lab.status().class(4) == "dead");
+
     lab.lab("heal", &["n4"]);
     case.until("node 4 is back", 30, || lab.status().class(4) == "member");
-    removed_when_its_host_says_so(case, &lab);
-    down(lab);
 }
 
 /// Applies `change` to its end. Kills and resumes `kwscale` when it prints each of `moments`.
 fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[&str]) {
     let plan = lab.plan(change);
     let mut next = vec!["apply", &plan, "--yes"];
-    let mut said = String::new();
+    let mut last_stderr = String::new();
 
     for moment in moments {
         // The previous kill came so late that it already hit this action.
-        if said.contains(moment) {
+        if last_stderr.contains(moment) {
             continue;
         }
 
@@ -218,7 +245,7 @@ fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[
         running.signal(Signal::KILL);
         let killed = running.end(case);
         assert_eq!(killed.code, None);
-        said = killed.stderr;
+        last_stderr = killed.stderr;
         next = vec!["resume", "--yes"];
     }
 
@@ -287,71 +314,91 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     }
     let lab = up(case, &["--secure", "--login", "kaiwudb"]);
     lab.lab("add", &[]);
-    // As after a real installation, only the first host has the CA key, and each host has its own node key.
-    for (host, holds) in [("n1", true), ("n2", false), ("n5", false)] {
-        let own = lab.inside(&format!("hosts/{host}/root/etc/kaiwudb/certs"));
-        assert_eq!((own.join("ca.key").exists(), own.join("node.key").exists()), (holds, true), "{host}");
-    }
-    assert!(!lab.inside("certs/ca.key").exists());
+    assert_keys_are_placed_as_installed(&lab);
     assert_eq!(on(&lab, "n2", &["hostname"]), ["n2"]);
 
-    // From here on, sudo needs a password. A missing or wrong one is refused, and the password is never
-    // printed. Shell syntax in the password and in the locality must not be executed.
-    let password = format!("cn4ry-5 it's \"$(touch {CANARY})\" `touch {CANARY}`; --help");
-    for number in 1..=5 {
-        let rule = "printf 'kaiwudb:%s\n' \"$1\" | chpasswd; echo 'kaiwudb ALL=(ALL:ALL) ALL' > /etc/sudoers.d/kwdb-lab";
-        on(&lab, &format!("n{number}"), &["sh", "-ec", rule, "sh", &password]);
-    }
+    // Shell syntax in the password and in the locality must not be executed.
+    let password = format!("{PASSWORD_MARKER} it's \"$(touch {CANARY})\" `touch {CANARY}`; --help");
+    make_sudo_ask_for(&lab, &password);
     let locality = format!("region=--x'$(touch${{IFS}}{CANARY})`touch${{IFS}}{CANARY}`;");
     lab.rewrite(|text| {
         text.replace("name = \"n5\"\n", &format!("name = \"n5\"\nlocality = \"{locality}\"\n"))
     });
 
-    let times_password_shown = || case.transcript().matches("cn4ry-5").count();
+    let times_password_shown = || case.transcript().matches(PASSWORD_MARKER).count();
     let shown_by_the_test = times_password_shown();
-    lab.kwscale(&["check", "scale-out", "n5"]).exit(3).says(&["n5", "a password is required"]);
-    lab.rewrite(|text| text.replace("[ssh]\n", "[ssh]\nsudo_password_file = \"sudo\"\n"));
-    fs::write(lab.inside("sudo"), "wrong\n").unwrap();
-    lab.kwscale(&["check", "scale-out", "n5"]).exit(3).says(&["n5", "sudo did not accept the password"]);
-    fs::write(lab.inside("sudo"), format!("{password}\n")).unwrap();
-    lab.kwscale(&["check", "scale-out", "n5"]).exit(0);
-
-    // If the host's sshd is down, the plan is refused.
-    lab.lab("stop-sshd", &["n5"]);
-    lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "refused", "cure"]);
-    lab.lab("start-sshd", &["n5"]);
-
+    only_the_right_password_is_accepted(&lab, &password);
+    host_without_sshd_is_refused(&lab);
     changed_host_key_is_refused(&lab);
 
     lab.change(&["scale-out", "n5"]).says(&["joined as node 5"]);
-    only_sshd_and(case, &lab, "n5", true);
+    await_processes(case, &lab, "n5", Node::Running);
     assert_eq!(lab.status().node(5).unwrap()["locality"], locality.as_str());
 
     // Stop the node with a signal this time.
     lab.rewrite(|text| text.replace("name = \"n5\"\n", "name = \"n5\"\nowner = \"pid\"\n"));
     lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
-    only_sshd_and(case, &lab, "n5", false);
+    await_processes(case, &lab, "n5", Node::Stopped);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
 
     assert_eq!(times_password_shown(), shown_by_the_test, "the password is printed");
-    assert!(!Path::new(CANARY).exists(), "something was run here");
-    for number in 1..=5 {
-        let seen = on(&lab, &format!("n{number}"), &["find", "/var/tmp", "-path", CANARY]);
-        assert_eq!(seen, Vec::<String>::new(), "something was run on n{number}");
-    }
-    for entry in fs::read_dir(lab.inside("kwscale-journal")).unwrap() {
-        let path = entry.unwrap().path();
-        assert!(
-            !fs::read_to_string(&path).unwrap().contains("cn4ry-5"),
-            "{} holds the password",
-            path.display()
-        );
-    }
+    assert_no_injected_command_ran(&lab);
+    assert_no_journal_has_the_password(&lab);
 
     // `lab down` removes the directory only if it has no foreign files.
     fs::remove_file(lab.inside("sudo")).unwrap();
     down(lab);
+}
+
+/// As after a real installation, only the first host has the CA key, and each host has its own node key.
+fn assert_keys_are_placed_as_installed(lab: &TestLab<'_>) {
+    for host in ["n1", "n2", "n5"] {
+        let certs = lab.inside(&format!("hosts/{host}/root/etc/kaiwudb/certs"));
+        assert_eq!(certs.join("ca.key").exists(), host == "n1", "{host}");
+        assert!(certs.join("node.key").exists(), "{host}");
+    }
+    assert!(!lab.inside("certs/ca.key").exists());
+}
+
+fn make_sudo_ask_for(lab: &TestLab<'_>, password: &str) {
+    for host in HOSTS {
+        let rule = "printf 'kaiwudb:%s\n' \"$1\" | chpasswd; echo 'kaiwudb ALL=(ALL:ALL) ALL' > /etc/sudoers.d/kwdb-lab";
+        on(lab, host, &["sh", "-ec", rule, "sh", password]);
+    }
+}
+
+fn only_the_right_password_is_accepted(lab: &TestLab<'_>, password: &str) {
+    lab.kwscale(&["check", "scale-out", "n5"]).exit(3).says(&["n5", "a password is required"]);
+
+    lab.rewrite(|text| text.replace("[ssh]\n", "[ssh]\nsudo_password_file = \"sudo\"\n"));
+    fs::write(lab.inside("sudo"), "wrong\n").unwrap();
+    lab.kwscale(&["check", "scale-out", "n5"]).exit(3).says(&["n5", "sudo did not accept the password"]);
+
+    fs::write(lab.inside("sudo"), format!("{password}\n")).unwrap();
+    lab.kwscale(&["check", "scale-out", "n5"]).exit(0);
+}
+
+fn host_without_sshd_is_refused(lab: &TestLab<'_>) {
+    lab.lab("stop-sshd", &["n5"]);
+    lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "refused", "cure"]);
+    lab.lab("start-sshd", &["n5"]);
+}
+
+fn assert_no_injected_command_ran(lab: &TestLab<'_>) {
+    assert!(!Path::new(CANARY).exists(), "something was run here");
+    for host in HOSTS {
+        let seen = on(lab, host, &["find", "/var/tmp", "-path", CANARY]);
+        assert_eq!(seen, Vec::<String>::new(), "something was run on {host}");
+    }
+}
+
+fn assert_no_journal_has_the_password(lab: &TestLab<'_>) {
+    for entry in fs::read_dir(lab.inside("kwscale-journal")).unwrap() {
+        let path = entry.unwrap().path();
+        let text = fs::read_to_string(&path).unwrap();
+        assert!(!text.contains(PASSWORD_MARKER), "{} holds the password", path.display());
+    }
 }
 
 /// Gives n5 a new host key, and trusts it after the refusal.
@@ -376,24 +423,19 @@ pub(crate) fn lab_down_cleans_up_after_a_killed_lab_up(case: &Case) {
     }
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
-    let at = dir.display().to_string();
-    let mut running = case.start(&["lab", "up", "--dir", &at, "--nodes", "4", "--hosts", "netns"], &[]);
-    let id = || {
-        let text = fs::read_to_string(dir.join("lab.json")).ok()?;
-        let info: serde_json::Value = serde_json::from_str(&text).ok()?;
-        info["net"]["id"].as_str().map(str::to_owned)
-    };
+    let dir_arg = dir.display().to_string();
+    let mut running = case.start(&["lab", "up", "--dir", &dir_arg, "--nodes", "4", "--hosts", "netns"], &[]);
 
     case.until("the second host is there", 60, || {
         running.assert_running();
-        id().is_some_and(|id| Path::new("/run/netns").join(format!("{id}-n2")).exists())
+        network_id(&dir).is_some_and(|id| Path::new("/run/netns").join(format!("{id}-n2")).exists())
     });
     running.signal(Signal::KILL);
-    let id = id().unwrap();
+    let id = network_id(&dir).unwrap();
     running.end(case);
     assert!(!traces(&id, &dir).is_empty());
 
-    case.kwscale(&["lab", "down", "--dir", &at]).exit(0);
+    case.kwscale(&["lab", "down", "--dir", &dir_arg]).exit(0);
     assert_eq!(traces(&id, &dir), Vec::<String>::new());
     assert!(!dir.exists());
 }

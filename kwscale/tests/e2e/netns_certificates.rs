@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 
-use crate::netns::{PLACES, down, files, on, only_sshd_and, possible};
+use crate::netns::{HOSTS, Node, PLACES, START_LOG, await_processes, changed_files, down, on, possible};
 use crate::support::{Case, Out, Running, TestLab};
 
 const SPEED: u32 = 40;
 const CERTS: &str = "/etc/kaiwudb/certs";
-const MADE: [&str; 5] = ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"];
+const ISSUED_FILES: [&str; 5] = ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"];
 /// A kwbase wrapper that delays the last certificate while the file `be-slow` exists, and for two seconds
 /// more.
 const SLOW: &str = r#"#!/bin/sh
@@ -49,15 +49,15 @@ impl<'a> Scene<'a> {
     }
 
     fn record_paths(&mut self, host: &str) {
-        let now = self.all(host);
+        let now = self.paths(host);
         self.before.push((host.to_owned(), now));
     }
 
     /// Returns a host's new files, and all its directories.
-    fn all(&self, host: &str) -> BTreeSet<String> {
+    fn paths(&self, host: &str) -> BTreeSet<String> {
         let wanted = ["-path", "/var/lib/kaiwudb/*", "-prune", "-o", "-type", "d", "-print"];
         let directories = on(&self.lab, host, &[&["find"], PLACES, &wanted].concat());
-        let all = files(&self.lab, host).into_iter().chain(directories);
+        let all = changed_files(&self.lab, host).into_iter().chain(directories);
         // These belong to the lab itself.
         all.filter(|path| !path.starts_with("/run/kwdb-lab/")).collect()
     }
@@ -65,18 +65,22 @@ impl<'a> Scene<'a> {
     /// Returns the paths that were added to a host since `record_paths` recorded it.
     fn added_paths(&self, host: &str) -> Vec<String> {
         let (_, before) = self.before.iter().find(|(name, _)| name == host).unwrap();
-        self.all(host).difference(before).cloned().collect()
+        self.paths(host).difference(before).cloned().collect()
     }
 
     /// Asserts that the hosts have no new paths but `expected`, run only sshd and their nodes, and that only
     /// n1 has the CA key.
     #[track_caller]
-    fn assert_leftovers(&self, expected: &[(&str, &[String])], without_node: &[&str]) {
+    fn assert_leftovers(&self, expected: &[(&str, &[String])], node_of_n5: Node) {
         assert_eq!(fs::read_dir(&self.temp).unwrap().count(), 0, "in kwscale's temporary directory");
+
         for (host, _) in &self.before {
-            only_sshd_and(self.case, &self.lab, host, !without_node.contains(&host.as_str()));
+            let node = if host == "n5" { node_of_n5 } else { Node::Running };
+            await_processes(self.case, &self.lab, host, node);
+
             let named = expected.iter().find(|(name, _)| name == host).map_or(&[][..], |(_, files)| files);
             assert_eq!(self.added_paths(host), named, "left on {host}");
+
             let wanted = ["-name", "ca.key*", "-o", "-name", "*kaiwudb_certs*"];
             let keys = on(&self.lab, host, &[&["find"], PLACES, &wanted].concat());
             let own = format!("{CERTS}/ca.key");
@@ -92,6 +96,11 @@ impl<'a> Scene<'a> {
 
     fn kwscale(&self, args: &[&str]) -> Out {
         self.start(args).end(self.case)
+    }
+
+    #[track_caller]
+    fn plan_to_add_n5(&self, certificates: &str) -> String {
+        self.lab.plan(&["scale-out", "n5", "--certificates", certificates, "--no-await-balance"])
     }
 
     /// Makes a plan and carries it out.
@@ -126,6 +135,22 @@ impl<'a> Scene<'a> {
             let lines = self.journal();
             lines.len() > known.len() && lines[began..].iter().any(|line| line.contains(moment))
         });
+    }
+
+    /// Kills `kwscale` while `issuer` issues certificates and has temporary files. Returns the CA keys found
+    /// on n5.
+    fn kill_while_issuing(&self, args: &[&str], issuer: &str) -> Vec<String> {
+        let be_slow = self.bin(issuer).join("be-slow");
+        let seen = self.bin(issuer).join("seen");
+        fs::write(&be_slow, "").unwrap();
+
+        self.kill_when(args, "certificates are made", |_| seen.exists());
+        assert!(!self.added_paths(issuer).is_empty(), "the test looks where something is");
+        let keys = on(&self.lab, "n5", &["find", "/etc/kaiwudb", "-name", "ca.key"]);
+
+        fs::remove_file(&be_slow).unwrap();
+        fs::remove_file(&seen).unwrap();
+        keys
     }
 
     /// Returns the directory of a host's kwbase.
@@ -163,14 +188,11 @@ impl<'a> Scene<'a> {
 
 /// Returns the paths of the installed certificates together with `more`, sorted.
 fn installed(more: &[&str]) -> Vec<String> {
-    let made = MADE.iter().map(|name| format!("{CERTS}/{name}"));
+    let made = ISSUED_FILES.iter().map(|name| format!("{CERTS}/{name}"));
     let more = more.iter().map(|&path| path.to_owned());
     let all: BTreeSet<String> = made.chain(more).chain([CERTS.to_owned()]).collect();
     all.into_iter().collect()
 }
-
-/// The start command's log. It is kept on purpose, because it explains why a node failed to start.
-const START_LOG: &str = "/var/lib/kaiwudb.start.log";
 
 pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     if !possible("netns_certificates_issue_and_archive_keep_the_ca_key_on_its_host") {
@@ -182,18 +204,22 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     // A host without certificates is refused with a remedy, and nothing is issued unasked.
     let cure = ["host-certificates", "n5", "cure", "--certificates issue"];
     scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&cure);
-    scene.assert_leftovers(&[], &["n5"]);
+    scene.assert_leftovers(&[], Node::Stopped);
 
     issue_certificates_for_n5(&scene);
 
     scene.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     assert_eq!((scene.lab.status().members(), scene.lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
+
+    // The host cannot rejoin with its old data.
+    scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["host-store-empty", "--wipe-old-data"]);
+    store_with_a_mount_below_it_is_never_cleared(&scene);
     rejoin_n5_after_moving_its_data(&scene);
 
     scene.add("n6");
     archive_certificates_for_n6(&scene);
 
-    last_holder_of_the_ca_key_cannot_leave(case, &scene);
+    last_holder_of_the_ca_key_cannot_leave(&scene);
     down(scene.lab);
 }
 
@@ -217,7 +243,7 @@ fn issue_certificates_for_n5(scene: &Scene<'_>) {
 
     let stats =
         on(&scene.lab, "n5", &["sh", "-c", "stat -c '%a %U %n' /etc/kaiwudb/certs /etc/kaiwudb/certs/*"]);
-    assert_eq!(stats.len(), 1 + MADE.len());
+    assert_eq!(stats.len(), 1 + ISSUED_FILES.len());
     for line in stats {
         let mode = if line.ends_with(".crt") {
             "644"
@@ -228,26 +254,25 @@ fn issue_certificates_for_n5(scene: &Scene<'_>) {
         };
         assert!(line.starts_with(&format!("{mode} root ")), "{line}");
     }
-    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], &[]);
+    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], Node::Running);
 }
 
-fn rejoin_n5_after_moving_its_data(scene: &Scene<'_>) {
-    // The host cannot rejoin with its old data. Moving that needs `--wipe-old-data` and the plan's consent
-    // token.
-    scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["host-store-empty", "--wipe-old-data"]);
-
-    // A store with a mount below it is never cleared. The refusal names the mount.
+fn store_with_a_mount_below_it_is_never_cleared(scene: &Scene<'_>) {
     let series = "/var/lib/kaiwudb/tsdb";
     let mount = format!("mkdir -p {series} && mount -t tmpfs none {series} && echo done");
     assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &mount]), ["done"]);
+
     for wipe in ["--wipe-old-data", "--wipe-old-data=delete"] {
         let refused =
             scene.kwscale(&["plan", "scale-out", "n5", wipe]).exit(3).says(&["below it", series, "unmount"]);
         assert!(!refused.stdout.contains("old-data "), "{}", refused.stdout);
     }
     scene.kwscale(&["hosts", "n5"]).exit(0).says(&["mounted there: /var/lib/kaiwudb/tsdb"]);
-    assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &format!("umount {series} && echo done")]), ["done"]);
 
+    assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &format!("umount {series} && echo done")]), ["done"]);
+}
+
+fn rejoin_n5_after_moving_its_data(scene: &Scene<'_>) {
     let plan = scene.lab.plan(&["scale-out", "n5", "--wipe-old-data", "--no-await-balance"]);
     let shown =
         scene.kwscale(&["show", &plan]).exit(0).says(&["move /var/lib/kaiwudb to /var/lib/kaiwudb.node-5"]);
@@ -284,22 +309,30 @@ fn archive_certificates_for_n6(scene: &Scene<'_>) {
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["joined as node 7"]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 6, 7]);
 
-    let early = ["find", CERTS, "-not", "-newer", "/etc/ssh/sshd_config"];
-    assert_eq!(on(&scene.lab, "n6", &early), Vec::<String>::new(), "older than the host itself");
+    let find_older = ["find", CERTS, "-not", "-newer", "/etc/ssh/sshd_config"];
+    assert_eq!(on(&scene.lab, "n6", &find_older), Vec::<String>::new(), "older than the host itself");
+
     // The old store was moved aside on request, so its files are not leftovers.
     let kept: Vec<String> =
         scene.added_paths("n5").into_iter().filter(|path| path.starts_with(MOVED_STORE)).collect();
     let kept: Vec<&str> = kept.iter().map(String::as_str).chain([START_LOG]).collect();
-    scene.assert_leftovers(&[("n5", &installed(&kept)), ("n6", &installed(&[START_LOG]))], &[]);
+    scene.assert_leftovers(&[("n5", &installed(&kept)), ("n6", &installed(&[START_LOG]))], Node::Running);
 }
 
-fn last_holder_of_the_ca_key_cannot_leave(case: &Case, scene: &Scene<'_>) {
+const REMOVE_N1: &[&str] = &["plan", "scale-in", "n1"];
+const LEAVE_N1_DRAINED: &[&str] = &["plan", "scale-in", "n1", "--finish", "leave-drained"];
+
+#[track_caller]
+fn assert_ca_key_is_no_concern(plan: &Out) {
+    assert!(!format!("{}{}", plan.stdout, plan.stderr).contains("ca-key-last"));
+}
+
+fn last_holder_of_the_ca_key_cannot_leave(scene: &Scene<'_>) {
     // The only host with the CA key cannot leave. It can once another host has a copy.
-    scene.kwscale(&["plan", "scale-in", "n1"]).exit(3).says(&["ca-key-last", "n1", "ca.key", "cure"]);
+    scene.kwscale(REMOVE_N1).exit(3).says(&["ca-key-last", "n1", "ca.key", "cure"]);
     let key = |host: &str| scene.lab.inside(&format!("hosts/{host}/root{CERTS}/ca.key"));
     fs::copy(key("n1"), key("n2")).unwrap();
-    let said = scene.kwscale(&["plan", "scale-in", "n1"]).exit(0);
-    assert!(!format!("{}{}", said.stdout, said.stderr).contains("ca-key-last"));
+    assert_ca_key_is_no_concern(&scene.kwscale(REMOVE_N1).exit(0));
 
     // A host that cannot be inspected may have the only key, unless the key's location is configured or a
     // remaining host has it.
@@ -314,47 +347,43 @@ fn last_holder_of_the_ca_key_cannot_leave(case: &Case, scene: &Scene<'_>) {
 
     scene.lab.lab("stop-sshd", &["n1"]);
     // Without SSH it is also unknown whether something would restart the node after its stop.
-    scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&[
-        "process-owner",
-        "n1",
-        "unknown",
-        "leave-drained",
-    ]);
-    let leave = ["plan", "scale-in", "n1", "--finish", "leave-drained"];
-    let said = scene.lab.with(&file, &leave).exit(0);
-    assert!(!format!("{}{}", said.stdout, said.stderr).contains("ca-key-last"));
+    scene.lab.with(&file, REMOVE_N1).exit(3).says(&["process-owner", "n1", "unknown", "leave-drained"]);
+    assert_ca_key_is_no_concern(&scene.lab.with(&file, LEAVE_N1_DRAINED).exit(0));
 
     fs::remove_file(key("n2")).unwrap();
     let words = ["ca-key-last", "whether it has the only private key", "[certificates]"];
-    scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&words);
+    scene.lab.with(&file, REMOVE_N1).exit(3).says(&words);
 
-    // A key that is configured to be on the operator's machine is verified: it must exist and be the
-    // cluster's.
+    key_with_the_operator_is_verified(scene, &file, &without_ca_settings, &ca_key);
+    fs::remove_file(&file).unwrap();
+}
+
+/// A key that is configured to be on the operator's machine is verified: it must exist and be the cluster's.
+fn key_with_the_operator_is_verified(
+    scene: &Scene<'_>,
+    file: &str,
+    without_ca_settings: &str,
+    ca_key: &[u8],
+) {
     let safe = scene.lab.inside("safe");
     let named = format!("{without_ca_settings}\n[certificates]\nca_key = \"{}/ca.key\"\n", safe.display());
-    fs::write(&file, named).unwrap();
-    scene
-        .lab
-        .with(&file, &["plan", "scale-in", "n1"])
-        .exit(3)
-        .says(&["ca-key-last", "the file does not exist"]);
+    fs::write(file, named).unwrap();
+    scene.lab.with(file, REMOVE_N1).exit(3).says(&["ca-key-last", "the file does not exist"]);
 
     fs::create_dir(&safe).unwrap();
-    let dir = format!("--certs-dir={}", safe.display());
-    let other = format!("--ca-key={}/ca.key", safe.display());
-    case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir, &other]).exit(0);
-    scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&["ca-key-last", "trusts"]);
+    let dir_flag = format!("--certs-dir={}", safe.display());
+    let key_flag = format!("--ca-key={}/ca.key", safe.display());
+    scene.case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir_flag, &key_flag]).exit(0);
+    scene.lab.with(file, REMOVE_N1).exit(3).says(&["ca-key-last", "trusts"]);
 
     fs::copy(scene.lab.inside(&format!("hosts/n2/root{CERTS}/ca.crt")), safe.join("ca.crt")).unwrap();
     let words = ["ca-key-last", "its key does not match its certificate"];
-    scene.lab.with(&file, &["plan", "scale-in", "n1"]).exit(3).says(&words);
+    scene.lab.with(file, REMOVE_N1).exit(3).says(&words);
 
     fs::write(safe.join("ca.key"), ca_key).unwrap();
-    let said = scene.lab.with(&file, &leave).exit(0);
-    assert!(!format!("{}{}", said.stdout, said.stderr).contains("ca-key-last"));
+    assert_ca_key_is_no_concern(&scene.lab.with(file, LEAVE_N1_DRAINED).exit(0));
 
     fs::remove_dir_all(&safe).unwrap();
-    fs::remove_file(&file).unwrap();
 }
 
 pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case) {
@@ -374,45 +403,42 @@ pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case
     assert_eq!(scene.lab.lab("add", &["--without-certs"]).stdout.trim(), "n5");
     scene.slow_down_kwbase("n5");
     scene.before.clear();
-    for number in 1..=5 {
-        scene.record_paths(&format!("n{number}"));
+    for host in HOSTS {
+        scene.record_paths(host);
     }
 
-    let plan =
-        |method: &str| scene.lab.plan(&["scale-out", "n5", "--certificates", method, "--no-await-balance"]);
-    // Kills `kwscale` while host `at` issues certificates and has temporary files. Returns the CA keys found
-    // on n5.
-    let kill_while_issuing = |args: &[&str], at: &str| {
-        let be_slow = scene.bin(at).join("be-slow");
-        let seen = scene.bin(at).join("seen");
-        fs::write(&be_slow, "").unwrap();
-        scene.kill_when(args, "certificates are made", |_| seen.exists());
-        assert!(!scene.added_paths(at).is_empty(), "the test looks where something is");
-        let keys = on(&scene.lab, "n5", &["find", "/etc/kaiwudb", "-name", "ca.key"]);
-        fs::remove_file(&be_slow).unwrap();
-        fs::remove_file(&seen).unwrap();
-        keys
-    };
+    killed_scale_out_is_undone(&scene);
+    scale_out_resumes_after_a_kill_in_each_phase(&scene);
+    scale_in_resumes_after_a_kill_in_each_phase(&scene);
+    down(scene.lab);
+}
 
+fn killed_scale_out_is_undone(scene: &Scene<'_>) {
     // Undo after a kill before the first action, and after a kill while n1 or n5 issues certificates.
-    scene.kill_at_record(&["apply", &plan("issue"), "--yes"], "\"admitted\"");
+    scene.kill_at_record(&["apply", &scene.plan_to_add_n5("issue"), "--yes"], "\"admitted\"");
     scene.resume_to_the_end(&["--undo"]);
-    scene.assert_leftovers(&[], &["n5"]);
-    for (method, at) in [("issue", "n1"), ("archive", "n5")] {
-        let key = kill_while_issuing(&["apply", &plan(method), "--yes"], at);
-        assert_eq!(key.is_empty(), method == "issue", "{key:?}");
-        scene.resume_to_the_end(&["--undo"]);
-        scene.assert_leftovers(&[], &["n5"]);
-    }
+    scene.assert_leftovers(&[], Node::Stopped);
 
-    // Resume after a kill in each phase.
-    kill_while_issuing(&["apply", &plan("archive"), "--yes"], "n5");
+    for (method, issuer) in [("issue", "n1"), ("archive", "n5")] {
+        let keys_on_n5 = scene.kill_while_issuing(&["apply", &scene.plan_to_add_n5(method), "--yes"], issuer);
+        assert_eq!(keys_on_n5.is_empty(), method == "issue", "{keys_on_n5:?}");
+
+        scene.resume_to_the_end(&["--undo"]);
+        scene.assert_leftovers(&[], Node::Stopped);
+    }
+}
+
+fn scale_out_resumes_after_a_kill_in_each_phase(scene: &Scene<'_>) {
+    scene.kill_while_issuing(&["apply", &scene.plan_to_add_n5("archive"), "--yes"], "n5");
     scene.kill_at_record(&["resume", "--yes"], "{\"act\":{\"start\"");
     scene.kill_at_record(&["resume", "--yes"], "{\"joined\"");
+
     scene.resume_to_the_end(&[]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
-    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], &[]);
+    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], Node::Running);
+}
 
+fn scale_in_resumes_after_a_kill_in_each_phase(scene: &Scene<'_>) {
     let plan = scene.lab.plan(&["scale-in", "n5"]);
     scene.kill_at_record(&["apply", &plan, "--yes"], "{\"act\":{\"mark\"");
 
@@ -421,25 +447,25 @@ pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case
     scene.kill_at_record(&["resume", "--yes"], "{\"act\":{\"stop\"");
 
     // Kill it during the final verification, which is kept waiting by a disconnected member.
-    let mut cut = false;
+    let mut n4_is_cut = false;
     scene.kill_when(&["resume", "--yes"], "verify waits", |running| {
-        let said = running.stderr();
+        let stderr = running.stderr();
         // The first of these waits is skipped if the node's liveness has expired before the resume.
         let waits = ["to see that n5 (node 5) is gone", "n5 (node 5) to stay down"];
-        if !cut && waits.iter().any(|wait| said.contains(wait)) {
+        if !n4_is_cut && waits.iter().any(|wait| stderr.contains(wait)) {
             scene.lab.lab("cut", &["n4"]);
-            cut = true;
+            n4_is_cut = true;
         }
-        said.split_once("] verify from the remaining nodes")
+        stderr
+            .split_once("] verify from the remaining nodes")
             .is_some_and(|(_, after)| after.contains("waiting: "))
     });
-    assert!(cut);
+    assert!(n4_is_cut);
 
     scene.lab.lab("heal", &["n4"]);
     scene.resume_to_the_end(&[]);
     let status = scene.lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good());
-    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], &["n5"]);
-    down(scene.lab);
+    scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], Node::Stopped);
 }

@@ -1,17 +1,17 @@
 //! The deploy.sh method over SSH, on hosts in namespaces that are set up as `deploy.sh` installs them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::netns::{PLACES, down, files, on, only_sshd_and, possible, up};
+use crate::netns::{HOSTS, Node, PLACES, await_processes, changed_files, down, on, possible, up};
 use crate::support::{Case, TestLab};
 
 /// Files that the fake systemd and `deploy.sh` itself write or leave, so they are not leftovers of `kwscale`.
 /// Every run of the script, even for the status, also writes a daily log in [`LOG`].
-const OF_OTHERS: &[&str] = &[
+const NOT_LEFTOVERS: &[&str] = &[
     "/etc/kaiwudb/info/MODE",
     "/etc/systemd/system/kaiwudb.service",
     "/opt/kwdb_install/decommission_progress",
@@ -21,39 +21,47 @@ const OF_OTHERS: &[&str] = &[
 ];
 
 const LOG: &str = "/opt/kwdb_install/log/";
+const ARCHIVE: &str = "/opt/kwdb_install/kaiwudb_certs.tar.gz";
 
 /// Replaces the fake `deploy.sh` on every host with the real one, if `KWDB_SCALE_DEPLOY_SH` names its
 /// directory (`kaiwudb_install` in KWDB's source).
-fn real_script(lab: &TestLab<'_>) {
+fn use_real_script_if_given(lab: &TestLab<'_>) {
     let Some(source) = std::env::var_os("KWDB_SCALE_DEPLOY_SH").filter(|path| !path.is_empty()) else {
         return;
     };
     let source = std::path::PathBuf::from(source);
-    for n in 1..=5 {
-        let install_dir = lab.inside(&format!("hosts/n{n}/root/opt/kwdb_install"));
+
+    for host in HOSTS {
+        let install_dir = lab.inside(&format!("hosts/{host}/root/opt/kwdb_install"));
         let mut copy = Command::new("cp");
         copy.args(["-R", "--"]).args(["deploy.sh", "utils"].map(|name| source.join(name))).arg(install_dir);
         assert!(copy.status().unwrap().success(), "{} holds no deploy.sh with its utils", source.display());
     }
 }
 
-fn all_files(lab: &TestLab<'_>) -> Vec<BTreeSet<String>> {
-    (1..=5).map(|n| files(lab, &format!("n{n}"))).collect()
+type FilesByHost = BTreeMap<&'static str, BTreeSet<String>>;
+
+fn all_files(lab: &TestLab<'_>) -> FilesByHost {
+    HOSTS.into_iter().map(|host| (host, changed_files(lab, host))).collect()
 }
 
 /// Asserts that node 5 is removed, that its unit is stopped and disabled, and that no host has leftovers.
 #[track_caller]
-fn assert_n5_is_gone(case: &Case, lab: &TestLab<'_>, before: &[BTreeSet<String>]) {
+fn assert_n5_is_gone(case: &Case, lab: &TestLab<'_>, expected: &FilesByHost) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
     assert!(status.good());
+
     let unit = on(lab, "n5", &["systemctl", "show", "-p", "ActiveState", "-p", "UnitFileState", "kaiwudb"]);
     assert_eq!(unit, ["ActiveState=inactive", "UnitFileState=disabled"]);
-    for (index, had) in before.iter().enumerate() {
-        let host = format!("n{}", index + 1);
-        only_sshd_and(case, lab, &host, host != "n5");
-        let mut left: Vec<String> = files(lab, &host).difference(had).cloned().collect();
-        left.retain(|path| !path.starts_with(LOG) && (host != "n5" || !OF_OTHERS.contains(&path.as_str())));
+
+    for (&host, expected_files) in expected {
+        await_processes(case, lab, host, if host == "n5" { Node::Stopped } else { Node::Running });
+
+        let mut left: Vec<String> = changed_files(lab, host).difference(expected_files).cloned().collect();
+        left.retain(|path| {
+            !path.starts_with(LOG) && (host != "n5" || !NOT_LEFTOVERS.contains(&path.as_str()))
+        });
         assert_eq!(left, Vec::<String>::new(), "left on {host}");
     }
 }
@@ -75,41 +83,54 @@ pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
     }
     let lab = up(case, &["--method", "deploy.sh"]);
     lab.lab("add", &[]);
-    real_script(&lab);
+    use_real_script_if_given(&lab);
     let before = all_files(&lab);
 
+    killed_join_is_resumed(case, &lab);
+    configuration_without_the_unit_is_refused(&lab);
+    killed_decommission_is_undone(case, &lab);
+    killed_decommission_is_resumed(case, &lab);
+
+    assert_n5_is_gone(case, &lab, &before);
+    down(lab);
+}
+
+fn killed_join_is_resumed(case: &Case, lab: &TestLab<'_>) {
     // KWDB is installed on n5, but not started.
     let installed = |path: &str| fs::read_to_string(lab.inside(&format!("hosts/n5/root{path}"))).unwrap();
     let unit = || installed("/etc/systemd/system/kaiwudb.service");
-    let own = installed("/etc/kaiwudb/info/MODE").lines().last().unwrap().to_owned();
-    assert!(unit().contains(&format!("--join {own}:26257")), "{}", unit());
-    only_sshd_and(case, &lab, "n5", false);
-    on(&lab, "n5", &["systemctl", "enable", "kaiwudb"]);
+    let own_address = installed("/etc/kaiwudb/info/MODE").lines().last().unwrap().to_owned();
+    assert!(unit().contains(&format!("--join {own_address}:26257")), "{}", unit());
+    await_processes(case, lab, "n5", Node::Stopped);
+    on(lab, "n5", &["systemctl", "enable", "kaiwudb"]);
 
     let plan = lab.plan(&["scale-out", "n5"]);
-    kill_during(case, &lab, &["apply", &plan, "--yes"], "deploy.sh join");
+    kill_during(case, lab, &["apply", &plan, "--yes"], "deploy.sh join");
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["joined as node 5"]);
     let status = lab.status();
-    assert_eq!((status.members(), status.good()), (vec![1, 2, 3, 4, 5], true));
+    assert_eq!(status.members(), [1, 2, 3, 4, 5]);
+    assert!(status.good());
 
     // `deploy.sh` started the node: it runs in the unit, as the unit's user, with one member in `--join`.
-    only_sshd_and(case, &lab, "n5", true);
+    await_processes(case, lab, "n5", Node::Running);
     assert_eq!(unit().matches("--join").count(), 1, "{}", unit());
-    assert!(!unit().contains(&format!("--join {own}:26257")), "{}", unit());
-    let user = on(&lab, "n5", &["ps", "-C", "kwbase", "-o", "user="]);
+    assert!(!unit().contains(&format!("--join {own_address}:26257")), "{}", unit());
+    let user = on(lab, "n5", &["ps", "-C", "kwbase", "-o", "user="]);
     assert_eq!(user, ["kaiwudb"]);
+
     lab.kwscale(&["status", "--deploy"]).exit(0).says(&[
         "n5 according to its deploy.sh",
         "KWDB runs",
         "lists nodes 1, 2, 3, 4, 5",
         "decommission_progress",
     ]);
+}
 
-    // A configuration that omits the node's unit is refused, because the unit would start the node at the
-    // next boot.
+/// The unit would start the node at the next boot.
+fn configuration_without_the_unit_is_refused(lab: &TestLab<'_>) {
     let file = lab.edited("unowned.toml", |text| {
-        let of_script = |line: &&str| !line.starts_with("install_dir") && !line.starts_with("ca_dir");
-        text.replace("method = \"deploy.sh\"", "").lines().filter(of_script).collect::<Vec<_>>().join("\n")
+        let is_kept = |line: &&str| !line.starts_with("install_dir") && !line.starts_with("ca_dir");
+        text.replace("method = \"deploy.sh\"", "").lines().filter(is_kept).collect::<Vec<_>>().join("\n")
     });
     lab.with(&file, &["plan", "scale-in", "n5"]).exit(3).says(&[
         "process-owner",
@@ -117,46 +138,52 @@ pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
         "owner = \"systemd\"",
     ]);
     fs::remove_file(file).unwrap();
+}
 
+fn killed_decommission_is_undone(case: &Case, lab: &TestLab<'_>) {
     // Undo while `deploy.sh decommission` may still be running. The undo waits for it, and leaves no files.
     let plan = lab.plan(&["scale-in", "n5"]);
-    kill_during(case, &lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
+    kill_during(case, lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
+
     let status = lab.status();
     assert_eq!((status.class(5), status.marked(5)), ("member", false));
-    only_sshd_and(case, &lab, "n5", true);
-    let outputs = on(&lab, "n5", &["find", "/opt/kwdb_install", "-name", "kwdb-scale*"]);
+    await_processes(case, lab, "n5", Node::Running);
+    let outputs = on(lab, "n5", &["find", "/opt/kwdb_install", "-name", "kwdb-scale*"]);
     assert_eq!(outputs, [""; 0]);
+}
 
+fn killed_decommission_is_resumed(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "n5"]);
-    kill_during(case, &lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
+    kill_during(case, lab, &["apply", &plan, "--yes"], "deploy.sh decommission");
 
     // Kill `kwscale` just after the unit has stopped. The resume must still disable the unit.
     let mut running = lab.start(&["resume", "--yes"]);
     case.until("the unit is stopped", 90, || {
         running.assert_running();
         running.stderr().contains("stop node 5")
-            && !on(&lab, "n5", &["ps", "-eo", "comm="]).contains(&"kwbase".into())
+            && !on(lab, "n5", &["ps", "-eo", "comm="]).contains(&"kwbase".into())
     });
     running.signal(Signal::KILL);
     running.end(case);
 
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["(node 5) is removed"]);
-    assert_n5_is_gone(case, &lab, &before);
-    down(lab);
 }
 
 /// Returns the files on a host that contain the CA key, or whose names suggest that they may.
 fn files_with_ca_key(lab: &TestLab<'_>, host: &str) -> Vec<String> {
     let key = fs::read_to_string(lab.inside("hosts/n1/root/etc/kaiwudb/certs/ca.key")).unwrap();
     let line = key.lines().nth(1).unwrap();
+
     let named = ["-name", "ca.key", "-o", "-name", "*.tar.gz", "-o", "-name", "*kwdb-scale*"];
     let mut found = on(lab, host, &[&["find"], PLACES, &named].concat());
+
     let search = format!(
         "grep -rlF --exclude-dir=dpkg --exclude-dir=apt -e '{line}' {} || [ $? = 1 ]",
         PLACES.join(" ")
     );
     found.extend(on(lab, host, &["sh", "-c", &search]));
+
     found.retain(|path| !path.starts_with("/run/kwdb-scale-standin"));
     found.sort();
     found.dedup();
@@ -165,12 +192,13 @@ fn files_with_ca_key(lab: &TestLab<'_>, host: &str) -> Vec<String> {
 
 /// Asserts that only n1 has the CA key: no other host, and not the operator's machine.
 #[track_caller]
-fn only_its_holder_has_the_key(lab: &TestLab<'_>) {
+fn assert_only_n1_has_the_ca_key(lab: &TestLab<'_>) {
     const KEY: &str = "/etc/kaiwudb/certs/ca.key";
     assert_eq!(files_with_ca_key(lab, "n1"), [KEY]);
     for host in ["n2", "n3", "n4", "n5"] {
         assert_eq!(files_with_ca_key(lab, host), Vec::<String>::new(), "on {host}");
     }
+
     let line = format!("sed -n 2p '{}'", lab.inside(&format!("hosts/n1/root{KEY}")).display());
     let command = format!("grep -rlF --exclude-dir=hosts -e \"$({line})\" '{}'", lab.path(""));
     let found = Command::new("sh").args(["-c", &command]).output().unwrap();
@@ -188,7 +216,7 @@ chmod 755 /run/holds
 mount --bind /run/holds $program"#;
 
 /// Sends a signal to the processes on n5 whose command lines contain one of `words`.
-fn signal(lab: &TestLab<'_>, signal: &str, words: &[&str]) {
+fn signal_on_n5(lab: &TestLab<'_>, signal: &str, words: &[&str]) {
     let all = on(lab, "n5", &["ps", "-wweo", "pid=,args="]);
     let named = all.iter().filter(|line| words.iter().any(|word| line.contains(word)));
     let pids: Vec<&str> = named.filter_map(|line| line.split(' ').next()).collect();
@@ -209,62 +237,102 @@ fn crash_host_during_join(case: &Case, lab: &TestLab<'_>, plan: &str) {
     });
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None);
+
     // Stop all processes before killing them, so that none can clean up after another.
     for name in ["STOP", "KILL"] {
-        signal(lab, name, &["deploy.sh", "kwbase cert"]);
+        signal_on_n5(lab, name, &["deploy.sh", "kwbase cert"]);
     }
+
     // A killed process keeps its files open for a moment.
-    only_sshd_and(case, lab, "n5", false);
+    await_processes(case, lab, "n5", Node::Stopped);
     on(lab, "n5", &["sh", "-c", "umount /usr/local/kaiwudb/bin/kwbase /run/own && rm /run/own /run/holds"]);
 }
 
 pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case) {
-    const ARCHIVE: &str = "/opt/kwdb_install/kaiwudb_certs.tar.gz";
     if !possible("netns_deploy_secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key") {
         return;
     }
     let lab = up(case, &["--method", "deploy.sh", "--secure", "--login", "kaiwudb"]);
     lab.lab("add", &["--without-certs"]);
-    real_script(&lab);
+    use_real_script_if_given(&lab);
     let before = all_files(&lab);
     on(&lab, "n5", &["systemctl", "enable", "kaiwudb"]);
-    only_its_holder_has_the_key(&lab);
+    assert_only_n1_has_the_ca_key(&lab);
 
-    // `deploy.sh` issues the certificates itself, so only `--certificates archive` is accepted.
+    issuing_certificates_is_refused(&lab);
+    missing_certificate_directory_is_refused(&lab);
+    failed_joins_keep_the_archive_until_both_are_undone(&lab);
+    undo_cleans_up_after_a_crash_during_the_join(case, &lab);
+
+    // The script deletes certificates that it does not recreate, such as this one. They must be restored.
+    on(&lab, "n5", &["sh", "-c", "cd /etc/kaiwudb/certs && mv old.txt client.alice.key"]);
+    join_without_sudo_resumes_after_a_crash(case, &lab);
+
+    assert_only_n1_has_the_ca_key(&lab);
+    await_processes(case, &lab, "n5", Node::Running);
+    let listed = on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]);
+    assert_eq!(
+        listed,
+        ["ca.crt", "client.alice.key", "client.root.crt", "client.root.key", "node.crt", "node.key"]
+    );
+    let owner = on(&lab, "n5", &["stat", "-c", "%U", "/etc/kaiwudb/certs/node.key"]);
+    assert_eq!(owner, ["kaiwudb"]);
+
+    lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
+    assert_only_n1_has_the_ca_key(&lab);
+    // The removed node's certificates stay on its host.
+    let certificates = listed.into_iter().map(|name| format!("/etc/kaiwudb/certs/{name}"));
+    let mut expected = before;
+    expected.get_mut("n5").unwrap().extend(certificates);
+    assert_n5_is_gone(case, &lab, &expected);
+
+    bad_archive_is_refused_before_old_data_goes(&lab);
+    undo_waits_for_the_scripts_cleanup(case, &lab);
+    down(lab);
+}
+
+fn plan_with_archive(lab: &TestLab<'_>, name: &str) -> String {
+    let file = lab.path(name);
+    let args = ["plan", "-o", &file, "--wait-healthy", "90s", "--certificates", "archive", "scale-out", "n5"];
+    lab.kwscale(&args).exit(0).says(&["private key", "copied from host n1 to host n5"]);
+    file
+}
+
+/// `deploy.sh` issues the certificates itself, so only `--certificates archive` is accepted.
+fn issuing_certificates_is_refused(lab: &TestLab<'_>) {
     lab.kwscale(&["plan", "--certificates", "issue", "scale-out", "n5"]).exit(3).says(&[
         "certificates-authority",
         "deploy.sh join makes them itself",
         "--certificates archive",
     ]);
-    let plan_with_archive = |name: &str| {
-        let file = lab.path(name);
-        let args =
-            ["plan", "-o", &file, "--wait-healthy", "90s", "--certificates", "archive", "scale-out", "n5"];
-        lab.kwscale(&args).exit(0).says(&["private key", "copied from host n1 to host n5"]);
-        file
-    };
+}
 
-    // A missing certificate directory is refused, because `deploy.sh` does not create it.
-    on(&lab, "n5", &["mv", "/etc/kaiwudb/certs", "/etc/kaiwudb/moved"]);
+/// `deploy.sh` does not create the directory.
+fn missing_certificate_directory_is_refused(lab: &TestLab<'_>) {
+    on(lab, "n5", &["mv", "/etc/kaiwudb/certs", "/etc/kaiwudb/moved"]);
     lab.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"])
         .exit(3)
         .says(&["script-join", "install -d -o kaiwudb -g kaiwudb /etc/kaiwudb/certs"]);
-    on(&lab, "n5", &["mv", "/etc/kaiwudb/moved", "/etc/kaiwudb/certs"]);
+    on(lab, "n5", &["mv", "/etc/kaiwudb/moved", "/etc/kaiwudb/certs"]);
+}
 
+fn failed_joins_keep_the_archive_until_both_are_undone(lab: &TestLab<'_>) {
     // A failed join restores the host, but keeps the archive for a retry. An undo removes the archive.
     let environment = lab.inside("hosts/n5/root/etc/kaiwudb/script/kaiwudb_env");
     let good = fs::read_to_string(&environment).unwrap();
     fs::write(&environment, good.replace("--cache", "--no-such-flag=1 --cache")).unwrap();
-    let plan = plan_with_archive("fails.json");
+
+    let plan = plan_with_archive(lab, "fails.json");
     lab.kwscale(&["apply", &plan, "--yes"]).exit(5).says(&["may be on host n5", "--undo"]);
-    assert_eq!(files_with_ca_key(&lab, "n5"), [ARCHIVE]);
-    assert_eq!(on(&lab, "n5", &["stat", "-c", "%a %U", ARCHIVE]), ["600 root"]);
+    assert_eq!(files_with_ca_key(lab, "n5"), [ARCHIVE]);
+    assert_eq!(on(lab, "n5", &["stat", "-c", "%a %U", ARCHIVE]), ["600 root"]);
 
     // A second operation treats the existing archive as foreign. Its undo keeps it, and prints the command
     // that removes it.
     let plan = lab.path("second.json");
     lab.kwscale(&["plan", "-o", &plan, "--certificates", "archive", "scale-out", "n5"]).exit(0);
     lab.kwscale(&["apply", &plan, "--yes"]).exit(5);
+
     let journals: Vec<String> = lab.journal_files().iter().map(|path| path.display().to_string()).collect();
     let [older, newer]: [String; 2] = journals.try_into().unwrap();
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(3).says(&[
@@ -276,69 +344,52 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
         "kaiwudb_certs.tar.gz on host n5 is left, with private keys",
         &format!("--undo --journal {older}"),
     ]);
-    assert_eq!(files_with_ca_key(&lab, "n5"), [ARCHIVE]);
+    assert_eq!(files_with_ca_key(lab, "n5"), [ARCHIVE]);
 
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older])
         .exit(0)
         .says(&["no archive with the CA's private key"]);
-    only_its_holder_has_the_key(&lab);
-    assert_eq!(on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]), [""; 0]);
+    assert_only_n1_has_the_ca_key(lab);
+    assert_eq!(on(lab, "n5", &["ls", "/etc/kaiwudb/certs"]), [""; 0]);
     fs::write(&environment, good).unwrap();
+}
 
-    // After a simulated crash of the host during the join, the undo cleans up.
-    on(&lab, "n5", &["sh", "-c", "echo old >/etc/kaiwudb/certs/old.txt"]);
-    crash_host_during_join(case, &lab, &plan_with_archive("cut.json"));
+fn undo_cleans_up_after_a_crash_during_the_join(case: &Case, lab: &TestLab<'_>) {
+    on(lab, "n5", &["sh", "-c", "echo old >/etc/kaiwudb/certs/old.txt"]);
+    crash_host_during_join(case, lab, &plan_with_archive(lab, "cut.json"));
     assert_eq!(
-        files_with_ca_key(&lab, "n5"),
+        files_with_ca_key(lab, "n5"),
         ["/etc/kaiwudb/certs/ca.key", ARCHIVE, "/opt/kwdb_install/kwdb-scale.join.out"]
     );
+
     lab.kwscale(&["hosts", "n5"]).exit(0).says(&["/etc/kaiwudb/before-join"]);
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["and no temporary file of its join"]);
-    only_its_holder_has_the_key(&lab);
-    assert_eq!(on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]), ["old.txt"]);
-    assert_eq!(on(&lab, "n5", &["find", "/etc/kaiwudb", "-name", "before-join"]), [""; 0]);
+    assert_only_n1_has_the_ca_key(lab);
+    assert_eq!(on(lab, "n5", &["ls", "/etc/kaiwudb/certs"]), ["old.txt"]);
+    assert_eq!(on(lab, "n5", &["find", "/etc/kaiwudb", "-name", "before-join"]), [""; 0]);
     assert!(!lab.status().members().contains(&5));
-    // The script deletes certificates that it does not recreate, such as this one. They must be restored.
-    on(&lab, "n5", &["sh", "-c", "cd /etc/kaiwudb/certs && mv old.txt client.alice.key"]);
+}
 
-    // The next join restores the backup of an interrupted one, even if only the script's own sudo can read
-    // it. Then `kwscale` is killed during that join, which must remove the CA key by itself.
-    let by_sudo = fs::read_to_string(lab.cluster_file()).unwrap();
+/// The next join restores the backup of an interrupted one, even if only the script's own sudo can read
+/// it. Then `kwscale` is killed during that join, which must remove the CA key by itself.
+fn join_without_sudo_resumes_after_a_crash(case: &Case, lab: &TestLab<'_>) {
+    let config_with_sudo = fs::read_to_string(lab.cluster_file()).unwrap();
     lab.rewrite(|text| {
         let (others, own) = text.split_once("name = \"n5\"").unwrap();
         format!("{others}name = \"n5\"{}", own.replacen("sudo = true\n", "", 1))
     });
     // Without sudo, the join writes to this directory as the login user.
-    on(&lab, "n5", &["sh", "-c", "cd /opt/kwdb_install && chown kaiwudb: . log log/*"]);
+    on(lab, "n5", &["sh", "-c", "cd /opt/kwdb_install && chown kaiwudb: . log log/*"]);
 
-    crash_host_during_join(case, &lab, &plan_with_archive("out.json"));
-    kill_during(case, &lab, &["resume", "--yes"], "deploy.sh join");
+    crash_host_during_join(case, lab, &plan_with_archive(lab, "out.json"));
+    kill_during(case, lab, &["resume", "--yes"], "deploy.sh join");
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["joined as node 5"]);
-    fs::write(lab.cluster_file(), by_sudo).unwrap();
-
-    only_its_holder_has_the_key(&lab);
-    only_sshd_and(case, &lab, "n5", true);
-    let listed = on(&lab, "n5", &["ls", "/etc/kaiwudb/certs"]);
-    let made = ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"];
-    assert_eq!(listed, [&made[..1], &["client.alice.key"], &made[1..]].concat());
-    let owner = on(&lab, "n5", &["stat", "-c", "%U", "/etc/kaiwudb/certs/node.key"]);
-    assert_eq!(owner, ["kaiwudb"]);
-
-    lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
-    only_its_holder_has_the_key(&lab);
-    // The removed node's certificates stay on its host.
-    let mut had = before;
-    had[4].extend(listed.into_iter().map(|name| format!("/etc/kaiwudb/certs/{name}")));
-    assert_n5_is_gone(case, &lab, &had);
-    archives_are_known_before_old_data_goes(&lab);
-    undo_waits_for_the_scripts_cleanup(case, &lab);
-    down(lab);
+    fs::write(lab.cluster_file(), config_with_sudo).unwrap();
 }
 
 /// A bad archive on n5, which has a removed node's data, is refused when planning. Nothing on the host
 /// changes.
-fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
-    const ARCHIVE: &str = "/opt/kwdb_install/kaiwudb_certs.tar.gz";
+fn bad_archive_is_refused_before_old_data_goes(lab: &TestLab<'_>) {
     const SUMS: &str = "find /opt/kwdb_install /etc/kaiwudb /etc/systemd /var/lib/kaiwudb -printf '%p %m %u %s\\n' \
                         -type f -exec sha256sum {} + | sort";
     let make_archive = |how: &str| {
@@ -369,30 +420,30 @@ fn archives_are_known_before_old_data_goes(lab: &TestLab<'_>) {
     }
 
     on(lab, "n5", &["rm", ARCHIVE]);
-    let plan = lab.path("again.json");
-    let again = ["--wipe-old-data", "scale-out", "n5"];
-    let args = [&["plan", "-o", &plan, "--wait-healthy", "90s", "--certificates", "archive"], &again[..]];
-    lab.kwscale(&args.concat()).exit(0).says(&["old data"]);
 }
 
 /// The node has joined, but the wrapper around `deploy.sh` has not cleaned up yet. An undo must wait for that
 /// cleanup.
 fn undo_waits_for_the_scripts_cleanup(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.path("again.json");
-    let made: serde_json::Value = serde_json::from_str(&fs::read_to_string(&plan).unwrap()).unwrap();
-    let consent = format!("clear-{}", made["id"].as_str().unwrap());
+    let again = ["--wipe-old-data", "scale-out", "n5"];
+    let args = [&["plan", "-o", &plan, "--wait-healthy", "90s", "--certificates", "archive"], &again[..]];
+    lab.kwscale(&args.concat()).exit(0).says(&["old data"]);
+
+    let parsed: serde_json::Value = serde_json::from_str(&fs::read_to_string(&plan).unwrap()).unwrap();
+    let consent = format!("clear-{}", parsed["id"].as_str().unwrap());
     // Match the script's own process. The wrapper's command line also contains "deploy.sh join".
     kill_during(case, lab, &["apply", &plan, "--yes", "--consent", &consent], "/deploy.sh join --addr");
 
     // Freeze the join's runner, so that the node joins but the cleanup does not run.
-    let signal_the_runner = |name| signal(lab, name, &["kwdb-scale.join.out"]);
+    let signal_the_runner = |name| signal_on_n5(lab, name, &["kwdb-scale.join.out"]);
     signal_the_runner("STOP");
     case.until("the node has joined", 60, || lab.status().members().len() == 5);
 
-    let kept = lab.inside("hosts/n5/root/etc/kaiwudb/before-join");
+    let backup = lab.inside("hosts/n5/root/etc/kaiwudb/before-join");
     let mut undo = lab.start(&["resume", "--undo", "--yes"]);
     case.until("it is waited for", 60, || {
-        assert!(undo.runs() && kept.exists(), "it was not waited for:\n{}", undo.stderr());
+        assert!(undo.runs() && backup.exists(), "it was not waited for:\n{}", undo.stderr());
         undo.stderr().contains("deploy.sh join on host n5")
     });
 
@@ -402,7 +453,7 @@ fn undo_waits_for_the_scripts_cleanup(case: &Case, lab: &TestLab<'_>) {
         !undo.runs()
     });
     undo.end(case).exit(0).says(&["stays a member"]);
-    assert!(!kept.exists());
-    only_its_holder_has_the_key(lab);
-    only_sshd_and(case, lab, "n5", true);
+    assert!(!backup.exists());
+    assert_only_n1_has_the_ca_key(lab);
+    await_processes(case, lab, "n5", Node::Running);
 }
