@@ -13,9 +13,11 @@ enum Machine {
     Unrelated,
 }
 
+const LOCAL_ENTRY: &str = "transport = \"local\"\nsudo = true";
+
 /// The ways to reach db4, for an operator on db2.
 const ENTRIES: [(&str, Machine); 4] = [
-    ("transport = \"local\"\nsudo = true", Machine::OfNode2),
+    (LOCAL_ENTRY, Machine::OfNode2),
     ("ssh = \"db2\"", Machine::OfNode2),
     ("ssh = \"adm\"", Machine::Unrelated),
     ("ssh = \"db4\"", Machine::Right),
@@ -26,7 +28,7 @@ impl Fleet<'_> {
     fn run_with_entry(&self, entry: &str, command: &str) -> Out {
         let line =
             format!("(cat cluster.toml; echo '{entry}') >try.toml; kwscale --cluster try.toml {command}");
-        self.start(&["ssh", "db2", &line]).end(self.case)
+        self.ops_on("db2", &line)
     }
 
     /// Repeats a command while it takes db4 for silent. On a busy machine, a login can outlast the wait of
@@ -59,7 +61,7 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
     use Machine::{OfNode2, Unrelated};
 
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
-    fleet.configure(4);
+    fleet.configure_db(4);
     fleet.root("db2", "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale");
     fleet.ops("tar c cluster.toml certs | ssh db2 tar x").exit(0);
     fleet.ops("kwscale check scale-out db4 --install --certificates issue --wait-healthy 5m").exit(0);
@@ -69,7 +71,7 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
     copied_unit_is_judged(&fleet);
 
     fleet.root("db4", "systemctl start kaiwudb");
-    fleet.has_members(&[1, 2, 3, 4]);
+    fleet.await_members(&[1, 2, 3, 4]);
     fleet.plan("scale-in db4");
     fleet.try_entries("check scale-in db4", &[OfNode2, Unrelated]);
 
@@ -79,9 +81,11 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
     slow_machine_is_identified(&fleet);
     fleet.try_entries("check scale-in db4 --gone", &[]);
 
-    let (local, _) = ENTRIES[0];
-    fleet.run_with_entry(local, "plan scale-in db4 --gone -o plan.json").exit(0).says(&["may still run"]);
-    fleet.run_with_entry(local, "apply plan.json --yes").exit(0);
+    fleet
+        .run_with_entry(LOCAL_ENTRY, "plan scale-in db4 --gone -o plan.json")
+        .exit(0)
+        .says(&["may still run"]);
+    fleet.run_with_entry(LOCAL_ENTRY, "apply plan.json --yes").exit(0);
     fleet.try_entries("safe-to-wipe db4", &[OfNode2, Unrelated]);
     fleet.try_entries("check scale-out db4 --wipe-old-data", &[OfNode2, Unrelated]);
 
@@ -112,7 +116,7 @@ fn copied_unit_is_judged(fleet: &Fleet<'_>) {
         ),
     );
 
-    for (edit, code, words) in [
+    for (edit, exit_code, words) in [
         ("s/advertise-addr=[^ ]*/advertise-addr=db3:26257/", 3, "advertises db3:26257"),
         ("s/--advertise-addr=[^ ]*//", 3, "advertises 0.0.0.0:26257"),
         ("s/--listen-addr=.*26257//", 3, "advertises db4:26257"),
@@ -124,10 +128,14 @@ fn copied_unit_is_judged(fleet: &Fleet<'_>) {
         fleet.root("db4", &format!("sed '/^User=/a StateDirectory=kaiwudb' /root/unit >{UNIT}"));
         fleet.edit_db4(edit);
 
-        let out = fleet.ops("kwscale check scale-out db4").exit(code).says(&[words]);
-        assert_eq!(out.stdout.contains("host-join"), words.contains("host-join"), "{out}");
-        assert!(!words.contains("host-join") || out.stdout.contains(":26257,10.77.5."), "{out}");
+        let out = fleet.ops("kwscale check scale-out db4").exit(exit_code).says(&[words]);
+        let warns_of_join = words.contains("host-join");
+        assert_eq!(out.stdout.contains("host-join"), warns_of_join, "{out}");
+        if warns_of_join {
+            assert!(out.stdout.contains(":26257,10.77.5."), "{out}");
+        }
     }
+
     fleet.root("db4", "[ ! -e /tmp/started ]");
     fleet.edit_db4("s/--join=.*/--join=10.77.5.11:26257/");
 }

@@ -3,9 +3,9 @@
 use super::{Fleet, Layout};
 use crate::support::{Case, Out};
 
-/// Returns the printed lines from the one that begins with `start`.
+/// Returns `count` printed lines, from the one that begins with `start`.
 #[track_caller]
-fn printed(out: &Out, start: &str, count: usize) -> String {
+fn printed_lines(out: &Out, start: &str, count: usize) -> String {
     let lines = out.stdout.lines().chain(out.stderr.lines()).map(str::trim);
     let lines = Vec::from_iter(lines.skip_while(|line| !line.starts_with(start)).take(count));
     assert_eq!(lines.len(), count, "{start} is not printed: {}{}", out.stdout, out.stderr);
@@ -13,28 +13,20 @@ fn printed(out: &Out, start: &str, count: usize) -> String {
 }
 
 pub(crate) fn first_day(case: &Case) {
-    const INIT: &str = "kwscale init --seed 10.77.5.11:26257";
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
-    let ops = |line: &str| fleet.start(&["ssh", "db1", line]).end(case);
+    let ops = |line: &str| fleet.ops_on("db1", line);
     fleet.root("db1", "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale");
     ops("mv .ssh/id_ed25519 .ssh/kwdb").exit(0);
 
-    ops("kwscale status").exit(2).says(&["kwscale init --seed"]);
-    let denied = ops(&format!("{INIT} --certs /etc/kaiwudb/certs")).exit(2);
-    ops(&printed(&denied, "mkdir", 1)).exit(0);
-    assert_eq!(ops("stat -c %a kwdb-certs/*").stdout, "600\n600\n600\n");
-    ops(&format!("{INIT} --certs ~/kwdb-certs")).exit(0).says(&["delete the file", "--ssh-key"]);
-    ops(&format!("rm cluster.toml; {INIT} --certs ~/kwdb-certs --ssh-key ~/.ssh/kwdb"))
-        .exit(0)
-        .says(&["db1, db2, db3"]);
+    messages_lead_to_a_working_init(ops);
 
     let unknown = ops("kwscale plan scale-out db4").exit(3);
-    let table = printed(&unknown, "[[host]]", 5).replace("ADDRESS", "10.77.5.14");
+    let table = printed_lines(&unknown, "[[host]]", 5).replace("ADDRESS", "10.77.5.14");
     ops(&format!("echo '{table}' >>cluster.toml")).exit(0);
 
     let change = |words: &str| {
         let plan = ops(&format!("kwscale plan {words} -o plan.json --wait-healthy 5m")).exit(0);
-        let applied = ops(&format!("{} --yes", printed(&plan, "kwscale apply", 1))).exit(0);
+        let applied = ops(&format!("{} --yes", printed_lines(&plan, "kwscale apply", 1))).exit(0);
         assert!(!applied.stdout.contains("warning"), "{}", applied.stdout);
         plan
     };
@@ -51,8 +43,27 @@ pub(crate) fn first_day(case: &Case) {
 
     fleet.boot_db5();
     ops(&format!("echo '{}' >>cluster.toml", table.replace('4', "5"))).exit(0);
+    issuing_needs_a_new_ca_host(ops);
+}
+
+fn messages_lead_to_a_working_init(ops: impl Fn(&str) -> Out) {
+    const INIT: &str = "kwscale init --seed 10.77.5.11:26257";
+    ops("kwscale status").exit(2).says(&["kwscale init --seed"]);
+
+    let denied = ops(&format!("{INIT} --certs /etc/kaiwudb/certs")).exit(2);
+    ops(&printed_lines(&denied, "mkdir", 1)).exit(0);
+    assert_eq!(ops("stat -c %a kwdb-certs/*").stdout, "600\n600\n600\n");
+
+    ops(&format!("{INIT} --certs ~/kwdb-certs")).exit(0).says(&["delete the file", "--ssh-key"]);
+    ops(&format!("rm cluster.toml; {INIT} --certs ~/kwdb-certs --ssh-key ~/.ssh/kwdb"))
+        .exit(0)
+        .says(&["db1, db2, db3"]);
+}
+
+fn issuing_needs_a_new_ca_host(ops: impl Fn(&str) -> Out) {
     let issuing = "kwscale check scale-out db5 --install --certificates issue --wait-healthy 5s";
     ops(issuing).exit(3).says(&["ca_host"]);
+
     ops(r#"sed -i 's/^ca_host.*/ca_host = "db2"/' cluster.toml"#).exit(0);
     ops(issuing).exit(0);
 }
@@ -61,6 +72,7 @@ fn local_sudo_keeps_its_password_and_its_deadline(fleet: &Fleet<'_>, ops: impl F
     const PASSWORD: &str = "not-for-output";
     fleet.root("db1", &format!("echo ops:{PASSWORD} | chpasswd; sed -i s/NOPASSWD:// /etc/sudoers.d/ops"));
     ops("kwscale hosts db1").exit(3).says(&["sudo_password_file"]);
+
     ops(&format!(
         r#"echo {PASSWORD} >password; sed -i '/^.ssh.$/a sudo_password_file = "~/password"' cluster.toml"#
     ))

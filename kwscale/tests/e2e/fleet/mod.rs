@@ -64,6 +64,7 @@ impl<'a> Fleet<'a> {
             println!("not run: {why}");
             return None;
         }
+
         let mut fleet = Self {
             case,
             layout,
@@ -72,46 +73,64 @@ impl<'a> Fleet<'a> {
         };
         fleet.share();
         fleet.start(&["up"]).end(case).exit(0);
-        match std::env::var("KWDB_SCALE_DEPLOY_SH").ok().filter(|_| case.real.is_some()) {
-            _ if layout == Layout::Container => {
-                MEMBERS.iter().for_each(|host| drop(fleet.root(host, "sh /run/kwdb-lab/container.sh")))
-            }
-            Some(installer) => {
-                case.run(
-                    Path::new("cp"),
-                    &["-rT", &installer, fleet.shared("kaiwudb_install").to_str().unwrap()],
-                )
-                .exit(0);
-                // With sysctl on the path, the unit that it writes can start.
-                MEMBERS
-                    .iter()
-                    .for_each(|host| drop(fleet.root(host, "ln -s /usr/sbin/sysctl /usr/local/bin/sysctl")));
-                fleet.start(&["ssh", "db1", "sh /run/kwdb-lab/vendor.sh"]).end(case).exit(0);
-                fleet.root("db1", "cp -r /etc/kaiwudb/certs /run/kwdb-lab/certs");
-            }
-            None => MEMBERS.iter().for_each(|host| drop(fleet.root(host, "sh /run/kwdb-lab/member.sh"))),
-        }
+
+        fleet.install_members();
         if case.real.is_none() {
             fleet.simulate();
         }
+        fleet.start_members();
+        fleet.set_up_operator();
+        Some(fleet)
+    }
+
+    fn install_members(&self) {
+        if self.layout == Layout::Container {
+            self.root_on_members("sh /run/kwdb-lab/container.sh");
+        } else if self.case.real.is_some()
+            && let Ok(installer) = std::env::var("KWDB_SCALE_DEPLOY_SH")
+        {
+            self.run_real_installer(&installer);
+        } else {
+            self.root_on_members("sh /run/kwdb-lab/member.sh");
+        }
+    }
+
+    fn run_real_installer(&self, installer: &str) {
+        let copy = self.shared("kaiwudb_install");
+        self.case.run(Path::new("cp"), &["-rT", installer, copy.to_str().unwrap()]).exit(0);
+        // With sysctl on the path, the unit that it writes can start.
+        self.root_on_members("ln -s /usr/sbin/sysctl /usr/local/bin/sysctl");
+
+        self.ops_on("db1", "sh /run/kwdb-lab/vendor.sh").exit(0);
+        self.root("db1", "cp -r /etc/kaiwudb/certs /run/kwdb-lab/certs");
+    }
+
+    fn start_members(&self) {
+        let environment = format!(
+            "'KAIWUDB_START_ARG=\"--cache=1GiB\"' KWBASE_SKIP_ENABLING_DIAGNOSTIC_REPORTING=true TOKEN={SECRET}"
+        );
+        let start = format!(
+            "printf '%s\\n' {environment} >/etc/kaiwudb/script/kaiwudb_env; \
+             systemctl daemon-reload; systemctl enable --now kaiwudb"
+        );
+
         for host in MEMBERS {
-            let environment = format!(
-                "'KAIWUDB_START_ARG=\"--cache=1GiB\"' KWBASE_SKIP_ENABLING_DIAGNOSTIC_REPORTING=true TOKEN={SECRET}"
-            );
-            fleet.root(host, &format!("printf '%s\\n' {environment} >/etc/kaiwudb/script/kaiwudb_env; systemctl daemon-reload; systemctl enable --now kaiwudb"));
+            self.root(host, &start);
             if host == "db1" {
                 let init = "/run/kwdb-lab/program init --certs-dir=/run/kwdb-lab/certs --host=127.0.0.1";
-                case.until("the cluster is initialised", 60, || {
-                    fleet.start(&["run", host, init]).end(case).code == Some(0)
-                });
+                self.case.until("the cluster is initialised", 60, || self.succeeds(&["run", host, init]));
             }
-            case.until("it is a member", 60, || {
-                fleet.start(&["run", host, "kw-status"]).end(case).code == Some(0)
-            });
+            self.case.until("it is a member", 60, || self.succeeds(&["run", host, "kw-status"]));
         }
-        fleet.root("adm", "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale; cd /run/kwdb-lab/certs; install -d -o ops ~ops/certs; install -o ops -m 600 ca.crt client.root.* ~ops/certs");
-        fleet.ops("kwscale init --seed 10.77.5.11:26257 --certs certs").exit(0).says(&["db1, db2, db3"]);
-        Some(fleet)
+    }
+
+    fn set_up_operator(&self) {
+        self.root(
+            "adm",
+            "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale; cd /run/kwdb-lab/certs; \
+             install -d -o ops ~ops/certs; install -o ops -m 600 ca.crt client.root.* ~ops/certs",
+        );
+        self.ops("kwscale init --seed 10.77.5.11:26257 --certs certs").exit(0).says(&["db1, db2, db3"]);
     }
 
     fn shared(&self, name: &str) -> PathBuf {
@@ -122,6 +141,7 @@ impl<'a> Fleet<'a> {
     fn share(&self) {
         fs::create_dir(self.shared("")).unwrap();
         fs::set_permissions(self.shared(""), fs::Permissions::from_mode(0o755)).unwrap();
+
         let install = |from: &Path, name| {
             self.case
                 .run(Path::new("install"), &[from.to_str().unwrap(), self.shared(name).to_str().unwrap()])
@@ -131,10 +151,12 @@ impl<'a> Fleet<'a> {
         for name in ["member.sh", "container.sh", "vendor.sh"] {
             install(&script(name), name);
         }
+
         // Large enough to be copied in two actions.
         let pattern = Vec::from_iter(0..251_u8);
         let library = pattern.repeat((66 << 20) / pattern.len());
         fs::write(self.shared("library"), library).unwrap();
+
         let simulated = "#!/bin/sh\nKWDB_SCALE_SIM_PROGRAM=$0 KWDB_SCALE_SIM_ROLE=kwbase KWDB_SCALE_SIM_LAB=/run/kwdb-lab exec /run/kwdb-lab/kwbase \"$@\"\n";
         fs::write(self.shared("simulated"), simulated).unwrap();
         install(&self.case.real.clone().unwrap_or_else(|| self.shared("simulated")), "program");
@@ -148,6 +170,7 @@ impl<'a> Fleet<'a> {
             "hub": {"dir": self.shared(""), "seen_as": "/run/kwdb-lab"},
         });
         fs::write(self.dir.path().join("twin.json"), config.to_string()).unwrap();
+
         let mut simulator = Command::new(KWSCALE);
         simulator
             .env("KWDB_SCALE_SIM_ROLE", "lab")
@@ -157,11 +180,16 @@ impl<'a> Fleet<'a> {
         self.case.until("the simulator listens", 10, || self.dir.path().join("twin.addr").exists());
     }
 
+    /// Starts `fleet.sh` with these arguments.
     fn start(&self, words: &[&str]) -> Running {
         let mut command = Command::new(script("fleet.sh"));
         command.args(words).env("FLEET_DIR", self.dir.path()).env("FLEET_IMAGE", image());
         command.env("FLEET_ENGINE", if self.layout == Layout::Container { "1" } else { "" });
         self.case.start_command(&mut command, words.join(" "))
+    }
+
+    fn succeeds(&self, words: &[&str]) -> bool {
+        self.start(words).end(self.case).code == Some(0)
     }
 
     /// Runs a shell command as root, and returns its output. It must succeed.
@@ -170,9 +198,21 @@ impl<'a> Fleet<'a> {
         self.start(&["run", host, &format!("set -e; {line}")]).end(self.case).exit(0).stdout.trim().to_owned()
     }
 
+    #[track_caller]
+    fn root_on_members(&self, line: &str) {
+        for host in MEMBERS {
+            self.root(host, line);
+        }
+    }
+
     /// Runs a shell command in an SSH session on the operator's machine.
     fn ops(&self, line: &str) -> Out {
-        self.start(&["ssh", "adm", line]).end(self.case)
+        self.ops_on("adm", line)
+    }
+
+    /// Runs a shell command in the operator's SSH session on `host`.
+    fn ops_on(&self, host: &str, line: &str) -> Out {
+        self.start(&["ssh", host, line]).end(self.case)
     }
 
     /// Boots a second bare host, which few cases need.
@@ -185,7 +225,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Adds the table of host `db<number>` to `cluster.toml`.
-    fn configure(&self, number: u32) {
+    fn configure_db(&self, number: u32) {
         self.append_configuration(&format!(
             "[[host]]\nname = \"db{number}\"\nadvertise_addr = \"10.77.5.1{number}:26257\""
         ));
@@ -226,13 +266,39 @@ impl<'a> Fleet<'a> {
         self.ops(&format!("kwscale plan {change} -o plan.json --wait-healthy 5m")).exit(0)
     }
 
+    /// Runs `kwscale`, and kills it as soon as it reports an action.
+    fn kill_at(&self, command: &str, action: &str) {
+        let script = format!(
+            "exec 3< <(exec kwscale {command} --yes --verbose 2>&1)
+             while read -r line <&3; do
+               echo \"$line\"
+               case $line in *'{action}'*) kill -9 $!; exit ;; esac
+             done
+             exit 1"
+        );
+        self.ops(&script).exit(0);
+    }
+
+    /// Runs the shell commands that `kwscale` has printed between `start` and `end`.
+    fn run_printed_cure(&self, host: &str, out: &Out, start: &str, end: &str) {
+        let text =
+            Vec::from_iter(out.stdout.split_whitespace().chain(out.stderr.split_whitespace())).join(" ");
+        let from = text.find(start).unwrap_or_else(|| panic!("no {start} in {text}"));
+        let to = from + text[from..].find(end).unwrap() + end.len();
+        self.root(host, &text[from..to]);
+    }
+
     /// Waits until exactly these nodes are live members, and all ranges have their replicas.
     #[track_caller]
-    fn has_members(&self, ids: &[u64]) {
+    fn await_members(&self, ids: &[u64]) {
         self.case.until(&format!("the members are {ids:?}"), 120, || {
             let out = self.ops("kwscale status --format json");
-            out.code == Some(0)
-                && Some(Status(out.json())).is_some_and(|status| status.members() == ids && status.good())
+            if out.code != Some(0) {
+                return false;
+            }
+
+            let status = Status(out.json());
+            status.members() == ids && status.good()
         });
     }
 }
@@ -244,24 +310,4 @@ impl Drop for Fleet<'_> {
             let _ = simulator.wait();
         }
     }
-}
-
-/// Runs `kwscale`, and kills it as soon as it reports an action.
-fn killed_at(fleet: &Fleet<'_>, command: &str, action: &str) {
-    let script = format!(
-        "exec 3< <(exec kwscale {command} --yes --verbose 2>&1)
-         while read -r line <&3; do
-           echo \"$line\"
-           case $line in *'{action}'*) kill -9 $!; exit ;; esac
-         done
-         exit 1"
-    );
-    fleet.ops(&script).exit(0);
-}
-
-/// Runs the shell commands that `kwscale` has printed between `start` and `end`.
-fn follow(fleet: &Fleet<'_>, host: &str, out: &Out, start: &str, end: &str) {
-    let text = Vec::from_iter(out.stdout.split_whitespace().chain(out.stderr.split_whitespace())).join(" ");
-    let from = text.find(start).unwrap_or_else(|| panic!("no {start} in {text}"));
-    fleet.root(host, &text[from..from + text[from..].find(end).unwrap() + end.len()]);
 }

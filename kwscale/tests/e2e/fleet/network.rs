@@ -10,7 +10,7 @@ const ADD: &str = "scale-out db4 --no-await-balance";
 fn with_spare_db4(case: &Case) -> Option<Fleet<'_>> {
     let fleet = Fleet::up(case, Layout::Bare)?;
     fleet.install_db4();
-    fleet.has_members(&[1, 2, 3]);
+    fleet.await_members(&[1, 2, 3]);
     Some(fleet)
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn joined_but_unreachable(case: &Case) {
     const RULE: &str = "INPUT -p tcp --dport 26257 ! -i lo ! -s 10.77.5.10 -j REJECT";
     let Some(fleet) = with_spare_db4(case) else { return };
     fleet.root("db4", &format!("iptables -A {RULE}"));
-    fleet.configure(4);
+    fleet.configure_db(4);
     fleet.append_configuration("[hooks]\njoined = [\"/usr/bin/touch\", \"/home/ops/joined\"]");
     fleet.plan(ADD);
 
@@ -71,7 +71,7 @@ pub(crate) fn listen_address_without_a_host(case: &Case) {
     fleet.root("db4", "loginctl enable-linger kaiwudb");
 
     let (name, value) = NO_REPORTS;
-    fleet.configure(4);
+    fleet.configure_db(4);
     fleet.append_configuration("owner = \"quit\"\nsudo = \"kaiwudb\"");
     fleet.append_configuration("listen_addr = \":26257\"\ncache = \"1GiB\"");
     fleet.append_configuration(&format!("env = {{ {name} = \"{value}\" }}"));
@@ -82,5 +82,5 @@ pub(crate) fn listen_address_without_a_host(case: &Case) {
 
     fleet.plan(ADD);
     fleet.ops("kwscale apply plan.json --yes").exit(0);
-    fleet.has_members(&[1, 2, 3, 4]);
+    fleet.await_members(&[1, 2, 3, 4]);
 }

@@ -12,9 +12,9 @@ pub(crate) fn recipe_restarts_every_node_in_turn(case: &Case) {
     let recipe = block(PAGE, "# Restarts the nodes in turn, and ends at the first no.");
 
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
-    fleet.has_members(&[1, 2, 3]);
-    let processes = || MEMBERS.map(|host| fleet.root(host, "systemctl show --value -p MainPID kaiwudb"));
-    let before = processes();
+    fleet.await_members(&[1, 2, 3]);
+    let main_pids = || MEMBERS.map(|host| fleet.root(host, "systemctl show --value -p MainPID kaiwudb"));
+    let before = main_pids();
 
     // The node of db2 starts some time after its unit.
     fs::write(fleet.shared("late.sh"), "sleep 10; exec \"$@\"").unwrap();
@@ -25,6 +25,6 @@ pub(crate) fn recipe_restarts_every_node_in_turn(case: &Case) {
 
     assert_eq!(out.stdout.matches("leaders confirm").count(), 4);
     assert_eq!(out.stdout.lines().filter(|line| *line == "ok").count(), 3, "each drain succeeds");
-    assert!(before.iter().zip(processes()).all(|(before, after)| *before != after));
+    assert!(before.iter().zip(main_pids()).all(|(before, after)| *before != after));
     assert_eq!(fleet.ops("kwscale status").exit(0).stdout.matches(" member ").count(), 3);
 }

@@ -1,6 +1,6 @@
 //! Leaving nodes whose units were written by hand.
 
-use super::{Fleet, Layout, follow};
+use super::{Fleet, Layout};
 use crate::support::Case;
 
 const WORKING_DIRECTORY: &str = "/usr/local/kaiwudb/bin";
@@ -25,10 +25,8 @@ fn start_as_db(fleet: &Fleet<'_>) {
 /// Writes `cluster.toml` anew once db4 is a member, and asserts that it contains `words`.
 #[track_caller]
 fn init_finds(fleet: &Fleet<'_>, words: &[&str]) {
-    fleet.case.until("db4 answers", 60, || {
-        fleet.start(&["run", "db4", "kw-status"]).end(fleet.case).code == Some(0)
-    });
-    fleet.has_members(&[1, 2, 3, 4]);
+    fleet.case.until("db4 answers", 60, || fleet.succeeds(&["run", "db4", "kw-status"]));
+    fleet.await_members(&[1, 2, 3, 4]);
     fleet
         .ops("rm cluster.toml; kwscale init --seed 10.77.5.11:26257 --certs certs && cat cluster.toml")
         .exit(0)
@@ -52,20 +50,9 @@ fn stays_down_after_scale_in(fleet: &Fleet<'_>) {
 }
 
 pub(crate) fn removed_node_returns(case: &Case) {
-    const DISABLE: &str = "systemctl --user disable --now mine.service";
-    const AS_USER: &str = "runuser -u kaiwudb -- env XDG_RUNTIME_DIR=/run/user/$(id -u kaiwudb)";
     let Some(fleet) = with_own_unit(case) else { return };
 
-    fleet.root(
-        "db4",
-        &format!(
-            "grep -Ev '^(User|Group|Limit.*|ExecStartPre)=' /etc/systemd/system/kaiwudb.service >/etc/systemd/user/mine.service; \
-             loginctl enable-linger kaiwudb; systemctl start user@$(id -u kaiwudb); {AS_USER} systemctl --user start mine"
-        ),
-    );
-    init_finds(&fleet, &["user unit mine.service"]);
-    fleet.plan("scale-in db4").says(&["process-service", DISABLE]);
-    fleet.root("db4", &format!("{AS_USER} {DISABLE}"));
+    user_unit_is_found_and_its_cure_runs(&fleet);
 
     // The same node under a start script without `exec`.
     fleet.root(
@@ -74,9 +61,26 @@ pub(crate) fn removed_node_returns(case: &Case) {
     );
     fleet.edit_db4("/^ExecStart=/{N;s|.*|ExecStart=/bin/sh /opt/start.sh|}");
     start_as_db(&fleet);
+
     init_finds(&fleet, &["unit = \"db.service\""]);
     is_refused_without_owner(&fleet);
     stays_down_after_scale_in(&fleet);
+}
+
+fn user_unit_is_found_and_its_cure_runs(fleet: &Fleet<'_>) {
+    const DISABLE: &str = "systemctl --user disable --now mine.service";
+    const AS_USER: &str = "runuser -u kaiwudb -- env XDG_RUNTIME_DIR=/run/user/$(id -u kaiwudb)";
+    fleet.root(
+        "db4",
+        &format!(
+            "grep -Ev '^(User|Group|Limit.*|ExecStartPre)=' /etc/systemd/system/kaiwudb.service >/etc/systemd/user/mine.service; \
+             loginctl enable-linger kaiwudb; systemctl start user@$(id -u kaiwudb); {AS_USER} systemctl --user start mine"
+        ),
+    );
+
+    init_finds(fleet, &["user unit mine.service"]);
+    fleet.plan("scale-in db4").says(&["process-service", DISABLE]);
+    fleet.root("db4", &format!("{AS_USER} {DISABLE}"));
 }
 
 pub(crate) fn unit_with_defaults(case: &Case) {
@@ -119,12 +123,13 @@ pub(crate) fn application_requires_the_unit(case: &Case) {
     fleet.plan("scale-in db4").says(&["process-dependents", "collector.service"]);
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["will start again"]);
     fleet.ops("kwscale safe-to-wipe db4").exit(3).says(&["from the dependencies of collector.service"]);
+
     fleet.root("db4", "sed -i /^Requires/d /etc/systemd/system/collector.service; systemctl daemon-reload");
     fleet.ops("kwscale safe-to-wipe db4").exit(0);
 
     fleet.root("db4", "systemctl enable db");
     let refusal = fleet.ops("kwscale safe-to-wipe db4").exit(3);
-    follow(&fleet, "db4", &refusal, "systemctl disable", "db.service");
+    fleet.run_printed_cure("db4", &refusal, "systemctl disable", "db.service");
     fleet.ops("kwscale safe-to-wipe db4").exit(0);
 }
 
@@ -168,6 +173,7 @@ pub(crate) fn node_started_by_rc_local(case: &Case) {
          chmod +x rc.local; rm $unit",
     );
     fleet.reboot("db4");
+
     init_finds(&fleet, &[CURE]);
     fleet.plan("scale-in db4").says(&[CURE]);
 
