@@ -5,17 +5,18 @@ use std::fs;
 use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 40;
+/// The setting that `--redistribution` changes.
+pub(crate) const REDISTRIBUTION: &str = "kv.allocator.ts_consider_rebalance.enabled";
 
 pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "12"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
     lab.kwscale(&["status"]).exit(0).says(&["n1", "member", "replicas", "region=NODE1", "0 unavailable"]);
+
     let host = lab.lab("add", &[]).stdout;
     assert_eq!(host.trim(), "n5");
-
     scale_out_to_n5(&lab);
 
-    // Scale in.
     lab.change(&["scale-in", "5"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
@@ -24,6 +25,7 @@ pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case)
     // Adding the host again is refused, because it still has the removed node's store.
     lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "store", "cure"]);
     only_the_removed_node_may_be_wiped(&lab);
+    one_member_may_stop_but_not_two(&lab);
     rejoin_n5_with_consent(&lab);
 
     // The host joined as a new node, at the old address.
@@ -65,18 +67,21 @@ fn only_the_removed_node_may_be_wiped(lab: &TestLab<'_>) {
         "no range has a replica on a store of node 5",
         "node 5 is not running on host n5",
     ]);
-
-    // One member may be stopped, but not two.
-    lab.kwscale(&["ok-to-stop", "n4"]).exit(0).says(&["ok-to-stop node 4: yes"]);
-    let no = lab.kwscale(&["ok-to-stop", "3", "4", "--format", "json"]).exit(3).json();
-    assert_eq!((&no["yes"], &no["question"]), (&false.into(), &"ok_to_stop".into()));
 }
 
+fn one_member_may_stop_but_not_two(lab: &TestLab<'_>) {
+    lab.kwscale(&["ok-to-stop", "n4"]).exit(0).says(&["ok-to-stop node 4: yes"]);
+
+    let answer = lab.kwscale(&["ok-to-stop", "3", "4", "--format", "json"]).exit(3).json();
+    assert_eq!(answer["yes"], false);
+    assert_eq!(answer["question"], "ok_to_stop");
+}
+
+/// `--wipe-old-data` moves the old data aside. The plan lists it, and `apply` needs that plan's consent
+/// token.
 fn rejoin_n5_with_consent(lab: &TestLab<'_>) {
-    // `--wipe-old-data` moves the old data aside. The plan lists it, and `apply` needs that plan's consent
-    // token.
     let store = lab.inside("nodes/n5/store");
-    std::fs::write(store.join("precious.doc"), "mine").unwrap();
+    fs::write(store.join("precious.doc"), "mine").unwrap();
     let foreign = "files that are not KWDB's, which would be deleted: precious.doc";
     lab.kwscale(&["plan", "scale-out", "n5", "--wipe-old-data=delete"]).exit(3).says(&[foreign]);
 
@@ -87,21 +92,20 @@ fn rejoin_n5_with_consent(lab: &TestLab<'_>) {
     let shown = shown.says(&["kwbase.start_mode", "and files that are not KWDB's: precious.doc"]);
     let token = shown.stdout.split_whitespace().find(|w| w.starts_with("clear-")).unwrap().to_owned();
 
-    let refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
-    refused.says(&["--consent", &token]);
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["--consent", &token]);
     lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-0123456789abcdef"])
         .exit(3)
         .says(&["clear-0123456789abcdef is not this plan's", &token]);
     assert!(!aside.exists());
 
     // The consent does not cover a file that was created after the plan.
-    std::fs::write(store.join("late.doc"), "mine").unwrap();
+    fs::write(store.join("late.doc"), "mine").unwrap();
     lab.kwscale(&["apply", &plan, "--yes", "--consent", &token])
         .exit(3)
         .says(&["late.doc", "nothing was done"]);
     assert!(!aside.exists() && store.join("late.doc").is_file());
 
-    std::fs::remove_file(store.join("late.doc")).unwrap();
+    fs::remove_file(store.join("late.doc")).unwrap();
     lab.kwscale(&["apply", &plan, "--yes", "--consent", &token]).exit(0).says(&["store.node-5"]);
     assert!(aside.join("precious.doc").is_file());
     assert!(aside.join("kwbase.start_mode").is_file() && store.join("kwbase.start_mode").is_file());
@@ -110,8 +114,10 @@ fn rejoin_n5_with_consent(lab: &TestLab<'_>) {
 pub(crate) fn scales_a_secure_cluster_out_and_in(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure", "--ranges", "6"]);
     lab.lab("add", &[]);
+
     lab.change(&["scale-out", "n5"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
+
     lab.change(&["scale-in", "n2"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(2)), (vec![1, 3, 4, 5], "removed"));
@@ -122,7 +128,9 @@ pub(crate) fn scale_in_removes_two_of_six_nodes_at_once(case: &Case) {
     let lab = case.lab(6, SPEED, &["--ranges", "10"]);
     let plan = lab.plan(&["scale-in", "5", "n6"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["mark n5 (node 5) and n6 (node 6)"]);
+
     lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
+
     let status = lab.status();
     assert_eq!(
         (status.members(), status.class(5), status.class(6)),
@@ -176,7 +184,9 @@ pub(crate) fn scale_in_from_five_nodes_reports_fewer_system_replicas(case: &Case
 pub(crate) fn replace_adds_one_node_and_removes_another(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);
     lab.lab("add", &[]);
+
     lab.change(&["replace", "3", "--no-await-balance", "--with", "n5"]);
+
     let status = lab.status();
     assert_eq!((status.members(), status.class(3)), (vec![1, 2, 4, 5], "removed"));
     assert!(status.good());
@@ -186,7 +196,9 @@ pub(crate) fn scale_in_removes_a_node_with_two_stores(case: &Case) {
     let lab = case.lab(4, SPEED, &["--stores-per-node", "2", "--ranges", "6"]);
     let status = lab.status();
     assert_eq!(status.node(4).unwrap()["stores"].as_array().unwrap().len(), 2);
+
     lab.change(&["scale-in", "4"]);
+
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3], "removed"));
     assert!(status.good());
@@ -195,19 +207,20 @@ pub(crate) fn scale_in_removes_a_node_with_two_stores(case: &Case) {
 pub(crate) fn single_replica_cluster_scales_out_but_refuses_scale_in(case: &Case) {
     let lab = case.lab(4, SPEED, &["--single-replica", "--secure", "--ranges", "4"]);
     assert_eq!(lab.status().0["start_mode"], "start-single-replica");
+
     let refused = lab.kwscale(&["plan", "scale-in", "4", "--format", "json"]).exit(3).json();
     assert_eq!(refused["refused"], true);
     lab.kwscale(&["plan", "scale-in", "4"]).exit(3).says(&["single-replica", "cure"]);
     lab.kwscale(&["check", "replace", "4", "--with", "n5"]).exit(3);
+
     lab.lab("add", &[]);
     lab.change(&["scale-out", "n5"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
 }
 
 pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
-    const SETTING: &str = "kv.allocator.ts_consider_rebalance.enabled";
     let lab = case.lab(4, SPEED, &[]);
-    let before = lab.status().0["settings"][SETTING].clone();
+    let before = lab.status().0["settings"][REDISTRIBUTION].clone();
     assert_eq!(before, "true");
 
     let out = lab.change(&["scale-in", "4", "--finish", "leave-drained", "--redistribution", "off-during"]);
@@ -216,26 +229,31 @@ pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3], "leaving"));
     assert_eq!(status.node(4).unwrap()["replicas"], 0);
     assert_eq!(status.node(4).unwrap()["live"], true);
-    assert_eq!(status.0["settings"][SETTING], "true");
+    assert_eq!(status.0["settings"][REDISTRIBUTION], "true");
 
     // Recommissioning makes the empty node a member again.
     lab.kwscale(&["recommission", "4"]).exit(0).says(&["recommissioned: 4"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
     lab.kwscale(&["recommission", "4"]).exit(0).says(&["not marked"]);
 
-    // A node that was left running and empty can be stopped by a later scale-in.
     if case.real.is_none() {
-        lab.lab("add", &[]);
-        lab.change(&["scale-out", "n5", "--no-await-balance"]);
-        lab.change(&["scale-in", "5", "--finish", "leave-drained"]);
-        lab.kwscale(&["plan", "scale-in", "5", "--finish", "leave-drained"]).exit(0).says(&["nothing to do"]);
-        lab.change(&["scale-in", "5"]);
-        assert_eq!((lab.status().members(), lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
+        later_scale_in_stops_a_node_that_was_left_drained(&lab);
     }
 
     // `--redistribution off` stays in effect after the operation.
     lab.change(&["scale-in", "4", "--redistribution", "off", "--drain"]).says(&["drain node 4"]);
     let status = lab.status();
     assert_eq!(status.class(4), "removed");
-    assert_eq!(status.0["settings"][SETTING], "false");
+    assert_eq!(status.0["settings"][REDISTRIBUTION], "false");
+}
+
+fn later_scale_in_stops_a_node_that_was_left_drained(lab: &TestLab<'_>) {
+    lab.lab("add", &[]);
+    lab.change(&["scale-out", "n5", "--no-await-balance"]);
+    lab.change(&["scale-in", "5", "--finish", "leave-drained"]);
+
+    lab.kwscale(&["plan", "scale-in", "5", "--finish", "leave-drained"]).exit(0).says(&["nothing to do"]);
+
+    lab.change(&["scale-in", "5"]);
+    assert_eq!((lab.status().members(), lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
 }

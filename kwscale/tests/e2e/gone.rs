@@ -9,7 +9,7 @@ const SPEED: u32 = 20;
 /// Starts a lab, and waits until its members know each other's stores. A member that does not know a store,
 /// such as a new one, delays the repair until that store counts as dead: two minutes here, half an hour by
 /// default.
-fn lab<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
+fn lab_with_known_stores<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
     let lab = case.lab(4, SPEED, more);
     lab.sql(&["SET CLUSTER SETTING server.time_until_store_dead = '2m'"]);
     lab.await_store_gossip(SPEED);
@@ -27,41 +27,59 @@ fn kill_and_await_death(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
 /// Replaces one dead node with the configured `control`, then removes another with `control =
 /// "command-line"`.
 pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
-    let lab = lab(case, &["--ranges", "12"]);
+    let lab = lab_with_known_stores(case, &["--ranges", "12"]);
     lab.lab("add", &[]);
     kill_and_await_death(case, &lab, "n4", 4);
 
-    // Without `--gone` the plan is refused, and the refusal suggests commands with it.
+    refusal_suggests_gone(case, &lab);
+    gone_is_refused_for_a_running_node_and_with_drain(&lab);
+    replace_dead_n4_with_n5(&lab);
+    restarted_n4_is_reported_as_empty_but_running(case, &lab);
+
+    lab.control("command-line");
+    kill_and_await_death(case, &lab, "n5", 5);
+    remove_dead_n5_despite_a_damaged_journal(&lab);
+}
+
+fn refusal_suggests_gone(case: &Case, lab: &TestLab<'_>) {
     let refused = lab.kwscale(&["plan", "replace", "n4", "--with", "n5"]).exit(3);
     refused.says(&["kwscale plan replace n4 --with n5 --gone", "kwscale plan scale-in n4 --gone"]);
-    printed_commands_work(case, &lab, &["scale-in", "n4"], 2);
+    assert_working_suggestions(case, lab, &["scale-in", "n4"], 2);
+}
 
-    // `--gone` is refused for a running node, and together with `--drain`.
+fn gone_is_refused_for_a_running_node_and_with_drain(lab: &TestLab<'_>) {
     lab.kwscale(&["plan", "scale-in", "n3", "n4", "--gone"])
         .exit(3)
         .says(&["node 3", "is still running, although its machine is stated to be gone"]);
     lab.kwscale(&["plan", "scale-in", "n4", "--gone", "--drain"]).exit(2).says(&["--drain has no effect"]);
+}
 
+fn replace_dead_n4_with_n5(lab: &TestLab<'_>) {
     let plan = lab.plan(&["replace", "n4", "--with", "n5", "--gone", "--no-await-balance"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["is dead, then mark it", "replaced every replica of n4"]);
+
     let done = lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
     done.says(&["joined as node 5", "never start node 4 again", "--join lists"]);
+
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3, 5], "removed"));
     assert!(status.good());
+}
 
-    // If the removed node is started again, `status` reports it as empty but running.
+fn restarted_n4_is_reported_as_empty_but_running(case: &Case, lab: &TestLab<'_>) {
     lab.lab("restart", &["n4"]);
     case.until("it runs again", 60, || lab.status().class(4) == "leaving");
     lab.kwscale(&["status"]).exit(0).says(&["node 4 is decommissioned and empty, but still running"]);
+
     lab.lab("kill", &["n4"]);
     case.until("it is gone", 60, || lab.status().class(4) == "removed");
+}
 
-    lab.control("command-line");
-    kill_and_await_death(case, &lab, "n5", 5);
-    // A journal that cannot be read does not hold a repair back.
+fn remove_dead_n5_despite_a_damaged_journal(lab: &TestLab<'_>) {
     lab.damage_newest_journal();
+
     lab.change(&["scale-in", "n5", "--gone"]).says(&["damaged", "this repair continues"]);
+
     lab.kwscale(&["status"]).says(&["damaged"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3], "removed"));
@@ -69,28 +87,29 @@ pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
 }
 
 /// Asserts that the refusal of `change` suggests `count` commands, and that each succeeds.
-fn printed_commands_work(case: &Case, lab: &TestLab<'_>, change: &[&str], count: usize) {
+fn assert_working_suggestions(case: &Case, lab: &TestLab<'_>, change: &[&str], count: usize) {
     let args = [&["check", "--format", "json"], change].concat();
     let refused = lab.kwscale(&args).exit(3).json();
     let lines: Vec<&str> =
         refused["commands"].as_array().unwrap().iter().map(|l| l.as_str().unwrap()).collect();
     assert_eq!(lines.len(), count, "{lines:?}");
+
     for line in lines {
         case.paste(line).exit(0);
     }
 }
 
 pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
-    let lab = lab(case, &["--secure", "--ranges", "40"]);
+    let lab = lab_with_known_stores(case, &["--secure", "--ranges", "40"]);
     kill_and_await_death(case, &lab, "n4", 4);
 
     // There is no spare host, so no replacement is suggested.
-    printed_commands_work(case, &lab, &["scale-in", "n4"], 1);
+    assert_working_suggestions(case, &lab, &["scale-in", "n4"], 1);
 
     let plan = lab.plan(&["scale-in", "4", "--gone"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("it is marked", 60, || {
-        assert!(running.runs(), "it ended too early:\n{}", running.stderr());
+        running.assert_running();
         running.stderr().contains("mark node 4, to be removed as dead")
     });
     running.signal(Signal::KILL);

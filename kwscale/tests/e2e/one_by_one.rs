@@ -2,9 +2,10 @@
 
 use rustix::process::Signal;
 
-use crate::support::Case;
+use crate::support::{Case, TestLab};
 
 const SPEED: u32 = 20;
+const REPLACE_ALL: &[&str] = &["replace", "n1", "n2", "n3", "--with", "n4", "n5", "n6"];
 
 /// `kwscale` is killed after the first node has left, and resumed. In the end, all configured seeds have been
 /// removed.
@@ -13,10 +14,33 @@ pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
     for _ in 0..3 {
         lab.lab("add", &[]);
     }
-    let all = ["replace", "n1", "n2", "n3", "--with", "n4", "n5", "n6"];
+    mistaken_plans_are_refused(&lab);
+
+    let plan = lab.plan(&[REPLACE_ALL, &["--one-by-one"]].concat());
+    let mut running = lab.start(&["apply", &plan, "--yes"]);
+    case.until("the second one is marked", 180, || {
+        running.assert_running();
+        lab.status().class(2) == "leaving"
+    });
+    running.signal(Signal::KILL);
+    assert_eq!(running.end(case).code, None);
+
+    lab.kwscale(&["resume", "--yes"]).exit(0);
+
+    let status = lab.status();
+    assert_eq!(status.members(), vec![4, 5, 6]);
+    assert!((1..=3).all(|node| status.class(node) == "removed"));
+    assert!(status.good());
+    lab.kwscale(&["plan", "reach", "n4", "n5", "n6"]).exit(0).says(&["nothing to do"]);
+}
+
+fn mistaken_plans_are_refused(lab: &TestLab<'_>) {
     // Without `--one-by-one` the plan is refused, because no old member would remain as a gateway.
-    lab.kwscale(&[&["plan"], &all[..]].concat()).exit(3).says(&["two are needed", "n4 n5 n6 --one-by-one"]);
+    lab.kwscale(&[&["plan"], REPLACE_ALL].concat())
+        .exit(3)
+        .says(&["two are needed", "n4 n5 n6 --one-by-one"]);
     lab.kwscale(&["plan", "scale-in", "n1", "n2"]).exit(3).says(&["replace n1 n2 --with n4 n5 --one-by-one"]);
+
     lab.kwscale(&["plan", "replace", "n1", "--with", "n4", "--one-by-one", "--gone"]).exit(2);
     lab.kwscale(&["plan", "replace", "n1", "n2", "--with", "n4", "n1", "--one-by-one"])
         .exit(3)
@@ -24,19 +48,4 @@ pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
     lab.kwscale(&["plan", "scale-in", "N3"])
         .exit(3)
         .says(&["N3 is not in the configuration; did you mean n3?"]);
-
-    let plan = lab.plan(&[&all[..], &["--one-by-one"]].concat());
-    let mut running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("the second one is marked", 180, || {
-        assert!(running.runs(), "it ended too early:\n{}", running.stderr());
-        lab.status().class(2) == "leaving"
-    });
-    running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None);
-    lab.kwscale(&["resume", "--yes"]).exit(0);
-    let status = lab.status();
-    assert_eq!(status.members(), vec![4, 5, 6]);
-    assert!((1..=3).all(|node| status.class(node) == "removed"));
-    assert!(status.good());
-    lab.kwscale(&["plan", "reach", "n4", "n5", "n6"]).exit(0).says(&["nothing to do"]);
 }

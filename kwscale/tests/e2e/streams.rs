@@ -2,30 +2,45 @@
 
 use rustix::process::Signal;
 
-use crate::support::Case;
+use crate::support::{Case, TestLab};
 
 pub(crate) fn enabled_stream_blocks_scale_in_unless_ignored(case: &Case) {
     let lab = case.lab(4, 20, &["--ranges", "12"]);
     lab.sql(&["CREATE STREAM s INTO ts.dst AS SELECT ts, v, dev FROM ts.src"]);
+    checks_refuse_unless_streams_are_ignored(&lab);
+
+    lab.sql(&["ALTER STREAM s SET enable='off'"]);
+    enabling_the_stream_stops_a_running_scale_in(case, &lab);
+    resume_that_ignores_streams_reports_the_gap(&lab);
+}
+
+fn checks_refuse_unless_streams_are_ignored(lab: &TestLab<'_>) {
     lab.kwscale(&["plan", "scale-in", "n4"]).exit(3).says(&["stream s is enabled", "--streams ignore"]);
     let check = ["check", "scale-in", "n4", "--streams", "ignore", "--wait-healthy", "90s"];
     lab.kwscale(&check).exit(0).says(&["streams-ignored"]);
+
     lab.kwscale(&["ok-to-stop", "n4"]).exit(3).says(&["stream s is enabled", "--streams ignore"]);
     lab.kwscale(&["ok-to-stop", "n4", "--streams", "ignore"]).exit(0);
+}
 
-    lab.sql(&["ALTER STREAM s SET enable='off'"]);
+fn enabling_the_stream_stops_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
     case.until("node 4 is marked", 60, || running.stderr().contains("[2/4]"));
+
     running.signal(Signal::STOP);
     lab.sql(&["ALTER STREAM s SET OPTIONS(enable='on', process_history='off')"]);
     running.signal(Signal::CONT);
+
     running.end(case).exit(4).says(&["stream s is enabled", "--streams ignore"]);
     assert_eq!(lab.status().class(4), "leaving");
+}
 
+fn resume_that_ignores_streams_reports_the_gap(lab: &TestLab<'_>) {
     let resumed = lab.kwscale(&["resume", "--yes", "--streams", "ignore"]);
     resumed.exit(0).says(&["stream s was enabled during the change: rows may be missing from 20"]);
     assert_eq!(lab.status().class(4), "removed");
+
     lab.kwscale(&["watch"]).exit(0).says(&["rows may be missing from 20"]);
     lab.kwscale(&["history", "1"]).exit(0).says(&["rows may be missing from 20"]);
     assert_eq!(lab.kwscale(&["history", "1", "--format", "json"]).json()["stream_gaps"][0]["name"], "s");

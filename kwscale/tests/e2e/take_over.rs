@@ -7,9 +7,9 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
     let lab = case.lab(5, 2, &["--ranges", "40"]);
     // Without the RPC, ranges shrink only as fast as KWDB's scanner runs, which leaves time to kill a member.
     lab.control("command-line");
-    let host = format!("--host={}", lab.listen_addr("n1"));
+    let host_flag = format!("--host={}", lab.listen_addr("n1"));
     lab.plan(&["scale-in", "n5"]);
-    case.run(&lab.kwbase(), &["node", "decommission", "5", "--wait=none", "--insecure", &host]).exit(0);
+    case.run(&lab.kwbase(), &["node", "decommission", "5", "--wait=none", "--insecure", &host_flag]).exit(0);
 
     lab.kwscale(&["plan", "scale-in", "n5"]).exit(3).says(&["--take-over"]);
     let plan = lab.plan(&["scale-in", "n5", "--take-over"]);
@@ -33,14 +33,16 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
 
 pub(crate) fn is_refused_while_a_member_is_down(case: &Case) {
     let lab = case.lab(4, 10, &["--ranges", "40"]);
-    let host = format!("--host={}", lab.listen_addr("n1"));
+    let host_flag = format!("--host={}", lab.listen_addr("n1"));
     lab.lab("kill", &["n2"]);
-    case.run(&lab.kwbase(), &["node", "decommission", "4", "--wait=none", "--insecure", &host]).exit(0);
+    case.run(&lab.kwbase(), &["node", "decommission", "4", "--wait=none", "--insecure", &host_flag]).exit(0);
     case.until("n2 counts as dead", 30, || lab.status().class(2) == "dead");
+
     let refusal =
         lab.kwscale(&["plan", "scale-in", "n4", "--take-over"]).exit(3).says(&["recommission node 4 first"]);
-    let first = commands(&refusal)[0];
-    assert!(first.starts_with("kwscale recommission"), "{first}");
-    case.paste(first).exit(0);
+
+    let cure = commands(&refusal)[0];
+    assert!(cure.starts_with("kwscale recommission"), "{cure}");
+    case.paste(cure).exit(0);
     assert!(!lab.status().marked(4));
 }
