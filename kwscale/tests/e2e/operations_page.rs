@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::guide::consent_token;
 use crate::support::{Case, Out, TestLab, with_kwscale};
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
-const EXIT: &str = "# exit ";
+const EXIT_COMMENT: &str = "# exit ";
 
 /// An element of the page that the test acts on.
 #[derive(Debug)]
@@ -32,26 +33,27 @@ pub(crate) fn operations_page_commands_work_as_documented(case: &Case) {
     let mut reader = Reader::new(case);
     for item in items {
         match item {
-            Item::Block => reader.said.clear(),
-            Item::Command(line) => reader.types(line),
-            Item::Output(shown) => reader.compares(shown),
+            Item::Block => reader.printed.clear(),
+            Item::Command(line) => reader.enter(line),
+            Item::Output(shown) => reader.assert_printed(shown),
         }
     }
+
     assert!(!reader.place.inside("").exists(), "the page ends its lab");
 }
 
 fn items() -> Vec<Item> {
     let mut items = Vec::new();
-    let mut block = None;
+    let mut open_block = None;
     for line in PAGE.lines() {
-        match (block, line.strip_prefix("```")) {
+        match (open_block, line.strip_prefix("```")) {
             (None, Some(kind)) => {
-                block = Some(kind);
+                open_block = Some(kind);
                 if kind == "sh" {
                     items.push(Item::Block);
                 }
             }
-            (Some(_), Some(_)) => block = None,
+            (Some(_), Some(_)) => open_block = None,
             (Some("sh"), None) => items.push(Item::Command(line)),
             (Some(""), None) => items.push(Item::Output(line)),
             (Some(kind), None) => panic!("a block of a kind that no reader knows: {kind}"),
@@ -67,42 +69,56 @@ struct Reader<'a> {
     place: TestLab<'a>,
     env: BTreeMap<String, String>,
     /// The output of the last block of commands.
-    said: String,
-    token: Option<String>,
+    printed: String,
+    latest_token: Option<String>,
 }
 
 impl<'a> Reader<'a> {
     fn new(case: &'a Case) -> Self {
-        Self { case, place: case.place(), env: BTreeMap::new(), said: String::new(), token: None }
+        Self { case, place: case.place(), env: BTreeMap::new(), printed: String::new(), latest_token: None }
     }
 
-    fn types(&mut self, written: &str) {
-        let (line, exit) = written.split_once(EXIT).unwrap_or((written, "0"));
-        let mut line = line.trim_end().to_owned();
+    fn enter(&mut self, written: &str) {
+        let (line, exit) = written.split_once(EXIT_COMMENT).unwrap_or((written, "0"));
+        let line = line.trim_end().to_owned();
         if let Some((name, value)) = line.strip_prefix("export ").and_then(|set| set.split_once('=')) {
             self.env.insert(name.to_owned(), value.to_owned());
             return;
         }
-        if line.contains("TOKEN") {
-            line = line.replace("TOKEN", self.token.as_deref().expect("a plan ended with a token"));
+
+        let line = self.with_token_and_yes(line);
+        let out = self.run_and_retry_a_refused_plan(&line).exit(exit.parse().unwrap());
+
+        let printed = format!("{}\n{}\n", out.stdout, out.stderr);
+        if let Some(token) = consent_token(&printed) {
+            self.latest_token = Some(token.to_owned());
         }
-        let begins = |words: &[&str]| words.iter().any(|word| line.starts_with(&format!("kwscale {word}")));
-        let is_plan = begins(&["plan"]);
-        if begins(&["apply", "resume"]) && !line.contains("--yes") {
+        self.printed += &printed;
+    }
+
+    fn with_token_and_yes(&self, mut line: String) -> String {
+        if line.contains("TOKEN") {
+            line = line.replace("TOKEN", self.latest_token.as_deref().expect("a plan ended with a token"));
+        }
+
+        let prompts = line.starts_with("kwscale apply") || line.starts_with("kwscale resume");
+        if prompts && !line.contains("--yes") {
             line += " --yes";
         }
-        let mut out = self.run(&line);
-        if is_plan && out.code == Some(3) {
+        line
+    }
+
+    fn run_and_retry_a_refused_plan(&self, line: &str) -> Out {
+        let is_refused = |out: &Out| out.code == Some(3);
+
+        let mut out = self.run(line);
+        if line.starts_with("kwscale plan") && is_refused(&out) {
             self.case.until("the cluster has settled", 30, || {
-                out = self.run(&line);
-                out.code != Some(3)
+                out = self.run(line);
+                !is_refused(&out)
             });
         }
-        let out = out.exit(exit.parse().unwrap());
-        let said = format!("{}\n{}\n", out.stdout, out.stderr);
-        let token = said.split_once("--consent ").and_then(|(_, rest)| rest.split_whitespace().next());
-        self.token = token.map(str::to_owned).or(self.token.take());
-        self.said += &said;
+        out
     }
 
     fn run(&self, line: &str) -> Out {
@@ -112,17 +128,17 @@ impl<'a> Reader<'a> {
     }
 
     /// Asserts that a line of the page was printed. `…` in the line matches any text.
-    fn compares(&self, shown: &str) {
-        let said = words(&self.said);
+    fn assert_printed(&self, shown: &str) {
+        let printed = stable_words(&self.printed);
         for part in shown.split('…') {
-            assert!(said.contains(&words(part)), "the page shows what was not printed: {shown}");
+            assert!(printed.contains(&stable_words(part)), "the page shows what was not printed: {shown}");
         }
     }
 }
 
 /// Reduces text to the words that are the same in every run, separated by spaces. Drops numbers, names and
 /// times. Also drops "node" and "host", because a terminal shows nodes by their host names.
-fn words(text: &str) -> String {
+fn stable_words(text: &str) -> String {
     let parts = text.split(|c: char| c.is_whitespace() || c == '"').filter(|word| !word.contains('@'));
     let parts = parts.flat_map(|word| word.split(|c: char| !c.is_ascii_alphanumeric()));
     let kept = parts.filter(|word| {
