@@ -13,6 +13,14 @@ use crate::support::{Case, KWSCALE, TestLab, run};
 
 const PAGE: &str = include_str!("../../../docs/haproxy.md");
 
+/// A hook that records its calls and its environment. It fails or blocks if the file `mode` says so.
+const HOOK: &str = r#"#!/bin/sh
+cd "${0%/*}" && echo "$KWSCALE_HOOK $KWSCALE_HOST $KWSCALE_NODE_ID $KWSCALE_ADDRESS $KWSCALE_GONE $1" >>hooks.log
+echo "$LC_ALL $KWBASE_OWN ${DB_PASSWORD-unset}" >environment
+grep -q fail mode && echo 'no route to the balancer' >&2 && exit 7
+while grep -q block mode; do sleep 0.1; done
+"#;
+
 /// Returns the indented block of `page` that starts with the line `first`.
 pub(crate) fn block(page: &str, first: &str) -> String {
     let lines = page.lines().skip_while(|line| line.strip_prefix("    ") != Some(first));
@@ -24,7 +32,7 @@ pub(crate) fn block(page: &str, first: &str) -> String {
     block
 }
 
-fn script(path: &Path, text: &str) {
+fn write_script(path: &Path, text: &str) {
     fs::write(path, text).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
@@ -32,17 +40,7 @@ fn script(path: &Path, text: &str) {
 pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
     let lab = case.lab(4, 40, &["--secure"]);
     let without_hooks = lab.edited("plain.toml", |text| text + "\n");
-    let log = lab.inside("hooks.log");
-    let mode = lab.inside("mode");
-    script(
-        &lab.inside("hook"),
-        r#"#!/bin/sh
-cd "${0%/*}" && echo "$KWSCALE_HOOK $KWSCALE_HOST $KWSCALE_NODE_ID $KWSCALE_ADDRESS $KWSCALE_GONE $1" >>hooks.log
-echo "$LC_ALL $KWBASE_OWN ${DB_PASSWORD-unset}" >environment
-grep -q fail mode && echo 'no route to the balancer' >&2 && exit 7
-while grep -q block mode; do sleep 0.1; done
-"#,
-    );
+    write_script(&lab.inside("hook"), HOOK);
     malformed_hooks_are_reported(&lab);
 
     // A plan with hooks cannot be applied without them.
@@ -53,53 +51,67 @@ while grep -q block mode; do sleep 0.1; done
     assert!(!fs::read_to_string(&plan).unwrap().contains("hook-programs"));
     lab.with(&without_hooks, &["apply", &plan, "--yes"]).exit(3).says(&["hooks"]);
 
-    // The hook fails. Its arguments are in neither the plan nor the journal.
-    fs::write(&mode, "fail").unwrap();
+    failing_hook_stops_the_operation(&lab, &plan);
+    lab.with(&without_hooks, &["resume", "--yes"]).exit(4).says(&["no longer configured"]);
+    hook_blocks_until_its_deadline_and_then_until_a_kill(case, &lab);
+    hook_succeeds_and_inherits_all_but_the_password(case, &lab);
+
+    let line = |hook| format!("{hook} n4 4 {} false $(hunter2); *\n", lab.listen_addr("n4"));
+    assert_eq!(hook_log(&lab), line("leaving").repeat(4) + &line("removed"));
+}
+
+fn hook_log(lab: &TestLab<'_>) -> String {
+    fs::read_to_string(lab.inside("hooks.log")).unwrap()
+}
+
+fn failing_hook_stops_the_operation(lab: &TestLab<'_>, plan: &str) {
+    fs::write(lab.inside("mode"), "fail").unwrap();
     let out = lab
-        .kwscale(&["apply", &plan, "--yes", "--format", "json"])
+        .kwscale(&["apply", plan, "--yes", "--format", "json"])
         .exit(4)
         .says(&["exit code 7: no route to the balancer"]);
-    for file in [&plan, out.json()["journal"].as_str().unwrap()] {
+
+    // The hook's arguments are in neither the plan nor the journal.
+    for file in [plan, out.json()["journal"].as_str().unwrap()] {
         assert!(!fs::read_to_string(file).unwrap().contains("hunter2"));
     }
-    lab.with(&without_hooks, &["resume", "--yes"]).exit(4).says(&["no longer configured"]);
+}
 
-    // The hook blocks until its deadline, and then until `kwscale` is killed.
-    fs::write(&mode, "block").unwrap();
+fn hook_blocks_until_its_deadline_and_then_until_a_kill(case: &Case, lab: &TestLab<'_>) {
+    fs::write(lab.inside("mode"), "block").unwrap();
     lab.kwscale(&["resume", "--yes"]).exit(4).says(&["deadline of 3s"]);
+
     let running = lab.start(&["resume", "--yes"]);
-    case.until("the hook runs", 10, || fs::read_to_string(&log).unwrap().lines().count() == 3);
+    case.until("the hook runs", 10, || hook_log(lab).lines().count() == 3);
     running.signal(Signal::KILL);
     running.end(case);
     assert_eq!(lab.status().node(4).unwrap()["live"], true);
+}
 
-    // The hook succeeds. It inherits the environment, except for the password.
-    fs::write(&mode, "").unwrap();
+fn hook_succeeds_and_inherits_all_but_the_password(case: &Case, lab: &TestLab<'_>) {
+    fs::write(lab.inside("mode"), "").unwrap();
     let with_password = lab.edited("password.toml", |text| {
         text.replace("[sql]\n", "[sql]\nclient_certificate = true\npassword_env = \"DB_PASSWORD\"\n")
     });
+
     let variables = ["LC_ALL=C.UTF-8", "KWBASE_OWN=1", "DB_PASSWORD=hunter2"];
     let resume = [KWSCALE, "--cluster", &with_password, "resume", "--yes"];
     case.run(Path::new("env"), &[&variables[..], &resume].concat()).exit(0);
-    assert_eq!(fs::read_to_string(lab.inside("environment")).unwrap(), "C.UTF-8 1 unset\n");
 
-    let line = |hook| format!("{hook} n4 4 {} false $(hunter2); *\n", lab.listen_addr("n4"));
-    assert_eq!(fs::read_to_string(log).unwrap(), line("leaving").repeat(4) + &line("removed"));
+    assert_eq!(fs::read_to_string(lab.inside("environment")).unwrap(), "C.UTF-8 1 unset\n");
 }
 
 fn malformed_hooks_are_reported(lab: &TestLab<'_>) {
-    lab.with(&lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n"), &["status"])
-        .exit(2)
-        .says(&["line", "names no program"]);
+    let empty = lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n");
+    lab.with(&empty, &["status"]).exit(2).says(&["line", "names no program"]);
 
     let in_one_word = lab.edited("word.toml", |text| text + "[hooks]\nleaving = [\"echo hi\"]\n");
     lab.with(&in_one_word, &["check", "scale-in", "n4", "--wait-healthy", "1m"])
         .exit(0)
         .says(&["hook-programs"]);
 
-    lab.with(&lab.edited("text.toml", |text| text + "[hooks]\nleaving = \"echo hi\"\n"), &["status"])
-        .exit(2)
-        .says(&["list of quoted words"]);
+    let not_a_list = lab.edited("text.toml", |text| text + "[hooks]\nleaving = \"echo hi\"\n");
+    lab.with(&not_a_list, &["status"]).exit(2).says(&["list of quoted words"]);
 }
 
 async fn query(port: u16) -> Result<(), tokio_postgres::Error> {
@@ -125,24 +137,8 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
     let lab = case.lab(3, 10, &[]);
     lab.lab("add", &[]);
     let port = lab.unused_port();
-
-    // Configure HAProxy and the hooks as the manual does, with the lab's paths and addresses.
     let socket = lab.path("admin.sock");
-    let hook = lab.path("kwdb-haproxy");
-    let config = lab.path("haproxy.cfg");
-    let example_from_manual = |first| {
-        block(PAGE, first).replace("/run/haproxy.sock", &socket).replace("/usr/local/bin/kwdb-haproxy", &hook)
-    };
-    let with_address_of_node = |text: String, n| {
-        let sql = lab.listen_addr(&format!("n{n}"));
-        let http = lab.host_key(&format!("n{n}"), "http_addr");
-        let http_port = http.rsplit(':').next().unwrap();
-        text.replace(&format!("10.0.0.{n}:26257 check port 8080"), &format!("{sql} check port {http_port}"))
-    };
-    let text = (1..=4).fold(example_from_manual("global"), with_address_of_node);
-    fs::write(&config, text.replace("bind :26257", &format!("bind 127.0.0.1:{port}"))).unwrap();
-    script(Path::new(&hook), &example_from_manual("#!/bin/sh"));
-    lab.rewrite(|text| text + &example_from_manual("[hooks]"));
+    let config = configure_as_the_manual_does(&lab, port, &socket);
 
     let mut haproxy =
         case.start_command(Command::new("haproxy").args(["-db", "-f", &config]), "haproxy".to_owned());
@@ -151,9 +147,41 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
         Path::new(&socket).exists()
     });
 
-    // Send statements through HAProxy for as long as the replace runs.
+    no_statement_fails_while_n4_replaces_n3(case, &lab, port);
+
+    let show_stats = format!("echo 'show stat' | socat - UNIX-CONNECT:{socket}");
+    let stats = case.run(Path::new("sh"), &["-c", &show_stats]).stdout;
+    assert_server_was_used(&stats, "n3", "MAINT");
+    assert_server_was_used(&stats, "n4", "UP");
+    assert!(stats.contains("L7OK"), "{stats}");
+}
+
+/// Configures HAProxy and the hooks with the lab's paths and addresses. Returns the path of HAProxy's file.
+fn configure_as_the_manual_does(lab: &TestLab<'_>, port: u16, socket: &str) -> String {
+    let hook = lab.path("kwdb-haproxy");
+    let config = lab.path("haproxy.cfg");
+    let example_from_manual = |first| {
+        block(PAGE, first).replace("/run/haproxy.sock", socket).replace("/usr/local/bin/kwdb-haproxy", &hook)
+    };
+
+    let with_address_of_node = |text: String, n| {
+        let sql = lab.listen_addr(&format!("n{n}"));
+        let http = lab.host_key(&format!("n{n}"), "http_addr");
+        let http_port = http.rsplit(':').next().unwrap();
+        text.replace(&format!("10.0.0.{n}:26257 check port 8080"), &format!("{sql} check port {http_port}"))
+    };
+    let text = (1..=4).fold(example_from_manual("global"), with_address_of_node);
+    fs::write(&config, text.replace("bind :26257", &format!("bind 127.0.0.1:{port}"))).unwrap();
+
+    write_script(Path::new(&hook), &example_from_manual("#!/bin/sh"));
+    lab.rewrite(|text| text + &example_from_manual("[hooks]"));
+    config
+}
+
+fn no_statement_fails_while_n4_replaces_n3(case: &Case, lab: &TestLab<'_>, port: u16) {
     let plan = lab.plan(&["replace", "n3", "--with", "n4"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
+
     let mut statements = 0;
     let mut errors = Vec::new();
     while running.runs() {
@@ -165,24 +193,20 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
         });
         sleep(Duration::from_millis(10));
     }
+
     running.end(case).exit(0);
     case.note(&format!("{statements} statements"));
     assert_eq!(errors, [""; 0]);
-
-    let stats = case
-        .run(Path::new("sh"), &["-c", &format!("echo 'show stat' | socat - UNIX-CONNECT:{socket}")])
-        .stdout;
-    assert_server_was_used(&stats, "n3", "MAINT");
-    assert_server_was_used(&stats, "n4", "UP");
-    assert!(stats.contains("L7OK"), "{stats}");
 }
 
 /// Asserts that HAProxy's statistics show sessions for `host`, and that it is now in `state`.
 fn assert_server_was_used(stats: &str, host: &str, state: &str) {
+    const SESSIONS: usize = 7;
+    const STATE: usize = 17;
+
     let line = stats.lines().find(|line| line.starts_with(&format!("kwdb,{host},"))).unwrap();
     let columns: Vec<&str> = line.split(',').collect();
 
-    // The eighth column is the number of sessions, and the eighteenth is the state.
-    assert_ne!(columns[7], "0", "{line}");
-    assert_eq!(columns[17], state, "{line}");
+    assert_ne!(columns[SESSIONS], "0", "{line}");
+    assert_eq!(columns[STATE], state, "{line}");
 }
