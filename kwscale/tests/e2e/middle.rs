@@ -19,6 +19,7 @@ fn start_emptying_n5(case: &Case, lab: &TestLab<'_>) -> Running {
         running.assert_running();
         running.stderr().contains("replicas left")
     });
+
     let status = lab.status();
     assert!(status.marked(5) && status.class(5) == "leaving", "node 5 is {}", status.class(5));
     assert!(status.node(5).unwrap()["replicas"].as_u64().unwrap() > 0);
@@ -41,13 +42,20 @@ fn hold_marks(lab: &TestLab<'_>) -> HeldMark {
     let begun = lab.inside("mark.begun");
     let over = lab.inside("mark.over");
     fs::rename(&program, &at_once).unwrap();
-    let slow = format!(
-        "#!/bin/sh\n[ \"$2\" = decommission ] || exec '{kwbase}' \"$@\"\n: >'{begun}'\nwhile [ -e '{begun}' ]; do sleep 0.1; done\n'{kwbase}' \"$@\"\n: >'{over}'\n",
+
+    let wrapper = format!(
+        r#"#!/bin/sh
+[ "$2" = decommission ] || exec '{kwbase}' "$@"
+: >'{begun}'
+while [ -e '{begun}' ]; do sleep 0.1; done
+'{kwbase}' "$@"
+: >'{over}'
+"#,
         kwbase = at_once.display(),
         begun = begun.display(),
         over = over.display()
     );
-    kwdb_scale_sim::programs::write_program(&program, &slow, 0o755).unwrap();
+    kwdb_scale_sim::programs::write_program(&program, &wrapper, 0o755).unwrap();
     HeldMark { begun, over }
 }
 
@@ -70,7 +78,8 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
     let other = lab.kwscale(&["plan", "scale-in", "4"]);
     let is_empty = other.code == Some(0) && other.stdout.contains("[drained-still-running]");
-    assert!(is_empty || other.code == Some(3) && other.stdout.contains("[none-leaving]"), "{}", other.stdout);
+    let is_refused = other.code == Some(3) && other.stdout.contains("[none-leaving]");
+    assert!(is_empty || is_refused, "{}", other.stdout);
 
     lab.kwscale(&["resume"]).exit(2).says(&["--yes"]);
     lab.kwscale(&["resume", "--yes"]).exit(0);
@@ -106,14 +115,25 @@ pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
     // Someone else recommissions the node while the operation runs.
     let running = start_emptying_n5(case, &lab);
     let address = lab.status().node(1).unwrap()["address"].as_str().unwrap().to_owned();
-    let host = format!("--host={address}");
-    case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host]).exit(0);
+    let host_flag = format!("--host={address}");
+    case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host_flag]).exit(0);
+
     running.end(case).exit(5).says(&["recommissioned"]);
     let status = lab.status();
     assert_eq!((status.class(5), status.marked(5)), ("member", false));
 
-    // The operator stops the operation, then recommissions the node.
-    let running = start_emptying_n5(case, &lab);
+    operator_stops_the_operation_and_recommissions(case, &lab);
+
+    if case.real.is_none() {
+        resume_respects_a_foreign_recommission(case, &lab, &host_flag);
+        newer_operation_supersedes_the_stopped_one(&lab);
+        removed_node_cannot_be_recommissioned(&lab);
+    }
+}
+
+fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>) {
+    let running = start_emptying_n5(case, lab);
+
     // While the operation runs, `recommission` and another `apply` are refused.
     lab.kwscale(&["recommission", "5"]).exit(3).says(&["another operation"]);
     let out = lab.kwscale(&["apply", &lab.path("plan.json"), "--yes"]).exit(3).says(&["another operation"]);
@@ -129,25 +149,23 @@ pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
     // Recommissioning a node that is not decommissioning succeeds and does nothing.
     lab.kwscale(&["recommission", "5"]).exit(0).says(&["not marked"]);
-
-    if case.real.is_none() {
-        resume_respects_a_foreign_recommission(case, &lab, &host);
-    }
 }
 
+/// Someone else recommissions the node after a stop. `resume` must not decommission it again.
 fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_flag: &str) {
-    // Someone else recommissions the node after a stop. `resume` must not decommission it again.
     let running = start_emptying_n5(case, lab);
     running.signal(Signal::INT);
     running.end(case).exit(4);
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", host_flag]).exit(0);
+
     let out = lab.kwscale(&["resume", "--yes"]).exit(5).says(&["recommissioned by someone else"]);
     assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
     assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
     assert!(!lab.status().marked(5));
+}
 
-    // A newer operation supersedes the stopped one. It needs a different plan, or the stopped one would
-    // count as finished.
+fn newer_operation_supersedes_the_stopped_one(lab: &TestLab<'_>) {
+    // Use a different plan, or the stopped operation would count as finished.
     lab.change(&["scale-in", "5", "--pace", "full"]);
     let out =
         lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume", "an older one has not"]);
@@ -156,8 +174,9 @@ fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_f
     let older = out.stderr.split("its journal is ").nth(1).unwrap().lines().next().unwrap().trim();
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", older]).exit(0);
     assert_eq!(lab.status().class(5), "removed");
+}
 
-    // A removed node cannot be recommissioned.
+fn removed_node_cannot_be_recommissioned(lab: &TestLab<'_>) {
     lab.kwscale(&["recommission", "5"]).exit(3).says(&["removed", "cure", "join as a new node"]);
     assert_eq!(lab.status().class(5), "removed");
 }
@@ -172,17 +191,24 @@ pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
     assert_scaled_in(&lab);
 
     // An older, interrupted journal of the same plan counts as finished once that plan has succeeded.
-    let dir = lab.inside("kwscale-journal");
-    let whole = lab.journal_files().pop().unwrap();
-    let name = whole.file_name().unwrap().to_str().unwrap().replacen("20", "19", 1);
-    let text = fs::read_to_string(&whole).unwrap();
-    fs::write(dir.join(&name), format!("{}\n", text.trim_end().rsplit_once('\n').unwrap().0)).unwrap();
-
+    let older = write_older_interrupted_journal(&lab);
     let out = lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
-    let older = dir.join(&name).display().to_string();
+
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(0).says(&["stays marked"]);
     assert_eq!(lab.status().class(5), "removed");
+}
+
+/// Copies the newest journal without its last record, under an earlier date. Returns the copy's path.
+fn write_older_interrupted_journal(lab: &TestLab<'_>) -> String {
+    let newest = lab.journal_files().pop().unwrap();
+    let name = newest.file_name().unwrap().to_str().unwrap();
+    let a_century_older = newest.with_file_name(name.replacen("20", "19", 1));
+
+    let text = fs::read_to_string(&newest).unwrap();
+    let (all_but_last, _) = text.trim_end().rsplit_once('\n').unwrap();
+    fs::write(&a_century_older, format!("{all_but_last}\n")).unwrap();
+    a_century_older.display().to_string()
 }
 
 /// `kwscale` is killed while its `kwbase node decommission` keeps running. The undo must wait for that
@@ -237,7 +263,9 @@ pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
 pub(crate) fn scale_in_finishes_if_the_leaving_node_is_killed(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let running = start_emptying_n5(case, &lab);
+
     lab.lab("kill", &["n5"]);
+
     // Its replicas are rebuilt from other nodes, so the scale-in still succeeds.
     running.end(case).exit(0).says(&["removed"]);
     assert_scaled_in(&lab);

@@ -19,7 +19,7 @@ fn await_moving_replicas(case: &Case, lab: &TestLab<'_>) {
 }
 
 /// Starts `kwscale` on its own terminal. Killing the returned `script` process closes the terminal.
-fn on_terminal(case: &Case, lab: &TestLab<'_>, words: &str) -> Running {
+fn start_on_terminal(case: &Case, lab: &TestLab<'_>, words: &str) -> Running {
     let line = format!("'{KWSCALE}' --cluster '{}' {words}", lab.cluster_file());
     // Restore the default for SIGHUP. Under nohup, `kwscale` would inherit that it is ignored.
     let mut script = Command::new("env");
@@ -37,10 +37,6 @@ fn assert_status_begins(lab: &TestLab<'_>, words: &[&str]) {
     for word in words {
         assert!(first.contains(word), "`status` does not begin with '{word}':\n{first}");
     }
-}
-
-fn last_line(text: &str) -> Value {
-    serde_json::from_str(text.lines().last().unwrap()).unwrap()
 }
 
 pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case) {
@@ -71,7 +67,7 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
 }
 
 fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan: &str) {
-    let terminal = on_terminal(case, lab, &format!("apply '{plan}' --yes"));
+    let terminal = start_on_terminal(case, lab, &format!("apply '{plan}' --yes"));
     await_moving_replicas(case, lab);
     assert_status_begins(lab, &["scale-in of ", "step 2 of 4", "replicas left", "@", " since "]);
     lab.kwscale(&["apply", plan, "--yes"]).exit(3).says(&["another operation", "step 2 of 4", "@"]);
@@ -84,13 +80,7 @@ fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan
 
     terminal.signal(Signal::KILL);
     watch.end(case).exit(4);
-    let last_event = last_line(&read_events());
-    assert_eq!((&last_event["event"], &last_event["exit"]), (&"exit".into(), &4.into()), "{last_event}");
-    assert!(
-        last_event["seconds"].is_u64() && last_event["began"].is_string() && last_event["ended"].is_string(),
-        "{last_event}"
-    );
-    read_events().lines().for_each(|line| drop(serde_json::from_str::<Value>(line).unwrap()));
+    assert_events_end_with_a_stop(&read_events());
     assert_status_begins(
         lab,
         &[
@@ -103,25 +93,35 @@ fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan
     );
 }
 
+fn assert_events_end_with_a_stop(json_lines: &str) {
+    let events = Vec::from_iter(json_lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
+
+    let last = events.last().unwrap();
+    assert_eq!(last["event"], "exit", "{last}");
+    assert_eq!(last["exit"], 4, "{last}");
+    assert!(last["seconds"].is_u64() && last["began"].is_string() && last["ended"].is_string(), "{last}");
+}
+
+/// With SIGHUP ignored, as under nohup, the operation continues. After SIGKILL, no command reports it as
+/// running.
 fn killed_operation_is_shown_as_cut_off(case: &Case, lab: &TestLab<'_>, plan: &str) {
-    // With SIGHUP ignored, as under nohup, the operation continues. After SIGKILL, no command reports it as
-    // running.
     let line =
         format!("trap '' HUP; exec '{KWSCALE}' --cluster '{}' apply '{plan}' --yes", lab.cluster_file());
-    let mut ignoring = case.start_command(Command::new("sh").args(["-c", &line]), line.clone());
+    let mut applying = case.start_command(Command::new("sh").args(["-c", &line]), line.clone());
     let running_operation = || lab.status().0["running"].clone();
     case.until("it has begun", 60, || running_operation()["doing"].is_string());
 
-    ignoring.signal(Signal::HUP);
+    applying.signal(Signal::HUP);
     let before = running_operation();
     case.until("it goes on", 60, || running_operation() != before);
-    ignoring.assert_running();
-    assert!(!ignoring.stderr().contains("stopping: "), "{}", ignoring.stderr());
+    applying.assert_running();
+    assert!(!applying.stderr().contains("stopping: "), "{}", applying.stderr());
 
     let watch = lab.start(&["watch"]);
     case.until("watch tells what was before it", 20, || watch.stderr().contains("[1/4]"));
-    ignoring.signal(Signal::KILL);
+    applying.signal(Signal::KILL);
     watch.end(case).exit(4).says(&["cut off", "kwscale resume"]);
+
     assert!(running_operation().is_null(), "nothing looks alive");
     assert_status_begins(lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
     lab.kwscale(&["watch"]).exit(4).says(&["no operation is running", "cut off"]);
@@ -134,7 +134,7 @@ fn killed_operation_is_shown_as_cut_off(case: &Case, lab: &TestLab<'_>, plan: &s
 
 fn detached_resume_finishes(case: &Case, lab: &TestLab<'_>) {
     // With `--detach`, the operation outlives its terminal and finishes.
-    let begun = on_terminal(case, lab, "resume --yes --detach --verbose").end(case).exit(0);
+    let begun = start_on_terminal(case, lab, "resume --yes --detach --verbose").end(case).exit(0);
     begun.says(&["has started", "kwscale watch", "operation.log"]);
     lab.kwscale(&["watch", "--format", "json"]).exit(0).says(&["\"result\": \"done\""]);
     let log = || fs::read_to_string(lab.inside("kwscale-journal/operation.log")).unwrap();
@@ -165,11 +165,14 @@ fn old_operations_show_their_date(lab: &TestLab<'_>) {
     let earlier = SignedDuration::from_hours(-48);
     for file in lab.journal_files() {
         let mut records = decode(&fs::read_to_string(&file).unwrap()).unwrap();
-        records.iter_mut().for_each(|record| record.at += earlier);
+        for record in &mut records {
+            record.at += earlier;
+        }
         let lines: Vec<String> = records.iter().map(|record| encode(record).unwrap()).collect();
         fs::write(&file, lines.concat()).unwrap();
     }
+
     let last = lab.status().0["last"].clone();
-    let date = &last["ended"].as_str().unwrap()[..7];
-    assert_status_begins(lab, &["refused ", date]);
+    let month = &last["ended"].as_str().unwrap()[.."YYYY-MM".len()];
+    assert_status_begins(lab, &["refused ", month]);
 }

@@ -1,6 +1,7 @@
 //! `pause`, `--until` and signals.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -11,19 +12,27 @@ use crate::support::{Case, Running, TestLab};
 
 const SPEED: u32 = 5;
 
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Replica {
+    range: u64,
+    store: u64,
+}
+
 fn observe(lab: &TestLab<'_>) -> Value {
     lab.kwscale(&["observe"]).exit(0).json()
 }
 
-/// Returns a pair of range id and store id for each replica, including learners.
-fn replicas(lab: &TestLab<'_>) -> BTreeSet<(u64, u64)> {
-    let observation = observe(lab);
-    let of = |range: &Value| {
-        let stores =
-            ["replicas", "learners"].into_iter().flat_map(|key| range[key].as_array().into_iter().flatten());
-        Vec::from_iter(stores.map(|store| (range["range_id"].as_u64().unwrap(), store.as_u64().unwrap())))
-    };
-    observation["ranges"]["known"].as_array().unwrap().iter().flat_map(of).collect()
+/// Returns all replicas, including learners.
+fn replicas(lab: &TestLab<'_>) -> BTreeSet<Replica> {
+    let mut replicas = BTreeSet::new();
+    for range in observe(lab)["ranges"]["known"].as_array().unwrap() {
+        let stores_of = |kind: &str| range[kind].as_array().into_iter().flatten();
+        for store in stores_of("replicas").chain(stores_of("learners")) {
+            let range = range["range_id"].as_u64().unwrap();
+            replicas.insert(Replica { range, store: store.as_u64().unwrap() });
+        }
+    }
+    replicas
 }
 
 pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
@@ -36,46 +45,52 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
     }
 
     lab.kwscale(&["pause"]).exit(2).says(&["no operation to pause"]);
+    let settings_before = observe(&lab)["settings"].clone();
 
-    let before = observe(&lab)["settings"].clone();
+    pause_a_running_scale_in(case, &lab);
+    no_existing_range_gets_a_new_replica(case, &lab);
+    lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(4).says(&["pauses at", "paused"]);
+    stopped_operation_can_be_paused_too(case, &lab);
+
+    lab.kwscale(&["resume", "--yes"]).exit(0);
+    assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
+    assert_eq!(observe(&lab)["settings"], settings_before);
+}
+
+fn pause_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "6", "--rate", "1GiB", "--pace", "server"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
+    let progress_reports = if case.real.is_some() { 2 } else { 1 };
     case.until("replicas move", 60, || {
         running.assert_running();
-        running.stderr().matches("replicas left").count() > usize::from(case.real.is_some())
+        running.stderr().matches("replicas left").count() >= progress_reports
     });
 
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
     running.end(case).exit(4).says(&["paused", "still repairs"]);
     assert!(!lab.status().marked(6));
     lab.kwscale(&["status"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
+}
 
-    // No existing range gets a new replica while the pause lasts.
+fn no_existing_range_gets_a_new_replica(case: &Case, lab: &TestLab<'_>) {
     sleep(Duration::from_secs(1));
-    let paused = replicas(&lab);
+    let before = replicas(lab);
     sleep(Duration::from_secs(if case.real.is_some() { 300 } else { 15 }));
-    let ranges: BTreeSet<u64> = paused.iter().map(|(range, _)| *range).collect();
-    let copied = Vec::from_iter(
-        replicas(&lab).difference(&paused).copied().filter(|(range, _)| ranges.contains(range)),
-    );
-    assert_eq!(copied, []);
+    let after = replicas(lab);
 
-    lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(4).says(&["pauses at", "paused"]);
+    let existing_ranges = BTreeSet::from_iter(before.iter().map(|replica| replica.range));
+    let copied = Vec::from_iter(after.difference(&before).filter(|new| existing_ranges.contains(&new.range)));
+    assert!(copied.is_empty(), "{copied:?}");
+}
 
-    // An operation that was stopped can be paused too.
-    let mut running = lab.start(&["resume", "--yes"]);
-    case.until("replicas move", 60, || {
-        running.assert_running();
-        running.stderr().contains("replicas left")
-    });
+fn stopped_operation_can_be_paused_too(case: &Case, lab: &TestLab<'_>) {
+    let running = start_moving(case, lab, &["resume", "--yes"]);
     running.signal(Signal::INT);
     running.end(case).exit(4);
     assert!(lab.status().marked(6));
+
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since"]);
     assert!(!lab.status().marked(6));
-
-    lab.kwscale(&["resume", "--yes"]).exit(0);
-    assert_eq!((lab.status().members(), &observe(&lab)["settings"]), (vec![1, 2, 3, 4, 5], &before));
 }
 
 /// Starts `kwscale`, and waits until its operation moves replicas.
@@ -92,17 +107,21 @@ pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
     let lab = case.lab(4, 2, &["--ranges", "60"]);
     let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
     let running = start_moving(case, &lab, &["apply", &plan, "--yes"]);
+
     // Send two different signals, because the kernel merges pending signals of one kind.
-    [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT]
-        .into_iter()
-        .for_each(|signal| running.signal(signal));
+    for signal in [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT] {
+        running.signal(signal);
+    }
+
     running.end(case).exit(4).says(&["continue with"]);
 }
 
 pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
     let lab = case.lab(4, 2, &["--ranges", "120"]);
-    let before = observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
+    let recovery_rate = || observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
+    let rate_before = recovery_rate();
     let plan = lab.plan(&["scale-in", "4", "--rate", "128MiB", "--pace", "server"]);
+
     let running = start_moving(case, &lab, &["apply", &plan, "--yes", "--until", "4h"]);
     running.signal(Signal::INT);
     running.end(case).exit(4).says(&["will not happen", "kwscale pause"]);
@@ -113,7 +132,7 @@ pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
     let out = running.end(case).exit(4).says(&["paused after"]);
     assert!(!(out.stdout.clone() + &out.stderr).contains("stopped"), "{}", case.transcript());
     assert!(!out.stderr.contains("will not happen") && !lab.status().marked(4), "{}", out.stderr);
-    assert_eq!(observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"], before);
+    assert_eq!(recovery_rate(), rate_before);
 }
 
 pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
@@ -130,29 +149,30 @@ pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
     lab.rewrite(|text| format!("{text}\n[hooks]\njoined = [\"sh\", \"-c\", \"{hook}\"]\n"));
 
     // The failing hook leaves two operations unfinished.
-    std::fs::write(&fail, "").unwrap();
+    fs::write(&fail, "").unwrap();
     for host in ["n4", "n5"] {
         lab.kwscale(&["apply", &lab.plan(&["scale-out", host]), "--yes"]).exit(4);
     }
     let unfinished = lab.status().0["unfinished"].clone();
-    let journal = |index: usize| unfinished[index]["journal"].as_str().unwrap();
+    let newer_journal = unfinished[0]["journal"].as_str().unwrap();
+    let older_journal = unfinished[1]["journal"].as_str().unwrap();
 
     // Resume the older one, and hold it in its hook.
-    std::fs::rename(&fail, &block).unwrap();
-    let mut older = lab.start(&["resume", "--yes", "--journal", journal(1)]);
+    fs::rename(&fail, &block).unwrap();
+    let mut older = lab.start(&["resume", "--yes", "--journal", older_journal]);
     case.until("the older operation runs", 60, || {
         older.assert_running();
         lab.status().0["running"]["doing"].is_string()
     });
 
-    let status = lab.kwscale(&["status"]).exit(0).says(&["scale-out by n4", journal(0)]);
-    assert!(!status.stderr.contains(journal(1)), "{}", status.stderr);
+    let status = lab.kwscale(&["status"]).exit(0).says(&["scale-out by n4", newer_journal]);
+    assert!(!status.stderr.contains(older_journal), "{}", status.stderr);
 
     let mut pause = lab.start(&["pause"]);
     case.until("the pause is requested", 60, || {
         pause.stderr().contains("pausing the scale-out by n4") || !pause.runs()
     });
-    std::fs::remove_file(&block).unwrap();
+    fs::remove_file(&block).unwrap();
     pause.end(case).exit(0).says(&["pausing the scale-out by n4"]);
     older.end(case);
 }
