@@ -3,10 +3,19 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
-use crate::support::{Case, TestLab};
+use kwdb_scale_core::topology::Address;
+use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
+use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
+use kwdb_scale_sim::programs::write_program;
+use rustix::process::Signal;
+
+use crate::change::REDISTRIBUTION;
+use crate::support::{Case, Out, TestLab};
 
 const SPEED: u32 = 40;
 
@@ -56,8 +65,12 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
 
     lab.lab("restart", &["n2"]);
-    // `apply` also refuses once gossip has lost a node, which takes 4 s, before its liveness expires.
-    // `middle.rs` covers a death that is noticed only after the decommission has begun.
+    apply_is_refused_once_gossip_has_lost_a_node(case, &lab);
+}
+
+/// Gossip loses a node after 4 s, before its liveness expires. `middle.rs` covers a death that is noticed
+/// only after the decommission has begun.
+fn apply_is_refused_once_gossip_has_lost_a_node(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "5"]);
     lab.lab("kill", &["n3"]);
     case.until("gossip has lost node 3", 60, || {
@@ -67,11 +80,11 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     // If the dead node held leases, a real cluster cannot be read until they expire.
     let mut refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
     case.until("the others answer", 60, || {
-        let silent = refused.stderr.contains("cannot be read");
-        if silent {
+        let is_unreadable = refused.stderr.contains("cannot be read");
+        if is_unreadable {
             refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
         }
-        !silent
+        !is_unreadable
     });
     refused.says(&["node 3", "was member", "is dead"]);
     assert!(!lab.status().marked(5));
@@ -95,7 +108,7 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
         running.assert_running();
         one.status().marked(4)
     });
-    running.signal(rustix::process::Signal::KILL);
+    running.signal(Signal::KILL);
     running.end(case);
 
     other.kwscale(&["resume", "--yes", "--journal", &shared]).exit(2).says(&["no operation to resume"]);
@@ -107,43 +120,47 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
 }
 
 pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
-    const SETTING: &str = "kv.allocator.ts_consider_rebalance.enabled";
     let lab = case.lab(5, SPEED, &["--ranges", "10"]);
-    let is_setting_off = |lab: &TestLab<'_>| lab.status().0["settings"][SETTING] == "false";
-    let kill_scale_in_of = |node: &str| {
-        let plan = lab.plan(&["scale-in", node, "--redistribution", "off-during"]);
-        let mut running = lab.start(&["apply", &plan, "--yes"]);
-        case.until("the setting is off", 60, || {
-            running.assert_running();
-            is_setting_off(&lab)
-        });
-        running.signal(rustix::process::Signal::KILL);
-        running.end(case);
-    };
 
-    kill_scale_in_of("5");
+    kill_scale_in_while_redistribution_is_off(case, &lab);
     if lab.status().marked(5) {
         lab.kwscale(&["recommission", "5"]).exit(0);
-        assert!(!is_setting_off(&lab), "the undo puts the setting back");
-        kill_scale_in_of("5");
+        assert!(!is_redistribution_off(&lab), "the undo puts the setting back");
+        kill_scale_in_while_redistribution_is_off(case, &lab);
     }
 
     // Another operation must not start while the setting is still changed.
     let other = lab.path("other.json");
     if lab.kwscale(&["plan", "scale-in", "4", "-o", &other]).code == Some(0) {
-        lab.kwscale(&["apply", &other, "--yes"]).exit(3).says(&[SETTING, "--undo"]);
+        lab.kwscale(&["apply", &other, "--yes"]).exit(3).says(&[REDISTRIBUTION, "--undo"]);
     }
 
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["undone"]);
-    assert!(!is_setting_off(&lab) && lab.status().members() == [1, 2, 3, 4, 5]);
+    assert!(!is_redistribution_off(&lab) && lab.status().members() == [1, 2, 3, 4, 5]);
 
     // A damaged journal does not prevent a recommission.
-    kill_scale_in_of("5");
+    kill_scale_in_while_redistribution_is_off(case, &lab);
     let newest = lab.damage_newest_journal();
     lab.kwscale(&["resume", "--yes"]).exit(2).says(&["damaged", &newest.display().to_string()]);
     let out = lab.kwscale(&["recommission", "5"]).exit(0);
     assert!(out.stderr.contains("warning"), "{}", out.stderr);
     assert!(!lab.status().marked(5));
+}
+
+fn is_redistribution_off(lab: &TestLab<'_>) -> bool {
+    lab.status().0["settings"][REDISTRIBUTION] == "false"
+}
+
+fn kill_scale_in_while_redistribution_is_off(case: &Case, lab: &TestLab<'_>) {
+    let plan = lab.plan(&["scale-in", "5", "--redistribution", "off-during"]);
+    let mut running = lab.start(&["apply", &plan, "--yes"]);
+    case.until("the setting is off", 60, || {
+        running.assert_running();
+        is_redistribution_off(lab)
+    });
+
+    running.signal(Signal::KILL);
+    running.end(case);
 }
 
 pub(crate) fn refuses_to_remove_a_node_that_a_zone_constraint_requires(case: &Case) {
@@ -154,8 +171,10 @@ pub(crate) fn refuses_to_remove_a_node_that_a_zone_constraint_requires(case: &Ca
          (PARTITION north VALUES IN ('a'), PARTITION south VALUES IN ('b'))",
         "ALTER PARTITION north OF TABLE shop.orders CONFIGURE ZONE USING num_replicas = 3, constraints = '[+region=NODE4]'",
     ]);
+
     let out = lab.kwscale(&["plan", "scale-in", "4"]).exit(3);
     out.says(&["NODE4", "north", "ALTER PARTITION", "cure"]);
+
     // Without the constraint, the node may leave.
     lab.sql(&["ALTER PARTITION north OF TABLE shop.orders CONFIGURE ZONE DISCARD"]);
     lab.kwscale(&["plan", "scale-in", "4", "--wait-healthy", "60s"]).exit(0);
@@ -213,7 +232,7 @@ fn wrong_or_missing_kwbase_is_refused(lab: &TestLab<'_>) {
         kwbase.display(),
         kwbase.display()
     );
-    kwdb_scale_sim::programs::write_program(&other, &script, 0o755).unwrap();
+    write_program(&other, &script, 0o755).unwrap();
     let file = with_program(lab, &other.display().to_string());
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["n4", "V3.1.0", "cure"]);
 
@@ -234,8 +253,8 @@ fn unusable_addresses_and_paths_are_refused(lab: &TestLab<'_>) {
         .exit(3)
         .says(&["host-writable", "/nonexistent is not there"]);
 
-    let file =
-        with_host_setting(lab, "listen_addr", &format!("0.0.0.0:{}", address.rsplit_once(':').unwrap().1));
+    let (_, port) = address.rsplit_once(':').unwrap();
+    let file = with_host_setting(lab, "listen_addr", &format!("0.0.0.0:{port}"));
     lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["host-advertised", "advertise_addr ="]);
 
     // Another process listens at the address.
@@ -257,10 +276,10 @@ fn store_in_use_is_refused(lab: &TestLab<'_>) {
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
-    let process = node.id().to_string();
+    let pid = node.id().to_string();
 
-    lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "already running", &process, "cure"]);
-    lab.kwscale(&["hosts", "n4"]).exit(0).says(&["n4", &process, "absent"]);
+    lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "already running", &pid, "cure"]);
+    lab.kwscale(&["hosts", "n4"]).exit(0).says(&["n4", &pid, "absent"]);
 
     drop(node.stdin.take());
     node.wait().unwrap();
@@ -272,9 +291,10 @@ fn hosts_reports_the_facts(lab: &TestLab<'_>) {
     let hosts = lab.kwscale(&["hosts", "n1", "n4", "--format", "json"]).exit(0).json();
     let machine = |name: &str| hosts["hosts"][name]["known"]["machine"].clone();
     assert_eq!(hosts["schema"], "kwscale.hosts/v1");
-    let own = machine("n1")["processes"]["known"].as_array().unwrap().clone();
-    let member = lab.inside("nodes/n1/store").display().to_string();
-    assert!(own.iter().any(|p| p["stores"][0] == member.as_str()), "{own:#?}");
+
+    let processes = machine("n1")["processes"]["known"].as_array().unwrap().clone();
+    let store = lab.inside("nodes/n1/store").display().to_string();
+    assert!(processes.iter().any(|process| process["stores"][0] == store.as_str()), "{processes:#?}");
     assert!(machine("n4")["clock"]["known"]["uncertainty"].is_string(), "{hosts:#}");
 
     lab.kwscale(&["hosts", "n4", "n9"]).exit(2).says(&["n9", "n1"]);
@@ -288,6 +308,11 @@ fn with_only_seeds(text: &str, seeds: &[&str]) -> String {
     format!("{head}seeds = {seeds:?}\n{tail}")
 }
 
+#[track_caller]
+fn assert_one_line_error(out: &Out) {
+    assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
+}
+
 pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.sql(&["CREATE USER alice"]);
@@ -295,13 +320,13 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
 
     for command in [&["status"][..], &["plan", "scale-out", "n4"], &["observe"]] {
         let out = lab.with(&file, command).exit(3).says(&["alice", "admin"]);
-        assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
+        assert_one_line_error(&out);
     }
 
     // No seed accepts connections, and there are no configured hosts to fall back on.
     let file = lab.edited("dead.toml", |text| with_only_seeds(&text, &["127.0.0.1:1", "127.0.0.1:2"]));
     let out = lab.with(&file, &["status"]).exit(3).says(&["127.0.0.1:1", "127.0.0.1:2", "cannot be read"]);
-    assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
+    assert_one_line_error(&out);
     let error = lab.with(&file, &["status", "--format", "json"]).exit(3).json();
     assert_eq!((error["exit"].as_u64(), error["kind"].as_str()), (Some(3), Some("refused")));
 
@@ -326,7 +351,7 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     kwdb_scale_sim::certs::create(&other, &["127.0.0.1"], &["root"]).unwrap();
     let file = lab.edited("other.toml", |t| t.replacen("certs = \"certs\"", "certs = \"other-certs\"", 1));
     let out = lab.with(&file, &["status"]).exit(3).says(&["CA"]);
-    assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
+    assert_one_line_error(&out);
 
     // A missing client key, and a malformed one.
     let broken = lab.inside("broken-certs");
@@ -337,7 +362,7 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     let file = lab.edited("broken.toml", |t| t.replacen("certs = \"certs\"", "certs = \"broken-certs\"", 1));
     for command in [&["status"][..], &["plan", "scale-in", "3"], &["recommission", "3"]] {
         let out = lab.with(&file, command).exit(2).says(&["client.root.key"]);
-        assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
+        assert_one_line_error(&out);
     }
     fs::write(broken.join("client.root.key"), "no key\n").unwrap();
     lab.with(&file, &["status"]).exit(2).says(&["client.root.key"]);
@@ -350,23 +375,9 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
 }
 
 pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
-    use std::sync::{Arc, Mutex};
-    use std::time::Duration;
-
-    use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
-    use kwdb_scale_sim::process::{Listeners, Pace, free_addresses};
-
     // Run the simulator in this process, listening on real ports, so that the test can add a job to it.
     let addresses = free_addresses(4).unwrap();
-    let mut cluster = Cluster::new(Config::default());
-    for address in &addresses {
-        cluster.start_node(NodeStart::new(address.clone(), addresses.clone())).unwrap();
-        cluster.advance(Duration::from_secs(3));
-        if *address == addresses[0] {
-            cluster.init(address).unwrap();
-        }
-    }
-    cluster.advance(Duration::from_secs(120));
+    let mut cluster = settled_cluster(&addresses);
     let job = cluster.add_job("SCHEMA CHANGE", "running", "CREATE INDEX ON app.kv (v)");
 
     let shared = Arc::new(Mutex::new(cluster));
@@ -380,24 +391,7 @@ pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
     });
 
     let home = tempfile::tempdir().unwrap();
-    let kwbase = home.path().join("kwbase");
-    kwdb_scale_sim::programs::write_program(&kwbase, "#!/bin/sh\necho 'KaiwuDB Version:  V3.2.1'\n", 0o755)
-        .unwrap();
-    let mut text = "[cluster]\nsecure = false\n".to_owned();
-    for (i, address) in addresses.iter().enumerate() {
-        text.push_str(&format!(
-            "[[host]]\nname = \"n{}\"\nlisten_addr = \"{address}\"\nprogram = \"{}\"\n",
-            i + 1,
-            kwbase.display()
-        ));
-
-        // With the default store, the process of another case's node would count as this host's.
-        let store = home.path().join(format!("store{i}"));
-        text.push_str(&format!("stores = [\"{}\"]\n", store.display()));
-    }
-    let file = home.path().join("cluster.toml");
-    fs::write(&file, text).unwrap();
-    let file = file.display().to_string();
+    let file = write_cluster_file(home.path(), &addresses);
 
     let plan = ["--cluster", file.as_str(), "plan", "scale-in", "4"];
     case.kwscale(&plan).exit(3).says(&[&job.to_string(), "SCHEMA CHANGE", "cure"]);
@@ -407,4 +401,41 @@ pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
 
     drop(runtime.enter());
     drop(listeners);
+}
+
+fn settled_cluster(addresses: &[Address]) -> Cluster {
+    let mut cluster = Cluster::new(Config::default());
+    for address in addresses {
+        cluster.start_node(NodeStart::new(address.clone(), addresses.to_vec())).unwrap();
+        cluster.advance(Duration::from_secs(3));
+        if *address == addresses[0] {
+            cluster.init(address).unwrap();
+        }
+    }
+
+    cluster.advance(Duration::from_secs(120));
+    cluster
+}
+
+/// Writes a `cluster.toml` whose hosts have a kwbase that only prints its version. Returns the file's path.
+fn write_cluster_file(dir: &Path, addresses: &[Address]) -> String {
+    let kwbase = dir.join("kwbase");
+    write_program(&kwbase, "#!/bin/sh\necho 'KaiwuDB Version:  V3.2.1'\n", 0o755).unwrap();
+
+    let mut text = "[cluster]\nsecure = false\n".to_owned();
+    for (i, address) in addresses.iter().enumerate() {
+        text.push_str(&format!(
+            "[[host]]\nname = \"n{}\"\nlisten_addr = \"{address}\"\nprogram = \"{}\"\n",
+            i + 1,
+            kwbase.display()
+        ));
+
+        // With the default store, the process of another case's node would count as this host's.
+        let store = dir.join(format!("store{i}"));
+        text.push_str(&format!("stores = [\"{}\"]\n", store.display()));
+    }
+
+    let file = dir.join("cluster.toml");
+    fs::write(&file, text).unwrap();
+    file.display().to_string()
 }
