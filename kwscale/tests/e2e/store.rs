@@ -6,19 +6,32 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use self::Machine::{A, B};
 use crate::postgres::{PASSWORD, Postgres};
 use crate::support::{Case, Out, Running, TestLab};
+
+const SOUTH_SPEED: u32 = 20;
 
 /// A lab with a configuration for each of two machines.
 struct Site<'a> {
     case: &'a Case,
     lab: TestLab<'a>,
     server: Postgres,
-    files: [String; 2],
+    file_of_a: String,
+    file_of_b: String,
 }
 
-const A: usize = 0;
-const B: usize = 1;
+#[derive(Clone, Copy)]
+enum Machine {
+    A,
+    B,
+}
+
+struct LabOptions {
+    nodes: u32,
+    speed: u32,
+    ranges: u32,
+}
 
 pub(crate) fn with_store(text: &str, journal: &str, address: &str) -> String {
     let others = Vec::from_iter(text.lines().filter(|line| !line.starts_with("journal = "))).join("\n");
@@ -29,22 +42,30 @@ pub(crate) fn with_store(text: &str, journal: &str, address: &str) -> String {
 }
 
 impl<'a> Site<'a> {
-    fn new(case: &'a Case, nodes: u32, speed: u32, ranges: &str) -> Option<Self> {
+    fn new(case: &'a Case, options: LabOptions) -> Option<Self> {
         let server = Postgres::start()?;
-        let lab = case.lab(nodes, speed, &["--ranges", ranges]);
+        let lab = case.lab(options.nodes, options.speed, &["--ranges", &options.ranges.to_string()]);
         fs::write(lab.inside("password"), PASSWORD).unwrap();
-        let files = ["a", "b"].map(|name| {
+
+        let [file_of_a, file_of_b] = ["a", "b"].map(|name| {
             lab.edited(&format!("{name}.toml"), |text| with_store(&text, name, &server.address()))
         });
-        Some(Self { case, lab, server, files })
+        Some(Self { case, lab, server, file_of_a, file_of_b })
     }
 
-    fn on(&self, machine: usize, args: &[&str]) -> Out {
-        self.lab.with(&self.files[machine], args)
+    fn cluster_file(&self, machine: Machine) -> &str {
+        match machine {
+            A => &self.file_of_a,
+            B => &self.file_of_b,
+        }
     }
 
-    fn start(&self, machine: usize, args: &[&str]) -> Running {
-        self.case.start(&[&["--cluster", &self.files[machine]], args].concat(), &[])
+    fn on(&self, machine: Machine, args: &[&str]) -> Out {
+        self.lab.with(self.cluster_file(machine), args)
+    }
+
+    fn start(&self, machine: Machine, args: &[&str]) -> Running {
+        self.case.start(&[&["--cluster", self.cluster_file(machine)], args].concat(), &[])
     }
 
     fn wait_for(&self, running: &mut Running, words: &str) {
@@ -55,13 +76,13 @@ impl<'a> Site<'a> {
     }
 
     /// Resumes as soon as the lease of the last holder has ended.
-    fn take_over(&self, machine: usize) -> Running {
+    fn take_over(&self, machine: Machine) -> Running {
         self.on(machine, &["resume", "--yes"]).exit(3).says(&["another operation"]);
         self.await_end_of_lease(machine);
         self.start(machine, &["resume", "--yes"])
     }
 
-    fn await_end_of_lease(&self, machine: usize) {
+    fn await_end_of_lease(&self, machine: Machine) {
         // Ask the store, because a holder that has published no event yet has no progress either.
         const HOLDERS: &str = "SELECT count(*) FROM kwscale_lock WHERE renewed_until > clock_timestamp()";
         self.case.until("the lease ends", 30, || self.server.sql(HOLDERS).trim() == "0");
@@ -70,7 +91,7 @@ impl<'a> Site<'a> {
         assert!(status["running"].is_null(), "{status}");
     }
 
-    fn results(&self, machine: usize) -> Vec<String> {
+    fn history_results(&self, machine: Machine) -> Vec<String> {
         let history = self.on(machine, &["history", "--format", "json"]).exit(0).json();
         let operations = history["operations"].as_array().unwrap().iter();
         operations.map(|operation| operation["result"].as_str().unwrap().to_owned()).collect()
@@ -78,7 +99,7 @@ impl<'a> Site<'a> {
 }
 
 pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
-    let Some(site) = Site::new(case, 6, 5, "100") else { return };
+    let Some(site) = Site::new(case, LabOptions { nodes: 6, speed: 5, ranges: 100 }) else { return };
     site.on(B, &["watch"]).exit(2).says(&["none is recorded in the store"]);
 
     // Machine A applies the plan, and machine B watches and pauses it.
@@ -102,20 +123,25 @@ pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     site.server.down();
     sleep(Duration::from_secs(3));
     site.server.up();
+
     resuming.end(case).exit(0);
-    assert_eq!(site.results(A), ["done"]);
+    assert_eq!(site.history_results(A), ["done"]);
     assert_eq!(site.lab.status().members(), [1, 2, 3, 4, 5]);
 
-    // The cluster itself is not accepted as its store.
+    cluster_is_refused_as_its_own_store(&site);
+}
+
+fn cluster_is_refused_as_its_own_store(site: &Site<'_>) {
     let kwdb = site.lab.status().0["gateway"].as_str().unwrap().to_owned();
     for address in [kwdb.clone(), kwdb.replace("127.0.0.1", "localhost")] {
         let file = site.lab.edited("kwdb.toml", |text| with_store(&text, "a", &address));
-        assert_ne!(site.lab.with(&file, &["history"]).says(&["would fail just when"]).code, Some(0));
+        let out = site.lab.with(&file, &["history"]).says(&["would fail just when"]);
+        assert_ne!(out.code, Some(0));
     }
 }
 
 pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &Case) {
-    let Some(site) = Site::new(case, 6, 2, "200") else { return };
+    let Some(site) = Site::new(case, LabOptions { nodes: 6, speed: 2, ranges: 200 }) else { return };
     let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
     let mut killed = site.start(A, &["apply", &plan, "--yes"]);
     site.wait_for(&mut killed, "replicas left");
@@ -138,12 +164,14 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
     site.on(B, &["pause"]).exit(0);
     last.end(case).exit(4);
     site.on(B, &["resume", "--undo", "--yes"]).exit(0);
-    assert_eq!(site.results(A), ["undone"]);
+    assert_eq!(site.history_results(A), ["undone"]);
 }
 
 pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) {
-    let Some(site) = Site::new(case, 5, 2, "40") else { return };
-    site.lab.await_store_gossip(2);
+    let speed = 2;
+    let Some(site) = Site::new(case, LabOptions { nodes: 5, speed, ranges: 40 }) else { return };
+    site.lab.await_store_gossip(speed);
+
     // Without the admin RPC, ranges take minutes to drop their replicas.
     site.lab.control("command-line");
     let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
@@ -156,34 +184,45 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     applying.end(case).exit(4).says(&["could not record", "n5 (node 5) was recommissioned"]);
     assert!(!site.lab.status().marked(5));
 
-    // Without the store, only a repair may run, and it needs a local journal.
-    site.on(B, &["status"]).exit(0).says(&["last operation: unknown", "--journal DIR"]);
-    let own = site.lab.inside("b").display().to_string();
-    site.on(B, &["apply", &plan, "--yes", "--journal", &own]).exit(3).says(&["only for removing dead nodes"]);
-    let repair = site.lab.path("repair.json");
-    site.on(B, &["plan", "scale-in", "2", "--gone", "-o", &repair, "--wait-healthy", "90s"]).exit(0);
-    assert_ne!(site.on(B, &["apply", &repair, "--yes"]).says(&["--journal DIR"]).code, Some(0));
+    start_and_kill_a_repair_without_the_store(&site, &plan);
 
-    let mut repairing = site.start(B, &["apply", &repair, "--yes", "--journal", &own]);
-    site.wait_for(&mut repairing, "[2/");
-    repairing.signal(Signal::KILL);
-    repairing.end(case);
-    site.on(B, &["status"]).exit(0).says(&["has not ended", "kwscale resume"]);
-
-    // When the store is back, the interrupted repair comes first.
     site.server.up();
     site.await_end_of_lease(B);
-    site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["only this machine has its journal"]);
-    assert_eq!(site.results(B), ["cut_off", "cut_off"]);
+    interrupted_repair_comes_first(&site, &plan);
+}
+
+/// Without the store, only a repair may run, and it needs a local journal.
+fn start_and_kill_a_repair_without_the_store(site: &Site<'_>, ordinary_plan: &str) {
+    site.on(B, &["status"]).exit(0).says(&["last operation: unknown", "--journal DIR"]);
+    let local_journal = site.lab.inside("b").display().to_string();
+    site.on(B, &["apply", ordinary_plan, "--yes", "--journal", &local_journal])
+        .exit(3)
+        .says(&["only for removing dead nodes"]);
+
+    let repair = site.lab.path("repair.json");
+    site.on(B, &["plan", "scale-in", "2", "--gone", "-o", &repair, "--wait-healthy", "90s"]).exit(0);
+    let without_journal = site.on(B, &["apply", &repair, "--yes"]).says(&["--journal DIR"]);
+    assert_ne!(without_journal.code, Some(0));
+
+    let mut repairing = site.start(B, &["apply", &repair, "--yes", "--journal", &local_journal]);
+    site.wait_for(&mut repairing, "[2/");
+    repairing.signal(Signal::KILL);
+    repairing.end(site.case);
+    site.on(B, &["status"]).exit(0).says(&["has not ended", "kwscale resume"]);
+}
+
+fn interrupted_repair_comes_first(site: &Site<'_>, ordinary_plan: &str) {
+    site.on(B, &["apply", ordinary_plan, "--yes"]).exit(3).says(&["only this machine has its journal"]);
+    assert_eq!(site.history_results(B), ["cut_off", "cut_off"]);
+
     site.on(B, &["resume", "--yes"]).exit(0);
     assert_eq!(site.lab.status().members(), [1, 3, 4, 5]);
 }
 
 pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
-    const CURE: &str = "choose another name";
-    let Some(north) = Site::new(case, 4, 5, "20") else { return };
-    let south = case.lab(4, 20, &["--ranges", "5"]);
-    let own_plan = south.plan(&["scale-in", "4"]);
+    let Some(north) = Site::new(case, LabOptions { nodes: 4, speed: 5, ranges: 20 }) else { return };
+    let south = case.lab(4, SOUTH_SPEED, &["--ranges", "5"]);
+    let south_plan = south.plan(&["scale-in", "4"]);
     fs::write(south.inside("password"), PASSWORD).unwrap();
     south.rewrite(|text| with_store(&text, "south", &north.server.address()));
 
@@ -192,33 +231,11 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     let plan = north.lab.plan(&["scale-in", "4", "--pace", "server"]);
     let mut applying = north.start(A, &["apply", &plan, "--yes"]);
     north.wait_for(&mut applying, "replicas left");
-    for command in [
-        &["pause", "--yes"][..],
-        &["resume", "--yes"],
-        &["history"],
-        &["check", "scale-in", "4"],
-        &["apply", &own_plan, "--yes"],
-    ] {
-        south.kwscale(command).exit(3).says(&[CURE]);
-    }
-    south.kwscale(&["status"]).exit(0).says(&[CURE]);
-    assert!(south.status().0["running"].is_null());
 
-    // A repair needs neither the name nor north's lock.
-    south.await_store_gossip(20);
-    south.lab("kill", &["n4"]);
-    case.until("n4 is dead", 60, || south.try_status().is_some_and(|status| status.class(4) == "dead"));
-    south.change(&["scale-in", "4", "--gone"]);
-
-    // North's members must not stand in for south's.
-    fs::remove_dir_all(south.inside("south")).unwrap();
-    for host in ["n1", "n2", "n3"] {
-        south.lab("kill", &[host]);
-    }
-    for command in [&["status"][..], &["pause", "--yes"], &["check", "scale-in", "3"]] {
-        south.kwscale(command).exit(3).says(&["cannot be read"]);
-    }
-    assert_eq!(north.results(B), ["running"]);
+    south_is_told_to_choose_another_name(&south, &south_plan);
+    repair_needs_neither_the_name_nor_norths_lock(case, &south);
+    norths_members_do_not_stand_in_for_souths(&south);
+    assert_eq!(north.history_results(B), ["running"]);
 
     // The id decides for a configuration that reaches north by another name.
     let alias = north.lab.edited("alias.toml", |text| {
@@ -226,4 +243,40 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     });
     north.lab.with(&alias, &["pause", "--yes"]).exit(0);
     applying.end(case).exit(4).says(&["paused"]);
+}
+
+fn south_is_told_to_choose_another_name(south: &TestLab<'_>, plan: &str) {
+    const CURE: &str = "choose another name";
+
+    for command in [
+        &["pause", "--yes"][..],
+        &["resume", "--yes"],
+        &["history"],
+        &["check", "scale-in", "4"],
+        &["apply", plan, "--yes"],
+    ] {
+        south.kwscale(command).exit(3).says(&[CURE]);
+    }
+
+    south.kwscale(&["status"]).exit(0).says(&[CURE]);
+    assert!(south.status().0["running"].is_null());
+}
+
+fn repair_needs_neither_the_name_nor_norths_lock(case: &Case, south: &TestLab<'_>) {
+    south.await_store_gossip(SOUTH_SPEED);
+    south.lab("kill", &["n4"]);
+    case.until("n4 is dead", 60, || south.try_status().is_some_and(|status| status.class(4) == "dead"));
+
+    south.change(&["scale-in", "4", "--gone"]);
+}
+
+fn norths_members_do_not_stand_in_for_souths(south: &TestLab<'_>) {
+    fs::remove_dir_all(south.inside("south")).unwrap();
+    for host in ["n1", "n2", "n3"] {
+        south.lab("kill", &[host]);
+    }
+
+    for command in [&["status"][..], &["pause", "--yes"], &["check", "scale-in", "3"]] {
+        south.kwscale(command).exit(3).says(&["cannot be read"]);
+    }
 }
