@@ -5,6 +5,7 @@
 //! working with the next release: change the code, not the file.
 
 pub(crate) mod files;
+mod rebuild;
 pub(crate) mod resume;
 pub(crate) mod store;
 pub(crate) mod write;

@@ -6,7 +6,7 @@ use kwdb_scale::{ClusterBuilder, NodeId, Why};
 use kwdb_scale_core::policy::REBALANCE_THRESHOLD;
 use kwdb_scale_core::ports::Journals as _;
 
-use super::resume::{before, go_through};
+use super::rebuild::{before, go_through};
 use super::{plan_of, sample};
 use crate::postgres::{PASSWORD, Postgres};
 use crate::support::{Case, run};
