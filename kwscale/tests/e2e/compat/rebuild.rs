@@ -14,149 +14,189 @@ use kwdb_scale_sim::model::{Config, Security, TableSpec, Timings};
 /// The time that a simulated process needs to become a node.
 const BOOT: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
+const FIRST_NODE: NodeId = NodeId(1);
+
+/// Whether the action took place, if the last record of a journal is an intent.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum LastIntent {
+    Performed,
+    OnlyRecorded,
+}
 
 /// Rebuilds the cluster that a plan was made for: its id, nodes, stores, addresses, start times, settings,
 /// removed nodes and joining hosts.
-pub(super) fn before(plan: &Plan) -> World {
-    let secure = plan.steps.iter().any(|s| matches!(s, Step::Certify { .. }));
-    let security = if secure { Security::Ca("lab".to_owned()) } else { Security::Insecure };
-    let mut config = Config {
-        cluster_id: Some(plan.cluster_id.clone()),
-        security: security.clone(),
-        timings: Timings { boot: (BOOT, BOOT), ..Timings::default() },
-        ..Config::default()
-    };
-
-    let started_at = |node: NodeId| plan.leaving(node).map(|l| l.started_at);
-    if let Some(first) = plan.known_ids.iter().find_map(|id| started_at(*id)) {
-        config.base_time = first - SignedDuration::from_mins(1);
-    }
-    let fingerprint_of = |node: &NodeId| plan.fingerprint.nodes.get(node);
-    if let Some(Fact::Known(build)) = fingerprint_of(&NodeId(1)).map(|n| &n.build) {
-        config.version.clone_from(build);
-    }
-    if let Some(store) = fingerprint_of(&NodeId(1)).and_then(|node| node.stores.first()) {
-        config.first_store_id = store.0;
-    }
-    let world = World::new(config);
-
-    let inventory = &plan.request.inventory;
-    let mut removed = Vec::new();
-    let mut first: Option<Address> = None;
-    for id in 1..=plan.known_ids.last().unwrap().0 {
-        let node = NodeId(id);
-        let mut host =
-            SimHost { security: security.clone(), http_address: None, ..SimHost::numbered(id as u16) };
-        if let Some(Fact::Known(address)) = fingerprint_of(&node).map(|n| &n.address) {
-            host.address = Address::new(address.clone());
-            host.name = inventory.host_at(&host.address).unwrap().clone();
-        } else {
-            // This node was removed before the plan. Its host may be one that now rejoins with its data
-            // cleared.
-            let old = plan.steps.iter().find_map(|step| match step {
-                Step::ClearData { host, nodes, .. } if nodes.contains(&node) => Some(host.clone()),
-                _ => None,
-            });
-            host.name = old.unwrap_or_else(|| HostName::new(format!("gone-{id}")));
-            let known = inventory.hosts.get(&host.name).map(|h| h.address.clone());
-            host.address = known.unwrap_or_else(|| Address::new(format!("127.0.0.1:{id}")));
-            removed.push((node, host.address.clone()));
-        }
-        host.stores = stores(plan, &host.name);
-        if let Some(at) = started_at(node) {
-            world.advance_to(at - SignedDuration::try_from(BOOT).unwrap());
-        }
-
-        let join = first.iter().cloned().collect();
-        world.cluster().start_node(host.node_start(plan.start_mode.clone(), join)).unwrap();
-        world.advance(BOOT);
-        first.get_or_insert(host.address.clone());
-        assert_eq!(world.cluster().process(&host.address).unwrap().node, Some(node));
-        if inventory.hosts.contains_key(&host.name) {
-            world.add_host(host);
-        }
-    }
-
+pub(super) fn world_before(plan: &Plan) -> World {
+    let world = World::new(config(plan));
+    start_nodes(&world, plan);
     world.cluster().create_table(TableSpec::new("app", "kv", 10)).unwrap();
     world.advance(10 * MINUTE);
 
-    // Give the nodes the states that the plan saw: removed, dead or leaving.
-    for (node, address) in removed {
-        world.cluster().decommission(first.as_ref().unwrap(), &[node]).unwrap();
-        until(&world, |w| w.cluster().replica_count(node) == 0);
-        world.cluster().shutdown(&address).unwrap();
-    }
-    world.advance(10 * MINUTE);
-
-    for leaving in plan.leaving.iter().filter(|l| plan.fingerprint.nodes[&l.node].class == NodeClass::Dead) {
-        world.cluster().kill_node(&leaving.address);
-        world.advance(MINUTE);
-    }
-    for (node, _) in plan.fingerprint.nodes.iter().filter(|(_, node)| node.class == NodeClass::Leaving) {
-        world.cluster().decommission(first.as_ref().unwrap(), &[*node]).unwrap();
-        // Another change can begin only when the marked node is empty.
-        until(&world, |w| plan.leaving(*node).is_some() || w.cluster().replica_count(*node) == 0);
-        world.advance(Duration::from_secs(15));
-    }
-
-    // Add the hosts that have no node yet.
-    for (name, host) in &inventory.hosts {
-        if world.host(name).is_err() {
-            let certified =
-                !plan.steps.iter().any(|s| matches!(s, Step::Certify { host, .. } if host == name));
-            world.add_host(SimHost {
-                name: name.clone(),
-                address: host.address.clone(),
-                stores: stores(plan, name),
-                security: security.clone(),
-                node_certificate: certified,
-                root_certificate: certified,
-                http_address: None,
-                ..SimHost::numbered(0)
-            });
-        }
-    }
-
+    restore_node_classes(&world, plan);
+    add_spare_hosts(&world, plan);
     for (name, value) in &plan.fingerprint.settings {
         world.cluster().set_setting(name, value.known().unwrap()).unwrap();
     }
     world
 }
 
+fn config(plan: &Plan) -> Config {
+    let mut config = Config {
+        cluster_id: Some(plan.cluster_id.clone()),
+        security: security(plan),
+        timings: Timings { boot: (BOOT, BOOT), ..Timings::default() },
+        ..Config::default()
+    };
+    if let Some(first_leaving) = plan.known_ids.iter().find_map(|id| plan.leaving(*id)) {
+        config.base_time = first_leaving.started_at - SignedDuration::from_mins(1);
+    }
+
+    let first_node = plan.fingerprint.nodes.get(&FIRST_NODE);
+    if let Some(Fact::Known(build)) = first_node.map(|node| &node.build) {
+        config.version.clone_from(build);
+    }
+    if let Some(store) = first_node.and_then(|node| node.stores.first()) {
+        config.first_store_id = store.0;
+    }
+    config
+}
+
+fn security(plan: &Plan) -> Security {
+    let is_secure = plan.steps.iter().any(|s| matches!(s, Step::Certify { .. }));
+    if is_secure { Security::Ca("lab".to_owned()) } else { Security::Insecure }
+}
+
+fn start_nodes(world: &World, plan: &Plan) {
+    let seed = host_of(plan, FIRST_NODE).address;
+    for node in nodes_ever_started(plan) {
+        if let Some(leaving) = plan.leaving(node) {
+            world.advance_to(leaving.started_at - SignedDuration::try_from(BOOT).unwrap());
+        }
+
+        let host = host_of(plan, node);
+        let join = if node == FIRST_NODE { Vec::new() } else { vec![seed.clone()] };
+        world.cluster().start_node(host.node_start(plan.start_mode.clone(), join)).unwrap();
+        world.advance(BOOT);
+        assert_eq!(world.cluster().process(&host.address).unwrap().node, Some(node));
+
+        if plan.request.inventory.hosts.contains_key(&host.name) {
+            world.add_host(host);
+        }
+    }
+}
+
+/// Gives the nodes the classes that the plan saw: removed, dead or leaving.
+fn restore_node_classes(world: &World, plan: &Plan) {
+    let via = host_of(plan, FIRST_NODE).address;
+    for removed in nodes_ever_started(plan).filter(|node| known_address(plan, *node).is_none()) {
+        world.cluster().decommission(&via, &[removed]).unwrap();
+        advance_until(world, |w| w.cluster().replica_count(removed) == 0);
+        world.cluster().shutdown(&host_of(plan, removed).address).unwrap();
+    }
+    world.advance(10 * MINUTE);
+
+    for dead in plan.leaving.iter().filter(|l| plan.fingerprint.nodes[&l.node].class == NodeClass::Dead) {
+        world.cluster().kill_node(&dead.address);
+        world.advance(MINUTE);
+    }
+
+    for (node, _) in plan.fingerprint.nodes.iter().filter(|(_, node)| node.class == NodeClass::Leaving) {
+        world.cluster().decommission(&via, &[*node]).unwrap();
+        // Another change can begin only when the marked node is empty.
+        advance_until(world, |w| plan.leaving(*node).is_some() || w.cluster().replica_count(*node) == 0);
+        world.advance(Duration::from_secs(15));
+    }
+}
+
+fn add_spare_hosts(world: &World, plan: &Plan) {
+    for (name, host) in &plan.request.inventory.hosts {
+        if world.host(name).is_ok() {
+            continue;
+        }
+
+        let is_certified =
+            !plan.steps.iter().any(|s| matches!(s, Step::Certify { host, .. } if host == name));
+        world.add_host(SimHost {
+            name: name.clone(),
+            address: host.address.clone(),
+            stores: stores(plan, name),
+            security: security(plan),
+            node_certificate: is_certified,
+            root_certificate: is_certified,
+            http_address: None,
+            ..SimHost::numbered(0)
+        });
+    }
+}
+
+fn nodes_ever_started(plan: &Plan) -> impl Iterator<Item = NodeId> {
+    let newest = plan.known_ids.last().unwrap();
+    (FIRST_NODE.0..=newest.0).map(NodeId)
+}
+
+/// Returns `None` for a node that was removed before the plan.
+fn known_address(plan: &Plan, node: NodeId) -> Option<Address> {
+    let address = plan.fingerprint.nodes.get(&node)?.address.known()?;
+    Some(Address::new(address.clone()))
+}
+
+fn host_of(plan: &Plan, node: NodeId) -> SimHost {
+    let inventory = &plan.request.inventory;
+    let NodeId(id) = node;
+    let mut host = SimHost { security: security(plan), http_address: None, ..SimHost::numbered(id as u16) };
+
+    if let Some(address) = known_address(plan, node) {
+        host.name = inventory.host_at(&address).unwrap().clone();
+        host.address = address;
+    } else {
+        // The host of a removed node may be one that now rejoins with its data cleared.
+        let rejoining = plan.steps.iter().find_map(|step| match step {
+            Step::ClearData { host, nodes, .. } if nodes.contains(&node) => Some(host.clone()),
+            _ => None,
+        });
+        host.name = rejoining.unwrap_or_else(|| HostName::new(format!("gone-{id}")));
+        let listed = inventory.hosts.get(&host.name).map(|h| h.address.clone());
+        host.address = listed.unwrap_or_else(|| Address::new(format!("127.0.0.1:{id}")));
+    }
+
+    host.stores = stores(plan, &host.name);
+    host
+}
+
 /// Returns the store directories of a host: those that the plan clears, or else a default one.
 fn stores(plan: &Plan, host: &HostName) -> Vec<String> {
     let cleared = plan.steps.iter().find_map(|step| match step {
-        Step::ClearData { host: there, directories, .. } if there == host => Some(directories),
+        Step::ClearData { host: target, directories, .. } if target == host => Some(directories),
         _ => None,
     });
     cleared.map_or(vec![format!("/data/{host}")], |list| list.iter().map(|d| d.path.clone()).collect())
 }
 
-/// Replays the records on the cluster. The action of the last record is performed only if `last_done` is set.
-pub(super) async fn go_through(world: &World, plan: &Plan, records: &[JournalRecord], last_done: bool) {
+/// Brings the cluster into the state that the records describe.
+pub(super) async fn replay(world: &World, plan: &Plan, records: &[JournalRecord], last_intent: LastIntent) {
     for (i, record) in records.iter().enumerate() {
+        let is_last = i + 1 == records.len();
         match &record.record {
-            Record::Intent { act, .. } if last_done || i + 1 < records.len() => {
-                act_on(world, plan, act).await
+            Record::Intent { act, .. } if !is_last || last_intent == LastIntent::Performed => {
+                perform(world, plan, act).await
             }
             Record::Joined { host, node } => {
-                until(world, |w| w.node_on(host.as_str()).is_some());
+                advance_until(world, |w| w.node_on(host.as_str()).is_some());
                 assert_eq!(world.node_on(host.as_str()), Some(*node));
             }
             Record::StepDone { step, .. } => match &plan.steps[*step] {
                 Step::Join { .. } if plan.gone().is_empty() => {
-                    until(world, |w| w.cluster().under_replicated() == 0)
+                    advance_until(world, |w| w.cluster().under_replicated() == 0)
                 }
                 Step::AwaitEmpty { nodes } | Step::AwaitRepair { nodes } => {
-                    until(world, |w| nodes.iter().all(|n| w.cluster().replica_count(*n) == 0));
+                    advance_until(world, |w| nodes.iter().all(|n| w.cluster().replica_count(*n) == 0));
                 }
                 Step::Stop { .. } => world.advance(MINUTE),
                 _ => {}
             },
             // These two records are the result of another operator's action, so perform that action.
-            Record::Yielded { to } => act_on(world, plan, &Act::Mark { nodes: to.clone() }).await,
+            Record::Yielded { to } => perform(world, plan, &Act::Mark { nodes: to.clone() }).await,
             Record::Ended { end: End::Stopped(stopped) } if stopped.reason == StopReason::Recommissioned => {
-                act_on(world, plan, &Act::Recommission { nodes: plan.change.remove.clone() }).await;
+                perform(world, plan, &Act::Recommission { nodes: plan.change.remove.clone() }).await;
                 world.advance(MINUTE);
             }
             _ => {}
@@ -164,7 +204,7 @@ pub(super) async fn go_through(world: &World, plan: &Plan, records: &[JournalRec
     }
 }
 
-async fn act_on(world: &World, plan: &Plan, act: &Act) {
+async fn perform(world: &World, plan: &Plan, act: &Act) {
     let ports = world.ports();
     let via: &Gateway = &plan.gateways[0];
     let deadline = 15 * MINUTE;
@@ -175,7 +215,7 @@ async fn act_on(world: &World, plan: &Plan, act: &Act) {
         StopNode { node: *node, address, host, via: via.clone(), deadline }
     };
     let certificates = ports.certificates.as_ref().unwrap();
-    let job = |job: &Certification| certify(job, world.now());
+    let request_for = |job: &Certification| certify_request(job, world.now());
 
     match act {
         Act::SetSetting { name, value, .. } | Act::RestoreSetting { name, value } => {
@@ -186,9 +226,9 @@ async fn act_on(world: &World, plan: &Plan, act: &Act) {
             let directories = directories.clone();
             ports.lifecycle.clear_data(&ClearData { host, directories, deadline }).await.unwrap();
         }
-        Act::Certify { job: made } => certificates.install(&job(made)).await.unwrap(),
-        Act::RestoreCertificates { job: made } => certificates.restore(&job(made)).await.unwrap(),
-        Act::CleanCertificates { job: made } => certificates.clean(&job(made)).await.unwrap(),
+        Act::Certify { job } => certificates.install(&request_for(job)).await.unwrap(),
+        Act::RestoreCertificates { job } => certificates.restore(&request_for(job)).await.unwrap(),
+        Act::CleanCertificates { job } => certificates.clean(&request_for(job)).await.unwrap(),
         Act::Start { host, mode, join, .. } => {
             let start = StartNode { host: host.clone(), mode: mode.clone(), join: join.clone(), deadline };
             ports.lifecycle.start(&start).await.unwrap();
@@ -205,7 +245,7 @@ async fn act_on(world: &World, plan: &Plan, act: &Act) {
     }
 }
 
-fn certify(job: &Certification, now: Timestamp) -> CertifyHost {
+fn certify_request(job: &Certification, now: Timestamp) -> CertifyHost {
     CertifyHost {
         host: job.host.clone(),
         method: job.method,
@@ -220,7 +260,7 @@ fn certify(job: &Certification, now: Timestamp) -> CertifyHost {
 }
 
 /// Advances simulated time until `holds` returns `true`, for at most two hours.
-fn until(world: &World, holds: impl Fn(&World) -> bool) {
+fn advance_until(world: &World, holds: impl Fn(&World) -> bool) {
     for _ in 0..7200 {
         if holds(world) {
             return;

@@ -15,31 +15,20 @@ use kwdb_scale_core::request::{Finish, Redistribution};
 use kwdb_scale_core::topology::NodeId;
 use kwdb_scale_sim::memory::{MemJournal, World};
 
-use super::rebuild::{before, go_through};
+use super::rebuild::{LastIntent, replay, world_before};
 
 pub(crate) async fn old_journals_resume_after_any_record() {
     for (path, records) in super::journals() {
-        let name = path.display();
-        let plan = super::plan_of(&records);
-        let before = before(plan);
-        let whole = matches!(records.last().map(|r| &r.record), Some(Record::Ended { .. }));
-        for cut in 1..=records.len() {
-            let records = &records[..cut];
-            let last = &records[cut - 1].record;
-            if whole && cut == records.len() && is_over(records) {
-                let ports = on(&before, records).await;
-                let again = Operation::resume(ports).await.unwrap_err();
-                assert!(matches!(again, ExecuteError::Ended(_)), "{name}: {again}");
-                continue;
-            }
-            // If the last record is an intent, its action may or may not have happened. Test both.
-            for done in [true, false] {
-                if done || matches!(last, Record::Intent { .. }) {
-                    let at = format!("{name}, after record {cut} ({last:?}), done: {done}");
-                    let world = before.fork();
-                    go_through(&world, plan, records, done).await;
-                    resume(&world, &before, records, &at).await;
-                }
+        let before = world_before(super::plan_of(&records));
+        let has_ended = matches!(records.last().map(|r| &r.record), Some(Record::Ended { .. }));
+        let name = path.display().to_string();
+
+        for length in 1..=records.len() {
+            let truncated = &records[..length];
+            if has_ended && is_over(truncated) {
+                assert_cannot_resume(&before, truncated, &name).await;
+            } else {
+                assert_resumes_after_last_record(&before, truncated, &name).await;
             }
         }
     }
@@ -48,11 +37,35 @@ pub(crate) async fn old_journals_resume_after_any_record() {
 /// No sample has a journal of a take-over, so the test writes the first two records.
 pub(crate) async fn a_take_over_is_resumed() {
     let plan = Plan::from_json(&super::sample("4ed72f8/lab/plan-take-over.json")).unwrap();
-    let before = before(&plan);
-    let records = (1..).zip([Record::Begun { plan: plan.into() }, Record::Admitted]);
-    let records =
-        Vec::from_iter(records.map(|(seq, record)| JournalRecord { seq, at: before.now(), record }));
-    resume(&before.fork(), &before, &records, "take-over").await;
+    let before = world_before(&plan);
+    let records = [
+        JournalRecord { seq: 1, at: before.now(), record: Record::Begun { plan: plan.into() } },
+        JournalRecord { seq: 2, at: before.now(), record: Record::Admitted },
+    ];
+
+    assert_resumes(&before.fork(), &before, &records, "take-over").await;
+}
+
+async fn assert_cannot_resume(world: &World, records: &[JournalRecord], name: &str) {
+    let ports = ports_with_journal(world, records).await;
+    let error = Operation::resume(ports).await.unwrap_err();
+    assert!(matches!(error, ExecuteError::Ended(_)), "{name}: {error}");
+}
+
+async fn assert_resumes_after_last_record(before: &World, records: &[JournalRecord], name: &str) {
+    let last = &records.last().unwrap().record;
+    let possibilities: &[LastIntent] = match last {
+        Record::Intent { .. } => &[LastIntent::Performed, LastIntent::OnlyRecorded],
+        _ => &[LastIntent::Performed],
+    };
+
+    for &last_intent in possibilities {
+        let world = before.fork();
+        replay(&world, super::plan_of(records), records, last_intent).await;
+
+        let at = format!("{name}, after record {} ({last:?}), {last_intent:?}", records.len());
+        assert_resumes(&world, before, records, &at).await;
+    }
 }
 
 /// Records the hooks that it runs.
@@ -68,49 +81,62 @@ impl HookRunner for Hooks {
 }
 
 /// Resumes a journal, and checks its end, its hooks, and that the settings are again those of `before`.
-async fn resume(world: &World, before: &World, records: &[JournalRecord], at: &str) {
+async fn assert_resumes(world: &World, before: &World, records: &[JournalRecord], at: &str) {
     let plan = super::plan_of(records);
-    let ports = on(world, records).await;
+    let ports = ports_with_journal(world, records).await;
     let hooks = Arc::new(Hooks::default());
-    let run = async || {
+    let resume = async || {
         let mut operation = Operation::resume(ports.clone()).await.unwrap();
         operation.set_hooks(hooks.clone());
         operation.run().await
     };
-    let mut end = run().await;
+
+    let mut end = resume().await;
     // An interrupted pause may be completed first, so resume once more.
     if matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Suspended) {
-        end = run().await;
+        end = resume().await;
     }
-    assert_ended(world, plan, records, &end, at);
 
+    assert_ended(world, plan, records, &end, at);
+    assert_eq!(*hooks.0.lock().unwrap(), remaining_hooks(plan, records), "{at}");
+    for name in temporary_settings(plan, ports.journal.records().await.unwrap()) {
+        assert_eq!(world.cluster().setting(&name), before.cluster().setting(&name), "{at}: {name}");
+    }
+}
+
+fn remaining_hooks(plan: &Plan, records: &[JournalRecord]) -> Vec<Hook> {
     let planned = plan.steps.iter().filter_map(|step| match step {
         Step::Hook { hook, .. } => Some(*hook),
         _ => None,
     });
     let ended = records.iter().filter(|r| matches!(r.record, Record::HookEnded { .. })).count();
-    assert_eq!(*hooks.0.lock().unwrap(), Vec::from_iter(planned.skip(ended)), "{at}");
+    planned.skip(ended).collect()
+}
 
+/// Returns the names of the settings that an operation has changed and must restore.
+fn temporary_settings(plan: &Plan, records: Vec<JournalRecord>) -> Vec<String> {
     // `Redistribution::Off` is meant to last.
     let lasts = |name: &str| {
         plan.request.options.redistribution == Redistribution::Off && name.contains("ts_consider_rebalance")
     };
-    for record in ports.journal.records().await.unwrap() {
-        if let Record::Intent { act: Act::SetSetting { name, .. }, .. } = record.record
-            && !lasts(&name)
-        {
-            assert_eq!(world.cluster().setting(&name), before.cluster().setting(&name), "{at}: {name}");
-        }
-    }
+
+    let changed = records.into_iter().filter_map(|r| match r.record {
+        Record::Intent { act: Act::SetSetting { name, .. }, .. } => Some(name),
+        _ => None,
+    });
+    changed.filter(|name| !lasts(name)).collect()
 }
 
 fn is_over(records: &[JournalRecord]) -> bool {
     let ledger = Ledger::replay(records.iter().map(|r| &r.record)).unwrap();
-    ledger.ended.is_some_and(|end| !matches!(end, End::Stopped(stopped) if !stopped.reason.is_final()))
+    match ledger.ended {
+        Some(End::Stopped(stopped)) => stopped.reason.is_final(),
+        Some(End::Done(_) | End::Undone(_)) => true,
+        None => false,
+    }
 }
 
-/// Returns the world's ports, with a journal that contains `records`.
-async fn on(world: &World, records: &[JournalRecord]) -> Ports {
+async fn ports_with_journal(world: &World, records: &[JournalRecord]) -> Ports {
     let journal = MemJournal::default();
     for record in records {
         journal.append(record).await.unwrap();
@@ -131,15 +157,19 @@ fn assert_ended(world: &World, plan: &Plan, records: &[JournalRecord], end: &End
         End::Stopped(stopped) => stopped.reason == StopReason::Yielded && !ledger.yielded_to.is_empty(),
     };
     assert!(is_expected, "{at}: {end:?}");
+
     let via = &plan.gateways[0].address;
     let nodes: Vec<NodeId> = plan.leaving.iter().map(|l| l.node).collect();
     let status = world.cluster().decommission_status(via, &nodes).unwrap();
     for (leaving, status) in plan.leaving.iter().zip(status) {
-        let runs = world.cluster().listening(&leaving.address);
-        let stays = undone || plan.request.options.finish == Finish::LeaveDrained;
-        assert_eq!((status.decommissioning, status.replicas == 0, runs), (!undone, !undone, stays), "{at}");
+        let keeps_running = undone || plan.request.options.finish == Finish::LeaveDrained;
+        assert_eq!(status.decommissioning, !undone, "{at}");
+        assert_eq!(status.replicas == 0, !undone, "{at}");
+        assert_eq!(world.cluster().listening(&leaving.address), keeps_running, "{at}");
     }
+
     let joined: BTreeSet<_> =
         plan.change.add.iter().filter_map(|host| world.node_on(host.as_str())).collect();
-    assert!(joined.len() == plan.change.add.len() && joined.is_disjoint(&plan.known_ids), "{at}: {joined:?}");
+    assert_eq!(joined.len(), plan.change.add.len(), "{at}: {joined:?}");
+    assert!(joined.is_disjoint(&plan.known_ids), "{at}: {joined:?}");
 }

@@ -6,7 +6,7 @@ use kwdb_scale::{ClusterBuilder, NodeId, Why};
 use kwdb_scale_core::policy::REBALANCE_THRESHOLD;
 use kwdb_scale_core::ports::Journals as _;
 
-use super::rebuild::{before, go_through};
+use super::rebuild::{LastIntent, replay, world_before};
 use super::{plan_of, sample};
 use crate::postgres::{PASSWORD, Postgres};
 use crate::support::{Case, run};
@@ -35,8 +35,8 @@ async fn resume_the_pause(server: &Postgres) {
     let store = server.store("north");
     let newest = store.list().await.unwrap().pop().unwrap();
     let records = store.open(&newest).await.unwrap().records().await.unwrap();
-    let world = before(plan_of(&records));
-    go_through(&world, plan_of(&records), &records, true).await;
+    let world = world_before(plan_of(&records));
+    replay(&world, plan_of(&records), &records, LastIntent::Performed).await;
 
     let cluster = ClusterBuilder::simulated(&world).store(store).build().await.unwrap();
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
