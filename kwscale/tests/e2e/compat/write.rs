@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kwdb_scale_core::execute::journal::encode;
-use kwdb_scale_core::execute::{Advance, Cancel, End, Operation, Ports, Record, StopReason, observe_details};
+use kwdb_scale_core::execute::{
+    Advance, Cancel, End, Ledger, Operation, Ports, Record, StopReason, observe_details,
+};
 use kwdb_scale_core::plan::plan_with;
 use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{
@@ -20,25 +22,45 @@ use kwdb_scale_sim::model::{Config, Security, TableSpec};
 pub(crate) async fn samples(dir: PathBuf) {
     fs::create_dir(&dir).unwrap();
 
-    // All options at their defaults.
-    let world = settled(5, Security::Insecure);
-    operate(&dir, "replace", &world, replace(5, "n6"), Options::default()).await;
+    replace_with_defaults(&dir).await;
+    scale_out_without_redistribution(&dir).await;
+    scale_in_by_drained_batches(&dir).await;
+    rejoin_with_old_data(&dir).await;
+    replace_with_new_certificates(&dir).await;
+    stop_and_undo(&dir).await;
+    replace_gone_node(&dir).await;
+    replace_one_by_one(&dir).await;
+    recommission_from_outside(&dir).await;
+    yield_to_another_operation(&dir).await;
+}
 
+async fn replace_with_defaults(dir: &Path) {
+    let world = settled(5, Security::Insecure);
+    run_and_write(dir, "replace", &world, replace(5, "n6"), Options::default()).await;
+}
+
+async fn scale_out_without_redistribution(dir: &Path) {
     let world = settled(4, Security::Insecure);
     let options = Options { redistribution: Redistribution::OffDuring, ..Options::default() };
-    operate(&dir, "scale-out", &world, Goal::ScaleOut { hosts: vec!["n6".into()] }, options).await;
+    run_and_write(dir, "scale-out", &world, Goal::ScaleOut { hosts: vec!["n6".into()] }, options).await;
+}
 
-    // Remove two nodes in turn, and drain each before its stop.
+async fn scale_in_by_drained_batches(dir: &Path) {
     let world = settled(6, Security::Insecure);
     let options = Options { drain: true, batch: NonZeroU32::new(1), pace: Pace::Full, ..Options::default() };
-    operate(&dir, "scale-in", &world, scale_in(&[5, 6]), options).await;
+    run_and_write(dir, "scale-in", &world, scale_in(&[5, 6]), options).await;
+}
 
-    // The host of a node that was removed comes back, and its old data is moved aside.
+/// The host of a node that was removed comes back, and its old data is moved aside.
+async fn rejoin_with_old_data(dir: &Path) {
     let world = settled(5, Security::Insecure);
     run(&world, world.ports(), scale_in(&[5]), Options::default()).await;
-    let options = Options { old_data: OldData::MoveAside, ..Options::default() };
-    operate(&dir, "clear-data", &world, Goal::ScaleOut { hosts: vec!["n5".into()] }, options).await;
 
+    let options = Options { old_data: OldData::MoveAside, ..Options::default() };
+    run_and_write(dir, "clear-data", &world, Goal::ScaleOut { hosts: vec!["n5".into()] }, options).await;
+}
+
+async fn replace_with_new_certificates(dir: &Path) {
     let world = settled(4, Security::Ca("lab".to_owned()));
     let options = Options {
         certificates: Certificates::Issue,
@@ -46,9 +68,10 @@ pub(crate) async fn samples(dir: PathBuf) {
         redistribution: Redistribution::Off,
         ..Options::default()
     };
-    operate(&dir, "certificates", &world, replace(4, "n6"), options).await;
+    run_and_write(dir, "certificates", &world, replace(4, "n6"), options).await;
+}
 
-    // Stop the operation once the node is marked, then resume it to undo it.
+async fn stop_and_undo(dir: &Path) {
     let world = settled(5, Security::Insecure);
     let options = Options { redistribution: Redistribution::OffDuring, ..Options::default() };
     let ports = world.ports();
@@ -56,60 +79,73 @@ pub(crate) async fn samples(dir: PathBuf) {
     while operation.ledger().marked.is_empty() {
         assert!(!matches!(operation.advance(Duration::from_nanos(1)).await, Advance::Ended(_)));
     }
+
     operation.canceller().cancel(Cancel::Leave);
     assert!(matches!(operation.run().await, End::Stopped(_)));
     drop(operation);
+
     let mut operation = Operation::resume(ports.clone()).await.unwrap();
     operation.canceller().cancel(Cancel::Undo);
     let end = operation.run().await;
     assert!(matches!(end, End::Undone(_)), "{end:?}");
-    write_journal(&dir, "undone", &ports).await;
+    write_journal(dir, "undone", &ports).await;
+}
 
+async fn replace_gone_node(dir: &Path) {
     let world = settled(4, Security::Insecure);
     world.cluster().kill_node(&SimHost::numbered(4).address);
     world.advance(Duration::from_secs(60));
+
     let goal = Goal::ReplaceGone { nodes: vec![NodeId(4).into()], hosts: vec!["n6".into()] };
-    operate(&dir, "gone", &world, goal, Options::default()).await;
-
-    let world = settled(4, Security::Insecure);
-    world.add_host(SimHost::numbered(7));
-    let nodes = vec![NodeId(3).into(), NodeId(4).into()];
-    let goal = Goal::ReplaceOneByOne { nodes, hosts: vec!["n6".into(), "n7".into()] };
-    operate(&dir, "one-by-one", &world, goal, Options::default()).await;
-
-    // An operator recommissions the node while its replicas move.
-    let world = settled(4, Security::Insecure);
-    let via = SimHost::numbered(1).address;
-    let recommission = |world: &World| drop(world.cluster().recommission(&via, &[NodeId(4)]).unwrap());
-    interfere(&dir, "recommissioned", &world, 4, 1, recommission, StopReason::Recommissioned).await;
-
-    // Another operation marks a node with a lower id at the same time.
-    let world = settled(6, Security::Insecure);
-    let mark = |world: &World| drop(world.cluster().decommission(&via, &[NodeId(5)]).unwrap());
-    interfere(&dir, "yielded", &world, 6, 0, mark, StopReason::Yielded).await;
+    run_and_write(dir, "gone", &world, goal, Options::default()).await;
 }
 
-/// Removes `node`, and calls `interference` once the node is marked and `steps` steps are done.
-async fn interfere(
-    dir: &Path,
-    name: &str,
-    world: &World,
-    node: u32,
-    steps: usize,
-    interference: impl FnOnce(&World),
-    reason: StopReason,
-) {
+async fn replace_one_by_one(dir: &Path) {
+    let world = settled(4, Security::Insecure);
+    world.add_host(SimHost::numbered(7));
+
+    let nodes = vec![NodeId(3).into(), NodeId(4).into()];
+    let goal = Goal::ReplaceOneByOne { nodes, hosts: vec!["n6".into(), "n7".into()] };
+    run_and_write(dir, "one-by-one", &world, goal, Options::default()).await;
+}
+
+/// An operator recommissions the node while its replicas move.
+async fn recommission_from_outside(dir: &Path) {
+    let world = settled(4, Security::Insecure);
     let ports = world.ports();
-    let mut operation = begin(world, ports.clone(), scale_in(&[node]), Options::default()).await;
-    while operation.ledger().marked.is_empty() || operation.ledger().cursor < steps {
+    let mut operation = begin(&world, ports.clone(), scale_in(&[4]), Options::default()).await;
+    advance_until(&world, &mut operation, |ledger| !ledger.marked.is_empty() && ledger.cursor > 0).await;
+
+    world.cluster().recommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
+
+    assert_stops(&mut operation, StopReason::Recommissioned).await;
+    write_journal(dir, "recommissioned", &ports).await;
+}
+
+/// Another operation marks a node with a lower id at the same time.
+async fn yield_to_another_operation(dir: &Path) {
+    let world = settled(6, Security::Insecure);
+    let ports = world.ports();
+    let mut operation = begin(&world, ports.clone(), scale_in(&[6]), Options::default()).await;
+    advance_until(&world, &mut operation, |ledger| !ledger.marked.is_empty()).await;
+
+    world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
+
+    assert_stops(&mut operation, StopReason::Yielded).await;
+    write_journal(dir, "yielded", &ports).await;
+}
+
+async fn advance_until(world: &World, operation: &mut Operation, holds: impl Fn(&Ledger) -> bool) {
+    while !holds(operation.ledger()) {
         if let Advance::Waiting { until, .. } = operation.advance(Duration::from_nanos(1)).await {
             world.advance_to(until);
         }
     }
-    interference(world);
+}
+
+async fn assert_stops(operation: &mut Operation, reason: StopReason) {
     let end = operation.run().await;
     assert!(matches!(&end, End::Stopped(stopped) if stopped.reason == reason), "{end:?}");
-    write_journal(dir, name, &ports).await;
 }
 
 /// Returns a settled cluster. With fewer than six nodes, it has a spare host n6 without certificates.
@@ -139,6 +175,7 @@ async fn begin(world: &World, ports: Ports, operation: Goal, options: Options) -
     let details = observe_details(&*ports.facts, &observation).await;
     let plan =
         plan_with(&observation, &details, &request, &Policy::default()).unwrap_or_else(|e| panic!("{e}"));
+
     let consent = plan.consent();
     Operation::begin_with_consent(plan, ports, consent.as_deref()).await.unwrap()
 }
@@ -150,7 +187,7 @@ async fn run(world: &World, ports: Ports, operation: Goal, options: Options) {
 
 /// Runs an operation, and writes its journal and plan. If the plan depends on old data or certificates, also
 /// writes its observation.
-async fn operate(dir: &Path, name: &str, world: &World, operation: Goal, options: Options) {
+async fn run_and_write(dir: &Path, name: &str, world: &World, operation: Goal, options: Options) {
     let ports = world.ports();
     if options.old_data != OldData::Refuse || !options.certificates.is_present() {
         let request = Request { operation: operation.clone(), inventory: world.inventory(), options };
@@ -158,6 +195,7 @@ async fn operate(dir: &Path, name: &str, world: &World, operation: Goal, options
         let text = serde_json::to_string(&seen).unwrap();
         fs::write(dir.join(format!("observation-{name}.json")), text + "\n").unwrap();
     }
+
     run(world, ports.clone(), operation, options).await;
     write_journal(dir, name, &ports).await;
 }
