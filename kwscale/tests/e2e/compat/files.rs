@@ -32,6 +32,7 @@ pub(crate) fn journals_keep_every_field(_: &Case) {
     for (path, records) in journals() {
         let lines: String = records.iter().map(|r| encode(r).unwrap()).collect();
         assert_eq!(lines, fs::read_to_string(&path).unwrap(), "{}", path.display());
+
         let plan = plan_of(&records);
         assert_eq!(plan.content_id().unwrap(), plan.id, "{}", path.display());
     }
@@ -41,34 +42,33 @@ pub(crate) fn journals_keep_every_field(_: &Case) {
 pub(crate) fn observations_keep_every_field(_: &Case) {
     for (path, text) in samples("observation") {
         let seen = Observation::from_json(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        let was = serde_json::from_str(&text).unwrap();
-        assert_kept(&was, &serde_json::to_value(&seen).unwrap(), &path.display().to_string());
+        let written = serde_json::from_str(&text).unwrap();
+        assert_kept(&written, &serde_json::to_value(&seen).unwrap(), &path.display().to_string());
     }
 }
 
-/// Asserts that `is` contains every field and value of `was`.
-fn assert_kept(was: &Value, is: &Value, at: &str) {
-    match (was, is) {
-        (Value::Object(was), Value::Object(is)) => {
-            for (key, value) in was {
-                assert_kept(value, is.get(key).unwrap_or(&Value::Null), &format!("{at}: {key}"));
+/// Asserts that `new` contains every field and value of `old`.
+fn assert_kept(old: &Value, new: &Value, at: &str) {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => {
+            for (key, value) in old {
+                assert_kept(value, new.get(key).unwrap_or(&Value::Null), &format!("{at}: {key}"));
             }
         }
-        (Value::Array(was), Value::Array(is)) if was.len() == is.len() => {
-            was.iter()
-                .zip(is)
-                .enumerate()
-                .for_each(|(i, (was, is))| assert_kept(was, is, &format!("{at}: {i}")));
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
+            for (i, value) in old.iter().enumerate() {
+                assert_kept(value, &new[i], &format!("{at}: {i}"));
+            }
         }
-        _ => assert_eq!(was, is, "{at}"),
+        _ => assert_eq!(old, new, "{at}"),
     }
 }
 
 /// A plan from before an upgrade must still apply after it, so the same facts must give the same fingerprint.
 pub(crate) fn old_observations_give_the_same_fingerprint(_: &Case) {
     for (path, text) in samples("observation-") {
-        let plan = path.to_string_lossy().replace("observation-", "plan-");
-        let plan = Plan::from_json(&fs::read_to_string(&plan).unwrap()).unwrap();
+        let plan_file = path.to_string_lossy().replace("observation-", "plan-");
+        let plan = Plan::from_json(&fs::read_to_string(&plan_file).unwrap()).unwrap();
         let seen = Observation::from_json(&text).unwrap();
         assert_eq!(Fingerprint::of(&seen, &[]), plan.fingerprint, "{}", path.display());
     }
@@ -83,6 +83,7 @@ pub(crate) fn old_plan_keeps_its_consent_token(_: &Case) {
 /// `..` on purpose: a new field would break users' code, and must fail to compile here too.
 pub(crate) fn omitted_fields_keep_their_defaults(_: &Case) {
     let plan = Plan::from_json(&sample("c5fa08c/memory/plan-replace.json")).unwrap();
+
     let secs = SignedDuration::from_secs;
     let policy = Policy {
         start_deadline: secs(60),
@@ -104,6 +105,7 @@ pub(crate) fn omitted_fields_keep_their_defaults(_: &Case) {
         min_disk_percent: 50,
     };
     assert_eq!(plan.policy, policy);
+
     let options = Options {
         redistribution: Redistribution::Leave,
         finish: Finish::Stop,
@@ -115,6 +117,7 @@ pub(crate) fn omitted_fields_keep_their_defaults(_: &Case) {
         batch: None,
     };
     assert_eq!(plan.request.options, options);
+
     // Files may leave out the whole table, or any key of it.
     assert_eq!(serde_json::from_str::<Policy>("{}").unwrap(), policy);
     assert_eq!(serde_json::from_str::<Options>("{}").unwrap(), options);
@@ -125,6 +128,7 @@ pub(crate) fn kwscale_shows_every_plan(case: &Case) {
         let show =
             |format| case.kwscale(&["--format", format, "show", path.to_str().unwrap()]).exit(0).stdout;
         assert_eq!(show("json").trim_end(), text.trim_end(), "{}", path.display());
+
         let plan = Plan::from_json(&text).unwrap();
         let shown = show("text");
         assert!(shown.contains(&plan.id), "{}: {shown}", path.display());
@@ -145,10 +149,10 @@ pub(crate) fn the_event_log_keeps_every_field(_: &Case) {
 pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
     // Journals are opened for writing, so the test uses a copy.
     let copy = tempfile::tempdir().unwrap();
-    let to = copy.path().to_str().unwrap();
-    case.run(Path::new("cp"), &["-R", SAMPLES, to]).exit(0);
+    let copy_dir = copy.path().to_str().unwrap();
+    case.run(Path::new("cp"), &["-R", SAMPLES, copy_dir]).exit(0);
 
-    for (lab, expected, says) in [
+    for (lab, expected_results, newest_state) in [
         ("eec158e/lab", &["cut_off", "done"][..], "cut off"),
         ("4ed72f8/lab/two-unfinished", &["cut_off", "stopped"], "cut off"),
         ("1b5601f/lab/killed", &["cut_off"], "cut off"),
@@ -158,14 +162,16 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
         ("f3ebab84/lab/killed", &["cut_off"], "cut off"),
         ("4ed72f8/lab/paused", &["stopped", "done", "done"], "scale-in of n5 (node 5): paused"),
     ] {
-        let cluster = format!("{to}/compat/{lab}/cluster.toml");
+        let cluster = format!("{copy_dir}/compat/{lab}/cluster.toml");
         let history = case.kwscale(&["history", "--cluster", &cluster, "--format", "json"]).exit(0).json();
         let results: Vec<&Value> =
             history["operations"].as_array().unwrap().iter().map(|o| &o["result"]).collect();
-        assert_eq!(results, expected, "{lab}");
+        assert_eq!(results, expected_results, "{lab}");
 
-        let newest = expected.len().to_string();
-        case.kwscale(&["history", "--cluster", &cluster, &newest]).exit(0).says(&[says, "kwscale resume"]);
+        let newest = expected_results.len().to_string();
+        case.kwscale(&["history", "--cluster", &cluster, &newest])
+            .exit(0)
+            .says(&[newest_state, "kwscale resume"]);
     }
 }
 
