@@ -11,35 +11,58 @@ use std::sync::{Mutex, PoisonError};
 use crate::pasted::{AFTER_A_LOSS, CARRIED_OUT};
 use crate::support::{Case, Out};
 
-const READING: [&str; 8] =
+const READ_ONLY_VERBS: [&str; 8] =
     ["check", "history", "hosts", "ok-to-stop", "plan", "safe-to-wipe", "show", "status"];
-const OTHERS: [&str; 8] = ["apply", "bench", "exec", "init", "lab", "recommission", "resume", "watch"];
+const OTHER_VERBS: [&str; 8] = ["apply", "bench", "exec", "init", "lab", "recommission", "resume", "watch"];
 
-/// The forms that were already run, each with its configuration file or its kind of cluster.
-static TRIED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
+/// The exit code of a refusal.
+const REFUSED: i32 = 3;
+
+/// The forms that were already run.
+static TRIED: Mutex<BTreeSet<(String, Scope)>> = Mutex::new(BTreeSet::new());
+
+/// A read-only form is run once in each scope.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    ClusterFile(String),
+    InsecureClusters,
+    SecureClusters,
+}
 
 /// Extracts the suggested commands from both streams. Each extends to the end of its line or JSON string, as
 /// a user would copy it. Usage lines and comments are skipped.
 pub(crate) fn commands(out: &Out) -> Vec<&str> {
     let ends = ["\\n", "\u{1b}", "\""];
-    let lines = out
-        .stdout
-        .lines()
-        .chain(out.stderr.lines())
-        .filter(|line| !line.contains("Usage:") && !line.starts_with('#'));
     let mut found = Vec::new();
-    for line in lines {
+    for line in lines(out).filter(|line| !line.contains("Usage:") && !line.starts_with('#')) {
         for (at, _) in line.match_indices("kwscale ") {
             let (before, rest) = line.split_at(at);
             let end = ends.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
             let command = rest[..end].trim_end();
-            let is_command = READING.contains(&verb(command)) || OTHERS.contains(&verb(command));
+
+            let is_command = is_read_only(command) || OTHER_VERBS.contains(&verb(command));
             if is_command && !before.ends_with('/') {
                 found.push(command);
             }
         }
     }
     found
+}
+
+fn lines(out: &Out) -> impl Iterator<Item = &str> {
+    out.stdout.lines().chain(out.stderr.lines())
+}
+
+fn option_value<'a>(command: &'a str, option: &str) -> Option<&'a str> {
+    command.split(' ').skip_while(|word| *word != option).nth(1)
+}
+
+fn is_read_only(command: &str) -> bool {
+    READ_ONLY_VERBS.contains(&verb(command))
+}
+
+fn is_plan_or_check(command: &str) -> bool {
+    ["plan", "check"].contains(&verb(command))
 }
 
 fn verb(command: &str) -> &str {
@@ -67,32 +90,53 @@ pub(crate) fn work(case: &Case, out: &Out) {
         return;
     }
 
-    // Messages must suggest `kwscale` commands, never kwbase ones. The debug log and the output of hosts are
-    // exempt.
-    let is_of_a_host = out.line.split(' ').any(|word| ["run", "exec", "ssh"].contains(&word));
-    for line in
-        out.stdout.lines().chain(out.stderr.lines()).filter(|line| !is_of_a_host && !line.contains(" DEBUG "))
-    {
-        assert!(!advises_kwbase(line), "a message printed a command of kwbase, which no case pastes: {line}");
-    }
-
+    assert_no_kwbase_advice(out);
     for command in commands(out) {
         let has_trailing_text = [",", ";", " and ", " or "].iter().any(|word| command.contains(word));
         assert!(!has_trailing_text, "a sentence goes on behind a command: {command}");
-        let form = form(command);
-        let reads = READING.contains(&verb(command));
-        let is_tried = reads || CARRIED_OUT.contains(&form.as_str()) || form == AFTER_A_LOSS;
-        assert!(is_tried, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
 
-        // Skip relative paths: they are valid only in the case's working directory.
-        let file = command.split(' ').skip_while(|word| *word != "--cluster").nth(1);
-        let Some(file) = file.filter(|file| reads && file.starts_with('/')) else { continue };
-        let is_insecure = fs::read_to_string(file).is_ok_and(|text| text.contains("secure = false"));
-        let is_change = ["plan", "check"].contains(&verb(command));
-        let place = if is_change { file.to_owned() } else { is_insecure.to_string() };
-        if TRIED.lock().unwrap_or_else(PoisonError::into_inner).insert((form, place)) {
-            assert!(works(case, command, is_change), "a message printed `{command}`, which does not work");
+        if is_read_only(command) {
+            try_once(case, command);
+        } else {
+            assert_a_case_pastes(command);
         }
+    }
+}
+
+fn assert_a_case_pastes(command: &str) {
+    let form = form(command);
+    let is_pasted = CARRIED_OUT.contains(&form.as_str()) || form == AFTER_A_LOSS;
+    assert!(is_pasted, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
+}
+
+fn try_once(case: &Case, command: &str) {
+    // Skip relative paths: they are valid only in the case's working directory.
+    let Some(file) = option_value(command, "--cluster").filter(|file| file.starts_with('/')) else { return };
+    let is_insecure = fs::read_to_string(file).is_ok_and(|text| text.contains("secure = false"));
+    let scope = if is_plan_or_check(command) {
+        Scope::ClusterFile(file.to_owned())
+    } else if is_insecure {
+        Scope::InsecureClusters
+    } else {
+        Scope::SecureClusters
+    };
+
+    let is_new = TRIED.lock().unwrap_or_else(PoisonError::into_inner).insert((form(command), scope));
+    if is_new {
+        assert!(works(case, command), "a message printed `{command}`, which does not work");
+    }
+}
+
+/// Messages must suggest `kwscale` commands, never kwbase ones. The debug log and the output of hosts are
+/// exempt.
+fn assert_no_kwbase_advice(out: &Out) {
+    let is_of_a_host = out.line.split(' ').any(|word| ["run", "exec", "ssh"].contains(&word));
+    if is_of_a_host {
+        return;
+    }
+
+    for line in lines(out).filter(|line| !line.contains(" DEBUG ")) {
+        assert!(!advises_kwbase(line), "a message printed a command of kwbase, which no case pastes: {line}");
     }
 }
 
@@ -106,15 +150,18 @@ fn advises_kwbase(line: &str) -> bool {
     })
 }
 
-fn works(case: &Case, command: &str, is_change: bool) -> bool {
+fn works(case: &Case, command: &str) -> bool {
     // Do not overwrite the case's own plan file.
-    let output = command.split(' ').skip_while(|word| *word != "-o").nth(1);
-    let command = command.replace(&format!(" -o {} ", output.unwrap_or_default()), " -o /dev/null ");
+    let plan_file = option_value(command, "-o").unwrap_or_default();
+    let command = command.replace(&format!(" -o {plan_file} "), " -o /dev/null ");
+
     match case.paste(&command).code {
         // Replicas may have begun to move since the command was suggested.
-        Some(3) if is_change => case.paste(&format!("{command} --wait-healthy 2m")).code == Some(0),
-        // `hosts` is suggested for an unreachable host, so exit code 3 is expected.
-        Some(3) => verb(&command) == "hosts",
+        Some(REFUSED) if is_plan_or_check(&command) => {
+            case.paste(&format!("{command} --wait-healthy 2m")).code == Some(0)
+        }
+        // `hosts` is suggested for an unreachable host, so a refusal is expected.
+        Some(REFUSED) => verb(&command) == "hosts",
         code => code == Some(0),
     }
 }
