@@ -7,7 +7,7 @@ use std::fs;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::printed::{commands, form, forms};
-use crate::support::{Case, Out, TestLab};
+use crate::support::{Case, Out, Running, TestLab};
 
 /// The forms of suggested commands that change something or wait. These cases paste each of them, and
 /// `printed.rs` fails if a message suggests any other.
@@ -32,8 +32,17 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
 pub(crate) const AFTER_A_LOSS: &str = "resume --gone";
 /// Printed when the step after the mark begins, so the node is decommissioning.
 const MARKED: &str = "[2/4]";
+/// Printed when the step after the join begins.
+const JOINED: &str = "[2/3]";
 const INIT: &str = "init --seed";
 const INIT_SECURE: &str = "init --certs --seed";
+/// No `--journal` option.
+const DEFAULT_JOURNAL: &[&str] = &[];
+
+// Exit codes.
+const USAGE: i32 = 2;
+const REFUSED: i32 = 3;
+const STOPPED: i32 = 4;
 
 pub(crate) fn suggestions_work_on_an_insecure_cluster(case: &Case) {
     assert_eq!(left_unpasted(case, &[]), [INIT_SECURE]);
@@ -47,77 +56,111 @@ pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
     if !crate::netns::possible("pasted_suggestions_work_with_deploy_sh") {
         return;
     }
+
     let (lab, up) = case.lab_up(3, 20, &["--secure", "--hosts", "netns", "--method", "deploy.sh"]);
-    let mut operator = Operator { case, lab, pasted: BTreeSet::new() };
+    let mut operator = Operator::new(case, lab);
     operator.tries_the_lab(&up);
     assert!(operator.pasted.contains("plan scale-out --certificates -o"));
 }
 
 /// A scale-in is stopped, and its node becomes empty. The operator then plans the scale-in again.
 pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
-    let mut operator = Operator { case, lab: case.lab(4, 40, &[]), pasted: BTreeSet::new() };
+    let mut operator = Operator::new(case, case.lab(4, 40, &[]));
     operator.lab.slow_the_stop();
     let plan = operator.lab.plan(&["scale-in", "n3", "--redistribution", "off-during"]);
-    let running = operator.lab.start(&["apply", &plan, "--yes"]);
-    case.until("the node is marked", 60, || running.stderr().contains("[3/"));
-    running.signal(Signal::INT);
-    running.end(case).exit(4);
+
+    changed_setting_bars_a_new_plan(&mut operator, &plan);
+    new_plan_stops_the_empty_node(&mut operator, &plan);
+    superseded_operation_can_only_be_undone(&mut operator);
+    refusal_does_not_block_on_a_pipe(case, &operator.lab);
+}
+
+fn changed_setting_bars_a_new_plan(operator: &mut Operator<'_>, plan: &str) {
+    let running = operator.lab.start(&["apply", plan, "--yes"]);
+    operator.interrupts_when(running, "the node is marked", "[3/");
+
     let planned = operator.plans_the_stop_of_n3().says(&["cannot begin"]);
     assert_eq!(forms(&planned), ["resume --journal", "resume --journal --undo"], "its setting bars an apply");
     operator.pastes(&planned, "resume --undo");
+}
 
-    operator.stops_a_removal(&[]);
-    operator
-        .lab
-        .kwscale(&["apply", &plan, "--yes", "--journal", &operator.lab.path("other")])
-        .exit(3)
-        .says(&["what may help"]);
+fn new_plan_stops_the_empty_node(operator: &mut Operator<'_>, plan: &str) {
+    operator.stops_a_removal(DEFAULT_JOURNAL);
+    let other_journal = operator.lab.path("other");
+    let refused = operator.lab.kwscale(&["apply", plan, "--yes", "--journal", &other_journal]);
+    refused.exit(REFUSED).says(&["what may help"]);
+
     operator.plans_the_stop_of_n3();
-    let occupied = operator.lab.kwscale(&["check", "scale-out", "n3", "--wipe-old-data"]).exit(3);
+    let occupied = operator.lab.kwscale(&["check", "scale-out", "n3", "--wipe-old-data"]).exit(REFUSED);
     assert!(!commands(&occupied).is_empty(), "an empty node runs there, and a command stops it");
-    let odd = format!("kwscale plan scale-in 3 --output=-x.json --cluster {}", operator.lab.cluster_file());
-    let planned = operator.runs("", &odd);
-    operator.pastes(&planned, "apply");
-    operator.pastes(&operator.lab.kwscale(&["history", "2"]).exit(0), "resume");
 
+    // The name of this plan file looks like an option.
+    let command =
+        format!("kwscale plan scale-in 3 --output=-x.json --cluster {}", operator.lab.cluster_file());
+    let planned = operator.runs("", &command);
+    operator.pastes(&planned, "apply");
+
+    let stopped_removal = operator.lab.kwscale(&["history", "2"]).exit(0);
+    operator.pastes(&stopped_removal, "resume");
+}
+
+fn superseded_operation_can_only_be_undone(operator: &mut Operator<'_>) {
     // Create the journal of an earlier attempt at the last plan, interrupted after its first record.
     let last = operator.lab.kwscale(&["history", "3", "--format", "json"]).exit(0).json();
     let journal = last["journal"].as_str().unwrap();
     let id = last["id"].as_str().unwrap();
-    let begun = fs::read_to_string(journal).unwrap().lines().next().unwrap().to_owned();
-    let older = journal.replace(id, &format!("2020{}", &id[4..]));
-    fs::write(&older, begun + "\n").unwrap();
-    let overtaken = operator.lab.kwscale(&["history", "2020"]).exit(0).says(&["has superseded it"]);
-    assert_eq!(forms(&overtaken), ["resume --journal --undo"]);
-    operator.lab.kwscale(&["resume", "--yes", "--journal", &older]).exit(3).says(&["has superseded it"]);
-    operator.pastes(&overtaken, "resume --undo");
+    let first_record = fs::read_to_string(journal).unwrap().lines().next().unwrap().to_owned();
+    let older = journal.replace(id, &format!("2020{}", &id["YYYY".len()..]));
+    fs::write(&older, first_record + "\n").unwrap();
 
-    let pipe = operator.lab.path("pipe");
+    let superseded = operator.lab.kwscale(&["history", "2020"]).exit(0).says(&["has superseded it"]);
+    assert_eq!(forms(&superseded), ["resume --journal --undo"]);
+    operator
+        .lab
+        .kwscale(&["resume", "--yes", "--journal", &older])
+        .exit(REFUSED)
+        .says(&["has superseded it"]);
+    operator.pastes(&superseded, "resume --undo");
+}
+
+fn refusal_does_not_block_on_a_pipe(case: &Case, lab: &TestLab<'_>) {
+    let pipe = lab.path("pipe");
     case.paste(&format!("mkfifo {pipe}")).exit(0);
-    operator.lab.kwscale(&["plan", "scale-in", "9", "-o", &pipe]).exit(3);
+
+    let unknown_node = "9";
+    lab.kwscale(&["plan", "scale-in", unknown_node, "-o", &pipe]).exit(REFUSED);
 }
 
 /// An undo fails and is resumed. Then a scale-out is stopped, and its plan is applied again.
 pub(crate) fn suggestions_work_after_a_failed_undo_or_repeated_apply(case: &Case) {
-    let mut operator = Operator { case, lab: case.lab(4, 40, &["--ranges", "10"]), pasted: BTreeSet::new() };
+    let mut operator = Operator::new(case, case.lab(4, 40, &["--ranges", "10"]));
     operator.lab.slow_the_stop();
-    operator.stops_a_removal(&[]);
+
+    failed_undo_is_resumed(&mut operator);
+    repeated_apply_points_to_the_stopped_operation(&mut operator);
+}
+
+fn failed_undo_is_resumed(operator: &mut Operator<'_>) {
+    operator.stops_a_removal(DEFAULT_JOURNAL);
     operator.lab.control("command-line");
     let program = format!("program = \"{}\"", operator.lab.kwbase().display());
     let missing = "program = \"/nonexistent/kwbase\"";
     operator.lab.rewrite(|text| text.replace(&program, missing));
+
     let failed = operator.lab.kwscale(&["recommission", "3"]).says(&["the undo stopped"]);
     assert_eq!(forms(&failed), ["resume"]);
+
     operator.lab.rewrite(|text| text.replace(missing, &program));
     operator.pastes(&failed, "resume").says(&["undone"]);
+}
 
+fn repeated_apply_points_to_the_stopped_operation(operator: &mut Operator<'_>) {
     operator.lab.lab("add", &[]);
     let plan = operator.lab.plan(&["scale-out", "n5"]);
     let running = operator.lab.start(&["apply", &plan, "--yes"]);
-    case.until("the node has joined", 60, || running.stderr().contains("[2/3]"));
-    running.signal(Signal::INT);
-    running.end(case).exit(4);
-    let refused = operator.lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["comes first"]);
+    operator.interrupts_when(running, "the node has joined", JOINED);
+
+    let refused = operator.lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["comes first"]);
     assert!(!refused.stdout.contains("make the plan again"), "the stopped operation comes first");
     operator.pastes(&refused, "resume --undo").says(&["stays a member"]);
 }
@@ -126,15 +169,18 @@ pub(crate) fn suggestions_work_after_a_failed_undo_or_repeated_apply(case: &Case
 /// pasted.
 fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
     let (lab, up) = case.lab_up(3, 40, options);
-    let mut operator = Operator { case, lab, pasted: BTreeSet::new() };
+    let mut operator = Operator::new(case, lab);
+
     operator.describes_the_cluster();
     operator.tries_the_lab(&up);
+
     operator.lab.slow_the_stop();
-    operator.undoes_twice_then_resumes(&[]);
+    operator.undoes_twice_then_resumes(DEFAULT_JOURNAL);
     operator.undoes_twice_then_resumes(&["--journal", &operator.lab.path("other journals")]);
     operator.loses_the_emptied_node();
     operator.loses_the_mark();
     operator.is_offered_the_spare();
+
     operator.pastes(&up, "lab down");
     assert!(!operator.lab.inside("").exists());
     CARRIED_OUT.iter().copied().filter(|form| !operator.pasted.contains(*form)).collect()
@@ -146,15 +192,20 @@ struct Operator<'a> {
     pasted: BTreeSet<String>,
 }
 
-impl Operator<'_> {
+impl<'a> Operator<'a> {
+    fn new(case: &'a Case, lab: TestLab<'a>) -> Self {
+        Self { case, lab, pasted: BTreeSet::new() }
+    }
+
     /// Pastes the last suggested command in `out` that starts with `begins`, and asserts success. A command
     /// with `--undo` matches only if `begins` ends with it.
     #[track_caller]
     fn pastes(&mut self, out: &Out, begins: &str) -> Out {
         let verb = begins.trim_end_matches(" --undo");
-        let is_it =
-            |line: &&str| form(line).starts_with(verb) && line.contains(" --undo") == (verb != begins);
-        let command = commands(out).into_iter().rfind(is_it);
+        let wants_undo = begins.ends_with(" --undo");
+        let is_wanted = |line: &&str| form(line).starts_with(verb) && line.contains(" --undo") == wants_undo;
+
+        let command = commands(out).into_iter().rfind(is_wanted);
         self.runs("", command.unwrap_or_else(|| panic!("`{}` printed no `{begins}`", out.line)))
     }
 
@@ -163,12 +214,15 @@ impl Operator<'_> {
     #[track_caller]
     fn runs(&mut self, before: &str, command: &str) -> Out {
         self.pasted.insert(form(command));
+        let line = format!("{before}{command}");
+        let may_retry = command.starts_with("kwscale plan ") || command.starts_with("kwscale check ");
+
         let mut last = None;
         self.case.until("the cluster has settled", 60, || {
-            let out =
-                last.insert(self.case.paste_and_confirm(&self.lab.path(""), &format!("{before}{command}")));
-            out.code != Some(3)
-                || !["kwscale plan ", "kwscale check "].iter().any(|verb| command.starts_with(verb))
+            let out = self.case.paste_and_confirm(&self.lab.path(""), &line);
+            let is_final = !may_retry || out.code != Some(REFUSED);
+            last = Some(out);
+            is_final
         });
         last.unwrap().exit(0)
     }
@@ -181,14 +235,15 @@ impl Operator<'_> {
             !status.stdout.contains("stop its process"),
             "the stopped operation does that, after its hooks"
         );
+
         let checked = self.lab.kwscale(&["check", "scale-in", "3", "--wait-healthy", "2m"]).exit(0);
         self.pastes(&checked, "plan")
     }
 
     /// Runs an invalid command, and asserts a usage error.
     #[track_caller]
-    fn slips(&self, words: &[&str], journal: &[&str]) -> Out {
-        self.lab.kwscale(&[words, journal].concat()).exit(2)
+    fn mistypes(&self, words: &[&str], journal: &[&str]) -> Out {
+        self.lab.kwscale(&[words, journal].concat()).exit(USAGE)
     }
 
     /// Passes `kwbase`'s connection flags to `status`, then pastes the suggested `init` and `status`.
@@ -197,7 +252,8 @@ impl Operator<'_> {
         let certs = self.lab.inside("certs");
         let security =
             if certs.exists() { format!("--certs-dir={}", certs.display()) } else { "--insecure".to_owned() };
-        let tip = self.lab.with(&self.lab.path("new.toml"), &["status", &host, &security]).exit(2);
+
+        let tip = self.lab.with(&self.lab.path("new.toml"), &["status", &host, &security]).exit(USAGE);
         let written = self.pastes(&tip, "init");
         self.pastes(&written, "status").says(&["member"]);
     }
@@ -205,7 +261,10 @@ impl Operator<'_> {
     /// Runs the commands that `lab up` suggests, except `lab down`.
     fn tries_the_lab(&mut self, up: &Out) {
         let export = up.stderr.lines().find(|line| line.contains("export ")).unwrap();
-        for command in commands(up).split_last().unwrap().1 {
+        let suggested = commands(up);
+        let (_lab_down, others) = suggested.split_last().unwrap();
+
+        for command in others {
             self.runs(&format!("{export}; "), command);
         }
         assert_eq!(self.lab.status().members(), [1, 2, 4]);
@@ -215,6 +274,7 @@ impl Operator<'_> {
     /// it. `journal` is appended to every typed command.
     fn undoes_twice_then_resumes(&mut self, journal: &[&str]) {
         let members = self.adds_n3_again();
+
         let stopped = self.stops_a_removal(journal);
         self.pastes(&stopped, "recommission").says(&["the stopped operation was undone"]);
         assert_eq!(self.lab.status().members(), members);
@@ -224,35 +284,43 @@ impl Operator<'_> {
             .kwscale(&[&["status"], journal].concat())
             .exit(0)
             .says(&["on request, without an undo", "undo with"]);
-        self.pastes(&self.slips(&["undo"], journal), "resume --undo").says(&["undone"]);
+        let tip = self.mistypes(&["undo"], journal);
+        self.pastes(&tip, "resume --undo").says(&["undone"]);
         assert_eq!(self.lab.status().members(), members);
 
+        self.resumes_a_detached_removal(journal);
+        let tip = self.mistypes(&["history", "nonsense"], journal);
+        self.pastes(&tip, "history").says(&["undone"]);
+    }
+
+    fn resumes_a_detached_removal(&mut self, journal: &[&str]) {
         self.plans_a_removal();
         let plan = self.lab.path("plan.json");
         let apply = [&["apply", &plan, "--yes"], journal].concat();
         let detached = self.lab.kwscale(&[&apply[..], &["--detach"]].concat()).exit(0);
         self.stops_the_detached(&detached);
-        let refused = self.lab.kwscale(&apply).exit(3).says(&["comes first"]);
+
+        let refused = self.lab.kwscale(&apply).exit(REFUSED).says(&["comes first"]);
         assert!(!refused.stdout.contains("make the plan again"), "a new plan would be refused");
         self.pastes(&refused, "resume").says(&["done in"]);
         assert_eq!(self.lab.status().members(), [1, 2, 4]);
         self.pastes(&detached, "watch").says(&["scale-in of n3"]);
-        self.pastes(&self.slips(&["history", "nonsense"], journal), "history").says(&["undone"]);
     }
 
     /// The node of a stopped scale-in becomes empty and dies. The operation can then be resumed, but not
     /// undone.
     fn loses_the_emptied_node(&mut self) {
         let node = *self.adds_n3_again().last().unwrap();
-        self.stops_a_removal(&[]);
+        self.stops_a_removal(DEFAULT_JOURNAL);
         self.case.until("it is empty", 120, || self.lab.status().0["removed_running"][0] == node);
         self.lab.lab("kill", &["n3"]);
         self.case.until("it is removed", 60, || self.lab.status().class(node) == "removed");
+
         let status = self.lab.kwscale(&["status"]).exit(0);
-        self.journals_offer("resume");
+        self.assert_only_suggestion("resume");
         self.lab
             .kwscale(&["recommission", "n3"])
-            .exit(3)
+            .exit(REFUSED)
             .says(&["is removed", "plan scale-out n3 --wipe-old-data"]);
         self.pastes(&status, "resume").says(&["done in"]);
     }
@@ -261,14 +329,16 @@ impl Operator<'_> {
     /// can then be undone, but not resumed.
     fn loses_the_mark(&mut self) {
         let node = self.adds_n3_again().last().unwrap().to_string();
-        self.stops_a_removal(&[]);
+        self.stops_a_removal(DEFAULT_JOURNAL);
         let journal = ["--journal", &self.lab.path("of a colleague")];
-        self.pastes(&self.slips(&["node", "recommission", &node, "--host=n1"], &journal), "recommission");
-        self.journals_offer("resume --undo");
+        let tip = self.mistypes(&["node", "recommission", &node, "--host=n1"], &journal);
+        self.pastes(&tip, "recommission");
+
+        self.assert_only_suggestion("resume --undo");
         let status = self.lab.kwscale(&["status"]).exit(0).says(&["it cannot be resumed"]);
         self.pastes(&status, "resume --undo").says(&["undone"]);
 
-        let tips = self.slips(&["decommission", &node, "--insecure", "--host=n1"], &journal);
+        let tips = self.mistypes(&["decommission", &node, "--insecure", "--host=n1"], &journal);
         self.pastes(&tips, "plan");
         self.pastes(&tips, "apply");
         assert_eq!(self.lab.status().members(), [1, 2, 4]);
@@ -277,7 +347,7 @@ impl Operator<'_> {
     /// Asserts that `status`, `watch` and `history` suggest only this form of command for the stopped
     /// operation.
     #[track_caller]
-    fn journals_offer(&self, only: &str) {
+    fn assert_only_suggestion(&self, only: &str) {
         for words in [&["status"][..], &["watch"], &["history", "--format", "json"]] {
             let out = self.lab.kwscale(words);
             assert_eq!(forms(&out), [only], "{}", out.line);
@@ -289,20 +359,25 @@ impl Operator<'_> {
     fn is_offered_the_spare(&mut self) {
         let plan = self.lab.path("swap.json");
         let remove = ["plan", "scale-in", "n4", "--drain", "-o", &plan];
+
         let stranger = self.lab.edited("stranger.toml", |text| text.replace("n3/store", "n1/store"));
-        assert_eq!(commands(&self.lab.with(&stranger, &remove).exit(3)), [""; 0], "no option makes n3 fit");
+        let refused = self.lab.with(&stranger, &remove).exit(REFUSED);
+        assert_eq!(commands(&refused), [""; 0], "no option makes n3 fit");
         fs::remove_file(stranger).unwrap();
 
         let refused =
-            self.lab.kwscale(&remove).exit(3).says(&["replace n4 --with n3 --drain --wipe-old-data"]);
+            self.lab.kwscale(&remove).exit(REFUSED).says(&["replace n4 --with n3 --drain --wipe-old-data"]);
         let planned = self.pastes(&refused, "plan");
         assert_eq!(forms(&planned), ["apply --consent"]);
-        self.pastes(&self.lab.kwscale(&["check", "scale-out", "n3"]).exit(3), "plan scale-out");
+
+        let refused = self.lab.kwscale(&["check", "scale-out", "n3"]).exit(REFUSED);
+        self.pastes(&refused, "plan scale-out");
     }
 
     /// Adds n3 again with its old data moved aside. Returns the ids of the members.
     fn adds_n3_again(&mut self) -> Vec<u64> {
-        let planned = self.pastes(&self.slips(&["add", "n3", "--wipe-old-data"], &[]), "plan");
+        let tip = self.mistypes(&["add", "n3", "--wipe-old-data"], DEFAULT_JOURNAL);
+        let planned = self.pastes(&tip, "plan");
         self.pastes(&planned, "apply");
         let members = self.lab.status().members();
         assert_eq!(members.len(), 4);
@@ -310,25 +385,31 @@ impl Operator<'_> {
     }
 
     fn plans_a_removal(&mut self) {
-        self.pastes(&self.slips(&["remove", "--node", "n3"], &[]), "plan");
+        let tip = self.mistypes(&["remove", "--node", "n3"], DEFAULT_JOURNAL);
+        self.pastes(&tip, "plan");
     }
 
     fn stops_a_removal(&mut self, journal: &[&str]) -> Out {
         self.plans_a_removal();
         let running = self.lab.start(&[&["apply", &self.lab.path("plan.json"), "--yes"], journal].concat());
-        self.case.until("the node is marked", 60, || running.stderr().contains(MARKED));
-        running.signal(Signal::INT);
-        running.end(self.case).exit(4)
+        self.interrupts_when(running, "the node is marked", MARKED)
     }
 
-    fn stops_the_detached(&self, begun: &Out) {
-        let (pid, log) =
-            begun.stdout.split_once("as process ").unwrap().1.split_once(", and logs to ").unwrap();
-        self.case
-            .until("the node is marked", 60, || fs::read_to_string(log.trim()).unwrap().contains(MARKED));
+    /// Presses Ctrl-C once the command has printed `step`, and asserts that the operation stops.
+    #[track_caller]
+    fn interrupts_when(&self, running: Running, what: &str, step: &str) -> Out {
+        self.case.until(what, 60, || running.stderr().contains(step));
+        running.signal(Signal::INT);
+        running.end(self.case).exit(STOPPED)
+    }
+
+    fn stops_the_detached(&self, detached: &Out) {
+        let (_, pid_and_log) = detached.stdout.split_once("as process ").unwrap();
+        let (pid, log) = pid_and_log.split_once(", and logs to ").unwrap();
+        let has_logged = |text: &str| fs::read_to_string(log.trim()).unwrap().contains(text);
+
+        self.case.until("the node is marked", 60, || has_logged(MARKED));
         kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::TERM).unwrap();
-        self.case.until("it has stopped", 60, || {
-            fs::read_to_string(log.trim()).unwrap().contains("continue with:")
-        });
+        self.case.until("it has stopped", 60, || has_logged("continue with:"));
     }
 }
