@@ -19,6 +19,7 @@ use crate::store::with_store;
 use crate::support::{Case, Running, TestLab};
 
 const SPEED: u32 = 5;
+const FENCING_SPEED: u32 = 20;
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
 pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks(case: &Case) {
@@ -30,10 +31,10 @@ pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrink
     lab.await_store_gossip(SPEED);
 
     fs::write(lab.inside("password"), PASSWORD).unwrap();
-    desire(&lab, "n1 n2 n3 n4");
-    let files = ["a", "b"]
+    set_desired_members(&lab, "n1 n2 n3 n4");
+    let cluster_files = ["a", "b"]
         .map(|name| lab.edited(&format!("{name}.toml"), |text| with_store(&text, name, &server.address())));
-    let mut replicas = Vec::from(files.each_ref().map(|file| start_replica(case, file)));
+    let mut replicas = Vec::from(cluster_files.each_ref().map(|file| start_replica(case, file)));
 
     lab.lab("kill", &["n3"]);
     let mut acting = None;
@@ -50,15 +51,17 @@ pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrink
     assert!(survivor.stderr().contains("decided: resume"), "{}", survivor.stderr());
 
     // The spare n5 stands for n3.
-    desire(&lab, "n1 n2 n3 n4 n6");
+    set_desired_members(&lab, "n1 n2 n3 n4 n6");
     await_members(case, &lab, &mut survivor, &[1, 2, 4, 5, 6]);
-    desire(&lab, "n1 n3 n4 n6");
+
+    set_desired_members(&lab, "n1 n3 n4 n6");
     await_members(case, &lab, &mut survivor, &[1, 4, 5, 6]);
 
     survivor.signal(Signal::TERM);
     let log = survivor.end(case).exit(0).stderr;
     assert!(!log.contains("alert:"), "{log}");
-    let history = lab.with(&files[0], &["history", "--format", "json"]).exit(0).json();
+
+    let history = lab.with(&cluster_files[0], &["history", "--format", "json"]).exit(0).json();
     let results = history["operations"].as_array().unwrap().iter().map(|operation| &operation["result"]);
     assert_eq!(Vec::from_iter(results), ["done"; 3]);
 
@@ -85,11 +88,12 @@ fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
     if !netns::possible("controller_fences") {
         return;
     }
-    let lab = case.lab(3, 20, &["--ranges", "5", "--hosts", "netns"]);
-    let clients = case.real.is_some().then(|| Clients::start(&lab));
-    lab.await_store_gossip(20);
 
-    desire(&lab, "n1 n2 n3");
+    let lab = case.lab(3, FENCING_SPEED, &["--ranges", "5", "--hosts", "netns"]);
+    let clients = case.real.is_some().then(|| Clients::start(&lab));
+    lab.await_store_gossip(FENCING_SPEED);
+
+    set_desired_members(&lab, "n1 n2 n3");
     let mut replica = start_replica(case, &lab.cluster_file());
     disable_n3(&lab);
     case.until("the controller asks for a spare", 120, || replica.stderr().contains("no spare is free"));
@@ -102,12 +106,13 @@ fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
     replica.signal(Signal::TERM);
     let log = replica.end(case).exit(0).stderr;
     assert_eq!((log.matches("alert:").count(), log.matches("cleared:").count()), (1, 1), "{log}");
+
     if let Some(clients) = clients {
         println!("all {} rows of each kind are kept", clients.stop_and_prove(&lab));
     }
 }
 
-fn desire(lab: &TestLab<'_>, members: &str) {
+fn set_desired_members(lab: &TestLab<'_>, members: &str) {
     fs::write(lab.inside("members.new"), members).unwrap();
     fs::rename(lab.inside("members.new"), lab.inside("members")).unwrap();
 }
@@ -138,6 +143,7 @@ pub(crate) async fn replica(file: &str) {
     let mut terminate = signal(SignalKind::terminate()).unwrap();
     let controller =
         Controller::new(Cluster::open(file).await.unwrap(), lab.clone()).fence(lab).limits(limits);
+
     let handle = controller.handle();
     let mut hangup = signal(SignalKind::hangup()).unwrap();
     let reloading = async {

@@ -13,6 +13,14 @@ const ROWS: u64 = 1000;
 /// The time of the first row, in milliseconds since 1970.
 const FIRST_READING: u64 = 1_760_000_000_000;
 
+/// The exit code of a refusal.
+const REFUSED: i32 = 3;
+
+// The exit codes of `status --rows`.
+const ALL_EQUAL: i32 = 0;
+const NOT_ALL_COMPARED: i32 = 3;
+const SHORT_REPLICA: i32 = 5;
+
 pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
     let lab = case.lab(4, 1, &[]);
     create_tables(&lab);
@@ -32,7 +40,7 @@ pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
         lab.lab("kill", &[stopped]);
         assert_all_rows(case, &lab, gateway);
 
-        lab.kwscale(&["ok-to-stop", gateway]).exit(3);
+        lab.kwscale(&["ok-to-stop", gateway]).exit(REFUSED);
         lab.lab("restart", &[stopped]);
     }
 }
@@ -53,35 +61,36 @@ fn short_replicas_are_cured(case: &Case, members: u32) {
         insert_rows(&lab);
         await_flush(case, &lab, "n3");
     }
-    case.until("all replicas are equal", 60, || compare(&lab).0 == 0);
+    case.until("all replicas are equal", 60, || compare_replicas(&lab).0 == ALL_EQUAL);
 
     lab.lab("kill", &["n3"]);
-    assert_eq!(compare(&lab).0, 3);
+    assert_eq!(compare_replicas(&lab).0, NOT_ALL_COMPARED);
+
     empty_version_files(case, &lab, "n3");
     lab.lab("restart", &["n3"]);
     case.until("n3 is short", 120, || {
-        let (exit, rows) = compare(&lab);
-        exit == 5 && rows["short"][0]["node"] == 3
+        let (exit, rows) = compare_replicas(&lab);
+        exit == SHORT_REPLICA && rows["short"][0]["node"] == 3
     });
 
     let plan = lab.path("plan.json");
     let spare = format!("n{}", members + 1);
     let refusal = lab.kwscale(&["plan", "scale-out", &spare, "-o", &plan, "--wait-healthy", "2m"]);
-    let refusal = refusal.exit(3).says(&["[replica-rows]", "node 3", "plant.t"]);
+    let refusal = refusal.exit(REFUSED).says(&["[replica-rows]", "node 3", "plant.t"]);
 
     let mut lines = refusal.stdout.lines().chain(refusal.stderr.lines()).map(str::trim);
     let cure = lines.find(|line| line.starts_with("kwscale plan")).unwrap_or_else(|| panic!("{refusal}"));
     case.paste(cure).exit(0).says(&["this change is the cure"]);
     lab.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["their replicas agree"]);
 
-    assert_eq!(compare(&lab).0, 0);
+    assert_eq!(compare_replicas(&lab).0, ALL_EQUAL);
     if case.real.is_some() {
         assert_every_replica_has_all_rows(case, &lab);
     }
 }
 
 /// Returns the exit code of `status --rows`, and its comparison.
-fn compare(lab: &TestLab<'_>) -> (i32, Value) {
+fn compare_replicas(lab: &TestLab<'_>) -> (i32, Value) {
     let out = lab.kwscale(&["status", "--rows", "--format", "json"]);
     (out.code.unwrap(), out.json()["rows"].take())
 }

@@ -13,7 +13,8 @@ use super::session::Session;
 use super::{Failure, POLL, running_hosts};
 use crate::support::{TestLab, run};
 
-const THINKING: Duration = Duration::from_millis(200);
+const SENSOR_TABLES: u32 = 2;
+const PAUSE_BETWEEN_ROWS: Duration = Duration::from_millis(200);
 const LONGEST_OUTAGE: Duration = Duration::from_secs(300);
 /// Counts the ranges of the relational table whose replicas all have the same checksum.
 const CONSISTENT_RANGES: &str = "SELECT count(*) FROM kwdb_internal.check_consistency(false, \
@@ -25,12 +26,12 @@ pub(crate) struct Clients {
     sensors: Sensors,
     /// The client ends when this is dropped.
     keep_going: Sender<()>,
-    written: JoinHandle<u64>,
+    writer: JoinHandle<u64>,
 }
 
 impl Clients {
     pub(crate) fn start(lab: &TestLab<'_>) -> Self {
-        let sensors = Sensors::new(2, None);
+        let sensors = Sensors::new(SENSOR_TABLES, None);
         let dir = lab.inside("");
         run(async {
             let session = connect(&dir, 0).await.unwrap();
@@ -40,15 +41,15 @@ impl Clients {
         });
 
         let (keep_going, signal) = channel();
-        let written = thread::spawn(move || run(write_until_told(&dir, sensors, &signal)));
-        Self { sensors, keep_going, written }
+        let writer = thread::spawn(move || run(write_until_told(&dir, sensors, &signal)));
+        Self { sensors, keep_going, writer }
     }
 
     /// Proves that the lease holders return each acknowledged row once. Returns the number of rows of each
     /// kind.
     pub(crate) fn stop_and_prove(self, lab: &TestLab<'_>) -> u64 {
         drop(self.keep_going);
-        let written = self.written.join().unwrap();
+        let written = self.writer.join().unwrap();
 
         run(async {
             let session = connect(&lab.inside(""), 0).await.unwrap();
@@ -75,7 +76,7 @@ async fn write_until_told(dir: &Path, sensors: Sensors, signal: &Receiver<()>) -
         }
 
         written += 1;
-        sleep(THINKING).await;
+        sleep(PAUSE_BETWEEN_ROWS).await;
     }
     written
 }

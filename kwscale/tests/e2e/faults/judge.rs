@@ -79,8 +79,7 @@ pub(super) struct Voters {
     /// sample before.
     weakened: BTreeMap<RangeId, Duration>,
     sampled_at: Duration,
-    /// The ranges that have had five voters.
-    large: BTreeSet<RangeId>,
+    had_five_voters: BTreeSet<RangeId>,
 }
 
 impl Voters {
@@ -94,11 +93,11 @@ impl Voters {
                 self.without_quorum.insert(*range);
             }
             if voters >= 5 {
-                self.large.insert(*range);
+                self.had_five_voters.insert(*range);
             }
 
             let has_shrunk = self.counts.get(range).is_some_and(|(before, _)| voters < *before);
-            if has_shrunk && live < 3 && self.large.remove(range) {
+            if has_shrunk && live < 3 && self.had_five_voters.remove(range) {
                 self.weakened.insert(*range, self.sampled_at);
             }
         }
@@ -139,12 +138,12 @@ async fn count_voters(
     let Rows::Liveness(mut expired) = answer.rows else { unreachable!() };
 
     expired.retain(|row| row.expiration <= Some(answer.server_time));
-    let down = stores.iter().filter(|store| expired.iter().any(|row| row.node_id == store.node_id));
-    let down = Vec::from_iter(down.map(|store| store.store_id));
+    let down_stores = stores.iter().filter(|store| expired.iter().any(|row| row.node_id == store.node_id));
+    let down_stores = Vec::from_iter(down_stores.map(|store| store.store_id));
 
     let mut counts = BTreeMap::new();
     for range in ranges {
-        let live = range.replicas.iter().filter(|store| !down.contains(store)).count();
+        let live = range.replicas.iter().filter(|store| !down_stores.contains(store)).count();
         counts.insert(range.range_id, (range.replicas.len(), live));
     }
     Ok(counts)

@@ -16,8 +16,8 @@ use super::{POLL, running_hosts};
 
 /// The line that tells the parent process to inject its fault.
 pub(super) const FAULT_IS_DUE: &str = "the fault is due";
-const PATIENCE: Duration = Duration::from_secs(300);
-const MOST_CURES: usize = 12;
+const PLAN_DEADLINE: Duration = Duration::from_secs(300);
+const MAX_CURES: usize = 12;
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) enum Interruption {
@@ -58,7 +58,7 @@ pub(crate) async fn main(file: &str, task: &str) {
 }
 
 async fn start(cluster: &Cluster, change: Change) -> Result<Operation, Error> {
-    let plan = cluster.plan_within(change.pace(Pace::Full), PATIENCE).await?;
+    let plan = cluster.plan_within(change.pace(Pace::Full), PLAN_DEADLINE).await?;
     cluster.start(plan).await
 }
 
@@ -70,10 +70,10 @@ async fn await_step(operation: &Operation, percent: usize) {
     let lasting = Vec::from_iter(
         numbered.filter(|(_, step)| !matches!(step, Step::SetSetting { .. } | Step::RestoreSetting { .. })),
     );
-    let (number, _) = lasting[lasting.len() * percent / 100];
+    let (target_step, _) = lasting[lasting.len() * percent / 100];
 
     let mut events = operation.events();
-    while operation.snapshot().step < number && events.next().await.is_some() {}
+    while operation.snapshot().step < target_step && events.next().await.is_some() {}
 
     // Vary the moment within the step.
     for _ in 0..percent % 8 {
@@ -102,9 +102,9 @@ async fn print_to_the_end(operation: &Operation) {
 }
 
 /// Ends every operation, as a person would who knows which machine is lost.
-async fn follow_cures(cluster: &Cluster, lab: &Path, spare: &str) {
-    for _ in 0..MOST_CURES {
-        match start_next_cure(cluster, lab, spare).await {
+async fn follow_cures(cluster: &Cluster, lab_dir: &Path, spare: &str) {
+    for _ in 0..MAX_CURES {
+        match start_next_cure(cluster, lab_dir, spare).await {
             Ok(Some(operation)) => print_to_the_end(&operation).await,
             Ok(None) => return,
             Err(error) if error.is_transient() => {
@@ -114,17 +114,18 @@ async fn follow_cures(cluster: &Cluster, lab: &Path, spare: &str) {
             Err(error) => panic!("a cure does not work: {error}"),
         }
     }
-    panic!("{MOST_CURES} cures have not ended every operation");
+    panic!("{MAX_CURES} cures have not ended every operation");
 }
 
-async fn start_next_cure(cluster: &Cluster, lab: &Path, spare: &str) -> Result<Option<Operation>, Error> {
-    let running = Vec::from_iter(running_hosts(lab).into_iter().map(|host| Some(host.name)));
+async fn start_next_cure(cluster: &Cluster, lab_dir: &Path, spare: &str) -> Result<Option<Operation>, Error> {
+    let running = Vec::from_iter(running_hosts(lab_dir).into_iter().map(|host| Some(host.name)));
     let nodes = cluster.status().await?.nodes;
     let unfinished = cluster.unfinished().await?.pop();
 
     // A lost node comes first, unless its repair has begun already.
-    let is_repairing =
-        unfinished.as_ref().is_some_and(|left| left.past().ledger().plan.request.operation.is_repair());
+    let is_repairing = unfinished
+        .as_ref()
+        .is_some_and(|unfinished| unfinished.past().ledger().plan.request.operation.is_repair());
     let mut down = nodes.iter().filter(|node| !running.contains(&node.host));
     let lost = down.find(|node| node.decommissioning == Some(false) || node.replicas > Some(0));
     if let Some(lost) = lost
@@ -133,11 +134,11 @@ async fn start_next_cure(cluster: &Cluster, lab: &Path, spare: &str) -> Result<O
         return start(cluster, Change::replace([lost.id], [spare]).gone()).await.map(Some);
     }
 
-    if let Some(left) = unfinished {
-        println!("{:?}: {:?}", left.why(), left.cures());
-        return match left.cures().iter().find(|cure| matches!(cure, Cure::Resume(_) | Cure::Undo(_))) {
-            Some(Cure::Resume(_)) => left.resume().await.map(Some),
-            Some(_) => left.undo().await.map(Some),
+    if let Some(unfinished) = unfinished {
+        println!("{:?}: {:?}", unfinished.why(), unfinished.cures());
+        return match unfinished.cures().iter().find(|cure| matches!(cure, Cure::Resume(_) | Cure::Undo(_))) {
+            Some(Cure::Resume(_)) => unfinished.resume().await.map(Some),
+            Some(_) => unfinished.undo().await.map(Some),
             None => panic!("the operation can be neither resumed nor undone"),
         };
     }

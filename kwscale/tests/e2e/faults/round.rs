@@ -15,10 +15,13 @@ use super::random::Random;
 use super::{Failing, SPEED, running_hosts};
 use crate::support::{Case, Running, TestLab};
 
+const MIN_MEMBERS: usize = 3;
+const MAX_MEMBERS: usize = 5;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Kind {
-    Out,
-    In,
+    ScaleOut,
+    ScaleIn,
     Replace,
     Repair,
 }
@@ -56,17 +59,16 @@ impl Round {
         let mut members =
             Vec::from_iter(running_hosts(&lab.inside("")).iter().map(|host| host.name.to_string()));
 
-        // Keep the cluster between three and five members.
-        let kind = match random.one_of([Kind::Out, Kind::In, Kind::Replace, Kind::Repair]) {
-            Kind::In if members.len() <= 3 => Kind::Out,
-            Kind::Out if members.len() >= 5 => Kind::In,
+        let kind = match random.one_of([Kind::ScaleOut, Kind::ScaleIn, Kind::Replace, Kind::Repair]) {
+            Kind::ScaleIn if members.len() <= MIN_MEMBERS => Kind::ScaleOut,
+            Kind::ScaleOut if members.len() >= MAX_MEMBERS => Kind::ScaleIn,
             kind => kind,
         };
         let leaving = random.take(&mut members);
         let new = add_host(lab);
 
         let mut victims = vec![random.take(&mut members), leaving.clone()];
-        if kind != Kind::In {
+        if kind != Kind::ScaleIn {
             victims.push(new.clone());
         }
 
@@ -119,8 +121,8 @@ impl Round {
         let leaving = [self.leaving.as_str()];
         let new = [self.new.as_str()];
         let change = match self.kind {
-            Kind::Out => Change::add(new),
-            Kind::In => Change::remove(leaving),
+            Kind::ScaleOut => Change::add(new),
+            Kind::ScaleIn => Change::remove(leaving),
             Kind::Replace => Change::replace(leaving, new),
             Kind::Repair => Change::replace(leaving, new).gone(),
         };
