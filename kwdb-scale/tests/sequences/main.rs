@@ -55,6 +55,7 @@ mod endings;
 mod excuses;
 mod faults;
 mod generator;
+mod journals;
 mod moves;
 mod network;
 mod nodes;

@@ -2,19 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use jiff::Timestamp;
-use kwdb_scale::core::journal::{self, Ledger};
+use kwdb_scale::core::journal::Ledger;
 use kwdb_scale::core::plan::Step;
 use kwdb_scale::core::policy::TS_REBALANCE;
 use kwdb_scale::core::ports::StopNode;
 use kwdb_scale::core::rows::RangeRow;
 use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::World;
-use kwdb_scale::{
-    Address, End, Event, Events, Finish, Hook, HookNode, HookResult, HostName, NodeId, Warning, WarningKind,
-};
+use kwdb_scale::{Address, Event, Events, Hook, HookNode, HookResult, HostName, NodeId, Warning, WarningKind};
 use tokio::sync::Notify;
 
 use crate::action::{Flag, Moment, Operator, Setup};
@@ -23,7 +20,7 @@ use crate::controller::rules::Rules;
 use crate::excuses::Excuses;
 use crate::network::Network;
 use crate::nodes::{FEWEST_MEMBERS, Node, Nodes, is_marked};
-use crate::outcomes::{self, Outcome};
+use crate::outcomes::Outcome;
 use crate::promise::Promise;
 use crate::repairs::Repairs;
 use crate::settings::Settings;
@@ -83,9 +80,9 @@ pub(crate) struct Record {
     pub(crate) interruption: Option<(Moment, Arc<Notify>)>,
     /// The promise of the operation that is about to begin.
     pub(crate) starting: Option<Promise>,
-    operations: BTreeMap<OperationId, Tracked>,
+    pub(crate) operations: BTreeMap<OperationId, Tracked>,
     /// The operation that wrote the last record.
-    running: Option<OperationId>,
+    pub(crate) running: Option<OperationId>,
     /// The ranges that had no quorum at the last check.
     without_quorum: Vec<RangeId>,
     pub(crate) settings: Settings,
@@ -106,7 +103,7 @@ impl Record {
         Some((self.running.clone()?, self.last_operation()?.clone()))
     }
 
-    fn running(&self) -> &Tracked {
+    pub(crate) fn running(&self) -> &Tracked {
         self.last_operation().unwrap()
     }
 
@@ -364,105 +361,6 @@ impl Probe {
         let is_to_stay = name == TS_REBALANCE && record.running().promise.has(Flag::RedistributionOff);
         let operation = record.running.clone().unwrap();
         record.settings.note_write(&self.world, name, &operation, is_to_stay);
-    }
-
-    /// Follows an operation through its journal, which also shows the undos that a repair performs.
-    pub(crate) fn after_append(&self, id: &OperationId, entry: &journal::Record) {
-        self.check_ranges();
-        self.judge_controller(&id.1, entry);
-
-        let mut record = self.record();
-        record.running = Some(id.clone());
-        if let journal::Record::Begun { plan } = entry {
-            let promise = record.starting.take().unwrap_or_else(|| Promise::of_plan(plan, &self.nodes()));
-            record.operations.insert(id.clone(), Tracked { promise, ledger: Ledger::new(*plan.clone()) });
-        } else {
-            record.operations.get_mut(id).unwrap().ledger.apply(entry).unwrap();
-        }
-        drop(record);
-
-        if matches!(
-            entry,
-            journal::Record::Resumed | journal::Record::ResumedBy { .. } | journal::Record::Continued
-        ) {
-            self.record().timing.guarded_from = Some(self.world.now());
-        }
-        match entry {
-            journal::Record::Admitted => self.after_admission(),
-            journal::Record::Joined { .. } => self.after_join(),
-            journal::Record::StepDone { .. } => self.count_step(),
-            journal::Record::Ended { end } => self.after_ending(id, end),
-            _ => {}
-        }
-    }
-
-    fn count_step(&self) {
-        match &mut self.record().interruption {
-            Some((Moment::AfterSteps(0), due)) => due.notify_one(),
-            Some((Moment::AfterSteps(after), _)) => *after -= 1,
-            _ => {}
-        }
-    }
-
-    fn after_join(&self) {
-        if let Some((Moment::AfterJoin(seconds), due)) = self.record().interruption.clone() {
-            self.world.at(self.world.now() + Duration::from_secs(seconds), move |_| due.notify_one());
-        }
-    }
-
-    /// Makes us responsible for a mark that we take over, although we do not set it.
-    fn after_admission(&self) {
-        self.count_step();
-
-        let operation = self.record().running().clone();
-        self.check_rows_at_admission(&operation);
-        if operation.promise.has(Flag::TakeOver) {
-            self.record().excuses.end_for_marks(&operation.ledger.plan.change.remove);
-        }
-    }
-
-    fn after_ending(&self, id: &OperationId, end: &End) {
-        let operation = self.record().running().clone();
-        self.record().outcomes.extend(outcomes::reached_by(&operation, end, &self.setup));
-        self.check_rows_at_end(&operation, end);
-        if let End::Stopped(stopped) = end
-            && !stopped.reason.is_final()
-        {
-            self.check_stop(id, &operation, stopped);
-        }
-
-        if matches!(end, End::Done(_))
-            && let Err(broken) = operation.promise.check(&self.nodes())
-        {
-            self.fail(broken);
-        }
-
-        let plan = &operation.ledger.plan;
-        if matches!(end, End::Done(_))
-            && plan.request.options.finish == Finish::LeaveDrained
-            && plan.gone().is_empty()
-        {
-            for leaving in &plan.leaving {
-                self.record().excuses.grant_for_mark(leaving.node);
-            }
-        }
-
-        // An empty node that is cut off looks like one that was stopped, so an undo says that it stays
-        // removed.
-        if matches!(end, End::Undone(_)) {
-            for node in
-                self.nodes().iter().filter(|node| node.is_cut_off && node.is_marked && node.replicas == 0)
-            {
-                self.record().excuses.grant_for_mark(node.id);
-            }
-        }
-
-        // An operation that can be resumed excuses nothing: its last ending must name what it leaves behind.
-        if !matches!(end, End::Stopped(stopped) if !stopped.reason.is_final()) {
-            for warning in operation.ledger.warnings() {
-                self.record().excuses.note_warning(&warning);
-            }
-        }
     }
 
     pub(crate) fn after_warning(&self, warning: &Warning) {

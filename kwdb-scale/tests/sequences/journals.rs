@@ -1,0 +1,112 @@
+//! Judges each journal record at the moment when it is stored. `ports.rs` reports the records.
+
+use std::time::Duration;
+
+use kwdb_scale::core::journal::{self, Ledger};
+use kwdb_scale::{End, Finish};
+
+use crate::action::{Flag, Moment};
+use crate::outcomes;
+use crate::probe::{OperationId, Probe, Tracked};
+use crate::promise::Promise;
+
+impl Probe {
+    /// Follows an operation through its journal, which also shows the undos that a repair performs.
+    pub(crate) fn after_append(&self, id: &OperationId, entry: &journal::Record) {
+        self.check_ranges();
+        self.judge_controller(&id.1, entry);
+
+        let mut record = self.record();
+        record.running = Some(id.clone());
+        if let journal::Record::Begun { plan } = entry {
+            let promise = record.starting.take().unwrap_or_else(|| Promise::of_plan(plan, &self.nodes()));
+            record.operations.insert(id.clone(), Tracked { promise, ledger: Ledger::new(*plan.clone()) });
+        } else {
+            record.operations.get_mut(id).unwrap().ledger.apply(entry).unwrap();
+        }
+        drop(record);
+
+        if matches!(
+            entry,
+            journal::Record::Resumed | journal::Record::ResumedBy { .. } | journal::Record::Continued
+        ) {
+            self.record().timing.guarded_from = Some(self.world.now());
+        }
+        match entry {
+            journal::Record::Admitted => self.after_admission(),
+            journal::Record::Joined { .. } => self.after_join(),
+            journal::Record::StepDone { .. } => self.count_step(),
+            journal::Record::Ended { end } => self.after_ending(id, end),
+            _ => {}
+        }
+    }
+
+    fn count_step(&self) {
+        match &mut self.record().interruption {
+            Some((Moment::AfterSteps(0), due)) => due.notify_one(),
+            Some((Moment::AfterSteps(after), _)) => *after -= 1,
+            _ => {}
+        }
+    }
+
+    fn after_join(&self) {
+        if let Some((Moment::AfterJoin(seconds), due)) = self.record().interruption.clone() {
+            self.world.at(self.world.now() + Duration::from_secs(seconds), move |_| due.notify_one());
+        }
+    }
+
+    /// Makes us responsible for a mark that we take over, although we do not set it.
+    fn after_admission(&self) {
+        self.count_step();
+
+        let operation = self.record().running().clone();
+        self.check_rows_at_admission(&operation);
+        if operation.promise.has(Flag::TakeOver) {
+            self.record().excuses.end_for_marks(&operation.ledger.plan.change.remove);
+        }
+    }
+
+    fn after_ending(&self, id: &OperationId, end: &End) {
+        let operation = self.record().running().clone();
+        self.record().outcomes.extend(outcomes::reached_by(&operation, end, &self.setup));
+        self.check_rows_at_end(&operation, end);
+        if let End::Stopped(stopped) = end
+            && !stopped.reason.is_final()
+        {
+            self.check_stop(id, &operation, stopped);
+        }
+
+        if matches!(end, End::Done(_))
+            && let Err(broken) = operation.promise.check(&self.nodes())
+        {
+            self.fail(broken);
+        }
+
+        let plan = &operation.ledger.plan;
+        if matches!(end, End::Done(_))
+            && plan.request.options.finish == Finish::LeaveDrained
+            && plan.gone().is_empty()
+        {
+            for leaving in &plan.leaving {
+                self.record().excuses.grant_for_mark(leaving.node);
+            }
+        }
+
+        // An empty node that is cut off looks like one that was stopped, so an undo says that it stays
+        // removed.
+        if matches!(end, End::Undone(_)) {
+            for node in
+                self.nodes().iter().filter(|node| node.is_cut_off && node.is_marked && node.replicas == 0)
+            {
+                self.record().excuses.grant_for_mark(node.id);
+            }
+        }
+
+        // An operation that can be resumed excuses nothing: its last ending must name what it leaves behind.
+        if !matches!(end, End::Stopped(stopped) if !stopped.reason.is_final()) {
+            for warning in operation.ledger.warnings() {
+                self.record().excuses.note_warning(&warning);
+            }
+        }
+    }
+}
