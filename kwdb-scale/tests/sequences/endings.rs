@@ -9,25 +9,25 @@ use crate::probe::{OperationId, Probe, Tracked};
 
 impl Probe {
     pub(crate) fn check_stop(&self, id: &OperationId, operation: &Tracked, stopped: &Stopped) {
-        let says = |words: &str| stopped.evidence.iter().any(|line| line.contains(words));
+        let mentions = |words: &str| stopped.evidence.iter().any(|line| line.contains(words));
 
         let marked = self.still_marked_by(id);
         for node in &marked {
-            if !operation.ledger.left_marked().contains(node) || says(&format!("({node}) was recommissioned"))
-            {
+            let is_listed = operation.ledger.left_marked().contains(node);
+            if !is_listed || mentions(&format!("({node}) was recommissioned")) {
                 self.fail(format!("18: {node} is still marked, which the ending denies"));
             }
         }
 
         let changed = self.record().settings.left_changed_by(id);
-        if let Some(name) = changed.into_iter().find(|name| !says(name)) {
+        if let Some(name) = changed.into_iter().find(|name| !mentions(name)) {
             self.fail(format!("18: {name} is still changed, which the ending omits"));
         }
 
         // The sequences never ask twice for a stop.
         let is_voluntary =
             matches!(stopped.reason, StopReason::Cancelled | StopReason::Shutdown | StopReason::Suspended);
-        if self.needs_guard(operation, &marked) && (is_voluntary || !says("kwscale recommission")) {
+        if self.needs_guard(operation, &marked) && (is_voluntary || !mentions("kwscale recommission")) {
             self.fail(format!("18: {marked:?} has quietly lost its guard"));
         }
     }
@@ -37,7 +37,7 @@ impl Probe {
         let Some((id, operation)) = self.record().last_writer() else { return };
 
         // A run can fail before its first record.
-        if id.1 == journal {
+        if id.journal == journal {
             self.check_stop(&id, &operation, stopped);
         }
     }
@@ -45,7 +45,7 @@ impl Probe {
     /// Checks the nodes that an ending or a status lists as marked.
     pub(crate) fn check_outlook(&self, journal: &str, outlook: &Outlook) {
         let Some((id, operation)) = self.record().last_writer() else { return };
-        if id.1 != journal || outlook.why.is_none() {
+        if id.journal != journal || outlook.why.is_none() {
             return;
         }
 

@@ -22,7 +22,7 @@ pub(crate) struct Generator {
     /// Likewise chooses lost machines, and marks between two steps.
     fate: Random,
     /// Likewise chooses the losses of rows.
-    power: Random,
+    lost_rows: Random,
     /// Likewise chooses the calls that fail.
     calls: Random,
     turns_left: usize,
@@ -37,7 +37,7 @@ impl Generator {
             random,
             network: Random::new(!seed),
             fate: Random::new(seed.rotate_left(32) ^ 1),
-            power: Random::new(seed.rotate_left(16) ^ 2),
+            lost_rows: Random::new(seed.rotate_left(16) ^ 2),
             calls: Random::new(seed.rotate_left(48) ^ 3),
             turns_left,
         }
@@ -79,10 +79,7 @@ impl Generator {
             Some(Action::Turn(_)) => {
                 let mut actions = self.choose_turn(scene);
                 if !actions.is_empty() && self.network.one_in(6) {
-                    // A cut that came first could make the chosen fault impossible.
-                    let has_fault = actions.iter().any(|action| matches!(action, Action::Inject(_)));
-                    let position = if has_fault { actions.len() } else { 0 };
-                    actions.splice(position..position, self.choose_cut(scene));
+                    self.add_cut(scene, &mut actions);
                 }
                 Some(actions)
             }
@@ -94,8 +91,8 @@ impl Generator {
     fn choose_turn(&mut self, scene: &Scene) -> Vec<Action> {
         match self.random.below(11) {
             0..2 => Vec::from_iter(self.choose_fault(scene).map(Action::Inject)),
-            5 if !scene.listed.is_empty() && self.random.below(2) == 0 => {
-                let is_mistaken = self.random.below(3) == 0;
+            5 if !scene.listed.is_empty() && self.random.one_in(2) => {
+                let is_mistaken = self.random.one_in(3);
                 let node = self.random.pick(&scene.ids(|node| is_mistaken || node.is_leaving()));
                 Vec::from_iter(node.map(Action::Keep))
             }
@@ -136,7 +133,7 @@ impl Generator {
 
     fn choose_plan(&mut self, scene: &Scene) -> Vec<Action> {
         let mut flags = self.choose_flags();
-        if self.power.one_in(3) {
+        if self.lost_rows.one_in(3) {
             flags.push(Flag::IgnoreShort);
         }
 
@@ -266,9 +263,10 @@ impl Generator {
     fn choose_fate(&mut self, scene: &Scene, plan: &Plan) -> Option<Course> {
         let fault = match self.fate.below(16) {
             0 | 1 => Fault::IsLost(self.fate.pick(&plan.change.remove)?),
-            2 => Fault::HostIsLost(
-                self.fate.pick(&Vec::from_iter(plan.change.add.iter().map(Host::from_name)))?,
-            ),
+            2 => {
+                let new_hosts = Vec::from_iter(plan.change.add.iter().map(Host::from_name));
+                Fault::HostIsLost(self.fate.pick(&new_hosts)?)
+            }
             3 | 4 => {
                 let staying = scene.ids(|node| node.is_member() && !plan.change.remove.contains(&node.id));
                 Fault::DecommissionByHand(self.fate.pick(&staying)?)
@@ -276,20 +274,18 @@ impl Generator {
             _ => return self.choose_loss_of_rows_during(scene, plan),
         };
 
-        let steps = self.fate.below(plan.steps.len().max(1)) as u32;
-        Some(Course::Interrupted(Moment::AfterSteps(steps), Interruption::By(fault)))
+        Some(after_any_step(&mut self.fate, plan, fault))
     }
 
     fn choose_loss_of_rows(&mut self, scene: &Scene) -> Option<Fault> {
         let victims = scene.ids(|node| scene.is_possible(Fault::LosesRows(node.id)));
-        let victim = self.power.pick(&victims)?;
-        self.power.one_in(20).then_some(Fault::LosesRows(victim))
+        let victim = self.lost_rows.pick(&victims)?;
+        self.lost_rows.one_in(20).then_some(Fault::LosesRows(victim))
     }
 
     fn choose_loss_of_rows_during(&mut self, scene: &Scene, plan: &Plan) -> Option<Course> {
         let fault = self.choose_loss_of_rows(scene)?;
-        let steps = self.power.below(plan.steps.len().max(1)) as u32;
-        Some(Course::Interrupted(Moment::AfterSteps(steps), Interruption::By(fault)))
+        Some(after_any_step(&mut self.lost_rows, plan, fault))
     }
 
     fn choose_course(&mut self, scene: &Scene, plan: &Plan) -> Course {
@@ -355,7 +351,7 @@ impl Generator {
     fn choose_fault_during(&mut self, scene: &Scene, plan: &Plan) -> Option<Fault> {
         match self.random.below(8) {
             0 if !plan.change.add.is_empty() => {
-                let new = NodeId(scene.ids(|_| true).last()?.0 + 1);
+                let new = scene.next_node();
                 Some(self.random.one_of([
                     Fault::Dies(new),
                     Fault::IsLost(new),
@@ -393,10 +389,21 @@ impl Generator {
         self.random.pick(&victims).map(fault)
     }
 
+    fn add_cut(&mut self, scene: &Scene, actions: &mut Vec<Action>) {
+        let Some(cut) = self.choose_cut(scene) else { return };
+
+        // A cut that came first could make the chosen fault impossible.
+        if actions.iter().any(|action| matches!(action, Action::Inject(_))) {
+            actions.push(cut);
+        } else {
+            actions.insert(0, cut);
+        }
+    }
+
     fn choose_cut(&mut self, scene: &Scene) -> Option<Action> {
         // The first node is the usual gateway, and the next id is that of a node which may join.
         let mut nodes = scene.ids(|node| node.is_up);
-        let next = NodeId(scene.ids(|_| true).last()?.0 + 1);
+        let next = scene.next_node();
         nodes.extend([*nodes.first()?, next]);
         let node = self.network.pick(&nodes)?;
 
@@ -418,7 +425,8 @@ impl Generator {
             3 | 4 => Moment::AfterSeconds(self.network.below(120) as u64),
             _ => Moment::AfterActs(self.network.below(5) as u32),
         };
-        Some(Action::CutAt(moment, cut, self.network.one_of([5, 20, 45, 120, 280, 900])))
+        let seconds = self.network.one_of([5, 20, 45, 120, 280, 900]);
+        Some(Action::CutAt(moment, cut, seconds))
     }
 
     fn choose_failing_calls(&mut self, scene: &Scene) -> Vec<Action> {
@@ -439,17 +447,15 @@ impl Generator {
         ]);
         let call = self.calls.one_of([any, any, Call::Recommissions]);
         let flaw = Flaw { has_effect: self.calls.one_in(3), is_transient: self.calls.one_in(2) };
-        let mut actions = vec![Action::FailCalls(call, flaw, self.calls.one_of([5, 45, 200, 2000]))];
+        let seconds = self.calls.one_of([5, 45, 200, 2000]);
+        let mut actions = vec![Action::FailCalls(call, flaw, seconds)];
 
         // Give the guard a reason for its call.
         if call == Call::Recommissions
             && let Some(member) = self.calls.pick(&scene.ids(Node::is_member))
         {
-            actions.push(Action::CutAt(
-                Moment::AtOnce,
-                Cut::CrashAtMarks(member),
-                self.calls.one_of([20, 280]),
-            ));
+            let seconds_down = self.calls.one_of([20, 280]);
+            actions.push(Action::CutAt(Moment::AtOnce, Cut::CrashAtMarks(member), seconds_down));
         }
         actions
     }
@@ -457,4 +463,9 @@ impl Generator {
     fn choose_failing_hook(&mut self) -> Fault {
         Fault::HookFails(self.random.one_of([Hook::Joined, Hook::Leaving, Hook::Removed]))
     }
+}
+
+fn after_any_step(random: &mut Random, plan: &Plan, fault: Fault) -> Course {
+    let steps = random.below(plan.steps.len().max(1)) as u32;
+    Course::Interrupted(Moment::AfterSteps(steps), Interruption::By(fault))
 }

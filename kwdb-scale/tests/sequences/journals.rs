@@ -6,6 +6,7 @@ use kwdb_scale::core::journal::{self, Ledger};
 use kwdb_scale::{End, Finish};
 
 use crate::action::{Flag, Moment};
+use crate::nodes::Node;
 use crate::outcomes;
 use crate::probe::{OperationId, Probe, Tracked};
 use crate::promise::Promise;
@@ -14,17 +15,8 @@ impl Probe {
     /// Follows an operation through its journal, which also shows the undos that a repair performs.
     pub(crate) fn after_append(&self, id: &OperationId, entry: &journal::Record) {
         self.check_ranges();
-        self.judge_controller(&id.1, entry);
-
-        let mut record = self.record();
-        record.running = Some(id.clone());
-        if let journal::Record::Begun { plan } = entry {
-            let promise = record.starting.take().unwrap_or_else(|| Promise::of_plan(plan, &self.nodes()));
-            record.operations.insert(id.clone(), Tracked { promise, ledger: Ledger::new(*plan.clone()) });
-        } else {
-            record.operations.get_mut(id).unwrap().ledger.apply(entry).unwrap();
-        }
-        drop(record);
+        self.judge_controller(&id.journal, entry);
+        self.track(id, entry);
 
         if matches!(
             entry,
@@ -38,6 +30,17 @@ impl Probe {
             journal::Record::StepDone { .. } => self.count_step(),
             journal::Record::Ended { end } => self.after_ending(id, end),
             _ => {}
+        }
+    }
+
+    fn track(&self, id: &OperationId, entry: &journal::Record) {
+        let mut record = self.record();
+        record.running = Some(id.clone());
+        if let journal::Record::Begun { plan } = entry {
+            let promise = record.starting.take().unwrap_or_else(|| Promise::of_plan(plan, &self.nodes()));
+            record.operations.insert(id.clone(), Tracked { promise, ledger: Ledger::new(*plan.clone()) });
+        } else {
+            record.operations.get_mut(id).unwrap().ledger.apply(entry).unwrap();
         }
     }
 
@@ -70,6 +73,7 @@ impl Probe {
         let operation = self.record().running().clone();
         self.record().outcomes.extend(outcomes::reached_by(&operation, end, &self.setup));
         self.check_rows_at_end(&operation, end);
+
         if let End::Stopped(stopped) = end
             && !stopped.reason.is_final()
         {
@@ -82,6 +86,11 @@ impl Probe {
             self.fail(broken);
         }
 
+        self.excuse_leftovers(&operation, end);
+    }
+
+    /// Excuses the marks and the hooks that an ending leaves to the user.
+    fn excuse_leftovers(&self, operation: &Tracked, end: &End) {
         let plan = &operation.ledger.plan;
         if matches!(end, End::Done(_))
             && plan.request.options.finish == Finish::LeaveDrained
@@ -95,15 +104,15 @@ impl Probe {
         // An empty node that is cut off looks like one that was stopped, so an undo says that it stays
         // removed.
         if matches!(end, End::Undone(_)) {
-            for node in
-                self.nodes().iter().filter(|node| node.is_cut_off && node.is_marked && node.replicas == 0)
-            {
+            let seems_removed = |node: &Node| node.is_cut_off && node.is_marked && node.replicas == 0;
+            for node in self.nodes().into_iter().filter(seems_removed) {
                 self.record().excuses.grant_for_mark(node.id);
             }
         }
 
         // An operation that can be resumed excuses nothing: its last ending must name what it leaves behind.
-        if !matches!(end, End::Stopped(stopped) if !stopped.reason.is_final()) {
+        let can_be_resumed = matches!(end, End::Stopped(stopped) if !stopped.reason.is_final());
+        if !can_be_resumed {
             for warning in operation.ledger.warnings() {
                 self.record().excuses.note_warning(&warning);
             }

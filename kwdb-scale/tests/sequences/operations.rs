@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kwdb_scale::core::execute::Stopped;
 use kwdb_scale::{
     Cluster, Cure, End, Error, ErrorReason, Hook, NodeId, NodeRef, Operation, Past, Plan, Recommission,
     ResumeOptions, Start, StopReason, Unfinished, Why,
@@ -18,6 +19,7 @@ use crate::scene::Scene;
 
 /// A run that takes longer in virtual time counts as hanging.
 const LONGEST_RUN: Duration = Duration::from_secs(6 * 3600);
+const PLAN_PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) struct Planned {
     operator: Operator,
@@ -36,7 +38,7 @@ impl Scene {
             self.create_hosts(*host);
         }
 
-        match self.cluster(operator).plan_within(goal.to_change(flags), Duration::from_secs(90)).await {
+        match self.cluster(operator).plan_within(goal.to_change(flags), PLAN_PATIENCE).await {
             Ok(plan) => {
                 Ok(Planned { operator, plan, promise: Promise::new(goal, flags, &self.probe.nodes()) })
             }
@@ -93,9 +95,8 @@ impl Scene {
             match command {
                 Command::Resume => cluster.resume(past).await,
                 Command::ResumeGone => {
-                    cluster
-                        .resume_with(past, ResumeOptions::default().gone(awaited_machines(operation)))
-                        .await
+                    let options = ResumeOptions::default().gone(awaited_machines(operation));
+                    cluster.resume_with(past, options).await
                 }
                 Command::Undo => cluster.undo(past).await,
                 Command::Pause => cluster.suspend(past).await,
@@ -109,7 +110,7 @@ impl Scene {
         let result = self.repeat_after_a_cut(async || cluster.recommission(nodes).await).await;
         self.probe.note(format_args!("{operator:?} has recommissioned {nodes:?}: {result:?}"));
 
-        if result.is_err_and(|error| error.reason() == Some(ErrorReason::HookFailed)) {
+        if result.is_err_and(|error| is_hook_failure(&error)) {
             for node in nodes {
                 self.probe.record().excuses.grant_for_hook(*node, Hook::Joined);
             }
@@ -127,7 +128,7 @@ impl Scene {
         let result = self.repeat_after_a_cut(keeping).await;
         self.probe.note(format_args!("  {result:?}"));
 
-        if result.is_err_and(|error| error.reason() == Some(ErrorReason::HookFailed)) {
+        if result.is_err_and(|error| is_hook_failure(&error)) {
             self.probe.record().excuses.grant_for_hook(node, Hook::Joined);
         }
     }
@@ -140,7 +141,7 @@ impl Scene {
     ) -> Result<T, Error> {
         let began = self.world.now();
         match Box::pin(call()).await {
-            Err(error) if error.reason() == Some(ErrorReason::HookFailed) => Err(error),
+            Err(error) if is_hook_failure(&error) => Err(error),
             Err(error) if self.probe.record().network.hidden_until > began => {
                 self.probe.note(format_args!("  the call is repeated after the heal: {error}"));
                 self.probe.end_cuts();
@@ -164,7 +165,7 @@ impl Scene {
     ) -> Checked<Option<End>> {
         let due = Arc::new(Notify::new());
         self.probe.record().interruption = course.moment().map(|moment| (moment, due.clone()));
-        let changes = self.probe.record().changes;
+        let changes_before = self.probe.record().changes;
 
         let may_crash_early = matches!(course.moment(), Some(Moment::InRecord { .. }));
         let started = tokio::select! {
@@ -185,15 +186,10 @@ impl Scene {
             Some(Err(error)) => self.probe.note(format_args!("  {error}")),
             None => self.crash_during_call(cluster, command).await,
         }
-        self.probe.record().interruption = None;
-        self.probe.record().hold = None;
-        self.probe.record().timing.guarded_from = None;
-        self.probe.record().journal_fails = false;
-        self.probe.record().failing_calls = None;
-        self.probe.record().is_lock_lost = false;
+        self.probe.record().end_run();
 
         let is_refused = matches!(started, Some(Err(_))) || end.as_ref().is_some_and(is_refusal);
-        if is_refused && self.probe.record().changes != changes {
+        if is_refused && self.probe.record().changes != changes_before {
             return Err("5: a refusal has changed the cluster".to_owned());
         }
         self.probe.verdict()?;
@@ -306,16 +302,7 @@ impl Scene {
             }
             Interruption::UndoRequest => {
                 self.hold(&operation.id(), Hold { is_undo: true, ..hold });
-                return Some(match operation.undo().await {
-                    Ok(proof) => {
-                        // The undo may have had a run of its own, whose events we have not seen.
-                        for warning in proof.warnings() {
-                            self.probe.after_warning(warning);
-                        }
-                        End::Undone(proof.lines().to_vec())
-                    }
-                    Err(stopped) => stopped.end().clone(),
-                });
+                return Some(self.undo_running(operation).await);
             }
             Interruption::JournalFails => self.probe.record().journal_fails = true,
             Interruption::LockIsLost => self.probe.record().is_lock_lost = true,
@@ -333,18 +320,36 @@ impl Scene {
             && let End::Stopped(stopped) = ending.end()
             && stopped.reason == StopReason::Journal
         {
-            // A run that has lost its lock cannot know what the next holder has changed.
-            if matches!(how, Interruption::JournalFails) {
-                self.probe.check_unrecorded_stop(&operation.id(), stopped);
-            }
-
-            let outcome = match how {
-                Interruption::LockIsLost => Outcome::StoppedWithoutLock,
-                _ => Outcome::StoppedWithoutJournal,
-            };
-            self.probe.record().outcomes.push(outcome);
+            self.after_journal_stop(operation, stopped, how);
         }
         operation.snapshot().end
+    }
+
+    async fn undo_running(&self, operation: &Operation) -> End {
+        match operation.undo().await {
+            Ok(proof) => {
+                // The undo may have had a run of its own, whose events we have not seen.
+                for warning in proof.warnings() {
+                    self.probe.after_warning(warning);
+                }
+                End::Undone(proof.lines().to_vec())
+            }
+            Err(stopped) => stopped.end().clone(),
+        }
+    }
+
+    /// Checks and counts a stop for which the run could write no record.
+    fn after_journal_stop(&self, operation: &Operation, stopped: &Stopped, how: Interruption) {
+        // A run that has lost its lock cannot know what the next holder has changed.
+        if matches!(how, Interruption::JournalFails) {
+            self.probe.check_unrecorded_stop(&operation.id(), stopped);
+        }
+
+        let outcome = match how {
+            Interruption::LockIsLost => Outcome::StoppedWithoutLock,
+            _ => Outcome::StoppedWithoutJournal,
+        };
+        self.probe.record().outcomes.push(outcome);
     }
 
     fn hold(&mut self, id: &str, mut hold: Hold) {
@@ -369,6 +374,10 @@ impl Scene {
         };
         self.probe.note(format_args!("  {line}"));
     }
+}
+
+fn is_hook_failure(error: &Error) -> bool {
+    error.reason() == Some(ErrorReason::HookFailed)
 }
 
 fn is_refusal(end: &End) -> bool {

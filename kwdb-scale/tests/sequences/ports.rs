@@ -56,28 +56,36 @@ impl Hooks for Probe {
 
 /// A lock whose lease expires before every third action.
 #[derive(Debug)]
-pub(crate) struct Lapsing<T>(pub(crate) T, pub(crate) AtomicU32);
+pub(crate) struct LapsingLock(pub(crate) Arc<dyn OperationLock>);
 
 #[async_trait]
-impl OperationLock for Lapsing<Arc<dyn OperationLock>> {
+impl OperationLock for LapsingLock {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
-        Ok(Box::new(Lapsing(self.0.acquire(label).await?, AtomicU32::new(1))))
+        let inner = self.0.acquire(label).await?;
+        Ok(Box::new(LapsingGuard { inner, leases: AtomicU32::new(1) }))
     }
 }
 
+#[derive(Debug)]
+struct LapsingGuard {
+    inner: Box<dyn LockGuard>,
+    /// Counts the first lease and each extension.
+    leases: AtomicU32,
+}
+
 #[async_trait]
-impl LockGuard for Lapsing<Box<dyn LockGuard>> {
+impl LockGuard for LapsingGuard {
     fn held_until(&self) -> Option<Timestamp> {
         None
     }
 
     async fn extend(&self, _length: Duration) -> Result<(), PortError> {
-        self.1.fetch_add(1, Ordering::Relaxed);
+        self.leases.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
     fn lapses(&self) -> Result<u32, PortError> {
-        Ok(self.0.lapses()? + self.1.load(Ordering::Relaxed) / 3)
+        Ok(self.inner.lapses()? + self.leases.load(Ordering::Relaxed) / 3)
     }
 }
 
@@ -256,9 +264,8 @@ impl ReplicateQueue for Watched {
         deadline: Duration,
     ) -> Result<Enqueued, PortError> {
         self.probe.before_request(range);
-        self.probe
-            .call(Call::MoveRequests, self.inner.queue.as_ref().unwrap().enqueue(via, node, range, deadline))
-            .await
+        let queue = self.inner.queue.as_ref().unwrap();
+        self.probe.call(Call::MoveRequests, queue.enqueue(via, node, range, deadline)).await
     }
 }
 
@@ -277,7 +284,8 @@ impl Journals for WatchedJournals {
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
         let inner = self.inner.open(id).await?;
-        Ok(Arc::new(WatchedJournal { probe: self.probe.clone(), id: (self.operator, id.to_owned()), inner }))
+        let id = OperationId { owner: self.operator, journal: id.to_owned() };
+        Ok(Arc::new(WatchedJournal { probe: self.probe.clone(), id, inner }))
     }
 }
 

@@ -11,7 +11,9 @@ use kwdb_scale::core::ports::StopNode;
 use kwdb_scale::core::rows::RangeRow;
 use kwdb_scale::core::topology::RangeId;
 use kwdb_scale::sim::World;
-use kwdb_scale::{Address, Event, Events, Hook, HookNode, HookResult, HostName, NodeId, Warning, WarningKind};
+use kwdb_scale::{
+    Address, Event, Events, Hook, HookNode, HookResult, HostName, NodeId, Warning, WarningKind,
+};
 use tokio::sync::Notify;
 
 use crate::action::{Flag, Moment, Operator, Setup};
@@ -23,12 +25,16 @@ use crate::nodes::{FEWEST_MEMBERS, Node, Nodes, is_marked};
 use crate::outcomes::Outcome;
 use crate::promise::Promise;
 use crate::repairs::Repairs;
-use crate::settings::Settings;
+use crate::settings::{Settings, Term};
 use crate::timing::Timing;
 use crate::{Checked, moves};
 
-/// The owner and the id of a journal.
-pub(crate) type OperationId = (Operator, String);
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct OperationId {
+    pub(crate) owner: Operator,
+    /// The id that the library uses.
+    pub(crate) journal: String,
+}
 
 /// An undo or a pause that the library has accepted.
 #[derive(Clone, Debug, Default)]
@@ -107,13 +113,24 @@ impl Record {
         self.last_operation().unwrap()
     }
 
-    pub(crate) fn ledger_of(&self, id: &str) -> &Ledger {
-        &self.operations.iter().find(|((_, other), _)| other == id).unwrap().1.ledger
+    pub(crate) fn ledger_of(&self, journal: &str) -> &Ledger {
+        let (_, operation) = self.operations.iter().find(|(id, _)| id.journal == journal).unwrap();
+        &operation.ledger
     }
 
     /// Returns the operation that wrote the last record.
     pub(crate) fn last_operation(&self) -> Option<&Tracked> {
         self.operations.get(self.running.as_ref()?)
+    }
+
+    /// Clears the faults and the restrictions that last for one run.
+    pub(crate) fn end_run(&mut self) {
+        self.interruption = None;
+        self.hold = None;
+        self.timing.guarded_from = None;
+        self.journal_fails = false;
+        self.failing_calls = None;
+        self.is_lock_lost = false;
     }
 }
 
@@ -255,7 +272,9 @@ impl Probe {
         self.before_act(format!("start {host}"));
 
         let host = self.world.host(host).unwrap();
-        if host.stores.iter().any(|path| self.world.cluster().store_files(&host.store_key(path)).len() > 1) {
+        let has_more_than_logs =
+            host.stores.iter().any(|path| self.world.cluster().store_files(&host.store_key(path)).len() > 1);
+        if has_more_than_logs {
             self.fail(format!("2: a node was started on the old store of {}", host.name));
         }
     }
@@ -359,8 +378,9 @@ impl Probe {
     pub(crate) fn after_setting(&self, name: &str) {
         let mut record = self.record();
         let is_to_stay = name == TS_REBALANCE && record.running().promise.has(Flag::RedistributionOff);
+        let term = if is_to_stay { Term::Permanent } else { Term::Temporary };
         let operation = record.running.clone().unwrap();
-        record.settings.note_write(&self.world, name, &operation, is_to_stay);
+        record.settings.note_write(&self.world, name, &operation, term);
     }
 
     pub(crate) fn after_warning(&self, warning: &Warning) {
@@ -391,8 +411,10 @@ impl Probe {
             tokio::task::yield_now().await;
         }
 
+        if fails {
+            return Err("the load balancer does not answer".into());
+        }
         match hook {
-            _ if fails => return Err("the load balancer does not answer".into()),
             Hook::Joined => self.record().balancer.insert(node.address.clone()),
             _ => self.record().balancer.remove(&node.address),
         };

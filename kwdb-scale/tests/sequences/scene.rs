@@ -15,9 +15,12 @@ use crate::Checked;
 use crate::action::{Action, Feature, Host, Operator, Setup};
 use crate::nodes::Node;
 use crate::operations::Planned;
-use crate::ports::{Lapsing, watch_ports, watched_journals};
+use crate::ports::{LapsingLock, watch_ports, watched_journals};
 use crate::probe::{Hold, Probe};
 use crate::store::WatchedStore;
+
+/// The number of zones with [`Feature::Zones`].
+pub(crate) const ZONES: u16 = 3;
 
 pub(crate) struct Scene {
     pub(crate) setup: Setup,
@@ -45,14 +48,15 @@ impl Scene {
     pub(crate) async fn new(setup: Setup) -> Self {
         let world = start_cluster(&setup);
         let probe = Probe::new(&world, &setup);
-        let store = MemStore::new(&world);
-        let stores = [store.connect(), store];
-        let alice = watched_builder(&probe, &stores[0], Operator::Alice).build().await.unwrap();
-        let bob = watched_builder(&probe, &stores[1], Operator::Bob).build().await.unwrap();
+
+        let bobs_store = MemStore::new(&world);
+        let alices_store = bobs_store.connect();
+        let alice = watched_builder(&probe, &alices_store, Operator::Alice).build().await.unwrap();
+        let bob = watched_builder(&probe, &bobs_store, Operator::Bob).build().await.unwrap();
 
         Self {
             handles: [alice, bob],
-            stores,
+            stores: [alices_store, bobs_store],
             setup,
             actions: Vec::new(),
             world,
@@ -92,16 +96,15 @@ impl Scene {
                 let operation = self.listed.get(index).ok_or("the operation to tell is not unfinished")?;
                 self.tell(self.operator, &operation.clone(), command, course).await?;
             }
-            Action::Recommission(node) | Action::Keep(node) => {
+            Action::Recommission(node) => {
                 let before = self.node(node);
-                if matches!(action, Action::Keep(_)) {
-                    self.keep(self.operator, node).await;
-                } else {
-                    self.recommission(self.operator, &[node]).await;
-                }
-                if before.is_removed() && self.node(node).is_dead() {
-                    return Err(format!("14: the removed {node} was recommissioned"));
-                }
+                self.recommission(self.operator, &[node]).await;
+                self.check_removal_is_final(&before)?;
+            }
+            Action::Keep(node) => {
+                let before = self.node(node);
+                self.keep(self.operator, node).await;
+                self.check_removal_is_final(&before)?;
             }
             Action::RestartInTurn(nodes) => self.restart_in_turn(self.operator, &nodes).await?,
         }
@@ -110,8 +113,19 @@ impl Scene {
         self.probe.verdict()
     }
 
+    fn check_removal_is_final(&self, before: &Node) -> Checked {
+        if before.is_removed() && self.node(before.id).is_dead() {
+            return Err(format!("14: the removed {} was recommissioned", before.id));
+        }
+        Ok(())
+    }
+
     pub(crate) fn cluster(&self, operator: Operator) -> Cluster {
         self.handles[operator as usize].clone()
+    }
+
+    pub(crate) fn shared_store(&self) -> &MemStore {
+        &self.stores[Operator::Alice as usize]
     }
 
     /// Returns the builder of a further handle on the shared store.
@@ -144,6 +158,12 @@ impl Scene {
         !self.nodes(|other| other.host.name == node.host.name && other.id > node.id).is_empty()
     }
 
+    /// Returns the id of the next node that joins.
+    pub(crate) fn next_node(&self) -> NodeId {
+        let newest = self.probe.nodes().last().unwrap().id;
+        NodeId(newest.0 + 1)
+    }
+
     /// Returns the first machine that does not exist yet.
     pub(crate) fn next_host(&self) -> Host {
         Host(self.world.hosts().len() as u16 + 1)
@@ -158,7 +178,7 @@ impl Scene {
 }
 
 fn numbered_host(setup: &Setup, number: u16) -> SimHost {
-    let locality = setup.has(Feature::Zones).then(|| format!("zone=z{}", number % 3).into());
+    let locality = setup.has(Feature::Zones).then(|| format!("zone=z{}", number % ZONES).into());
     SimHost { locality, ..SimHost::numbered(number) }
 }
 
@@ -173,6 +193,20 @@ fn start_cluster(setup: &Setup) -> World {
     let hosts = (1..=setup.members).map(|number| numbered_host(setup, number));
     world.start_all(&StartMode::MultiReplica, hosts.collect());
 
+    create_tables(&world, setup);
+    if setup.has(Feature::OddRate) {
+        world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
+    }
+
+    world.advance(Duration::from_secs(900));
+    if setup.has(Feature::BalancingOff) {
+        // With a much higher value, a new node would lack no range that we could request.
+        world.cluster().set_setting(REBALANCE_THRESHOLD, "0.3").unwrap();
+    }
+    world
+}
+
+fn create_tables(world: &World, setup: &Setup) {
     let rows = TableSpec { bytes_per_range: 32 << 20, ..TableSpec::new("app", "rows", 6) };
     world.cluster().create_table(rows).unwrap();
     if setup.has(Feature::TimeSeries) {
@@ -186,16 +220,6 @@ fn start_cluster(setup: &Setup) -> World {
         world.cluster().leave_idle("app", "rows");
         world.cluster().leave_idle("app", "small");
     }
-    if setup.has(Feature::OddRate) {
-        world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
-    }
-
-    world.advance(Duration::from_secs(900));
-    if setup.has(Feature::BalancingOff) {
-        // With a much higher value, a new node would lack no range that we could request.
-        world.cluster().set_setting(REBALANCE_THRESHOLD, "0.3").unwrap();
-    }
-    world
 }
 
 /// Returns the builder of a handle whose ports and journals the probe watches.
@@ -210,7 +234,7 @@ fn watched_builder(probe: &Arc<Probe>, store: &MemStore, operator: Operator) -> 
         builder = builder.journals(watched_journals(probe, operator));
     }
     if setup.has(Feature::LapsingLock) {
-        builder = builder.ports(|ports| Ports { lock: Arc::new(Lapsing(ports.lock, 0.into())), ..ports });
+        builder = builder.ports(|ports| Ports { lock: Arc::new(LapsingLock(ports.lock)), ..ports });
     }
     if setup.has(Feature::Hooks) {
         builder = builder.hooks(probe.clone());

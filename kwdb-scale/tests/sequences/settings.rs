@@ -11,6 +11,13 @@ use crate::probe::OperationId;
 #[derive(Debug, Default)]
 pub(crate) struct Settings(BTreeMap<&'static str, Setting>);
 
+/// The time for which the user wants a value that an operation writes.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Term {
+    Temporary,
+    Permanent,
+}
+
 #[derive(Debug)]
 struct Setting {
     at_start: Option<String>,
@@ -40,7 +47,7 @@ impl Settings {
 
     /// Notes that an operation has written a setting. That ends its excuse, unless the user has asked for the
     /// value to stay, or the operation puts back exactly an excused value that it found.
-    pub(crate) fn note_write(&mut self, world: &World, name: &str, by: &OperationId, is_to_stay: bool) {
+    pub(crate) fn note_write(&mut self, world: &World, name: &str, by: &OperationId, term: Term) {
         let setting = self.0.get_mut(name).expect("the test watches every setting that operations change");
         let found = setting.overwritten.remove(by).unwrap_or_else(|| setting.now.clone());
         let stored = stored_value(world, name);
@@ -49,7 +56,7 @@ impl Settings {
         if stored == found.stored {
             setting.now = found;
         } else {
-            setting.now = Value { stored, is_excused: is_to_stay };
+            setting.now = Value { stored, is_excused: term == Term::Permanent };
             setting.overwritten.insert(by.clone(), found);
         }
     }

@@ -10,7 +10,7 @@ use kwdb_scale::{End, Operation, StopReason, async_trait};
 use crate::action::Operator;
 use crate::outcomes::Outcome;
 use crate::ports::WatchedJournal;
-use crate::probe::Probe;
+use crate::probe::{OperationId, Probe};
 use crate::scene::Scene;
 
 const LEASE: Duration = Duration::from_secs(20);
@@ -19,11 +19,12 @@ impl Scene {
     /// Lets the store fail, and waits until the run has ended and the store is back.
     pub(crate) async fn fail_store(&self, operation: &Operation, seconds: u64) -> Option<End> {
         let outage = self.world.now()..self.world.now() + Duration::from_secs(seconds);
-        self.stores[0].fail_during(outage.clone());
+        self.shared_store().fail_during(outage.clone());
 
         let has_failed =
             operation.wait().await.is_err_and(|stopped| stopped.reason() == Some(StopReason::Journal));
-        if !has_failed && seconds >= 60 && self.world.now() >= outage.end {
+        let is_long_outage = seconds >= 60;
+        if !has_failed && is_long_outage && self.world.now() >= outage.end {
             self.probe.record().outcomes.push(Outcome::OutageOutlasted);
         }
 
@@ -38,7 +39,7 @@ impl Scene {
             store.cut_off_during(outage.clone());
         }
 
-        let rival = self.stores[0].connect();
+        let rival = self.shared_store().connect();
         while operation.snapshot().end.is_none() {
             if let Ok(_lock) = rival.acquire_for_repair("a rival").await {
                 self.probe.note("  the lock is taken over");
@@ -70,13 +71,11 @@ impl Journals for WatchedStore {
     }
 
     async fn open(&self, id: &str) -> Result<Arc<dyn Journal>, PortError> {
-        // An operation keeps its identity when the other operator resumes it.
         let inner = self.inner.open(id).await?;
-        Ok(Arc::new(WatchedJournal {
-            probe: self.probe.clone(),
-            id: (Operator::Alice, id.to_owned()),
-            inner,
-        }))
+
+        // An operation keeps its identity when the other operator resumes it.
+        let id = OperationId { owner: Operator::Alice, journal: id.to_owned() };
+        Ok(Arc::new(WatchedJournal { probe: self.probe.clone(), id, inner }))
     }
 }
 
