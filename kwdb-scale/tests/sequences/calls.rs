@@ -62,6 +62,7 @@ impl Probe {
         }
 
         let now = self.world.now();
-        (now < *failing.until.get_or_insert(now + failing.length)).then_some(failing.flaw)
+        let until = *failing.until.get_or_insert(now + failing.length);
+        (now < until).then_some(failing.flaw)
     }
 }

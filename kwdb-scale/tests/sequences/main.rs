@@ -112,9 +112,9 @@ fn listed_actions_repeat_the_run_of_their_seed() {
 #[test]
 #[ignore = "slow"]
 fn random_sequences_keep_the_invariants() {
-    let chosen_seeds = std::env::var("KWDB_SCALE_SEEDS").ok();
+    let chosen_seeds = chosen_seeds();
     let reports = run_all(match &chosen_seeds {
-        Some(list) => list.split(',').flat_map(parse_seeds).map(Case::Random).collect(),
+        Some(seeds) => seeds.iter().copied().map(Case::Random).collect(),
         None => DEFAULT_SEEDS.map(Case::Random).chain(regressions::all()).chain(rare::all()).collect(),
     });
 
@@ -146,10 +146,8 @@ fn site_has_its_members_after_a_year() {
 }
 
 fn assert_seeds_pass(case: fn(u64) -> Case, default_seeds: &[u64]) {
-    let reports = run_all(match std::env::var("KWDB_SCALE_SEEDS") {
-        Ok(list) => list.split(',').flat_map(parse_seeds).map(case).collect(),
-        Err(_) => default_seeds.iter().copied().map(case).collect(),
-    });
+    let seeds = chosen_seeds().unwrap_or_else(|| default_seeds.to_vec());
+    let reports = run_all(seeds.into_iter().map(case).collect());
     println!("outcomes: {:?}", outcomes::count(reports.iter().flat_map(|report| &report.outcomes).copied()));
 
     let failures = broken_invariants(&reports);
@@ -159,6 +157,11 @@ fn assert_seeds_pass(case: fn(u64) -> Case, default_seeds: &[u64]) {
 fn broken_invariants(reports: &[Report]) -> Vec<String> {
     let failure_of = |report: &Report| Some(format!("{}: {}", report.name, report.result.as_ref().err()?));
     reports.iter().filter_map(failure_of).collect()
+}
+
+fn chosen_seeds() -> Option<Vec<u64>> {
+    let list = std::env::var("KWDB_SCALE_SEEDS").ok()?;
+    Some(list.split(',').flat_map(parse_seeds).collect())
 }
 
 fn parse_seeds(text: &str) -> Range<u64> {

@@ -25,13 +25,7 @@ pub(crate) fn why_forbidden(
     operation: &Tracked,
     range: &RangeRow,
 ) -> Option<&'static str> {
-    // The guard runs ahead of a journal that fails.
-    let mut step = operation.step();
-    if let Some(Step::Mark { nodes: leaving }) = step
-        && leaving.iter().all(|node| is_marked(world, *node))
-    {
-        step = operation.ledger.plan.steps.get(operation.ledger.cursor + 1);
-    }
+    let step = current_step(world, operation);
 
     if range.kind == RangeKind::TimeSeries {
         if setup.has(Feature::OldRelease) {
@@ -73,4 +67,14 @@ pub(crate) fn read_ranges(world: &World) -> BTreeMap<RangeId, RangeRow> {
     let answer = world.cluster().rows(&gateway, &Query::Ranges).unwrap();
     let Rows::Ranges(rows) = answer.rows else { panic!("the query for ranges gave other rows") };
     rows.into_iter().map(|row| (row.range_id, row)).collect()
+}
+
+fn current_step<'a>(world: &World, operation: &'a Tracked) -> Option<&'a Step> {
+    match operation.step() {
+        // The guard runs ahead of a journal that fails.
+        Some(Step::Mark { nodes }) if nodes.iter().all(|node| is_marked(world, *node)) => {
+            operation.ledger.plan.steps.get(operation.ledger.cursor + 1)
+        }
+        step => step,
+    }
 }

@@ -13,17 +13,25 @@ use crate::probe::Probe;
 
 /// Time after a heal by which the members see a node live again, and held calls have arrived.
 const SETTLING: Duration = Duration::from_secs(15);
+const MARKS_WITH_A_CRASH: usize = 4;
+const LONGEST_GOSSIP_GAP: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     planned: Option<PlannedCut>,
-    /// The node that crashes at each of the next marks, and the time until its restart.
-    crashes: Vec<(NodeId, Duration)>,
+    /// One crash for each of the next marks.
+    crashes: Vec<Crash>,
     restarted_by: Timestamp,
     /// The time by which the last cut has healed and settled.
     calm_from: Timestamp,
     /// The time until which a link of the operators is cut.
     pub(crate) hidden_until: Timestamp,
+}
+
+#[derive(Clone, Debug)]
+struct Crash {
+    node: NodeId,
+    downtime: Duration,
 }
 
 #[derive(Debug)]
@@ -37,8 +45,9 @@ struct PlannedCut {
 
 impl Probe {
     pub(crate) fn plan_cut(&self, moment: Moment, cut: Cut, seconds: u64) {
+        let length = Duration::from_secs(seconds);
         if let Cut::CrashAtMarks(node) = cut {
-            self.record().network.crashes = vec![(node, Duration::from_secs(seconds)); 4];
+            self.record().network.crashes = vec![Crash { node, downtime: length }; MARKS_WITH_A_CRASH];
             return;
         }
 
@@ -50,7 +59,6 @@ impl Probe {
             _ => (now, None),
         };
 
-        let length = Duration::from_secs(seconds);
         self.record().network.planned = Some(PlannedCut { due, acts_before, cut, length });
         self.cut_if_due();
     }
@@ -77,7 +85,7 @@ impl Probe {
 
     /// Kills the member that keeps crashing, unless another node is in trouble.
     pub(crate) fn crash_if_planned(&self) {
-        let Some((id, length)) = self.record().network.crashes.pop() else { return };
+        let Some(Crash { node: id, downtime }) = self.record().network.crashes.pop() else { return };
         let nodes = self.nodes();
         let Some(Node { host, .. }) = nodes.iter().find(|node| node.id == id && node.is_member()) else {
             return;
@@ -86,14 +94,14 @@ impl Probe {
             return;
         }
 
-        self.note(format_args!("  {id} crashes for {length:?}"));
+        self.note(format_args!("  {id} crashes for {downtime:?}"));
         self.disturb(id, || self.world.kill(host.name.as_str()));
         self.world.cluster().write_start_mode(&host.store_key(&host.stores[0]), &StartMode::MultiReplica);
 
         // The start fails if a person has been faster.
         let join = nodes.iter().map(|node| node.host.address.clone()).collect();
         let start = host.node_start(StartMode::MultiReplica, join);
-        let back_at = self.world.now() + length;
+        let back_at = self.world.now() + downtime;
         self.world.at(back_at, move |cluster| drop(cluster.start_node(start)));
         self.record().network.calm_from = back_at + SETTLING;
         self.record().network.restarted_by = back_at + SETTLING;
@@ -127,20 +135,19 @@ impl Probe {
     }
 
     fn cut(&self, cut: Cut, length: Duration) {
-        // At most one needed node is down or cut off at a time.
         let nodes = self.nodes();
         let links = links_of(cut, &nodes);
         let is_between_nodes = matches!(cut, Cut::Isolate(_) | Cut::OneWay(..) | Cut::IsolatePeerOf(..));
-        if links.is_empty()
-            || self.is_network_disturbed()
-            || is_between_nodes && nodes.iter().any(Node::is_dead)
-        {
+
+        // At most one needed node is down or cut off at a time.
+        let is_second_fault = is_between_nodes && nodes.iter().any(Node::is_dead);
+        if links.is_empty() || self.is_network_disturbed() || is_second_fault {
             return self.note(format_args!("  {cut:?} is not possible now"));
         }
 
         self.note(format_args!("  {cut:?} for {length:?}"));
         if let Cut::IsolatePeerOf(_, node) = cut {
-            self.world.cluster().miss_in_gossip(node, length.min(Duration::from_secs(30)));
+            self.world.cluster().miss_in_gossip(node, length.min(LONGEST_GOSSIP_GAP));
         }
         if !is_between_nodes {
             self.record().network.hidden_until = self.world.now() + length;

@@ -41,12 +41,17 @@ impl Promise {
     /// Returns the promise of a plan that a controller has asked for.
     pub(crate) fn of_plan(plan: &Plan, nodes: &[Node]) -> Self {
         let hosts = Vec::from_iter(plan.change.add.iter().map(Host::from_name));
-        let goal = match (plan.change.remove.clone(), hosts) {
-            (leaving, hosts) if leaving.is_empty() => Goal::Add(hosts),
-            (leaving, hosts) if hosts.is_empty() => Goal::Remove(leaving),
-            (leaving, hosts) => Goal::Replace(leaving, hosts),
+        let leaving = plan.change.remove.clone();
+        let goal = if leaving.is_empty() {
+            Goal::Add(hosts)
+        } else if hosts.is_empty() {
+            Goal::Remove(leaving)
+        } else {
+            Goal::Replace(leaving, hosts)
         };
-        Self::new(&goal, if plan.gone().is_empty() { &[] } else { &[Flag::Gone] }, nodes)
+
+        let flags: &[Flag] = if plan.gone().is_empty() { &[] } else { &[Flag::Gone] };
+        Self::new(&goal, flags, nodes)
     }
 
     pub(crate) fn has(&self, flag: Flag) -> bool {

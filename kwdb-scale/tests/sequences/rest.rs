@@ -16,6 +16,7 @@ use crate::scene::Scene;
 const MOST_ACTIONS: usize = 20;
 /// Number of plans within which a lost member must be replaced.
 const MOST_REPAIRS: usize = 4;
+const ATTEMPTS_BEFORE_UNDO: usize = 2;
 const BETWEEN_ACTIONS: Duration = Duration::from_secs(30);
 const DEFAULT_DEAD_TIME: Duration = Duration::from_secs(1800);
 
@@ -44,7 +45,7 @@ pub(crate) async fn come_to_rest(scene: &mut Scene) -> Checked {
         };
         let tried = tries.entry(operation.past().id().to_owned()).or_default();
         *tried += 1;
-        finish(scene, operator, &operation, *tried > 2).await?;
+        finish(scene, operator, &operation, *tried).await?;
     }
 
     Err(format!("1: an operation is unfinished after {MOST_ACTIONS} actions"))
@@ -59,7 +60,7 @@ async fn least_tried(scene: &Scene, tries: &BTreeMap<String, usize>) -> Option<(
 }
 
 /// Follows the cures of an unfinished operation. Prefers resuming, unless that has failed before.
-async fn finish(scene: &mut Scene, operator: Operator, operation: &Unfinished, has_failed: bool) -> Checked {
+async fn finish(scene: &mut Scene, operator: Operator, operation: &Unfinished, attempt: usize) -> Checked {
     let cures = operation.cures();
     if cures.iter().any(|cure| matches!(cure, Cure::Person(_))) {
         ask_a_person(scene);
@@ -68,7 +69,8 @@ async fn finish(scene: &mut Scene, operator: Operator, operation: &Unfinished, h
 
     let awaited = awaited_machines(operation);
     let can_undo = cures.iter().any(|cure| matches!(cure, Cure::Undo(_)));
-    if !awaited.is_empty() && scene.are_lost(&awaited) && !(has_failed && can_undo) {
+    let prefers_undo = can_undo && attempt > ATTEMPTS_BEFORE_UNDO;
+    if !awaited.is_empty() && scene.are_lost(&awaited) && !prefers_undo {
         return scene.tell(operator, operation, Command::ResumeGone, Course::Undisturbed).await;
     }
 
@@ -78,7 +80,7 @@ async fn finish(scene: &mut Scene, operator: Operator, operation: &Unfinished, h
         return Ok(());
     }
 
-    let command = if can_undo && (has_failed || !can_resume) { Command::Undo } else { Command::Resume };
+    let command = if prefers_undo || !can_resume { Command::Undo } else { Command::Resume };
     scene.tell(operator, operation, command, Course::Undisturbed).await
 }
 

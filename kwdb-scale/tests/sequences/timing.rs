@@ -10,6 +10,7 @@ use kwdb_scale::{Address, NodeId};
 use crate::nodes::Node;
 use crate::probe::Probe;
 
+const FEWEST_WITNESSES: usize = 2;
 /// The promised 5 s, and the virtual time of the calls.
 const FRESH_FOR: SignedDuration = SignedDuration::from_millis(5_500);
 /// The promised 5 s, and the time for which a slow journal may delay the guard.
@@ -37,14 +38,9 @@ impl Probe {
 
     pub(crate) fn must_have_fresh_witnesses(&self, what: &str) {
         let now = self.world.now();
-        let witnesses = self
-            .record()
-            .timing
-            .witnessed
-            .values()
-            .filter(|at| now.duration_since(**at) <= FRESH_FOR)
-            .count();
-        if witnesses < 2 {
+        let is_fresh = |at: &&Timestamp| now.duration_since(**at) <= FRESH_FOR;
+        let witnesses = self.record().timing.witnessed.values().filter(is_fresh).count();
+        if witnesses < FEWEST_WITNESSES {
             self.fail(format!("15: {what} rests on the fresh liveness of {witnesses} members"));
         }
     }
