@@ -100,16 +100,7 @@ const OTHERS: [Event; 24] = [
 impl Run<'_> {
     pub(super) async fn play_event(&mut self) {
         if self.random.one_in(2) {
-            let cause = self.random.one_of(CAUSES);
-            Box::pin(self.perform(cause)).await;
-            if self.random.one_in(3) {
-                self.site.state().next_freeze = Some(self.random.one_of([5, 20, 50]) * MINUTE);
-            }
-
-            if !self.random.one_in(4) && self.await_action().await {
-                let interruption = self.random.one_of(INTERRUPTIONS);
-                Box::pin(self.perform(interruption)).await;
-            }
+            self.give_work_and_interfere().await;
         } else {
             let event = self.random.one_of(OTHERS);
             Box::pin(self.perform(event)).await;
@@ -117,6 +108,19 @@ impl Run<'_> {
 
         let pause = self.random.one_of([1, 10, 45, 90, 180]) * MINUTE;
         self.pass(pause).await;
+    }
+
+    async fn give_work_and_interfere(&mut self) {
+        let cause = self.random.one_of(CAUSES);
+        Box::pin(self.perform(cause)).await;
+        if self.random.one_in(3) {
+            self.site.state().next_freeze = Some(self.random.one_of([5, 20, 50]) * MINUTE);
+        }
+
+        if !self.random.one_in(4) && self.await_action().await {
+            let interruption = self.random.one_of(INTERRUPTIONS);
+            Box::pin(self.perform(interruption)).await;
+        }
     }
 
     /// Waits until shortly after a controller has begun to act. Returns `false` if none does.
@@ -141,7 +145,7 @@ impl Run<'_> {
         self.scene.probe.note(format_args!("{event:?}"));
         let now = self.scene.world.now();
         let length = self.random.one_of([2, 20, 100, 200]) * MINUTE;
-        let replica = self.random.below(2);
+        let replica = self.random.below(self.replicas.len());
 
         match event {
             Grow => self.grow(),
@@ -171,7 +175,7 @@ impl Run<'_> {
             PowerFails => self.cut_power(length).await,
             SwitchFails => self.fail_switch(length).await,
 
-            StoreFails => self.scene.stores[0].fail_during(now..now + length / 4),
+            StoreFails => self.scene.shared_store().fail_during(now..now + length / 4),
             ReplicaIsCutOff => {
                 if let Some(store) = self.replicas[replica].store() {
                     store.cut_off_during(now..now + length / 4);
@@ -293,7 +297,8 @@ impl Run<'_> {
 
     async fn cut_a_link(&mut self) {
         let nodes = self.scene.ids(|node| node.is_up);
-        let (Some(one), Some(other)) = (self.random.pick(&nodes), self.random.pick(&nodes)) else { return };
+        let Some(one) = self.random.pick(&nodes) else { return };
+        let Some(other) = self.random.pick(&nodes) else { return };
         let cuts = [
             Cut::Isolate(one),
             Cut::OneWay(one, other),
@@ -367,7 +372,8 @@ impl Run<'_> {
                 replica.crash(self.scene).await;
             }
         }
-        self.pass(if self.replicas[0].store().is_some() { MINUTE } else { 15 * MINUTE }).await;
+        let delay = if self.replicas[0].is_running() { MINUTE } else { 15 * MINUTE };
+        self.pass(delay).await;
 
         let person = self.scene.cluster(Operator::Alice);
         let probe = self.scene.probe.clone();

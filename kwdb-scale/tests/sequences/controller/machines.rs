@@ -94,14 +94,15 @@ impl Run<'_> {
 
     /// Lists a host whose node does not start before a good one, as spares or as members.
     pub(super) fn list_a_bad_host(&mut self) {
-        let hosts = [self.new_host(), self.new_host()];
-        self.scene.probe.record().failing_starts.insert(hosts[0].name());
+        let bad = self.new_host();
+        let good = self.new_host();
+        self.scene.probe.record().failing_starts.insert(bad.name());
 
         let mut state = self.site.state();
         if self.random.one_in(3) {
-            state.members.extend(hosts);
+            state.members.extend([bad, good]);
         } else {
-            state.spares.splice(..0, hosts);
+            state.spares.splice(..0, [bad, good]);
         }
     }
 }

@@ -54,19 +54,17 @@ struct Run<'a> {
 
 pub(crate) async fn simulate(scene: &mut Scene) -> Checked {
     let mut random = Random::new(!scene.setup.seed);
-    let mut limits = Limits::default();
-    limits.interval = 5 * MINUTE;
-    limits.additions_per_day = random.one_of([2, 4]);
-    limits.removals_per_day = random.one_of([1, 1, 2]);
-    limits.repairs_per_day = random.one_of([1, 2]);
-
+    let limits = choose_limits(&mut random);
     scene.probe.record().controller = Some(Rules::new(limits.clone()));
+
     // At the server's pace, an operation lasts long enough for a person to interfere.
-    let site = Site::new(scene, random.one_of([Pace::default(), Pace::Server, Pace::Server]));
+    let pace = random.one_of([Pace::default(), Pace::Server, Pace::Server]);
+    let site = Site::new(scene, pace);
     let replicas = [0, 1].map(|number| Replica::new(number, limits.clone()));
     let mut run = Run { scene, random, site, replicas };
 
     let result = Box::pin(run.play()).await;
+
     for replica in &mut run.replicas {
         replica.shut_down().await;
     }
@@ -74,6 +72,15 @@ pub(crate) async fn simulate(scene: &mut Scene) -> Checked {
     run.scene.probe.record().controller = None;
     run.scene.probe.record().timing.guarded_from = None;
     result
+}
+
+fn choose_limits(random: &mut Random) -> Limits {
+    let mut limits = Limits::default();
+    limits.interval = 5 * MINUTE;
+    limits.additions_per_day = random.one_of([2, 4]);
+    limits.removals_per_day = random.one_of([1, 1, 2]);
+    limits.repairs_per_day = random.one_of([1, 2]);
+    limits
 }
 
 impl Run<'_> {
@@ -172,12 +179,8 @@ impl Run<'_> {
 
         // A spare stands for a host only if that has lost its node.
         for host in listed {
-            if !self
-                .scene
-                .nodes(|node| node.machine() == host)
-                .iter()
-                .any(|node| node.is_member() || node.is_removed())
-            {
+            let nodes = self.scene.nodes(|node| node.machine() == host);
+            if !nodes.iter().any(|node| node.is_member() || node.is_removed()) {
                 return Err(format!("nothing is to do, but {host:?} never had a node"));
             }
         }

@@ -33,12 +33,12 @@ impl Replica {
 
     /// Starts the replica, unless it is running.
     pub(super) async fn start(&mut self, scene: &Scene, site: &Arc<Site>) {
-        if self.process.is_some() {
+        if self.is_running() {
             return;
         }
 
         let replica = self.number;
-        let store = scene.stores[0].connect();
+        let store = scene.shared_store().connect();
         let cluster = open_cluster(scene, site, &store, replica).await;
 
         site.state().reported[replica] = Reported::default();
@@ -61,6 +61,10 @@ impl Replica {
             Ok(()) => process.clusters.push(cluster),
             Err(error) => assert!(error.is_transient(), "{error}"),
         }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.process.is_some()
     }
 
     pub(super) fn store(&self) -> Option<&MemStore> {
@@ -106,7 +110,9 @@ async fn run_rounds(mut controller: Controller, site: Arc<Site>, interval: Durat
         let decision = controller.round().await;
 
         // An operation that has lost its store leaves no record of its end.
-        if !matches!(decision, Err(_) | Ok(Decision::Nothing | Decision::Wait(_) | Decision::CallPerson(_))) {
+        let has_acted =
+            !matches!(decision, Err(_) | Ok(Decision::Nothing | Decision::Wait(_) | Decision::CallPerson(_)));
+        if has_acted {
             site.probe.record().timing.guarded_from = None;
         }
         site.timeline.sleep(interval).await;

@@ -18,6 +18,8 @@ use crate::Checked;
 use crate::nodes::Node;
 use crate::probe::Probe;
 
+const WITHDRAWALS_PER_DAY: usize = 2;
+
 #[derive(Debug)]
 pub(crate) struct Rules {
     limits: Limits,
@@ -71,9 +73,8 @@ impl Probe {
     pub(super) fn before_fence(&self, replica: usize, node: NodeId) {
         self.note(format_args!("    fence {node}"));
         let nodes = self.nodes();
-        if let Some(Err(broken)) =
-            self.rules(|rules| rules.check_fence(replica, node, &nodes, self.world.now()))
-        {
+        let checked = self.rules(|rules| rules.check_fence(replica, node, &nodes, self.world.now()));
+        if let Some(Err(broken)) = checked {
             self.fail(broken);
         }
     }
@@ -81,9 +82,8 @@ impl Probe {
     pub(crate) fn judge_controller(&self, id: &str, record: &Record) {
         // Reading the nodes is slow, and only a beginning needs them.
         let nodes = if matches!(record, Record::Begun { .. }) { self.nodes() } else { Vec::new() };
-        if let Some(Err(broken)) =
-            self.rules(|rules| rules.check_record(id, record, &nodes, self.world.now()))
-        {
+        let checked = self.rules(|rules| rules.check_record(id, record, &nodes, self.world.now()));
+        if let Some(Err(broken)) = checked {
             self.fail(broken);
         }
     }
@@ -151,9 +151,8 @@ impl Rules {
         if self.replicas[replica].is_outdated {
             return Err(format!("rule 5: {node} is fenced on an outdated decision"));
         }
-        if let Some(other) =
-            nodes.iter().find(|other| other.id != node && other.is_dead() && !other.has_fresh_fault)
-        {
+        let mut others = nodes.iter().filter(|other| other.id != node);
+        if let Some(other) = others.find(|other| other.is_dead() && !other.has_fresh_fault) {
             return Err(format!("rule 2: {node} is fenced while {} is down", other.id));
         }
         if self.held().any(|plan| plan.gone().contains(&node)) {
@@ -163,15 +162,24 @@ impl Rules {
             return Ok(());
         }
 
+        self.check_down_long_enough(replica, node, now)?;
+        self.check_budget_of_fences(node, nodes, now)
+    }
+
+    fn check_down_long_enough(&self, replica: usize, node: NodeId, now: Timestamp) -> Checked {
         let died = self.deaths.get(&node).ok_or(format!("rule 1: {node} is fenced, and has never died"))?;
         let Replica { started, maintenance, .. } = &self.replicas[replica];
         let since = started.max(died).max(maintenance.get(&node).unwrap_or(died));
         let watched = self.time_with_majority(*since..now);
+
         // The first rounds of an outage may still see the others live.
         if watched + 2 * self.limits.interval < self.limits.lost_after {
             return Err(format!("rule 1: {node} is fenced after {watched:?}"));
         }
+        Ok(())
+    }
 
+    fn check_budget_of_fences(&self, node: NodeId, nodes: &[Node], now: Timestamp) -> Checked {
         let still_runs = nodes.iter().any(|other| other.id == node && other.is_up);
         if still_runs && self.fenced_since(now - 7 * DAY).iter().any(|other| *other != node) {
             return Err(format!("rule 2: the running {node} is fenced within a week of another"));
@@ -205,19 +213,26 @@ impl Rules {
         self.records += 1;
         if let Record::Begun { plan } = record {
             let checked = self.check_beginning(plan, nodes, now);
-            let operation = Operation {
-                plan: *plan.clone(),
-                began: now,
-                fenced: plan.gone().pop().filter(|node| self.fences.contains_key(node)),
-                is_done: false,
-                is_held: false,
-                is_at_a_halt: false,
-            };
-            self.operations.insert(id.to_owned(), operation);
-            self.action.notify_waiters();
+            self.note_beginning(id, plan, now);
             return checked;
         }
+        self.check_later_record(id, record, now)
+    }
 
+    fn note_beginning(&mut self, id: &str, plan: &Plan, now: Timestamp) {
+        let operation = Operation {
+            plan: plan.clone(),
+            began: now,
+            fenced: plan.gone().pop().filter(|node| self.fences.contains_key(node)),
+            is_done: false,
+            is_held: false,
+            is_at_a_halt: false,
+        };
+        self.operations.insert(id.to_owned(), operation);
+        self.action.notify_waiters();
+    }
+
+    fn check_later_record(&mut self, id: &str, record: &Record, now: Timestamp) -> Checked {
         let operation = self.operations.get_mut(id).unwrap();
         match record {
             Record::ResumedBy { by, .. } if by.starts_with("controller") => {
@@ -234,7 +249,7 @@ impl Rules {
             Record::ResumedTo { purpose: Purpose::Undo, by, .. } if by.starts_with("controller") => {
                 self.withdrawals.retain(|time| now < *time + DAY);
                 self.withdrawals.push(now);
-                if operation.is_held || self.withdrawals.len() > 2 {
+                if operation.is_held || self.withdrawals.len() > WITHDRAWALS_PER_DAY {
                     return Err(format!("rule 8: {id} is withdrawn against a person or the budget"));
                 }
             }
@@ -276,12 +291,12 @@ impl Rules {
             let is_fenced = self.fences.contains_key(&node);
             let address = &plan.leaving(node).unwrap().address;
             let has_successor = nodes.iter().any(|other| other.id > node && other.host.address == *address);
-            return if is_fenced || has_successor {
-                Ok(())
-            } else {
-                Err(format!("rule 2: {node} is replaced without a fence"))
-            };
+            if !is_fenced && !has_successor {
+                return Err(format!("rule 2: {node} is replaced without a fence"));
+            }
+            return Ok(());
         }
+
         if self.held().any(|held| held.gone().is_empty() && held.change == *change) {
             return Err(format!("rule 4: {change:?} begins again, although a person holds it"));
         }
@@ -305,11 +320,13 @@ impl Rules {
         let done_today =
             self.operations.values().filter(|operation| operation.is_done && now < operation.began + DAY);
         let plans = done_today.map(|operation| &operation.plan).filter(|plan| plan.gone().is_empty());
-        let (mut added, mut removed) = (0, 0);
+        let mut added = 0;
+        let mut removed = 0;
         for plan in plans.chain([plan]) {
             added += plan.change.add.len();
             removed += plan.change.remove.len();
         }
+
         if added > self.limits.additions_per_day || removed > self.limits.removals_per_day {
             return Err(format!(
                 "rule 6: {change:?} makes {added} additions and {removed} removals in a day"

@@ -50,6 +50,12 @@ pub(super) struct Reported {
     alerts: Vec<Alert>,
 }
 
+impl Reported {
+    fn position_of(&self, alert: &Alert) -> Option<usize> {
+        self.alerts.iter().position(|raised| raised.key() == alert.key())
+    }
+}
+
 impl Site {
     pub(super) fn new(scene: &Scene, pace: Pace) -> Arc<Self> {
         let state = State { members: (1..=scene.setup.members).map(Host).collect(), ..State::default() };
@@ -130,16 +136,14 @@ impl Platform for Client {
         let reported = &mut self.site.state().reported[self.replica];
         match report {
             Report::Decided(decision) => reported.decision = Some(decision.clone()),
-            Report::Alert(alert) if reported.alerts.iter().any(|raised| raised.key() == alert.key()) => {
+            Report::Alert(alert) if reported.position_of(alert).is_some() => {
                 probe.fail(format!("rule 7: {} is raised twice", alert.kind()));
             }
             Report::Alert(alert) => reported.alerts.push(alert.clone()),
-            Report::Cleared(alert) => {
-                match reported.alerts.iter().position(|raised| raised.key() == alert.key()) {
-                    Some(raised) => drop(reported.alerts.remove(raised)),
-                    None => probe.fail(format!("rule 7: {} is cleared, but was not raised", alert.kind())),
-                }
-            }
+            Report::Cleared(alert) => match reported.position_of(alert) {
+                Some(raised) => drop(reported.alerts.remove(raised)),
+                None => probe.fail(format!("rule 7: {} is cleared, but was not raised", alert.kind())),
+            },
             _ => {}
         }
     }
