@@ -103,13 +103,9 @@ impl Year<'_> {
         self.site.state().lost.push(node.machine());
     }
 
-    fn next_node(&self) -> NodeId {
-        NodeId(self.scene.probe.nodes().last().unwrap().id.0 + 1)
-    }
-
     /// Lets the next node die once it has some replicas, at a moment when every range keeps its quorum.
     fn doom_next_node(&self) {
-        let node = self.next_node();
+        let node = self.scene.next_node();
         let may_die = move |model: &Model| {
             if model.replica_count(node) < 10 {
                 return false;
@@ -128,7 +124,7 @@ impl Year<'_> {
     }
 
     fn boot_when_replaced(&self, node: &Node) {
-        let spare = self.next_node();
+        let spare = self.scene.next_node();
         let id = node.id;
         let members = self.scene.nodes(Node::is_member).into_iter().map(|member| member.host.address);
         let boot = node.host.node_start(StartMode::MultiReplica, members.collect());
@@ -199,10 +195,12 @@ impl Year<'_> {
 
     /// Swaps a listed machine that has never been lost for a new one.
     fn swap_a_machine(&mut self) {
+        let has_its_first_node = |host: &Host| {
+            let nodes = self.scene.nodes(|node| node.machine() == *host);
+            matches!(nodes.as_slice(), [only] if only.is_member())
+        };
         let mut hosts = self.site.state().members.clone();
-        hosts.retain(
-            |host| matches!(&*self.scene.nodes(|node| node.machine() == *host), [only] if only.is_member()),
-        );
+        hosts.retain(has_its_first_node);
 
         if let Some(old) = self.random.pick(&hosts) {
             self.site.swap(old, self.buy_machine_beside(old));

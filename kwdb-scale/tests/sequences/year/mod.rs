@@ -47,7 +47,8 @@ struct Year<'a> {
 
 pub(crate) async fn simulate(scene: &Scene) -> Checked {
     let mut random = Random::new(!scene.setup.seed);
-    let listing = [Listing::Fixed, Listing::Rewritten, Listing::FromOverview][scene.setup.seed as usize % 3];
+    let listings = [Listing::Fixed, Listing::Rewritten, Listing::FromOverview];
+    let listing = listings[scene.setup.seed as usize % listings.len()];
     let site = Site::new(scene, listing);
     site.state().keeps_used_spares = random.one_in(2);
 
@@ -65,7 +66,8 @@ fn start_controller(cluster: &Cluster, site: &Arc<Site>) -> Controller {
 
 impl Year<'_> {
     async fn live(&mut self) -> Checked {
-        for neighbour in 1..=self.random.one_of([0, 1, 3]) {
+        let spares = self.random.one_of([0, 1, 3]);
+        for neighbour in 1..=spares {
             self.list_spare_beside(Host(neighbour));
         }
 

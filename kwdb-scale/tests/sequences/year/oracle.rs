@@ -8,9 +8,9 @@
 use kwdb_scale::controller::{Alert, Limits};
 use kwdb_scale::sim::{Link, SimHost};
 
-use super::site::{Listing, Site};
+use super::site::{Listing, Site, one_host_per_zone};
 use crate::Checked;
-use crate::action::{Feature, Host};
+use crate::action::Feature;
 
 impl Site {
     pub(super) fn check_members(&self) -> Checked {
@@ -29,7 +29,7 @@ impl Site {
     }
 
     pub(super) fn survives_loss_of_a_zone(&self) -> bool {
-        let sizes = [1, 2, 3].map(|host| self.count_members_beside(Host(host)));
+        let sizes = Vec::from_iter(one_host_per_zone().map(|host| self.count_members_beside(host)));
 
         // From five members on, system ranges have five replicas, and no zone may have three of them.
         let places: usize = sizes.iter().map(|size| size.min(&2)).sum();

@@ -3,6 +3,7 @@
 use kwdb_scale::controller::Alert;
 use kwdb_scale::{Change, Cure, Error};
 
+use super::site::one_host_per_zone;
 use super::{HOUR, Year};
 use crate::Checked;
 use crate::action::Host;
@@ -73,7 +74,7 @@ impl Year<'_> {
     /// Lists the members by their own hosts, and swaps one of the largest zone.
     fn even_out_zones(&self) {
         let hosts = self.site.live_hosts();
-        let is_swapping = self.site.state().swaps.iter().any(|(old, _)| hosts.contains(old));
+        let is_swapping = self.site.state().swaps.iter().any(|swap| hosts.contains(&swap.old));
         if is_swapping {
             return;
         }
@@ -84,7 +85,7 @@ impl Year<'_> {
     }
 
     fn buy_for_smallest_zone(&self) -> Host {
-        let neighbour = (1..=3).map(Host).min_by_key(|host| self.site.count_members_beside(*host));
+        let neighbour = one_host_per_zone().min_by_key(|host| self.site.count_members_beside(*host));
         self.buy_machine_beside(neighbour.unwrap())
     }
 

@@ -11,7 +11,7 @@ use kwdb_scale::{HostName, NodeId, async_trait};
 use crate::action::{Feature, Host};
 use crate::nodes::Node;
 use crate::probe::Probe;
-use crate::scene::Scene;
+use crate::scene::{Scene, ZONES};
 
 /// The way in which a site lists its members.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -37,8 +37,8 @@ pub(super) struct State {
     pub(super) keeps_used_spares: bool,
     pub(super) maintenance: Option<Host>,
     pub(super) released: Vec<String>,
-    /// The old and the new host of each swap in this incident.
-    pub(super) swaps: Vec<(Host, Host)>,
+    /// The swaps in this incident.
+    pub(super) swaps: Vec<Swap>,
     /// The hosts that had joined in a repair that the person has undone in this incident.
     pub(super) undone_spares: Vec<HostName>,
 
@@ -56,6 +56,11 @@ pub(super) struct State {
     pub(super) pages: BTreeMap<&'static str, Timestamp>,
 }
 
+pub(super) struct Swap {
+    pub(super) old: Host,
+    new: Host,
+}
+
 impl Site {
     pub(super) fn new(scene: &Scene, listing: Listing) -> Arc<Self> {
         let state = State { members: (1..=scene.setup.members).map(Host).collect(), ..State::default() };
@@ -67,7 +72,7 @@ impl Site {
     }
 
     pub(super) fn zone_of(&self, host: Host) -> u16 {
-        if self.probe.setup.has(Feature::Zones) { host.0 % 3 } else { 0 }
+        if self.probe.setup.has(Feature::Zones) { host.0 % ZONES } else { 0 }
     }
 
     pub(super) fn live_hosts(&self) -> Vec<Host> {
@@ -87,7 +92,7 @@ impl Site {
         state.members.retain(|host| *host != old);
         state.spares.retain(|host| *host != old);
         state.members.push(new);
-        state.swaps.push((old, new));
+        state.swaps.push(Swap { old, new });
     }
 
     pub(super) fn close_incident(&self) {
@@ -109,6 +114,10 @@ impl Site {
     }
 }
 
+pub(super) fn one_host_per_zone() -> impl Iterator<Item = Host> {
+    (1..=ZONES).map(Host)
+}
+
 fn names(hosts: &[Host]) -> Vec<HostName> {
     hosts.iter().map(|host| host.name()).collect()
 }
@@ -121,7 +130,7 @@ impl Platform for Site {
         if self.listing == Listing::FromOverview {
             members = overview.hosts();
             members.retain(|host| !state.undone_spares.contains(host));
-            for (old, new) in &state.swaps {
+            for Swap { old, new } in &state.swaps {
                 members.retain(|host| ![old.name(), new.name()].contains(host));
                 members.push(new.name());
             }
