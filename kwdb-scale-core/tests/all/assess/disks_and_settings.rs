@@ -1,0 +1,113 @@
+//! Tests the checks on disks, on cluster settings, and on nodes that share a machine.
+
+use kwdb_scale_core::topology::Address;
+
+use super::{assert_findings, case};
+use crate::support::*;
+
+case! {
+    accepts_a_read_only_cluster_if_no_setting_changes,
+    nodes: 5,
+    given: |cluster| {
+        cluster.set("default_transaction_read_only.enabled", "true");
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: [],
+}
+
+case! {
+    refuses_a_scale_in_if_a_remaining_disk_is_full,
+    nodes: 5,
+    given: |cluster| {
+        let store = cluster.store_row(2);
+        // 1 GiB of 100 GiB is free.
+        store.available = Some(1 << 30);
+        store.used = Some(60 << 30);
+    },
+    request: scale_in(&[5]),
+    refused_by: ["disk-full"],
+    warned_by: [],
+}
+
+case! {
+    warns_if_a_disk_would_be_nearly_full_afterwards,
+    nodes: 4,
+    given: |cluster| {
+        let store = cluster.store_row(2);
+        // 10 GiB of 100 GiB are free.
+        store.available = Some(10 << 30);
+        store.used = Some(80 << 30);
+    },
+    request: scale_in(&[4]),
+    refused_by: [],
+    warned_by: ["disk-projected", "disk-free"],
+}
+
+case! {
+    warns_if_free_disk_space_is_unknown,
+    nodes: 5,
+    given: |cluster| {
+        cluster.store_row(2).available = None;
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["disk-unknown"],
+}
+
+case! {
+    warns_if_a_leaving_store_reports_zero_used_bytes,
+    nodes: 5,
+    given: |cluster| {
+        cluster.store_row(5).used = Some(0);
+    },
+    request: scale_in(&[5]),
+    refused_by: [],
+    warned_by: ["disk-unknown"],
+}
+
+case! {
+    warns_if_settings_are_unreadable,
+    nodes: 4,
+    given: |cluster| {
+        cluster.fail_query("Settings", "timed out");
+    },
+    request: scale_out(&[5]),
+    refused_by: [],
+    warned_by: ["settings-known"],
+}
+
+case! {
+    warns_about_a_scale_out_while_time_series_rebalancing_is_off,
+    nodes: 4,
+    given: |cluster| {
+        cluster.set("kv.allocator.ts_consider_rebalance.enabled", "false");
+    },
+    request: scale_out(&[5]),
+    refused_by: [],
+    warned_by: ["ts-rebalance-off"],
+}
+
+/// Two nodes on one machine fail together. KWDB can know that only from a shared locality, such as
+/// `machine=a`.
+#[test]
+fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
+    // Nodes 2 and 3 share `host`. Without `locality`, each keeps a region of its own.
+    let is_warned = |host: &str, locality: Option<&str>| {
+        let mut cluster = Cluster::new(5);
+        for node in [2, 3] {
+            let row = cluster.node_row(node);
+            let own_port = 26250 + node;
+            row.address = Some(Address::new(format!("{host}:{own_port}")));
+            if let Some(shared) = locality {
+                row.locality = Some(shared.into());
+            }
+        }
+        cluster.assess(scale_in(&[5])).findings.iter().any(|finding| finding.check == "locality-machine")
+    };
+
+    assert!(is_warned("10.9.9.9", None));
+    assert!(!is_warned("10.9.9.9", Some("machine=a")));
+    // Nodes at a loopback address are exempt.
+    assert!(!is_warned("127.0.0.1", None));
+}
