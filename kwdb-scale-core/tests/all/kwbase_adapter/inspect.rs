@@ -1,0 +1,325 @@
+//! Tests inspecting a host, and probing addresses from it.
+
+use std::sync::Arc;
+
+use kwdb_scale_core::fact::Fact;
+use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, Security};
+use kwdb_scale_core::owner::{Described, Owner};
+use kwdb_scale_core::ports::{
+    CommandOutput, MockHostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, StoreContent,
+};
+use kwdb_scale_core::topology::Address;
+
+use super::{DEADLINE, VERSION, exited, host, kwbase};
+
+/// Expects the single command that inspects a host, and replies with `answer`.
+fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
+    mock.expect_run()
+        .withf(|host, command| {
+            let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
+            let tail = ["sh", "kwbase", "", "", "n4", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"];
+            host.as_str() == "n4"
+                && argv[..2] == ["sh", "-c"]
+                && argv[3..8] == ["sh", "docker podman", "kaiwudb-container", "kaiwudb.service", "/var/lib"]
+                && argv[8..11] == ["places /var/lib/kaiwudb", "sh", "-c"]
+                && argv[12..] == tail
+        })
+        .times(1)
+        .return_once(move |_, _| Ok(answer));
+}
+
+#[tokio::test]
+async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
+    let mut mock = MockHostTransport::new();
+    // The first letter of a field is its kind: `K` is a named value, `S` the store, `T` the start of the
+    // socket table, and `L` a listening port in hexadecimal. `E` and `Z` end the reply. 0x6699 is none of the
+    // node's ports.
+    let answer = format!(
+        "Kclock 5.1\0Kuser ops\0Sabsent\0Kversion-state 0\0Kversion {VERSION}\0T\0L00000000:6699\0E\0Kclock 5.2\0Z0\0"
+    );
+    expect_inspection(&mut mock, exited(0, &answer, ""));
+
+    let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
+
+    assert_eq!(facts.build, Fact::Known("V3.2.1".into()));
+    assert_eq!(facts.stores.len(), 1);
+    assert_eq!(facts.stores[0].path, "/var/lib/kaiwudb");
+    assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
+    assert_eq!(facts.listening, Fact::Known(vec![]));
+    assert!(!facts.secure);
+    assert_eq!(facts.can_authenticate, Fact::Known(true), "an insecure host needs no certificates");
+    let machine = facts.machine.unwrap();
+    assert_eq!(machine.user, Fact::Known("ops".into()));
+    assert!(!machine.inside, "commands do not run inside a container");
+    // The adapter was given no clock with which to compare the host's.
+    assert!(machine.clock.why_unknown().unwrap().contains("no clock"));
+}
+
+#[tokio::test]
+async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
+    let mut mock = MockHostTransport::new();
+    // `N` is a file in the store, and `L` a listening port in hexadecimal (0x1F90 = 8080). One file is
+    // reported twice. `version-state absent` means that kwbase is missing.
+    let answer = "Sdir\0Nkwbase.start_mode\0NCURRENT\0Nkwbase.start_mode\0Kversion-state absent\0T\0L00000000:1F90\0E\0Z0\0";
+    expect_inspection(&mut mock, exited(0, answer, ""));
+
+    let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
+
+    let names = ["kwbase.start_mode", "CURRENT"].map(String::from).to_vec();
+    assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::InUse(names)));
+    assert_eq!(facts.listening, Fact::Known(vec!["n4:8080".into()]));
+    assert!(facts.build.why_unknown().unwrap().contains("the program is not there"));
+}
+
+#[tokio::test]
+async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
+    let failed = exited(1, "", "boom");
+    let without_end_marker = exited(0, "Sabsent\0E\0", "");
+    let garbled = exited(0, "something else\n", "");
+    for answer in [failed, without_end_marker, garbled] {
+        let mut mock = MockHostTransport::new();
+        expect_inspection(&mut mock, answer);
+        // Without a socket table in the reply, the RPC, HTTP and brpc ports are probed.
+        mock.expect_probe().times(3).returning(|_, _, _| Ok(PortState::NoAnswer));
+
+        let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
+        assert!(facts.stores[0].content.known().is_none());
+        assert!(facts.build.known().is_none() && facts.listening.known().is_none());
+        assert!(
+            facts.machine.unwrap().unknowns().len() > 15,
+            "the many facts of the machine are unknown too"
+        );
+    }
+}
+
+#[tokio::test]
+async fn reach_probes_each_address_from_the_host() {
+    let mut mock = MockHostTransport::new();
+    mock.expect_probe().times(2).withf(|host, _, _| host.as_str() == "n4").returning(|_, to, _| {
+        match to.as_str() {
+            "n1:26257" => Ok(PortState::Open),
+            _ => Err(PortError::new(PortErrorKind::Unreachable, "no such name")),
+        }
+    });
+
+    let to = ["n1:26257", "n2:26257"].map(Address::from);
+    let found = kwbase(mock).reach(&"n4".into(), &to, DEADLINE).await.unwrap();
+    assert_eq!(found[0], Fact::Known(PortState::Open));
+    assert!(found[1].why_unknown().unwrap().contains("no such name"));
+}
+
+#[tokio::test]
+async fn inspecting_an_unreachable_or_unconfigured_host_fails() {
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().return_once(|_, _| Err(PortError::new(PortErrorKind::Unreachable, "no route")));
+    assert_eq!(kwbase(mock).inspect(&"n4".into()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+
+    // Only n1 and n4 are configured.
+    let unknown = kwbase(MockHostTransport::new()).inspect(&"n9".into()).await;
+    assert_eq!(unknown.unwrap_err().kind(), PortErrorKind::Config);
+}
+
+/// Returns an adapter for the container c1. It asserts that the inspection enters the container, and replies
+/// with `answer`.
+fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
+    let mut inside = host("c1");
+    inside.exec_prefix = ["docker", "exec", "-i", "kw"].map(String::from).to_vec();
+    inside.output_file = Some("/var/log/kw.start.log".into());
+    inside.security = Security::Certs { certs_dir: "/kaiwudb/certs".into() };
+    inside.env = [("LD_LIBRARY_PATH".to_owned(), "/kaiwudb/lib".to_owned())].into();
+
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().times(1).return_once(|_, c| {
+        // The inspection starts on the machine, and enters the container from there.
+        assert_eq!(c.argv[..2], ["sh", "-c"]);
+        let way = ["docker", "exec", "-i", "kw", "env", "LD_LIBRARY_PATH=/kaiwudb/lib", "sh", "-c"];
+        // The prefix follows the names of the container engines and of the container to search for.
+        assert_eq!(c.argv[9..17], way);
+        // Locks are read on the machine, but the store directories are resolved inside the container.
+        let way = "docker exec -i kw env 'LD_LIBRARY_PATH=/kaiwudb/lib' sh -c ";
+        assert!(c.argv[8].starts_with(way) && c.argv[8].ends_with(" sh /var/lib/kaiwudb"), "{}", c.argv[8]);
+        // The directory for the output of a start is on the machine.
+        assert_eq!(c.argv[7], "/var/log");
+        assert_eq!(
+            c.argv[18..],
+            ["sh", "kwbase", "/kaiwudb/certs", "", "c1", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"]
+        );
+        assert!(c.env.is_empty());
+        Ok(answer)
+    });
+    Kwbase::new(Arc::new(mock), [inside]).unwrap()
+}
+
+/// An inspection runs partly on the machine, and partly in the container, through an `exec_prefix` such as
+/// `docker exec`. Its output is a list of records, each with a letter for its kind and a NUL at its end.
+#[tokio::test]
+async fn inspects_a_container_through_its_exec_prefix() {
+    // The machine prints `outer`, and the container `inner`. `C-` is a missing certificate file, `L` a
+    // listening port, and `Z` the exit code of the command in the container.
+    let outer = "Kclock 1.0\0Kuser ops\0Kunit-state absent\0";
+    let inner = format!(
+        "Sdir\0Kversion-state 0\0Kversion {VERSION}\0C+ca.crt\0C+client.root.crt\0C-client.root.key\0Kcerts absent\0T\0L00000000:6A7B\0L00000000:1F90\0"
+    );
+
+    let answer = exited(0, &format!("{outer}{inner}E\0Kclock 1.1\0Z0\0"), "");
+    let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
+    // The container listens on 0x6A7B = 27259 and 0x1F90 = 8080. Only the second is a port of the node.
+    assert_eq!(facts.listening, Fact::Known(vec!["c1:8080".into()]));
+    // Commands cannot log in, because root's key is missing.
+    assert_eq!((facts.can_authenticate, facts.secure), (Fact::Known(false), true));
+    assert!(facts.machine.unwrap().inside);
+
+    // If the container is not running, the machine's facts are known, and those from inside are unknown.
+    let answer =
+        exited(0, &format!("{outer}Kclock 1.1\0Z1\0"), "Error response from daemon: No such container: kw\n");
+    let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
+    for why in
+        [facts.build.why_unknown(), facts.stores[0].content.why_unknown(), facts.listening.why_unknown()]
+    {
+        assert!(
+            why.unwrap().contains("'docker' ended with exit code 1: Error response from daemon"),
+            "{why:?}"
+        );
+    }
+    let machine = facts.machine.unwrap();
+    assert_eq!((machine.user, machine.unit), (Fact::Known("ops".into()), Fact::Known(None)));
+    assert!(machine.processes.known().is_none() && machine.certificates.known().is_none());
+
+    // If the command inside the container is interrupted, its partial output is discarded.
+    let answer = exited(0, &format!("{outer}{inner}Kclock 1.1\0Z137\0"), "");
+    let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
+    assert!(facts.build.known().is_none() && facts.stores[0].content.known().is_none());
+    assert!(facts.listening.known().is_none());
+}
+
+/// Inspects a fully configured host, and returns the configuration that the facts include.
+async fn described_for(owner: Owner, prefix: &[&str]) -> Option<Described> {
+    let mut mock = MockHostTransport::new();
+    let answer = "Kclock 1.0\0Kuser ops\0Kclock 1.1\0Z1\0";
+    mock.expect_run().return_once(move |_, _| Ok(exited(0, answer, "no")));
+    mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
+
+    let mut host = host("n4");
+    host.security = Security::Certs { certs_dir: "/certs".into() };
+    host.ts_store = vec!["/ts".into()];
+    host.advertise_addr = Some("10.0.0.4".into());
+    host.locality = Some("region=a".into());
+    host.owner = owner;
+    host.exec_prefix = prefix.iter().map(ToString::to_string).collect();
+    host.output_file = Some("/var/log/kw.start.log".into());
+
+    let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
+    kwbase.inspect(&"n4".into()).await.unwrap().machine.unwrap().described
+}
+
+/// A unit or container has its own start command, which planning compares with the host's configuration. So
+/// the inspection returns that configuration, as `Described`. Its `stores` must not include the time-series
+/// directories.
+#[tokio::test]
+async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
+    let unit = Owner::Systemd { unit: "kw".into() };
+    let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
+    // `described_for` configures a host with these values and the time-series directory /ts. Its arguments
+    // are the owner and the `exec_prefix`.
+    let whole = Described {
+        stores: vec!["/var/lib/kaiwudb".into()],
+        certs_dir: Some("/certs".into()),
+        address: Some("10.0.0.4:26257".into()),
+        listen_addr: Some("n4:26257".into()),
+        locality: Some("region=a".into()),
+    };
+
+    assert_eq!(described_for(Owner::Quit, &[]).await, None);
+    assert_eq!(described_for(unit, &[]).await, Some(whole.clone()));
+    assert_eq!(described_for(container(), &["docker", "exec", "-i", "kw"]).await, Some(whole.clone()));
+
+    // Without an `exec_prefix`, the paths on a container's command line are internal to it and cannot be
+    // compared.
+    let without_paths = Described { stores: Vec::new(), certs_dir: None, ..whole };
+    assert_eq!(described_for(container(), &[]).await, Some(without_paths));
+}
+
+/// Inspects a machine that has the address 10.0.0.8, but is configured to listen on 10.0.0.7.
+async fn unbindable_addresses(owner: Owner, prefix: &[&str]) -> Vec<Address> {
+    let mut mock = MockHostTransport::new();
+    let answer = "Kclock 1.0\0Sabsent\0Kversion-state absent\0Kaddress 127.0.0.0/8\0Kaddress 10.0.0.8/32\0E\0Kclock 1.1\0Z0\0";
+    mock.expect_run().return_once(move |_, _| Ok(exited(0, answer, "")));
+    mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
+
+    let mut host = host("n7");
+    host.listen_addr = Some("10.0.0.7:26257".into());
+    host.advertise_addr = Some("192.0.2.1:26257".into());
+    host.sql_addr = Some("[::]:26258".into());
+    host.http_addr = Some("n7:8080".into());
+    host.brpc_addr = Some("10.0.0.8:27257".into());
+    host.owner = owner;
+    host.exec_prefix = prefix.iter().map(ToString::to_string).collect();
+
+    let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
+    let machine = kwbase.inspect(&"n7".into()).await.unwrap().machine.unwrap();
+    machine.cannot_bind().into_iter().cloned().collect::<Vec<_>>()
+}
+
+/// The machine has only 10.0.0.8 and loopback, but its node is configured to listen on 10.0.0.7. Its
+/// advertised address is not reported, because that may be behind NAT. The helper takes the node's owner and
+/// the `exec_prefix`, which runs a command inside the container.
+#[tokio::test]
+async fn finds_listen_addresses_that_the_machine_does_not_have() {
+    let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
+    let not_on_machine = [Address::new("10.0.0.7:26257")];
+
+    assert_eq!(unbindable_addresses(Owner::Quit, &[]).await, not_on_machine);
+    assert_eq!(unbindable_addresses(Owner::Systemd { unit: "kw".into() }, &[]).await, not_on_machine);
+    assert_eq!(unbindable_addresses(container(), &["docker", "exec", "-i", "kw"]).await, not_on_machine);
+    // Without an `exec_prefix`, the container's addresses were not inspected.
+    assert_eq!(unbindable_addresses(container(), &[]).await, []);
+}
+
+/// Returns the port conflicts of a host that listens on 10.0.0.7:26257, after applying `change`.
+async fn port_clashes(build: &str, change: impl FnOnce(&mut KwbaseHost)) -> Vec<String> {
+    let mut mock = MockHostTransport::new();
+    let answer = format!(
+        "Kclock 1.0\0Sabsent\0Kversion-state 0\0Kversion KaiwuDB Version: {build}\0E\0Kclock 1.1\0Z0\0"
+    );
+    mock.expect_run().return_once(move |_, _| Ok(exited(0, &answer, "")));
+    mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
+
+    let mut host = host("n7");
+    host.listen_addr = Some("10.0.0.7:26257".into());
+    host.http_addr = None;
+    change(&mut host);
+
+    let kwbase = Kwbase::new(Arc::new(mock), [host]).unwrap();
+    kwbase.inspect(&"n7".into()).await.unwrap().machine.unwrap().clashes
+}
+
+/// The host listens on 10.0.0.7:26257. Its HTTP and brpc ports have KWDB's defaults, 8080 and 27257. The same
+/// port on another IP address is no conflict.
+#[tokio::test]
+async fn detects_two_address_flags_of_one_node_that_share_a_port() {
+    const V3: &str = "V3.2.1";
+    let none: [String; 0] = [];
+    assert_eq!(port_clashes(V3, |_| {}).await, none);
+    assert_eq!(port_clashes(V3, |h| h.brpc_addr = Some("10.0.0.8:26257".into())).await, none);
+
+    let brpc = "--listen-addr and --brpc-addr have port 26257";
+    for same in ["10.0.0.7:26257", ":26257", "0.0.0.0:26257", "[::]:26257"] {
+        assert_eq!(port_clashes(V3, |h| h.brpc_addr = Some(same.into())).await, [brpc], "{same}");
+        // Older releases have no brpc.
+        assert_eq!(port_clashes("V2.2.1", |h| h.brpc_addr = Some(same.into())).await, none, "{same}");
+    }
+
+    let http = port_clashes(V3, |h| h.listen_addr = Some("10.0.0.7:8080".into())).await;
+    assert_eq!(http, ["--listen-addr and --http-addr have port 8080"]);
+    let sql = port_clashes(V3, |h| h.sql_addr = Some("10.0.0.7:27257".into())).await;
+    assert_eq!(sql, ["--sql-addr and --brpc-addr have port 27257"]);
+    let any_free_port = ":0";
+    assert_eq!(port_clashes(V3, |h| h.http_addr = Some(any_free_port.into())).await, none);
+
+    // A unit supplies its own command line, so the configured addresses are not checked.
+    let unit = |h: &mut KwbaseHost| {
+        h.listen_addr = Some("10.0.0.7:8080".into());
+        h.owner = Owner::Systemd { unit: "kw".into() };
+    };
+    assert_eq!(port_clashes(V3, unit).await, none);
+}

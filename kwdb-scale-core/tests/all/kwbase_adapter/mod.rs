@@ -1,0 +1,89 @@
+//! Tests [`Kwbase`] with a mock transport: which commands run on which host, and how their output is
+//! interpreted.
+
+mod decommission;
+mod inspect;
+mod start;
+mod stop;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, Security};
+use kwdb_scale_core::ports::{
+    Command, CommandEnd, CommandOutput, DecommissionControl, Gateway, HostTransport, MockHostTransport,
+    NodeLifecycle,
+};
+use kwdb_scale_core::topology::{Address, HostName, NodeId};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+const CSV_HEADER: &str = "id,is_live,replicas,is_decommissioning,is_draining\n";
+const VERSION: &str = "KaiwuDB Version:  V3.2.1\nBuild Time:       2026/11/23 12:00:00\n";
+
+fn host(name: &str) -> KwbaseHost {
+    let mut host = KwbaseHost::new(name, Security::Insecure);
+    host.program = "kwbase".into();
+    host.listen_addr = Some(Address::new(format!("{name}:26257")));
+    host
+}
+
+/// Returns an adapter for the hosts n1 and n4.
+fn kwbase(transport: MockHostTransport) -> Kwbase<MockHostTransport> {
+    Kwbase::new(Arc::new(transport), ["n1", "n4"].map(host)).unwrap()
+}
+
+/// Returns node 1 as a gateway, with the name of its host if that is known.
+fn gateway_on(host: Option<&str>) -> Gateway {
+    Gateway {
+        node: NodeId(1),
+        address: "n1:26257".into(),
+        sql_address: "n1:26257".into(),
+        host: host.map(HostName::from),
+    }
+}
+
+fn exited(code: i32, stdout: &str, stderr: &str) -> CommandOutput {
+    CommandOutput {
+        end: CommandEnd::Exit(code),
+        stdout: stdout.into(),
+        stderr: stderr.into(),
+        truncated: false,
+    }
+}
+
+fn recorded_output(name: &str) -> CommandOutput {
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/observed").join(name);
+    let text = std::fs::read_to_string(path).unwrap();
+    let (_, rest) = text.split_once("--- stdout\n").unwrap();
+    let (stdout, rest) = rest.rsplit_once("--- stderr\n").unwrap();
+    let (stderr, code) = rest.rsplit_once("--- exit code: ").unwrap();
+    exited(code.trim().parse().unwrap(), stdout, stderr)
+}
+
+/// Expects the command `line` on the host `on`, and replies with `answer`.
+fn expect_run(mock: &mut MockHostTransport, on: &'static str, line: &'static str, answer: CommandOutput) {
+    mock.expect_run()
+        .withf(move |host: &HostName, command: &Command| {
+            host.as_str() == on && command.argv.join(" ") == line && command.stdin.is_none()
+        })
+        .times(1)
+        .return_once(move |_, _| Ok(answer));
+}
+
+#[test]
+fn constructor_validates_hosts_and_accepts_a_dyn_transport() {
+    let twice = Kwbase::new(Arc::new(MockHostTransport::new()), ["n1", "n1"].map(host)).unwrap_err();
+    assert_eq!(twice.to_string(), "host n1: name: appears twice; give each host a name of its own");
+
+    let mut broken = host("n1");
+    broken.stores.clear();
+    assert!(Kwbase::new(Arc::new(MockHostTransport::new()), [broken]).is_err());
+
+    let dynamic: Arc<dyn HostTransport> = Arc::new(MockHostTransport::new());
+    let kwbase = Kwbase::new(dynamic, [host("n1")]).unwrap();
+    assert!(kwbase.host(&"n1".into()).is_some());
+    // This compiles only if the adapter can serve as both ports.
+    let ports: (Arc<dyn DecommissionControl>, Arc<dyn NodeLifecycle>) =
+        (Arc::new(kwbase.clone()), Arc::new(kwbase));
+    drop(ports);
+}

@@ -1,0 +1,252 @@
+//! Tests draining and stopping a node, and reading the state of its process.
+
+use std::sync::Arc;
+
+use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost};
+use kwdb_scale_core::ports::{
+    CommandOutput, MockHostTransport, NodeLifecycle, PortError, PortErrorKind, PortState, ProcessState,
+    StopNode,
+};
+use kwdb_scale_core::topology::{HostName, NodeId};
+
+use super::{CSV_HEADER, DEADLINE, exited, expect_run, gateway_on, host, kwbase, recorded_output};
+
+/// Returns a request to stop node 4 on host n4, through node 1 on host n1.
+fn stop_request() -> StopNode {
+    StopNode {
+        node: NodeId(4),
+        address: "n4:26257".into(),
+        host: Some("n4".into()),
+        via: gateway_on(Some("n1")),
+        deadline: DEADLINE,
+    }
+}
+
+/// Node 4 on host n4 is stopped through node 1 on host n1. The drain gets 45 s of the request's deadline of
+/// 60 s.
+#[tokio::test]
+async fn drain_and_stop_run_on_a_remaining_host() {
+    let mut mock = MockHostTransport::new();
+    let drain = "kwbase node drain --drain-wait=45000ms --format=csv --host=n4:26257 --insecure";
+    expect_run(&mut mock, "n1", drain, recorded_output("27-http-drain/02-drain-5.txt"));
+    // The stop is one script, which checks the node's status and its replica count before it runs `quit`.
+    mock.expect_run()
+        .withf(|host, command| {
+            let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
+            // After `sh -c SCRIPT` come the script's name, the kind of owner, the owner's name and engine
+            // (none for `quit`), the node's id and address, and the three commands.
+            let tail = [
+                "kwdb-scale",
+                "quit",
+                "",
+                "",
+                "4",
+                "n4:26257",
+                "kwbase node status 4 --decommission --format=csv --host=n1:26257 --insecure",
+                "kwbase node decommission 4 --wait=none --format=csv --host=n1:26257 --insecure",
+                "kwbase quit --drain-wait=45000ms --host=n4:26257 --insecure",
+            ];
+            host.as_str() == "n1" && argv[..2] == ["sh", "-c"] && argv[3..] == tail
+        })
+        .times(1)
+        .return_once(|_, _| Ok(recorded_output("27-http-drain/05-quit-drained-decommissioned-5.txt")));
+
+    let kwbase = kwbase(mock);
+    kwbase.drain(&stop_request()).await.unwrap();
+    kwbase.stop(&stop_request()).await.unwrap();
+}
+
+/// Writes a script that replies from the files `.status` and `.count` beside it, and logs to `.quit`.
+fn write_fake_kwbase(dir: &std::path::Path) -> String {
+    let program = dir.join("kw base").display().to_string();
+    let text = "case \"$1 $2\" in\n'node status') exec cat \"$0.status\" ;;\n\
+                'node decommission') exec cat \"$0.count\" ;;\nquit*) echo \"$*\" >>\"$0.quit\"; echo ok ;;\nesac\n";
+    std::fs::write(&program, text).unwrap();
+    program
+}
+
+/// Stops node 4 through the fake kwbase, which gives these replies. Without `status`, `node status` fails.
+async fn stop_with_replies(program: &str, status: Option<&str>, count: &str) -> Result<(), PortError> {
+    let _ = std::fs::remove_file(format!("{program}.status"));
+    if let Some(status) = status {
+        std::fs::write(format!("{program}.status"), status).unwrap();
+    }
+    std::fs::write(format!("{program}.count"), count).unwrap();
+
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().times(1).return_once(|_, command| {
+        let run = std::process::Command::new(&command.argv[0]).args(&command.argv[1..]).output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Ok(exited(run.status.code().unwrap(), &text(&run.stdout), &text(&run.stderr)))
+    });
+
+    let hosts = ["n1", "n4"].map(|name| KwbaseHost {
+        program: program.to_owned(),
+        exec_prefix: vec!["sh".into()],
+        output_file: Some("/start.log".into()),
+        ..host(name)
+    });
+    Kwbase::new(Arc::new(mock), hosts).unwrap().stop(&stop_request()).await
+}
+
+/// A node may be recommissioned after the last confirmation, so the stop checks again. A fake kwbase that
+/// replies from files plays the remaining member.
+#[tokio::test]
+async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
+    // The quoted comma in the locality must not shift the later columns.
+    let status_table = |address: &str, is_marked: bool| {
+        let header = "id,address,locality,is_decommissioning,is_draining";
+        format!("{header}\n4,{address},\"a=1,b=2\",{is_marked},false\n")
+    };
+    let count_table =
+        |replicas: u32, is_marked: bool| format!("{CSV_HEADER}4,true,{replicas},{is_marked},false\n");
+    let marked = status_table("n4:26257", true);
+    let empty = count_table(0, true);
+    let dir = tempfile::tempdir().unwrap();
+    let program = write_fake_kwbase(dir.path());
+    let quit_log = format!("{program}.quit");
+
+    let recommissioned = status_table("n4:26257", false);
+    let moved = status_table("n5:26257", true);
+    let refilled = count_table(3, true);
+    let empty_but_unmarked = count_table(0, false);
+    // `status` is the output of `node status`, or `None` if that fails. `count` is that of
+    // `node decommission`.
+    for (status, count, kind, words) in [
+        (
+            Some(&*recommissioned),
+            &empty,
+            PortErrorKind::Denied,
+            "node 4 is not marked as decommissioning ('false')",
+        ),
+        (Some(&*moved), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at 'n5:26257'"),
+        (
+            Some(&*marked),
+            &refilled,
+            PortErrorKind::Denied,
+            "a remaining member counts '3' replicas on node 4",
+        ),
+        (Some(&*marked), &empty_but_unmarked, PortErrorKind::Denied, "by the count node 4 is not marked"),
+        (Some(""), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at ''"),
+        (None, &empty, PortErrorKind::Unreachable, "a remaining member did not report the status of node 4"),
+    ] {
+        let error = stop_with_replies(&program, status, count).await.unwrap_err();
+
+        assert_eq!(error.kind(), kind, "{}", error.chain());
+        let text = error.to_string();
+        assert!(
+            text.starts_with("kwbase quit on n1: nothing was stopped: ") && text.contains(words),
+            "{text}"
+        );
+        assert!(!std::path::Path::new(&quit_log).exists(), "{words}");
+    }
+
+    stop_with_replies(&program, Some(marked.as_str()), &empty).await.unwrap();
+    let quit = std::fs::read_to_string(&quit_log).unwrap();
+    // The drain gets 45 s of the request's deadline of 60 s.
+    assert_eq!(quit, "quit --drain-wait=45000ms --host=n4:26257 --insecure\n");
+}
+
+/// The output of inspecting a host that listens on the node's port.
+const LISTENS: &str = "T\0L00000000:6691\0Kproc-looked yes\0E\0";
+/// The same for a host that does not listen on that port.
+const DOES_NOT_LISTEN: &str = "T\0L00000000:1F90\0Kproc-looked yes\0E\0";
+
+fn unreachable_host() -> Result<CommandOutput, PortError> {
+    Err(PortError::new(PortErrorKind::Unreachable, "no"))
+}
+
+/// Stops node 4, given the output of `kwbase quit` on n1 and the result of inspecting n4.
+async fn stop_given(
+    quit: CommandOutput,
+    inspection: Result<CommandOutput, PortError>,
+) -> Result<(), PortError> {
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().withf(|host, _| host.as_str() == "n1").return_once(move |_, _| Ok(quit));
+    mock.expect_run().withf(|host, _| host.as_str() == "n4").return_once(move |_, _| inspection);
+    kwbase(mock).stop(&stop_request()).await
+}
+
+#[tokio::test]
+async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
+    let connection_refused = || recorded_output("27-http-drain/06-quit-again-5-down.txt");
+
+    let host_without_listener = Ok(exited(0, DOES_NOT_LISTEN, ""));
+    stop_given(connection_refused(), host_without_listener).await.unwrap();
+
+    // A timeout proves nothing.
+    let timed_out = exited(
+        1,
+        "",
+        "ERROR: cannot dial server.\n\ndial tcp 10.0.0.4:26257: i/o timeout\nFailed running \"quit\"\n",
+    );
+    assert_eq!(
+        stop_given(timed_out, unreachable_host()).await.unwrap_err().kind(),
+        PortErrorKind::Unreachable
+    );
+
+    // The stop fails if the node's host still shows a listener, or is unreachable.
+    for host_reply in [Ok(exited(0, LISTENS, "")), unreachable_host()] {
+        let error = stop_given(connection_refused(), host_reply).await.unwrap_err();
+        assert_eq!(error.kind(), PortErrorKind::Unreachable);
+        let words = "node 4 was not stopped, and host n4 does not say that its process has ended: let n4:26257 be reached";
+        assert!(error.to_string().contains(words), "{error}");
+    }
+
+    // A drain needs a running node.
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().return_once(move |_, _| Ok(connection_refused()));
+    assert_eq!(kwbase(mock).drain(&stop_request()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+
+    // If the node has no host to inspect, the refused connection is enough.
+    let mut mock = MockHostTransport::new();
+    mock.expect_run().times(1).return_once(move |_, _| Ok(connection_refused()));
+    kwbase(mock).stop(&StopNode { host: None, ..stop_request() }).await.unwrap();
+}
+
+#[tokio::test]
+async fn reads_the_process_state_from_the_nodes_own_host() {
+    for (answer, state) in [
+        (Ok(exited(0, LISTENS, "")), ProcessState::Running),
+        (Ok(exited(0, DOES_NOT_LISTEN, "")), ProcessState::Stopped),
+        // If the host is unreachable, no connection test from another host is used instead.
+        (unreachable_host(), ProcessState::Unknown),
+    ] {
+        let mut mock = MockHostTransport::new();
+        mock.expect_run().withf(|host, _| host.as_str() == "n4").times(1).return_once(move |_, _| answer);
+        let kwbase = kwbase(mock);
+        assert!(kwbase.looks_on(&"n4".into()), "the node's own host can be inspected");
+        assert!(!kwbase.looks_on(&"n9".into()), "a host that is not configured cannot");
+        assert_eq!(kwbase.process(&stop_request()).await.unwrap(), state);
+    }
+}
+
+#[tokio::test]
+async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report() {
+    for (answer, state) in [
+        (Ok(PortState::Open), ProcessState::Running),
+        (Ok(PortState::Closed), ProcessState::Stopped),
+        (Ok(PortState::NoAnswer), ProcessState::Unknown),
+        (Err(PortError::new(PortErrorKind::Unreachable, "no")), ProcessState::Unknown),
+    ] {
+        // The node's host is unknown, not configured (n9), or configured (n4).
+        for host in [None, Some(HostName::from("n9")), Some("n4".into())] {
+            let mut mock = MockHostTransport::new();
+            // The host reports no socket table, as on a system other than Linux.
+            mock.expect_run().returning(|_, _| Ok(exited(0, "E\0", "")));
+            // The gateway's host n1 probes the port of node 4.
+            let probed = answer.clone();
+            mock.expect_probe()
+                .withf(|host, address, _| host.as_str() == "n1" && address.as_str() == "n4:26257")
+                .times(1)
+                .return_once(move |_, _, _| probed);
+            assert_eq!(kwbase(mock).process(&StopNode { host, ..stop_request() }).await.unwrap(), state);
+        }
+    }
+}
+
+#[tokio::test]
+async fn process_state_is_unknown_if_neither_node_nor_gateway_has_a_host() {
+    let nowhere = StopNode { host: None, via: gateway_on(None), ..stop_request() };
+    assert_eq!(kwbase(MockHostTransport::new()).process(&nowhere).await.unwrap(), ProcessState::Unknown);
+}
