@@ -1,17 +1,8 @@
-//! Tests that the published JSON Schemas match the serialized types. Real values must validate, even if
-//! unknown properties are forbidden. Types and schemas must have the same variants. Readers must ignore
-//! unknown fields and reject other major versions.
-
-// The plans come from the fixtures of the plan checker's tests.
-#[allow(dead_code)]
-use crate::plan_check::fixture;
-use crate::support_machine as machine;
+//! Sample plans, observations, journal records and events.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
 
 use jiff::{SignedDuration, Timestamp};
-use jsonschema::{Registry, Validator};
 use kwdb_scale_core::assess::{Finding, Retry, Severity};
 use kwdb_scale_core::execute::{
     Act, ActResult, Cancel, Certification, End, JournalRecord, Progress, Record, StopReason, Stopped,
@@ -23,115 +14,25 @@ use kwdb_scale_core::host_facts::{self as facts, DirectoryHold, DirectoryUser, K
 use kwdb_scale_core::installation::InstallAction;
 use kwdb_scale_core::observation::{Observation, Reach, Service};
 use kwdb_scale_core::owner::{Described, Owner, StartLine};
-use kwdb_scale_core::plan::{OldDirectory, OldEntry, Plan, PlanError, Step};
+use kwdb_scale_core::plan::{OldDirectory, OldEntry, Plan, Step};
 use kwdb_scale_core::ports::{
     AuthorityFacts, AuthorityKeyFile, HostFacts, Means, PortErrorKind, PortState, StoreContent,
 };
-use kwdb_scale_core::request::Install;
-use kwdb_scale_core::request::{
-    Certificates, ExtraOptions, Finish, Goal, NodeRef, OldData, Pace, Redistribution, Streams,
-};
+use kwdb_scale_core::request::{Certificates, ExtraOptions, Install, Streams};
 use kwdb_scale_core::rows::{JobRow, RangeKind};
-use kwdb_scale_core::schema::ReadError;
 use kwdb_scale_core::topology::{NodeClass, NodeId, StartMode};
 use kwdb_scale_core::warning::{Warning, WarningKind};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+// The plans come from the fixtures of the plan checker's tests.
+#[allow(dead_code)]
+use crate::plan_check::fixture;
 use crate::plan_check::fixture::{address, host, nodes, now};
-
-const SCHEMA_NAMES: [&str; 4] = ["plan", "observation", "journal", "event"];
-
-/// Whether a validator rejects properties that the schema does not list.
-const STRICT: bool = true;
-const LENIENT: bool = false;
-
-fn schema(name: &str) -> Value {
-    let path = format!("{}/../docs/schema/{name}-v1.schema.json", env!("CARGO_MANIFEST_DIR"));
-    serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap_or_else(|e| panic!("{path}: {e}"))
-}
-
-fn uri(name: &str) -> String {
-    format!("file:///schema/{name}-v1.schema.json")
-}
-
-/// Makes a schema strict, so that every object forbids the properties that it does not list.
-fn make_strict(value: &mut Value, root: bool) {
-    match value {
-        Value::Object(map) => {
-            if map.contains_key("properties") && !map.contains_key("additionalProperties") {
-                let word =
-                    if map.contains_key("oneOf") { "unevaluatedProperties" } else { "additionalProperties" };
-                // The root stays open if its variants add properties that it does not list itself.
-                if !root || word == "unevaluatedProperties" || !map.contains_key("event") {
-                    map.insert(word.into(), Value::Bool(false));
-                }
-            }
-            for (key, child) in map.iter_mut() {
-                if !(root && key == "oneOf") {
-                    make_strict(child, false);
-                } else if let Value::Array(branches) = child {
-                    for branch in branches {
-                        make_strict(&mut branch["properties"], false);
-                    }
-                }
-            }
-        }
-        Value::Array(items) => items.iter_mut().for_each(|i| make_strict(i, false)),
-        _ => {}
-    }
-}
-
-/// Validators by schema name and strictness. A strict one rejects unknown properties.
-static VALIDATORS: LazyLock<BTreeMap<(&str, bool), Validator>> = LazyLock::new(|| {
-    let mut validators = BTreeMap::new();
-    for strict in [false, true] {
-        let mut builder = Registry::new();
-        for name in SCHEMA_NAMES {
-            let mut schema = schema(name);
-            if strict {
-                make_strict(&mut schema, true);
-            }
-            builder = builder.add(uri(name), schema).unwrap();
-        }
-        let registry = builder.prepare().unwrap();
-        for name in SCHEMA_NAMES {
-            let entry = json!({ "$ref": uri(name) });
-            let validator = jsonschema::options().with_registry(&registry).build(&entry).unwrap();
-            validators.insert((name, strict), validator);
-        }
-    }
-    validators
-});
-
-/// Returns the errors from validating `value` against the schema `name`.
-fn faults(name: &str, value: &Value, strict: bool) -> Vec<String> {
-    let errors = VALIDATORS[&(name, strict)].iter_errors(value);
-    errors.map(|e| format!("{}: {e}", e.instance_path())).collect()
-}
-
-#[track_caller]
-fn assert_valid(name: &str, value: &Value) {
-    for strict in [false, true] {
-        let faults = faults(name, value, strict);
-        assert!(faults.is_empty(), "strict {strict}: {faults:#?}\n{value:#}");
-    }
-}
-
-#[track_caller]
-fn assert_invalid(name: &str, value: &Value) {
-    assert!(!faults(name, value, LENIENT).is_empty(), "fits {name}: {value:#}");
-}
-
-/// Asserts that `value` is valid, and that it really has a field that the schema does not list.
-#[track_caller]
-fn assert_valid_despite_unknown_field(name: &str, value: &Value) {
-    assert_eq!(faults(name, value, LENIENT), Vec::<String>::new());
-    assert!(!faults(name, value, STRICT).is_empty(), "the strict form would let anything pass");
-}
+use crate::support_machine as machine;
 
 /// Returns plans that together contain every kind of step, goal and finding.
-fn sample_plans() -> Vec<Plan> {
+pub(super) fn sample_plans() -> Vec<Plan> {
     let mut plans: Vec<Plan> = fixture::all().into_iter().map(|(_, world)| world.plan).collect();
 
     let retries = [
@@ -314,7 +215,7 @@ fn bare_machine() -> facts::Machine {
 
 /// Returns observations that together have every kind of connection, CA, means of marking and `deploy.sh`
 /// fact.
-fn sample_observations() -> Vec<Observation> {
+pub(super) fn sample_observations() -> Vec<Observation> {
     let mut all: Vec<Observation> = fixture::all().into_iter().map(|(_, world)| world.observation).collect();
 
     let mut observed = unusual_cluster().observe(sample_hosts());
@@ -405,7 +306,7 @@ fn certification() -> Certification {
     }
 }
 
-fn sample_acts() -> Vec<Act> {
+pub(super) fn sample_acts() -> Vec<Act> {
     vec![
         Act::SetSetting { name: "a".into(), value: "false".into(), old: Some("true".into()) },
         Act::SetSetting { name: "a".into(), value: "false".into(), old: None },
@@ -451,7 +352,7 @@ fn sample_acts() -> Vec<Act> {
     ]
 }
 
-fn sample_ends() -> Vec<End> {
+pub(super) fn sample_ends() -> Vec<End> {
     let reasons = variants::<StopReason>();
     let mut ends = vec![End::Done(vec!["proven".into()]), End::Undone(Vec::new())];
     ends.extend(reasons.iter().map(|reason| {
@@ -465,7 +366,7 @@ fn sample_ends() -> Vec<End> {
     ends
 }
 
-fn sample_records() -> Vec<Record> {
+pub(super) fn sample_records() -> Vec<Record> {
     let mut results =
         vec![ActResult::Done("ok".into()), ActResult::Counted(BTreeMap::from([(NodeId(4), 0)]))];
     results.extend(variants::<PortErrorKind>().iter().map(|kind| ActResult::Failed {
@@ -509,7 +410,7 @@ fn sample_records() -> Vec<Record> {
     records
 }
 
-fn sample_events() -> Vec<Progress> {
+pub(super) fn sample_events() -> Vec<Progress> {
     let mut events = vec![
         Progress::StepStarted { step: 1, of: 4, what: "w".into() },
         Progress::Replicas { left: 40, of: 55, per_minute: 12.5, eta: Some(SignedDuration::from_secs(192)) },
@@ -530,7 +431,7 @@ fn sample_events() -> Vec<Progress> {
     events
 }
 
-fn journal_lines() -> Vec<Value> {
+pub(super) fn journal_lines() -> Vec<Value> {
     let line = |(i, record): (usize, Record)| {
         let record = JournalRecord { seq: i as u64 + 1, at: now(), record };
         serde_json::from_str(&journal::encode(&record).unwrap()).unwrap()
@@ -538,16 +439,16 @@ fn journal_lines() -> Vec<Value> {
     sample_records().into_iter().enumerate().map(line).collect()
 }
 
-fn json_values<T: serde::Serialize>(items: &[T]) -> Vec<Value> {
+pub(super) fn json_values<T: serde::Serialize>(items: &[T]) -> Vec<Value> {
     items.iter().map(|i| serde_json::to_value(i).unwrap()).collect()
 }
 
-fn event_lines() -> Vec<Value> {
+pub(super) fn event_lines() -> Vec<Value> {
     sample_events().iter().map(|e| serde_json::from_str(&e.to_json().unwrap()).unwrap()).collect()
 }
 
 /// Returns the names of an enum's variants, parsed from serde's error for an unknown variant.
-fn variants<T: DeserializeOwned + std::fmt::Debug>() -> BTreeSet<String> {
+pub(super) fn variants<T: DeserializeOwned + std::fmt::Debug>() -> BTreeSet<String> {
     let unknown = "no such variant";
     let serde_error = [json!(unknown), json!({ unknown: {} }), json!({ "event": unknown })]
         .into_iter()
@@ -556,297 +457,4 @@ fn variants<T: DeserializeOwned + std::fmt::Debug>() -> BTreeSet<String> {
         .expect("an enum");
     let (_, list) = serde_error.split_once(", expected").unwrap();
     list.split('`').skip(1).step_by(2).map(str::to_owned).collect()
-}
-
-/// Returns the names of the variants in the schema at `pointer`, which is an `enum`, or a `oneOf` of strings
-/// and tagged objects.
-fn schema_variants(name: &str, pointer: &str) -> BTreeSet<String> {
-    let schema = schema(name);
-    let place = schema.pointer(pointer).unwrap_or_else(|| panic!("{name} has no {pointer}"));
-    let text = |v: &Value| v.as_str().unwrap().to_owned();
-    if let Some(words) = place["enum"].as_array() {
-        return words.iter().map(text).collect();
-    }
-    let of_branch = |b: &Value| match (&b["const"], &b["properties"]["event"]["const"]) {
-        (Value::String(word), _) | (_, Value::String(word)) => word.clone(),
-        _ => text(&b["required"][0]),
-    };
-    ["oneOf", "anyOf"]
-        .iter()
-        .filter_map(|k| place[*k].as_array())
-        .flatten()
-        .filter(|b| b["type"] != "null")
-        .map(of_branch)
-        .collect()
-}
-
-#[test]
-fn schemas_are_valid_and_describe_every_property() {
-    for name in SCHEMA_NAMES {
-        let schema = schema(name);
-        assert_eq!(jsonschema::meta::validate(&schema).map_err(|e| e.to_string()), Ok(()), "{name}");
-        assert!(schema["description"].is_string());
-
-        let mut undescribed = Vec::new();
-        undescribed_properties(&schema, name, &mut undescribed);
-        assert!(undescribed.is_empty(), "{undescribed:#?}");
-    }
-}
-
-/// Collects the properties that have no description, except the tags of variants.
-fn undescribed_properties(value: &Value, at: &str, found: &mut Vec<String>) {
-    match value {
-        Value::Object(map) => {
-            if let (Some(Value::Object(properties)), None) = (map.get("properties"), map.get("maxProperties"))
-            {
-                for (key, property) in properties {
-                    if property["description"].as_str().is_none_or(str::is_empty)
-                        && property["const"].is_null()
-                    {
-                        found.push(format!("{at}/{key}"));
-                    }
-                }
-            }
-            map.iter().for_each(|(k, v)| undescribed_properties(v, &format!("{at}/{k}"), found));
-        }
-        Value::Array(items) => items.iter().for_each(|v| undescribed_properties(v, at, found)),
-        _ => {}
-    }
-}
-
-#[test]
-fn plans_match_their_schema() {
-    for plan in sample_plans() {
-        let text = plan.to_json().unwrap();
-        assert_valid("plan", &serde_json::from_str(&text).unwrap());
-        assert_eq!(Plan::from_json(&text).unwrap(), plan);
-    }
-}
-
-#[test]
-fn observations_match_their_schema() {
-    for observation in json_values(&sample_observations()) {
-        assert_valid("observation", &observation);
-    }
-}
-
-#[test]
-fn journal_lines_match_their_schema() {
-    for line in journal_lines() {
-        assert_valid("journal", &line);
-    }
-}
-
-#[test]
-fn events_match_their_schema() {
-    for line in event_lines() {
-        assert_valid("event", &line);
-    }
-    for event in sample_events() {
-        assert_eq!(Progress::from_json(&event.to_json().unwrap()).unwrap(), event);
-    }
-}
-
-#[track_caller]
-fn assert_schema_has_variants(of_type: BTreeSet<String>, name: &str, pointer: &str) {
-    assert_eq!(of_type, schema_variants(name, pointer), "{name}{pointer}");
-}
-
-/// Each enum must have the same variants in Rust as in the JSON schema. The last two arguments name the
-/// schema and the enum's place in it.
-#[test]
-fn variants_of_types_and_schemas_agree() {
-    assert_schema_has_variants(variants::<Step>(), "plan", "/$defs/step");
-    assert_schema_has_variants(variants::<Goal>(), "plan", "/$defs/request/properties/operation");
-    assert_schema_has_variants(
-        variants::<Redistribution>(),
-        "plan",
-        "/$defs/request/properties/options/properties/redistribution",
-    );
-    assert_schema_has_variants(
-        variants::<OldData>(),
-        "plan",
-        "/$defs/request/properties/options/properties/old_data",
-    );
-    assert_schema_has_variants(variants::<Finish>(), "plan", "/$defs/finish");
-    assert_schema_has_variants(
-        variants::<Certificates>(),
-        "plan",
-        "/$defs/request/properties/options/properties/certificates",
-    );
-    assert_schema_has_variants(
-        variants::<Pace>(),
-        "plan",
-        "/$defs/request/properties/options/properties/pace",
-    );
-    assert_schema_has_variants(variants::<NodeRef>(), "plan", "/$defs/node_ref");
-    assert_schema_has_variants(variants::<Severity>(), "plan", "/$defs/finding/properties/severity");
-    assert_schema_has_variants(variants::<Retry>(), "plan", "/$defs/finding/properties/retry");
-    assert_schema_has_variants(
-        variants::<kwdb_scale_core::assess::OperationKind>(),
-        "plan",
-        "/properties/change/properties/kind",
-    );
-    assert_schema_has_variants(variants::<NodeClass>(), "plan", "/$defs/node_class");
-
-    assert_schema_has_variants(variants::<NodeClass>(), "observation", "/$defs/node_class");
-    assert_schema_has_variants(variants::<Service>(), "observation", "/$defs/reach/properties/service");
-    assert_schema_has_variants(variants::<RangeKind>(), "observation", "/$defs/range/properties/kind");
-
-    assert_schema_has_variants(variants::<Act>(), "journal", "/$defs/act");
-    assert_schema_has_variants(variants::<ActResult>(), "journal", "/$defs/act_result");
-    assert_schema_has_variants(variants::<Record>(), "journal", "/$defs/record");
-    assert_schema_has_variants(variants::<End>(), "journal", "/$defs/end");
-    assert_schema_has_variants(variants::<Progress>(), "event", "");
-
-    let failed = schema_variants("journal", "/$defs/act_result/oneOf/2/properties/failed/properties/kind");
-    assert_eq!(variants::<PortErrorKind>(), failed);
-    let reason = schema_variants("journal", "/$defs/end/oneOf/2/properties/stopped/properties/reason");
-    assert_eq!(variants::<StopReason>(), reason);
-    let how = schema_variants("journal", "/$defs/record/oneOf/7/properties/cancel_asked/properties/how");
-    assert_eq!(variants::<Cancel>(), how);
-}
-
-/// Returns the variant of a serialized enum, which is a string, the field `event`, or an object's only key.
-fn variant_name(value: &Value) -> String {
-    match value {
-        Value::String(word) => word.clone(),
-        Value::Object(map) => match map.get("event") {
-            Some(event) => event.as_str().unwrap().to_owned(),
-            None => map.keys().next().unwrap().clone(),
-        },
-        other => panic!("{other}"),
-    }
-}
-
-fn variant_names(values: Vec<Value>) -> BTreeSet<String> {
-    values.iter().map(variant_name).collect()
-}
-
-/// Ensures that a variant cannot be added to a type and its schema without a sample value that tests it.
-#[test]
-fn sample_values_cover_every_variant() {
-    let steps: Vec<Step> = sample_plans().into_iter().flat_map(|p| p.steps).collect();
-    let operations: Vec<Goal> = sample_plans().into_iter().map(|p| p.request.operation).collect();
-
-    assert_eq!(variant_names(json_values(&steps)), variants::<Step>());
-    assert_eq!(variant_names(json_values(&operations)), variants::<Goal>());
-    assert_eq!(variant_names(json_values(&sample_acts())), variants::<Act>());
-    assert_eq!(variant_names(json_values(&sample_ends())), variants::<End>());
-    assert_eq!(variant_names(json_values(&sample_records())), variants::<Record>());
-    assert_eq!(variant_names(json_values(&sample_events())), variants::<Progress>());
-}
-
-#[test]
-fn unknown_fields_are_allowed() {
-    let future_value = || json!({"a newer": ["library", "wrote", "this"]});
-
-    // This sample is a scale-in, whose first step marks the nodes.
-    let mut plan = serde_json::to_value(&sample_plans()[2]).unwrap();
-    for place in [
-        "",
-        "/policy",
-        "/request",
-        "/request/options",
-        "/change",
-        "/leaving/0",
-        "/gateways/0",
-        "/findings/0",
-        "/fingerprint",
-    ] {
-        plan.pointer_mut(place).unwrap()["future"] = future_value();
-    }
-    plan["steps"][0]["mark"]["future"] = future_value();
-    assert_valid_despite_unknown_field("plan", &plan);
-    assert_eq!(serde_json::from_value::<Plan>(plan).unwrap(), sample_plans()[2]);
-
-    let first = &sample_observations()[0];
-    let mut observation = serde_json::to_value(first).unwrap();
-    for place in [
-        "",
-        "/nodes/1",
-        "/nodes/1/stores/11",
-        "/nodes/1/stores/11/status",
-        "/ranges/known/0",
-        "/other_views/0",
-    ] {
-        observation.pointer_mut(place).unwrap()["future"] = future_value();
-    }
-    assert_valid_despite_unknown_field("observation", &observation);
-    assert_eq!(Observation::from_json(&observation.to_string()).unwrap(), *first);
-
-    let mut line = journal_lines().pop().unwrap();
-    line["future"] = future_value();
-    assert_valid_despite_unknown_field("journal", &line);
-
-    let mut event = event_lines().remove(0);
-    event["future"] = future_value();
-    assert_valid_despite_unknown_field("event", &event);
-    assert_eq!(Progress::from_json(&event.to_string()).unwrap(), sample_events()[0]);
-}
-
-#[test]
-fn another_major_version_is_refused() {
-    let mut samples = BTreeMap::from([
-        ("plan", serde_json::to_value(&sample_plans()[0]).unwrap()),
-        ("observation", serde_json::to_value(&sample_observations()[0]).unwrap()),
-        ("journal", journal_lines().remove(0)),
-        ("event", event_lines().remove(0)),
-    ]);
-
-    for (name, value) in &mut samples {
-        assert_valid(name, value);
-        value["schema"] = json!(format!("kwdb-scale.{name}/v2"));
-        assert_invalid(name, value);
-    }
-
-    // The Rust readers refuse version 2 as well.
-    let plan = Plan::from_json(&samples["plan"].to_string());
-    assert!(matches!(plan, Err(PlanError::Read(ReadError::Schema { .. }))));
-    let observation = Observation::from_json(&samples["observation"].to_string());
-    assert!(matches!(observation, Err(ReadError::Schema { .. })));
-    let event = Progress::from_json(&samples["event"].to_string());
-    assert!(matches!(event, Err(ReadError::Schema { .. })));
-
-    let without_version = Observation::from_json("{}");
-    assert!(matches!(without_version, Err(ReadError::Shape { .. })), "it is malformed instead");
-
-    let line = format!("{}\n", samples["journal"]);
-    assert!(matches!(journal::decode(&line), Err(journal::CodecError::Schema { .. })));
-}
-
-#[test]
-fn schemas_reject_invalid_documents() {
-    // This sample is a scale-in, whose first step marks the nodes.
-    let good = serde_json::to_value(&sample_plans()[2]).unwrap();
-    type Edit = fn(&mut Value);
-    let breaking_edits: [(&str, Edit); 8] = [
-        ("no known ids", |v| drop(v.as_object_mut().unwrap().remove("known_ids"))),
-        ("an id that is no id", |v| v["id"] = json!("xyz")),
-        ("a negative node", |v| v["leaving"][0]["node"] = json!(-4)),
-        ("a node by name", |v| v["known_ids"][0] = json!("n1")),
-        ("a step of no kind", |v| v["steps"][0] = json!({"wipe": {"node": 4}})),
-        ("a step of two kinds", |v| v["steps"][0]["stop"] = json!({"node": 4})),
-        ("a mark of nobody", |v| v["steps"][0]["mark"]["nodes"] = json!([])),
-        ("a fact both known and not", |v| v["fingerprint"]["cluster_id"]["unknown"] = json!("why")),
-    ];
-
-    assert_valid("plan", &good);
-    for (what, edit) in breaking_edits {
-        let mut value = good.clone();
-        edit(&mut value);
-        assert!(!faults("plan", &value, LENIENT).is_empty(), "the schema accepts {what}");
-    }
-
-    let mut observation = serde_json::to_value(&sample_observations()[0]).unwrap();
-    // A fact must be wrapped in `known` or `unknown`.
-    observation["nodes"]["1"]["draining"] = json!(false);
-    assert_invalid("observation", &observation);
-
-    let mut line = journal_lines().remove(0);
-    // The checksum must not be empty.
-    line["sum"] = json!("");
-    assert_invalid("journal", &line);
-    // The fields `of` and `what` are missing.
-    assert_invalid("event", &json!({"event": "step_started", "step": 1}));
 }
