@@ -1,0 +1,185 @@
+//! Tests host keys, and logins with keys, passwords and prompts.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use kwdb_scale_core::ports::{HostTransport, PortErrorKind};
+use kwdb_scale_core::secret::Secret;
+use kwdb_scale_ssh::{Answer, HostKeyPolicy, KeyFile, Login, SshHost, SshTransport};
+use russh::MethodKind;
+use russh::keys::key::safe_rng;
+use russh::keys::ssh_key::private::{EcdsaKeypair, KeypairData};
+use russh::keys::{Algorithm, EcdsaCurve, HashAlg, PrivateKey};
+
+use super::server::{Behaviour, Host, Server, random_key};
+use super::{assert_prog_fails, n1, run_prog, transport};
+
+#[tokio::test]
+async fn a_changed_host_key_is_rejected_on_reconnect() {
+    let old = random_key();
+    let new = random_key();
+    let server = Server::with_keys(Host::new(Behaviour::DisconnectAfterOutput), vec![old, new.clone()]).await;
+    let ssh = server.transport();
+
+    // The first connection gets the old key and is cut. The second gets the new key.
+    assert_prog_fails(&ssh, PortErrorKind::ConnectionLost).await;
+
+    let text = assert_prog_fails(&ssh, PortErrorKind::Authentication).await;
+    let file_and_line_of_old_key = format!("{}:1", server.path("known_hosts").display());
+    assert!(text.contains(&file_and_line_of_old_key), "{text}");
+    assert!(text.contains(&new.fingerprint(HashAlg::Sha256).to_string()), "{text}");
+}
+
+/// A man in the middle can present the known public key, but cannot sign with it.
+#[tokio::test]
+async fn a_server_without_the_private_host_key_is_rejected() {
+    let new_key_pair = || {
+        let algorithm = Algorithm::Ecdsa { curve: EcdsaCurve::NistP256 };
+        let key = PrivateKey::random(&mut safe_rng(), algorithm).unwrap();
+        let KeypairData::Ecdsa(EcdsaKeypair::NistP256 { public, private }) = key.key_data() else { panic!() };
+        (*public, private.clone())
+    };
+
+    // The server shows the public key of one pair, and signs with another.
+    let (public, _) = new_key_pair();
+    let (_, private) = new_key_pair();
+    let shown = KeypairData::Ecdsa(EcdsaKeypair::NistP256 { public, private });
+    let host = Host::new(Behaviour::Normal);
+    let logins = Arc::clone(&host.logins);
+    let server = Server::with_keys(host, vec![PrivateKey::new(shown, "").unwrap()]).await;
+
+    let text = assert_prog_fails(&server.transport(), PortErrorKind::Authentication).await;
+    assert!(text.contains("could not prove that it holds its host key"), "{text}");
+    assert_eq!(logins.most.load(Ordering::SeqCst), 0, "no login was tried");
+}
+
+#[tokio::test]
+async fn a_valid_key_is_rejected_for_the_wrong_user() {
+    // The server accepts only the user `me`, which `server.transport()` uses.
+    let server = Server::start(Host::new(Behaviour::Normal)).await;
+    let policy = HostKeyPolicy::Strict { files: vec![server.path("known_hosts")] };
+    let wrong_user = SshHost::new("127.0.0.1", "you", policy).port(server.port);
+    let wrong_user = transport(wrong_user.login(KeyFile::new(server.path("id"))));
+
+    let text = assert_prog_fails(&wrong_user, PortErrorKind::Authentication).await;
+    assert!(text.contains("rejected the login of 'you'"), "{text}");
+    assert!(text.contains("give a user"), "{text}");
+
+    // The same key works for the right user.
+    assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
+}
+
+/// Returns a keyboard-interactive login with these prompts and their answers.
+fn interactive_login(answers: [(&str, &str); 2]) -> Login {
+    Login::KeyboardInteractive(
+        answers.map(|(prompt, answer)| Answer::new(prompt, Secret::new(answer))).into(),
+    )
+}
+
+/// The server accepts the password `hunter2`. In a dialogue, it then asks for the code `123456`.
+#[tokio::test]
+async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
+    let mut host = Host::new(Behaviour::Normal);
+    host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
+    let server = Server::start(host).await;
+    let connect_with = |login: Login| transport(server.bare_host().login(login));
+    let password = |text: &str| Login::Password(Secret::new(text));
+    let password_and_code = |code: &str| interactive_login([("Password for me", "hunter2"), ("Code:", code)]);
+
+    assert_eq!(run_prog(&connect_with(password("hunter2"))).await.unwrap(), "output");
+    assert_eq!(run_prog(&connect_with(password_and_code("123456"))).await.unwrap(), "output");
+
+    // A wrong secret is rejected, and is not offered a second time. Each contains `hunter2`, which
+    // `assert_prog_fails` looks for to detect a leak.
+    let wrong_logins = [password("wrong hunter2"), password_and_code("hunter2 1")];
+    for wrong in &wrong_logins {
+        assert_prog_fails(&connect_with(wrong.clone()), PortErrorKind::Authentication).await;
+    }
+    for rejected in wrong_logins {
+        let text = assert_prog_fails(&connect_with(rejected), PortErrorKind::Authentication).await;
+        assert!(text.contains("held back"), "{text}");
+    }
+
+    let for_another_prompt =
+        Login::KeyboardInteractive(vec![Answer::new("Passcode", Secret::new("hunter2"))]);
+    let text = assert_prog_fails(&connect_with(for_another_prompt), PortErrorKind::Authentication).await;
+    assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");
+
+    // The error lists the follow-up prompts, both answered and unanswered.
+    // The server takes "hunter2 old" for an expired password, and asks for the current one.
+    let unanswered = interactive_login([("Password for me", "hunter2 old"), ("no such", "hunter2 now")]);
+    let text = assert_prog_fails(&connect_with(unanswered), PortErrorKind::Authentication).await;
+    assert!(
+        text.contains("the answers to 'Password for me:' (none is given to 'Current password:')"),
+        "{text}"
+    );
+
+    // Its next prompt is `NEW_PASSWORD`, which the error shows without control characters and cut to 60
+    // characters.
+    let answered = interactive_login([("Password for me", "hunter2 old"), ("Current", "hunter2 now")]);
+    let text = assert_prog_fails(&connect_with(answered), PortErrorKind::Authentication).await;
+    let answered_prompts = "'Password for me:', 'Current password:'";
+    let cut_prompt = format!("{:<60}…", "New [2Jpassword:");
+    assert!(text.contains(&format!("to {answered_prompts} (none is given to '{cut_prompt}')")), "{text}");
+
+    // Methods are tried in order, and one that the server does not offer is skipped.
+    let all = server
+        .bare_host()
+        .login(KeyFile::new(server.path("id")))
+        .login(password("wrong hunter2"))
+        .login(password_and_code("123456"));
+    assert_eq!(run_prog(&transport(all)).await.unwrap(), "output");
+}
+
+#[tokio::test]
+async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
+    let server = Server::start(Host::new(Behaviour::RequireKeyThenPassword)).await;
+    let key = KeyFile::new(server.path("id"));
+    let password = Login::Password(Secret::new("hunter2"));
+
+    for first in [key.clone().into(), password.clone()] {
+        // A password that is configured before the key is tried again once the server offers that method.
+        let host = server.bare_host().login(first).login(password.clone()).login(key.clone());
+        assert_eq!(run_prog(&transport(host)).await.unwrap(), "output");
+    }
+
+    // This transport has only the key.
+    let text = assert_prog_fails(&server.transport(), PortErrorKind::Authentication).await;
+    let only_password_remains = "it offers password; ";
+    assert!(text.contains("it accepted the key"), "{text}");
+    assert!(text.contains(only_password_remains), "{text}");
+
+    // The server answers this special password by asking for yet another login, every time.
+    let host = server.host().login(Login::Password(Secret::new("hunter2 and more")));
+    let text = assert_prog_fails(&transport(host), PortErrorKind::Authentication).await;
+    let accepted_after_the_key = ", then the password, then the password";
+    assert!(text.contains(accepted_after_the_key), "{text}");
+}
+
+/// A server that wants a password changed neither accepts nor rejects it. The russh server cannot simulate
+/// that, but a slow reply takes the same path in the client.
+#[tokio::test]
+async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
+    let mut host = Host::new(Behaviour::Normal);
+    host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
+    let server = Server::start(host).await;
+    let login = async |text: &str| {
+        let host = server.bare_host().login(Login::Password(Secret::new(text)));
+        SshTransport::new([(n1(), host)]).unwrap().connect(&n1()).await
+    };
+
+    let start = Instant::now();
+    // The server takes 7 s for each of these passwords, and accepts only the first. After 5 s without a
+    // reply, the client suspects an expired password.
+    let (right, wrong) = tokio::join!(login("hunter2 slow"), login("slow hunter2"));
+    assert!(start.elapsed() < Duration::from_secs(18), "{:?}", start.elapsed());
+
+    right.unwrap();
+    let error = wrong.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
+    let text = error.to_string();
+    assert!(text.contains("has expired"), "{text}");
+    assert!(text.contains("with ssh"), "{text}");
+    assert!(!text.contains("hunter2"), "{text}");
+}
