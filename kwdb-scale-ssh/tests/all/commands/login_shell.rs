@@ -1,0 +1,107 @@
+//! Tests login scripts, restricted logins and prompts on a terminal.
+
+use std::time::Duration;
+
+use kwdb_scale_core::ports::{CommandEnd, HostTransport, PortErrorKind};
+use kwdb_scale_core::secret::Secret;
+use kwdb_scale_ssh::Answer;
+
+use super::command;
+use crate::sshd::{Sshd, has_terminals, installed, n1};
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn login_script_output_is_left_out_of_the_command_output() {
+    let Some(program) = installed() else { return };
+    // ForceCommand simulates a login script that prints text.
+    let sshd =
+        Sshd::start(&program, "ForceCommand echo hello; echo hello >&2; eval \"$SSH_ORIGINAL_COMMAND\"");
+
+    let output = sshd.transport().run(&n1(), &command("echo out; echo err >&2")).await.unwrap();
+
+    assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("out\n", "err\n"));
+    assert!(!output.truncated);
+}
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn a_login_that_may_not_run_commands_is_reported_as_denied() {
+    let Some(program) = installed() else { return };
+    let sshd = Sshd::start(&program, "ForceCommand echo 'This account is not available.'; exit 1");
+
+    // `hunter2` stands for a secret argument, which the error must not show.
+    let error = sshd.transport().run(&n1(), &command("true; : hunter2")).await.unwrap_err();
+
+    assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
+    assert!(error.to_string().contains("exit code 1"), "{error}");
+    assert!(error.to_string().ends_with("it printed 'This account is not available.'"), "{error}");
+    assert!(!error.chain().contains("hunter2"), "{}", error.chain());
+}
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn prompts_on_a_terminal_are_answered_without_echo() {
+    let Some(program) = installed() else { return };
+    if !has_terminals() {
+        return;
+    }
+    let sshd = Sshd::start(&program, "");
+    let ssh = sshd.transport();
+    let asks = "test -t 0 && test -t 1 && echo on a terminal
+        printf 'Password: '; read -r one; printf 'again: '; read -r two
+        [ \"$one\" = 'hunter 2' ] && [ \"$two\" = \"it's\" ] && echo right";
+    let answers =
+        vec![Answer::new("Password:", Secret::new("hunter 2")), Answer::new("again", Secret::new("it's"))];
+
+    let output = ssh.run_on_terminal(&n1(), &command(asks), answers).await.unwrap();
+    assert_eq!(output.end, CommandEnd::Exit(0));
+    assert_eq!(output.stdout, "on a terminal\nPassword: again: right\n", "no echo, no carriage return");
+
+    // An expected prompt that never appears is not an error. The command's exit status is returned.
+    let never = vec![Answer::new("Passphrase", Secret::new("hunter2"))];
+    let output = ssh.run_on_terminal(&n1(), &command("exit 3"), never).await.unwrap();
+    assert_eq!(output.end, CommandEnd::Exit(3));
+
+    // A command whose prompt gets no answer ends at the deadline.
+    let asks = command("read -r x").deadline(Duration::from_secs(2));
+    let error = ssh.run_on_terminal(&n1(), &asks, vec![]).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Deadline);
+
+    // A command on a terminal cannot also have input.
+    let mut with_input = command("true");
+    with_input.stdin = Some(vec![]);
+    assert_eq!(
+        ssh.run_on_terminal(&n1(), &with_input, vec![]).await.unwrap_err().kind(),
+        PortErrorKind::Config
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs sshd"]
+async fn an_expired_password_or_a_login_prompt_on_a_terminal_is_reported() {
+    let Some(program) = installed() else { return };
+    if !has_terminals() {
+        return;
+    }
+    // This is what sshd prints for an expired password.
+    let expired = "ForceCommand echo 'WARNING: Your password has expired.'; echo 'You must change your password now and login \
+                   again!'; printf 'Current password: '; read -r x";
+    let sshd = Sshd::start(&program, expired);
+    let started = std::time::Instant::now();
+
+    let error = sshd.transport().run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
+    assert!(error.to_string().contains("password of the login has expired"), "{error}");
+    assert!(started.elapsed() < Duration::from_secs(20), "at once");
+
+    // After any other prompt the command may still start, so the call waits until the deadline.
+    let asks = "ForceCommand echo Welcome; printf 'Which site? '; read -r x; eval \"$SSH_ORIGINAL_COMMAND\"";
+    let sshd = Sshd::start(&program, asks);
+    let waits = command("true").deadline(Duration::from_secs(3));
+    let error = sshd.transport().run_on_terminal(&n1(), &waits, vec![]).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());
+    assert!(
+        error.to_string().contains("no evidence that it started; the host printed 'Which site?'"),
+        "{error}"
+    );
+}

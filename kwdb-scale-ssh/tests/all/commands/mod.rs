@@ -1,0 +1,43 @@
+//! Tests against a real sshd for behaviour beyond the transport contract: connection sharing, lost
+//! connections, terminals and sudo.
+
+mod connections;
+mod files;
+mod forwarding;
+mod login_shell;
+mod processes;
+mod sudo;
+
+use std::time::Duration;
+
+use kwdb_scale_core::ports::{Command, Detached};
+use kwdb_scale_core::secret::Secret;
+use kwdb_scale_ssh::Privilege;
+
+fn command(text: &str) -> Command {
+    Command::new(["sh", "-c", text])
+}
+
+/// Returns `true` if the process exists and is not a zombie.
+fn is_alive(pid: u32) -> bool {
+    std::path::Path::new(&format!("/proc/{pid}")).exists()
+        && !std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default().contains(") Z ")
+}
+
+/// Returns the content of a file once it ends with a line break.
+fn read_if_complete(path: &std::path::Path) -> Option<String> {
+    std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
+}
+
+fn detached(text: &str, output_file: &std::path::Path, wait: Duration) -> Detached {
+    let output_file = output_file.to_str().unwrap().to_owned();
+    Detached { command: command(text), output_file, wait }
+}
+
+fn sudo(user: Option<&str>, password: Option<&str>) -> Privilege {
+    let user = user.map(str::to_owned);
+    match password {
+        Some(password) => Privilege::SudoPassword { user, password: Secret::new(password) },
+        None => Privilege::Sudo { user },
+    }
+}
