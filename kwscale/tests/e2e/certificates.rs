@@ -7,14 +7,10 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Case, Out, Running, TestLab};
+use crate::support::{Case, Out, REFUSED, Running, TestLab, USAGE};
 
 const SPEED: u32 = 40;
 const FILES: [&str; 5] = ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"];
-
-// Exit codes of `kwscale`.
-const WRONG_USAGE: i32 = 2;
-const REFUSED: i32 = 3;
 
 /// A secure lab with a `[certificates]` table, and a directory for `kwscale`'s temporary files.
 struct Scene<'a> {
@@ -356,7 +352,7 @@ fn leftovers_are_reported(scene: &Scene<'_>, staging: &Path) {
 
 /// An undo would revert the newer operation.
 fn older_operation_can_be_resumed_but_not_undone(scene: &Scene<'_>, n7: &Path, killed_journal: &str) {
-    let out = scene.kwscale(&["resume", "--yes"]).exit(WRONG_USAGE);
+    let out = scene.kwscale(&["resume", "--yes"]).exit(USAGE);
     out.says(&[
         "no operation to resume",
         "an older one has not",
@@ -371,7 +367,7 @@ fn older_operation_can_be_resumed_but_not_undone(scene: &Scene<'_>, n7: &Path, k
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
     scene.assert_installed(n7);
 
-    let out = scene.kwscale(&["resume", "--yes"]).exit(WRONG_USAGE).says(&["no operation to resume"]);
+    let out = scene.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("an older one"), "{}", out.stderr);
     let out = scene.kwscale(&["resume", "--yes", "--journal", killed_journal]).exit(REFUSED);
     out.says(&["has ended"]);
@@ -383,7 +379,7 @@ fn shared_certificate_directory_is_refused(scene: &Scene<'_>) {
 
     scene
         .kwscale(&["plan", "--certificates", "issue", "scale-out", &shared])
-        .exit(WRONG_USAGE)
+        .exit(USAGE)
         .says(&["share a certificate directory", "certs_dir"]);
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, TestLab};
 
 const SPEED: u32 = 40;
 /// The setting that `--redistribution` changes.
@@ -23,7 +23,7 @@ pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case)
     assert!(status.good());
 
     // Adding the host again is refused, because it still has the removed node's store.
-    lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "store", "cure"]);
+    lab.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "store", "cure"]);
     only_the_removed_node_may_be_wiped(&lab);
     one_member_may_stop_but_not_two(&lab);
     rejoin_n5_with_consent(&lab);
@@ -56,11 +56,15 @@ fn scale_out_to_n5(lab: &TestLab<'_>) {
     assert!(status.good() && status.node(5).unwrap()["host"] == "n5");
 
     // The plan no longer matches the cluster, so applying it again is refused.
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED);
 }
 
 fn only_the_removed_node_may_be_wiped(lab: &TestLab<'_>) {
-    lab.kwscale(&["safe-to-wipe", "4"]).exit(3).says(&["safe-to-wipe node 4: no", "a live member", "cure"]);
+    lab.kwscale(&["safe-to-wipe", "4"]).exit(REFUSED).says(&[
+        "safe-to-wipe node 4: no",
+        "a live member",
+        "cure",
+    ]);
     lab.kwscale(&["safe-to-wipe", "n5"]).exit(0).says(&[
         "safe-to-wipe node 5: yes",
         "its liveness has expired",
@@ -72,7 +76,7 @@ fn only_the_removed_node_may_be_wiped(lab: &TestLab<'_>) {
 fn one_member_may_stop_but_not_two(lab: &TestLab<'_>) {
     lab.kwscale(&["ok-to-stop", "n4"]).exit(0).says(&["ok-to-stop node 4: yes"]);
 
-    let answer = lab.kwscale(&["ok-to-stop", "3", "4", "--format", "json"]).exit(3).json();
+    let answer = lab.kwscale(&["ok-to-stop", "3", "4", "--format", "json"]).exit(REFUSED).json();
     assert_eq!(answer["yes"], false);
     assert_eq!(answer["question"], "ok_to_stop");
 }
@@ -83,7 +87,7 @@ fn rejoin_n5_with_consent(lab: &TestLab<'_>) {
     let store = lab.inside("nodes/n5/store");
     fs::write(store.join("precious.doc"), "mine").unwrap();
     let foreign = "files that are not KWDB's, which would be deleted: precious.doc";
-    lab.kwscale(&["plan", "scale-out", "n5", "--wipe-old-data=delete"]).exit(3).says(&[foreign]);
+    lab.kwscale(&["plan", "scale-out", "n5", "--wipe-old-data=delete"]).exit(REFUSED).says(&[foreign]);
 
     let plan = lab.plan(&["scale-out", "n5", "--no-await-balance", "--wipe-old-data"]);
     let aside = store.with_file_name("store.node-5");
@@ -92,16 +96,16 @@ fn rejoin_n5_with_consent(lab: &TestLab<'_>) {
     let shown = shown.says(&["kwbase.start_mode", "and files that are not KWDB's: precious.doc"]);
     let token = shown.stdout.split_whitespace().find(|w| w.starts_with("clear-")).unwrap().to_owned();
 
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["--consent", &token]);
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["--consent", &token]);
     lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-0123456789abcdef"])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["clear-0123456789abcdef is not this plan's", &token]);
     assert!(!aside.exists());
 
     // The consent does not cover a file that was created after the plan.
     fs::write(store.join("late.doc"), "mine").unwrap();
     lab.kwscale(&["apply", &plan, "--yes", "--consent", &token])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["late.doc", "nothing was done"]);
     assert!(!aside.exists() && store.join("late.doc").is_file());
 
@@ -208,10 +212,10 @@ pub(crate) fn single_replica_cluster_scales_out_but_refuses_scale_in(case: &Case
     let lab = case.lab(4, SPEED, &["--single-replica", "--secure", "--ranges", "4"]);
     assert_eq!(lab.status().0["start_mode"], "start-single-replica");
 
-    let refused = lab.kwscale(&["plan", "scale-in", "4", "--format", "json"]).exit(3).json();
+    let refused = lab.kwscale(&["plan", "scale-in", "4", "--format", "json"]).exit(REFUSED).json();
     assert_eq!(refused["refused"], true);
-    lab.kwscale(&["plan", "scale-in", "4"]).exit(3).says(&["single-replica", "cure"]);
-    lab.kwscale(&["check", "replace", "4", "--with", "n5"]).exit(3);
+    lab.kwscale(&["plan", "scale-in", "4"]).exit(REFUSED).says(&["single-replica", "cure"]);
+    lab.kwscale(&["check", "replace", "4", "--with", "n5"]).exit(REFUSED);
 
     lab.lab("add", &[]);
     lab.change(&["scale-out", "n5"]);

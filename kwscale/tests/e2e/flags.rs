@@ -2,9 +2,9 @@
 
 use crate::deploy::bench::{Bench, COMPOSE, ENVIRONMENT, UNIT};
 use crate::deploy::command::{
-    REFUSED, SYSTEMD_KEYS, WRONG_USAGE, assert_prints, both_streams, deploy_sh_keys, kwscale, plan_and_apply,
-    write_cluster_file,
+    SYSTEMD_KEYS, assert_prints, both_streams, deploy_sh_keys, kwscale, plan_and_apply, write_cluster_file,
 };
+use crate::support::{REFUSED, USAGE};
 
 /// A value in d1's environment file that must never be shown.
 const PASSWORD: &str = "hunter2";
@@ -29,7 +29,7 @@ pub(crate) async fn different_max_offset_is_refused_wherever_it_is_set() {
     assert_verdict_in_each_place(&bench, "0.5s", Verdict::Accepted);
 
     // `cluster.toml` accepts the offset only as `max_offset`, not in `extra_flags`.
-    assert_extra_flag_fails(&bench, "--max-offset", "1s", WRONG_USAGE);
+    assert_extra_flag_fails(&bench, "--max-offset", "1s", USAGE);
     assert_extra_flag_fails(&bench, "--cluster-name", "other", REFUSED);
 
     host_with_the_members_offset_joins(&bench);

@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, TestLab, USAGE};
 
 const SPEED: u32 = 20;
 
@@ -42,16 +42,18 @@ pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
 }
 
 fn refusal_suggests_gone(case: &Case, lab: &TestLab<'_>) {
-    let refused = lab.kwscale(&["plan", "replace", "n4", "--with", "n5"]).exit(3);
+    let refused = lab.kwscale(&["plan", "replace", "n4", "--with", "n5"]).exit(REFUSED);
     refused.says(&["kwscale plan replace n4 --with n5 --gone", "kwscale plan scale-in n4 --gone"]);
     assert_working_suggestions(case, lab, &["scale-in", "n4"], 2);
 }
 
 fn gone_is_refused_for_a_running_node_and_with_drain(lab: &TestLab<'_>) {
     lab.kwscale(&["plan", "scale-in", "n3", "n4", "--gone"])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["node 3", "is still running, although its machine is stated to be gone"]);
-    lab.kwscale(&["plan", "scale-in", "n4", "--gone", "--drain"]).exit(2).says(&["--drain has no effect"]);
+    lab.kwscale(&["plan", "scale-in", "n4", "--gone", "--drain"])
+        .exit(USAGE)
+        .says(&["--drain has no effect"]);
 }
 
 fn replace_dead_n4_with_n5(lab: &TestLab<'_>) {
@@ -89,7 +91,7 @@ fn remove_dead_n5_despite_a_damaged_journal(lab: &TestLab<'_>) {
 /// Asserts that the refusal of `change` suggests `count` commands, and that each succeeds.
 fn assert_working_suggestions(case: &Case, lab: &TestLab<'_>, change: &[&str], count: usize) {
     let args = [&["check", "--format", "json"], change].concat();
-    let refused = lab.kwscale(&args).exit(3).json();
+    let refused = lab.kwscale(&args).exit(REFUSED).json();
     let lines: Vec<&str> =
         refused["commands"].as_array().unwrap().iter().map(|l| l.as_str().unwrap()).collect();
     assert_eq!(lines.len(), count, "{lines:?}");

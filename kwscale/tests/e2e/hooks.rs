@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Case, KWSCALE, TestLab, run};
+use crate::support::{Case, KWSCALE, REFUSED, STOPPED, TestLab, USAGE, run};
 
 const PAGE: &str = include_str!("../../../docs/haproxy.md");
 
@@ -49,10 +49,10 @@ pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
     let plan = lab.plan(&["scale-in", "n4"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["run the leaving hook for n4"]);
     assert!(!fs::read_to_string(&plan).unwrap().contains("hook-programs"));
-    lab.with(&without_hooks, &["apply", &plan, "--yes"]).exit(3).says(&["hooks"]);
+    lab.with(&without_hooks, &["apply", &plan, "--yes"]).exit(REFUSED).says(&["hooks"]);
 
     failing_hook_stops_the_operation(&lab, &plan);
-    lab.with(&without_hooks, &["resume", "--yes"]).exit(4).says(&["no longer configured"]);
+    lab.with(&without_hooks, &["resume", "--yes"]).exit(STOPPED).says(&["no longer configured"]);
     hook_blocks_until_its_deadline_and_then_until_a_kill(case, &lab);
     hook_succeeds_and_inherits_all_but_the_password(case, &lab);
 
@@ -68,7 +68,7 @@ fn failing_hook_stops_the_operation(lab: &TestLab<'_>, plan: &str) {
     fs::write(lab.inside("mode"), "fail").unwrap();
     let out = lab
         .kwscale(&["apply", plan, "--yes", "--format", "json"])
-        .exit(4)
+        .exit(STOPPED)
         .says(&["exit code 7: no route to the balancer"]);
 
     // The hook's arguments are in neither the plan nor the journal.
@@ -79,7 +79,7 @@ fn failing_hook_stops_the_operation(lab: &TestLab<'_>, plan: &str) {
 
 fn hook_blocks_until_its_deadline_and_then_until_a_kill(case: &Case, lab: &TestLab<'_>) {
     fs::write(lab.inside("mode"), "block").unwrap();
-    lab.kwscale(&["resume", "--yes"]).exit(4).says(&["deadline of 3s"]);
+    lab.kwscale(&["resume", "--yes"]).exit(STOPPED).says(&["deadline of 3s"]);
 
     let running = lab.start(&["resume", "--yes"]);
     case.until("the hook runs", 10, || hook_log(lab).lines().count() == 3);
@@ -103,7 +103,7 @@ fn hook_succeeds_and_inherits_all_but_the_password(case: &Case, lab: &TestLab<'_
 
 fn malformed_hooks_are_reported(lab: &TestLab<'_>) {
     let empty = lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n");
-    lab.with(&empty, &["status"]).exit(2).says(&["line", "names no program"]);
+    lab.with(&empty, &["status"]).exit(USAGE).says(&["line", "names no program"]);
 
     let in_one_word = lab.edited("word.toml", |text| text + "[hooks]\nleaving = [\"echo hi\"]\n");
     lab.with(&in_one_word, &["check", "scale-in", "n4", "--wait-healthy", "1m"])
@@ -111,7 +111,7 @@ fn malformed_hooks_are_reported(lab: &TestLab<'_>) {
         .says(&["hook-programs"]);
 
     let not_a_list = lab.edited("text.toml", |text| text + "[hooks]\nleaving = \"echo hi\"\n");
-    lab.with(&not_a_list, &["status"]).exit(2).says(&["list of quoted words"]);
+    lab.with(&not_a_list, &["status"]).exit(USAGE).says(&["list of quoted words"]);
 }
 
 async fn query(port: u16) -> Result<(), tokio_postgres::Error> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 
-use crate::support::{Case, Running, TestLab};
+use crate::support::{Case, NEEDS_PERSON, REFUSED, Running, STOPPED, TestLab, USAGE};
 
 /// Slow enough for the test to interfere while replicas move.
 const SPEED: u32 = 10;
@@ -70,7 +70,7 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     let running = start_emptying_n5(case, &lab);
 
     running.signal(Signal::INT);
-    let out = running.end(case).exit(4).says(&["kwscale resume", "kwscale recommission", "marked"]);
+    let out = running.end(case).exit(STOPPED).says(&["kwscale resume", "kwscale recommission", "marked"]);
     assert!(out.stdout.contains(&lab.cluster_file()), "the commands can be copied as they are");
     assert!(lab.status().marked(5), "the mark is left");
     lab.kwscale(&["status"]).exit(0).says(&["on request, without an undo", "continue with kwscale resume"]);
@@ -78,13 +78,13 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
     let other = lab.kwscale(&["plan", "scale-in", "4"]);
     let is_empty = other.code == Some(0) && other.stdout.contains("[drained-still-running]");
-    let is_refused = other.code == Some(3) && other.stdout.contains("[none-leaving]");
+    let is_refused = other.code == Some(REFUSED) && other.stdout.contains("[none-leaving]");
     assert!(is_empty || is_refused, "{}", other.stdout);
 
-    lab.kwscale(&["resume"]).exit(2).says(&["--yes"]);
+    lab.kwscale(&["resume"]).exit(USAGE).says(&["--yes"]);
     lab.kwscale(&["resume", "--yes"]).exit(0);
     assert_scaled_in(&lab);
-    lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
+    lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
 }
 
 /// A second Ctrl-C ends the guard too, so the warning must lead to a resume on this very cluster.
@@ -102,7 +102,7 @@ pub(crate) fn second_ctrl_c_names_the_danger_and_the_resume(case: &Case) {
     });
 
     let resume = format!("kwscale resume --cluster {}", lab.cluster_file());
-    running.end(case).exit(4).says(&["node 5 may be marked", "removes live replicas", &resume]);
+    running.end(case).exit(STOPPED).says(&["node 5 may be marked", "removes live replicas", &resume]);
 
     // The warning is true: the command outlives `kwscale`, and sets the mark.
     fs::remove_file(&mark.begun).unwrap();
@@ -118,7 +118,7 @@ pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
     let host_flag = format!("--host={address}");
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", &host_flag]).exit(0);
 
-    running.end(case).exit(5).says(&["recommissioned"]);
+    running.end(case).exit(NEEDS_PERSON).says(&["recommissioned"]);
     let status = lab.status();
     assert_eq!((status.class(5), status.marked(5)), ("member", false));
 
@@ -135,18 +135,19 @@ fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>
     let running = start_emptying_n5(case, lab);
 
     // While the operation runs, `recommission` and another `apply` are refused.
-    lab.kwscale(&["recommission", "5"]).exit(3).says(&["another operation"]);
-    let out = lab.kwscale(&["apply", &lab.path("plan.json"), "--yes"]).exit(3).says(&["another operation"]);
+    lab.kwscale(&["recommission", "5"]).exit(REFUSED).says(&["another operation"]);
+    let out =
+        lab.kwscale(&["apply", &lab.path("plan.json"), "--yes"]).exit(REFUSED).says(&["another operation"]);
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
 
     running.signal(Signal::TERM);
-    running.end(case).exit(4).says(&["kwscale recommission"]);
+    running.end(case).exit(STOPPED).says(&["kwscale recommission"]);
     lab.kwscale(&["recommission", "5"]).exit(0);
     let status = lab.status();
     assert!(!status.marked(5) && status.class(5) == "member");
 
     // The recommission also ended the stopped operation.
-    lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
+    lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
     // Recommissioning a node that is not decommissioning succeeds and does nothing.
     lab.kwscale(&["recommission", "5"]).exit(0).says(&["not marked"]);
 }
@@ -155,10 +156,10 @@ fn operator_stops_the_operation_and_recommissions(case: &Case, lab: &TestLab<'_>
 fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_flag: &str) {
     let running = start_emptying_n5(case, lab);
     running.signal(Signal::INT);
-    running.end(case).exit(4);
+    running.end(case).exit(STOPPED);
     case.run(&lab.kwbase(), &["node", "recommission", "5", "--insecure", host_flag]).exit(0);
 
-    let out = lab.kwscale(&["resume", "--yes"]).exit(5).says(&["recommissioned by someone else"]);
+    let out = lab.kwscale(&["resume", "--yes"]).exit(NEEDS_PERSON).says(&["recommissioned by someone else"]);
     assert!(!out.stdout.contains("stays marked"), "{}", out.stdout);
     assert_eq!(crate::printed::forms(&out), ["resume --undo"]);
     assert!(!lab.status().marked(5));
@@ -167,8 +168,10 @@ fn resume_respects_a_foreign_recommission(case: &Case, lab: &TestLab<'_>, host_f
 fn newer_operation_supersedes_the_stopped_one(lab: &TestLab<'_>) {
     // Use a different plan, or the stopped operation would count as finished.
     lab.change(&["scale-in", "5", "--pace", "full"]);
-    let out =
-        lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume", "an older one has not"]);
+    let out = lab
+        .kwscale(&["resume", "--yes"])
+        .exit(USAGE)
+        .says(&["no operation to resume", "an older one has not"]);
 
     // Undoing the older operation ends it, but does not recommission the removed node.
     let older = out.stderr.split("its journal is ").nth(1).unwrap().lines().next().unwrap().trim();
@@ -177,7 +180,7 @@ fn newer_operation_supersedes_the_stopped_one(lab: &TestLab<'_>) {
 }
 
 fn removed_node_cannot_be_recommissioned(lab: &TestLab<'_>) {
-    lab.kwscale(&["recommission", "5"]).exit(3).says(&["removed", "cure", "join as a new node"]);
+    lab.kwscale(&["recommission", "5"]).exit(REFUSED).says(&["removed", "cure", "join as a new node"]);
     assert_eq!(lab.status().class(5), "removed");
 }
 
@@ -192,7 +195,7 @@ pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
 
     // An older, interrupted journal of the same plan counts as finished once that plan has succeeded.
     let older = write_older_interrupted_journal(&lab);
-    let out = lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
+    let out = lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
 
     lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(0).says(&["stays marked"]);
@@ -252,7 +255,7 @@ pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
         running.end(case).exit(0);
     } else {
         // On simulated nodes, let the operation time out. Then restart the member and resume.
-        running.end(case).exit(4).says(&["node 2", "kwscale resume"]);
+        running.end(case).exit(STOPPED).says(&["node 2", "kwscale resume"]);
         lab.lab("restart", &["n2"]);
         case.until("node 2 is back", 60, || lab.status().class(2) == "member");
         lab.kwscale(&["resume", "--yes"]).exit(0);

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 
 use crate::pasted::AFTER_A_LOSS;
 use crate::printed::{commands, form};
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, STOPPED, TestLab};
 
 const SPEED: u32 = 20;
 const RANGES: &str = "20";
@@ -199,7 +199,7 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
 fn ssh_to_another_nodes_machine_is_refused(lab: &TestLab<'_>) {
     let other =
         lab.edited("other.toml", |text| text.replace("name = \"n5\"\n", "name = \"n5\"\nssh = \"n4\"\n"));
-    lab.with(&other, &["check", "scale-out", "n5"]).exit(3).says(&[
+    lab.with(&other, &["check", "scale-out", "n5"]).exit(REFUSED).says(&[
         "host-facts",
         "reach another machine, that of node 4",
         "correct transport or ssh of host n5",
@@ -276,10 +276,10 @@ fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
     });
 
     lab.kwscale(&["resume", "--yes"])
-        .exit(4)
+        .exit(STOPPED)
         .says(&["proof that the process of n4 (node 4) has ended", "host n4"]);
     let unknown = "cannot determine if node 4 is still running: host n4 does not report it";
-    lab.kwscale(&["safe-to-wipe", "n4"]).exit(3).says(&[unknown]);
+    lab.kwscale(&["safe-to-wipe", "n4"]).exit(REFUSED).says(&[unknown]);
 
     on(lab, "n3", &["ip", "addr", "del", &network, "dev", "eth0"]);
     lab.lab("heal", &["n4"]);
@@ -300,7 +300,7 @@ pub(crate) fn scale_in_ends_once_its_machine_is_stated_to_be_gone(case: &Case) {
 
     case.until("it says how to go on", 300, || running.stderr().contains("resume it with --gone n4"));
     running.signal(Signal::INT);
-    let stopped = running.end(case).exit(4);
+    let stopped = running.end(case).exit(STOPPED);
 
     let cure = commands(&stopped).into_iter().find(|command| form(command) == AFTER_A_LOSS).unwrap();
     case.paste_and_confirm(&lab.path(""), cure).exit(0).says(&["never come back: n4", "done in"]);
@@ -369,11 +369,13 @@ fn make_sudo_ask_for(lab: &TestLab<'_>, password: &str) {
 }
 
 fn only_the_right_password_is_accepted(lab: &TestLab<'_>, password: &str) {
-    lab.kwscale(&["check", "scale-out", "n5"]).exit(3).says(&["n5", "a password is required"]);
+    lab.kwscale(&["check", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "a password is required"]);
 
     lab.rewrite(|text| text.replace("[ssh]\n", "[ssh]\nsudo_password_file = \"sudo\"\n"));
     fs::write(lab.inside("sudo"), "wrong\n").unwrap();
-    lab.kwscale(&["check", "scale-out", "n5"]).exit(3).says(&["n5", "sudo did not accept the password"]);
+    lab.kwscale(&["check", "scale-out", "n5"])
+        .exit(REFUSED)
+        .says(&["n5", "sudo did not accept the password"]);
 
     fs::write(lab.inside("sudo"), format!("{password}\n")).unwrap();
     lab.kwscale(&["check", "scale-out", "n5"]).exit(0);
@@ -381,7 +383,7 @@ fn only_the_right_password_is_accepted(lab: &TestLab<'_>, password: &str) {
 
 fn host_without_sshd_is_refused(lab: &TestLab<'_>) {
     lab.lab("stop-sshd", &["n5"]);
-    lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", "refused", "cure"]);
+    lab.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "refused", "cure"]);
     lab.lab("start-sshd", &["n5"]);
 }
 
@@ -411,7 +413,7 @@ fn changed_host_key_is_refused(lab: &TestLab<'_>) {
 
     lab.lab("rekey", &["n5"]);
     let place = format!("{}:5 ", known.display());
-    lab.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["n5", &place]);
+    lab.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", &place]);
 
     let text = fs::read_to_string(&known).unwrap();
     fs::write(&known, text.replace(&old, &key_data(&key()))).unwrap();

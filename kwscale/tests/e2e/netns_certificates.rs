@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 
 use crate::netns::{HOSTS, Node, PLACES, START_LOG, await_processes, changed_files, down, on, possible};
-use crate::support::{Case, Out, Running, TestLab};
+use crate::support::{Case, Out, REFUSED, Running, TestLab};
 
 const SPEED: u32 = 40;
 const CERTS: &str = "/etc/kaiwudb/certs";
@@ -203,7 +203,7 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
 
     // A host without certificates is refused with a remedy, and nothing is issued unasked.
     let cure = ["host-certificates", "n5", "cure", "--certificates issue"];
-    scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&cure);
+    scene.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&cure);
     scene.assert_leftovers(&[], Node::Stopped);
 
     issue_certificates_for_n5(&scene);
@@ -212,7 +212,7 @@ pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
     assert_eq!((scene.lab.status().members(), scene.lab.status().class(5)), (vec![1, 2, 3, 4], "removed"));
 
     // The host cannot rejoin with its old data.
-    scene.kwscale(&["plan", "scale-out", "n5"]).exit(3).says(&["host-store-empty", "--wipe-old-data"]);
+    scene.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["host-store-empty", "--wipe-old-data"]);
     store_with_a_mount_below_it_is_never_cleared(&scene);
     rejoin_n5_after_moving_its_data(&scene);
 
@@ -263,8 +263,10 @@ fn store_with_a_mount_below_it_is_never_cleared(scene: &Scene<'_>) {
     assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &mount]), ["done"]);
 
     for wipe in ["--wipe-old-data", "--wipe-old-data=delete"] {
-        let refused =
-            scene.kwscale(&["plan", "scale-out", "n5", wipe]).exit(3).says(&["below it", series, "unmount"]);
+        let refused = scene
+            .kwscale(&["plan", "scale-out", "n5", wipe])
+            .exit(REFUSED)
+            .says(&["below it", series, "unmount"]);
         assert!(!refused.stdout.contains("old-data "), "{}", refused.stdout);
     }
     scene.kwscale(&["hosts", "n5"]).exit(0).says(&["mounted there: /var/lib/kaiwudb/tsdb"]);
@@ -277,11 +279,11 @@ fn rejoin_n5_after_moving_its_data(scene: &Scene<'_>) {
     let shown =
         scene.kwscale(&["show", &plan]).exit(0).says(&["move /var/lib/kaiwudb to /var/lib/kaiwudb.node-5"]);
     let token = shown.stdout.split_whitespace().find(|word| word.starts_with("clear-")).unwrap();
-    scene.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["nothing was done", token]);
+    scene.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["nothing was done", token]);
 
     // A file that was added after the plan is detected before anything changes.
     on(&scene.lab, "n5", &["touch", "/var/lib/kaiwudb/precious"]);
-    scene.kwscale(&["apply", &plan, "--yes", "--consent", token]).exit(3).says(&[
+    scene.kwscale(&["apply", &plan, "--yes", "--consent", token]).exit(REFUSED).says(&[
         "nothing was done",
         "host n5: /var/lib/kaiwudb has files that were not there when you consented: precious",
     ]);
@@ -329,7 +331,7 @@ fn assert_ca_key_is_no_concern(plan: &Out) {
 
 fn last_holder_of_the_ca_key_cannot_leave(scene: &Scene<'_>) {
     // The only host with the CA key cannot leave. It can once another host has a copy.
-    scene.kwscale(REMOVE_N1).exit(3).says(&["ca-key-last", "n1", "ca.key", "cure"]);
+    scene.kwscale(REMOVE_N1).exit(REFUSED).says(&["ca-key-last", "n1", "ca.key", "cure"]);
     let key = |host: &str| scene.lab.inside(&format!("hosts/{host}/root{CERTS}/ca.key"));
     fs::copy(key("n1"), key("n2")).unwrap();
     assert_ca_key_is_no_concern(&scene.kwscale(REMOVE_N1).exit(0));
@@ -347,12 +349,12 @@ fn last_holder_of_the_ca_key_cannot_leave(scene: &Scene<'_>) {
 
     scene.lab.lab("stop-sshd", &["n1"]);
     // Without SSH it is also unknown whether something would restart the node after its stop.
-    scene.lab.with(&file, REMOVE_N1).exit(3).says(&["process-owner", "n1", "unknown", "leave-drained"]);
+    scene.lab.with(&file, REMOVE_N1).exit(REFUSED).says(&["process-owner", "n1", "unknown", "leave-drained"]);
     assert_ca_key_is_no_concern(&scene.lab.with(&file, LEAVE_N1_DRAINED).exit(0));
 
     fs::remove_file(key("n2")).unwrap();
     let words = ["ca-key-last", "whether it has the only private key", "[certificates]"];
-    scene.lab.with(&file, REMOVE_N1).exit(3).says(&words);
+    scene.lab.with(&file, REMOVE_N1).exit(REFUSED).says(&words);
 
     key_with_the_operator_is_verified(scene, &file, &without_ca_settings, &ca_key);
     fs::remove_file(&file).unwrap();
@@ -368,17 +370,17 @@ fn key_with_the_operator_is_verified(
     let safe = scene.lab.inside("safe");
     let named = format!("{without_ca_settings}\n[certificates]\nca_key = \"{}/ca.key\"\n", safe.display());
     fs::write(file, named).unwrap();
-    scene.lab.with(file, REMOVE_N1).exit(3).says(&["ca-key-last", "the file does not exist"]);
+    scene.lab.with(file, REMOVE_N1).exit(REFUSED).says(&["ca-key-last", "the file does not exist"]);
 
     fs::create_dir(&safe).unwrap();
     let dir_flag = format!("--certs-dir={}", safe.display());
     let key_flag = format!("--ca-key={}/ca.key", safe.display());
     scene.case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir_flag, &key_flag]).exit(0);
-    scene.lab.with(file, REMOVE_N1).exit(3).says(&["ca-key-last", "trusts"]);
+    scene.lab.with(file, REMOVE_N1).exit(REFUSED).says(&["ca-key-last", "trusts"]);
 
     fs::copy(scene.lab.inside(&format!("hosts/n2/root{CERTS}/ca.crt")), safe.join("ca.crt")).unwrap();
     let words = ["ca-key-last", "its key does not match its certificate"];
-    scene.lab.with(file, REMOVE_N1).exit(3).says(&words);
+    scene.lab.with(file, REMOVE_N1).exit(REFUSED).says(&words);
 
     fs::write(safe.join("ca.key"), ca_key).unwrap();
     assert_ca_key_is_no_concern(&scene.lab.with(file, LEAVE_N1_DRAINED).exit(0));

@@ -7,7 +7,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::netns::{HOSTS, Node, PLACES, await_processes, changed_files, down, on, possible, up};
-use crate::support::{Case, TestLab};
+use crate::support::{Case, NEEDS_PERSON, REFUSED, TestLab};
 
 /// Files that the fake systemd and `deploy.sh` itself write or leave, so they are not leftovers of `kwscale`.
 /// Every run of the script, even for the status, also writes a daily log in [`LOG`].
@@ -132,7 +132,7 @@ fn configuration_without_the_unit_is_refused(lab: &TestLab<'_>) {
         let is_kept = |line: &&str| !line.starts_with("install_dir") && !line.starts_with("ca_dir");
         text.replace("method = \"deploy.sh\"", "").lines().filter(is_kept).collect::<Vec<_>>().join("\n")
     });
-    lab.with(&file, &["plan", "scale-in", "n5"]).exit(3).says(&[
+    lab.with(&file, &["plan", "scale-in", "n5"]).exit(REFUSED).says(&[
         "process-owner",
         "belongs to unit kaiwudb.service of host n5",
         "owner = \"systemd\"",
@@ -300,7 +300,7 @@ fn plan_with_archive(lab: &TestLab<'_>, name: &str) -> String {
 
 /// `deploy.sh` issues the certificates itself, so only `--certificates archive` is accepted.
 fn issuing_certificates_is_refused(lab: &TestLab<'_>) {
-    lab.kwscale(&["plan", "--certificates", "issue", "scale-out", "n5"]).exit(3).says(&[
+    lab.kwscale(&["plan", "--certificates", "issue", "scale-out", "n5"]).exit(REFUSED).says(&[
         "certificates-authority",
         "deploy.sh join makes them itself",
         "--certificates archive",
@@ -311,7 +311,7 @@ fn issuing_certificates_is_refused(lab: &TestLab<'_>) {
 fn missing_certificate_directory_is_refused(lab: &TestLab<'_>) {
     on(lab, "n5", &["mv", "/etc/kaiwudb/certs", "/etc/kaiwudb/moved"]);
     lab.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["script-join", "install -d -o kaiwudb -g kaiwudb /etc/kaiwudb/certs"]);
     on(lab, "n5", &["mv", "/etc/kaiwudb/moved", "/etc/kaiwudb/certs"]);
 }
@@ -323,7 +323,7 @@ fn failed_joins_keep_the_archive_until_both_are_undone(lab: &TestLab<'_>) {
     fs::write(&environment, good.replace("--cache", "--no-such-flag=1 --cache")).unwrap();
 
     let plan = plan_with_archive(lab, "fails.json");
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(5).says(&["may be on host n5", "--undo"]);
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(NEEDS_PERSON).says(&["may be on host n5", "--undo"]);
     assert_eq!(files_with_ca_key(lab, "n5"), [ARCHIVE]);
     assert_eq!(on(lab, "n5", &["stat", "-c", "%a %U", ARCHIVE]), ["600 root"]);
 
@@ -331,11 +331,11 @@ fn failed_joins_keep_the_archive_until_both_are_undone(lab: &TestLab<'_>) {
     // that removes it.
     let plan = lab.path("second.json");
     lab.kwscale(&["plan", "-o", &plan, "--certificates", "archive", "scale-out", "n5"]).exit(0);
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(5);
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(NEEDS_PERSON);
 
     let journals: Vec<String> = lab.journal_files().iter().map(|path| path.display().to_string()).collect();
     let [older, newer]: [String; 2] = journals.try_into().unwrap();
-    lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(3).says(&[
+    lab.kwscale(&["resume", "--undo", "--yes", "--journal", &older]).exit(REFUSED).says(&[
         "is not undone",
         "undo the newer one first, with",
         &format!("--undo --journal {newer}"),
@@ -414,7 +414,7 @@ fn bad_archive_is_refused_before_old_data_goes(lab: &TestLab<'_>) {
         // The archive is checked whether `kwscale` or the operator is to provide it.
         for asked in [&["--certificates", "archive"][..], &[]] {
             let args = [&["plan"], asked, &wipe].concat();
-            lab.kwscale(&args).exit(3).says(&["script-join", "the archive", words]);
+            lab.kwscale(&args).exit(REFUSED).says(&["script-join", "the archive", words]);
         }
         assert_eq!(on(lab, "n5", &["sh", "-c", SUMS]), before, "{words}");
     }

@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, TestLab, USAGE};
 
 const SPEED: u32 = 20;
 const REPLACE_ALL: &[&str] = &["replace", "n1", "n2", "n3", "--with", "n4", "n5", "n6"];
@@ -37,15 +37,17 @@ pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
 fn mistaken_plans_are_refused(lab: &TestLab<'_>) {
     // Without `--one-by-one` the plan is refused, because no old member would remain as a gateway.
     lab.kwscale(&[&["plan"], REPLACE_ALL].concat())
-        .exit(3)
+        .exit(REFUSED)
         .says(&["two are needed", "n4 n5 n6 --one-by-one"]);
-    lab.kwscale(&["plan", "scale-in", "n1", "n2"]).exit(3).says(&["replace n1 n2 --with n4 n5 --one-by-one"]);
+    lab.kwscale(&["plan", "scale-in", "n1", "n2"])
+        .exit(REFUSED)
+        .says(&["replace n1 n2 --with n4 n5 --one-by-one"]);
 
-    lab.kwscale(&["plan", "replace", "n1", "--with", "n4", "--one-by-one", "--gone"]).exit(2);
+    lab.kwscale(&["plan", "replace", "n1", "--with", "n4", "--one-by-one", "--gone"]).exit(USAGE);
     lab.kwscale(&["plan", "replace", "n1", "n2", "--with", "n4", "n1", "--one-by-one"])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["n1 can be named in the next plan"]);
     lab.kwscale(&["plan", "scale-in", "N3"])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["N3 is not in the configuration; did you mean n3?"]);
 }

@@ -8,7 +8,7 @@ use kwdb_scale_core::execute::journal::{decode, encode};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Case, KWSCALE, Running, TestLab};
+use crate::support::{Case, KWSCALE, REFUSED, Running, STOPPED, TestLab, USAGE};
 
 /// Slow enough for the test to interfere while replicas move.
 const SPEED: u32 = 10;
@@ -42,12 +42,12 @@ fn assert_status_begins(lab: &TestLab<'_>, words: &[&str]) {
 pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "80"]);
     assert_status_begins(&lab, &["no operation is recorded"]);
-    lab.kwscale(&["watch"]).exit(2).says(&["no operation is running"]);
+    lab.kwscale(&["watch"]).exit(USAGE).says(&["no operation is running"]);
     lab.kwscale(&["history"]).exit(0).says(&["no operation is recorded"]);
     let plan = lab.plan(&["scale-in", "5"]);
 
     // Without a terminal or `--yes`, the operation cannot be confirmed and does not start.
-    lab.kwscale(&["apply", &plan, "--detach"]).exit(2).says(&["--yes"]);
+    lab.kwscale(&["apply", &plan, "--detach"]).exit(USAGE).says(&["--yes"]);
 
     closing_the_terminal_stops_the_operation(case, &lab, &plan);
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0);
@@ -58,7 +58,7 @@ pub(crate) fn status_watch_and_history_report_every_operation_state(case: &Case)
     detached_resume_finishes(case, &lab);
 
     // A refusal is also reported with `--detach`.
-    let refused = lab.kwscale(&["apply", &plan, "--yes", "--detach", "--format", "json"]).exit(3);
+    let refused = lab.kwscale(&["apply", &plan, "--yes", "--detach", "--format", "json"]).exit(REFUSED);
     assert_eq!(refused.json()["kind"], "refused");
     assert_status_begins(&lab, &["refused ", "nothing was done", "was member"]);
 
@@ -70,7 +70,7 @@ fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan
     let terminal = start_on_terminal(case, lab, &format!("apply '{plan}' --yes"));
     await_moving_replicas(case, lab);
     assert_status_begins(lab, &["scale-in of ", "step 2 of 4", "replicas left", "@", " since "]);
-    lab.kwscale(&["apply", plan, "--yes"]).exit(3).says(&["another operation", "step 2 of 4", "@"]);
+    lab.kwscale(&["apply", plan, "--yes"]).exit(REFUSED).says(&["another operation", "step 2 of 4", "@"]);
 
     let events = lab.path("events");
     let line = format!("exec '{KWSCALE}' --cluster '{}' watch --events json >'{events}'", lab.cluster_file());
@@ -79,7 +79,7 @@ fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan
     case.until("watch tells what was before it", 20, || read_events().contains("step_started"));
 
     terminal.signal(Signal::KILL);
-    watch.end(case).exit(4);
+    watch.end(case).exit(STOPPED);
     assert_events_end_with_a_stop(&read_events());
     assert_status_begins(
         lab,
@@ -120,14 +120,14 @@ fn killed_operation_is_shown_as_cut_off(case: &Case, lab: &TestLab<'_>, plan: &s
     let watch = lab.start(&["watch"]);
     case.until("watch tells what was before it", 20, || watch.stderr().contains("[1/4]"));
     applying.signal(Signal::KILL);
-    watch.end(case).exit(4).says(&["cut off", "kwscale resume"]);
+    watch.end(case).exit(STOPPED).says(&["cut off", "kwscale resume"]);
 
     assert!(running_operation().is_null(), "nothing looks alive");
     assert_status_begins(lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
-    lab.kwscale(&["watch"]).exit(4).says(&["no operation is running", "cut off"]);
+    lab.kwscale(&["watch"]).exit(STOPPED).says(&["no operation is running", "cut off"]);
 
     // Applying the plan again is refused, and `status` still shows the interrupted operation first.
-    let again = lab.kwscale(&["apply", plan, "--yes"]).exit(3);
+    let again = lab.kwscale(&["apply", plan, "--yes"]).exit(REFUSED);
     again.says(&["has not ended, and comes first", "kwscale resume"]);
     assert_status_begins(lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
 }
@@ -157,7 +157,7 @@ fn history_lists_every_operation(lab: &TestLab<'_>) {
     assert!(steps.len() == 4 && steps.iter().all(|step| step["ended"].is_string()), "{done}");
     lab.kwscale(&["history", "2"]).exit(0).says(&["ended", "ran", "journal: "]);
     lab.kwscale(&["history", done["id"].as_str().unwrap()]).exit(0);
-    lab.kwscale(&["history", "nonsense"]).exit(2).says(&["no operation has the id nonsense"]);
+    lab.kwscale(&["history", "nonsense"]).exit(USAGE).says(&["no operation has the id nonsense"]);
 }
 
 /// Moves all journal records two days back, and asserts that `status` then shows the date.

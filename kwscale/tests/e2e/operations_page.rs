@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::guide::consent_token;
-use crate::support::{Case, Out, TestLab, with_kwscale};
+use crate::support::{Case, Out, REFUSED, TestLab, with_kwscale};
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
 const EXIT_COMMENT: &str = "# exit ";
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
     }
 
     fn run_and_retry_a_refused_plan(&self, line: &str) -> Out {
-        let is_refused = |out: &Out| out.code == Some(3);
+        let is_refused = |out: &Out| out.code == Some(REFUSED);
 
         let mut out = self.run(line);
         if line.starts_with("kwscale plan") && is_refused(&out) {

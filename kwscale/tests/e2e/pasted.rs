@@ -7,7 +7,7 @@ use std::fs;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::printed::{commands, form, forms};
-use crate::support::{Case, Out, Running, TestLab};
+use crate::support::{Case, Out, REFUSED, Running, STOPPED, TestLab, USAGE};
 
 /// The forms of suggested commands that change something or wait. These cases paste each of them, and
 /// `printed.rs` fails if a message suggests any other.
@@ -38,11 +38,6 @@ const INIT: &str = "init --seed";
 const INIT_SECURE: &str = "init --certs --seed";
 /// No `--journal` option.
 const DEFAULT_JOURNAL: &[&str] = &[];
-
-// Exit codes.
-const USAGE: i32 = 2;
-const REFUSED: i32 = 3;
-const STOPPED: i32 = 4;
 
 pub(crate) fn suggestions_work_on_an_insecure_cluster(case: &Case) {
     assert_eq!(left_unpasted(case, &[]), [INIT_SECURE]);

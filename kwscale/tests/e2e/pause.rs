@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Case, Running, TestLab};
+use crate::support::{Case, Running, STOPPED, TestLab, USAGE};
 
 const SPEED: u32 = 5;
 
@@ -44,12 +44,12 @@ pub(crate) fn no_replica_moves_during_a_pause(case: &Case) {
         ]);
     }
 
-    lab.kwscale(&["pause"]).exit(2).says(&["no operation to pause"]);
+    lab.kwscale(&["pause"]).exit(USAGE).says(&["no operation to pause"]);
     let settings_before = observe(&lab)["settings"].clone();
 
     pause_a_running_scale_in(case, &lab);
     no_existing_range_gets_a_new_replica(case, &lab);
-    lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(4).says(&["pauses at", "paused"]);
+    lab.kwscale(&["resume", "--yes", "--until", "2s"]).exit(STOPPED).says(&["pauses at", "paused"]);
     stopped_operation_can_be_paused_too(case, &lab);
 
     lab.kwscale(&["resume", "--yes"]).exit(0);
@@ -67,7 +67,7 @@ fn pause_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
     });
 
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
-    running.end(case).exit(4).says(&["paused", "still repairs"]);
+    running.end(case).exit(STOPPED).says(&["paused", "still repairs"]);
     assert!(!lab.status().marked(6));
     lab.kwscale(&["status"]).exit(0).says(&["balancing is off since", "kwscale resume"]);
 }
@@ -86,7 +86,7 @@ fn no_existing_range_gets_a_new_replica(case: &Case, lab: &TestLab<'_>) {
 fn stopped_operation_can_be_paused_too(case: &Case, lab: &TestLab<'_>) {
     let running = start_moving(case, lab, &["resume", "--yes"]);
     running.signal(Signal::INT);
-    running.end(case).exit(4);
+    running.end(case).exit(STOPPED);
     assert!(lab.status().marked(6));
 
     lab.kwscale(&["pause"]).exit(0).says(&["balancing is off since"]);
@@ -113,7 +113,7 @@ pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
         running.signal(signal);
     }
 
-    running.end(case).exit(4).says(&["continue with"]);
+    running.end(case).exit(STOPPED).says(&["continue with"]);
 }
 
 pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
@@ -124,12 +124,12 @@ pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
 
     let running = start_moving(case, &lab, &["apply", &plan, "--yes", "--until", "4h"]);
     running.signal(Signal::INT);
-    running.end(case).exit(4).says(&["will not happen", "kwscale pause"]);
+    running.end(case).exit(STOPPED).says(&["will not happen", "kwscale pause"]);
     assert!(lab.status().marked(4));
 
     let running = start_moving(case, &lab, &["resume", "--yes", "--until", "4h"]);
     running.signal(Signal::HUP);
-    let out = running.end(case).exit(4).says(&["paused after"]);
+    let out = running.end(case).exit(STOPPED).says(&["paused after"]);
     assert!(!(out.stdout.clone() + &out.stderr).contains("stopped"), "{}", case.transcript());
     assert!(!out.stderr.contains("will not happen") && !lab.status().marked(4), "{}", out.stderr);
     assert_eq!(recovery_rate(), rate_before);
@@ -151,7 +151,7 @@ pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
     // The failing hook leaves two operations unfinished.
     fs::write(&fail, "").unwrap();
     for host in ["n4", "n5"] {
-        lab.kwscale(&["apply", &lab.plan(&["scale-out", host]), "--yes"]).exit(4);
+        lab.kwscale(&["apply", &lab.plan(&["scale-out", host]), "--yes"]).exit(STOPPED);
     }
     let unfinished = lab.status().0["unfinished"].clone();
     let newer_journal = unfinished[0]["journal"].as_str().unwrap();

@@ -9,14 +9,11 @@ use std::fs;
 use std::sync::{Mutex, PoisonError};
 
 use crate::pasted::{AFTER_A_LOSS, CARRIED_OUT};
-use crate::support::{Case, Out};
+use crate::support::{Case, Out, REFUSED};
 
 const READ_ONLY_VERBS: [&str; 8] =
     ["check", "history", "hosts", "ok-to-stop", "plan", "safe-to-wipe", "show", "status"];
 const OTHER_VERBS: [&str; 8] = ["apply", "bench", "exec", "init", "lab", "recommission", "resume", "watch"];
-
-/// The exit code of a refusal.
-const REFUSED: i32 = 3;
 
 /// The forms that were already run.
 static TRIED: Mutex<BTreeSet<(String, Scope)>> = Mutex::new(BTreeSet::new());

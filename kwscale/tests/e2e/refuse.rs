@@ -15,14 +15,14 @@ use kwdb_scale_sim::programs::write_program;
 use rustix::process::Signal;
 
 use crate::change::REDISTRIBUTION;
-use crate::support::{Case, Out, TestLab};
+use crate::support::{Case, Out, REFUSED, TestLab, USAGE};
 
 const SPEED: u32 = 40;
 
 pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
 
-    let refused = lab.kwscale(&["plan", "scale-in", "3"]).exit(3).says(&["3", "cure"]);
+    let refused = lab.kwscale(&["plan", "scale-in", "3"]).exit(REFUSED).says(&["3", "cure"]);
     // Refusals come first, and the notes that always apply are only counted.
     assert!(refused.stdout.starts_with("refused: scale-in of n3 (node 3)\nrefused ["), "{}", refused.stdout);
     assert!(
@@ -30,22 +30,22 @@ pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
         "{}",
         refused.stdout
     );
-    lab.kwscale(&["plan", "scale-in", "3", "--verbose"]).exit(3).says(&["info [note-off-peak]"]);
+    lab.kwscale(&["plan", "scale-in", "3", "--verbose"]).exit(REFUSED).says(&["info [note-off-peak]"]);
 
-    let refused = lab.kwscale(&["check", "scale-in", "3", "--format", "json"]).exit(3).json();
+    let refused = lab.kwscale(&["check", "scale-in", "3", "--format", "json"]).exit(REFUSED).json();
     let findings = refused["findings"].as_array().unwrap();
     for finding in findings.iter().filter(|f| f["severity"] == "refuse") {
         assert!(finding["message"].is_string() && finding["cure"].is_string(), "{finding}");
     }
 
-    lab.kwscale(&["plan", "scale-in", "99"]).exit(3).says(&["99", "cure"]);
-    lab.kwscale(&["plan", "scale-in", "n9"]).exit(3).says(&["n9", "cure"]);
-    lab.kwscale(&["plan", "scale-out", "n9"]).exit(3).says(&["n9", "cure"]);
-    lab.kwscale(&["recommission", "99"]).exit(3).says(&["99"]);
+    lab.kwscale(&["plan", "scale-in", "99"]).exit(REFUSED).says(&["99", "cure"]);
+    lab.kwscale(&["plan", "scale-in", "n9"]).exit(REFUSED).says(&["n9", "cure"]);
+    lab.kwscale(&["plan", "scale-out", "n9"]).exit(REFUSED).says(&["n9", "cure"]);
+    lab.kwscale(&["recommission", "99"]).exit(REFUSED).says(&["99"]);
 
     // Adding a host that is already a member is refused or does nothing. It never starts a second node.
     let out = lab.kwscale(&["plan", "scale-out", "n3"]);
-    assert!(out.code == Some(3) || out.stdout.contains("nothing to do"), "{}", out.stdout);
+    assert!(out.code == Some(REFUSED) || out.stdout.contains("nothing to do"), "{}", out.stdout);
 }
 
 pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
@@ -54,15 +54,15 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     lab.lab("kill", &["n2"]);
     case.until("node 2 is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
 
-    lab.kwscale(&["plan", "scale-in", "5"]).exit(3).says(&["node 2 at", "is down", "cure"]);
-    lab.kwscale(&["plan", "scale-in", "2"]).exit(3).says(&["2", "cure"]);
-    let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(3).json();
+    lab.kwscale(&["plan", "scale-in", "5"]).exit(REFUSED).says(&["node 2 at", "is down", "cure"]);
+    lab.kwscale(&["plan", "scale-in", "2"]).exit(REFUSED).says(&["2", "cure"]);
+    let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(REFUSED).json();
     assert_eq!(unknown["commands"], serde_json::json!([]), "to remove node 2 does not make node 9 known");
 
     // The plan was made before node 2 died. `apply` lists the difference and does nothing.
-    lab.kwscale(&["apply", &plan, "--yes"]).exit(3).says(&["node 2", "was member", "is dead"]);
+    lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["node 2", "was member", "is dead"]);
     assert!(!lab.status().marked(5));
-    lab.kwscale(&["resume", "--yes"]).exit(2).says(&["no operation to resume"]);
+    lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
 
     lab.lab("restart", &["n2"]);
     apply_is_refused_once_gossip_has_lost_a_node(case, &lab);
@@ -78,11 +78,11 @@ fn apply_is_refused_once_gossip_has_lost_a_node(case: &Case, lab: &TestLab<'_>) 
     });
 
     // If the dead node held leases, a real cluster cannot be read until they expire.
-    let mut refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
+    let mut refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED);
     case.until("the others answer", 60, || {
         let is_unreadable = refused.stderr.contains("cannot be read");
         if is_unreadable {
-            refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(3);
+            refused = lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED);
         }
         !is_unreadable
     });
@@ -99,7 +99,7 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
 
     other
         .kwscale(&["apply", &plan, "--yes", "--journal", &shared])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["is for cluster", "--cluster"]);
     assert!(!one.status().marked(4) && !other.status().marked(4));
 
@@ -111,7 +111,7 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
     running.signal(Signal::KILL);
     running.end(case);
 
-    other.kwscale(&["resume", "--yes", "--journal", &shared]).exit(2).says(&["no operation to resume"]);
+    other.kwscale(&["resume", "--yes", "--journal", &shared]).exit(USAGE).says(&["no operation to resume"]);
     other.kwscale(&["recommission", "4", "--journal", &shared]).exit(0).says(&["not marked"]);
     assert!(one.status().marked(4), "the other's operation is none of its business");
 
@@ -132,7 +132,7 @@ pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
     // Another operation must not start while the setting is still changed.
     let other = lab.path("other.json");
     if lab.kwscale(&["plan", "scale-in", "4", "-o", &other]).code == Some(0) {
-        lab.kwscale(&["apply", &other, "--yes"]).exit(3).says(&[REDISTRIBUTION, "--undo"]);
+        lab.kwscale(&["apply", &other, "--yes"]).exit(REFUSED).says(&[REDISTRIBUTION, "--undo"]);
     }
 
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["undone"]);
@@ -141,7 +141,7 @@ pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
     // A damaged journal does not prevent a recommission.
     kill_scale_in_while_redistribution_is_off(case, &lab);
     let newest = lab.damage_newest_journal();
-    lab.kwscale(&["resume", "--yes"]).exit(2).says(&["damaged", &newest.display().to_string()]);
+    lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["damaged", &newest.display().to_string()]);
     let out = lab.kwscale(&["recommission", "5"]).exit(0);
     assert!(out.stderr.contains("warning"), "{}", out.stderr);
     assert!(!lab.status().marked(5));
@@ -172,7 +172,7 @@ pub(crate) fn refuses_to_remove_a_node_that_a_zone_constraint_requires(case: &Ca
         "ALTER PARTITION north OF TABLE shop.orders CONFIGURE ZONE USING num_replicas = 3, constraints = '[+region=NODE4]'",
     ]);
 
-    let out = lab.kwscale(&["plan", "scale-in", "4"]).exit(3);
+    let out = lab.kwscale(&["plan", "scale-in", "4"]).exit(REFUSED);
     out.says(&["NODE4", "north", "ALTER PARTITION", "cure"]);
 
     // Without the constraint, the node may leave.
@@ -219,7 +219,7 @@ fn old_data_is_refused(lab: &TestLab<'_>) {
     fs::create_dir_all(&store).unwrap();
     fs::write(store.join("kwbase.start_mode"), "start").unwrap();
 
-    lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "kwbase.start_mode", "cure"]);
+    lab.kwscale(&["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", "kwbase.start_mode", "cure"]);
     fs::remove_dir_all(&store).unwrap();
 }
 
@@ -234,10 +234,10 @@ fn wrong_or_missing_kwbase_is_refused(lab: &TestLab<'_>) {
     );
     write_program(&other, &script, 0o755).unwrap();
     let file = with_program(lab, &other.display().to_string());
-    lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["n4", "V3.1.0", "cure"]);
+    lab.with(&file, &["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", "V3.1.0", "cure"]);
 
     let file = with_program(lab, "/nonexistent/kwbase");
-    lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["n4", "/nonexistent/kwbase"]);
+    lab.with(&file, &["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", "/nonexistent/kwbase"]);
 }
 
 fn unusable_addresses_and_paths_are_refused(lab: &TestLab<'_>) {
@@ -245,21 +245,23 @@ fn unusable_addresses_and_paths_are_refused(lab: &TestLab<'_>) {
 
     let file = with_host_setting(lab, "brpc_addr", &address);
     lab.with(&file, &["plan", "scale-out", "n4"])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["host-ports-free", "--listen-addr and --brpc-addr"]);
 
     let file = with_host_setting(lab, "output_file", "/nonexistent/n4.log");
     lab.with(&file, &["check", "scale-out", "n4"])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["host-writable", "/nonexistent is not there"]);
 
     let (_, port) = address.rsplit_once(':').unwrap();
     let file = with_host_setting(lab, "listen_addr", &format!("0.0.0.0:{port}"));
-    lab.with(&file, &["plan", "scale-out", "n4"]).exit(3).says(&["host-advertised", "advertise_addr ="]);
+    lab.with(&file, &["plan", "scale-out", "n4"])
+        .exit(REFUSED)
+        .says(&["host-advertised", "advertise_addr ="]);
 
     // Another process listens at the address.
     let listener = TcpListener::bind(&address).unwrap();
-    lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", &address]);
+    lab.kwscale(&["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", &address]);
     drop(listener);
 }
 
@@ -278,7 +280,7 @@ fn store_in_use_is_refused(lab: &TestLab<'_>) {
         .unwrap();
     let pid = node.id().to_string();
 
-    lab.kwscale(&["plan", "scale-out", "n4"]).exit(3).says(&["n4", "already running", &pid, "cure"]);
+    lab.kwscale(&["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", "already running", &pid, "cure"]);
     lab.kwscale(&["hosts", "n4"]).exit(0).says(&["n4", &pid, "absent"]);
 
     drop(node.stdin.take());
@@ -297,7 +299,7 @@ fn hosts_reports_the_facts(lab: &TestLab<'_>) {
     assert!(processes.iter().any(|process| process["stores"][0] == store.as_str()), "{processes:#?}");
     assert!(machine("n4")["clock"]["known"]["uncertainty"].is_string(), "{hosts:#}");
 
-    lab.kwscale(&["hosts", "n4", "n9"]).exit(2).says(&["n9", "n1"]);
+    lab.kwscale(&["hosts", "n4", "n9"]).exit(USAGE).says(&["n9", "n1"]);
 }
 
 /// Returns the configuration `text` with these seeds, and without its hosts.
@@ -319,15 +321,16 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
     let file = lab.edited("alice.toml", |t| t.replace("user = \"root\"", "user = \"alice\""));
 
     for command in [&["status"][..], &["plan", "scale-out", "n4"], &["observe"]] {
-        let out = lab.with(&file, command).exit(3).says(&["alice", "admin"]);
+        let out = lab.with(&file, command).exit(REFUSED).says(&["alice", "admin"]);
         assert_one_line_error(&out);
     }
 
     // No seed accepts connections, and there are no configured hosts to fall back on.
     let file = lab.edited("dead.toml", |text| with_only_seeds(&text, &["127.0.0.1:1", "127.0.0.1:2"]));
-    let out = lab.with(&file, &["status"]).exit(3).says(&["127.0.0.1:1", "127.0.0.1:2", "cannot be read"]);
+    let out =
+        lab.with(&file, &["status"]).exit(REFUSED).says(&["127.0.0.1:1", "127.0.0.1:2", "cannot be read"]);
     assert_one_line_error(&out);
-    let error = lab.with(&file, &["status", "--format", "json"]).exit(3).json();
+    let error = lab.with(&file, &["status", "--format", "json"]).exit(REFUSED).json();
     assert_eq!((error["exit"].as_u64(), error["kind"].as_str()), (Some(3), Some("refused")));
 
     // The seed accepts connections but never replies.
@@ -338,7 +341,7 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
         with_only_seeds(&text, &[&address.to_string()]).replace("[sql]", short_timeouts)
     });
     let begun = Instant::now();
-    lab.with(&file, &["status"]).exit(3).says(&[&address.to_string()]);
+    lab.with(&file, &["status"]).exit(REFUSED).says(&[&address.to_string()]);
     assert!(begun.elapsed().as_secs() < 15, "it took {:?}", begun.elapsed());
 }
 
@@ -350,7 +353,7 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     let other = lab.inside("other-certs");
     kwdb_scale_sim::certs::create(&other, &["127.0.0.1"], &["root"]).unwrap();
     let file = lab.edited("other.toml", |t| t.replacen("certs = \"certs\"", "certs = \"other-certs\"", 1));
-    let out = lab.with(&file, &["status"]).exit(3).says(&["CA"]);
+    let out = lab.with(&file, &["status"]).exit(REFUSED).says(&["CA"]);
     assert_one_line_error(&out);
 
     // A missing client key, and a malformed one.
@@ -361,17 +364,17 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     }
     let file = lab.edited("broken.toml", |t| t.replacen("certs = \"certs\"", "certs = \"broken-certs\"", 1));
     for command in [&["status"][..], &["plan", "scale-in", "3"], &["recommission", "3"]] {
-        let out = lab.with(&file, command).exit(2).says(&["client.root.key"]);
+        let out = lab.with(&file, command).exit(USAGE).says(&["client.root.key"]);
         assert_one_line_error(&out);
     }
     fs::write(broken.join("client.root.key"), "no key\n").unwrap();
-    lab.with(&file, &["status"]).exit(2).says(&["client.root.key"]);
+    lab.with(&file, &["status"]).exit(USAGE).says(&["client.root.key"]);
 
     // An insecure configuration for a secure cluster gets an error that says so.
     let file = lab.edited("insecure.toml", |t| {
         t.replacen("secure = true", "secure = false", 1).replacen("certs = \"certs\"\n", "", 1)
     });
-    lab.with(&file, &["status"]).exit(3).says(&["secure"]);
+    lab.with(&file, &["status"]).exit(REFUSED).says(&["secure"]);
 }
 
 pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
@@ -394,7 +397,7 @@ pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
     let file = write_cluster_file(home.path(), &addresses);
 
     let plan = ["--cluster", file.as_str(), "plan", "scale-in", "4"];
-    case.kwscale(&plan).exit(3).says(&[&job.to_string(), "SCHEMA CHANGE", "cure"]);
+    case.kwscale(&plan).exit(REFUSED).says(&[&job.to_string(), "SCHEMA CHANGE", "cure"]);
 
     shared.lock().unwrap().set_job_status(job, "succeeded");
     case.kwscale(&plan).exit(0);

@@ -5,16 +5,13 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, TestLab};
 
 const TABLES: u64 = 3;
 const DEVICES: u64 = 100;
 const ROWS: u64 = 1000;
 /// The time of the first row, in milliseconds since 1970.
 const FIRST_READING: u64 = 1_760_000_000_000;
-
-/// The exit code of a refusal.
-const REFUSED: i32 = 3;
 
 // The exit codes of `status --rows`.
 const ALL_EQUAL: i32 = 0;

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use self::Machine::{A, B};
 use crate::postgres::{PASSWORD, Postgres};
-use crate::support::{Case, Out, Running, TestLab};
+use crate::support::{Case, Out, REFUSED, Running, STOPPED, TestLab, USAGE};
 
 const SOUTH_SPEED: u32 = 20;
 
@@ -77,7 +77,7 @@ impl<'a> Site<'a> {
 
     /// Resumes as soon as the lease of the last holder has ended.
     fn take_over(&self, machine: Machine) -> Running {
-        self.on(machine, &["resume", "--yes"]).exit(3).says(&["another operation"]);
+        self.on(machine, &["resume", "--yes"]).exit(REFUSED).says(&["another operation"]);
         self.await_end_of_lease(machine);
         self.start(machine, &["resume", "--yes"])
     }
@@ -100,7 +100,7 @@ impl<'a> Site<'a> {
 
 pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     let Some(site) = Site::new(case, LabOptions { nodes: 6, speed: 5, ranges: 100 }) else { return };
-    site.on(B, &["watch"]).exit(2).says(&["none is recorded in the store"]);
+    site.on(B, &["watch"]).exit(USAGE).says(&["none is recorded in the store"]);
 
     // Machine A applies the plan, and machine B watches and pauses it.
     let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
@@ -109,11 +109,11 @@ pub(crate) fn store_lets_another_machine_watch_pause_and_resume(case: &Case) {
     let mut watching = site.start(B, &["watch"]);
     site.wait_for(&mut watching, "replicas left");
     site.on(B, &["status"]).exit(0).says(&["scale-in of n6", "replicas left", "schema public"]);
-    site.on(B, &["apply", &plan, "--yes"]).exit(3).says(&["another operation is running"]);
+    site.on(B, &["apply", &plan, "--yes"]).exit(REFUSED).says(&["another operation is running"]);
 
     site.on(B, &["pause"]).exit(0).says(&["balancing is off since"]);
-    applying.end(case).exit(4).says(&["paused"]);
-    watching.end(case).exit(4).says(&["paused"]);
+    applying.end(case).exit(STOPPED).says(&["paused"]);
+    watching.end(case).exit(STOPPED).says(&["paused"]);
     assert!(!site.lab.status().marked(6));
 
     // B resumes it, and outlasts a restart of the store.
@@ -159,10 +159,10 @@ pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &C
     let mut last = site.take_over(A);
     site.wait_for(&mut last, "replicas left");
     frozen.signal(Signal::CONT);
-    frozen.end(case).exit(4).says(&["another process has taken over the lock"]);
+    frozen.end(case).exit(STOPPED).says(&["another process has taken over the lock"]);
 
     site.on(B, &["pause"]).exit(0);
-    last.end(case).exit(4);
+    last.end(case).exit(STOPPED);
     site.on(B, &["resume", "--undo", "--yes"]).exit(0);
     assert_eq!(site.history_results(A), ["undone"]);
 }
@@ -181,7 +181,7 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
 
     site.server.down();
     site.lab.lab("kill", &["n2"]);
-    applying.end(case).exit(4).says(&["could not record", "n5 (node 5) was recommissioned"]);
+    applying.end(case).exit(STOPPED).says(&["could not record", "n5 (node 5) was recommissioned"]);
     assert!(!site.lab.status().marked(5));
 
     start_and_kill_a_repair_without_the_store(&site, &plan);
@@ -196,7 +196,7 @@ fn start_and_kill_a_repair_without_the_store(site: &Site<'_>, ordinary_plan: &st
     site.on(B, &["status"]).exit(0).says(&["last operation: unknown", "--journal DIR"]);
     let local_journal = site.lab.inside("b").display().to_string();
     site.on(B, &["apply", ordinary_plan, "--yes", "--journal", &local_journal])
-        .exit(3)
+        .exit(REFUSED)
         .says(&["only for removing dead nodes"]);
 
     let repair = site.lab.path("repair.json");
@@ -212,7 +212,7 @@ fn start_and_kill_a_repair_without_the_store(site: &Site<'_>, ordinary_plan: &st
 }
 
 fn interrupted_repair_comes_first(site: &Site<'_>, ordinary_plan: &str) {
-    site.on(B, &["apply", ordinary_plan, "--yes"]).exit(3).says(&["only this machine has its journal"]);
+    site.on(B, &["apply", ordinary_plan, "--yes"]).exit(REFUSED).says(&["only this machine has its journal"]);
     assert_eq!(site.history_results(B), ["cut_off", "cut_off"]);
 
     site.on(B, &["resume", "--yes"]).exit(0);
@@ -242,7 +242,7 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
         with_store(&text.replace("127.0.0.1", "localhost"), "c", &north.server.address())
     });
     north.lab.with(&alias, &["pause", "--yes"]).exit(0);
-    applying.end(case).exit(4).says(&["paused"]);
+    applying.end(case).exit(STOPPED).says(&["paused"]);
 }
 
 fn south_is_told_to_choose_another_name(south: &TestLab<'_>, plan: &str) {
@@ -255,7 +255,7 @@ fn south_is_told_to_choose_another_name(south: &TestLab<'_>, plan: &str) {
         &["check", "scale-in", "4"],
         &["apply", plan, "--yes"],
     ] {
-        south.kwscale(command).exit(3).says(&[CURE]);
+        south.kwscale(command).exit(REFUSED).says(&[CURE]);
     }
 
     south.kwscale(&["status"]).exit(0).says(&[CURE]);
@@ -277,6 +277,6 @@ fn norths_members_do_not_stand_in_for_souths(south: &TestLab<'_>) {
     }
 
     for command in [&["status"][..], &["pause", "--yes"], &["check", "scale-in", "3"]] {
-        south.kwscale(command).exit(3).says(&["cannot be read"]);
+        south.kwscale(command).exit(REFUSED).says(&["cannot be read"]);
     }
 }

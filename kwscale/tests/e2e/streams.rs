@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, STOPPED, TestLab};
 
 pub(crate) fn enabled_stream_blocks_scale_in_unless_ignored(case: &Case) {
     let lab = case.lab(4, 20, &["--ranges", "12"]);
@@ -15,11 +15,11 @@ pub(crate) fn enabled_stream_blocks_scale_in_unless_ignored(case: &Case) {
 }
 
 fn checks_refuse_unless_streams_are_ignored(lab: &TestLab<'_>) {
-    lab.kwscale(&["plan", "scale-in", "n4"]).exit(3).says(&["stream s is enabled", "--streams ignore"]);
+    lab.kwscale(&["plan", "scale-in", "n4"]).exit(REFUSED).says(&["stream s is enabled", "--streams ignore"]);
     let check = ["check", "scale-in", "n4", "--streams", "ignore", "--wait-healthy", "90s"];
     lab.kwscale(&check).exit(0).says(&["streams-ignored"]);
 
-    lab.kwscale(&["ok-to-stop", "n4"]).exit(3).says(&["stream s is enabled", "--streams ignore"]);
+    lab.kwscale(&["ok-to-stop", "n4"]).exit(REFUSED).says(&["stream s is enabled", "--streams ignore"]);
     lab.kwscale(&["ok-to-stop", "n4", "--streams", "ignore"]).exit(0);
 }
 
@@ -32,7 +32,7 @@ fn enabling_the_stream_stops_a_running_scale_in(case: &Case, lab: &TestLab<'_>) 
     lab.sql(&["ALTER STREAM s SET OPTIONS(enable='on', process_history='off')"]);
     running.signal(Signal::CONT);
 
-    running.end(case).exit(4).says(&["stream s is enabled", "--streams ignore"]);
+    running.end(case).exit(STOPPED).says(&["stream s is enabled", "--streams ignore"]);
     assert_eq!(lab.status().class(4), "leaving");
 }
 

@@ -1,7 +1,7 @@
 //! `--take-over` of a decommission that a person began with `kwbase`.
 
 use crate::printed::commands;
-use crate::support::Case;
+use crate::support::{Case, REFUSED};
 
 pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Case) {
     let lab = case.lab(5, 2, &["--ranges", "40"]);
@@ -11,7 +11,7 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
     lab.plan(&["scale-in", "n5"]);
     case.run(&lab.kwbase(), &["node", "decommission", "5", "--wait=none", "--insecure", &host_flag]).exit(0);
 
-    lab.kwscale(&["plan", "scale-in", "n5"]).exit(3).says(&["--take-over"]);
+    lab.kwscale(&["plan", "scale-in", "n5"]).exit(REFUSED).says(&["--take-over"]);
     let plan = lab.plan(&["scale-in", "n5", "--take-over"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("the guard runs", 60, || {
@@ -38,8 +38,10 @@ pub(crate) fn is_refused_while_a_member_is_down(case: &Case) {
     case.run(&lab.kwbase(), &["node", "decommission", "4", "--wait=none", "--insecure", &host_flag]).exit(0);
     case.until("n2 counts as dead", 30, || lab.status().class(2) == "dead");
 
-    let refusal =
-        lab.kwscale(&["plan", "scale-in", "n4", "--take-over"]).exit(3).says(&["recommission node 4 first"]);
+    let refusal = lab
+        .kwscale(&["plan", "scale-in", "n4", "--take-over"])
+        .exit(REFUSED)
+        .says(&["recommission node 4 first"]);
 
     let cure = commands(&refusal)[0];
     assert!(cure.starts_with("kwscale recommission"), "{cure}");

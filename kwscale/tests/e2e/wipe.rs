@@ -7,11 +7,9 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use crate::support::{Case, TestLab};
+use crate::support::{Case, REFUSED, TestLab};
 
 const SPEED: u32 = 40;
-/// The exit code of `kwscale` for a refusal.
-const REFUSED: i32 = 3;
 
 /// A node is started manually in a removed host's directories, at another address, so only its store reveals
 /// it.

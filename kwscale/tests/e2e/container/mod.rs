@@ -9,7 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use self::engine::{Engine, IMAGE, engine_or_skip, write_script};
-use crate::support::{Case, Out, TestLab};
+use crate::support::{Case, Out, REFUSED, TestLab};
 
 const SPEED: u32 = 40;
 /// The paths of the store and of kwbase in KWDB's own images.
@@ -22,8 +22,6 @@ const INSTALLER_NAME: &str = "kaiwudb-container";
 
 const PLAN_SCALE_OUT: &[&str] = &["plan", "scale-out", "n5"];
 const PLAN_SCALE_IN: &[&str] = &["plan", "scale-in", "n5"];
-/// The exit code of `kwscale` for a refusal.
-const REFUSED: i32 = 3;
 
 /// Edits the table of `host` in a configuration: removes the keys `without`, and appends `with`.
 fn edit_host_table(text: &str, host: &str, without: &[&str], with: &str) -> String {

@@ -7,11 +7,6 @@ use std::process::Command;
 use super::bench::{Bench, exec_prefix, program};
 use crate::support::{KWSCALE, Out};
 
-// Exit codes of `kwscale`.
-pub(crate) const WRONG_USAGE: i32 = 2;
-pub(crate) const REFUSED: i32 = 3;
-pub(crate) const NEEDS_OPERATOR: i32 = 5;
-
 /// The keys of a host that uses the kwbase method, and whose node runs in a unit.
 pub(crate) const SYSTEMD_KEYS: &str = "owner = \"systemd\"\n";
 

@@ -5,10 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use super::bench::{Bench, CA_CERT, COMPOSE};
-use super::command::{
-    NEEDS_OPERATOR, REFUSED, assert_prints, deploy_sh_keys, kwscale, plan_and_apply, write_cluster_file,
-};
-use crate::support::Out;
+use super::command::{assert_prints, deploy_sh_keys, kwscale, plan_and_apply, write_cluster_file};
+use crate::support::{NEEDS_PERSON, Out, REFUSED};
 
 const SCALE_OUT: &[&str] = &["--certificates", "archive", "scale-out", "d1"];
 
@@ -55,7 +53,7 @@ fn failed_join_restores_the_files_and_removes_the_container(bench: &Bench, file:
     bench.write("d1", COMPOSE, &compose.replace("$KAIWUDB_START_ARG", "--no-such-flag=1"));
     let before = settings(bench);
 
-    let failed = plan_and_apply(bench, file, SCALE_OUT).exit(NEEDS_OPERATOR);
+    let failed = plan_and_apply(bench, file, SCALE_OUT).exit(NEEDS_PERSON);
     assert_prints(&failed, &["its process ended"]);
     assert!(settings(bench) == before, "the host's settings are as they were");
     bench.assert_no_process_on("d1");

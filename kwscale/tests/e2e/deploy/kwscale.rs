@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::bench::{Bench, ENVIRONMENT, MODE, UNIT, program};
 use super::command::{
-    REFUSED, SYSTEMD_KEYS, assert_prints, both_streams, deploy_sh_keys, kwscale, plan_and_apply,
-    write_cluster_file,
+    SYSTEMD_KEYS, assert_prints, both_streams, deploy_sh_keys, kwscale, plan_and_apply, write_cluster_file,
 };
+use crate::support::REFUSED;
 
 pub(crate) async fn adds_and_removes_two_nodes() {
     let bench = Bench::new(2);

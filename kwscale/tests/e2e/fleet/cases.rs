@@ -1,14 +1,14 @@
 //! Installation, logout and reboot on hosts with a real systemd.
 
 use super::{Fleet, INSTALL, Layout, SECRET, STATE};
-use crate::support::{Case, Out};
+use crate::support::{Case, Out, REFUSED, STOPPED, USAGE};
 
 pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.await_members(&[1, 2, 3]);
     fleet.configure_db(4);
 
-    fleet.ops("kwscale check scale-out db4 --certificates issue").exit(3).says(&["--install"]);
+    fleet.ops("kwscale check scale-out db4 --certificates issue").exit(REFUSED).says(&["--install"]);
     let plan = fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&[
         "as a copy of db1",
         "user kaiwudb",
@@ -48,7 +48,7 @@ fn reboot_db4_and_await_members(fleet: &Fleet<'_>, members: &[u64]) {
 
 fn detached_scale_in_outlives_the_login(fleet: &Fleet<'_>) {
     fleet.plan("scale-in db4");
-    fleet.ops("kwscale apply plan.json --yes --detach").exit(2).says(&["enable-linger"]);
+    fleet.ops("kwscale apply plan.json --yes --detach").exit(USAGE).says(&["enable-linger"]);
 
     fleet.root("adm", "loginctl enable-linger ops");
     fleet.ops("kwscale apply plan.json --yes --detach").exit(0);
@@ -96,7 +96,7 @@ fn foreign_files_are_not_overwritten(fleet: &Fleet<'_>) {
     fleet.root("db5", "mkdir -p /usr/local/kaiwudb/bin; echo theirs >/usr/local/kaiwudb/bin/kwbase");
     fleet
         .ops(&format!("kwscale check scale-out db5 {INSTALL}"))
-        .exit(3)
+        .exit(REFUSED)
         .says(&["are not overwritten: /usr/local/kaiwudb/bin/kwbase"]);
     fleet.root("db5", "rm -r /usr/local/kaiwudb");
 }
@@ -106,7 +106,7 @@ fn db5_replaces_the_lost_db1(fleet: &Fleet<'_>) {
     fleet.start(&["cut-power", "db1"]).end(fleet.case).exit(0);
     let replace = format!("replace db1 --with db5 --gone {INSTALL}");
     fleet.case.until("db1 is dead", 60, || fleet.ops("kwscale status").stdout.contains(" dead "));
-    fleet.ops(&format!("kwscale check {replace}")).exit(3).says(&["ca_host", "db2, db3"]);
+    fleet.ops(&format!("kwscale check {replace}")).exit(REFUSED).says(&["ca_host", "db2, db3"]);
     fleet.ops("sed -i '/^ca_host/s/db1/db2/' cluster.toml").exit(0);
 
     fleet.plan(&replace).says(&["as a copy of db2"]);
@@ -193,7 +193,7 @@ fn one_refusal_names_all_obstacles_and_their_cures(fleet: &Fleet<'_>) {
     );
 
     let refusal = check_installation_of_db4(fleet)
-        .exit(3)
+        .exit(REFUSED)
         .says(&["overwritten: /etc/kaiwudb/info/NODE /etc/kaiwudb/script/kaiwudb_env (", "tzdata"]);
 
     fleet.run_printed_cure("db4", &refusal, "chmod o+x", "/etc/kaiwudb");
@@ -204,7 +204,7 @@ fn one_refusal_names_all_obstacles_and_their_cures(fleet: &Fleet<'_>) {
 /// BusyBox has a chroot without options.
 fn chroot_without_options_is_refused(fleet: &Fleet<'_>) {
     fleet.root("db4", "mv /usr/sbin/chroot /chroot; ln -s /bin/false /usr/sbin/chroot");
-    let refusal = check_installation_of_db4(fleet).exit(3).says(&["install GNU coreutils"]);
+    let refusal = check_installation_of_db4(fleet).exit(REFUSED).says(&["install GNU coreutils"]);
     assert!(!(refusal.stdout + &refusal.stderr).contains("chmod o+x"));
     fleet.root("db4", "mv /chroot /usr/sbin/chroot");
 }
@@ -227,7 +227,7 @@ fn closed_directory_stops_the_planned_copy(fleet: &Fleet<'_>) {
     let before = fleet.root("db4", STATE);
     fleet.kill_at("apply plan.json", "make certificates");
     fleet.root("db4", "chmod 500 /var/lib/kaiwudb; chmod 700 /usr/local/kaiwudb");
-    fleet.ops("kwscale resume --yes").exit(4).says(&[
+    fleet.ops("kwscale resume --yes").exit(STOPPED).says(&[
         "cannot enter /usr/local/kaiwudb",
         "cannot use /var/lib/kaiwudb",
         "not started",
@@ -245,7 +245,7 @@ fn copy_db4_to_db5(fleet: &Fleet<'_>) {
     );
 
     let change = "scale-out db5 --install=db4 --no-await-balance";
-    let refusal = fleet.ops(&format!("kwscale check {change}")).exit(3);
+    let refusal = fleet.ops(&format!("kwscale check {change}")).exit(REFUSED);
     fleet.run_printed_cure("db5", &refusal, "chown -R", "u+rwx /etc/kaiwudb/certs");
 
     fleet.plan(change);
@@ -260,17 +260,17 @@ pub(crate) fn a_node_without_a_unit_outlives_the_login(case: &Case) {
     let check = || fleet.ops("kwscale check scale-out db4 --certificates issue");
 
     fleet.root("db4", "sed -i 's,/usr/sbin/sysctl,,' /etc/systemd/system/kaiwudb.service; systemctl daemon-reload; systemctl enable kaiwudb");
-    check().exit(3).says(&["ExecStartPre=+/usr/sbin/sysctl"]);
+    check().exit(REFUSED).says(&["ExecStartPre=+/usr/sbin/sysctl"]);
 
     fleet.root("db4", "echo >>/etc/systemd/system/kaiwudb.service");
-    let out = check().exit(3).says(&["daemon-reload", "changed on disk"]);
+    let out = check().exit(REFUSED).says(&["daemon-reload", "changed on disk"]);
     assert!(!out.stdout.contains("run kwbase directly"), "{out}");
 
     fleet.ops("sed -i '/^owner/d' cluster.toml").exit(0);
-    check().exit(3).says(&["has no owner", "--install"]);
+    check().exit(REFUSED).says(&["has no owner", "--install"]);
 
     fleet.ops("echo 'owner = \"quit\"' >>cluster.toml").exit(0);
-    check().exit(3).says(&["would run as root"]);
+    check().exit(REFUSED).says(&["would run as root"]);
 
     fleet.root("db4", "chown -R root /var/lib/kaiwudb");
     fleet

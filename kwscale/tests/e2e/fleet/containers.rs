@@ -1,7 +1,7 @@
 //! Hosts whose unit runs the installer's compose file, with a real Docker.
 
 use super::{Fleet, INSTALL, Layout, SECRET, STATE};
-use crate::support::{Case, Out};
+use crate::support::{Case, NEEDS_PERSON, Out, REFUSED, STOPPED};
 
 const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
 const IMAGES: &str = "docker images --no-trunc --format '{{.Repository}}:{{.Tag}} {{.ID}}'";
@@ -41,13 +41,13 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
 
 #[track_caller]
 fn refused_scale_out(fleet: &Fleet<'_>, arguments: &str) -> Out {
-    fleet.ops(&format!("kwscale check scale-out {arguments} --certificates issue")).exit(3)
+    fleet.ops(&format!("kwscale check scale-out {arguments} --certificates issue")).exit(REFUSED)
 }
 
 fn changes_since_the_plan_stop_the_installation(fleet: &Fleet<'_>) {
     // The model has become privileged since the plan was made.
     fleet.root("db1", &format!("sed -i '/ipc:/a\\    privileged: true' {COMPOSE}"));
-    fleet.ops("kwscale apply plan.json --yes").exit(5).says(&["privilege", "has changed"]);
+    fleet.ops("kwscale apply plan.json --yes").exit(NEEDS_PERSON).says(&["privilege", "has changed"]);
 
     fleet.root("db1", &format!("sed -i /privileged/d {COMPOSE}"));
     fleet.kill_at("resume", "copy the image (2 of");
@@ -55,7 +55,7 @@ fn changes_since_the_plan_stop_the_installation(fleet: &Fleet<'_>) {
 
     // The tag names another image by the time of the start.
     fleet.root("db4", "docker import /dev/null kwdb/kwdb:other; docker tag kwdb/kwdb:other kwdb/kwdb:3.2.1");
-    fleet.ops("kwscale resume --yes").exit(4).says(&["does not name the image that the model runs"]);
+    fleet.ops("kwscale resume --yes").exit(STOPPED).says(&["does not name the image that the model runs"]);
     fleet.ops("kwscale resume --undo --yes").exit(0).says(&["is removed"]);
 }
 
@@ -119,7 +119,7 @@ fn removed_container_stays_down_despite_a_restart_policy(fleet: &Fleet<'_>) {
     fleet.ops("kwscale safe-to-wipe db4").exit(0);
 
     fleet.root("db4", "docker update --restart=on-failure kaiwudb-container");
-    let refusal = fleet.ops("kwscale safe-to-wipe db4").exit(3);
+    let refusal = fleet.ops("kwscale safe-to-wipe db4").exit(REFUSED);
     fleet.run_printed_cure("db4", &refusal, "docker update", "kaiwudb-container");
 
     fleet.reboot("db4");

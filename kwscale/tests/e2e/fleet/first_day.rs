@@ -1,7 +1,7 @@
 //! An operator with sudo works on the first node, and follows the manual and what the program prints.
 
 use super::{Fleet, Layout};
-use crate::support::{Case, Out};
+use crate::support::{Case, Out, REFUSED, USAGE};
 
 /// Returns `count` printed lines, from the one that begins with `start`.
 #[track_caller]
@@ -20,7 +20,7 @@ pub(crate) fn first_day(case: &Case) {
 
     messages_lead_to_a_working_init(ops);
 
-    let unknown = ops("kwscale plan scale-out db4").exit(3);
+    let unknown = ops("kwscale plan scale-out db4").exit(REFUSED);
     let table = printed_lines(&unknown, "[[host]]", 5).replace("ADDRESS", "10.77.5.14");
     ops(&format!("echo '{table}' >>cluster.toml")).exit(0);
 
@@ -31,8 +31,8 @@ pub(crate) fn first_day(case: &Case) {
         plan
     };
     change("scale-out db4 --install --certificates issue");
-    ops("kwscale apply plan.json").exit(3).says(&["was carried out"]);
-    ops("kwscale apply plan.json --until '2020-01-01 06:00'").exit(2).says(&["has passed"]);
+    ops("kwscale apply plan.json").exit(REFUSED).says(&["was carried out"]);
+    ops("kwscale apply plan.json --until '2020-01-01 06:00'").exit(USAGE).says(&["has passed"]);
     local_sudo_keeps_its_password_and_its_deadline(&fleet, ops);
 
     change("scale-in db1").says(&["ca_host = \"db2\""]);
@@ -48,9 +48,9 @@ pub(crate) fn first_day(case: &Case) {
 
 fn messages_lead_to_a_working_init(ops: impl Fn(&str) -> Out) {
     const INIT: &str = "kwscale init --seed 10.77.5.11:26257";
-    ops("kwscale status").exit(2).says(&["kwscale init --seed"]);
+    ops("kwscale status").exit(USAGE).says(&["kwscale init --seed"]);
 
-    let denied = ops(&format!("{INIT} --certs /etc/kaiwudb/certs")).exit(2);
+    let denied = ops(&format!("{INIT} --certs /etc/kaiwudb/certs")).exit(USAGE);
     ops(&printed_lines(&denied, "mkdir", 1)).exit(0);
     assert_eq!(ops("stat -c %a kwdb-certs/*").stdout, "600\n600\n600\n");
 
@@ -62,7 +62,7 @@ fn messages_lead_to_a_working_init(ops: impl Fn(&str) -> Out) {
 
 fn issuing_needs_a_new_ca_host(ops: impl Fn(&str) -> Out) {
     let issuing = "kwscale check scale-out db5 --install --certificates issue --wait-healthy 5s";
-    ops(issuing).exit(3).says(&["ca_host"]);
+    ops(issuing).exit(REFUSED).says(&["ca_host"]);
 
     ops(r#"sed -i 's/^ca_host.*/ca_host = "db2"/' cluster.toml"#).exit(0);
     ops(issuing).exit(0);
@@ -71,7 +71,7 @@ fn issuing_needs_a_new_ca_host(ops: impl Fn(&str) -> Out) {
 fn local_sudo_keeps_its_password_and_its_deadline(fleet: &Fleet<'_>, ops: impl Fn(&str) -> Out) {
     const PASSWORD: &str = "not-for-output";
     fleet.root("db1", &format!("echo ops:{PASSWORD} | chpasswd; sed -i s/NOPASSWD:// /etc/sudoers.d/ops"));
-    ops("kwscale hosts db1").exit(3).says(&["sudo_password_file"]);
+    ops("kwscale hosts db1").exit(REFUSED).says(&["sudo_password_file"]);
 
     ops(&format!(
         r#"echo {PASSWORD} >password; sed -i '/^.ssh.$/a sudo_password_file = "~/password"' cluster.toml"#

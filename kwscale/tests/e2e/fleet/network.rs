@@ -3,7 +3,7 @@
 use kwdb_scale_sim::lab::NO_REPORTS;
 
 use super::{Fleet, Layout};
-use crate::support::Case;
+use crate::support::{Case, REFUSED};
 
 const ADD: &str = "scale-out db4 --no-await-balance";
 
@@ -25,12 +25,12 @@ pub(crate) fn name_is_loopback_or_unknown(case: &Case) {
     fleet.plan(ADD);
 
     fleet.root("db4", TO_LOOPBACK);
-    fleet.ops(&check).exit(3).says(&["host-loopback", "127.0.1.1", "/etc/hosts"]);
+    fleet.ops(&check).exit(REFUSED).says(&["host-loopback", "127.0.1.1", "/etc/hosts"]);
     fleet.root("db4", "sed -i s/127.0.1.1/10.77.5.14/ /etc/hosts");
 
     fleet.root("db2", "sed -i /kw4/d /etc/hosts");
     for command in [&check, "kwscale apply plan.json --yes"] {
-        fleet.ops(command).exit(3).says(&["host-names", "db2 cannot resolve the name kw4"]);
+        fleet.ops(command).exit(REFUSED).says(&["host-names", "db2 cannot resolve the name kw4"]);
     }
 
     // A refusal needs an answer from the host.
@@ -77,7 +77,7 @@ pub(crate) fn listen_address_without_a_host(case: &Case) {
     fleet.append_configuration(&format!("env = {{ {name} = \"{value}\" }}"));
 
     // The default file is beside the store, where only root can write.
-    fleet.ops(&format!("kwscale check {ADD}")).exit(3).says(&["[host-writable]", "set output_file"]);
+    fleet.ops(&format!("kwscale check {ADD}")).exit(REFUSED).says(&["[host-writable]", "set output_file"]);
     fleet.append_configuration("output_file = \"/home/kaiwudb/start.log\"");
 
     fleet.plan(ADD);

@@ -1,7 +1,7 @@
 //! Leaving nodes whose units were written by hand.
 
 use super::{Fleet, Layout};
-use crate::support::Case;
+use crate::support::{Case, REFUSED};
 
 const WORKING_DIRECTORY: &str = "/usr/local/kaiwudb/bin";
 
@@ -36,7 +36,10 @@ fn init_finds(fleet: &Fleet<'_>, words: &[&str]) {
 /// Asserts that the scale-in is refused if the configuration lacks the owner and the stores.
 fn is_refused_without_owner(fleet: &Fleet<'_>) {
     fleet.ops("grep -Ev '^(owner|unit|stores) =' cluster.toml >bare.toml").exit(0);
-    fleet.ops("kwscale --cluster bare.toml check scale-in db4").exit(3).says(&["belongs to unit db.service"]);
+    fleet
+        .ops("kwscale --cluster bare.toml check scale-in db4")
+        .exit(REFUSED)
+        .says(&["belongs to unit db.service"]);
 }
 
 fn stays_down_after_scale_in(fleet: &Fleet<'_>) {
@@ -122,13 +125,13 @@ pub(crate) fn application_requires_the_unit(case: &Case) {
 
     fleet.plan("scale-in db4").says(&["process-dependents", "collector.service"]);
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["will start again"]);
-    fleet.ops("kwscale safe-to-wipe db4").exit(3).says(&["from the dependencies of collector.service"]);
+    fleet.ops("kwscale safe-to-wipe db4").exit(REFUSED).says(&["from the dependencies of collector.service"]);
 
     fleet.root("db4", "sed -i /^Requires/d /etc/systemd/system/collector.service; systemctl daemon-reload");
     fleet.ops("kwscale safe-to-wipe db4").exit(0);
 
     fleet.root("db4", "systemctl enable db");
-    let refusal = fleet.ops("kwscale safe-to-wipe db4").exit(3);
+    let refusal = fleet.ops("kwscale safe-to-wipe db4").exit(REFUSED);
     fleet.run_printed_cure("db4", &refusal, "systemctl disable", "db.service");
     fleet.ops("kwscale safe-to-wipe db4").exit(0);
 }
@@ -156,7 +159,7 @@ fn cures_for_a_restricted_login_work(fleet: &Fleet<'_>) {
     fleet.ops("sed 's/^sudo = true/sudo = false/' cluster.toml >plain.toml").exit(0);
     fleet
         .ops("kwscale --cluster plain.toml check scale-in db4")
-        .exit(3)
+        .exit(REFUSED)
         .says(&["cannot read root's certificate or key", "sudo = true"]);
     fleet.ops("kwscale check scale-in db4 --wait-healthy 5m").exit(0);
 }
