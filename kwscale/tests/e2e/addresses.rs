@@ -41,19 +41,21 @@ fn unusable_seeds_are_named_and_skipped(lab: &TestLab<'_>) {
 
     let stale = lab.edited("stale.toml", |text| with_seeds(&text, &[GONE, &leaving]));
     for node in ["4", "n4"] {
-        lab.with(&stale, &["check", "scale-in", node, "--wait-healthy", "90s"]).exit(0).says(&[NAMED]);
+        lab.kwscale_with(&stale, &["check", "scale-in", node, "--wait-healthy", "90s"])
+            .exit(0)
+            .says(&[NAMED]);
     }
 
     let gone = lab.edited("gone.toml", |text| format!("{BYTE_ORDER_MARK}{}", with_seeds(&text, &[GONE])));
-    lab.with(&gone, &["status"]).exit(0).says(&[NAMED]);
+    lab.kwscale_with(&gone, &["status"]).exit(0).says(&[NAMED]);
 
     let nameless = lab.edited("nameless.toml", |text| with_seeds(&text, &["gone.invalid:26257", &leaving]));
-    lab.with(&nameless, &["status"]).exit(0).says(&["cannot resolve seed gone.invalid:26257"]);
+    lab.kwscale_with(&nameless, &["status"]).exit(0).says(&["cannot resolve seed gone.invalid:26257"]);
 }
 
 fn resume_finds_a_member_in_the_journal(case: &Case, lab: &TestLab<'_>) {
     let bare = lab.edited("bare.toml", |text| with_seeds(without_hosts(&text), &[GONE]));
-    lab.with(&bare, &["status"]).exit(REFUSED).says(&["cannot be read"]);
+    lab.kwscale_with(&bare, &["status"]).exit(REFUSED).says(&["cannot be read"]);
 
     for (resume, class) in [(&["resume", "--undo", "--yes"][..], "member"), (&["resume", "--yes"], "removed")]
     {
@@ -63,7 +65,7 @@ fn resume_finds_a_member_in_the_journal(case: &Case, lab: &TestLab<'_>) {
         running.signal(Signal::KILL);
         running.end(case);
 
-        lab.with(&bare, resume).exit(0);
+        lab.kwscale_with(&bare, resume).exit(0);
         assert_eq!(lab.status().class(4), class);
     }
 }
@@ -73,12 +75,14 @@ fn seed_of_the_removed_node_is_named_with_its_host(lab: &TestLab<'_>) {
     let named =
         lab.edited("named.toml", |text| with_seeds(&text, &[&removed, &lab.listen_addr("n1"), &member]));
 
-    lab.with(&named, &["status"]).exit(0).says(&[&format!("no member runs at seed {removed} (host n4)")]);
+    lab.kwscale_with(&named, &["status"])
+        .exit(0)
+        .says(&[&format!("no member runs at seed {removed} (host n4)")]);
 }
 
 pub(crate) fn addresses_match_in_any_letter_case_but_aliases_are_refused(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "4"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
 
     n4_joins_and_matches_in_another_letter_case(&lab);
     alias_of_n1_is_refused(&lab);
@@ -115,14 +119,16 @@ fn alias_of_n1_is_refused(lab: &TestLab<'_>) {
     });
 
     let words = [&*format!("host n1 has the address {named}"), "another name of node 1", &first];
-    lab.with(&alias, &["status"]).exit(0).says(&words).says(&["n1 is configured but runs no node"]);
-    lab.with(&alias, &["status", "--format", "json"]).exit(0).says(&words);
+    lab.kwscale_with(&alias, &["status"]).exit(0).says(&words).says(&["n1 is configured but runs no node"]);
+    lab.kwscale_with(&alias, &["status", "--format", "json"]).exit(0).says(&words);
 
     for change in
         [&["scale-out", "n1"][..], &["scale-in", "n1"], &["scale-in", "1"], &["reach", "n2", "n3", "n4"]]
     {
-        let refused =
-            lab.with(&alias, &[&["check"], change].concat()).exit(REFUSED).says(&["refused [host-alias]"]);
+        let refused = lab
+            .kwscale_with(&alias, &[&["check"], change].concat())
+            .exit(REFUSED)
+            .says(&["refused [host-alias]"]);
         assert!(
             !refused.stdout.contains("stop that program") && !refused.stdout.contains("clear"),
             "node 1 is a member"
@@ -139,9 +145,9 @@ pub(crate) fn seed_of_another_cluster_is_skipped(case: &Case) {
 
     let mixed = lab.edited("mixed.toml", |text| with_seeds(&text, &[&foreign]));
     let via = format!("via {}", lab.listen_addr("n1"));
-    lab.with(&mixed, &["status"]).exit(0).says(&[&via, &format!("{foreign} is skipped")]);
-    lab.with(&mixed, &["check", "reach", "n1", "n2", "n3", "--wait-healthy", "90s"]).exit(0);
+    lab.kwscale_with(&mixed, &["status"]).exit(0).says(&[&via, &format!("{foreign} is skipped")]);
+    lab.kwscale_with(&mixed, &["check", "reach", "n1", "n2", "n3", "--wait-healthy", "90s"]).exit(0);
 
     let only = lab.edited("only.toml", |text| with_seeds(without_hosts(&text), &[&foreign]));
-    lab.with(&only, &["status"]).exit(USAGE).says(&["correct the address or the id"]);
+    lab.kwscale_with(&only, &["status"]).exit(USAGE).says(&["correct the address or the id"]);
 }

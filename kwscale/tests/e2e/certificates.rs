@@ -39,7 +39,7 @@ impl<'a> Scene<'a> {
 
     /// Adds a host to `cluster.toml`, and returns its own certificate directory.
     fn add_host(&self) -> PathBuf {
-        let name = self.lab.lab("add", &[]).stdout.trim().to_owned();
+        let name = self.lab.lab_command("add", &[]).stdout.trim().to_owned();
         let dir = self.lab.inside(&format!("{name}-certs"));
         self.lab.rewrite(|text| format!("{text}certs_dir = \"{}\"\n", dir.display()));
         dir
@@ -374,7 +374,7 @@ fn older_operation_can_be_resumed_but_not_undone(scene: &Scene<'_>, n7: &Path, k
 }
 
 fn shared_certificate_directory_is_refused(scene: &Scene<'_>) {
-    let shared = scene.lab.lab("add", &[]).stdout.trim().to_owned();
+    let shared = scene.lab.lab_command("add", &[]).stdout.trim().to_owned();
     scene.configure_issuing();
 
     scene
@@ -402,7 +402,7 @@ fn node_pids(lab: &TestLab<'_>) -> Vec<i32> {
 /// After reloading their certificates, the members trust both the old and the new CA, and a scale-out works.
 pub(crate) fn scale_out_works_after_the_ca_is_rotated(case: &Case) {
     let lab = case.lab(3, SPEED, &["--secure", "--ranges", "4"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     let certs = lab.inside("certs");
     let dir = format!("--certs-dir={}", certs.display());
     let key = format!("--ca-key={}", certs.join("new.key").display());

@@ -13,14 +13,14 @@ pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case)
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
     lab.kwscale(&["status"]).exit(0).says(&["n1", "member", "replicas", "region=NODE1", "0 unavailable"]);
 
-    let host = lab.lab("add", &[]).stdout;
+    let host = lab.lab_command("add", &[]).stdout;
     assert_eq!(host.trim(), "n5");
     scale_out_to_n5(&lab);
 
     lab.change(&["scale-in", "5"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 
     // Adding the host again is refused, because it still has the removed node's store.
     lab.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "store", "cure"]);
@@ -38,7 +38,7 @@ pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case)
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4]);
     assert_eq!((status.class(5), status.class(6)), ("removed", "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 fn scale_out_to_n5(lab: &TestLab<'_>) {
@@ -53,7 +53,7 @@ fn scale_out_to_n5(lab: &TestLab<'_>) {
     assert_eq!(applied["joined"]["n5"], 5);
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4, 5]);
-    assert!(status.good() && status.node(5).unwrap()["host"] == "n5");
+    assert!(status.are_ranges_healthy() && status.node(5).unwrap()["host"] == "n5");
 
     // The plan no longer matches the cluster, so applying it again is refused.
     lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED);
@@ -117,7 +117,7 @@ fn rejoin_n5_with_consent(lab: &TestLab<'_>) {
 
 pub(crate) fn scales_a_secure_cluster_out_and_in(case: &Case) {
     let lab = case.lab(4, SPEED, &["--secure", "--ranges", "6"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
 
     lab.change(&["scale-out", "n5"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
@@ -125,7 +125,7 @@ pub(crate) fn scales_a_secure_cluster_out_and_in(case: &Case) {
     lab.change(&["scale-in", "n2"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(2)), (vec![1, 3, 4, 5], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 pub(crate) fn scale_in_removes_two_of_six_nodes_at_once(case: &Case) {
@@ -140,7 +140,7 @@ pub(crate) fn scale_in_removes_two_of_six_nodes_at_once(case: &Case) {
         (status.members(), status.class(5), status.class(6)),
         (vec![1, 2, 3, 4], "removed", "removed")
     );
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 /// With `--batch 1`, the second node is marked only after the first has stopped. The plan mentions the extra
@@ -163,17 +163,17 @@ pub(crate) fn batch_of_one_removes_two_nodes_in_turn(case: &Case) {
 
     let status = lab.status();
     assert_eq!((status.members(), status.class(4), status.class(5)), (vec![1, 2, 3], "removed", "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 pub(crate) fn scale_in_from_five_nodes_reports_fewer_system_replicas(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "6"]);
-    lab.lab("add", &[]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
+    lab.lab_command("add", &[]);
     lab.change(&["scale-out", "n4", "n5", "--no-await-balance"]);
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4, 5]);
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 
     // System ranges shrink from five replicas to three. The plan reports that, and is not refused.
     let plan = lab.plan(&["scale-in", "5"]);
@@ -182,18 +182,18 @@ pub(crate) fn scale_in_from_five_nodes_reports_fewer_system_replicas(case: &Case
     lab.kwscale(&["apply", &plan, "--yes"]).exit(0);
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4]);
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 pub(crate) fn replace_adds_one_node_and_removes_another(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
 
     lab.change(&["replace", "3", "--no-await-balance", "--with", "n5"]);
 
     let status = lab.status();
     assert_eq!((status.members(), status.class(3)), (vec![1, 2, 4, 5], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 pub(crate) fn scale_in_removes_a_node_with_two_stores(case: &Case) {
@@ -205,7 +205,7 @@ pub(crate) fn scale_in_removes_a_node_with_two_stores(case: &Case) {
 
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 pub(crate) fn single_replica_cluster_scales_out_but_refuses_scale_in(case: &Case) {
@@ -217,7 +217,7 @@ pub(crate) fn single_replica_cluster_scales_out_but_refuses_scale_in(case: &Case
     lab.kwscale(&["plan", "scale-in", "4"]).exit(REFUSED).says(&["single-replica", "cure"]);
     lab.kwscale(&["check", "replace", "4", "--with", "n5"]).exit(REFUSED);
 
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     lab.change(&["scale-out", "n5"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4, 5]);
 }
@@ -252,7 +252,7 @@ pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
 }
 
 fn later_scale_in_stops_a_node_that_was_left_drained(lab: &TestLab<'_>) {
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     lab.change(&["scale-out", "n5", "--no-await-balance"]);
     lab.change(&["scale-in", "5", "--finish", "leave-drained"]);
 

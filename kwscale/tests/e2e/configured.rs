@@ -57,7 +57,8 @@ fn init_detects_the_settings_of_the_lab(lab: &TestLab<'_>) {
     let certs = lab.inside("certs");
     let seed = own["host"][0]["sql_addr"].as_str().unwrap();
 
-    lab.with(&file, &["init", "--seed", seed, "--certs", certs.to_str().unwrap(), "--user", "ops"]).exit(0);
+    lab.kwscale_with(&file, &["init", "--seed", seed, "--certs", certs.to_str().unwrap(), "--user", "ops"])
+        .exit(0);
 
     let found = read(&file);
     for index in 0..3 {
@@ -66,11 +67,11 @@ fn init_detects_the_settings_of_the_lab(lab: &TestLab<'_>) {
             assert_eq!(value, Some(&own["host"][index][key]), "{key}");
         }
     }
-    lab.with(&file, &["status"]).exit(0);
+    lab.kwscale_with(&file, &["status"]).exit(0);
 }
 
 fn add_host(lab: &TestLab<'_>) -> String {
-    lab.lab("add", &[]).stdout.trim().to_owned()
+    lab.lab_command("add", &[]).stdout.trim().to_owned()
 }
 
 pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
@@ -89,7 +90,7 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
         lab.change(&["scale-out", &host, "--no-await-balance"]);
         lab.change(&["scale-in", &host]);
         let status = lab.status();
-        assert!(status.members() == [1, 2, 3] && status.good(), "{control}, {owner}");
+        assert!(status.members() == [1, 2, 3] && status.are_ranges_healthy(), "{control}, {owner}");
     }
 
     lab.control("auto");
@@ -98,17 +99,17 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
     // Remove a dead node, after adding one so that three remain.
     lab.change(&["scale-out", &add_host(&lab), "--no-await-balance"]);
     lab.await_store_gossip(SPEED);
-    lab.lab("kill", &["n2"]);
+    lab.lab_command("kill", &["n2"]);
     case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
 
     lab.change(&["scale-in", "n2", "--gone"]);
     let status = lab.status();
     assert_eq!(status.members(), [1, 8, 9]);
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 pub(crate) fn lab_up_rejects_reserved_or_malformed_flags(case: &Case) {
-    let dir = case.place().path("lab");
+    let dir = case.unstarted_lab().path("lab");
     for (flag, cure) in [
         ("--join=db1", "set by the lab"),
         ("max-offset=1s", "--name=value"),

@@ -25,8 +25,8 @@ const LOST_AFTER: Duration = Duration::from_secs(10);
 pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks(case: &Case) {
     let Some(server) = Postgres::start() else { return };
     let lab = case.lab(4, SPEED, &["--ranges", "20"]);
-    lab.lab("add", &[]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
+    lab.lab_command("add", &[]);
     let clients = case.real.is_some().then(|| Clients::start(&lab));
     lab.await_store_gossip(SPEED);
 
@@ -36,7 +36,7 @@ pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrink
         .map(|name| lab.edited(&format!("{name}.toml"), |text| with_store(&text, name, &server.address())));
     let mut replicas = Vec::from(cluster_files.each_ref().map(|file| start_replica(case, file)));
 
-    lab.lab("kill", &["n3"]);
+    lab.lab_command("kill", &["n3"]);
     let mut acting = None;
     case.until("a spare has joined", 180, || {
         replicas.iter_mut().for_each(Running::assert_running);
@@ -61,7 +61,7 @@ pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrink
     let log = survivor.end(case).exit(0).stderr;
     assert!(!log.contains("alert:"), "{log}");
 
-    let history = lab.with(&cluster_files[0], &["history", "--format", "json"]).exit(0).json();
+    let history = lab.kwscale_with(&cluster_files[0], &["history", "--format", "json"]).exit(0).json();
     let results = history["operations"].as_array().unwrap().iter().map(|operation| &operation["result"]);
     assert_eq!(Vec::from_iter(results), ["done"; 3]);
 
@@ -85,7 +85,7 @@ pub(crate) fn fences_a_node_that_is_cut_off(case: &Case) {
 }
 
 fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
-    if !netns::possible("controller_fences") {
+    if !netns::can_create_hosts("controller_fences") {
         return;
     }
 
@@ -98,7 +98,7 @@ fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
     disable_n3(&lab);
     case.until("the controller asks for a spare", 120, || replica.stderr().contains("no spare is free"));
 
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     replica.signal(Signal::HUP);
     await_members(case, &lab, &mut replica, &[1, 2, 4]);
     assert_eq!(fs::read_to_string(lab.inside("fenced")).unwrap(), "n3, which ran\n");
@@ -127,7 +127,10 @@ fn await_members(case: &Case, lab: &TestLab<'_>, replica: &mut Running, members:
     case.until("the cluster has the desired members", 400, || {
         replica.assert_running();
         let is_idle = replica.stderr().trim_end().ends_with("nothing to do");
-        is_idle && lab.try_status().is_some_and(|status| status.members() == members && status.good())
+        is_idle
+            && lab
+                .try_status()
+                .is_some_and(|status| status.members() == members && status.are_ranges_healthy())
     });
 }
 

@@ -1,7 +1,7 @@
 //! Disks that are full or read-only, and time-series disks that are mounted, linked, or set with
 //! `--ts-store`.
 
-use crate::netns::{on, possible, up};
+use crate::netns::{can_create_hosts, on, up};
 use crate::support::{Case, REFUSED, TestLab};
 
 const DEFAULT_DIR: &str = "/var/lib/kaiwudb/tsdb";
@@ -10,7 +10,7 @@ const OTHER_DIR: &str = "/tmp/ts";
 const DIRECTORIES: [(u64, &str); 3] = [(1, DEFAULT_DIR), (2, DEFAULT_DIR), (3, OTHER_DIR)];
 
 pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
-    if !possible("scale_in_is_refused_if_time_series_disks_are_full") {
+    if !can_create_hosts("scale_in_is_refused_if_time_series_disks_are_full") {
         return;
     }
     let lab = up(case, &[]);
@@ -62,7 +62,7 @@ fn status_diagnoses_the_disk_of_a_dead_node(case: &Case, lab: &TestLab<'_>) {
     let is_diagnosed = |cause: &str| {
         lab.try_status().is_some_and(|status| status.node(1).unwrap()["diagnosis"]["cause"] == cause)
     };
-    lab.lab("kill", &["n1"]);
+    lab.lab_command("kill", &["n1"]);
 
     on(lab, "n1", &["sh", "-c", &format!("head -c 1M /dev/zero >{DEFAULT_DIR}/backup; true")]);
     case.until("the full disk is named", 60, || is_diagnosed("disk_full"));
@@ -73,7 +73,7 @@ fn status_diagnoses_the_disk_of_a_dead_node(case: &Case, lab: &TestLab<'_>) {
 
 pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case: &Case) {
     let lab = case.lab(3, 40, &["--ranges", "4"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     let series = lab.path("ts");
     let line = format!("ts_store = [\"{series}\"]\n");
     lab.rewrite(|text| text.replace("name = \"n4\"\n", &format!("name = \"n4\"\n{line}")));
@@ -85,7 +85,7 @@ pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case:
     // The configuration lacks n4's time-series store, or names another.
     for wrong in ["", &line.replace("/ts\"", "/elsewhere\"")] {
         let file = lab.edited("wrong.toml", |text| text.replace(&line, wrong));
-        lab.with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={series}")]);
+        lab.kwscale_with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={series}")]);
     }
 
     // It names another store for n1, and a time-series store that n2 does not have.
@@ -94,7 +94,7 @@ pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case:
         text.replace(&store, "/data/kwdb")
             .replace("name = \"n2\"\n", "name = \"n2\"\nts_store = [\"/data/ts\"]\n")
     });
-    lab.with(&file, &check)
+    lab.kwscale_with(&file, &check)
         .exit(0)
         .says(&[&format!("host n1 runs with --store={store}"), "host n2 runs with no --ts-store"]);
 }

@@ -19,7 +19,7 @@ fn lab_with_known_stores<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
 /// Kills a node, and waits until the cluster considers it dead.
 #[track_caller]
 fn kill_and_await_death(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
-    lab.lab("kill", &[host]);
+    lab.lab_command("kill", &[host]);
     // If the dead node held leases, a real cluster cannot be read until they expire.
     case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(node) == "dead"));
 }
@@ -28,7 +28,7 @@ fn kill_and_await_death(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
 /// "command-line"`.
 pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
     let lab = lab_with_known_stores(case, &["--ranges", "12"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     kill_and_await_death(case, &lab, "n4", 4);
 
     refusal_suggests_gone(case, &lab);
@@ -65,15 +65,15 @@ fn replace_dead_n4_with_n5(lab: &TestLab<'_>) {
 
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3, 5], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 fn restarted_n4_is_reported_as_empty_but_running(case: &Case, lab: &TestLab<'_>) {
-    lab.lab("restart", &["n4"]);
+    lab.lab_command("restart", &["n4"]);
     case.until("it runs again", 60, || lab.status().class(4) == "leaving");
     lab.kwscale(&["status"]).exit(0).says(&["node 4 is decommissioned and empty, but still running"]);
 
-    lab.lab("kill", &["n4"]);
+    lab.lab_command("kill", &["n4"]);
     case.until("it is gone", 60, || lab.status().class(4) == "removed");
 }
 
@@ -85,7 +85,7 @@ fn remove_dead_n5_despite_a_damaged_journal(lab: &TestLab<'_>) {
     lab.kwscale(&["status"]).says(&["damaged"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 /// Asserts that the refusal of `change` suggests `count` commands, and that each succeeds.
@@ -120,5 +120,5 @@ pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["never start node 4 again"]);
     let status = lab.status();
     assert_eq!((status.members(), status.class(4)), (vec![1, 2, 3], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }

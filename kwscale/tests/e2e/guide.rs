@@ -34,7 +34,7 @@ pub(crate) fn consent_token(printed: &str) -> Option<&str> {
 }
 
 fn follow(case: &Case, part: &Part) {
-    if !netns::possible("the guide") {
+    if !netns::can_create_hosts("the guide") {
         return;
     }
 
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
     fn new(case: &'a Case, part: &'a Part) -> Self {
         let path = format!("{}:/usr/sbin", search_path());
         let env = BTreeMap::from([("PATH".to_owned(), path)]);
-        Self { case, part, place: case.place(), env, latest_token: None }
+        Self { case, part, place: case.unstarted_lab(), env, latest_token: None }
     }
 
     fn enter(&mut self, command: &str) {

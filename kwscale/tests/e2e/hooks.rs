@@ -49,10 +49,10 @@ pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
     let plan = lab.plan(&["scale-in", "n4"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["run the leaving hook for n4"]);
     assert!(!fs::read_to_string(&plan).unwrap().contains("hook-programs"));
-    lab.with(&without_hooks, &["apply", &plan, "--yes"]).exit(REFUSED).says(&["hooks"]);
+    lab.kwscale_with(&without_hooks, &["apply", &plan, "--yes"]).exit(REFUSED).says(&["hooks"]);
 
     failing_hook_stops_the_operation(&lab, &plan);
-    lab.with(&without_hooks, &["resume", "--yes"]).exit(STOPPED).says(&["no longer configured"]);
+    lab.kwscale_with(&without_hooks, &["resume", "--yes"]).exit(STOPPED).says(&["no longer configured"]);
     hook_blocks_until_its_deadline_and_then_until_a_kill(case, &lab);
     hook_succeeds_and_inherits_all_but_the_password(case, &lab);
 
@@ -103,15 +103,15 @@ fn hook_succeeds_and_inherits_all_but_the_password(case: &Case, lab: &TestLab<'_
 
 fn malformed_hooks_are_reported(lab: &TestLab<'_>) {
     let empty = lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n");
-    lab.with(&empty, &["status"]).exit(USAGE).says(&["line", "names no program"]);
+    lab.kwscale_with(&empty, &["status"]).exit(USAGE).says(&["line", "names no program"]);
 
     let in_one_word = lab.edited("word.toml", |text| text + "[hooks]\nleaving = [\"echo hi\"]\n");
-    lab.with(&in_one_word, &["check", "scale-in", "n4", "--wait-healthy", "1m"])
+    lab.kwscale_with(&in_one_word, &["check", "scale-in", "n4", "--wait-healthy", "1m"])
         .exit(0)
         .says(&["hook-programs"]);
 
     let not_a_list = lab.edited("text.toml", |text| text + "[hooks]\nleaving = \"echo hi\"\n");
-    lab.with(&not_a_list, &["status"]).exit(USAGE).says(&["list of quoted words"]);
+    lab.kwscale_with(&not_a_list, &["status"]).exit(USAGE).says(&["list of quoted words"]);
 }
 
 async fn query(port: u16) -> Result<(), tokio_postgres::Error> {
@@ -135,7 +135,7 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
     }
 
     let lab = case.lab(3, 10, &[]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     let port = lab.unused_port();
     let socket = lab.path("admin.sock");
     let config = configure_as_the_manual_does(&lab, port, &socket);

@@ -19,7 +19,7 @@ pub(crate) fn service_needs_no_files(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let server = Sshd::start(&program, "");
     let lab = case.lab(3, 40, &["--secure", "--ranges", "4"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
 
     let mut spec = ClusterSpec::read(lab.cluster_file()).unwrap();
     spec.cluster.certs = None;

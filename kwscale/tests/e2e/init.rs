@@ -15,12 +15,12 @@ pub(crate) fn writes_a_working_configuration(case: &Case) {
     let file = lab.path("found.toml");
     let seed = lab.listen_addr("n2");
 
-    lab.with(&file, &["init", "--seed", &seed]).exit(0).says(&[
+    lab.kwscale_with(&file, &["init", "--seed", &seed]).exit(0).says(&[
         "n1, n2, n3, n4",
         "next: kwscale status",
         "found.toml",
     ]);
-    lab.with(&file, &["check", "scale-in", "n4"]).exit(0);
+    lab.kwscale_with(&file, &["check", "scale-in", "n4"]).exit(0);
     assert_same_host_settings_as_the_lab(case, &lab, &file);
 
     existing_file_is_not_overwritten(&lab, &file, &seed);
@@ -49,15 +49,15 @@ fn assert_same_host_settings_as_the_lab(case: &Case, lab: &TestLab<'_>, file: &s
 
 fn existing_file_is_not_overwritten(lab: &TestLab<'_>, file: &str, seed: &str) {
     let before = fs::read_to_string(file).unwrap();
-    lab.with(file, &["init", "--seed", seed]).exit(USAGE).says(&["already exists", "--cluster"]);
+    lab.kwscale_with(file, &["init", "--seed", seed]).exit(USAGE).says(&["already exists", "--cluster"]);
     assert_eq!(fs::read_to_string(file).unwrap(), before);
 }
 
 fn nothing_is_written_without_a_seed_that_answers(lab: &TestLab<'_>) {
     let other = lab.path("other.toml");
-    lab.with(&other, &["init"]).exit(USAGE).says(&["--seed", "kwscale init --seed"]);
-    lab.with(&other, &["init", "--seed", "127.0.0.1"]).exit(USAGE).says(&["such as 10.0.0.1:26257"]);
-    lab.with(&other, &["init", "--seed", "127.0.0.1:1"]).exit(REFUSED).says(&["127.0.0.1:1"]);
+    lab.kwscale_with(&other, &["init"]).exit(USAGE).says(&["--seed", "kwscale init --seed"]);
+    lab.kwscale_with(&other, &["init", "--seed", "127.0.0.1"]).exit(USAGE).says(&["such as 10.0.0.1:26257"]);
+    lab.kwscale_with(&other, &["init", "--seed", "127.0.0.1:1"]).exit(REFUSED).says(&["127.0.0.1:1"]);
     assert!(!std::path::Path::new(&other).exists());
 }
 
@@ -67,10 +67,12 @@ pub(crate) fn needs_certs_for_a_secure_cluster(case: &Case) {
     let seed = lab.listen_addr("n1");
     let certs = lab.inside("certs").display().to_string();
 
-    lab.with(&file, &["init", "--seed", &seed]).exit(REFUSED).says(&["secure mode", "add --certs DIR"]);
+    lab.kwscale_with(&file, &["init", "--seed", &seed])
+        .exit(REFUSED)
+        .says(&["secure mode", "add --certs DIR"]);
 
-    lab.with(&file, &["init", "--seed", &seed, "--certs", &certs]).exit(0);
-    lab.with(&file, &["check", "scale-in", "n4"]).exit(0);
+    lab.kwscale_with(&file, &["init", "--seed", &seed, "--certs", &certs]).exit(0);
+    lab.kwscale_with(&file, &["check", "scale-in", "n4"]).exit(0);
 }
 
 /// Without a quorum, `status` fails within seconds and names each address that failed.
@@ -81,7 +83,7 @@ pub(crate) fn status_fails_quickly_without_a_quorum(case: &Case) {
     let majority = ["n3", "n4", "n5"];
     let gone = majority.map(|name| lab.listen_addr(name));
     for name in majority {
-        lab.lab("kill", &[name]);
+        lab.lab_command("kill", &[name]);
     }
     // Wait until the killed nodes' liveness expires.
     case.until("nobody answers", 30, || lab.kwscale(&["status"]).code == Some(REFUSED));
@@ -123,7 +125,7 @@ pub(crate) fn completions_are_generated_for_every_shell(case: &Case) {
 
 pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
 
     lab.rewrite(|text| text + "extra_flags = [\"--buffer-pool-size 4096\"]\n");
     lab.kwscale(&["check", "scale-out", "n4"]).exit(REFUSED).says(&["[host-extra-flags]", "--name=value"]);

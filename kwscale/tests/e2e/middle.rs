@@ -62,7 +62,7 @@ while [ -e '{begun}' ]; do sleep 0.1; done
 fn assert_scaled_in(lab: &TestLab<'_>) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
@@ -244,19 +244,19 @@ pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let mut running = start_emptying_n5(case, &lab);
 
-    lab.lab("kill", &["n2"]);
+    lab.lab_command("kill", &["n2"]);
     // The operation waits, and does not stop the leaving node.
-    running.is_held_up(case, 2);
+    running.await_held_up(case, 2);
     assert_ne!(lab.status().class(5), "removed");
 
     if case.real.is_some() {
         // On a real cluster, restart the member while the operation still waits. It then finishes.
-        lab.lab("restart", &["n2"]);
+        lab.lab_command("restart", &["n2"]);
         running.end(case).exit(0);
     } else {
         // On simulated nodes, let the operation time out. Then restart the member and resume.
         running.end(case).exit(STOPPED).says(&["node 2", "kwscale resume"]);
-        lab.lab("restart", &["n2"]);
+        lab.lab_command("restart", &["n2"]);
         case.until("node 2 is back", 60, || lab.status().class(2) == "member");
         lab.kwscale(&["resume", "--yes"]).exit(0);
     }
@@ -267,7 +267,7 @@ pub(crate) fn scale_in_finishes_if_the_leaving_node_is_killed(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
     let running = start_emptying_n5(case, &lab);
 
-    lab.lab("kill", &["n5"]);
+    lab.lab_command("kill", &["n5"]);
 
     // Its replicas are rebuilt from other nodes, so the scale-in still succeeds.
     running.end(case).exit(0).says(&["removed"]);

@@ -51,7 +51,7 @@ pub(crate) enum Node {
 
 /// Returns `true` if this machine can create hosts in namespaces. Otherwise panics in CI, and elsewhere
 /// prints why the case is skipped.
-pub(crate) fn possible(case: &str) -> bool {
+pub(crate) fn can_create_hosts(case: &str) -> bool {
     let fit = lab::machines_can_be_made();
     if let Err(why) = &fit {
         assert!(std::env::var_os("CI").is_none(), "{why}");
@@ -66,7 +66,7 @@ pub(crate) fn up<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
 
 /// Runs a command on a host without SSH, and returns its lines of output.
 pub(crate) fn on(lab: &TestLab<'_>, host: &str, command: &[&str]) -> Vec<String> {
-    let out = lab.lab("run", &[&[host, "--"], command].concat());
+    let out = lab.lab_command("run", &[&[host, "--"], command].concat());
     out.stdout.lines().map(|line| line.trim().to_owned()).collect()
 }
 
@@ -157,17 +157,17 @@ pub(crate) fn down(lab: TestLab<'_>) {
     let id = network_id(&dir).unwrap_or_default();
     assert!(id.len() > 8 && !traces(&id, &dir).is_empty(), "the test looks where something is");
 
-    lab.lab("down", &[]);
+    lab.lab_command("down", &[]);
     assert_eq!(traces(&id, &dir), Vec::<String>::new());
     assert!(!dir.exists(), "{} is left", dir.display());
 }
 
 pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
-    if !possible("netns_scaling_resumes_after_a_kill_in_every_action") {
+    if !can_create_hosts("netns_scaling_resumes_after_a_kill_in_every_action") {
         return;
     }
     let lab = up(case, &[]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     // After an interrupted start, `resume` waits for `start_deadline` before it starts the node again.
     // Shorten that.
     let file = lab.cluster_file();
@@ -181,13 +181,13 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
     apply_with_kills(case, &lab, &["scale-out", "n5"], &actions);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 5], "member"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 
     let actions = ["mark node 5", "drain node 5", "stop node 5"];
     apply_with_kills(case, &lab, &["scale-in", "n5", "--drain"], &actions);
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 
     assert_only_the_start_log_is_left(case, &lab, &before);
 
@@ -199,7 +199,7 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
 fn ssh_to_another_nodes_machine_is_refused(lab: &TestLab<'_>) {
     let other =
         lab.edited("other.toml", |text| text.replace("name = \"n5\"\n", "name = \"n5\"\nssh = \"n4\"\n"));
-    lab.with(&other, &["check", "scale-out", "n5"]).exit(REFUSED).says(&[
+    lab.kwscale_with(&other, &["check", "scale-out", "n5"]).exit(REFUSED).says(&[
         "host-facts",
         "reach another machine, that of node 4",
         "correct transport or ssh of host n5",
@@ -218,10 +218,10 @@ fn assert_only_the_start_log_is_left(case: &Case, lab: &TestLab<'_>, before: &[B
 }
 
 fn disconnected_node_is_dead_and_returns_with_its_id(case: &Case, lab: &TestLab<'_>) {
-    lab.lab("cut", &["n4"]);
+    lab.lab_command("cut", &["n4"]);
     case.until("node 4 is dead", 30, || lab.status().class(4) == "dead");
 
-    lab.lab("heal", &["n4"]);
+    lab.lab_command("heal", &["n4"]);
     case.until("node 4 is back", 30, || lab.status().class(4) == "member");
 }
 
@@ -263,7 +263,7 @@ fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
     running.end(case);
 
     // Disconnect n4, and give its address to n3. Its port then looks closed, although the node runs.
-    lab.lab("cut", &["n4"]);
+    lab.lab_command("cut", &["n4"]);
     case.until("node 4 is removed to the others", 30, || lab.status().class(4) == "removed");
     let address: SocketAddr = lab.status().node(4).unwrap()["address"].as_str().unwrap().parse().unwrap();
     let network = format!("{}/24", address.ip());
@@ -282,21 +282,21 @@ fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(REFUSED).says(&[unknown]);
 
     on(lab, "n3", &["ip", "addr", "del", &network, "dev", "eth0"]);
-    lab.lab("heal", &["n4"]);
+    lab.lab_command("heal", &["n4"]);
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["(node 4) is removed"]);
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["node 4 is not running on host n4"]);
 }
 
 pub(crate) fn scale_in_ends_once_its_machine_is_stated_to_be_gone(case: &Case) {
-    if !possible("netns_scale_in_ends_once_its_machine_is_stated_to_be_gone") {
+    if !can_create_hosts("netns_scale_in_ends_once_its_machine_is_stated_to_be_gone") {
         return;
     }
     let lab = up(case, &[]);
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
     case.until("node 4 is marked", 60, || running.stderr().contains("is marked"));
-    lab.lab("cut", &["n4"]);
-    lab.lab("kill", &["n4"]);
+    lab.lab_command("cut", &["n4"]);
+    lab.lab_command("kill", &["n4"]);
 
     case.until("it says how to go on", 300, || running.stderr().contains("resume it with --gone n4"));
     running.signal(Signal::INT);
@@ -309,11 +309,11 @@ pub(crate) fn scale_in_ends_once_its_machine_is_stated_to_be_gone(case: &Case) {
 }
 
 pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
-    if !possible("netns_secure_scaling_with_sudo_never_prints_the_password") {
+    if !can_create_hosts("netns_secure_scaling_with_sudo_never_prints_the_password") {
         return;
     }
     let lab = up(case, &["--secure", "--login", "kaiwudb"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     assert_keys_are_placed_as_installed(&lab);
     assert_eq!(on(&lab, "n2", &["hostname"]), ["n2"]);
 
@@ -382,9 +382,9 @@ fn only_the_right_password_is_accepted(lab: &TestLab<'_>, password: &str) {
 }
 
 fn host_without_sshd_is_refused(lab: &TestLab<'_>) {
-    lab.lab("stop-sshd", &["n5"]);
+    lab.lab_command("stop-sshd", &["n5"]);
     lab.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "refused", "cure"]);
-    lab.lab("start-sshd", &["n5"]);
+    lab.lab_command("start-sshd", &["n5"]);
 }
 
 fn assert_no_injected_command_ran(lab: &TestLab<'_>) {
@@ -411,7 +411,7 @@ fn changed_host_key_is_refused(lab: &TestLab<'_>) {
     let key_data = |key: &str| key.split(' ').nth(1).unwrap().to_owned();
     let old = key_data(&key());
 
-    lab.lab("rekey", &["n5"]);
+    lab.lab_command("rekey", &["n5"]);
     let place = format!("{}:5 ", known.display());
     lab.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", &place]);
 
@@ -420,7 +420,7 @@ fn changed_host_key_is_refused(lab: &TestLab<'_>) {
 }
 
 pub(crate) fn lab_down_cleans_up_after_a_killed_lab_up(case: &Case) {
-    if !possible("netns_lab_down_cleans_up_after_a_killed_lab_up") {
+    if !can_create_hosts("netns_lab_down_cleans_up_after_a_killed_lab_up") {
         return;
     }
     let home = tempfile::tempdir().unwrap();

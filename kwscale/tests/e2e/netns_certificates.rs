@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 
-use crate::netns::{HOSTS, Node, PLACES, START_LOG, await_processes, changed_files, down, on, possible};
+use crate::netns::{
+    HOSTS, Node, PLACES, START_LOG, await_processes, can_create_hosts, changed_files, down, on,
+};
 use crate::support::{Case, Out, REFUSED, Running, TestLab};
 
 const SPEED: u32 = 40;
@@ -44,7 +46,7 @@ impl<'a> Scene<'a> {
 
     /// Adds a host that has KWDB installed but no certificates.
     fn add(&mut self, name: &str) {
-        assert_eq!(self.lab.lab("add", &["--without-certs"]).stdout.trim(), name);
+        assert_eq!(self.lab.lab_command("add", &["--without-certs"]).stdout.trim(), name);
         self.record_paths(name);
     }
 
@@ -195,7 +197,7 @@ fn installed(more: &[&str]) -> Vec<String> {
 }
 
 pub(crate) fn issue_and_archive_keep_the_ca_key_on_its_host(case: &Case) {
-    if !possible("netns_certificates_issue_and_archive_keep_the_ca_key_on_its_host") {
+    if !can_create_hosts("netns_certificates_issue_and_archive_keep_the_ca_key_on_its_host") {
         return;
     }
     let mut scene = Scene::new(case);
@@ -347,14 +349,19 @@ fn last_holder_of_the_ca_key_cannot_leave(scene: &Scene<'_>) {
     fs::write(&file, &without_ca_settings).unwrap();
     let ca_key = fs::read(key("n1")).unwrap();
 
-    scene.lab.lab("stop-sshd", &["n1"]);
+    scene.lab.lab_command("stop-sshd", &["n1"]);
     // Without SSH it is also unknown whether something would restart the node after its stop.
-    scene.lab.with(&file, REMOVE_N1).exit(REFUSED).says(&["process-owner", "n1", "unknown", "leave-drained"]);
-    assert_ca_key_is_no_concern(&scene.lab.with(&file, LEAVE_N1_DRAINED).exit(0));
+    scene.lab.kwscale_with(&file, REMOVE_N1).exit(REFUSED).says(&[
+        "process-owner",
+        "n1",
+        "unknown",
+        "leave-drained",
+    ]);
+    assert_ca_key_is_no_concern(&scene.lab.kwscale_with(&file, LEAVE_N1_DRAINED).exit(0));
 
     fs::remove_file(key("n2")).unwrap();
     let words = ["ca-key-last", "whether it has the only private key", "[certificates]"];
-    scene.lab.with(&file, REMOVE_N1).exit(REFUSED).says(&words);
+    scene.lab.kwscale_with(&file, REMOVE_N1).exit(REFUSED).says(&words);
 
     key_with_the_operator_is_verified(scene, &file, &without_ca_settings, &ca_key);
     fs::remove_file(&file).unwrap();
@@ -370,26 +377,26 @@ fn key_with_the_operator_is_verified(
     let safe = scene.lab.inside("safe");
     let named = format!("{without_ca_settings}\n[certificates]\nca_key = \"{}/ca.key\"\n", safe.display());
     fs::write(file, named).unwrap();
-    scene.lab.with(file, REMOVE_N1).exit(REFUSED).says(&["ca-key-last", "the file does not exist"]);
+    scene.lab.kwscale_with(file, REMOVE_N1).exit(REFUSED).says(&["ca-key-last", "the file does not exist"]);
 
     fs::create_dir(&safe).unwrap();
     let dir_flag = format!("--certs-dir={}", safe.display());
     let key_flag = format!("--ca-key={}/ca.key", safe.display());
     scene.case.run(&scene.lab.kwbase(), &["cert", "create-ca", &dir_flag, &key_flag]).exit(0);
-    scene.lab.with(file, REMOVE_N1).exit(REFUSED).says(&["ca-key-last", "trusts"]);
+    scene.lab.kwscale_with(file, REMOVE_N1).exit(REFUSED).says(&["ca-key-last", "trusts"]);
 
     fs::copy(scene.lab.inside(&format!("hosts/n2/root{CERTS}/ca.crt")), safe.join("ca.crt")).unwrap();
     let words = ["ca-key-last", "its key does not match its certificate"];
-    scene.lab.with(file, REMOVE_N1).exit(REFUSED).says(&words);
+    scene.lab.kwscale_with(file, REMOVE_N1).exit(REFUSED).says(&words);
 
     fs::write(safe.join("ca.key"), ca_key).unwrap();
-    assert_ca_key_is_no_concern(&scene.lab.with(file, LEAVE_N1_DRAINED).exit(0));
+    assert_ca_key_is_no_concern(&scene.lab.kwscale_with(file, LEAVE_N1_DRAINED).exit(0));
 
     fs::remove_dir_all(&safe).unwrap();
 }
 
 pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case) {
-    if !possible("netns_certificates_kill_in_any_phase_leaves_no_files_after_resume_or_undo") {
+    if !can_create_hosts("netns_certificates_kill_in_any_phase_leaves_no_files_after_resume_or_undo") {
         return;
     }
     let mut scene = Scene::new(case);
@@ -402,7 +409,7 @@ pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case
     fs::write(&file, text).unwrap();
 
     scene.slow_down_kwbase("n1");
-    assert_eq!(scene.lab.lab("add", &["--without-certs"]).stdout.trim(), "n5");
+    assert_eq!(scene.lab.lab_command("add", &["--without-certs"]).stdout.trim(), "n5");
     scene.slow_down_kwbase("n5");
     scene.before.clear();
     for host in HOSTS {
@@ -455,7 +462,7 @@ fn scale_in_resumes_after_a_kill_in_each_phase(scene: &Scene<'_>) {
         // The first of these waits is skipped if the node's liveness has expired before the resume.
         let waits = ["to see that n5 (node 5) is gone", "n5 (node 5) to stay down"];
         if !n4_is_cut && waits.iter().any(|wait| stderr.contains(wait)) {
-            scene.lab.lab("cut", &["n4"]);
+            scene.lab.lab_command("cut", &["n4"]);
             n4_is_cut = true;
         }
         stderr
@@ -464,10 +471,10 @@ fn scale_in_resumes_after_a_kill_in_each_phase(scene: &Scene<'_>) {
     });
     assert!(n4_is_cut);
 
-    scene.lab.lab("heal", &["n4"]);
+    scene.lab.lab_command("heal", &["n4"]);
     scene.resume_to_the_end(&[]);
     let status = scene.lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
     scene.assert_leftovers(&[("n5", &installed(&[START_LOG]))], Node::Stopped);
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::netns::{HOSTS, Node, PLACES, await_processes, changed_files, down, on, possible, up};
+use crate::netns::{HOSTS, Node, PLACES, await_processes, can_create_hosts, changed_files, down, on, up};
 use crate::support::{Case, NEEDS_PERSON, REFUSED, TestLab};
 
 /// Files that the fake systemd and `deploy.sh` itself write or leave, so they are not leftovers of `kwscale`.
@@ -50,7 +50,7 @@ fn all_files(lab: &TestLab<'_>) -> FilesByHost {
 fn assert_n5_is_gone(case: &Case, lab: &TestLab<'_>, expected: &FilesByHost) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 
     let unit = on(lab, "n5", &["systemctl", "show", "-p", "ActiveState", "-p", "UnitFileState", "kaiwudb"]);
     assert_eq!(unit, ["ActiveState=inactive", "UnitFileState=disabled"]);
@@ -78,11 +78,11 @@ fn kill_during(case: &Case, lab: &TestLab<'_>, args: &[&str], when: &str) {
 }
 
 pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
-    if !possible("netns_deploy_scaling_resumes_after_kwscale_is_killed") {
+    if !can_create_hosts("netns_deploy_scaling_resumes_after_kwscale_is_killed") {
         return;
     }
     let lab = up(case, &["--method", "deploy.sh"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     use_real_script_if_given(&lab);
     let before = all_files(&lab);
 
@@ -109,7 +109,7 @@ fn killed_join_is_resumed(case: &Case, lab: &TestLab<'_>) {
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["joined as node 5"]);
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4, 5]);
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 
     // `deploy.sh` started the node: it runs in the unit, as the unit's user, with one member in `--join`.
     await_processes(case, lab, "n5", Node::Running);
@@ -132,7 +132,7 @@ fn configuration_without_the_unit_is_refused(lab: &TestLab<'_>) {
         let is_kept = |line: &&str| !line.starts_with("install_dir") && !line.starts_with("ca_dir");
         text.replace("method = \"deploy.sh\"", "").lines().filter(is_kept).collect::<Vec<_>>().join("\n")
     });
-    lab.with(&file, &["plan", "scale-in", "n5"]).exit(REFUSED).says(&[
+    lab.kwscale_with(&file, &["plan", "scale-in", "n5"]).exit(REFUSED).says(&[
         "process-owner",
         "belongs to unit kaiwudb.service of host n5",
         "owner = \"systemd\"",
@@ -249,11 +249,11 @@ fn crash_host_during_join(case: &Case, lab: &TestLab<'_>, plan: &str) {
 }
 
 pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case) {
-    if !possible("netns_deploy_secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key") {
+    if !can_create_hosts("netns_deploy_secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key") {
         return;
     }
     let lab = up(case, &["--method", "deploy.sh", "--secure", "--login", "kaiwudb"]);
-    lab.lab("add", &["--without-certs"]);
+    lab.lab_command("add", &["--without-certs"]);
     use_real_script_if_given(&lab);
     let before = all_files(&lab);
     on(&lab, "n5", &["systemctl", "enable", "kaiwudb"]);

@@ -12,7 +12,7 @@ const REPLACE_ALL: &[&str] = &["replace", "n1", "n2", "n3", "--with", "n4", "n5"
 pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "12"]);
     for _ in 0..3 {
-        lab.lab("add", &[]);
+        lab.lab_command("add", &[]);
     }
     mistaken_plans_are_refused(&lab);
 
@@ -30,7 +30,7 @@ pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
     let status = lab.status();
     assert_eq!(status.members(), vec![4, 5, 6]);
     assert!((1..=3).all(|node| status.class(node) == "removed"));
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
     lab.kwscale(&["plan", "reach", "n4", "n5", "n6"]).exit(0).says(&["nothing to do"]);
 }
 

@@ -75,7 +75,13 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(case: &'a Case) -> Self {
-        Self { case, place: case.place(), env: BTreeMap::new(), printed: String::new(), latest_token: None }
+        Self {
+            case,
+            place: case.unstarted_lab(),
+            env: BTreeMap::new(),
+            printed: String::new(),
+            latest_token: None,
+        }
     }
 
     fn enter(&mut self, written: &str) {

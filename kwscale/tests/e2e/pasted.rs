@@ -48,7 +48,7 @@ pub(crate) fn suggestions_work_on_a_secure_cluster(case: &Case) {
 }
 
 pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
-    if !crate::netns::possible("pasted_suggestions_work_with_deploy_sh") {
+    if !crate::netns::can_create_hosts("pasted_suggestions_work_with_deploy_sh") {
         return;
     }
 
@@ -150,7 +150,7 @@ fn failed_undo_is_resumed(operator: &mut Operator<'_>) {
 }
 
 fn repeated_apply_points_to_the_stopped_operation(operator: &mut Operator<'_>) {
-    operator.lab.lab("add", &[]);
+    operator.lab.lab_command("add", &[]);
     let plan = operator.lab.plan(&["scale-out", "n5"]);
     let running = operator.lab.start(&["apply", &plan, "--yes"]);
     operator.interrupts_when(running, "the node has joined", JOINED);
@@ -248,7 +248,8 @@ impl<'a> Operator<'a> {
         let security =
             if certs.exists() { format!("--certs-dir={}", certs.display()) } else { "--insecure".to_owned() };
 
-        let tip = self.lab.with(&self.lab.path("new.toml"), &["status", &host, &security]).exit(USAGE);
+        let tip =
+            self.lab.kwscale_with(&self.lab.path("new.toml"), &["status", &host, &security]).exit(USAGE);
         let written = self.pastes(&tip, "init");
         self.pastes(&written, "status").says(&["member"]);
     }
@@ -308,7 +309,7 @@ impl<'a> Operator<'a> {
         let node = *self.adds_n3_again().last().unwrap();
         self.stops_a_removal(DEFAULT_JOURNAL);
         self.case.until("it is empty", 120, || self.lab.status().0["removed_running"][0] == node);
-        self.lab.lab("kill", &["n3"]);
+        self.lab.lab_command("kill", &["n3"]);
         self.case.until("it is removed", 60, || self.lab.status().class(node) == "removed");
 
         let status = self.lab.kwscale(&["status"]).exit(0);
@@ -356,7 +357,7 @@ impl<'a> Operator<'a> {
         let remove = ["plan", "scale-in", "n4", "--drain", "-o", &plan];
 
         let stranger = self.lab.edited("stranger.toml", |text| text.replace("n3/store", "n1/store"));
-        let refused = self.lab.with(&stranger, &remove).exit(REFUSED);
+        let refused = self.lab.kwscale_with(&stranger, &remove).exit(REFUSED);
         assert_eq!(commands(&refused), [""; 0], "no option makes n3 fit");
         fs::remove_file(stranger).unwrap();
 

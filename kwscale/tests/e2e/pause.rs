@@ -144,8 +144,8 @@ pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
         fail.display(),
         block.display()
     );
-    lab.lab("add", &[]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
+    lab.lab_command("add", &[]);
     lab.rewrite(|text| format!("{text}\n[hooks]\njoined = [\"sh\", \"-c\", \"{hook}\"]\n"));
 
     // The failing hook leaves two operations unfinished.

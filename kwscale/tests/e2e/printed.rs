@@ -81,7 +81,7 @@ pub(crate) fn forms(out: &Out) -> Vec<String> {
 }
 
 /// Checks the commands that are suggested in `out`, and runs the read-only ones.
-pub(crate) fn work(case: &Case, out: &Out) {
+pub(crate) fn check_suggestions(case: &Case, out: &Out) {
     // Help texts and completion scripts mention commands, but do not suggest them.
     if out.line.split(' ').any(|word| ["--help", "completions"].contains(&word)) {
         return;

@@ -51,7 +51,7 @@ pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
 pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     let lab = case.lab(5, SPEED, &[]);
     let plan = lab.plan(&["scale-in", "5"]);
-    lab.lab("kill", &["n2"]);
+    lab.lab_command("kill", &["n2"]);
     case.until("node 2 is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
 
     lab.kwscale(&["plan", "scale-in", "5"]).exit(REFUSED).says(&["node 2 at", "is down", "cure"]);
@@ -64,7 +64,7 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     assert!(!lab.status().marked(5));
     lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
 
-    lab.lab("restart", &["n2"]);
+    lab.lab_command("restart", &["n2"]);
     apply_is_refused_once_gossip_has_lost_a_node(case, &lab);
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
 /// only after the decommission has begun.
 fn apply_is_refused_once_gossip_has_lost_a_node(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "5"]);
-    lab.lab("kill", &["n3"]);
+    lab.lab_command("kill", &["n3"]);
     case.until("gossip has lost node 3", 60, || {
         lab.try_status().is_some_and(|status| status.node(3).unwrap()["live"] == false)
     });
@@ -203,7 +203,7 @@ fn with_host_setting(lab: &TestLab<'_>, key: &str, value: &str) -> String {
 
 pub(crate) fn refuses_to_add_an_unsuitable_host(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
 
     old_data_is_refused(&lab);
     wrong_or_missing_kwbase_is_refused(&lab);
@@ -234,28 +234,28 @@ fn wrong_or_missing_kwbase_is_refused(lab: &TestLab<'_>) {
     );
     write_program(&other, &script, 0o755).unwrap();
     let file = with_program(lab, &other.display().to_string());
-    lab.with(&file, &["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", "V3.1.0", "cure"]);
+    lab.kwscale_with(&file, &["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", "V3.1.0", "cure"]);
 
     let file = with_program(lab, "/nonexistent/kwbase");
-    lab.with(&file, &["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", "/nonexistent/kwbase"]);
+    lab.kwscale_with(&file, &["plan", "scale-out", "n4"]).exit(REFUSED).says(&["n4", "/nonexistent/kwbase"]);
 }
 
 fn unusable_addresses_and_paths_are_refused(lab: &TestLab<'_>) {
     let address = lab.listen_addr("n4");
 
     let file = with_host_setting(lab, "brpc_addr", &address);
-    lab.with(&file, &["plan", "scale-out", "n4"])
+    lab.kwscale_with(&file, &["plan", "scale-out", "n4"])
         .exit(REFUSED)
         .says(&["host-ports-free", "--listen-addr and --brpc-addr"]);
 
     let file = with_host_setting(lab, "output_file", "/nonexistent/n4.log");
-    lab.with(&file, &["check", "scale-out", "n4"])
+    lab.kwscale_with(&file, &["check", "scale-out", "n4"])
         .exit(REFUSED)
         .says(&["host-writable", "/nonexistent is not there"]);
 
     let (_, port) = address.rsplit_once(':').unwrap();
     let file = with_host_setting(lab, "listen_addr", &format!("0.0.0.0:{port}"));
-    lab.with(&file, &["plan", "scale-out", "n4"])
+    lab.kwscale_with(&file, &["plan", "scale-out", "n4"])
         .exit(REFUSED)
         .says(&["host-advertised", "advertise_addr ="]);
 
@@ -321,16 +321,19 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
     let file = lab.edited("alice.toml", |t| t.replace("user = \"root\"", "user = \"alice\""));
 
     for command in [&["status"][..], &["plan", "scale-out", "n4"], &["observe"]] {
-        let out = lab.with(&file, command).exit(REFUSED).says(&["alice", "admin"]);
+        let out = lab.kwscale_with(&file, command).exit(REFUSED).says(&["alice", "admin"]);
         assert_one_line_error(&out);
     }
 
     // No seed accepts connections, and there are no configured hosts to fall back on.
     let file = lab.edited("dead.toml", |text| with_only_seeds(&text, &["127.0.0.1:1", "127.0.0.1:2"]));
-    let out =
-        lab.with(&file, &["status"]).exit(REFUSED).says(&["127.0.0.1:1", "127.0.0.1:2", "cannot be read"]);
+    let out = lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&[
+        "127.0.0.1:1",
+        "127.0.0.1:2",
+        "cannot be read",
+    ]);
     assert_one_line_error(&out);
-    let error = lab.with(&file, &["status", "--format", "json"]).exit(REFUSED).json();
+    let error = lab.kwscale_with(&file, &["status", "--format", "json"]).exit(REFUSED).json();
     assert_eq!((error["exit"].as_u64(), error["kind"].as_str()), (Some(3), Some("refused")));
 
     // The seed accepts connections but never replies.
@@ -341,7 +344,7 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
         with_only_seeds(&text, &[&address.to_string()]).replace("[sql]", short_timeouts)
     });
     let begun = Instant::now();
-    lab.with(&file, &["status"]).exit(REFUSED).says(&[&address.to_string()]);
+    lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&[&address.to_string()]);
     assert!(begun.elapsed().as_secs() < 15, "it took {:?}", begun.elapsed());
 }
 
@@ -353,7 +356,7 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     let other = lab.inside("other-certs");
     kwdb_scale_sim::certs::create(&other, &["127.0.0.1"], &["root"]).unwrap();
     let file = lab.edited("other.toml", |t| t.replacen("certs = \"certs\"", "certs = \"other-certs\"", 1));
-    let out = lab.with(&file, &["status"]).exit(REFUSED).says(&["CA"]);
+    let out = lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&["CA"]);
     assert_one_line_error(&out);
 
     // A missing client key, and a malformed one.
@@ -364,17 +367,17 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     }
     let file = lab.edited("broken.toml", |t| t.replacen("certs = \"certs\"", "certs = \"broken-certs\"", 1));
     for command in [&["status"][..], &["plan", "scale-in", "3"], &["recommission", "3"]] {
-        let out = lab.with(&file, command).exit(USAGE).says(&["client.root.key"]);
+        let out = lab.kwscale_with(&file, command).exit(USAGE).says(&["client.root.key"]);
         assert_one_line_error(&out);
     }
     fs::write(broken.join("client.root.key"), "no key\n").unwrap();
-    lab.with(&file, &["status"]).exit(USAGE).says(&["client.root.key"]);
+    lab.kwscale_with(&file, &["status"]).exit(USAGE).says(&["client.root.key"]);
 
     // An insecure configuration for a secure cluster gets an error that says so.
     let file = lab.edited("insecure.toml", |t| {
         t.replacen("secure = true", "secure = false", 1).replacen("certs = \"certs\"\n", "", 1)
     });
-    lab.with(&file, &["status"]).exit(REFUSED).says(&["secure"]);
+    lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&["secure"]);
 }
 
 pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {

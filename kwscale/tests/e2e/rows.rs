@@ -34,11 +34,11 @@ pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
     // A query reads only the lease holders, so let other replicas take the leases.
     for (stopped, gateway) in [("n1", "n3"), ("n3", "n4")] {
         lab.kwscale(&["ok-to-stop", stopped, "--wait", "5m"]).exit(0).says(&["leaders confirm"]);
-        lab.lab("kill", &[stopped]);
+        lab.lab_command("kill", &[stopped]);
         assert_all_rows(case, &lab, gateway);
 
         lab.kwscale(&["ok-to-stop", gateway]).exit(REFUSED);
-        lab.lab("restart", &[stopped]);
+        lab.lab_command("restart", &[stopped]);
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn short_replicas_are_cured_among_four(case: &Case) {
 
 fn short_replicas_are_cured(case: &Case, members: u32) {
     let lab = case.lab(members, 20, &["--ranges", "4"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     create_tables(&lab);
     if case.real.is_some() {
         insert_rows(&lab);
@@ -60,11 +60,11 @@ fn short_replicas_are_cured(case: &Case, members: u32) {
     }
     case.until("all replicas are equal", 60, || compare_replicas(&lab).0 == ALL_EQUAL);
 
-    lab.lab("kill", &["n3"]);
+    lab.lab_command("kill", &["n3"]);
     assert_eq!(compare_replicas(&lab).0, NOT_ALL_COMPARED);
 
     empty_version_files(case, &lab, "n3");
-    lab.lab("restart", &["n3"]);
+    lab.lab_command("restart", &["n3"]);
     case.until("n3 is short", 120, || {
         let (exit, rows) = compare_replicas(&lab);
         exit == SHORT_REPLICA && rows["short"][0]["node"] == 3
@@ -124,9 +124,9 @@ fn assert_every_replica_has_all_rows(case: &Case, lab: &TestLab<'_>) {
 
     for (stopped, gateway) in [("n1", "n2"), ("n2", "n4"), ("n4", "n1")] {
         lab.kwscale(&["ok-to-stop", stopped, "--wait", "5m"]).exit(0);
-        lab.lab("kill", &[stopped]);
+        lab.lab_command("kill", &[stopped]);
         assert_all_rows(case, lab, gateway);
-        lab.lab("restart", &[stopped]);
+        lab.lab_command("restart", &[stopped]);
     }
 }
 

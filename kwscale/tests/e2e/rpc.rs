@@ -19,7 +19,7 @@ fn assert_scaled_in(lab: &TestLab<'_>) {
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4]);
     assert_eq!(status.class(5), "removed");
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 /// Starts the scale-in of node 5 with `--pace server`, and returns once replicas move.
@@ -137,7 +137,7 @@ fn scale_in_at_full_speed(lab: &TestLab<'_>) {
 
 /// Asserts that the command exits with 3 and prints one line that contains `words`.
 fn assert_refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str]) {
-    let out = lab.with(file, command).exit(REFUSED).says(words);
+    let out = lab.kwscale_with(file, command).exit(REFUSED).says(words);
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
 }
 
@@ -194,7 +194,7 @@ fn certificates_that_only_the_rpc_rejects(
         for command in commands {
             assert_refused(lab, &file, command, &["not available, but control = \"rpc\" requires it", words]);
         }
-        lab.with(&as_alice("auto"), &["plan", "scale-in", "4", "--verbose"]).exit(REFUSED).says(&[
+        lab.kwscale_with(&as_alice("auto"), &["plan", "scale-in", "4", "--verbose"]).exit(REFUSED).says(&[
             "the admin RPC is not available: ",
             words,
             "the same certificate that a member refused",
@@ -256,11 +256,11 @@ fn recommission_by_someone_else_stops_no_node(case: &Case, lab: &TestLab<'_>) {
 fn scale_in_ends_once_its_dead_gateway_is_back(case: &Case, lab: &TestLab<'_>) {
     let mut running = begin_scale_in(case, lab);
 
-    lab.lab("kill", &["n1"]);
-    running.is_held_up(case, 1);
+    lab.lab_command("kill", &["n1"]);
+    running.await_held_up(case, 1);
     assert_ne!(lab.status().class(5), "removed");
 
-    lab.lab("restart", &["n1"]);
+    lab.lab_command("restart", &["n1"]);
     running.end(case).exit(0).says(&["(node 5) is removed"]);
     assert_scaled_in(lab);
 }
@@ -271,9 +271,9 @@ pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
 
     let restart_n3_with_rate = |rate: &str| {
         lab.sql(&[&format!("SET CLUSTER SETTING kv.snapshot_recovery.max_rate = '{rate}'")]);
-        lab.lab("kill", &["n3"]);
+        lab.lab_command("kill", &["n3"]);
         case.until("n3 is dead", 30, || lab.status().class(3) == "dead");
-        lab.lab("restart", &["n3"]);
+        lab.lab_command("restart", &["n3"]);
     };
     restart_n3_with_rate("1KiB");
     case.until("n3 is live", 30, || lab.status().class(3) == "member");

@@ -12,7 +12,7 @@ pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let server = Sshd::start(&program, "");
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     let file = configure_ssh(&lab, &server);
 
     unknown_and_changed_host_keys_are_refused(&lab, &file);
@@ -49,11 +49,15 @@ fn trust_host_key(lab: &TestLab<'_>, key: &Path) {
 }
 
 fn unknown_and_changed_host_keys_are_refused(lab: &TestLab<'_>, file: &str) {
-    lab.with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "fingerprint", "known_hosts"]);
+    lab.kwscale_with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&[
+        "n5",
+        "fingerprint",
+        "known_hosts",
+    ]);
 
     sshd::key(&lab.inside(""), "other", "ed25519", "");
     trust_host_key(lab, &lab.inside("other"));
-    lab.with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "known_hosts"]);
+    lab.kwscale_with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "known_hosts"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
 }
 
@@ -62,8 +66,8 @@ fn n5_joins_and_leaves(lab: &TestLab<'_>, file: &str) {
     let change = |args: &[&str]| {
         let mut all = vec!["plan", "-o", plan.as_str(), "--wait-healthy", "90s"];
         all.extend(args);
-        lab.with(file, &all).exit(0);
-        lab.with(file, &["apply", &plan, "--yes"]).exit(0)
+        lab.kwscale_with(file, &all).exit(0);
+        lab.kwscale_with(file, &["apply", &plan, "--yes"]).exit(0)
     };
 
     change(&["scale-out", "n5"]).says(&["joined as node 5"]);
@@ -73,17 +77,17 @@ fn n5_joins_and_leaves(lab: &TestLab<'_>, file: &str) {
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4]);
     assert_eq!(status.class(5), "removed");
-    assert!(status.good());
+    assert!(status.are_ranges_healthy());
 }
 
 fn rejected_login_is_not_taken_for_an_empty_host(lab: &TestLab<'_>, file: &str, server: &Sshd) {
-    lab.with(file, &["hosts", "n5"]).exit(0).says(&["n5", "holds data", sshd::user().as_str()]);
+    lab.kwscale_with(file, &["hosts", "n5"]).exit(0).says(&["n5", "holds data", sshd::user().as_str()]);
 
     fs::write(server.path("authorized_keys"), "").unwrap();
-    lab.with(file, &["hosts", "n5"]).exit(REFUSED).says(&["n5", "could be inspected"]);
+    lab.kwscale_with(file, &["hosts", "n5"]).exit(REFUSED).says(&["n5", "could be inspected"]);
 
     fs::remove_dir_all(lab.inside("nodes/n5/store")).unwrap();
-    lab.with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "cure"]);
+    lab.kwscale_with(file, &["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", "cure"]);
 }
 
 fn unusable_entries_affect_only_their_hosts(lab: &TestLab<'_>, file: &str) {
@@ -95,14 +99,14 @@ fn unusable_entries_affect_only_their_hosts(lab: &TestLab<'_>, file: &str) {
         format!("Host n1\n  ProxyCommand nc %h %p\nHost n2\n  IdentityFile {locked}\n  IdentityAgent none\n");
     fs::write(lab.inside("ssh_config"), format!("{unusable}{text}")).unwrap();
 
-    lab.with(file, &["status"]).exit(0);
-    lab.with(file, &["check", "scale-in", "4"]).exit(0);
-    lab.with(file, &["hosts", "n1"]).exit(REFUSED).says(&["ProxyJump"]);
-    lab.with(file, &["hosts", "n2"]).exit(0);
+    lab.kwscale_with(file, &["status"]).exit(0);
+    lab.kwscale_with(file, &["check", "scale-in", "4"]).exit(0);
+    lab.kwscale_with(file, &["hosts", "n1"]).exit(REFUSED).says(&["ProxyJump"]);
+    lab.kwscale_with(file, &["hosts", "n2"]).exit(0);
 
     // The encrypted key is now the only one.
     fs::write(lab.inside("ssh_config"), unusable + &text.replace("IdentityFile", "#")).unwrap();
-    lab.with(file, &["hosts", "n2"]).exit(REFUSED).says(&[&format!("ssh-add {locked}")]);
+    lab.kwscale_with(file, &["hosts", "n2"]).exit(REFUSED).says(&[&format!("ssh-add {locked}")]);
 
     fs::write(lab.inside("ssh_config"), text).unwrap();
 }

@@ -61,7 +61,7 @@ impl<'a> Site<'a> {
     }
 
     fn on(&self, machine: Machine, args: &[&str]) -> Out {
-        self.lab.with(self.cluster_file(machine), args)
+        self.lab.kwscale_with(self.cluster_file(machine), args)
     }
 
     fn start(&self, machine: Machine, args: &[&str]) -> Running {
@@ -135,7 +135,7 @@ fn cluster_is_refused_as_its_own_store(site: &Site<'_>) {
     let kwdb = site.lab.status().0["gateway"].as_str().unwrap().to_owned();
     for address in [kwdb.clone(), kwdb.replace("127.0.0.1", "localhost")] {
         let file = site.lab.edited("kwdb.toml", |text| with_store(&text, "a", &address));
-        let out = site.lab.with(&file, &["history"]).says(&["would fail just when"]);
+        let out = site.lab.kwscale_with(&file, &["history"]).says(&["would fail just when"]);
         assert_ne!(out.code, Some(0));
     }
 }
@@ -180,7 +180,7 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     site.wait_for(&mut applying, "[2/4]");
 
     site.server.down();
-    site.lab.lab("kill", &["n2"]);
+    site.lab.lab_command("kill", &["n2"]);
     applying.end(case).exit(STOPPED).says(&["could not record", "n5 (node 5) was recommissioned"]);
     assert!(!site.lab.status().marked(5));
 
@@ -241,7 +241,7 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     let alias = north.lab.edited("alias.toml", |text| {
         with_store(&text.replace("127.0.0.1", "localhost"), "c", &north.server.address())
     });
-    north.lab.with(&alias, &["pause", "--yes"]).exit(0);
+    north.lab.kwscale_with(&alias, &["pause", "--yes"]).exit(0);
     applying.end(case).exit(STOPPED).says(&["paused"]);
 }
 
@@ -264,7 +264,7 @@ fn south_is_told_to_choose_another_name(south: &TestLab<'_>, plan: &str) {
 
 fn repair_needs_neither_the_name_nor_norths_lock(case: &Case, south: &TestLab<'_>) {
     south.await_store_gossip(SOUTH_SPEED);
-    south.lab("kill", &["n4"]);
+    south.lab_command("kill", &["n4"]);
     case.until("n4 is dead", 60, || south.try_status().is_some_and(|status| status.class(4) == "dead"));
 
     south.change(&["scale-in", "4", "--gone"]);
@@ -273,7 +273,7 @@ fn repair_needs_neither_the_name_nor_norths_lock(case: &Case, south: &TestLab<'_
 fn norths_members_do_not_stand_in_for_souths(south: &TestLab<'_>) {
     fs::remove_dir_all(south.inside("south")).unwrap();
     for host in ["n1", "n2", "n3"] {
-        south.lab("kill", &[host]);
+        south.lab_command("kill", &[host]);
     }
 
     for command in [&["status"][..], &["pause", "--yes"], &["check", "scale-in", "3"]] {

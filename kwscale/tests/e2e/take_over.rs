@@ -19,22 +19,22 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
         running.stderr().contains("[2/4]")
     });
 
-    lab.lab("kill", &["n2"]);
+    lab.lab_command("kill", &["n2"]);
     case.until("the guard has recommissioned the node", 60, || {
         running.assert_running();
         running.stderr().contains("to mark n5 (node 5) again")
     });
     assert!(!lab.status().marked(5));
 
-    lab.lab("restart", &["n2"]);
+    lab.lab_command("restart", &["n2"]);
     running.end(case).exit(0).says(&["5 → 4 members"]);
-    assert_eq!((lab.status().class(5), lab.status().good()), ("removed", true));
+    assert_eq!((lab.status().class(5), lab.status().are_ranges_healthy()), ("removed", true));
 }
 
 pub(crate) fn is_refused_while_a_member_is_down(case: &Case) {
     let lab = case.lab(4, 10, &["--ranges", "40"]);
     let host_flag = format!("--host={}", lab.listen_addr("n1"));
-    lab.lab("kill", &["n2"]);
+    lab.lab_command("kill", &["n2"]);
     case.run(&lab.kwbase(), &["node", "decommission", "4", "--wait=none", "--insecure", &host_flag]).exit(0);
     case.until("n2 counts as dead", 30, || lab.status().class(2) == "dead");
 

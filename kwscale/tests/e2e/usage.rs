@@ -140,7 +140,7 @@ fn usage_errors_leave_a_running_lab_unchanged(case: &Case, home: &Home) {
     case.kwscale(&["lab", "kill", "--dir", &dir, "n9"]).exit(USAGE).says(&["n9"]);
     case.kwscale(&["lab", "restart", "--dir", &dir, "n1"]).exit(USAGE).says(&["runs"]);
 
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     let plan = lab.plan(&["scale-out", "n4"]);
     lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-1"])
         .exit(USAGE)

@@ -25,10 +25,12 @@ pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
     // A time-series directory has no lock file, but its use is still detected.
     let with_ts_store = configure_ts_store(&lab, &home.join("ts"));
     let pid = start_node_by_hand(case, &lab, "exec \"$@\" --store=new --ts-store=ts", &home);
-    let refused = lab.with(&with_ts_store, &["safe-to-wipe", "n4"]).exit(REFUSED);
+    let refused = lab.kwscale_with(&with_ts_store, &["safe-to-wipe", "n4"]).exit(REFUSED);
     refused.says(&["is in use by", "a node that has data there"]);
     let wipe = ["plan", "scale-out", "n4", "--wipe-old-data=delete"];
-    lab.with(&with_ts_store, &wipe).exit(REFUSED).says(&[&format!("process {}", pid.as_raw_nonzero())]);
+    lab.kwscale_with(&with_ts_store, &wipe)
+        .exit(REFUSED)
+        .says(&[&format!("process {}", pid.as_raw_nonzero())]);
 
     // A second dead member could cost a range its quorum, and `safe-to-wipe` would then not inspect the host.
     refuses_a_store_that_is_mounted_elsewhere(case, &lab, &home);
@@ -105,13 +107,13 @@ pub(crate) fn refuses_to_wipe_a_host_that_holds_exports(case: &Case) {
     // Exports outside the store count if a flag names their directory.
     let flag = format!("name = \"n4\"\nextra_flags = [\"--external-io-dir={}\"]\n", outside.display());
     let external = lab.edited("external.toml", |text| text.replace("name = \"n4\"\n", &flag));
-    lab.with(&external, &["safe-to-wipe", "n4"]).exit(REFUSED).says(&[&holds_exports(&outside)]);
+    lab.kwscale_with(&external, &["safe-to-wipe", "n4"]).exit(REFUSED).says(&[&holds_exports(&outside)]);
 }
 
 /// With `owner = "pid"`, the node is stopped by a signal, so its process must be found by its store.
 pub(crate) fn stops_a_node_started_with_a_relative_store_path(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "4"]);
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     let home = lab.inside("nodes/n4");
     fs::create_dir_all(&home).unwrap();
     let pid = start_node_by_hand(case, &lab, "exec \"$@\" --store store", &home);
@@ -123,7 +125,7 @@ pub(crate) fn stops_a_node_started_with_a_relative_store_path(case: &Case) {
     });
 
     let wrong_store = lab.edited("astray.toml", |text| text.replace("/nodes/n4/store", "/nodes/n4/other"));
-    lab.with(&wrong_store, &["check", "scale-in", "n4"])
+    lab.kwscale_with(&wrong_store, &["check", "scale-in", "n4"])
         .exit(REFUSED)
         .says(&["the process of node 4 is not found"]);
 
@@ -173,13 +175,13 @@ fn start_node_by_hand(case: &Case, lab: &TestLab<'_>, script: &str, home: &Path)
 #[track_caller]
 fn assert_wipe_refused(lab: &TestLab<'_>, file: &str, pid: Pid) {
     let process = format!("process {}", pid.as_raw_nonzero());
-    lab.with(file, &["safe-to-wipe", "n4"]).exit(REFUSED).says(&[
+    lab.kwscale_with(file, &["safe-to-wipe", "n4"]).exit(REFUSED).says(&[
         "is in use by",
         &process,
         "a node that runs on it",
     ]);
     for wipe in ["--wipe-old-data", "--wipe-old-data=delete"] {
-        lab.with(file, &["plan", "scale-out", "n4", wipe]).exit(REFUSED).says(&[&process]);
+        lab.kwscale_with(file, &["plan", "scale-out", "n4", wipe]).exit(REFUSED).says(&[&process]);
     }
     assert!(lab.inside("nodes/n4/store/CURRENT").is_file());
 }

@@ -16,7 +16,7 @@ pub(crate) fn old_store_is_shown_and_resumed(case: &Case) {
     server.restore(&sample("1b5601f/lab/store/dump.sql"));
 
     // Only the server and its password differ from the sample.
-    let place = case.place();
+    let place = case.unstarted_lab();
     let configuration = sample("1b5601f/lab/store/cluster.toml");
     let old_address = configuration.lines().find(|line| line.starts_with("address = ")).unwrap();
     let address = format!("address = \"{}\"\npassword_file = \"password\"", server.address());
@@ -24,9 +24,9 @@ pub(crate) fn old_store_is_shown_and_resumed(case: &Case) {
     fs::write(&file, configuration.replace(old_address, &address)).unwrap();
     fs::write(place.path("password"), PASSWORD).unwrap();
 
-    place.with(&file, &["history"]).exit(0).says(&["n6 (node 6)  done", "n5 (node 5)  paused"]);
+    place.kwscale_with(&file, &["history"]).exit(0).says(&["n6 (node 6)  done", "n5 (node 5)  paused"]);
     run(resume_the_pause(&server));
-    place.with(&file, &["history"]).exit(0).says(&["n5 (node 5)  done"]);
+    place.kwscale_with(&file, &["history"]).exit(0).says(&["n5 (node 5)  done"]);
 
     assert_eq!(server.sql("TABLE kwscale_schema"), "1", "older versions must keep working on these tables");
 }

@@ -99,7 +99,7 @@ enum RestartPolicy {
 fn add_and_remove_a_node(case: &Case, name: &str, set_up: fn(PathBuf) -> Result<Engine, String>) {
     let lab = case.lab(4, SPEED, &["--ranges", "6"]);
     let Some(engine) = engine_or_skip(name, || set_up(PathBuf::from(lab.path("engine")))) else { return };
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     let mut scene = Scene::new(case, &lab, engine);
 
     scene.scale_out_needs_the_container_and_its_engine();
@@ -146,7 +146,7 @@ impl<'a> Scene<'a> {
         let no_engine = Path::new("/nonexistent/podman");
         let prefix = self.engine.volumes_from_prefix();
         let file = write_cluster_file(self.lab, "nothing.toml", no_engine, NAME, &prefix);
-        let refused = self.lab.with(&file, PLAN_SCALE_OUT).exit(REFUSED);
+        let refused = self.lab.kwscale_with(&file, PLAN_SCALE_OUT).exit(REFUSED);
         refused.says(&["there is no program /nonexistent/podman", "host n5", "check the owner"]);
     }
 
@@ -159,10 +159,10 @@ impl<'a> Scene<'a> {
     }
 
     fn exec_prefix_is_refused_for_a_stopped_container(&self) {
-        let refused = self.lab.with(&self.exec_file, PLAN_SCALE_OUT).exit(REFUSED);
+        let refused = self.lab.kwscale_with(&self.exec_file, PLAN_SCALE_OUT).exit(REFUSED);
         refused.says(&["host n5", "needs no running container", "--volumes-from"]);
 
-        self.lab.with(&self.exec_file, &["hosts", "n5"]).exit(0).says(&["created, ", IMAGE]);
+        self.lab.kwscale_with(&self.exec_file, &["hosts", "n5"]).exit(0).says(&["created, ", IMAGE]);
     }
 
     fn scale_out_starts_the_container(&self) {
@@ -174,7 +174,7 @@ impl<'a> Scene<'a> {
     }
 
     fn facts_have_the_containers_paths_and_pids(&self, pid_outside: u32) {
-        let out = self.lab.with(&self.exec_file, &["hosts", "n5", "--format", "json"]).exit(0).json();
+        let out = self.lab.kwscale_with(&self.exec_file, &["hosts", "n5", "--format", "json"]).exit(0).json();
         let facts = &out["hosts"]["n5"]["known"];
         let machine = &facts["machine"];
         self.case.note(&format!("process {pid_outside} outside; {}", machine["processes"]));
@@ -190,7 +190,7 @@ impl<'a> Scene<'a> {
         let prefix = self.engine.exec_prefix();
         let file = write_cluster_file(self.lab, "other.toml", &self.engine.program, "kwdb6", &prefix);
 
-        self.lab.with(&file, PLAN_SCALE_IN).exit(REFUSED).says(&["host n5 has no container kwdb6"]);
+        self.lab.kwscale_with(&file, PLAN_SCALE_IN).exit(REFUSED).says(&["host n5 has no container kwdb6"]);
     }
 
     fn enabled_restart_service_is_refused(&self, fake_bin: &TempDir) {
@@ -251,7 +251,7 @@ impl<'a> Scene<'a> {
 
     /// Runs `kwscale` with the configuration that needs no running container.
     fn kwscale(&self, args: &[&str]) -> Out {
-        self.lab.with(&self.volumes_from_file, args)
+        self.lab.kwscale_with(&self.volumes_from_file, args)
     }
 
     /// Runs `kwscale` with `exec_file`, and with a systemctl that reports `state` for podman-restart.service.

@@ -69,7 +69,7 @@ pub(crate) fn lose_no_row_and_leave_nothing_behind(case: &Case) {
 }
 
 pub(crate) fn cuts_lose_no_row_and_leave_nothing_behind(case: &Case) {
-    if netns::possible("faults_cuts") {
+    if netns::can_create_hosts("faults_cuts") {
         run_seeds(case, Failing::Network);
     }
 }

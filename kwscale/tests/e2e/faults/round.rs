@@ -96,7 +96,7 @@ impl Round {
 
     pub(super) fn play(&self, case: &Case, lab: &TestLab<'_>) {
         if self.kind == Kind::Repair {
-            lab.lab("kill", &[&self.leaving]);
+            lab.lab_command("kill", &[&self.leaving]);
         }
 
         let task =
@@ -170,14 +170,14 @@ impl Fault {
         if is_frozen {
             let _ = kill_process(pid, if *returns { Signal::CONT } else { Signal::KILL });
         } else if *returns {
-            lab.lab("restart", &[host]);
+            lab.lab_command("restart", &[host]);
         }
         *returns
     }
 }
 
 fn add_host(lab: &TestLab<'_>) -> String {
-    lab.lab("add", &[]);
+    lab.lab_command("add", &[]);
     Lab::open(&lab.inside("")).unwrap().info().hosts.last().unwrap().name.to_string()
 }
 

@@ -298,7 +298,7 @@ impl<'a> Fleet<'a> {
             }
 
             let status = Status(out.json());
-            status.members() == ids && status.good()
+            status.members() == ids && status.are_ranges_healthy()
         });
     }
 }

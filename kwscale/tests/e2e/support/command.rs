@@ -89,7 +89,7 @@ impl Running {
     /// Waits until the scale-in of node 5 is blocked by the killed member `without`. While ranges still
     /// shrink, the operation recommissions node 5. Later it only waits, and stops no node.
     #[track_caller]
-    pub(crate) fn is_held_up(&mut self, case: &Case, without: u64) {
+    pub(crate) fn await_held_up(&mut self, case: &Case, without: u64) {
         let later = format!("held up: n{without} (node {without}) is down");
         let withdrawn = "to mark n5 (node 5) again";
         let cause = format!("(node {without}) is");
@@ -142,7 +142,7 @@ impl Running {
         assert!(status.is_some(), "`{}` did not end within {limit:?}", self.line);
 
         if !case.runs_suggestions.swap(true, Ordering::SeqCst) {
-            crate::printed::work(case, &out);
+            crate::printed::check_suggestions(case, &out);
             case.runs_suggestions.store(false, Ordering::SeqCst);
         }
         out

@@ -69,7 +69,7 @@ impl TestLab<'_> {
 
     /// Runs `kwscale lab VERB --dir DIR …`, and asserts success.
     #[track_caller]
-    pub(crate) fn lab(&self, verb: &str, more: &[&str]) -> Out {
+    pub(crate) fn lab_command(&self, verb: &str, more: &[&str]) -> Out {
         let mut args = vec!["lab", verb, "--dir", &self.dir];
         args.extend(more);
         self.case.kwscale(&args).exit(0)
@@ -77,11 +77,11 @@ impl TestLab<'_> {
 
     /// Runs `kwscale` with the lab's `cluster.toml`.
     pub(crate) fn kwscale(&self, args: &[&str]) -> Out {
-        self.with(&self.cluster_file(), args)
+        self.kwscale_with(&self.cluster_file(), args)
     }
 
     /// Runs `kwscale` with another configuration file.
-    pub(crate) fn with(&self, file: &str, args: &[&str]) -> Out {
+    pub(crate) fn kwscale_with(&self, file: &str, args: &[&str]) -> Out {
         let mut all = vec!["--cluster", file];
         all.extend(args);
         self.case.kwscale(&all)
@@ -269,7 +269,7 @@ impl Status {
     }
 
     /// Returns `true` if all ranges are known to be available and fully replicated.
-    pub(crate) fn good(&self) -> bool {
+    pub(crate) fn are_ranges_healthy(&self) -> bool {
         self.0["ranges"]["good"] == true
     }
 }

@@ -167,7 +167,7 @@ impl Case {
 
     /// Returns a temporary directory for a lab, without starting one. A lab that is started there is stopped
     /// on drop.
-    pub(crate) fn place(&self) -> TestLab<'_> {
+    pub(crate) fn unstarted_lab(&self) -> TestLab<'_> {
         let home = tempfile::Builder::new().prefix("kwscale-e2e-").tempdir().unwrap();
         let dir = home.path().join("lab").display().to_string();
         TestLab { case: self, home, dir, ports_taken: AtomicU16::new(0) }
@@ -181,7 +181,7 @@ impl Case {
     /// Like [`lab`](Self::lab), but also returns the output of `lab up`.
     pub(crate) fn lab_up(&self, nodes: u32, speed: u32, more: &[&str]) -> (TestLab<'_>, Out) {
         // Create the guard first, so that the lab is stopped even if its start fails.
-        let lab = self.place();
+        let lab = self.unstarted_lab();
 
         let nodes = nodes.to_string();
         let speed = speed.to_string();
