@@ -109,7 +109,8 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
 }
 
 pub(crate) fn lab_up_rejects_reserved_or_malformed_flags(case: &Case) {
-    let dir = case.unstarted_lab().path("lab");
+    let lab = case.unstarted_lab();
+    let dir = lab.path("lab");
     for (flag, cure) in [
         ("--join=db1", "set by the lab"),
         ("max-offset=1s", "--name=value"),

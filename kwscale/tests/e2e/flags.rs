@@ -90,6 +90,6 @@ fn assert_verdict(bench: &Bench, host: &str, keys: &str, expected: Verdict) {
         }
     }
 
-    let facts = both_streams(&kwscale(&file, &["hosts", host, "--format", "json"]));
+    let facts = both_streams(&kwscale(&file, &["hosts", host, "--format", "json"]).exit(0));
     assert!(!(text + &facts).contains(PASSWORD), "a value of the environment file is shown");
 }

@@ -147,7 +147,9 @@ impl<'a> Scene<'a> {
         fs::write(&be_slow, "").unwrap();
 
         self.kill_when(args, "certificates are made", |_| seen.exists());
-        assert!(!self.added_paths(issuer).is_empty(), "the test looks where something is");
+        let mut added = self.added_paths(issuer);
+        added.retain(|path| !path.ends_with("be-slow") && !path.ends_with("seen"));
+        assert!(!added.is_empty(), "the files of the issuing are not where the test looks for leftovers");
         let keys = on(&self.lab, "n5", &["find", "/etc/kaiwudb", "-name", "ca.key"]);
 
         fs::remove_file(&be_slow).unwrap();

@@ -141,7 +141,7 @@ fn detached_resume_finishes(case: &Case, lab: &TestLab<'_>) {
     case.until("the log has the details of --verbose", 20, || log().contains("proof:"));
 
     assert_eq!(lab.status().class(5), "removed");
-    assert_status_begins(lab, &["done ", " after "]);
+    assert_status_begins(lab, &[" done ", " after "]);
     lab.kwscale(&["watch"]).exit(0).says(&["no operation is running", "done"]);
 }
 

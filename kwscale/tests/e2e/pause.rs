@@ -120,6 +120,7 @@ pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
     let lab = case.lab(4, 2, &["--ranges", "120"]);
     let recovery_rate = || observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
     let rate_before = recovery_rate();
+    assert!(rate_before.is_string(), "the rate is not observed");
     let plan = lab.plan(&["scale-in", "4", "--rate", "128MiB", "--pace", "server"]);
 
     let running = start_moving(case, &lab, &["apply", &plan, "--yes", "--until", "4h"]);

@@ -22,7 +22,7 @@ const SPEED: u32 = 40;
 pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
 
-    let refused = lab.kwscale(&["plan", "scale-in", "3"]).exit(REFUSED).says(&["3", "cure"]);
+    let refused = lab.kwscale(&["plan", "scale-in", "3"]).exit(REFUSED).says(&["a minimum of 3", "cure"]);
     // Refusals come first, and the notes that always apply are only counted.
     assert!(refused.stdout.starts_with("refused: scale-in of n3 (node 3)\nrefused ["), "{}", refused.stdout);
     assert!(
@@ -34,7 +34,9 @@ pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
 
     let refused = lab.kwscale(&["check", "scale-in", "3", "--format", "json"]).exit(REFUSED).json();
     let findings = refused["findings"].as_array().unwrap();
-    for finding in findings.iter().filter(|f| f["severity"] == "refuse") {
+    let refusals = Vec::from_iter(findings.iter().filter(|finding| finding["severity"] == "refuse"));
+    assert!(!refusals.is_empty(), "{refused}");
+    for finding in refusals {
         assert!(finding["message"].is_string() && finding["cure"].is_string(), "{finding}");
     }
 
@@ -55,7 +57,7 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     case.until("node 2 is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
 
     lab.kwscale(&["plan", "scale-in", "5"]).exit(REFUSED).says(&["node 2 at", "is down", "cure"]);
-    lab.kwscale(&["plan", "scale-in", "2"]).exit(REFUSED).says(&["2", "cure"]);
+    lab.kwscale(&["plan", "scale-in", "2"]).exit(REFUSED).says(&["node 2", "--gone", "cure"]);
     let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(REFUSED).json();
     assert_eq!(unknown["commands"], serde_json::json!([]), "to remove node 2 does not make node 9 known");
 
@@ -356,7 +358,7 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     let other = lab.inside("other-certs");
     kwdb_scale_sim::certs::create(&other, &["127.0.0.1"], &["root"]).unwrap();
     let file = lab.edited("other.toml", |t| t.replacen("certs = \"certs\"", "certs = \"other-certs\"", 1));
-    let out = lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&["CA"]);
+    let out = lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&["not signed by the given CA"]);
     assert_one_line_error(&out);
 
     // A missing client key, and a malformed one.
@@ -377,7 +379,7 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     let file = lab.edited("insecure.toml", |t| {
         t.replacen("secure = true", "secure = false", 1).replacen("certs = \"certs\"\n", "", 1)
     });
-    lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&["secure"]);
+    lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&["secure mode"]);
 }
 
 pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
@@ -405,7 +407,6 @@ pub(crate) fn refuses_scale_in_while_a_job_runs(case: &Case) {
     shared.lock().unwrap().set_job_status(job, "succeeded");
     case.kwscale(&plan).exit(0);
 
-    drop(runtime.enter());
     drop(listeners);
 }
 

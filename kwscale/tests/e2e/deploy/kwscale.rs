@@ -108,7 +108,7 @@ pub(crate) async fn scale_in_is_refused_if_the_hosts_kwbase_cannot_stop_the_node
     // A scale-in that stops no node is still allowed.
     check_scale_in(&["--finish", "leave-drained"]).exit(0);
 
-    let status = both_streams(&kwscale(&cluster_file, &["status", "--format", "json"]));
+    let status = both_streams(&kwscale(&cluster_file, &["status", "--format", "json"]).exit(0));
     assert!(!status.contains("leaving"), "the checks marked a node: {status}");
     assert_eq!(bench.processes("/d1/").len(), 1, "the checks changed the processes of d1: {status}");
 }
