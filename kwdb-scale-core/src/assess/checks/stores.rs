@@ -276,8 +276,9 @@ fn clearing_refusals(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>, fat
         OldData::Delete => (OldData::MoveAside, Choice::MoveOldData),
         OldData::MoveAside | OldData::Refuse => (OldData::Delete, Choice::DeleteOldData),
     };
-    let would_other_method_work = found.is_empty() && method_obstacles(cx, host, old, other).is_empty();
-    for (message, manual_cure) in method_obstacles(cx, host, old, fate) {
+    let would_other_method_work =
+        found.is_empty() && delete_or_move_obstacles(cx, host, old, other).is_empty();
+    for (message, manual_cure) in delete_or_move_obstacles(cx, host, old, fate) {
         let problem = if would_other_method_work {
             Problem::new(message).cure(format!("{manual_cure}, or {instead}")).choices([instead])
         } else {
@@ -391,7 +392,7 @@ fn assess_wipe_safety(cx: &Context<'_>, host: &HostName, old: &OldDataOf<'_>) ->
 
 /// Returns the reasons why the `old` stores cannot be deleted, or cannot be moved aside, whichever `fate`
 /// asks for. Each comes with a cure by hand.
-fn method_obstacles(
+fn delete_or_move_obstacles(
     cx: &Context<'_>,
     host: &HostName,
     old: &OldDataOf<'_>,

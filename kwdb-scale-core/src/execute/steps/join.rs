@@ -442,7 +442,7 @@ fn require_replicated(ctx: &mut Ctx<'_>, moves: &mut Moves) -> Result<(), Verdic
     if !fallen.is_empty() {
         waiting.push_str(&format!("; {}", sickness::advise(ctx, &fallen)));
     }
-    if let Some(problem) = restarts::problem(ctx) {
+    if let Some(problem) = restarts::describe_recent(ctx) {
         waiting.push_str(&format!("; {problem}"));
     }
     Err(Verdict::Wait(waiting))

@@ -80,7 +80,7 @@ pub(super) fn decide(ctx: &mut Ctx<'_>, gate: &mut Gate, nodes: &[NodeId]) -> Ve
     let leaving: BTreeSet<NodeId> =
         if has_tried_to_mark { nodes.iter().copied().collect() } else { BTreeSet::new() };
     let counted = ctx.obs.counted_members();
-    let mut why = Vec::from_iter(restarts::problem(ctx));
+    let mut why = Vec::from_iter(restarts::describe_recent(ctx));
     why.extend(health_problems(ctx, &leaving, counted));
     if !why.is_empty() {
         return verdict::await_preconditions(ctx, why);

@@ -220,7 +220,7 @@ fn read_health(ctx: &Ctx<'_>, nodes: &[NodeId], troubles: &[Trouble]) -> Health 
     let marked =
         BTreeSet::from_iter(nodes.iter().copied().filter(|node| mark_of(ctx, *node) == MarkState::Set));
     let mut problems = health_problems(ctx, &marked, ctx.obs.counted_members());
-    problems.extend(restarts::problem(ctx));
+    problems.extend(restarts::describe_recent(ctx));
 
     Health {
         at: ctx.at,

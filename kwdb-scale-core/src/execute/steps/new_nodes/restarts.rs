@@ -10,7 +10,7 @@ use crate::topology::NodeId;
 use crate::warning::{Warning, WarningKind};
 
 /// The number of the policy's action deadlines for which a node must stay up after a restart.
-const PROBATION: i32 = 4;
+const PROBATION_IN_ACT_DEADLINES: i32 = 4;
 
 /// Warns of each new node that has restarted since the last poll.
 pub(in crate::execute) fn watch(ctx: &mut Ctx<'_>) {
@@ -39,9 +39,10 @@ pub(in crate::execute) fn watch(ctx: &mut Ctx<'_>) {
     }
 }
 
-/// Returns the reason to mark no live node, if a new one has not stayed up since its restart.
-pub(in crate::execute) fn problem(ctx: &Ctx<'_>) -> Option<String> {
-    let probation = ctx.state.policy().act_deadline.saturating_mul(PROBATION);
+/// Describes the new nodes that have restarted too recently to be trusted, if any. No live node may be marked
+/// until they have stayed up long enough.
+pub(in crate::execute) fn describe_recent(ctx: &Ctx<'_>) -> Option<String> {
+    let probation = ctx.state.policy().act_deadline.saturating_mul(PROBATION_IN_ACT_DEADLINES);
     let nodes = ctx.state.restarts.within(probation, *ctx.obs.server_time.known()?);
     let names = Vec::from_iter(nodes.iter().map(|node| name(&ctx.state.ledger, *node)));
 
@@ -53,7 +54,7 @@ pub(in crate::execute) fn problem(ctx: &Ctx<'_>) -> Option<String> {
 /// Holds back the end of an emptied node that is live, while a new node keeps restarting. An undo may still
 /// need it.
 pub(in crate::execute) fn keep_live_node(ctx: &mut Ctx<'_>, node: NodeId) -> Option<Verdict> {
-    let problem = problem(ctx)?;
+    let problem = describe_recent(ctx)?;
     if ctx.obs.nodes.get(&node)?.is_available == Fact::Known(false) {
         return None;
     }
