@@ -434,7 +434,8 @@ pub async fn dropped_spawn_leaves_it(fixture: &TransportFixture) {
     stop_script_and_wait(fixture).await;
 }
 
-/// Checks that `spawn` fails if the program or the output file is missing or invalid.
+/// Checks that `spawn` fails if the program or the output file's directory is missing, if that file's path is
+/// relative, or if the command is empty.
 ///
 /// # Panics
 /// Panics if the implementation breaks the contract.

@@ -1,4 +1,6 @@
 //! Fault injection: calls that fail, are delayed, run twice, or return wrong answers.
+//!
+//! Faults are injected by [`Call`]. A method that belongs to none is only forwarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

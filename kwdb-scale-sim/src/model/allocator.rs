@@ -137,7 +137,8 @@ impl Cluster {
             .is_some_and(|change| change.queue.is_none() && self.now < change.arrives)
     }
 
-    /// Runs a store's replicate queue in order of priority, until it is empty or has started a copy.
+    /// Runs a store's replicate queue in order of priority, until it is empty, starts a copy, or must wait
+    /// for an earlier change.
     pub(crate) fn run_replicate_queue(&mut self, process: usize, id: StoreId) {
         if !self.is_working_node(process) || !self.store_up(id) || self.is_single_replica() {
             return;

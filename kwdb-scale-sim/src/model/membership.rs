@@ -277,14 +277,13 @@ impl Cluster {
         stores.iter().filter_map(|store| self.store(*store)).map(|store| store.replicas.len() as u64).sum()
     }
 
-    /// Sets the draining flag and transfers every lease that another store can take. Returns the number
-    /// transferred.
+    /// Refuses new clients, cuts off open transactions, and sets the draining flag. Then transfers every lease
+    /// that another store can take, and returns their number.
     pub(crate) fn begin_drain(&mut self, process: usize) -> u64 {
         let now = self.now;
         self.start_refusing_clients(process);
         let Some(draining) = self.processes.get_mut(process) else { return 0 };
         let Some(node) = draining.node else { return 0 };
-        // Open transactions are cut off.
         draining.transaction_until = 0;
 
         let Some(member) = self.member_mut(node) else { return 0 };
@@ -294,6 +293,7 @@ impl Cluster {
             member.liveness.updated_at = now;
         }
 
+        // Once one store has moved a lease, all later ones gossip too. That is not known to be so in KWDB.
         let mut moved = 0;
         for store in self.stores_of(process) {
             moved += self.hand_over_leases(store);

@@ -426,13 +426,13 @@ impl Lab {
     /// written status rows.
     fn is_replicated(&self) -> bool {
         let cluster = self.hub.cluster();
-        let rows_agree = cluster
+        let are_rows_healthy = cluster
             .members
             .iter()
             .all(|member| !member.status.is_empty() && member.status.iter().all(reports_full_replication));
-        let gauges_agree =
+        let are_gauges_healthy =
             cluster.stores.iter().all(|store| store.under_replicated == 0 && store.unavailable == 0);
-        rows_agree && gauges_agree
+        are_rows_healthy && are_gauges_healthy
     }
 
     /// Carries out a request of the lab's owner.
