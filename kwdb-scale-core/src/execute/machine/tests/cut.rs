@@ -1,19 +1,15 @@
 //! Tests with a leaving node that is cut off from the network: its liveness expires, but its process keeps
 //! running.
 
+use super::run::Cut;
 use super::*;
 
-fn scale_in_of_node_4() -> Goal {
-    Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] }
-}
-
-/// Runs a scale-in of node 4, which is cut off as soon as it is empty. It is reachable again after
-/// `heals_after` polls, if ever.
-fn cut_when_empty(heals_after: Option<usize>) -> (World, End, Vec<Record>) {
+/// Runs a scale-in of node 4, which is cut off as soon as it is empty.
+fn scale_in_with(cut: Cut) -> (World, End, Vec<Record>) {
     let world = World::new(4);
-    let plan = make_plan(&world, scale_in_of_node_4());
+    let plan = make_plan(&world, scale_in_of(&[4]));
     let mut run = Run::new(world, plan);
-    run.cut_when_empty = Some(heals_after);
+    run.cut_when_empty = Some(cut);
     run.run(&[])
 }
 
@@ -21,8 +17,7 @@ fn cut_when_empty(heals_after: Option<usize>) -> (World, End, Vec<Record>) {
 /// its process keeps running, so the run must stop for lack of proof.
 #[test]
 fn a_partitioned_node_is_not_reported_as_removed() {
-    let never_heals = None;
-    let (world, end, _) = cut_when_empty(never_heals);
+    let (world, end, _) = scale_in_with(Cut::ForEver);
 
     assert!(world.nodes[&4].up);
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
@@ -37,8 +32,7 @@ fn a_partitioned_node_is_not_reported_as_removed() {
 /// Node 4 is scaled in, and loses its network for a while as soon as it is empty.
 #[test]
 fn a_partitioned_node_is_stopped_once_it_is_reachable_again() {
-    let heals_after_polls = Some(5);
-    let (world, end, _) = cut_when_empty(heals_after_polls);
+    let (world, end, _) = scale_in_with(Cut::ForPolls(5));
     assert!(matches!(end, End::Done(_)), "{end:?}");
 
     assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);

@@ -22,12 +22,14 @@ fn interrupted_start(world: &World, method: Certificates) -> Run {
     let join = plan.steps.iter().position(|s| matches!(s, Step::Join { .. })).unwrap();
     let authority = "aa".to_owned();
     plan.steps.insert(join, Step::Certify { host: host(8), method, authority: authority.clone() });
-    let Some(Step::Join { host: there, address, mode, join: members }) = plan.steps.get(join + 1).cloned()
+
+    let Some(Step::Join { host: new_host, address, mode, join: members }) = plan.steps.get(join + 1).cloned()
     else {
         panic!("{:?}", plan.steps)
     };
-    let start = Act::Start { host: there.clone(), address, mode, join: members };
-    let job = Certification { host: there, method, authority, tag: "t".into(), fresh: true, made: None };
+    let start = Act::Start { host: new_host.clone(), address, mode, join: members };
+    let job = Certification { host: new_host, method, authority, tag: "t".into(), fresh: true, made: None };
+
     let mut run = Run::new(world.clone(), plan);
     run.store.records.push(Record::Admitted);
     run.store.records.extend((0..join).map(|step| Record::StepDone { step, note: String::new() }));
@@ -41,21 +43,24 @@ fn interrupted_start(world: &World, method: Certificates) -> Run {
 }
 
 fn count_restores(records: &[Record]) -> usize {
-    let back = |r: &&Record| matches!(r, Record::Intent { act: Act::RestoreCertificates { .. }, .. });
-    records.iter().filter(back).count()
+    let is_restore = |r: &&Record| matches!(r, Record::Intent { act: Act::RestoreCertificates { .. }, .. });
+    records.iter().filter(is_restore).count()
 }
 
-/// Undoes a scale-out whose host reports `joining` for `looks` polls, and then the leftover files `left`
+/// Undoes a scale-out whose host reports `joining` for `polls` polls, and then the leftover files `left`
 /// until they are restored. Returns the result, the number of restores, and the seconds that the undo took.
-fn undo_during_join_script(joining: Fact<String>, looks: usize, left: &[&str]) -> (End, usize, i64) {
+fn undo_during_join_script(joining: Fact<String>, polls: usize, left: &[&str]) -> (End, usize, i64) {
     let mut world = World::new(4);
     let mut run = interrupted_start(&world, Certificates::Archive);
     run.resume();
+
     world.nodes.insert(5, world::Node { is_marked: false, up: true, host: host(8) });
-    world.certificates = vec![inspection(Some(joining), left); looks];
-    world.certificates.extend([inspection(None, left), inspection(None, &[])]);
+    world.certificates = vec![inspection(Some(joining), left); polls];
+    let no_script = None;
+    world.certificates.extend([inspection(no_script.clone(), left), inspection(no_script, &[])]);
     let begun = world.now;
     run.world = world;
+
     let (world, end, records) = run.run(&[Mishap::CancelUndo]);
     let seconds = world.now.duration_since(begun).as_secs();
     (end, count_restores(&records), seconds)
@@ -67,6 +72,7 @@ fn undo_during_join_script(joining: Fact<String>, looks: usize, left: &[&str]) -
 #[test]
 fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
     let leftovers = ["/etc/kaiwudb/before-join on host h8"];
+    let no_leftovers = [];
     let a_few_polls = 8;
     let for_ever = 9999;
     let joining = || Fact::Known("deploy.sh join on host h8 (process 17)".to_owned());
@@ -78,7 +84,7 @@ fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
     assert_eq!(restore_count, 1);
 
     // The script cleaned up after itself, so nothing has to be restored.
-    let (end, restore_count, seconds) = undo_during_join_script(joining(), a_few_polls, &[]);
+    let (end, restore_count, seconds) = undo_during_join_script(joining(), a_few_polls, &no_leftovers);
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert_eq!(restore_count, 0);
     assert!(seconds > 0, "the undo must still wait for the script");
@@ -137,9 +143,8 @@ fn undo_restores_certificates_after_a_failed_start() {
         let (_, end, records) = run.run(&[Mishap::CancelUndo]);
         let End::Undone(lines) = end else { panic!("{end:?}") };
 
-        let new_certificates_stay = "made for host h8 stay there";
         let (expected_restores, words) = if hides_running_actions {
-            (0, new_certificates_stay)
+            (0, "made for host h8 stay there")
         } else {
             (1, "the certificates of host h8 are as they were before")
         };

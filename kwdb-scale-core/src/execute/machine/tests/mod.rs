@@ -24,6 +24,10 @@ use crate::topology::NodeId;
 use run::{ActFilter, Mishap, Run};
 use world::{Queue, World, address, host, make_plan, make_plan_at, make_plan_with};
 
+fn scale_in_of(nodes: &[u32]) -> Goal {
+    Goal::ScaleIn { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
+}
+
 fn with_hooks(goal: Goal) -> Goal {
     let mut options = goal.extra_options();
     options.hooks = [Hook::Joined, Hook::Leaving, Hook::Removed].into();
@@ -90,14 +94,14 @@ fn assert_world_matches_end(
     if matches!(end, End::Done(_)) {
         for l in leaving {
             assert!(!world.nodes[l].up && world.nodes[l].is_marked && world.replicas(*l) == 0);
-            assert!(!world.has_service_manager || world.disabled.contains(l), "it would be started again");
+            assert!(!world.has_service_manager || world.disabled.contains(l), "node {l} is still enabled");
         }
         for j in joined {
             assert!(world.nodes.values().any(|n| n.host == host(*j) && n.up && !n.is_marked));
         }
     }
     if matches!(end, End::Undone(_)) {
-        assert!(world.orphans.is_empty(), "what was begun goes on after an undo");
+        assert!(world.orphans.is_empty(), "an action is still in flight after the undo");
     }
 }
 
@@ -108,11 +112,10 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         |act| matches!(act, Act::Confirm { .. }),
         |act| matches!(act, Act::Stop { .. }),
     ];
-    let scale_in = || Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
 
     for act in acts {
         let world = World::new(5);
-        let plan = make_plan(&world, scale_in());
+        let plan = make_plan(&world, scale_in_of(&[4]));
         let mut run = Run::new(world, plan);
         let one_minute = 60;
         run.unreachable_for = Some((act, one_minute));
@@ -122,14 +125,16 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         assert!(matches!(end, End::Done(_)), "{end:?}");
         assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
         let has_failed = |r: &&Record| matches!(r, Record::Outcome { result: ActResult::Failed { .. }, .. });
-        let tries = records.iter().filter(has_failed).count();
-        // Three attempts come at once. The pauses between later ones double from 2 s.
-        assert!((4..=10).contains(&tries), "tried again {tries} times in a minute");
+        let failures = records.iter().filter(has_failed).count();
+        // The pauses between later attempts double from 2 s, so only a few fit into the minute.
+        let immediate_attempts = 3;
+        assert!(failures > immediate_attempts, "the retries must go on after {failures} failures");
+        assert!(failures <= 10, "the retries must slow down, but {failures} failed in a minute");
 
         // If the host stays unreachable, the operation stops within minutes and reports the number of
         // attempts.
         let world = World::new(5);
-        let plan = make_plan(&world, scale_in());
+        let plan = make_plan(&world, scale_in_of(&[4]));
         let begun = world.now;
         let mut run = Run::new(world, plan);
         let one_day = 86_400;
@@ -142,7 +147,7 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
         assert!(stopped.message.contains("times in 2m: refused"), "{}", stopped.message);
-        assert!(world.now.duration_since(begun) < jiff::SignedDuration::from_mins(30));
+        assert!(world.now.duration_since(begun) < jiff::SignedDuration::from_mins(30), "gave up late");
     }
 }
 
@@ -168,23 +173,24 @@ fn scale_in_and_scale_out_succeed_without_faults() {
 #[test]
 fn scale_in_marks_its_nodes_in_batches() {
     let world = World::new(6);
-    let nodes = [4, 5, 6].map(|n| NodeRef::Id(NodeId(n))).to_vec();
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
-    let plan = make_plan_with(options, &world, Goal::ScaleIn { nodes });
+    let plan = make_plan_with(options, &world, scale_in_of(&[4, 5, 6]));
+
     let (world, end, records) = Run::new(world, plan).run(&[]);
+
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_world_matches_end(&world, LeavingNodes(&[4, 5, 6]), JoiningHosts(&[]), &end);
-    let marked = records.iter().filter_map(|r| match r {
+    let batch_sizes = records.iter().filter_map(|r| match r {
         Record::Intent { act: Act::Mark { nodes }, .. } => Some(nodes.len()),
         _ => None,
     });
-    assert_eq!(marked.collect::<Vec<_>>(), [2, 1], "in batches of two");
+    assert_eq!(batch_sizes.collect::<Vec<_>>(), [2, 1]);
 }
 
 #[test]
 fn a_stalled_decommission_lists_the_remaining_ranges() {
     let mut world = World::new(4);
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+    let plan = make_plan(&world, scale_in_of(&[4]));
     world.does_allocator_run = false;
     let replicas_left = world.replicas(4);
 
@@ -201,8 +207,7 @@ fn a_stalled_decommission_lists_the_remaining_ranges() {
 /// Runs a scale-in of one node at `pace`. Returns its duration in seconds, the final world and the result.
 fn scale_in_at(pace: Pace, queue: Queue) -> (i64, World, End) {
     let mut world = World::new(4);
-    let nodes = vec![NodeRef::Id(NodeId(4))];
-    let plan = make_plan_at(pace, &world, Goal::ScaleIn { nodes });
+    let plan = make_plan_at(pace, &world, scale_in_of(&[4]));
     world.queue = queue;
     let began = world.now;
     let (world, end, _) = Run::new(world, plan).run(&[]);
@@ -278,11 +283,13 @@ fn only_a_running_copy_to_the_new_node_prolongs_the_wait_for_balance() {
     let without_copy = scale_out_seconds(new_node, 0);
 
     // The operation ends soon after a copy to the new node.
-    let with_copy = scale_out_seconds(new_node, 300);
-    assert!((300..300 + without_copy).contains(&with_copy), "{with_copy} s");
+    let copy_takes = 300;
+    let with_copy = scale_out_seconds(new_node, copy_takes);
+    assert!((copy_takes..copy_takes + without_copy).contains(&with_copy), "{with_copy} s");
 
     // Even an endless copy to an old member does not delay it.
-    assert_eq!(scale_out_seconds(old_member, 100_000), without_copy);
+    let for_ever = 100_000;
+    assert_eq!(scale_out_seconds(old_member, for_ever), without_copy);
 }
 
 #[test]
@@ -292,7 +299,8 @@ fn an_outage_is_reported_at_once_with_each_error() {
     world.does_allocator_run = false;
 
     // Every node falls silent just as the new one is started.
-    let (_, waits) = run_with_step(world, plan, |world| world.silent.extend(1..=4));
+    let silence_all_four_nodes = |world: &mut World| world.silent.extend(1..=4);
+    let (_, waits) = run_with_step(world, plan, silence_all_four_nodes);
 
     // The very first wait after the start says that no member answers, quotes their errors, and names the
     // start as a possible cause.
@@ -310,23 +318,27 @@ fn an_outage_is_reported_at_once_with_each_error() {
 
 #[test]
 fn sends_fewer_requests_while_the_replicate_queues_grow() {
-    let count_requests = |queues_grow: bool| {
+    enum Queues {
+        Steady,
+        Growing,
+    }
+
+    let count_requests = |queues: Queues| {
         let mut world = World::new(4);
         // Use enough ranges for several rounds of requests, before polling speeds up near the end.
         world.ranges = vec![world.ranges; 40].concat();
-        let nodes = vec![NodeRef::Id(NodeId(4))];
-        let plan = make_plan_at(Pace::Full, &world, Goal::ScaleIn { nodes });
+        let plan = make_plan_at(Pace::Full, &world, scale_in_of(&[4]));
         // Requests are answered but move nothing, so they are repeated.
         world.queue = Queue::Says(Enqueued::Processed);
-        world.do_queues_grow = queues_grow;
+        world.do_queues_grow = matches!(queues, Queues::Growing);
 
         let (world, end, _) = Run::new(world, plan).run(&[]);
         assert!(matches!(end, End::Done(_)), "{end:?}");
         world.asked.len()
     };
 
-    let with_steady_queues = count_requests(false);
-    let with_growing_queues = count_requests(true);
+    let with_steady_queues = count_requests(Queues::Steady);
+    let with_growing_queues = count_requests(Queues::Growing);
 
     assert!(with_growing_queues > 0, "the requests must not stop altogether");
     let is_at_most_half = with_growing_queues * 2 <= with_steady_queues;
@@ -352,12 +364,12 @@ fn requests_to_process_ranges_speed_up_a_scale_out() {
     };
 
     // `Pace::Server` leaves all copies to the scanner.
-    let (unaided, unaided_requests) = scale_out_at(Pace::Server, Queue::Works);
+    let (unaided_secs, unaided_requests) = scale_out_at(Pace::Server, Queue::Works);
     assert_eq!(unaided_requests, 0);
 
     for pace in [Pace::Tail, Pace::Full] {
-        let (quick, asked) = scale_out_at(pace, Queue::Works);
-        assert!(quick < unaided && asked > 0, "{pace:?}: {quick} s of {unaided} s, {asked} asked");
+        let (secs, asked) = scale_out_at(pace, Queue::Works);
+        assert!(secs < unaided_secs && asked > 0, "{pace:?}: {secs} s of {unaided_secs} s, {asked} asked");
     }
 
     // The scale-out succeeds whatever the queues reply. Only an absent queue is never asked.
@@ -370,7 +382,7 @@ fn requests_to_process_ranges_speed_up_a_scale_out() {
 #[test]
 fn a_stalled_decommission_quotes_the_servers_error() {
     let mut world = World::new(4);
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+    let plan = make_plan(&world, scale_in_of(&[4]));
     let server_error = "0 of 3 live stores are able to take a new replica for the range";
     world.does_allocator_run = false;
     world.queue = Queue::Says(Enqueued::Failed(server_error.into()));
@@ -387,7 +399,7 @@ fn a_stalled_decommission_quotes_the_servers_error() {
 #[test]
 fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning() {
     let world = World::new(5);
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
+    let plan = make_plan(&world, scale_in_of(&[5]));
     let mut later = world;
     later.nodes.get_mut(&2).unwrap().up = false;
 
@@ -405,7 +417,7 @@ fn refuses_to_start_and_lists_differences_if_the_cluster_changed_since_planning(
 #[test]
 fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
     let world = World::new(5);
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
+    let plan = make_plan(&world, scale_in_of(&[5]));
 
     // One mishap comes at each poll. The first poll is the preflight, and node 1 dies at the second.
     let (after, end, records) = Run::new(world, plan).run(&[Mishap::Nothing, Mishap::KillStaying]);
@@ -423,7 +435,7 @@ fn refuses_if_a_member_dies_between_the_preflight_and_the_first_action() {
 #[test]
 fn proceeds_if_a_member_that_died_after_the_preflight_returns_in_time() {
     let world = World::new(5);
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] });
+    let plan = make_plan(&world, scale_in_of(&[5]));
     let script =
         [Mishap::Nothing, Mishap::KillStaying, Mishap::Nothing, Mishap::Nothing, Mishap::ReviveStaying];
     let (_, end, _) = Run::new(world, plan).run(&script);
@@ -433,11 +445,11 @@ fn proceeds_if_a_member_that_died_after_the_preflight_returns_in_time() {
 #[test]
 fn undo_recommissions_the_node() {
     let world = World::new(4);
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+    let plan = make_plan(&world, scale_in_of(&[4]));
 
     // No replica moves, so the node is still decommissioning when the undo is requested.
     let polls_until_marked = 8;
-    let mut mishaps = vec![Mishap::Freeze];
+    let mut mishaps = vec![Mishap::FreezeAllocator];
     mishaps.extend(vec![Mishap::Nothing; polls_until_marked]);
     mishaps.push(Mishap::CancelUndo);
 
@@ -454,7 +466,7 @@ fn undo_waits_for_a_decommission_command_in_flight() {
     // Each mark lands within an action's deadline of 30 s.
     for seconds_in_flight in [1, 8, 29] {
         let world = World::new(4);
-        let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+        let plan = make_plan(&world, scale_in_of(&[4]));
 
         // The mishap kills the executor during the mark, resumes it, and requests the undo.
         let (world, end, records) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
@@ -463,7 +475,7 @@ fn undo_waits_for_a_decommission_command_in_flight() {
         assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
         assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
         let is_recommission = |r: &&Record| matches!(r, Record::Intent { act: Act::Recommission { .. }, .. });
-        assert_eq!(records.iter().filter(is_recommission).count(), 1);
+        assert_eq!(records.iter().filter(is_recommission).count(), 1, "the late mark is cleared once");
     }
 }
 
@@ -472,7 +484,7 @@ fn undo_waits_for_a_decommission_command_in_flight() {
 #[test]
 fn undo_times_out_if_the_decommission_command_keeps_running() {
     let world = World::new(4);
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+    let plan = make_plan(&world, scale_in_of(&[4]));
     let seconds_in_flight = 200;
 
     let (world, end, _) = Run::new(world, plan).run(&[Mishap::OrphanNextAct(seconds_in_flight)]);
@@ -488,7 +500,7 @@ fn undo_times_out_if_the_decommission_command_keeps_running() {
 #[test]
 fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     let mut world = World::new(4);
-    let mut plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+    let mut plan = make_plan(&world, scale_in_of(&[4]));
     // `join_deadline` also limits an undo. It is now so short that the wait would use it up.
     plan.policy.join_deadline = plan.policy.act_deadline;
     world.hides_running_actions = true;
@@ -505,7 +517,7 @@ fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
 #[test]
 fn public_step_writes_the_same_records_and_fails_a_hook() {
     let world = World::new(4);
-    let goal = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
+    let goal = scale_in_of(&[4]);
 
     let plan = make_plan(&world, goal.clone());
     let (_, _, records) = Run::new(world.clone(), plan.clone()).run(&[]);

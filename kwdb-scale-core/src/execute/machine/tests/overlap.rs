@@ -2,43 +2,39 @@
 
 use super::*;
 
+const NO_CONFLICT: [&str; 0] = [];
+
 fn admitted_ledger(operation: Goal) -> Ledger {
     let mut ledger = Ledger::new(make_plan(&World::new(5), operation));
     ledger.apply(&Record::Admitted).unwrap();
     ledger
 }
 
-fn scale_in_of(nodes: &[u32]) -> Goal {
-    Goal::ScaleIn { nodes: nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect() }
-}
-
-fn overlaps(older: &Ledger, newer: &Ledger) -> Vec<String> {
+/// Lists the changes of the newer operation that an undo of the older one would revert.
+fn undo_conflicts(older: &Ledger, newer: &Ledger) -> Vec<String> {
     older.undo_overlap(newer).iter().map(ToString::to_string).collect()
 }
 
-/// `overlaps` lists the changes of the newer operation that an undo of the older one would revert.
 #[test]
 fn undo_conflicts_with_a_newer_operation_that_decommissions_the_same_node() {
     let mark = |nodes: &[u32]| Act::Mark { nodes: nodes.iter().map(|n| NodeId(*n)).collect() };
     let intent = |act| Record::Intent { step: 0, act };
-    let no_conflict: [&str; 0] = [];
     let mut older = admitted_ledger(scale_in_of(&[4]));
     older.apply(&intent(mark(&[4]))).unwrap();
 
     let mut newer = admitted_ledger(scale_in_of(&[4]));
-    assert_eq!(overlaps(&older, &newer), no_conflict, "it has changed nothing yet");
+    assert_eq!(undo_conflicts(&older, &newer), NO_CONFLICT, "the newer one has changed nothing yet");
 
     newer.apply(&intent(mark(&[3]))).unwrap();
-    assert_eq!(overlaps(&older, &newer), no_conflict, "another node");
+    assert_eq!(undo_conflicts(&older, &newer), NO_CONFLICT, "the newer one has marked another node");
 
     newer.apply(&intent(mark(&[4]))).unwrap();
-    assert_eq!(overlaps(&older, &newer), ["node 4"]);
+    assert_eq!(undo_conflicts(&older, &newer), ["node 4"]);
 
     newer.apply(&Record::Ended { end: End::Undone(Vec::new()) }).unwrap();
-    assert_eq!(overlaps(&older, &newer), no_conflict, "what was undone is nobody's work");
+    assert_eq!(undo_conflicts(&older, &newer), NO_CONFLICT, "the newer one is undone");
 }
 
-/// `overlaps` lists the changes of the newer operation that an undo of the older one would revert.
 #[test]
 fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
     const RATE: &str = "kv.snapshot_rebalance.max_rate";
@@ -56,11 +52,11 @@ fn undo_conflicts_on_a_setting_until_the_older_operation_restored_it() {
     older.apply(&set("32 MiB")).unwrap();
     let mut newer = admitted_ledger(scale_in_of(&[5]));
     newer.apply(&set("64 MiB")).unwrap();
-    assert_eq!(overlaps(&older, &newer), [format!("the setting {RATE}")]);
+    assert_eq!(undo_conflicts(&older, &newer), [format!("the setting {RATE}")]);
 
     // The older one restores it.
     let restore_rate = Act::RestoreSetting { name: RATE.to_owned(), value: "8 MiB".to_owned() };
     older.apply(&Record::Intent { step: 0, act: restore_rate }).unwrap();
     older.apply(&Record::Outcome { step: 0, result: ActResult::Done(String::new()) }).unwrap();
-    assert_eq!(overlaps(&older, &newer), [""; 0], "it is put back already");
+    assert_eq!(undo_conflicts(&older, &newer), NO_CONFLICT, "an undo has nothing left to restore");
 }

@@ -16,7 +16,7 @@ fn killed_in_stop(next: Event, leaving_host: Host) -> (World, End, Vec<Record>) 
     let mut world = World::new(4);
     world.has_service_manager = true;
     world.are_hosts_unreachable = leaving_host == Host::Unreachable;
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+    let plan = make_plan(&world, scale_in_of(&[4]));
     let mut run = Run::new(world, plan);
     run.killed_in_stop = Some(next);
     run.run(&[])
@@ -34,7 +34,7 @@ fn resume_and_undo_disable_the_service_after_a_crash_during_the_stop() {
     let (world, end, _) = killed_in_stop(Event::Cancel(Cancel::Undo), Host::Reachable);
     let End::Undone(notes) = end else { panic!("{end:?}") };
     assert!(notes[0].ends_with("stays marked and leaves"), "{notes:?}");
-    assert!(world.disabled.contains(&4), "it would be started again");
+    assert!(world.disabled.contains(&4), "the service of node 4 must be disabled");
 }
 
 /// The executor is killed after node 4 has exited, but before its service is disabled. From then on, every
@@ -59,7 +59,7 @@ fn stops_a_live_node_even_if_its_process_is_reported_as_stopped_or_unknown() {
     for process in [ProcessState::Stopped, ProcessState::Unknown] {
         let mut world = World::new(4);
         world.process = Some(process);
-        let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+        let plan = make_plan(&world, scale_in_of(&[4]));
 
         let (world, end, _) = Run::new(world, plan).run(&[]);
 
@@ -76,7 +76,7 @@ fn reports_a_node_that_is_restarted_after_its_stop() {
     for seconds in [1, 4] {
         let mut world = World::new(4);
         world.restarts_after = Some(seconds);
-        let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+        let plan = make_plan(&world, scale_in_of(&[4]));
 
         let (world, end, _) = Run::new(world, plan).run(&[]);
 

@@ -17,8 +17,8 @@ fn mishap() -> impl Strategy<Value = Mishap> {
         2 => Just(Mishap::CutLeaving),
         2 => Just(Mishap::HealLeaving),
         1 => Just(Mishap::Recommission),
-        2 => Just(Mishap::Freeze),
-        4 => Just(Mishap::Thaw),
+        2 => Just(Mishap::FreezeAllocator),
+        4 => Just(Mishap::ThawAllocator),
         3 => (1..4_u32).prop_map(Mishap::Silence),
         6 => Just(Mishap::Speak),
         3 => Just(Mishap::LoseNextAct),
@@ -54,7 +54,7 @@ fn trouble() -> impl Strategy<Value = Trouble> {
 /// Returns a scale-in of node 5, during which the guard is needed: ranges go from five replicas to three.
 fn shrinking_run() -> Run {
     let world = World::with_factor_of_five();
-    let plan = make_plan(&world, with_hooks(Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(5))] }));
+    let plan = make_plan(&world, with_hooks(scale_in_of(&[5])));
     Run::new(world, plan)
 }
 
@@ -82,17 +82,19 @@ fn after_the_mark(mishap: Mishap) -> Vec<Mishap> {
 #[test]
 #[ignore = "slow"]
 fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
+    let no_mishaps = vec![];
     let undo = after_the_mark(Mishap::CancelUndo);
     let due_in_seconds = 0;
     let pause = after_the_mark(Mishap::Pause(due_in_seconds));
 
     for (start, mishaps) in
-        [(replacement_run as fn() -> Run, vec![]), (shrinking_run, undo), (shrinking_run, pause)]
+        [(replacement_run as fn() -> Run, no_mishaps), (shrinking_run, undo), (shrinking_run, pause)]
     {
         let (_, undisturbed, records) = start().run(&mishaps);
         assert_ne!(stop_reason(&undisturbed), Some(StopReason::Refused), "a refused run would test nothing");
 
-        for (index, trouble) in (1..records.len()).flat_map(|index| TROUBLES.map(|trouble| (index, trouble)))
+        let records_after_begun = 1..records.len();
+        for (index, trouble) in records_after_begun.flat_map(|index| TROUBLES.map(|trouble| (index, trouble)))
         {
             let mut run = start();
             run.store.is_shared = true;
@@ -117,7 +119,7 @@ fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
 /// stays up, and no hook runs.
 #[test]
 fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
-    let removal = Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] };
+    let removal = scale_in_of(&[4]);
 
     for goal in [removal.clone(), with_hooks(removal)] {
         let start = || Run::new(World::new(4), make_plan(&World::new(4), goal.clone()));
@@ -178,9 +180,8 @@ fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
 fn guard_recommissions_while_an_undo_waits_for_the_store() {
     for trouble in [Trouble::SlowJournal, Trouble::Outage] {
         let mut mishaps = after_the_mark(Mishap::Store(trouble));
-        // One mishap comes at each poll. `Freeze` keeps replicas from moving, and `CancelUndo` requests the
-        // undo.
-        mishaps.extend([Mishap::Freeze, Mishap::CancelUndo, Mishap::Nothing, Mishap::KillStaying]);
+        // One mishap comes at each poll. `CancelUndo` requests the undo.
+        mishaps.extend([Mishap::FreezeAllocator, Mishap::CancelUndo, Mishap::Nothing, Mishap::KillStaying]);
 
         let (world, end, _) = shrinking_run().run(&mishaps);
         assert_eq!(stop_reason(&end), Some(StopReason::Journal), "{trouble:?}: {end}");
@@ -213,10 +214,12 @@ fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
 #[test]
 fn scale_in_stalls_whenever_the_allocator_stops() {
     let mut stalls_with_an_empty_node = 0;
-    // Six ranges drop two replicas each. The allocator freezes after a varying number of these 12 changes.
-    for moves in 0..12 {
+    let ranges = 6;
+    let drops_per_range = 2;
+
+    for moves in 0..ranges * drops_per_range {
         let mut mishaps = after_the_mark(Mishap::Move(moves));
-        mishaps.push(Mishap::Freeze);
+        mishaps.push(Mishap::FreezeAllocator);
 
         let (world, end, _) = shrinking_run().run(&mishaps);
         if world.ranges.iter().any(|replicas| replicas.len() > 3) {
@@ -225,8 +228,8 @@ fn scale_in_stalls_whenever_the_allocator_stops() {
             stalls_with_an_empty_node += usize::from(is_node_5_empty);
         }
     }
-    // At least one run must have stalled with no replica left on node 5.
-    assert_ne!(stalls_with_an_empty_node, 0);
+
+    assert_ne!(stalls_with_an_empty_node, 0, "some run must stall with no replica left on node 5");
 }
 
 /// The stop of the leaving node cannot be recorded, so it never begins. The result must describe the node as

@@ -63,13 +63,13 @@ fn mark_of_a_dead_node_keeps_its_count() {
 /// the repetition finds that someone else has set a newer one.
 #[test]
 fn repeated_change_of_a_setting_saves_the_last_value_of_others() {
-    // Returns the record of a change to "ours" that has found the value `old`.
-    let set = |old: &str| {
+    let change_to_ours_from = |old: &str| {
         intent(Act::SetSetting { name: "rate".into(), value: "ours".into(), old: Some(old.into()) })
     };
 
     for (found_at_resume, saved) in [("ours", "first"), ("newer", "newer")] {
-        let ledger = replay(&[set("first"), Record::Resumed, set(found_at_resume)]);
+        let ledger =
+            replay(&[change_to_ours_from("first"), Record::Resumed, change_to_ours_from(found_at_resume)]);
         assert_eq!(ledger.saved["rate"].old.as_deref(), Some(saved));
     }
 }

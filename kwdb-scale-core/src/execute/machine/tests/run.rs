@@ -21,6 +21,7 @@ use crate::topology::NodeId;
 #[derive(Clone, Debug)]
 pub(super) enum Mishap {
     Nothing,
+    /// The allocator takes this many steps.
     Move(u8),
     KillStaying,
     ReviveStaying,
@@ -28,8 +29,9 @@ pub(super) enum Mishap {
     CutLeaving,
     HealLeaving,
     Recommission,
-    Freeze,
-    Thaw,
+    FreezeAllocator,
+    ThawAllocator,
+    /// This node stops answering queries.
     Silence(u32),
     Speak,
     LoseNextAct,
@@ -46,6 +48,13 @@ pub(super) enum Mishap {
     /// The executor is killed during the next action, and an undo follows. An interrupted mark takes effect
     /// this many seconds later.
     OrphanNextAct(u8),
+}
+
+/// How long a node stays cut off from the network.
+#[derive(Clone, Copy)]
+pub(super) enum Cut {
+    ForPolls(usize),
+    ForEver,
 }
 
 /// A predicate that selects actions.
@@ -67,9 +76,8 @@ pub(super) struct Run {
     /// Matching actions fail with an unreachable host for this many seconds, starting with the first one.
     pub unreachable_for: Option<(ActFilter, i64)>,
     unreachable_until: Option<jiff::Timestamp>,
-    /// If set, the first leaving node is cut off once it is empty. The inner value is the number of polls
-    /// until it is reachable again.
-    pub cut_when_empty: Option<Option<usize>>,
+    /// If set, the first leaving node is cut off once it is empty.
+    pub cut_when_empty: Option<Cut>,
     /// If set, the executor is killed in the first stop, after the process has ended but before its owner is
     /// disabled. It resumes with this event.
     pub killed_in_stop: Option<Event>,
@@ -148,7 +156,7 @@ impl Run {
             }
             Act::Stop { node } => {
                 let seen = self.seen.as_ref().unwrap();
-                assert!(seen.nodes[&node.0].is_marked, "stopped without the bit");
+                assert!(seen.nodes[&node.0].is_marked, "stopped without a mark");
                 assert_eq!(seen.replicas(node.0), 0, "stopped with replicas");
                 // An undo may repeat the stop of a node that is already down, without a confirmation.
                 let is_repeated_by_undo =
@@ -202,19 +210,19 @@ impl Run {
     /// Plays out `cut_when_empty` for one poll: cuts the empty node off, until its count of polls has run
     /// out.
     fn cut_or_heal(&mut self) {
-        let Some((heals_after, leaving)) = self.cut_when_empty.as_mut().zip(self.leaving.first()) else {
+        let Some((cut, leaving)) = self.cut_when_empty.as_mut().zip(self.leaving.first()) else {
             return;
         };
         if self.world.replicas(*leaving) > 0 {
             return;
         }
-        match heals_after {
-            Some(0) => self.world.cut.clear(),
-            Some(left) => {
+        match cut {
+            Cut::ForPolls(0) => self.world.cut.clear(),
+            Cut::ForPolls(left) => {
                 *left -= 1;
                 self.world.cut.insert(*leaving);
             }
-            None => drop(self.world.cut.insert(*leaving)),
+            Cut::ForEver => drop(self.world.cut.insert(*leaving)),
         }
     }
 
@@ -237,8 +245,8 @@ impl Run {
                     self.world.nodes.get_mut(l).unwrap().is_marked = false;
                 }
             }
-            Mishap::Freeze => self.world.does_allocator_run = false,
-            Mishap::Thaw => self.world.does_allocator_run = true,
+            Mishap::FreezeAllocator => self.world.does_allocator_run = false,
+            Mishap::ThawAllocator => self.world.does_allocator_run = true,
             Mishap::Silence(n) => {
                 self.world.silent.insert(*n);
             }
@@ -340,7 +348,8 @@ impl Run {
             self.check_replay();
         }
         if self.machine.store_outage.is_some() && mem::take(&mut self.pauses_in_outage) {
-            self.suffer(&Mishap::Pause(0));
+            let due_in_seconds = 0;
+            self.suffer(&Mishap::Pause(due_in_seconds));
         }
         if let Some(request) = self.requests.pop_front() {
             self.report(request);

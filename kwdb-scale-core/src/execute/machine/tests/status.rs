@@ -9,7 +9,7 @@ use super::*;
 /// or is `None` if the port has no status.
 fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
     let mut world = World::new(4);
-    let plan = make_plan(&world, Goal::ScaleIn { nodes: vec![NodeRef::Id(NodeId(4))] });
+    let plan = make_plan(&world, scale_in_of(&[4]));
     world.status = status;
     Run::new(world, plan).run(&[])
 }
@@ -18,10 +18,10 @@ fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
 /// empty. In the second the adapter cannot read such a status, and the scale-in finishes without it.
 #[test]
 fn asks_two_members_before_a_node_counts_as_empty() {
-    let no_replicas = Some(BTreeMap::new());
-    let no_answer = None;
+    let status_without_replicas = Some(BTreeMap::new());
+    let no_status = None;
 
-    for (status, case) in [(no_replicas, "asked"), (no_answer, "asked in vain")] {
+    for (status, case) in [(status_without_replicas, "empty"), (no_status, "no status")] {
         let (world, end, records) = scale_in(status);
 
         assert!(matches!(end, End::Done(_)), "{case}: {end:?}");

@@ -23,10 +23,15 @@ use crate::start_command::SharedFlags;
 use crate::topology::{Address, ClusterId, HostName, NodeId, RangeId, StartMode, StoreId};
 use jiff::{SignedDuration, Timestamp};
 
+/// Node `n` has the store `n + STORE_OFFSET`.
+const STORE_OFFSET: u32 = 100;
+
 fn zone(factor: u32) -> String {
     format!(
-        "ALTER RANGE default CONFIGURE ZONE USING\n\tnum_replicas = {factor},\n\tconstraints = '[]',\n\t\
-         lease_preferences = '[]'"
+        "ALTER RANGE default CONFIGURE ZONE USING
+\tnum_replicas = {factor},
+\tconstraints = '[]',
+\tlease_preferences = '[]'"
     )
 }
 
@@ -206,8 +211,7 @@ impl World {
         Ok(Enqueued::Processed)
     }
 
-    /// Answers a query as node `gateway`. Node `n` has store `n + 100`, and a range's first replica has its
-    /// lease.
+    /// Answers a query as node `gateway`. A range's first replica has its lease.
     fn rows(&self, gateway: u32, query: &Query) -> Rows {
         let soon = self.now.checked_add(SignedDuration::from_secs(9)).unwrap();
         let past = self.now.checked_sub(SignedDuration::from_secs(30)).unwrap();
@@ -221,12 +225,12 @@ impl World {
             database: Some("app".into()),
             table: Some("kv".into()),
             index: None,
-            replicas: r.iter().map(|n| StoreId(n + 100)).collect(),
+            replicas: r.iter().map(|n| StoreId(n + STORE_OFFSET)).collect(),
             learners: self
                 .copying
                 .iter()
                 .filter(|(_, until)| self.now < *until)
-                .map(|(node, _)| StoreId(node + 100))
+                .map(|(node, _)| StoreId(node + STORE_OFFSET))
                 .collect(),
         };
         match query {
@@ -269,7 +273,7 @@ impl World {
                 ids()
                     .map(|(node_id, _)| StoreRow {
                         node_id,
-                        store_id: StoreId(node_id.0 + 100),
+                        store_id: StoreId(node_id.0 + STORE_OFFSET),
                         capacity: Some(1000 << 30),
                         available: Some(900 << 30),
                         used: Some(10),
@@ -316,13 +320,16 @@ impl World {
                     .iter()
                     .zip(1..)
                     .filter(|(_, id)| ranges.contains(&RangeId(*id)))
-                    .map(|(r, id)| LeaseRow { range_id: RangeId(id), lease_store: Some(StoreId(r[0] + 100)) })
+                    .map(|(r, id)| LeaseRow {
+                        range_id: RangeId(id),
+                        lease_store: Some(StoreId(r[0] + STORE_OFFSET)),
+                    })
                     .collect(),
             ),
             Query::ReplicaCounts(stores) => Rows::ReplicaCounts(
                 stores
                     .iter()
-                    .map(|s| ReplicaCountRow { store_id: *s, replicas: self.replicas(s.0 - 100) })
+                    .map(|s| ReplicaCountRow { store_id: *s, replicas: self.replicas(s.0 - STORE_OFFSET) })
                     .collect(),
             ),
             Query::Zones => Rows::Zones(vec![ZoneRow {
@@ -364,7 +371,8 @@ impl World {
         } else {
             StoreContent::Absent
         };
-        let mut facts = HostFacts::new(host.clone(), false);
+        let is_secure = false;
+        let mut facts = HostFacts::new(host.clone(), is_secure);
         facts.build = Fact::Known("V3.2.1".into());
         facts.stores = vec![StoreFacts::new("/data", Fact::Known(content))];
         facts.listening =
@@ -516,8 +524,8 @@ impl World {
                 ActResult::Done(String::new())
             }
             Act::RestoreCertificates { .. } => {
-                let under = self.last_certificates.as_ref().and_then(|last| last.joining.as_ref()?.known());
-                assert_eq!(under, None, "something was taken back under it");
+                let script = self.last_certificates.as_ref().and_then(|last| last.joining.as_ref()?.known());
+                assert_eq!(script, None, "certificates were restored while the join script ran");
                 if self
                     .last_certificates
                     .as_ref()
