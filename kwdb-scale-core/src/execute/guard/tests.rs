@@ -13,6 +13,8 @@ use crate::topology::{NodeId, RangeId};
 
 const MEMBER: NodeId = NodeId(1);
 const LEAVING: NodeId = NodeId(5);
+const PROBATION_SECS: i64 = 30;
+const MAX_RETREATS: usize = 3;
 const BOTH: [bool; 2] = [false, true];
 const TROUBLES: [&[Trouble]; 3] =
     [&[], &[Trouble { member: MEMBER, is_down: false }], &[Trouble { member: MEMBER, is_down: true }]];
@@ -77,39 +79,38 @@ impl Danger {
     }
 }
 
-/// Returns every combination of a member's trouble and three flags, which `bits` enumerates.
+fn all_combinations_of_three_flags() -> impl Iterator<Item = [bool; 3]> {
+    (0..=0b111).map(|bits| [0b001, 0b010, 0b100].map(|flag| bits & flag != 0))
+}
+
 fn all_sightings() -> Vec<Sighting> {
     let mut all = Vec::new();
     for troubles in TROUBLES {
-        for bits in 0..8 {
-            let node = LeavingNode { id: LEAVING, may_be_marked: bits & 1 != 0, may_be_live: bits & 2 != 0 };
-            all.push(Sighting {
-                troubles: troubles.into(),
-                leaving: vec![node],
-                is_count_overdue: bits & 4 != 0,
-            });
+        for [may_be_marked, may_be_live, is_count_overdue] in all_combinations_of_three_flags() {
+            let node = LeavingNode { id: LEAVING, may_be_marked, may_be_live };
+            all.push(Sighting { troubles: troubles.into(), leaving: vec![node], is_count_overdue });
         }
     }
     all
 }
 
-/// Returns every combination of up to three recommissions, the marks, the time (0 or 30 s), a trouble and a
-/// problem. `bits` enumerates the last three.
 fn all_healths() -> Vec<Health> {
     let mut all = Vec::new();
     let mut retreats = Retreats::default();
-    for _ in 0..=3 {
+    for _ in 0..=MAX_RETREATS {
         for (marks, are_all_marked) in
             [(Marks::Cleared, false), (Marks::Disputed, false), (Marks::Set, false), (Marks::Set, true)]
         {
-            all.extend((0..8).map(|bits| Health {
-                at: time(30 * (bits & 1)),
-                probation: SignedDuration::from_secs(30),
-                retreats,
-                marks,
-                are_all_marked,
-                has_trouble: bits & 2 != 0,
-                problems: Vec::from_iter((bits & 4 != 0).then(|| "a range lacks a replica".to_owned())),
+            all.extend(all_combinations_of_three_flags().map(|[is_later, has_trouble, has_problem]| {
+                Health {
+                    at: time(if is_later { PROBATION_SECS } else { 0 }),
+                    probation: SignedDuration::from_secs(PROBATION_SECS),
+                    retreats,
+                    marks,
+                    are_all_marked,
+                    has_trouble,
+                    problems: Vec::from_iter(has_problem.then(|| "a range lacks a replica".to_owned())),
+                }
             }));
         }
         retreats.add();
@@ -185,15 +186,15 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
     assert!(reached.contains(&(Phase::Over, Danger::Past)), "the search must reach the end of the guard");
 }
 
-/// Returns `true` if the model allows a new mark. At 30 s, a probation that began at 0 s has passed.
+/// Returns `true` if the model allows a new mark. Only a probation that began at 0 s can have passed.
 fn allows_mark(health: &Health) -> bool {
     let follows_a_pause = health.retreats.count() == 0;
     let is_healthy = !health.has_trouble && health.problems.is_empty();
-    is_healthy && !ends_attempts(health) && (follows_a_pause || health.at == time(30))
+    is_healthy && !ends_attempts(health) && (follows_a_pause || health.at == time(PROBATION_SECS))
 }
 
 fn ends_attempts(health: &Health) -> bool {
-    health.retreats.count() == 3 && health.marks == Marks::Cleared
+    health.retreats.count() == MAX_RETREATS && health.marks == Marks::Cleared
 }
 
 /// After a recommission, the guard marks the node again only when all members have been healthy for 30 s.
@@ -214,9 +215,13 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
         phase.advance(Input::Health(&healthy_at(0)));
         phase.advance(interruption);
 
-        let responses = [30, 59, 60].map(|second| phase.advance(Input::Health(&healthy_at(second))));
-        let marks_again = responses.map(|response| response == Response::Recovery(Recovery::MarkAgain));
-        assert_eq!(marks_again, [false, false, true]);
+        let mut marks_again_at = |second| {
+            phase.advance(Input::Health(&healthy_at(second))) == Response::Recovery(Recovery::MarkAgain)
+        };
+        let healthy_again = 30;
+        assert!(!marks_again_at(healthy_again));
+        assert!(!marks_again_at(healthy_again + PROBATION_SECS - 1));
+        assert!(marks_again_at(healthy_again + PROBATION_SECS));
     }
 }
 
@@ -252,7 +257,7 @@ fn healthy_at(second: i64) -> Health {
 
     Health {
         at: time(second),
-        probation: SignedDuration::from_secs(30),
+        probation: SignedDuration::from_secs(PROBATION_SECS),
         retreats,
         marks: Marks::Cleared,
         are_all_marked: false,

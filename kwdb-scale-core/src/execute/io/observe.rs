@@ -725,7 +725,7 @@ mod tests {
 
         // Without a timeout, nothing suggests a node that runs but lacks a quorum.
         let all_refused = error(&[refused("b:1"), refused("c:1")]).chain();
-        assert!(!all_refused.contains("split"), "none of them runs");
+        assert!(!all_refused.contains("split"), "{all_refused}");
 
         // The error of a single gateway keeps its hint.
         let alone = error(&[silent("a:1")]).chain();

@@ -235,16 +235,16 @@ mod tests {
     /// member sees it live.
     #[test]
     fn loss_needs_a_majority_of_witnesses_and_no_dissent() {
-        const FOUR: &[u32] = &[1, 2, 3, 4];
-        let others = FOUR.iter().copied().map(NodeId).collect();
+        const ALL_BUT_5: &[u32] = &[1, 2, 3, 4];
+        let others = ALL_BUT_5.iter().copied().map(NodeId).collect();
         let is_proven = |views| roll_call(views).proves_sole_loss(NodeId(5), &others);
 
         // Each entry is a member, and the nodes that it sees live.
-        assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR)]), "three of five agree");
-        assert!(is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[])]), "4 is cut off");
-        assert!(!is_proven(&[(1, FOUR), (2, FOUR)]), "two of five are no majority");
-        assert!(!is_proven(&[(1, FOUR), (2, FOUR), (3, &[1, 2, 3])]), "3 also sees 4 down");
-        assert!(!is_proven(&[(1, FOUR), (2, FOUR), (3, FOUR), (4, &[5])]), "4 sees 5 live");
+        assert!(is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5)]), "three of five agree");
+        assert!(is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[])]), "4 is cut off");
+        assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5)]), "two of five are no majority");
+        assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, &[1, 2, 3])]), "3 also sees 4 down");
+        assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[5])]), "4 sees 5 live");
     }
 
     #[test]

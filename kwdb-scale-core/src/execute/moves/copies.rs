@@ -144,8 +144,8 @@ mod tests {
         Timestamp::from_second(seconds).unwrap()
     }
 
-    /// Returns time-series range 7, with replicas on these stores, and perhaps a learner on another.
-    fn range(replicas: &[u32], learner: Option<u32>) -> RangeRow {
+    /// Returns time-series range 7, with replicas on these stores.
+    fn range_on(replicas: &[u32]) -> RangeRow {
         RangeRow {
             range_id: RangeId(7),
             kind: RangeKind::TimeSeries,
@@ -155,8 +155,12 @@ mod tests {
             table: None,
             index: None,
             replicas: replicas.iter().map(|s| StoreId(*s)).collect(),
-            learners: learner.into_iter().map(StoreId).collect(),
+            learners: Vec::new(),
         }
+    }
+
+    fn with_learner_on(store: u32, range: RangeRow) -> RangeRow {
+        RangeRow { learners: vec![StoreId(store)], ..range }
     }
 
     /// Range 7 has replicas on stores 1, 2 and 5, and a learner on store 3 for 100 seconds.
@@ -164,7 +168,7 @@ mod tests {
     fn a_lasting_learner_counts_as_progress() {
         let mut copies = Copies::default();
         for at in 0..100 {
-            copies.update(at_second(at), [&range(&[1, 2, 5], Some(3))]);
+            copies.update(at_second(at), [&with_learner_on(3, range_on(&[1, 2, 5]))]);
         }
 
         assert_eq!(copies.last_good(), Some(at_second(99)), "even the last poll is progress");
@@ -176,14 +180,16 @@ mod tests {
     /// After three failures, its copies no longer count as progress (`last_good`).
     #[test]
     fn repeatedly_replaced_learners_count_as_failed_copies() {
-        // The store that has the learner, second by second.
-        let retries_after_a_pause = [Some(3), None, Some(3), None, Some(3), None];
-        let alternating_stores = [Some(3), Some(4), Some(3), Some(4), None, None];
+        let idle = range_on(&[1, 2, 5]);
+        let copy_to_3 = with_learner_on(3, idle.clone());
+        let copy_to_4 = with_learner_on(4, idle.clone());
+        let retries_after_a_pause = [&copy_to_3, &idle, &copy_to_3, &idle, &copy_to_3, &idle];
+        let alternating_stores = [&copy_to_3, &copy_to_4, &copy_to_3, &copy_to_4, &idle, &idle];
 
-        for stores in [retries_after_a_pause, alternating_stores] {
+        for polls in [retries_after_a_pause, alternating_stores] {
             let mut copies = Copies::default();
-            for (at, learner) in (0..).zip(stores) {
-                copies.update(at_second(at), [&range(&[1, 2, 5], learner)]);
+            for (at, range) in (0..).zip(polls) {
+                copies.update(at_second(at), [range]);
             }
 
             assert_eq!(copies.last_good(), None, "{copies:?}");
@@ -192,7 +198,7 @@ mod tests {
             assert!(failures >= 3, "{copies:?}");
 
             // A further attempt does not count as progress either.
-            copies.update(at_second(10), [&range(&[1, 2, 5], Some(3))]);
+            copies.update(at_second(10), [&copy_to_3]);
             assert_eq!((copies.last_good(), copies.under_way()), (None, None));
         }
     }
@@ -204,8 +210,10 @@ mod tests {
         let no_range = 0;
         // Returns ranges 1 to 10, of which only `copied` has a learner, on store 3.
         let ranges_while_copying = |copied: u64| -> Vec<RangeRow> {
-            let row =
-                |id| RangeRow { range_id: RangeId(id), ..range(&[1, 2, 5], (id == copied).then_some(3)) };
+            let row = |id| {
+                let range = RangeRow { range_id: RangeId(id), ..range_on(&[1, 2, 5]) };
+                if id == copied { with_learner_on(3, range) } else { range }
+            };
             (1..=10).map(row).collect()
         };
 
@@ -234,9 +242,9 @@ mod tests {
         let mut copies = Copies::default();
 
         // Stores 3 and 4 each get a learner, which is a replica one second later.
-        copies.update(at_second(0), [&range(&[1, 2, 5], Some(3))]);
-        copies.update(at_second(1), [&range(&[1, 2, 5, 3], Some(4))]);
-        copies.update(at_second(2), [&range(&[1, 2, 5, 3, 4], None)]);
+        copies.update(at_second(0), [&with_learner_on(3, range_on(&[1, 2, 5]))]);
+        copies.update(at_second(1), [&with_learner_on(4, range_on(&[1, 2, 5, 3]))]);
+        copies.update(at_second(2), [&range_on(&[1, 2, 5, 3, 4])]);
         assert_eq!(copies.last_good(), Some(at_second(1)), "the last poll that saw a learner");
         assert_eq!(copies.failing().count(), 0);
         // The range is a time-series range without a learner now, so it waits for KWDB's scanner.

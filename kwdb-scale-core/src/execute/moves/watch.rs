@@ -243,7 +243,7 @@ impl DrainWatch {
 mod tests {
     use super::*;
 
-    fn t(seconds: i64) -> Timestamp {
+    fn at_second(seconds: i64) -> Timestamp {
         Timestamp::from_second(seconds).unwrap()
     }
 
@@ -251,7 +251,7 @@ mod tests {
     fn total_is_the_highest_replica_count_so_far() {
         let mut watch = DrainWatch::default();
         for (second, left, highest) in [(0, 308, 308), (2, 372, 372), (4, 100, 372)] {
-            watch.record_count(t(second), left);
+            watch.record_count(at_second(second), left);
             assert_eq!(watch.highest_count(), highest);
         }
     }
@@ -262,21 +262,21 @@ mod tests {
     fn samples_are_spaced_by_the_servers_clock() {
         let spacing = SignedDuration::from_secs(5);
         let mut samples = Samples::default();
-        assert_eq!(samples.add(t(0), spacing), 1);
-        assert_eq!(samples.add(t(4), spacing), 1);
-        assert_eq!(samples.add(t(5), spacing), 2);
+        assert_eq!(samples.add(at_second(0), spacing), 1);
+        assert_eq!(samples.add(at_second(4), spacing), 1);
+        assert_eq!(samples.add(at_second(5), spacing), 2);
         samples.reset();
-        assert_eq!(samples.add(t(6), spacing), 1);
+        assert_eq!(samples.add(at_second(6), spacing), 1);
     }
 
     #[test]
     fn next_in_returns_the_time_until_the_next_sample() {
         let mut samples = Samples::default();
         let spacing = SignedDuration::from_secs(5);
-        assert_eq!(samples.next_in(t(0), spacing), SignedDuration::ZERO);
+        assert_eq!(samples.next_in(at_second(0), spacing), SignedDuration::ZERO);
 
-        samples.add(t(0), spacing);
-        assert_eq!(samples.next_in(t(2), spacing), SignedDuration::from_secs(3));
+        samples.add(at_second(0), spacing);
+        assert_eq!(samples.next_in(at_second(2), spacing), SignedDuration::from_secs(3));
     }
 
     #[test]
@@ -284,13 +284,13 @@ mod tests {
         let mut watch = DrainWatch::default();
 
         // The count rises and falls back, which is no progress.
-        watch.record_count(t(0), 10);
-        watch.record_count(t(20), 12);
-        watch.record_count(t(40), 10);
-        assert_eq!(watch.idle(t(40)), SignedDuration::from_secs(40));
+        watch.record_count(at_second(0), 10);
+        watch.record_count(at_second(20), 12);
+        watch.record_count(at_second(40), 10);
+        assert_eq!(watch.idle(at_second(40)), SignedDuration::from_secs(40));
 
-        watch.record_count(t(60), 5);
-        assert_eq!(watch.idle(t(60)), SignedDuration::ZERO);
+        watch.record_count(at_second(60), 5);
+        assert_eq!(watch.idle(at_second(60)), SignedDuration::ZERO);
 
         // Five replicas moved in a minute, and five are left.
         let (per_minute, eta) = watch.rate_and_eta();
@@ -304,26 +304,27 @@ mod tests {
         let mut left = 100;
 
         // Two replicas move each second.
-        for second in 0..30 {
-            watch.record_count(t(second), left);
-            assert!(!watch.is_fading(t(second)), "at {second} s");
+        let moves_stop_at = 30;
+        for second in 0..moves_stop_at {
+            watch.record_count(at_second(second), left);
+            assert!(!watch.is_fading(at_second(second)), "at {second} s");
             left -= 2;
         }
 
         // Then they stop. Six seconds later, the rate over the last 10 s (`FADING_WINDOW`) is below half of
         // its peak.
-        let fading_since = (30..45).find(|second| {
-            watch.record_count(t(*second), left);
-            watch.is_fading(t(*second))
+        let fading_since = (moves_stop_at..moves_stop_at + 15).find(|second| {
+            watch.record_count(at_second(*second), left);
+            watch.is_fading(at_second(*second))
         });
-        assert_eq!(fading_since, Some(36));
+        assert_eq!(fading_since, Some(moves_stop_at + 6));
 
         // If nothing ever moves, that is detected after two such windows.
         let mut stuck = DrainWatch::default();
         let always_left = 5;
         let stuck_since = (0..60).find(|second| {
-            stuck.record_count(t(*second), always_left);
-            stuck.is_fading(t(*second))
+            stuck.record_count(at_second(*second), always_left);
+            stuck.is_fading(at_second(*second))
         });
         assert_eq!(stuck_since, Some(20));
     }
@@ -336,30 +337,30 @@ mod tests {
         let mut watch = DrainWatch::default();
         assert!(!watch.ends_soon(poll_interval), "nothing was counted");
 
-        watch.record_count(t(0), 300);
+        watch.record_count(at_second(0), 300);
         assert!(!watch.ends_soon(poll_interval), "one count gives no speed");
 
-        watch.record_count(t(2), 260);
+        watch.record_count(at_second(2), 260);
         assert!(!watch.ends_soon(poll_interval), "at 20 a second, the rest takes 13 s");
 
-        watch.record_count(t(4), 80);
+        watch.record_count(at_second(4), 80);
         assert!(watch.ends_soon(poll_interval), "at 90 a second, the rest takes under 1 s");
 
-        watch.record_count(t(6), 80);
+        watch.record_count(at_second(6), 80);
         assert!(!watch.ends_soon(poll_interval), "it came to a halt");
 
-        watch.record_count(t(8), LAST_REPLICAS);
+        watch.record_count(at_second(8), LAST_REPLICAS);
         assert!(watch.ends_soon(poll_interval), "so few count as nearly done at any speed");
     }
 
     #[test]
     fn next_scan_is_due_only_after_the_pause() {
         let mut watch = DrainWatch::default();
-        assert!(watch.scan_due(t(0)));
+        assert!(watch.scan_due(at_second(0)));
 
         let pause = SignedDuration::from_secs(9);
-        watch.record_scan(t(0), pause);
-        assert!(!watch.scan_due(t(8)));
-        assert!(watch.scan_due(t(9)));
+        watch.record_scan(at_second(0), pause);
+        assert!(!watch.scan_due(at_second(8)));
+        assert!(watch.scan_due(at_second(9)));
     }
 }

@@ -146,8 +146,10 @@ mod tests {
             aside: aside.map(str::to_owned),
             entries: Vec::new(),
         };
-        let directories = vec![directory("/d/a", Some("/d/a.node-5")), directory("/d/b", None)];
-        let clear = Act::ClearData { host: HostName::new("n5"), directories };
+        let moved_aside = directory("/d/a", Some("/d/a.node-5"));
+        let deleted = directory("/d/b", None);
+        let clear = Act::ClearData { host: HostName::new("n5"), directories: vec![moved_aside, deleted] };
+
         assert_eq!(
             super::describe_action(&clear),
             "on host n5 move /d/a to /d/a.node-5, delete what /d/b holds"
@@ -160,7 +162,10 @@ mod tests {
         let total = 9;
         let per_minute = 12.4;
 
-        assert_eq!(describe_replicas(left, total, 0.0, None), "5 of 9 replicas left");
+        let no_speed = 0.0;
+        let no_eta = None;
+        assert_eq!(describe_replicas(left, total, no_speed, no_eta), "5 of 9 replicas left");
+
         let eta = Some(SignedDuration::from_secs(118));
         assert_eq!(
             describe_replicas(left, total, per_minute, eta),

@@ -512,18 +512,22 @@ mod tests {
     /// more even. Adding 30 to each does not.
     #[test]
     fn equal_growth_of_all_stores_does_not_reduce_unevenness() {
-        let uneven = |values: [u64; 3]| super::unevenness(values.into_iter());
-        assert!(uneven([100, 100, 40]) > uneven([98, 98, 44]), "moved");
-        assert!(uneven([130, 130, 70]) >= uneven([100, 100, 40]), "grown");
+        let unevenness = |values: [u64; 3]| super::unevenness(values.into_iter());
+        assert!(unevenness([100, 100, 40]) > unevenness([98, 98, 44]), "a move must reduce it");
+        assert!(unevenness([130, 130, 70]) >= unevenness([100, 100, 40]), "equal growth must not reduce it");
     }
 
     /// The share is the total in the progress line "68 of 76 ranges on the new nodes". It must not jump
     /// about.
     #[test]
     fn reported_share_ignores_a_waver_but_follows_a_change() {
-        // The arguments are the share last reported, the share computed now, and the ranges on the new nodes.
-        assert_eq!(super::steady_share(Some(76), 83, 68), 76, "off by less than an eighth");
-        assert_eq!(super::steady_share(Some(38), 47, 20), 47, "off by more than an eighth");
-        assert_eq!(super::steady_share(Some(76), 83, 78), 83, "the nodes have passed the old share");
+        for (last_reported, computed, ranges_on_new_nodes, expected, case) in [
+            (76, 83, 68, 76, "off by less than an eighth"),
+            (38, 47, 20, 47, "off by more than an eighth"),
+            (76, 83, 78, 83, "the nodes have passed the old share"),
+        ] {
+            let share = super::steady_share(Some(last_reported), computed, ranges_on_new_nodes);
+            assert_eq!(share, expected, "{case}");
+        }
     }
 }

@@ -136,14 +136,17 @@ mod tests {
         // Something listens on port 27257 of the host. `published` has the ports of the node's container, if
         // it has one.
         let listens = |published: Option<Vec<(u16, u16)>>| {
-            let mut facts = HostFacts::new("db4", false);
+            let is_secure = false;
+            let mut facts = HostFacts::new("db4", is_secure);
             facts.listening = Fact::Known(vec![Address::new("0.0.0.0:27257")]);
             facts.setup.mapping = published.map(|ports| Mapping { ports, mounts: Vec::new() });
             node_listens(&facts, &Address::new("10.0.0.4:27257"))
         };
 
-        assert!(listens(None), "no container");
-        assert!(listens(Some(Vec::new())), "network_mode: host");
+        let no_container = None;
+        let container_on_host_network = Some(Vec::new());
+        assert!(listens(no_container));
+        assert!(listens(container_on_host_network));
 
         // Docker itself listens on a published port.
         let host_port_to_container_port = (27257, 27257);
