@@ -268,9 +268,12 @@ mod tests {
     use super::*;
 
     // The files were created by `kwbase cert` of KWDB V3.2.1.
+    fn read_pem(name: &str) -> String {
+        std::fs::read_to_string(format!("{}/tests/data/certs/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+    }
+
     fn read(name: &str) -> Certificate {
-        let path = format!("{}/tests/data/certs/{name}", env!("CARGO_MANIFEST_DIR"));
-        Certificate::from_pem(&std::fs::read_to_string(path).unwrap()).unwrap()
+        Certificate::from_pem(&read_pem(name)).unwrap()
     }
 
     #[test]
@@ -285,9 +288,10 @@ mod tests {
             authority_key: by.subject_key.clone(),
             ..like.clone()
         };
+        let intermediate = |subject: &str, by: &Certificate| issued(subject, by, &root);
 
-        let upper = issued("CN=Upper", &root, &root);
-        let lower = issued("CN=Lower", &upper, &root);
+        let upper = intermediate("CN=Upper", &root);
+        let lower = intermediate("CN=Lower", &upper);
         let leaf = issued("CN=node", &lower, &read("node.crt"));
 
         let leaf_with = |others: &[&Certificate]| Certificate {
@@ -359,14 +363,10 @@ mod tests {
 
     #[test]
     fn accepts_any_certificate_of_a_rotated_ca_file_as_issuer() {
-        let pem = |name: &str| {
-            std::fs::read_to_string(format!("{}/tests/data/certs/{name}", env!("CARGO_MANIFEST_DIR")))
-                .unwrap()
-        };
         let ours = read("ca.crt");
         let other = read("other-ca.crt");
 
-        let rotated = Certificate::from_pem(&format!("{}{}", pem("other-ca.crt"), pem("ca.crt"))).unwrap();
+        let rotated = Certificate::from_pem(&(read_pem("other-ca.crt") + &read_pem("ca.crt"))).unwrap();
 
         // The file has the fingerprint of its first certificate, but the second one issued node.crt.
         assert_eq!(rotated.fingerprint, other.fingerprint);
@@ -381,11 +381,13 @@ mod tests {
 
     #[test]
     fn rejects_text_that_is_not_a_certificate() {
-        let pem = std::fs::read_to_string(format!("{}/tests/data/certs/ca.crt", env!("CARGO_MANIFEST_DIR")))
-            .unwrap();
+        let pem = read_pem("ca.crt");
         let half = pem.get(..pem.len() / 2).unwrap();
+        let without_content = "\
+-----BEGIN CERTIFICATE-----
+-----END CERTIFICATE-----";
 
-        for text in ["", "x", half, "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----", "\u{fffd}"] {
+        for text in ["", "x", half, without_content, "\u{fffd}"] {
             assert!(Certificate::from_pem(text).is_err(), "{text}");
         }
 

@@ -511,12 +511,12 @@ mod tests {
             assert!(!same(a, b), "{a} {b}");
         }
 
-        assert_eq!(Address::new("LocalHost:1").to_string(), "LocalHost:1", "as it was given");
+        assert_eq!(Address::new("LocalHost:1").to_string(), "LocalHost:1", "the spelling is kept");
     }
 
     #[test]
     fn unknown_start_mode_is_kept() {
-        let mode: StartMode = serde_json::from_str("\"start-other\"").unwrap();
+        let mode: StartMode = serde_json::from_str(r#""start-other""#).unwrap();
         assert_eq!(mode, StartMode::Unknown("start-other".into()));
     }
 }

@@ -206,10 +206,11 @@ mod tests {
     #[test]
     fn commands_are_split_like_in_a_shell() {
         // Quotes, the operators `;` and `>`, and the comment `# j` are removed.
-        assert_eq!(
-            split("a 'b c' d=\"e \\\"f\" \\\n g; h>i # j\nk"),
-            ["a", "b c", "d=e \"f", "g", "h", "i", "k"]
-        );
+        let script = r#"a 'b c' d="e \"f" \
+ g; h>i # j
+k"#;
+        assert_eq!(split(script), ["a", "b c", r#"d=e "f"#, "g", "h", "i", "k"]);
+
         // A quote that is never closed is kept, because `systemctl show` prints arguments without their
         // quotes.
         assert_eq!(split("--store=/it's --max-offset=1s"), ["--store=/it's", "--max-offset=1s"]);
@@ -217,22 +218,37 @@ mod tests {
 
     #[test]
     fn environment_files_are_read_like_systemd_does() {
+        let quoted = r#"A="-x -y""#;
+        let trailing_space = "A=-x -y  \r\n";
+        let space_around_name = "  A = '-x -y'\n";
+        let reassigned = r#"A=old
+A="-x
+  -y"
+#A=comment
+;A=comment
+"#;
+        let continued = r"A=-x \
+-y
+export A=ignored
+";
+        let continued_with_crlf = r#"B="
+A=part of B"
+A="-x \<CR>
+ -y""#
+            .replace("<CR>", "\r");
+
         // Each file sets `A` to the words `-x` and `-y`. In the result, `|` separates the words.
-        for file in [
-            "A=\"-x -y\"",
-            "A=-x -y  \r\n",
-            "  A = '-x -y'\n",
-            "A=old\nA=\"-x\n  -y\"\n#A=comment\n;A=comment\n",
-            "A=-x \\\n-y\nexport A=ignored\n",
-            "B=\"\nA=part of B\"\nA=\"-x \\\r\n -y\"",
-        ] {
+        for file in [quoted, trailing_space, space_around_name, reassigned, continued, &continued_with_crlf] {
             assert_eq!(expanded(file, "kwbase $A"), "kwbase|-x|-y", "{file:?}");
         }
     }
 
     #[test]
     fn systemd_splits_only_a_bare_variable() {
-        let file = "A=-x '-y z'\nB=1 2";
+        let file = "\
+A=-x '-y z'
+B=1 2";
+
         // `|` separates the resulting words. `$A` is split, and `${B}` stays one word. `$B` inside a word is
         // not expanded, and an unset variable gives no word.
         assert_eq!(expanded(file, "kwbase $A ${B} -b=${B} -b=$B $UNSET"), "kwbase|-x|-y z|1 2|-b=1 2|-b=$B");
@@ -240,7 +256,9 @@ mod tests {
 
     #[test]
     fn a_shell_expands_everywhere_unless_it_runs_other_commands_first() {
-        let file = "A=-x -y\nB=1";
+        let file = "\
+A=-x -y
+B=1";
         let flags = "kwbase ${A} -b=$B,$$B ${A:-z} $(id)";
 
         // `|` separates the resulting words. Default values and command substitutions are not evaluated.

@@ -136,7 +136,8 @@ mod tests {
     use super::*;
 
     fn command(line: &str) -> StartCommand {
-        StartCommand::new(NodeId(1), line.split(' '), [])
+        let no_environment = [];
+        StartCommand::new(NodeId(1), line.split(' '), no_environment)
     }
 
     #[test]
@@ -148,7 +149,7 @@ mod tests {
         let flags = found.flags();
         let flags: Vec<(&str, &str)> =
             flags.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        // `--` ends the flags, so `--not` is none.
+        // `--` ends the flags, so `--not` is not a flag.
         let expected = [
             ("insecure", "true"),
             ("store", "/a"),
@@ -161,21 +162,23 @@ mod tests {
         assert_eq!(flags, expected);
         assert_eq!((found.mode(), found.program()), (Some(StartMode::MultiReplica), Some("kwbase")));
 
-        assert_eq!(command("kwbase").mode(), None);
+        assert_eq!(command("kwbase").mode(), None, "there is no subcommand");
     }
 
     #[test]
     fn rows_round_trip_and_malformed_rows_are_rejected() {
         let all = [
-            StartCommand::new(NodeId(4), ["k b", "start", "--store=/it's \"x\""], ["A=1"]),
+            StartCommand::new(NodeId(4), ["k b", "start", r#"--store=/it's "x""#], ["A=1"]),
             command("kwbase start"),
         ];
         assert_eq!(parse(&COLUMNS, &encode(&all)).unwrap(), all);
 
+        let null = None;
         // The columns are `node_id`, `args` and `env`.
-        let row = |args: Option<&str>| vec![vec![Some("1".to_owned()), args.map(str::to_owned), None]];
-        assert!(parse(&COLUMNS, &row(None)).unwrap()[0].args.is_empty(), "NULL means no arguments");
-        assert!(parse(&COLUMNS, &row(Some("{}"))).is_err(), "the arguments are no list");
-        assert!(parse(&["node_id"], &row(None)).is_err(), "columns are missing");
+        let row_with_args =
+            |args: Option<&str>| vec![vec![Some("1".to_owned()), args.map(str::to_owned), None]];
+        assert!(parse(&COLUMNS, &row_with_args(null)).unwrap()[0].args.is_empty(), "NULL means no arguments");
+        assert!(parse(&COLUMNS, &row_with_args(Some("{}"))).is_err(), "the arguments are no list");
+        assert!(parse(&["node_id"], &row_with_args(null)).is_err(), "columns are missing");
     }
 }

@@ -45,9 +45,12 @@ fn mutated_journals_and_plans_cause_no_panic() {
 fn mutated_start_commands_cause_no_panic() {
     let command = "sh -c exec /usr/bin/kwbase start $A --max-offset=0s250ms --cluster-name 'a' -s path=/d,attrs=ssd:x \
                    --listen-addr=[::1]:26257 --advertise-addr=\"db1\" --locality=region=a,zone=${B} -j a:1,b # end";
+    let env_file = "\
+A=--insecure
+B=b";
 
     survives(&[command], |text| {
-        let words = Environment::from_file("A=--insecure\nB=b").expand(split(text));
+        let words = Environment::from_file(env_file).expand(split(text));
         SharedFlags::parse(&words);
         StartLine::from_command(&words);
         Arguments::parse(&words).attributes();

@@ -72,7 +72,7 @@ fn parses_every_recorded_zone() {
 
     // The table's own configuration has no factor, so it inherits that of DATABASE system.
     assert_eq!(zone(&set, "TABLE system.public.replication_stats").num_replicas, Fact::Known(5));
-    assert_eq!(zone(&set, "TABLE \"My DB\".public.\"T 1\"").num_replicas, Fact::Known(5));
+    assert_eq!(zone(&set, r#"TABLE "My DB".public."T 1""#).num_replicas, Fact::Known(5));
 }
 
 #[test]
@@ -92,11 +92,12 @@ fn parses_and_evaluates_recorded_constraints() {
     // This one constrains all replicas by an attribute of stores, so a locality alone cannot decide.
     let attribute = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
     let groups = attribute.constraints.known().unwrap();
-    assert_eq!(groups[0].count, None);
+    assert_eq!(groups[0].count, None, "a group without a count applies to all replicas");
     assert_eq!(groups[0].allows(&"region=NODE1".into(), unknown_attributes), None);
     assert_eq!(join(&attribute.lease_preferences.known().unwrap()[0].constraints, ","), "+region=NODE1");
 
-    let prohibited = zone(&set, "PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary");
+    // This one keeps all replicas away from `zone=x` and from `region=NODE3`.
+    let prohibited = zone(&set, r#"PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary"#);
     let groups = prohibited.constraints.known().unwrap();
     assert_eq!(join(&groups[0].constraints, ","), "-zone=x,-region=NODE3");
     assert_eq!(groups[0].allows(&"region=NODE3".into(), unknown_attributes), Some(false));
@@ -113,10 +114,10 @@ fn cure_statements_remove_a_constraint_and_restore_the_original() {
     let n1 = Locality::from("region=NODE1");
     let n3 = Locality::from("region=NODE3");
 
-    let partition = zone(&set, "PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary");
+    let partition = zone(&set, r#"PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary"#);
     let cure = partition.constraint_cure(&[&n3], only_matching).unwrap();
     let alter =
-        "ALTER PARTITION \"Pa rt\" OF INDEX \"My DB\".public.pt2@primary CONFIGURE ZONE USING constraints = ";
+        r#"ALTER PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary CONFIGURE ZONE USING constraints = "#;
     assert_eq!(cure.exclude, format!("{alter}'[-zone=x]';"));
     assert_eq!(cure.restore, format!("{alter}'[-zone=x, -region=NODE3]';"));
     assert_eq!(partition.constraint_cure(&[&n3], all_constraints).unwrap().exclude, format!("{alter}'[]';"));
@@ -126,7 +127,7 @@ fn cure_statements_remove_a_constraint_and_restore_the_original() {
     let cure = partition.constraint_cure(&[&n1], only_matching).unwrap();
     let alter = "ALTER PARTITION a OF INDEX app.public.pt@primary CONFIGURE ZONE USING constraints = ";
     assert_eq!(cure.exclude, format!("{alter}'[]';"));
-    assert_eq!(cure.restore, format!("{alter}e'{{\\'+region=NODE1,+zone=x\\': 1}}';"));
+    assert_eq!(cure.restore, format!(r"{alter}e'{{\'+region=NODE1,+zone=x\': 1}}';"));
 
     let partition = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
     let cure = partition.lease_cure(&[&n1]).unwrap();
@@ -146,17 +147,19 @@ fn removing_one_counted_constraint_keeps_the_others() {
         partition: Some("a".into()),
         table: Some("pt".into()),
         raw_config_sql: Some(
-            "ALTER PARTITION a OF TABLE app.public.pt CONFIGURE ZONE USING\n\tnum_replicas = 3,\n\tconstraints = '{+region=NODE1: 1, +region=NODE2: 1}'"
+            "ALTER PARTITION a OF TABLE app.public.pt CONFIGURE ZONE USING
+\tnum_replicas = 3,
+\tconstraints = '{+region=NODE1: 1, +region=NODE2: 1}'"
                 .into(),
         ),
         ..ZoneRow::default()
     };
     let partition = Zone::from_row(&row);
-    let remove_all = false;
+    let only_matching = false;
 
-    let cure = partition.constraint_cure(&[&"region=NODE2".into()], remove_all).unwrap();
+    let cure = partition.constraint_cure(&[&"region=NODE2".into()], only_matching).unwrap();
 
-    assert!(cure.exclude.ends_with("constraints = '{\"+region=NODE1\": 1}';"), "{cure:?}");
+    assert!(cure.exclude.ends_with(r#"constraints = '{"+region=NODE1": 1}';"#), "{cure:?}");
     // The factor is read from the full configuration, which this row lacks, not from `raw_config_sql`.
     assert!(partition.num_replicas.why_unknown().is_some(), "no full configuration, no factor");
 }
@@ -187,7 +190,7 @@ fn maps_recorded_ranges_to_their_zones() {
     assert_eq!(by_target["RANGE liveness"], 1);
     // These two user tables have a configuration of their own, and one range each.
     assert_eq!(by_target["TABLE app.public.kv"], 1);
-    assert_eq!(by_target["TABLE \"My DB\".public.\"T 1\""], 1);
+    assert_eq!(by_target[r#"TABLE "My DB".public."T 1""#], 1);
 }
 
 #[test]
@@ -198,7 +201,7 @@ fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
     let range = RangeRow {
         range_id: RangeId(60),
         kind: RangeKind::Relational,
-        start_key: "/Table/79/1/\"a\"".into(),
+        start_key: r#"/Table/79/1/"a""#.into(),
         // KWDB reports 0 for a relational range, so only the start key names the table.
         table_id: Some(0),
         database: Some("app".into()),

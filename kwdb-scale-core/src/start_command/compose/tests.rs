@@ -46,13 +46,15 @@ services:
 --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.1:26258
 ";
 
+const EMPTY_ENV_FILE: Option<&str> = Some("");
+
 /// The file mounts /data/kw as the store, and publishes port 26257 as 26258 and 8080 as 8081.
 #[test]
 fn paths_and_ports_are_those_of_the_machine() {
     let compose = Compose::parse(INSTALLERS);
     assert_eq!(compose.check_may_be_copied(), Ok(()));
     assert_eq!(
-        compose.mapping().command(&compose.command(&Environment::default(), Some(""))).join(" "),
+        compose.mapping().command(&compose.command(&Environment::default(), EMPTY_ENV_FILE)).join(" "),
         "/kaiwudb/bin/kwbase start --certs-dir=/etc/kaiwudb/certs --listen-addr=0.0.0.0:26258 --advertise-addr=10.0.0.1:26258 \
          --http-addr=0.0.0.0:8081 --brpc-addr=0.0.0.0:27257 --store=/data/kw --join=10.0.0.1:26258"
     );
@@ -66,22 +68,25 @@ fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() 
     let first_flag = |text: &str, unit_environment: &str, container_file| {
         Compose::parse(text).command(&Environment::from_file(unit_environment), container_file)[2].clone()
     };
-    let container_file = Some("KAIWUDB_START_ARG=\"--cache=1\"");
+    let container_file = Some(r#"KAIWUDB_START_ARG="--cache=1""#);
+    let set_in_unit = "KAIWUDB_START_ARG=--cache=2";
+    let unset_in_unit = "";
     let doubled = INSTALLERS.replace(" $KAIWUDB_START_ARG", " $$KAIWUDB_START_ARG");
 
-    assert_eq!(first_flag(INSTALLERS, "", container_file), "--certs-dir=/kaiwudb/certs");
-    assert_eq!(first_flag(INSTALLERS, "KAIWUDB_START_ARG=--cache=2", container_file), "--cache=2");
+    assert_eq!(first_flag(INSTALLERS, unset_in_unit, container_file), "--certs-dir=/kaiwudb/certs");
+    assert_eq!(first_flag(INSTALLERS, set_in_unit, container_file), "--cache=2");
 
-    assert_eq!(first_flag(&doubled, "KAIWUDB_START_ARG=--cache=2", container_file), "--cache=1");
+    assert_eq!(first_flag(&doubled, set_in_unit, container_file), "--cache=1");
 
     // Without the container's file, the variable cannot be expanded.
-    assert_eq!(first_flag(&doubled, "", None), "$KAIWUDB_START_ARG");
+    let unknown_file = None;
+    assert_eq!(first_flag(&doubled, unset_in_unit, unknown_file), "$KAIWUDB_START_ARG");
 }
 
 fn command_on_machine(text: &str) -> Vec<String> {
     let compose = Compose::parse(text);
     assert_eq!(compose.check_start_is_known(), Ok(()), "{text}");
-    compose.mapping().command(&compose.command(&Environment::default(), Some("")))
+    compose.mapping().command(&compose.command(&Environment::default(), EMPTY_ENV_FILE))
 }
 
 /// Returns the installer's file with `old` replaced by `new`.
@@ -149,8 +154,8 @@ fn further_mounts_and_rights_are_understood_but_not_copied() {
 /// differently from what its `command` says. The refusal names the line, as in `:31`.
 #[test]
 fn what_can_change_the_start_is_doubted_with_its_line() {
-    let deep = format!("tty: {}{}", "[".repeat(100), "]".repeat(100));
-    let long = format!("# {}", "x".repeat(1 << 20));
+    let too_deep = format!("tty: {}{}", "[".repeat(100), "]".repeat(100));
+    let too_long = format!("# {}", "x".repeat(1 << 20));
     // Each case edits the installer's file, and names a part of the refusal. No refusal may quote a secret.
     for (old, new, named) in [
         ("tty: true", "entrypoint: secret", ":31 has the key 'entrypoint'"),
@@ -159,8 +164,8 @@ fn what_can_change_the_start_is_doubted_with_its_line() {
         ("tty: true", "<<: {entrypoint: secret}", ":31 has a merge"),
         ("tty: true", "ports: []", ":31 has a key for the second time"),
         ("tty: true", "# \u{2028}    pid: host", ":31 has an unusual line break"),
-        ("tty: true", &deep, ":31 has too many levels"),
-        ("tty: true", &long, "more than 1 MiB"),
+        ("tty: true", &too_deep, ":31 has too many levels"),
+        ("tty: true", &too_long, "more than 1 MiB"),
         ("version: '3.3'", "a: b\n---", ":3 has a second document"),
         ("version: '3.3'", "include: [other.yml]", ":1 has the key 'include'"),
         ("/data/kw:", "data:", ":20 has the mount"),
@@ -183,7 +188,7 @@ fn what_can_change_the_start_is_doubted_with_its_line() {
 /// The command uses `$A` 1000 times, and `A` has 10 kB. Expanding it would give 10 MB, above the limit of 2
 /// MiB. So the word after `kwbase start` stays `$A`.
 #[test]
-fn a_command_that_would_expand_without_reason_keeps_its_variables() {
+fn a_command_that_would_expand_beyond_the_limit_keeps_its_variables() {
     // Compose passes `$$` to the shell as `$`.
     let text = edited("$KAIWUDB_START_ARG", &"$$A ".repeat(1000));
     let env_file = format!("A={}", "x".repeat(10_000));
@@ -268,10 +273,14 @@ impl Spelling {
 pub(crate) fn spellings() -> impl Strategy<Value = String> {
     use prop::sample::select;
 
-    let layout =
-        (1..5_usize, 0..8_usize, select(&["", "'", "\""][..]), select(&[("|", " \\"), (">-", "")][..]));
+    let indent = 1..5_usize;
+    let flow_from = 0..8_usize;
+    let quote = select(&["", "'", "\""][..]);
+    let block = select(&[("|", " \\"), (">-", "")][..]);
     let start = select(&["", "---\n", "\u{feff}", "\u{feff}---\n"][..]);
-    (layout, start, select(&["\n", "\r\n"][..])).prop_map(
+    let line_end = select(&["\n", "\r\n"][..]);
+
+    ((indent, flow_from, quote, block), start, line_end).prop_map(
         |((indent, flow_from, quote, block), start, line_end)| {
             let root = yaml::parse(INSTALLERS).ok().unwrap();
             let body = Spelling { indent, flow_from, quote, block }.write(&root, 0);
@@ -294,9 +303,17 @@ proptest! {
 
 /// Returns the installer's file with two more mounts and two more keys.
 fn extended() -> String {
-    INSTALLERS
-        .replace("- /dev:/dev", "- /dev:/dev\n      - /a:/a\n      - /b:/b")
-        .replace("    tty: true", "    mem_limit: 4g\n    logging:\n      driver: none\n    tty: true")
+    let mounts = "
+      - /dev:/dev
+      - /a:/a
+      - /b:/b";
+    let keys = "
+    mem_limit: 4g
+    logging:
+      driver: none
+    tty: true";
+
+    INSTALLERS.replace("- /dev:/dev", mounts.trim_start()).replace("tty: true", keys.trim_start())
 }
 
 /// `extended()` is the installer's Compose file with further mounts in lines 22 and 23, and `logging:` in
