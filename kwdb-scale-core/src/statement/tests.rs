@@ -12,6 +12,8 @@ use crate::rows::{
 use crate::testing::property;
 use crate::topology::{Locality, NodeId, RangeId, StartMode};
 
+const NULL: Option<String> = None;
+
 fn gateway() -> Address {
     Address::new("127.0.0.1:26257")
 }
@@ -30,6 +32,10 @@ fn stores() -> impl Strategy<Value = Vec<StoreId>> {
 
 fn number() -> impl Strategy<Value = Option<u64>> {
     option::of(0..u64::MAX)
+}
+
+fn flag() -> impl Strategy<Value = Option<bool>> {
+    option::of(any::<bool>())
 }
 
 fn range_row() -> impl Strategy<Value = RangeRow> {
@@ -51,21 +57,8 @@ fn range_row() -> impl Strategy<Value = RangeRow> {
     )
 }
 
-fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
-    let cluster = (word(), any::<u32>(), option::of(word()), option::of(any::<bool>())).prop_map(
-        |(id, node, build, is_admin)| {
-            let row = ClusterRow { cluster_id: id.into(), gateway_node: NodeId(node), build, is_admin };
-            (Query::Cluster, Rows::Cluster(row))
-        },
-    );
-    let bit = || option::of(any::<bool>());
-    let liveness = (
-        any::<u32>(),
-        option::of(any::<i64>()),
-        option::of(time()),
-        (bit(), bit(), bit()),
-        option::of(time()),
-    )
+fn liveness_row() -> impl Strategy<Value = LivenessRow> {
+    (any::<u32>(), option::of(any::<i64>()), option::of(time()), (flag(), flag(), flag()), option::of(time()))
         .prop_map(|(node, epoch, expiration, (draining, decommissioning, upgrading), updated_at)| {
             LivenessRow {
                 node_id: NodeId(node),
@@ -76,13 +69,16 @@ fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
                 upgrading,
                 updated_at,
             }
-        });
-    let node = (
+        })
+}
+
+fn node_row() -> impl Strategy<Value = NodeRow> {
+    (
         any::<u32>(),
         option::of(word()),
         option::of("[a-z]=[a-z],[a-z]=[a-z]"),
         option::of(time()),
-        bit(),
+        flag(),
         number(),
     )
         .prop_map(|(node, text, locality, started_at, is_live, n)| NodeRow {
@@ -96,10 +92,13 @@ fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
             is_live,
             ranges: n,
             leases: n,
-        });
-    let at = option::of(word()).prop_map(|a| a.map(Address::from));
-    let store = (any::<u32>(), any::<u32>(), vec(number(), 9), option::of(time()), option::of(time()), at)
-        .prop_map(|(node, store, n, updated_at, started_at, node_address)| StoreRow {
+        })
+}
+
+fn store_row() -> impl Strategy<Value = StoreRow> {
+    let address = option::of(word()).prop_map(|a| a.map(Address::from));
+    (any::<u32>(), any::<u32>(), vec(number(), 9), option::of(time()), option::of(time()), address).prop_map(
+        |(node, store, n, updated_at, started_at, node_address)| StoreRow {
             node_id: NodeId(node),
             store_id: StoreId(store),
             capacity: n[0],
@@ -114,23 +113,27 @@ fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
             updated_at,
             started_at,
             node_address,
-        });
-    let zone =
-        (any::<u64>(), any::<u64>(), vec(option::of(word()), 8)).prop_map(|(zone_id, subzone_id, t)| {
-            ZoneRow {
-                zone_id,
-                subzone_id,
-                target: t[0].clone(),
-                range_name: t[1].clone(),
-                database: t[2].clone(),
-                table: t[3].clone(),
-                index: t[4].clone(),
-                partition: t[5].clone(),
-                raw_config_sql: t[6].clone(),
-                full_config_sql: t[7].clone(),
-            }
-        });
-    let job = (any::<u64>(), word(), word(), option::of(word()), option::of(word())).prop_map(
+        },
+    )
+}
+
+fn zone_row() -> impl Strategy<Value = ZoneRow> {
+    (any::<u64>(), any::<u64>(), vec(option::of(word()), 8)).prop_map(|(zone_id, subzone_id, t)| ZoneRow {
+        zone_id,
+        subzone_id,
+        target: t[0].clone(),
+        range_name: t[1].clone(),
+        database: t[2].clone(),
+        table: t[3].clone(),
+        index: t[4].clone(),
+        partition: t[5].clone(),
+        raw_config_sql: t[6].clone(),
+        full_config_sql: t[7].clone(),
+    })
+}
+
+fn job_row() -> impl Strategy<Value = JobRow> {
+    (any::<u64>(), word(), word(), option::of(word()), option::of(word())).prop_map(
         |(job_id, job_type, status, description, made_by)| JobRow {
             job_id,
             job_type,
@@ -138,17 +141,26 @@ fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
             description,
             made_by,
         },
-    );
+    )
+}
+
+fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
+    let cluster =
+        (word(), any::<u32>(), option::of(word()), flag()).prop_map(|(id, node, build, is_admin)| {
+            let row = ClusterRow { cluster_id: id.into(), gateway_node: NodeId(node), build, is_admin };
+            (Query::Cluster, Rows::Cluster(row))
+        });
     let setting = (word(), ".{0,9}").prop_map(|(name, value)| SettingRow { name, value });
     let lease = (any::<u64>(), option::of(any::<u32>()))
         .prop_map(|(range, store)| LeaseRow { range_id: RangeId(range), lease_store: store.map(StoreId) });
     let count = (any::<u32>(), any::<u64>())
         .prop_map(|(store, replicas)| ReplicaCountRow { store_id: StoreId(store), replicas });
+
     prop_oneof![
         cluster,
-        vec(liveness, 0..4).prop_map(|r| (Query::Liveness, Rows::Liveness(r))),
-        vec(node, 0..4).prop_map(|r| (Query::Nodes, Rows::Nodes(r))),
-        vec(store, 0..4).prop_map(|r| (Query::Stores, Rows::Stores(r))),
+        vec(liveness_row(), 0..4).prop_map(|r| (Query::Liveness, Rows::Liveness(r))),
+        vec(node_row(), 0..4).prop_map(|r| (Query::Nodes, Rows::Nodes(r))),
+        vec(store_row(), 0..4).prop_map(|r| (Query::Stores, Rows::Stores(r))),
         vec(range_row(), 0..4).prop_map(|r| (Query::Ranges, Rows::Ranges(r))),
         (stores(), vec(range_row(), 0..4), any::<u32>())
             .prop_map(|(stores, r, limit)| (Query::RangesOn { stores, limit }, Rows::Ranges(r))),
@@ -158,8 +170,8 @@ fn any_query_with_rows() -> impl Strategy<Value = (Query, Rows)> {
             .prop_map(|(ranges, r)| (Query::LeasesOf(ranges), Rows::Leases(r))),
         (stores(), vec(lease, 0..4), any::<u32>())
             .prop_map(|(stores, r, limit)| (Query::LeasesOn { stores, limit }, Rows::Leases(r))),
-        vec(zone, 0..4).prop_map(|r| (Query::Zones, Rows::Zones(r))),
-        vec(job, 0..4).prop_map(|r| (Query::Jobs, Rows::Jobs(r))),
+        vec(zone_row(), 0..4).prop_map(|r| (Query::Zones, Rows::Zones(r))),
+        vec(job_row(), 0..4).prop_map(|r| (Query::Jobs, Rows::Jobs(r))),
         (vec("[a-z_.']{0,9}", 0..4), vec(setting, 0..4))
             .prop_map(|(names, r)| (Query::Settings(names), Rows::Settings(r))),
     ]
@@ -242,7 +254,7 @@ fn sql_of_every_query_matches_the_snapshot() {
 
 #[test]
 fn name_of_a_database_stays_an_identifier() {
-    let query = Query::Blocks("Plant\"]; DROP DATABASE d; --".into());
+    let query = Query::Blocks(r#"Plant"]; DROP DATABASE d; --"#.into());
     // The quote inside the name is doubled, so it cannot end the identifier.
     assert!(sql(&query).contains(r#"DATABASE "Plant""]; DROP DATABASE d; --"] WHERE"#));
     assert_eq!(query_of(&sql(&query)), Some(query));
@@ -271,7 +283,8 @@ fn row_without_nulls(cells: &[&str]) -> Vec<Option<String>> {
 fn parses_the_timestamp_formats_of_every_release() {
     let columns = ["server_time", "node_id", "expiration", "updated_at"];
     let read = |now: &str, expiration: &str, updated: &str| {
-        let rows = [row_without_nulls(&[now, "1", expiration, updated])];
+        let node_id = "1";
+        let rows = [row_without_nulls(&[now, node_id, expiration, updated])];
         parse(&Query::Liveness, &gateway(), &columns, &rows).map(|a| match a.rows {
             Rows::Liveness(r) => (a.server_time.to_string(), r[0].clone()),
             other => panic!("{other:?}"),
@@ -303,30 +316,30 @@ fn parses_the_timestamp_formats_of_every_release() {
 fn null_or_negative_values_are_never_parsed_as_zero() {
     let columns = ["server_time", "present", "node_id", "store_id", "ranges_unavailable"];
     let now = "2026-11-23 13:44:29+00:00";
-    let store_2_with = |ranges_unavailable: Option<&str>| {
+    let store_2_with = |ranges_unavailable: Option<String>| {
         let present = "t";
         let node_id = "1";
         let store_id = "2";
         let mut row = row_without_nulls(&[now, present, node_id, store_id]);
-        row.push(ranges_unavailable.map(str::to_owned));
+        row.push(ranges_unavailable);
         match parse(&Query::Stores, &gateway(), &columns, &[row]).unwrap().rows {
             Rows::Stores(mut rows) => rows.remove(0),
             other => panic!("{other:?}"),
         }
     };
 
-    let null = store_2_with(None);
+    let null = store_2_with(NULL);
     assert_eq!(null.ranges_unavailable, None);
     assert_eq!(null.capacity, None, "the answer has no such column");
 
     // KWDB reported a negative gauge for a few seconds after a node was killed and restarted. The rest of the
     // row is still used.
-    let negative = store_2_with(Some("-3"));
+    let negative = store_2_with(Some("-3".into()));
     assert_eq!((negative.ranges_unavailable, negative.store_id), (None, StoreId(2)));
 
     // An empty table still yields one row with the server's time, so no row at all is an error.
-    let nothing = vec![Some(now.into()), None, None, None, None];
-    let answer = parse(&Query::Stores, &gateway(), &columns, &[nothing]).unwrap();
+    let only_the_time = vec![Some(now.into()), NULL, NULL, NULL, NULL];
+    let answer = parse(&Query::Stores, &gateway(), &columns, &[only_the_time]).unwrap();
     assert_eq!(answer.rows, Rows::Stores(vec![]));
     assert_eq!(
         parse(&Query::Stores, &gateway(), &columns, &[]),
@@ -335,7 +348,7 @@ fn null_or_negative_values_are_never_parsed_as_zero() {
 
     // A replica count is not optional, so NULL is an error.
     let columns = ["server_time", "store_id", "replicas"];
-    let row = vec![Some(now.into()), Some("2".into()), None];
+    let row = vec![Some(now.into()), Some("2".into()), NULL];
     let error = parse(&Query::ReplicaCounts(vec![StoreId(2)]), &gateway(), &columns, &[row]).unwrap_err();
     assert_eq!(error, StatementError::Null { query: "replica counts", column: "replicas".into() });
 }
@@ -343,7 +356,7 @@ fn null_or_negative_values_are_never_parsed_as_zero() {
 #[test]
 fn zones_query_fails_without_the_admin_role() {
     let columns = ["server_time", "is_admin", "present"];
-    let row = vec![Some("2026-11-23 13:44:29+00:00".into()), Some("false".into()), None];
+    let row = vec![Some("2026-11-23 13:44:29+00:00".into()), Some("false".into()), NULL];
     let error = parse(&Query::Zones, &gateway(), &columns, &[row]).unwrap_err();
     assert_eq!(error, StatementError::NotAdmin { query: "zones" });
     assert_eq!(PortError::from(error).kind(), PortErrorKind::Denied);
@@ -410,7 +423,7 @@ fn parses_recorded_node_rows() {
 
     let Rows::Nodes(rows) = parse(&Query::Nodes, &gateway(), &columns, &rows).unwrap().rows else { panic!() };
 
-    assert_eq!(rows.len(), 3);
+    assert_eq!(rows.len(), 3, "the recorded cluster has three nodes");
     assert_eq!(
         rows[2],
         NodeRow {
@@ -437,7 +450,7 @@ fn parses_recorded_liveness_rows() {
         panic!()
     };
 
-    assert_eq!(rows.len(), 3);
+    assert_eq!(rows.len(), 3, "the recorded cluster has three nodes");
     assert_eq!(
         rows[0],
         LivenessRow {
@@ -461,7 +474,7 @@ fn parses_recorded_store_rows() {
         panic!()
     };
 
-    assert_eq!(rows.len(), 3);
+    assert_eq!(rows.len(), 3, "the recorded cluster has three stores");
     assert_eq!((rows[0].capacity, rows[0].range_count), (Some(270_553_174_016), Some(57)));
     assert_eq!((rows[2].node_id, rows[2].store_id, rows[2].used), (NodeId(3), StoreId(3), Some(0)));
     assert_eq!(rows[1].ranges_unavailable, None, "the recording has no gauges");
