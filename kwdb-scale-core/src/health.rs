@@ -280,8 +280,7 @@ mod tests {
     /// they can hold, but at least 3, and never more than the factor.
     #[test]
     fn required_replicas_match_the_allocators_rule() {
-        // (replication factor of the zone, members, required replicas)
-        for (zone, members, want) in [
+        for (factor, members, required) in [
             (1, 0, 1),
             (1, 1, 1),
             (1, 9, 1),
@@ -302,7 +301,7 @@ mod tests {
             (7, 6, 5),
             (7, 7, 7),
         ] {
-            assert_eq!(needed(zone, members), want, "zone {zone}, {members} members");
+            assert_eq!(needed(factor, members), required, "factor {factor}, {members} members");
         }
     }
 }

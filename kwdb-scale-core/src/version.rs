@@ -141,7 +141,9 @@ mod tests {
 
     #[test]
     fn an_unknown_version_gets_the_newest_capabilities() {
-        assert_eq!(Capabilities::of(None), Capabilities::of(Some(Version::NEWEST)));
+        let unknown_version = None;
+        assert_eq!(Capabilities::of(unknown_version), Capabilities::of(Some(Version::NEWEST)));
+
         // A known older release keeps its own values: the newest has 15 s here.
         assert_eq!(Capabilities::of(Some(Version::new(3, 1, 0))).liveness_expiry_secs, 9);
     }

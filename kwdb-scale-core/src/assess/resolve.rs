@@ -528,7 +528,7 @@ mod tests {
         assert_eq!(similar_name("db-wst", &known), Some("db-west"));
         assert_eq!(similar_name("db_west", &known), Some("db-west"));
         assert_eq!(similar_name("n100", &known), Some("n10"));
-        assert_eq!(similar_name("n7", &known), None, "n1 and n2 are as near");
+        assert_eq!(similar_name("n7", &known), None, "n1 and n2 are equally similar");
         assert_eq!(similar_name("elsewhere", &known), None);
         assert_eq!(similar_name("", &known), None);
     }

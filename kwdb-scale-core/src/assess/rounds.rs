@@ -56,17 +56,12 @@ mod tests {
 
     /// Returns, for each round of a replacement, how many hosts join and how many nodes leave.
     fn round_sizes(
-        one_by_one: bool,
-        batch: Option<u32>,
+        operation: Goal,
+        batch: Option<NonZeroU32>,
         hosts: &[&str],
         nodes: &[u32],
     ) -> Vec<(usize, usize)> {
-        let operation = if one_by_one {
-            Goal::ReplaceOneByOne { nodes: Vec::new(), hosts: Vec::new() }
-        } else {
-            Goal::Replace { nodes: Vec::new(), hosts: Vec::new() }
-        };
-        let options = Options { batch: batch.and_then(NonZeroU32::new), ..Options::default() };
+        let options = Options { batch, ..Options::default() };
         let request = Request { operation, inventory: Inventory::default(), options };
         let hosts = hosts.iter().map(|h| HostName::new(*h)).collect();
         let change = Change::new(hosts, nodes.iter().map(|n| NodeId(*n)).collect());
@@ -75,24 +70,25 @@ mod tests {
 
     #[test]
     fn all_hosts_join_in_the_first_round_unless_replacing_one_by_one() {
-        // Each result has one pair for each round: (hosts that join, nodes that leave). `batch` is how many
-        // nodes leave at a time: by default all of them, or one in a one-by-one replacement.
-        let replace =
-            |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| round_sizes(false, batch, hosts, nodes);
-        let one_by_one =
-            |batch: Option<u32>, hosts: &[&str], nodes: &[u32]| round_sizes(true, batch, hosts, nodes);
+        let replace = || Goal::Replace { nodes: Vec::new(), hosts: Vec::new() };
+        let one_by_one = || Goal::ReplaceOneByOne { nodes: Vec::new(), hosts: Vec::new() };
+        // A batch is the nodes that leave together: by default all, or one in a one-by-one replacement.
+        let default_batch = None;
+        let batch_of = NonZeroU32::new;
         let hosts = ["a", "b", "c"];
+        let nodes = [1, 2, 3];
 
-        assert_eq!(replace(None, &hosts, &[1, 2, 3]), [(3, 3)]);
-        assert_eq!(replace(Some(1), &hosts, &[1, 2, 3]), [(3, 1), (0, 1), (0, 1)]);
+        // Each round is a pair: (hosts that join, nodes that leave).
+        assert_eq!(round_sizes(replace(), default_batch, &hosts, &nodes), [(3, 3)]);
+        assert_eq!(round_sizes(replace(), batch_of(1), &hosts, &nodes), [(3, 1), (0, 1), (0, 1)]);
 
-        assert_eq!(one_by_one(None, &hosts, &[1, 2, 3]), [(1, 1), (1, 1), (1, 1)]);
-        assert_eq!(one_by_one(Some(2), &hosts, &[1, 2, 3]), [(2, 2), (1, 1)]);
+        assert_eq!(round_sizes(one_by_one(), default_batch, &hosts, &nodes), [(1, 1), (1, 1), (1, 1)]);
+        assert_eq!(round_sizes(one_by_one(), batch_of(2), &hosts, &nodes), [(2, 2), (1, 1)]);
 
         // If the hosts or the nodes run out, the others still get a round each.
-        assert_eq!(one_by_one(None, &hosts, &[1]), [(1, 1), (1, 0), (1, 0)]);
-        assert_eq!(one_by_one(None, &["a"], &[1, 2, 3]), [(1, 1), (0, 1), (0, 1)]);
-        assert_eq!(one_by_one(None, &hosts, &[]), [(1, 0), (1, 0), (1, 0)]);
-        assert_eq!(one_by_one(None, &[], &[]), []);
+        assert_eq!(round_sizes(one_by_one(), default_batch, &hosts, &[1]), [(1, 1), (1, 0), (1, 0)]);
+        assert_eq!(round_sizes(one_by_one(), default_batch, &["a"], &nodes), [(1, 1), (0, 1), (0, 1)]);
+        assert_eq!(round_sizes(one_by_one(), default_batch, &hosts, &[]), [(1, 0), (1, 0), (1, 0)]);
+        assert_eq!(round_sizes(one_by_one(), default_batch, &[], &[]), []);
     }
 }

@@ -2076,7 +2076,7 @@ mod tests {
     fn every_check_that_can_refuse_states_whether_it_refuses_a_repair() {
         for check in CATALOGUE {
             match check.repair {
-                Same => assert!(!can_refuse(check), "{} has to state it", check.name),
+                Same => assert!(!can_refuse(check), "{} must state whether it refuses a repair", check.name),
                 Refuses(_) | Warns => assert!(can_refuse(check), "{} refuses nothing", check.name),
                 Skipped => {}
             }

@@ -82,7 +82,8 @@ mod tests {
     fn misfits(new: &str, member: &str) -> String {
         let [new, member] = [new, member]
             .map(|flags| MemoryFlags::read(&Arguments::parse(&split(&format!("kwbase start {flags}")))));
-        let mut facts = HostFacts::new("n4", false);
+        let is_secure = false;
+        let mut facts = HostFacts::new("n4", is_secure);
         facts.setup.memory = Some(4 << 30);
         facts.setup.memory_flags = Some(new);
         describe_unfit_sizes(&facts, &[(&"n1".into(), member)]).join("; ")
