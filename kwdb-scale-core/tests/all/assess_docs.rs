@@ -6,7 +6,7 @@ use kwdb_scale_core::assess::{Check, OperationKind, Severity, catalogue};
 /// Each statement on KWDB's page "Cluster Scaling", with the checks that cover it. The page's requirement
 /// that the master node can reach the new one over SSH has no check, because commands and files go through
 /// the operator's machine.
-const PAGE: &[(&str, &[&str])] = &[
+const CHECKS_BY_MANUAL_STATEMENT: &[(&str, &[&str])] = &[
     ("data queries may be temporarily incomplete (manuals up to V3.1)", &["note-queries"]),
     ("DDL of time-series indexes may time out; retry", &["note-ts-ddl"]),
     ("disk usage may rise meanwhile", &["note-disk", "disk-projected"]),
@@ -91,7 +91,12 @@ fn catalogue_as_markdown() -> String {
     for check in catalogue() {
         if let Some((_, heading)) = HEADINGS.iter().find(|(first, _)| *first == check.name) {
             lines.push(format!(
-                "\n## {heading}\n\n| check | rule or note | if not | in a repair |\n|---|---|---|---|\n"
+                r"
+## {heading}
+
+| check | rule or note | if not | in a repair |
+|---|---|---|---|
+"
             ));
         }
         lines.push(format!(
@@ -127,11 +132,11 @@ fn documented_table_of_checks_matches_the_catalogue() {
 fn check_names_are_unique_and_cover_every_note_in_kwdbs_manual() {
     let mut names: Vec<&str> = catalogue().iter().map(|c| c.name).collect();
     names.sort_unstable();
-    let all = names.len();
+    let check_count = names.len();
     names.dedup();
-    assert_eq!(names.len(), all);
-    // `PAGE` pairs each statement on KWDB's page "Cluster Scaling" with the checks that cover it.
-    for (statement, checks) in PAGE {
+    assert_eq!(names.len(), check_count, "two checks share a name");
+
+    for (statement, checks) in CHECKS_BY_MANUAL_STATEMENT {
         assert!(!checks.is_empty(), "{statement}");
         for name in *checks {
             assert!(names.contains(name), "{name} is no check: {statement}");

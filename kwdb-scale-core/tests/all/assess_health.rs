@@ -44,7 +44,8 @@ fn replicas_on_every_store_of_a_dead_node_count_as_dead() {
     cluster.kill(3);
     let found = health_for_members(&cluster, 5);
     assert_eq!(found.under_replicated.len(), 1);
-    assert_eq!((found.under_replicated[0].have, found.under_replicated[0].need), (4, 5));
+    let range = &found.under_replicated[0];
+    assert_eq!((range.have, range.need), (4, 5), "only the replica on node 3 is dead");
     assert!(found.unavailable.is_empty());
 
     // Two live replicas of five are no quorum.
@@ -143,7 +144,7 @@ fn health_query_sums_only_live_members_and_requires_fresh_rows() {
 
     // The result is unknown if a live member's row is too old, is missing or has a NULL.
     let mut stale = Cluster::new(5);
-    let old = stale.now - SignedDuration::from_secs(31);
+    let old = stale.now - max_age - SignedDuration::from_secs(1);
     stale.store_row(4).updated_at = Some(old);
     assert!(page_health(&stale.observe(), max_age).why_unknown().unwrap().contains("31 s old"));
 
@@ -161,8 +162,9 @@ fn replicas_on_a_replaced_disk_count_as_lost() {
     let mut cluster = Cluster::with_stores_per_node(4, 2);
     // The second store of node 4 gets a new id, but the ranges still name the old one.
     let lost = StoreId(141);
+    let new_disk = StoreId(200);
     let replicas = cluster.ranges.iter().filter(|range| range.replicas.contains(&lost)).count();
-    cluster.stores.iter_mut().find(|store| store.store_id == lost).unwrap().store_id = StoreId(200);
+    cluster.stores.iter_mut().find(|store| store.store_id == lost).unwrap().store_id = new_disk;
 
     let found = health_for_members(&cluster, 4);
     assert!(replicas > 0, "the old disk must have held something");
@@ -184,24 +186,40 @@ fn replicas_on_a_replaced_disk_count_as_lost() {
 /// crosses this limit may hold every replica of such a range.
 #[test]
 fn refuses_a_batch_that_may_hold_all_replicas_of_a_shrinking_range() {
-    let advice_for_shrinking = |members: u32, remaining: u32, batch: Option<u32>| {
-        let cluster = Cluster::new(members);
-        let mut request = cluster.request(scale_in(&Vec::from_iter(remaining + 1..=members)));
+    struct Members {
+        before: u32,
+        after: u32,
+    }
+
+    let advice = |Members { before, after }, batch: Option<u32>| {
+        let cluster = Cluster::new(before);
+        let mut request = cluster.request(scale_in(&Vec::from_iter(after + 1..=before)));
         request.options.batch = batch.and_then(std::num::NonZeroU32::new);
         let found = assess(&cluster.observe(), &request, &Policy::default());
         found.refusals().find(|f| f.check == "batch-too-large").and_then(|f| f.cure.clone())
     };
+    let all_at_once = None;
+    let batches_of = Some;
 
-    // Without a batch size, all nodes leave at once. After a first batch of seven, five members remain, and
-    // only one more leaves.
-    assert_eq!(advice_for_shrinking(12, 4, None).unwrap(), "remove 7 nodes at a time (--batch 7)");
+    // After a first batch of seven, five members remain, and only one more leaves.
+    assert_eq!(
+        advice(Members { before: 12, after: 4 }, all_at_once).unwrap(),
+        "remove 7 nodes at a time (--batch 7)"
+    );
     // Four nodes cannot hold all five replicas.
-    assert_eq!(advice_for_shrinking(8, 3, None).unwrap(), "remove 4 nodes at a time (--batch 4)");
+    assert_eq!(
+        advice(Members { before: 8, after: 3 }, all_at_once).unwrap(),
+        "remove 4 nodes at a time (--batch 4)"
+    );
 
-    assert_eq!(advice_for_shrinking(12, 4, Some(7)), None, "the last batch has one node");
-    assert_eq!(advice_for_shrinking(12, 4, Some(4)), None, "each batch has four nodes");
-    assert_eq!(advice_for_shrinking(12, 5, None), None, "no range shrinks with five members");
-    assert_eq!(advice_for_shrinking(7, 3, None), None, "only four nodes leave");
+    assert_eq!(advice(Members { before: 12, after: 4 }, batches_of(7)), None, "the last batch has one node");
+    assert_eq!(advice(Members { before: 12, after: 4 }, batches_of(4)), None, "each batch has four nodes");
+    assert_eq!(
+        advice(Members { before: 12, after: 5 }, all_at_once),
+        None,
+        "no range shrinks with five members"
+    );
+    assert_eq!(advice(Members { before: 7, after: 3 }, all_at_once), None, "only four nodes leave");
 }
 
 #[test]
@@ -233,7 +251,8 @@ fn reports_side_effects_of_a_scale_in_on_rebalance_and_sql_schedules() {
 /// the plan.
 #[test]
 fn a_leaving_node_becoming_removed_does_not_invalidate_a_plan() {
-    let fingerprint = |cluster: &Cluster| Fingerprint::of(&cluster.observe(), &[]);
+    let no_findings = [];
+    let fingerprint = |cluster: &Cluster| Fingerprint::of(&cluster.observe(), &no_findings);
     let mut cluster = Cluster::new(5);
     let member = fingerprint(&cluster);
 

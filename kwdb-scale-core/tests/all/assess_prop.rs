@@ -16,6 +16,10 @@ use support::*;
 
 use crate::property;
 
+/// The replication factor of KWDB's system zones.
+const SYSTEM_FACTOR: u32 = 5;
+const MIN_MEMBERS: u32 = 3;
+
 /// An independent oracle that evaluates the cluster's rows with simple rules.
 struct Oracle<'a> {
     spec: &'a Spec,
@@ -47,29 +51,30 @@ impl<'a> Oracle<'a> {
         };
         let twice = |list: &[u32]| list.iter().collect::<BTreeSet<_>>().len() != list.len();
 
-        let (nodes, hosts, reach) = match &spec.operation {
-            Goal::ScaleOut { hosts } => (vec![], hosts.iter().map(number).collect(), false),
-            Goal::ScaleIn { nodes } => (nodes.iter().map(id).collect(), vec![], false),
+        let is_member_list = matches!(spec.operation, Goal::Reach { .. });
+        let (nodes, hosts) = match &spec.operation {
+            Goal::ScaleOut { hosts } => (vec![], hosts.iter().map(number).collect()),
+            Goal::ScaleIn { nodes } => (nodes.iter().map(id).collect(), vec![]),
             Goal::Replace { nodes, hosts } => {
                 let nodes: Vec<u32> = nodes.iter().map(id).collect();
                 let hosts: Vec<u32> = hosts.iter().map(number).collect();
                 oracle.unresolved |= nodes.is_empty() || hosts.is_empty();
                 oracle.unresolved |= nodes.iter().any(|n| hosts.contains(n) && oracle.is_present(*n));
-                (nodes, hosts, false)
+                (nodes, hosts)
             }
             Goal::Reach { members } => {
                 let members: Vec<u32> = members.iter().map(number).collect();
                 let gone =
                     oracle.all.iter().copied().filter(|n| oracle.is_counted(*n) && !members.contains(n));
-                (gone.collect(), members, true)
+                (gone.collect(), members)
             }
             other => panic!("{other:?}"),
         };
 
         oracle.unresolved |= twice(&nodes) || twice(&hosts) || nodes.iter().any(|n| !oracle.all.contains(n));
-        oracle.unresolved |= hosts
-            .iter()
-            .any(|h| oracle.is_present(*h) && !(oracle.is_member(*h) || reach && oracle.is_counted(*h)));
+        oracle.unresolved |= hosts.iter().any(|h| {
+            oracle.is_present(*h) && !(oracle.is_member(*h) || is_member_list && oracle.is_counted(*h))
+        });
         oracle.remove = nodes.into_iter().filter(|n| oracle.is_present(*n)).collect();
         oracle.add = hosts.into_iter().filter(|h| !oracle.is_present(*h)).collect();
         oracle
@@ -137,8 +142,8 @@ impl<'a> Oracle<'a> {
     }
 
     fn factor_of(&self, range: usize) -> u32 {
-        let system_ranges_with_five = [0, 1, 2, 4, 5];
-        if system_ranges_with_five.contains(&range) { 5 } else { self.spec.default_factor }
+        let ranges_in_system_zones = [0, 1, 2, 4, 5];
+        if ranges_in_system_zones.contains(&range) { SYSTEM_FACTOR } else { self.spec.default_factor }
     }
 
     fn live_voters(&self, range: usize) -> u32 {
@@ -195,10 +200,10 @@ impl<'a> Oracle<'a> {
             }
             "start-mode" => self.spec.mode == StartMode::SingleNode && self.any(|n| self.is_present(n)),
             "single-replica-scale-in" => single,
-            "members-remain" => self.live_after() < 3,
+            "members-remain" => self.live_after() < MIN_MEMBERS,
             "zone-need" => {
                 !single
-                    && [5, self.spec.default_factor]
+                    && [SYSTEM_FACTOR, self.spec.default_factor]
                         .iter()
                         .any(|f| needed_replicas(*f, self.counted_after()) > self.live_after())
             }
@@ -209,7 +214,7 @@ impl<'a> Oracle<'a> {
                 let strands = |f: &u32| {
                     (needed_replicas(*f, after) + 1..=batch).contains(&needed_replicas(*f, after + batch))
                 };
-                [5, self.spec.default_factor].iter().any(strands)
+                [SYSTEM_FACTOR, self.spec.default_factor].iter().any(strands)
             }
             "ranges-available" => ranges.into_iter().any(|r| {
                 self.live_voters(r) * 2 <= u32::try_from(self.cluster.ranges[r].replicas.len()).unwrap()
@@ -375,10 +380,10 @@ fn assert_agrees_with_oracle(spec: &Spec) -> Result<Outcome, TestCaseError> {
         );
     }
     if matches!(kind, OperationKind::In | OperationKind::Replace) {
-        prop_assert!(oracle.live_after() >= 3);
+        prop_assert!(oracle.live_after() >= MIN_MEMBERS);
         prop_assert!(spec.mode == StartMode::MultiReplica);
         prop_assert!(oracle.all.iter().all(|n| !oracle.is_counted(*n) || oracle.is_live(*n)));
-        for factor in [5, spec.default_factor] {
+        for factor in [SYSTEM_FACTOR, spec.default_factor] {
             prop_assert!(needed_replicas(factor, oracle.counted_after()) <= oracle.live_after());
         }
     }
@@ -387,7 +392,8 @@ fn assert_agrees_with_oracle(spec: &Spec) -> Result<Outcome, TestCaseError> {
 
 #[test]
 fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
-    let mut runner = TestRunner::new(property::config(600));
+    let cluster_count = 600;
+    let mut runner = TestRunner::new(property::config(cluster_count));
     let accepted = std::cell::Cell::new(0);
     let refused = std::cell::Cell::new(0);
 
@@ -404,8 +410,12 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
     if let Err(e) = outcome {
         panic!("{e}");
     }
-    // The random cases must include enough of both outcomes.
-    assert!(accepted.get() > 30 && refused.get() > 30, "{accepted:?} accepted, {refused:?} refused");
+
+    let too_few = 30;
+    assert!(
+        accepted.get() > too_few && refused.get() > too_few,
+        "one outcome is too rare: {accepted:?} accepted, {refused:?} refused"
+    );
 }
 
 /// Tests the generator of random clusters: every check that can refuse a replacement must do so at least
@@ -413,7 +423,8 @@ fn refusals_match_an_independent_oracle_and_accepted_changes_are_safe() {
 #[test]
 #[ignore = "slow"]
 fn random_clusters_trigger_every_covered_refusal() {
-    let mut runner = TestRunner::new(property::config(2000));
+    let cluster_count = 2000;
+    let mut runner = TestRunner::new(property::config(cluster_count));
     let strategy = spec();
     let mut seen: BTreeSet<String> = BTreeSet::new();
     for _ in 0..runner.config().cases {

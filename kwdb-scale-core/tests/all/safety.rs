@@ -140,11 +140,12 @@ fn wipe_is_refused_if_a_dead_node_may_hold_the_only_time_series_copy() {
         safe_to_wipe_with(&cluster.observe(), &details, &[REMOVED_NODE])
     };
 
-    let answer = answer_for("10s", RangeKind::TimeSeries, &[]);
+    let none_stopped = [];
+    let answer = answer_for("10s", RangeKind::TimeSeries, &none_stopped);
     assert_refused(&answer, "last time-series rows: ts.raft_log.sync_period is 10s");
 
-    assert!(answer_for("0s", RangeKind::TimeSeries, &[]).is_yes());
-    assert!(answer_for("10s", RangeKind::Relational, &[]).is_yes());
+    assert!(answer_for("0s", RangeKind::TimeSeries, &none_stopped).is_yes());
+    assert!(answer_for("10s", RangeKind::Relational, &none_stopped).is_yes());
     assert!(
         answer_for("10s", RangeKind::TimeSeries, &[REMOVED_NODE]).is_yes(),
         "it was stopped, and did not die"
@@ -156,7 +157,7 @@ fn wipe_is_refused_if_a_dead_node_may_hold_the_only_time_series_copy() {
 fn safe_to_wipe_with_host(change: impl FnOnce(&mut HostFacts)) -> Answer {
     let mut cluster = Cluster::new(5);
     cluster.remove(5);
-    let mut host = host_facts(5, true);
+    let mut host = member_host(5);
     host.stores[0].advertised = Fact::Known(Some(address(5)));
     change(&mut host);
     let observation = cluster.observe();
@@ -172,8 +173,11 @@ fn wipe_is_refused_if_a_process_uses_the_directory() {
     let free = safe_to_wipe_with_host(|_| {});
     assert!(free.is_yes() && has_evidence(&free, "no process uses the directories of host h5"), "{free}");
 
+    let pid = 17;
     let held_as = |hold| {
-        safe_to_wipe_with_host(|h| h.users = Fact::Known(vec![DirectoryUser::new(hold, 17, "ops", "kwbase")]))
+        safe_to_wipe_with_host(|h| {
+            h.users = Fact::Known(vec![DirectoryUser::new(hold, pid, "ops", "kwbase")])
+        })
     };
     assert_refused(
         &held_as(DirectoryHold::Node),
@@ -185,7 +189,7 @@ fn wipe_is_refused_if_a_process_uses_the_directory() {
     let unseen = safe_to_wipe_with_host(|h| h.users = Fact::unknown("a network file system"));
     assert_refused(&unseen, "whether a process uses /data/n5 of host h5 is unknown: a network file system");
 
-    let uninspected = safe_to_wipe_with_host(|h| h.users = HostFacts::new("h5", false).users);
+    let uninspected = safe_to_wipe_with_host(|h| h.users = uninspected_host(5).users);
     assert_refused(&uninspected, "it was not inspected");
 
     // An empty directory has no data to lose, so it does not matter which processes use it.
@@ -204,10 +208,13 @@ fn wipe_is_refused_if_another_node_last_used_the_directory() {
         safe_to_wipe_with_host(|h| h.stores[0].advertised = Fact::Known(Some(address.into())))
     };
 
-    let members = last_used_by(address(4).as_str());
-    assert_refused(&members, "/data/n5 of host h5 belongs to node 4, which is a live member");
+    let used_by_member = last_used_by(address(4).as_str());
+    assert_refused(&used_by_member, "/data/n5 of host h5 belongs to node 4, which is a live member");
     let cures = |answer: &Answer| answer.objections.iter().filter_map(|o| o.cure.clone()).collect::<String>();
-    assert!(cures(&members).starts_with("leave it alone: that node uses this data"), "{members}");
+    assert!(
+        cures(&used_by_member).starts_with("leave it alone: that node uses this data"),
+        "{used_by_member}"
+    );
 
     assert_refused(&last_used_by("10.9.9.9:26257"), "advertised 10.9.9.9:26257, not by node 5");
     assert_refused(
@@ -227,13 +234,17 @@ fn ok_to_stop_after(nodes: &[u32], change: impl FnOnce(&mut Cluster)) -> Answer 
     ok_to_stop(&cluster.observe(), &nodes)
 }
 
+fn ok_to_stop_if_healthy(nodes: &[u32]) -> Answer {
+    ok_to_stop_after(nodes, |_| {})
+}
+
 /// The cluster has nine ranges. One of them has two of its three replicas on nodes 4 and 5.
 #[test]
 fn stop_is_allowed_for_one_of_five_nodes_but_not_for_two_that_share_ranges() {
-    let one = ok_to_stop_after(&[5], |_| {});
+    let one = ok_to_stop_if_healthy(&[5]);
     assert!(one.is_yes() && has_evidence(&one, "9 of 9 ranges keep their quorum"), "{one}");
-    assert_refused(&ok_to_stop_after(&[4, 5], |_| {}), "would have no quorum");
-    assert!(ok_to_stop_after(&[5, 5], |_| {}).is_yes(), "named twice is one node");
+    assert_refused(&ok_to_stop_if_healthy(&[4, 5]), "would have no quorum");
+    assert!(ok_to_stop_if_healthy(&[5, 5]).is_yes(), "a node that is named twice counts once");
 }
 
 /// One range has two of its three replicas on nodes 4 and 5. So node 5 may stop only if node 4 is known to be
@@ -259,8 +270,8 @@ fn dead_or_draining_nodes_do_not_count_towards_a_quorum() {
 
 #[test]
 fn stop_is_refused_if_nodes_or_ranges_are_unknown() {
-    assert_refused(&ok_to_stop_after(&[], |_| {}), "no node was named");
-    assert_refused(&ok_to_stop_after(&[9], |_| {}), "was never in this cluster");
+    assert_refused(&ok_to_stop_if_healthy(&[]), "no node was named");
+    assert_refused(&ok_to_stop_if_healthy(&[9]), "was never in this cluster");
     assert_refused(&ok_to_stop_after(&[5], |c| c.ranges.clear()), "returned no ranges");
     assert_refused(&ok_to_stop_after(&[5], |c| c.fail_query("Ranges", "timed out")), "timed out");
     assert_refused(&ok_to_stop_after(&[5], |c| c.fail_query("Liveness", "timed out")), "timed out");
@@ -268,5 +279,5 @@ fn stop_is_refused_if_nodes_or_ranges_are_unknown() {
 
 #[test]
 fn no_range_is_said_to_keep_its_quorum_if_all_nodes_stop() {
-    assert!(!has_evidence(&ok_to_stop_after(&[1, 2, 3, 4, 5], |_| {}), "keep their quorum"));
+    assert!(!has_evidence(&ok_to_stop_if_healthy(&[1, 2, 3, 4, 5]), "keep their quorum"));
 }

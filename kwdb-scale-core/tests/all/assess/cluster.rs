@@ -20,7 +20,7 @@ case! {
     refuses_an_uninitialised_cluster,
     nodes: 4,
     given: |cluster| {
-        cluster.fail_query_at_gateway(1, "Cluster", "10.0.0.1:26257: not initialised");
+        cluster.fail_query_at_gateway(cluster.gateway, "Cluster", "10.0.0.1:26257: not initialised");
     },
     request: scale_in(&[4]),
     refused_by: ["cluster-readable", "admin-role"],
@@ -55,8 +55,8 @@ case! {
     given: |cluster| {
         // Gateway 3 does not know node 4, and sees node 2 as decommissioning.
         let mut other = cluster.liveness.clone();
-        other.pop();
-        other[1].decommissioning = Some(true);
+        other.retain(|row| row.node_id.0 != 4);
+        other.iter_mut().find(|row| row.node_id.0 == 2).unwrap().decommissioning = Some(true);
         cluster.liveness_by_gateway.insert(3, other);
     },
     request: scale_out(&[5]),

@@ -5,6 +5,10 @@ use kwdb_scale_core::topology::Address;
 use super::{assert_findings, case};
 use crate::support::*;
 
+fn percent_of_store(percent: u64) -> u64 {
+    STORE_CAPACITY * percent / 100
+}
+
 case! {
     accepts_a_read_only_cluster_if_no_setting_changes,
     nodes: 5,
@@ -21,9 +25,8 @@ case! {
     nodes: 5,
     given: |cluster| {
         let store = cluster.store_row(2);
-        // 1 GiB of 100 GiB is free.
-        store.available = Some(1 << 30);
-        store.used = Some(60 << 30);
+        store.available = Some(percent_of_store(1));
+        store.used = Some(percent_of_store(60));
     },
     request: scale_in(&[5]),
     refused_by: ["disk-full"],
@@ -35,9 +38,8 @@ case! {
     nodes: 4,
     given: |cluster| {
         let store = cluster.store_row(2);
-        // 10 GiB of 100 GiB are free.
-        store.available = Some(10 << 30);
-        store.used = Some(80 << 30);
+        store.available = Some(percent_of_store(10));
+        store.used = Some(percent_of_store(80));
     },
     request: scale_in(&[4]),
     refused_by: [],
@@ -92,7 +94,7 @@ case! {
 /// `machine=a`.
 #[test]
 fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
-    // Nodes 2 and 3 share `host`. Without `locality`, each keeps a region of its own.
+    // Nodes 2 and 3 share `host`.
     let is_warned = |host: &str, locality: Option<&str>| {
         let mut cluster = Cluster::new(5);
         for node in [2, 3] {
@@ -106,8 +108,9 @@ fn warns_of_nodes_on_one_machine_unless_their_localities_say_so() {
         cluster.assess(scale_in(&[5])).findings.iter().any(|finding| finding.check == "locality-machine")
     };
 
-    assert!(is_warned("10.9.9.9", None));
+    let separate_regions = None;
+    assert!(is_warned("10.9.9.9", separate_regions));
     assert!(!is_warned("10.9.9.9", Some("machine=a")));
     // Nodes at a loopback address are exempt.
-    assert!(!is_warned("127.0.0.1", None));
+    assert!(!is_warned("127.0.0.1", separate_regions));
 }

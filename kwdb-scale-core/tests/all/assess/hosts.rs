@@ -280,7 +280,7 @@ case! {
     refuses_if_deploy_sh_cannot_run_on_the_leaving_host,
     nodes: 4,
     given: |cluster| {
-        cluster.host_mut(4).script = missing_deploy_sh(&address(4));
+        cluster.host_mut(4).script = missing_deploy_sh_for(&address(4));
     },
     request: scale_in(&[4]),
     refused_by: ["script-mark"],
@@ -291,7 +291,7 @@ case! {
     refuses_if_deploy_sh_would_decommission_other_nodes,
     nodes: 4,
     given: |cluster| {
-        cluster.host_mut(4).script = usable_deploy_sh(&address(3));
+        cluster.host_mut(4).script = usable_deploy_sh_for(&address(3));
     },
     request: scale_in(&[4]),
     refused_by: ["script-mark"],
@@ -302,7 +302,7 @@ case! {
     ignores_an_unusable_deploy_sh_if_the_admin_rpc_decommissions,
     nodes: 4,
     given: |cluster| {
-        cluster.host_mut(4).script = missing_deploy_sh(&address(4));
+        cluster.host_mut(4).script = missing_deploy_sh_for(&address(4));
         cluster.means = Some(admin_rpc());
     },
     request: scale_in(&[4]),
@@ -314,18 +314,18 @@ case! {
     accepts_if_deploy_sh_decommissions_only_its_own_node,
     nodes: 4,
     given: |cluster| {
-        cluster.host_mut(4).script = usable_deploy_sh(&address(4));
+        cluster.host_mut(4).script = usable_deploy_sh_for(&address(4));
     },
     request: scale_in(&[4]),
     refused_by: [],
     warned_by: [],
 }
 
-fn usable_deploy_sh(address: &Address) -> Option<Fact<ScriptFacts>> {
+fn usable_deploy_sh_for(address: &Address) -> Option<Fact<ScriptFacts>> {
     deploy_sh(&[], address)
 }
 
-fn missing_deploy_sh(address: &Address) -> Option<Fact<ScriptFacts>> {
+fn missing_deploy_sh_for(address: &Address) -> Option<Fact<ScriptFacts>> {
     deploy_sh(&["no deploy.sh"], address)
 }
 
@@ -372,7 +372,7 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
 
     // Host h4 has KWDB's script `deploy.sh`, and a service manager runs its node. The note's evidence lists
     // these two exceptions.
-    cluster.host_mut(4).script = usable_deploy_sh(&address(4));
+    cluster.host_mut(4).script = usable_deploy_sh_for(&address(4));
     cluster.hosts_run_by_service = [host(4)].into();
     let evidence: Vec<String> = cluster
         .assess(scale_in(&[4]))

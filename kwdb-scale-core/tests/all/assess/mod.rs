@@ -131,14 +131,14 @@ fn informational_findings_match_the_snapshot() {
     cluster.remove(5);
     // This adds the note `ts-dead-rebalance-off`.
     cluster.set("kv.allocator.ts_store_dead_rebalance.enabled", "false");
-    let out = cluster.assess(scale_out(&[4, 5]));
+    let rejoin = cluster.assess(scale_out(&[4, 5]));
 
-    let mut single = Cluster::new(3);
-    single.edit_all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
-    single.spread_replicas();
+    let mut single_replica = Cluster::new(3);
+    single_replica.edit_all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
+    single_replica.spread_replicas();
 
-    let mut old = Cluster::new(5);
-    old.edit_all_nodes(|node| node.build = Some("V3.1.0".into()));
+    let mut older_release = Cluster::new(5);
+    older_release.edit_all_nodes(|node| node.build = Some("V3.1.0".into()));
 
     let info_text = |a: &Assessment| {
         let lines: Vec<String> =
@@ -146,15 +146,15 @@ fn informational_findings_match_the_snapshot() {
         lines.join("\n")
     };
     let sections = [
-        ("scale-out of a member and of a removed node's host", out),
+        ("scale-out of a member and of a removed node's host", rejoin),
         ("scale-in from 5 to 4", Cluster::new(5).assess(scale_in(&[5]))),
-        ("single-replica scale-out", single.assess(scale_out(&[4]))),
-        ("replace on V3.1.0", old.assess(replace(&[5], &[6]))),
+        ("single-replica scale-out", single_replica.assess(scale_out(&[4]))),
+        ("replace on V3.1.0", older_release.assess(replace(&[5], &[6]))),
     ];
     let text =
         sections.map(|(title, assessment)| format!("-- {title}\n{}", info_text(&assessment))).join("\n");
 
-    assert!(!single.assess(scale_out(&[4])).refused(), "a single-replica cluster may grow");
+    assert!(!single_replica.assess(scale_out(&[4])).refused(), "a single-replica cluster may grow");
     insta::with_settings!({ prepend_module_to_snapshot => false, snapshot_path => "../snapshots/assess", omit_expression => true }, {
         insta::assert_snapshot!("information", text);
     });

@@ -45,7 +45,8 @@ case! {
     refuses_a_scale_in_if_a_replica_is_on_an_unknown_store,
     nodes: 5,
     given: |cluster| {
-        cluster.ranges[USER_RANGE].replicas[0] = StoreId(999);
+        let unknown_store = StoreId(999);
+        cluster.ranges[USER_RANGE].replicas[0] = unknown_store;
     },
     request: scale_in(&[5]),
     refused_by: ["ranges-mapped"],
@@ -81,7 +82,8 @@ case! {
     warns_while_a_replica_is_being_moved,
     nodes: 5,
     given: |cluster| {
-        cluster.ranges[3].learners.push(first_store(1));
+        let moving_range = &mut cluster.ranges[3];
+        moving_range.learners.push(first_store(1));
     },
     request: scale_in(&[5]),
     refused_by: [],

@@ -23,7 +23,8 @@ case! {
     refuses_if_a_replication_factor_is_unknown,
     nodes: 5,
     given: |cluster| {
-        cluster.zones[2].full_config_sql = None;
+        let meta_zone = &mut cluster.zones[2];
+        meta_zone.full_config_sql = None;
     },
     request: scale_in(&[5]),
     refused_by: ["zone-need", "ranges-available"],

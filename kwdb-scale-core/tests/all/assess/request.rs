@@ -6,7 +6,7 @@ use kwdb_scale_core::topology::NodeId;
 use super::{assert_findings, case};
 use crate::support::*;
 
-fn one_by_one(nodes: &[u32], hosts: &[u32]) -> Goal {
+fn replace_one_by_one(nodes: &[u32], hosts: &[u32]) -> Goal {
     let nodes = nodes.iter().map(|n| NodeRef::Id(NodeId(*n))).collect();
     Goal::ReplaceOneByOne { nodes, hosts: hosts.iter().map(|h| host(*h)).collect() }
 }
@@ -75,7 +75,7 @@ case! {
 case! {
     accepts_replacing_all_three_nodes_one_by_one,
     nodes: 3,
-    request: one_by_one(&[1, 2, 3], &[6, 7, 8]),
+    request: replace_one_by_one(&[1, 2, 3], &[6, 7, 8]),
     refused_by: [],
     warned_by: [],
 }
@@ -83,7 +83,7 @@ case! {
 case! {
     refuses_a_leaving_host_that_rejoins_in_the_same_replacement,
     nodes: 5,
-    request: one_by_one(&[1, 2], &[6, 1]),
+    request: replace_one_by_one(&[1, 2], &[6, 1]),
     refused_by: ["hosts-known"],
     warned_by: [],
 }

@@ -22,9 +22,10 @@ case! {
     refuses_if_a_constraint_pins_one_replica_to_the_leaving_node,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition_zone(
-            "num_replicas = 3,\n\tconstraints = '{+region=NODE1: 1, +region=NODE5: 1}'",
-        ));
+        cluster.zones.push(partition_zone(&zone_fields(&[
+            "num_replicas = 3",
+            "constraints = '{+region=NODE1: 1, +region=NODE5: 1}'",
+        ])));
     },
     request: scale_in(&[5]),
     refused_by: ["constraints-block"],
@@ -59,7 +60,7 @@ case! {
     given: |cluster| {
         cluster.zones.push(partition_zone("constraints = '[+region=NODE5]'"));
         cluster.ranges[PARTITIONED_RANGE].kind = RangeKind::TimeSeries;
-        cluster.ranges[PARTITIONED_RANGE].table_id = Some(79);
+        cluster.ranges[PARTITIONED_RANGE].table_id = Some(PARTITIONED_TABLE_ID);
     },
     request: scale_in(&[5]),
     refused_by: [],
@@ -70,9 +71,10 @@ case! {
     warns_if_a_constraint_or_lease_preference_names_the_leaving_node,
     nodes: 5,
     given: |cluster| {
-        cluster.zones.push(partition_zone(
-            "constraints = '[-region=NODE5]',\n\tlease_preferences = '[[+region=NODE5], [+region=NODE1]]'",
-        ));
+        cluster.zones.push(partition_zone(&zone_fields(&[
+            "constraints = '[-region=NODE5]'",
+            "lease_preferences = '[[+region=NODE5], [+region=NODE1]]'",
+        ])));
     },
     request: scale_in(&[5]),
     refused_by: [],

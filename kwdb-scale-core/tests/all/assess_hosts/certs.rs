@@ -6,6 +6,9 @@ use super::*;
 
 /// The OID of the key usage "TLS server authentication".
 const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
+const SHA256_DIGITS: usize = 64;
+/// The digit that the checksum of the CA's key repeats.
+const CA_KEY_DIGIT: &str = "a";
 
 #[test]
 fn refuses_a_new_host_with_unusable_certificates() {
@@ -27,10 +30,7 @@ fn refuses_a_new_host_with_unusable_certificates() {
             "to another CA (ffffffffffffffff)",
         ),
         (|dir| certificate_of(dir, "node.crt").issuer = "CN=Else".into(), "but by CN=Else"),
-        (
-            |dir| dir.files.iter_mut().find(|f| f.name == "node.key").unwrap().mode = 0o740,
-            "node.key has mode 740",
-        ),
+        (|dir| file_named(dir, "node.key").mode = 0o740, "node.key has mode 740"),
         (
             |dir| certificate_of(dir, "node.crt").purposes = Some(vec![SERVER_AUTH.into()]),
             "node.crt may not be used as that of a client",
@@ -49,8 +49,7 @@ fn refuses_a_new_host_with_unusable_certificates() {
 #[test]
 fn refuses_a_new_host_without_certificates_and_says_how_to_get_them() {
     let mut scene = Scene::secure();
-    // The certificate directory is known not to exist.
-    scene.machine(NEW_HOST).certificates = Fact::Known(None);
+    scene.machine(NEW_HOST).certificates = absent();
     scene.assert_join_refused("host-certificates", &["h6", "does not exist", "newly issued certificates"]);
 
     // A host that joins by deploy.sh can only make its certificates from the CA archive.
@@ -86,8 +85,8 @@ fn refuses_a_new_host_on_which_deploy_sh_cannot_join() {
 #[test]
 fn warns_about_a_certificate_that_expires_soon() {
     let mut scene = Scene::secure();
-    // The warning begins 30 days before the expiry.
-    let soon = scene.cluster.now + SignedDuration::from_hours(24 * 29);
+    let days_of_notice = 30;
+    let soon = scene.cluster.now + SignedDuration::from_hours(24 * (days_of_notice - 1));
     certificate_of(scene.certs_dir(NEW_HOST), "client.root.crt").not_after = soon;
 
     scene.assert_join_warns("host-certificates-end", &["client.root.crt: expires at"]);
@@ -124,20 +123,19 @@ fn a_node_may_have_a_separate_client_certificate() {
     certificate_of(scene.certs_dir(NEW_HOST), "client.node.crt").common_name = Some("other".into());
     scene.assert_join_refused("host-certificates", &["client.node.crt has the common name 'other'"]);
 
-    // Remove client.node.key, which was added last.
-    scene.certs_dir(NEW_HOST).files.pop();
+    scene.certs_dir(NEW_HOST).files.retain(|f| f.name != "client.node.key");
     scene.assert_join_refused("host-certificates", &["there is no", "client.node.key"]);
 }
 
 fn make_certificate_empty(dir: &mut CertificateDirectory, name: &str) {
-    let file = dir.files.iter_mut().find(|f| f.name == name).unwrap();
+    let file = file_named(dir, name);
     file.certificate = Some(Fact::unknown("it is empty"));
     file.fault = Some("it is empty".into());
 }
 
 /// Sets whether the key beside the certificate `name` belongs to it.
 fn set_key_match(dir: &mut CertificateDirectory, name: &str, key: KeyMatch) {
-    dir.files.iter_mut().find(|f| f.name == name).unwrap().key = Some(Fact::Known(key));
+    file_named(dir, name).key = Some(Fact::Known(key));
 }
 
 #[test]
@@ -207,7 +205,7 @@ fn warns_about_a_damaged_root_certificate() {
 #[test]
 fn reports_a_key_that_could_not_be_compared_with_its_certificate() {
     let mut scene = Scene::secure();
-    let node = scene.certs_dir(NEW_HOST).files.iter_mut().find(|f| f.name == "node.crt").unwrap();
+    let node = file_named(scene.certs_dir(NEW_HOST), "node.crt");
     // This field says whether node.key matches the certificate.
     node.key = Some(Fact::unknown("the host has no openssl"));
 
@@ -219,17 +217,26 @@ fn reports_a_key_that_could_not_be_compared_with_its_certificate() {
     );
 }
 
+fn ca_key_with_mode(mode: u32) -> CertificateFile {
+    let no_certificate = None;
+    file("ca.key", mode, no_certificate)
+}
+
+/// Returns a copy of the key of the cluster's CA.
+fn ca_key() -> CertificateFile {
+    ca_key_with_checksum(CA_KEY_DIGIT)
+}
+
 /// Returns a private `ca.key` whose checksum repeats `digit`. Files with the same digit are copies.
 fn ca_key_with_checksum(digit: &str) -> CertificateFile {
-    let mut key = file("ca.key", 0o600, None);
-    key.sha256 = Some(Fact::Known(digit.repeat(64)));
+    let mut key = ca_key_with_mode(0o600);
+    key.sha256 = Some(Fact::Known(digit.repeat(SHA256_DIGITS)));
     key
 }
 
 const CONFIGURED_KEY: &str = "/root/ca/ca.key";
 
-/// Returns the CA's key at its configured location. The checksum `Known(None)` means that the file is
-/// missing.
+/// Returns the CA's key at its configured location. A missing file has no checksum.
 fn configured_key(sha256: Fact<Option<String>>) -> Option<AuthorityKey> {
     Some(AuthorityKey { path: CONFIGURED_KEY.into(), sha256, mode: None })
 }
@@ -237,14 +244,18 @@ fn configured_key(sha256: Fact<Option<String>>) -> Option<AuthorityKey> {
 #[test]
 fn reports_a_world_readable_ca_key() {
     let mut scene = Scene::secure();
-    scene.certs_dir(2).files.push(file("ca.key", 0o644, None));
+    scene.certs_dir(2).files.push(ca_key_with_mode(0o644));
     scene.assert_join_warns("ca-key-open", &["host h2: /etc/kaiwudb/certs/ca.key (mode 644)"]);
     scene.assert_only_finding(scale_in(&[5]), Severity::Warn, "ca-key-open", &["h2"]);
 
     // The permissions of the key at the configured location are checked too.
     let mut scene = Scene::secure();
     let key_with_mode = |mode| {
-        Some(AuthorityKey { path: "/srv/ca/ca.key".into(), sha256: Fact::Known(Some("a".repeat(64))), mode })
+        Some(AuthorityKey {
+            path: "/srv/ca/ca.key".into(),
+            sha256: Fact::Known(Some(CA_KEY_DIGIT.repeat(SHA256_DIGITS))),
+            mode,
+        })
     };
     scene.machine(1).authority_key = key_with_mode(Some(0o644));
     scene.assert_join_warns("ca-key-open", &["host h1: /srv/ca/ca.key (mode 644)"]);
@@ -261,7 +272,7 @@ fn reports_a_world_readable_ca_key() {
 #[test]
 fn host_with_the_only_ca_key_may_not_leave_until_another_has_a_copy() {
     let mut scene = Scene::secure();
-    scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
+    scene.certs_dir(5).files.push(ca_key());
     // The cure is to copy the key to a remaining member, and adds that "copies elsewhere do not count".
     scene.assert_only_finding(
         scale_in(&[5]),
@@ -272,7 +283,7 @@ fn host_with_the_only_ca_key_may_not_leave_until_another_has_a_copy() {
     assert!(scene.assess(replace(&[5], &[NEW_HOST])).refused());
     scene.assert_allows(scale_in(&[4]));
 
-    scene.certs_dir(1).files.push(ca_key_with_checksum("a"));
+    scene.certs_dir(1).files.push(ca_key());
     scene.assert_allows(scale_in(&[5]));
     assert!(scene.assess(scale_in(&[1, 5])).refused(), "both copies would leave");
 }
@@ -283,14 +294,14 @@ fn host_with_the_only_ca_key_may_not_leave_until_another_has_a_copy() {
 #[test]
 fn a_copy_of_the_ca_key_counts_on_the_control_host_but_not_on_an_uninspected_machine() {
     let mut scene = Scene::secure();
-    scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
+    scene.certs_dir(5).files.push(ca_key());
 
     scene.cluster.inventory.control = Some(host(NEW_HOST));
-    scene.certs_dir(NEW_HOST).files.push(ca_key_with_checksum("a"));
+    scene.certs_dir(NEW_HOST).files.push(ca_key());
     scene.assert_allows(scale_in(&[5]));
 
     // Replace the control host and its copy with the mere claim.
-    scene.certs_dir(NEW_HOST).files.pop();
+    scene.certs_dir(NEW_HOST).files.retain(|f| f.name != "ca.key");
     scene.cluster.inventory.control = None;
     scene.cluster.inventory.authority_elsewhere = true;
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
@@ -299,9 +310,10 @@ fn a_copy_of_the_ca_key_counts_on_the_control_host_but_not_on_an_uninspected_mac
 #[test]
 fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
     let mut scene = Scene::secure();
-    scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
+    scene.certs_dir(5).files.push(ca_key());
 
-    scene.certs_dir(1).files.push(ca_key_with_checksum("b"));
+    let another_key = ca_key_with_checksum("b");
+    scene.certs_dir(1).files.push(another_key);
     scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
@@ -309,7 +321,7 @@ fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
         &["h5", "host h1", "is another file"],
     );
 
-    scene.certs_dir(1).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
+    file_named(scene.certs_dir(1), "ca.key").sha256 = Some(Fact::unknown("it may not be read"));
     scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
@@ -317,13 +329,13 @@ fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
         &["host h1", "it may not be read"],
     );
 
-    scene.certs_dir(1).files.last_mut().unwrap().size = 0;
+    file_named(scene.certs_dir(1), "ca.key").size = 0;
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
     assert!(!scene.assess(scale_in(&[1])).refused(), "host 1 may leave, because its empty file is no key");
 
     // If the leaving host's key is unreadable, no copy can be verified.
-    *scene.certs_dir(1).files.last_mut().unwrap() = ca_key_with_checksum("a");
-    scene.certs_dir(5).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
+    *file_named(scene.certs_dir(1), "ca.key") = ca_key();
+    file_named(scene.certs_dir(5), "ca.key").sha256 = Some(Fact::unknown("it may not be read"));
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", "it may not be read"]);
 }
 
@@ -335,10 +347,10 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
     assert!(!scene.assess(scale_in(&[5])).refused(), "host 5 has no key to lose");
 
     // Now it has a key. A file with the same checksum on a remaining host counts as a copy.
-    scene.machine(5).authority_key = configured_key(Fact::Known(Some("a".repeat(64))));
+    scene.machine(5).authority_key = configured_key(Fact::Known(Some(CA_KEY_DIGIT.repeat(SHA256_DIGITS))));
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", CONFIGURED_KEY]);
 
-    scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
+    scene.certs_dir(2).files.push(ca_key());
     scene.assert_allows(scale_in(&[5]));
 
     // An unreadable key cannot be compared with the copy on host 2.
@@ -351,7 +363,7 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
     );
 
     // The leaving host has no such file, and host 2 has a key.
-    scene.machine(5).authority_key = configured_key(Fact::Known(None));
+    scene.machine(5).authority_key = configured_key(absent());
     scene.assert_allows(scale_in(&[5]));
 
     // If the configured holder cannot be inspected, its key cannot be compared either.
@@ -364,8 +376,7 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
 #[test]
 fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found() {
     let mut scene = Scene::secure();
-    // `Known(None)` means that there is no such file.
-    scene.machine(5).authority_key = configured_key(Fact::Known(None));
+    scene.machine(5).authority_key = configured_key(absent());
     scene.assert_only_finding(
         scale_in(&[5]),
         Severity::Refuse,
@@ -374,19 +385,19 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
     );
     scene.assert_allows(scale_in(&[4]));
 
-    scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
-    assert!(!scene.assess(scale_in(&[5])).refused(), "another host has one");
+    scene.certs_dir(2).files.push(ca_key());
+    assert!(!scene.assess(scale_in(&[5])).refused(), "host 2 has a key");
 
     // An inspection of the CA itself may find the key too.
     let refusals_if_ca_is = |authority| {
         let mut scene = Scene::secure();
-        scene.machine(5).authority_key = configured_key(Fact::Known(None));
+        scene.machine(5).authority_key = configured_key(absent());
         let request = scene.cluster.request(scale_in(&[5]));
         refusals_with_ca(&scene, authority, request, "ca-key-last")
     };
 
     assert_refusal(&refusals_if_ca_is(Fact::unknown("no such file")), Some("no such file"));
-    let elsewhere = inspected_ca(&mut Scene::secure());
+    let elsewhere = inspected_ca();
     assert_eq!(refusals_if_ca_is(Fact::Known(elsewhere)), Vec::<String>::new(), "it was found on h1");
 }
 
@@ -412,8 +423,7 @@ fn severity_and_text(scene: &Scene, operation: Goal, check: &str) -> Option<(Sev
     scene.finding(operation, check).map(|finding| (finding.severity, finding.to_string()))
 }
 
-/// Returns the `ca-key-last` finding for the removal of node 5.
-fn last_key_finding(scene: &Scene) -> Option<(Severity, String)> {
+fn last_key_finding_if_5_leaves(scene: &Scene) -> Option<(Severity, String)> {
     severity_and_text(scene, scale_in(&[5]), "ca-key-last")
 }
 
@@ -428,7 +438,7 @@ fn with_host_5_uninspected(mut scene: Scene) -> Scene {
 fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
     let scene = with_host_5_uninspected(Scene::secure());
 
-    let (severity, text) = last_key_finding(&scene).unwrap();
+    let (severity, text) = last_key_finding_if_5_leaves(&scene).unwrap();
     assert_eq!(severity, Severity::Refuse);
     assert_contains_all(
         &text,
@@ -441,20 +451,19 @@ fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
 #[test]
 fn an_uninspected_host_may_leave_if_a_remaining_host_has_the_ca_key() {
     let mut scene = with_host_5_uninspected(Scene::secure());
-    scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
-    assert_eq!(last_key_finding(&scene), None);
+    scene.certs_dir(2).files.push(ca_key());
+    assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 
     // A key does not count if it is unreadable, or does not match the CA's certificate.
-    scene.certs_dir(2).files.last_mut().unwrap().sha256 = Some(Fact::unknown("it may not be read"));
-    assert!(last_key_finding(&scene).is_some());
+    file_named(scene.certs_dir(2), "ca.key").sha256 = Some(Fact::unknown("it may not be read"));
+    assert!(last_key_finding_if_5_leaves(&scene).is_some());
 
-    *scene.certs_dir(2).files.last_mut().unwrap() = ca_key_with_checksum("a");
+    *file_named(scene.certs_dir(2), "ca.key") = ca_key();
     set_key_match(scene.certs_dir(2), "ca.crt", KeyMatch::Differs);
-    assert!(last_key_finding(&scene).is_some(), "it is another authority's");
+    assert!(last_key_finding_if_5_leaves(&scene).is_some(), "the key on host 2 is that of another CA");
 }
 
-/// The leaving host 5 cannot be inspected, so it may have the only copy of the CA's key. `last_key_finding`
-/// returns the refusal for that, if there is one.
+/// The leaving host 5 cannot be inspected, so it may have the only copy of the CA's key.
 #[test]
 fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
     let mut scene = with_host_5_uninspected(Scene::secure());
@@ -462,37 +471,37 @@ fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
     // there cannot be read.
     scene.machine(2).authority_key = configured_key(Fact::unknown("it may not be read"));
     scene.cluster.inventory.authority = Some(host(2));
-    assert_eq!(last_key_finding(&scene), None);
+    assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 
     scene.machine(2).authority_key = None;
-    assert!(last_key_finding(&scene).is_some(), "host 2 was inspected, and has no key");
+    assert!(last_key_finding_if_5_leaves(&scene).is_some(), "host 2 was inspected, and has no key");
 
     // If host 2 cannot be inspected either, the configuration is believed.
     scene.cluster.hosts.insert(host(2), Fact::unknown("nobody answers"));
-    assert_eq!(last_key_finding(&scene), None);
+    assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 
     let mut scene = with_host_5_uninspected(Scene::secure());
     // The caller states that none of the hosts has the key.
     scene.cluster.inventory.authority_elsewhere = true;
-    assert_eq!(last_key_finding(&scene), None);
+    assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 }
 
 #[test]
 fn no_ca_key_is_suspected_if_the_cluster_is_insecure_or_no_inspection_was_attempted() {
-    // Node 5 leaves in each case. This first cluster is insecure, so it has no CA.
-    assert_eq!(last_key_finding(&with_host_5_uninspected(Scene::five_members())), None);
+    // This first cluster is insecure, so it has no CA.
+    assert_eq!(last_key_finding_if_5_leaves(&with_host_5_uninspected(Scene::five_members())), None);
 
     // A host without an entry is one that nobody has tried to inspect.
     let mut scene = Scene::secure();
     scene.cluster.hosts.remove(&host(5));
-    assert_eq!(last_key_finding(&scene), None);
+    assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 
     // If no host can be inspected, it is unknown whether the cluster is insecure.
     let mut scene = Scene::five_members();
     for facts in scene.cluster.hosts.values_mut() {
         *facts = Fact::unknown("nobody answers");
     }
-    assert!(last_key_finding(&scene).is_some());
+    assert!(last_key_finding_if_5_leaves(&scene).is_some());
 }
 
 /// Host 5 cannot be inspected, so it may have the only copy of the CA's key. For a live node, `ca-key-last`
@@ -502,17 +511,17 @@ fn no_ca_key_is_suspected_if_the_cluster_is_insecure_or_no_inspection_was_attemp
 fn only_warns_that_the_uninspected_host_of_a_dead_node_may_hold_the_ca_key() {
     let mut scene = with_host_5_uninspected(Scene::secure());
     scene.cluster.kill(5);
-    assert_eq!(last_key_finding(&scene), None);
+    assert_eq!(last_key_finding_if_5_leaves(&scene), None);
     let (severity, text) = severity_and_text(&scene, scale_in(&[5]), "ca-key-unseen").unwrap();
     assert!(severity == Severity::Warn && text.contains("host h5 leaves"), "{text}");
 
-    scene.certs_dir(2).files.push(ca_key_with_checksum("a"));
+    scene.certs_dir(2).files.push(ca_key());
     assert_eq!(severity_and_text(&scene, scale_in(&[5]), "ca-key-unseen"), None);
 }
 
 /// Returns the facts of the CA that issued the scene's certificates, with a matching key on h1.
-fn inspected_ca(scene: &mut Scene) -> AuthorityFacts {
-    let own = certificate_of(scene.certs_dir(1), "ca.crt").fingerprint.clone();
+fn inspected_ca() -> AuthorityFacts {
+    let own = cluster_ca_fingerprint();
     AuthorityFacts {
         place: "host h1".into(),
         fingerprint: own.clone(),
@@ -550,9 +559,10 @@ fn refusals_with_ca(
 
 #[test]
 fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
-    let mut scene = Scene::secure();
-    for (mode, warning_count) in [(Some(0o644), 1), (Some(0o600), 0), (None, 0)] {
-        let mut facts = inspected_ca(&mut scene);
+    let scene = Scene::secure();
+    let unknown_mode = None;
+    for (mode, warning_count) in [(Some(0o644), 1), (Some(0o600), 0), (unknown_mode, 0)] {
+        let mut facts = inspected_ca();
         facts.key_file =
             Some(AuthorityKeyFile { host: "operator".into(), path: "/safe/ca.key".into(), mode });
         let request = scene.cluster.request(scale_out(&[NEW_HOST]));
@@ -572,7 +582,7 @@ fn refuses_if_the_ca_cannot_issue_certificates() {
     // Each case has a fault of the CA and two expected refusals: if certificates are made on the CA's host
     // (`Issue`), and if the new host makes them from an archive with the CA's key (`Archive`).
     let cases: [(Change, [Option<&str>; 2]); 5] = [
-        (|_| {}, [None, None]),
+        (|_| {}, [ACCEPTED; 2]),
         (
             |f| f.key = Some(Fact::Known(KeyMatch::Differs)),
             [Some("its key does not match its certificate"); 2],
@@ -583,14 +593,14 @@ fn refuses_if_the_ca_cannot_issue_certificates() {
         // kwbase.
         (
             |f| f.build = Some(Fact::unknown("kwbase: the program is not there")),
-            [Some("cannot be made on host h1: kwbase"), None],
+            [Some("cannot be made on host h1: kwbase"), ACCEPTED],
         ),
     ];
 
     for (change, expected) in cases {
         for (method, words) in [Certificates::Issue, Certificates::Archive].into_iter().zip(expected) {
-            let mut scene = Scene::secure();
-            let mut facts = inspected_ca(&mut scene);
+            let scene = Scene::secure();
+            let mut facts = inspected_ca();
             change(&mut facts);
             let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
             request.options.certificates = method;
@@ -624,7 +634,7 @@ fn only_a_repair_may_use_a_ca_that_expires_soon() {
         (Replacement::Repair, 1, Severity::Refuse),
     ] {
         let mut scene = Scene::secure();
-        let mut facts = inspected_ca(&mut scene);
+        let mut facts = inspected_ca();
         facts.not_after = scene.cluster.now + SignedDuration::from_hours(hours_left);
 
         let mut request = scene.cluster.request(replace(&[5], &[NEW_HOST]));
@@ -648,9 +658,9 @@ fn only_a_repair_may_use_a_ca_that_expires_soon() {
 fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
     type Change = fn(&mut AuthorityFacts);
     let cases: [(Change, Option<&str>); 7] = [
-        (|_| {}, None),
+        (|_| {}, ACCEPTED),
         // A custom issuer, whose key is not in a file.
-        (|f| (f.key, f.key_file) = (None, None), None),
+        (|f| (f.key, f.key_file) = (None, None), ACCEPTED),
         (|f| f.can_sign = Fact::Known(false), Some("cannot be read on host h1")),
         (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), Some("its key does not match its certificate")),
         (|f| f.key = Some(Fact::unknown("the host has no openssl")), Some("the host has no openssl")),
@@ -666,14 +676,14 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
         for is_host_5_uninspected in [true, false] {
             let mut scene = Scene::secure();
             // These facts describe the cluster's own CA, whose place the messages give as "host h1".
-            let mut facts = inspected_ca(&mut scene);
+            let mut facts = inspected_ca();
             facts.key_file =
                 Some(AuthorityKeyFile { host: "kwscale".into(), path: "/safe/ca.key".into(), mode: None });
             change(&mut facts);
             if is_host_5_uninspected {
                 scene.cluster.hosts.insert(host(5), Fact::unknown("nobody answers"));
             } else {
-                scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
+                scene.certs_dir(5).files.push(ca_key());
             }
             // Once the CA was inspected, the caller's claim that the key is elsewhere is ignored.
             scene.cluster.inventory.authority_elsewhere = true;
@@ -690,7 +700,7 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
 #[test]
 fn a_ca_that_is_unknown_or_may_be_on_the_leaving_host_is_no_copy_of_the_key() {
     let mut scene = Scene::secure();
-    scene.certs_dir(5).files.push(ca_key_with_checksum("a"));
+    scene.certs_dir(5).files.push(ca_key());
     let request = || scene.cluster.request(scale_in(&[5]));
     let found = refusals_with_ca(&scene, Fact::unknown("no such file"), request(), "ca-key-last");
     assert_refusal(&found, Some("no such file"));
@@ -700,7 +710,7 @@ fn a_ca_that_is_unknown_or_may_be_on_the_leaving_host_is_no_copy_of_the_key() {
         (host(5), "/root/ca/ca.key", "is on host h5, which leaves"),
         ("kwscale".into(), "/etc/kaiwudb/certs/ca.key", "may be the same file"),
     ] {
-        let mut facts = inspected_ca(&mut Scene::secure());
+        let mut facts = inspected_ca();
         facts.key_file = Some(AuthorityKeyFile { host: holder, path: path.into(), mode: None });
         let found = refusals_with_ca(&scene, Fact::Known(facts), request(), "ca-key-last");
         assert_refusal(&found, Some(words));
@@ -750,13 +760,13 @@ fn warns_about_an_unusable_root_client_certificate() {
 /// replacement, the repair still needs the machine. The check `gone-needed` warns of that.
 #[test]
 fn repair_warns_to_keep_the_machine_of_the_ca_on() {
-    let mut scene = Scene::secure();
-    let mut warns = |gone, method| {
+    let scene = Scene::secure();
+    let warns = |gone, method| {
         let goal = Goal::ReplaceGone { nodes: vec![host(gone).into()], hosts: vec![host(NEW_HOST)] };
         let mut request = scene.cluster.request(goal);
         request.options.certificates = method;
 
-        let authority = Fact::Known(inspected_ca(&mut scene));
+        let authority = Fact::Known(inspected_ca());
         assess_with_ca(&scene, authority, &request).verdicts().contains_key("gone-needed")
     };
 

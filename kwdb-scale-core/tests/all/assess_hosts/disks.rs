@@ -6,11 +6,13 @@ use kwdb_scale_core::rows::RangeRow;
 
 use super::*;
 
+/// The usage up to which a time-series disk of 1000 GiB may be filled.
+const TS_LIMIT_GIB: u64 = 925;
+
 /// Gives a node a time-series directory on a file system of 1000 GiB, of which `used` GiB are in use.
 fn add_ts_disk_using_gib(scene: &mut Scene, node: u32, mount: &str, used: u64) {
-    let gib = 1 << 30;
     let space =
-        Space { source: "/dev/sdb".into(), mount: mount.into(), size: 1000 * gib, free: (1000 - used) * gib };
+        Space { source: "/dev/sdb".into(), mount: mount.into(), size: 1000 * GIB, free: (1000 - used) * GIB };
     let disk = FileSystem {
         directory: "/ts".to_owned(),
         purpose: DirectoryUse::TimeSeries,
@@ -70,9 +72,10 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
         &["(host h4, /ts)", "42949672960 bytes (40.0 GiB) are missing", "/dev/sdb on /ts"],
     );
 
-    // 900 GiB and that quarter are exactly the limit.
-    ts_disks_of_1000_gib_using([100, 100, 100, 900, 100]).assert_allows(scale_in(&[5]));
-    assert!(ts_disks_of_1000_gib_using([100, 100, 100, 901, 100]).assess(scale_in(&[5])).refused());
+    let received = 100 / 4;
+    let just_fits = TS_LIMIT_GIB - received;
+    ts_disks_of_1000_gib_using([100, 100, 100, just_fits, 100]).assert_allows(scale_in(&[5]));
+    assert!(ts_disks_of_1000_gib_using([100, 100, 100, just_fits + 1, 100]).assess(scale_in(&[5])).refused());
 
     // The node with the full disk may itself leave.
     scene.assert_allows(scale_in(&[4]));
@@ -80,7 +83,7 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
     // A disk that is shared with the store is checked only if the cluster has time-series data.
     let mut shared = Scene::five_members();
     let mount_of_store = "/";
-    add_ts_disk_using_gib(&mut shared, 4, mount_of_store, 990);
+    add_ts_disk_using_gib(&mut shared, 4, mount_of_store, TS_LIMIT_GIB + 65);
     shared.assert_allows(scale_in(&[5]));
 }
 
@@ -112,12 +115,12 @@ fn reports_an_unmeasured_disk_only_if_the_cluster_has_time_series_data() {
 }
 
 /// The leaving node 5 has no separate time-series disk, so it keeps such data in its store. Node 4 has one,
-/// which is exactly at its limit of 925 GiB, and cannot take its share.
+/// which is exactly at its limit, and cannot take its share.
 #[test]
 fn time_series_data_from_a_leaving_nodes_store_also_needs_room() {
     let mut scene = Scene::five_members();
-    add_ts_disk_using_gib(&mut scene, 4, "/ts", 925);
-    assert!(!scene.assess(scale_in(&[5])).refused(), "there is no such data");
+    add_ts_disk_using_gib(&mut scene, 4, "/ts", TS_LIMIT_GIB);
+    assert!(!scene.assess(scale_in(&[5])).refused(), "the cluster has no time-series data");
 
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
@@ -179,13 +182,12 @@ fn a_time_series_disk_that_receives_nothing_may_be_full() {
     let three = three_and_a_new_host(UsedGib { per_member: 700, on_new_host: 0 });
     assert_eq!(ts_disk_full_messages(&three, replace(&[3], &[NEW_HOST])), [""; 0]);
 
-    // 940 of 1000 GiB are in use, which is above the limit of 925 GiB.
     let full_disks_with_replicas = |factor| {
         let mut scene = Scene::five_members();
         scene.cluster.spread_with_factor(factor);
         scene.cluster.ranges[USER_RANGE..].iter_mut().for_each(|range| range.kind = RangeKind::TimeSeries);
         for node in 1..=5 {
-            add_ts_disk_using_gib(&mut scene, node, "/ts", 940);
+            add_ts_disk_using_gib(&mut scene, node, "/ts", TS_LIMIT_GIB + 15);
         }
         scene
     };
@@ -260,7 +262,8 @@ fn relational_data_must_fit_into_the_store_of_a_replacement_host() {
     // With three members, only the new host can take the 60 GiB of node 1. Its disk of 100 GiB then ends up
     // 90 % or 100 % full, and the limit is 95 %.
     let mut scene = stores_of_100_gib_using(&[60, 90, 90]);
-    for (free, expected) in [(70, None), (60, Some(Severity::Refuse))] {
+    let no_finding = None;
+    for (free, expected) in [(70, no_finding), (60, Some(Severity::Refuse))] {
         scene.machine(NEW_HOST).file_systems[0].space = root_disk(DiskGib { size: 100, free });
         assert_eq!(
             severity_of_check(&scene, replace(&[1], &[NEW_HOST]), "disk-projected"),
@@ -298,7 +301,7 @@ fn a_replacement_host_needs_room_for_all_data_of_the_leaving_node() {
         &["the new node (host h", "80530636800 bytes (75.0 GiB)"],
     );
 
-    let just_fits = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 325 });
+    let just_fits = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: TS_LIMIT_GIB - 600 });
     assert_eq!(ts_disk_full_messages(&just_fits, replace(&[3], &[NEW_HOST])), [""; 0]);
 
     // A time-series disk that cannot be measured gives a warning.
@@ -343,12 +346,12 @@ fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
     let mut scene = Scene::five_members();
     report_store(&mut scene, 4, StoreGib { capacity: 1000, available: 60, used: 940 });
     report_store(&mut scene, 5, StoreGib { capacity: 1000, available: 980, used: 20 });
-    assert_eq!(refusals(&scene, scale_in(&[5])), [""; 0], "there is no such data");
+    assert_eq!(refusals(&scene, scale_in(&[5])), [""; 0], "the cluster has no time-series data");
 
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     // Node 4 would have its 940 GiB and a quarter of node 5's 20 GiB, which is 20 GiB above the limit of 925
     // GiB.
-    let store = scene.cluster.stores[3].store_id;
+    let store = first_store(4);
     let refusal = |place: &str| {
         format!(
             "the time-series disk of {store} ({place}) has too little room for its share of the moved data: 21474836480 bytes (20.0 GiB) \
@@ -368,9 +371,8 @@ fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
 fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
     let mut scene = Scene::five_members();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    // 940 of 1000 GiB are in use, which is above the limit of 925 GiB.
     let mount_of_store = "/";
-    add_ts_disk_using_gib(&mut scene, 4, mount_of_store, 940);
+    add_ts_disk_using_gib(&mut scene, 4, mount_of_store, TS_LIMIT_GIB + 15);
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
 
     // On a shared file system, the usage does not tell how much of it is time-series data.
@@ -455,7 +457,6 @@ fn new_host_with_disk(size: u64, free: u64) -> Scene {
 #[test]
 fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
     const MIB: u64 = 1 << 20;
-    const GIB: u64 = 1 << 30;
     let size = 1024 * GIB;
     let little_free = 100 * MIB;
     let much_free = 64 * GIB;
@@ -465,9 +466,10 @@ fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
     full.assert_join_refused("host-disk-full", &[STORE, "100.0 MiB free", "/dev/sdb"]);
 
     // A disk is small if it has less than half the size of the members' disks.
-    let median = Scene::five_members().cluster.stores[0].capacity.unwrap();
-    new_host_with_disk(median / 2 - 1, much_free).assert_join_warns("host-disk-small", &[STORE, "50 %"]);
-    new_host_with_disk(median / 2 + 1, much_free).assert_join_has_no_warning();
+    let members_size = Scene::five_members().cluster.stores[0].capacity.unwrap();
+    new_host_with_disk(members_size / 2 - 1, much_free)
+        .assert_join_warns("host-disk-small", &[STORE, "50 %"]);
+    new_host_with_disk(members_size / 2 + 1, much_free).assert_join_has_no_warning();
 
     let mut scene = Scene::five_members();
     // The first entry is the store, and the node's user is kaiwudb.
@@ -475,9 +477,9 @@ fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
     scene.assert_join_refused("host-writable", &[STORE, "kaiwudb"]);
 }
 
-/// Returns six members in the zones 1, 2, 0, 1, 2, 0, with a range on each set of three members from
-/// different zones.
-fn six_members(locality: impl Fn(u32) -> String) -> Scene {
+/// Returns six members with these localities and 600 GiB of time-series data each, and the new host 7. Each
+/// time-series range has one replica on node 1 or 4, one on node 2 or 5, and one on node 3 or 6.
+fn six_members_in(locality: impl Fn(u32) -> String) -> Scene {
     let mut scene = Scene::five_members();
     scene.cluster = Cluster::new(6);
     scene.reach.clear();
@@ -508,7 +510,7 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
         |node| format!("zone={},host={node}", node % 3),
     ];
     for locality in zoned {
-        let [refusal] = refusals(&six_members(locality), scale_in(&[6])).try_into().unwrap();
+        let [refusal] = refusals(&six_members_in(locality), scale_in(&[6])).try_into().unwrap();
         assert!(
             refusal.contains("(host h3, /ts)") && refusal.contains("(275.0 GiB) are missing"),
             "{refusal}"
@@ -516,9 +518,10 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
     }
 
     // If all localities differ, or all are the same, several members share the data.
-    let plain: [fn(u32) -> String; 2] = [|node| format!("region=NODE{node}"), |_| "zone=a".to_owned()];
-    for locality in plain {
-        assert_eq!(refusals(&six_members(locality), scale_in(&[6])), [""; 0]);
+    let without_zones: [fn(u32) -> String; 2] =
+        [|node| format!("region=NODE{node}"), |_| "zone=a".to_owned()];
+    for locality in without_zones {
+        assert_eq!(refusals(&six_members_in(locality), scale_in(&[6])), [""; 0]);
     }
 }
 
@@ -526,7 +529,7 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
 /// That is no reason to refuse, because the data goes to the empty node.
 #[test]
 fn an_empty_new_node_wins_against_the_one_other_member_of_its_zone() {
-    let mut scene = six_members(|node| format!("zone={}", node % 3));
+    let mut scene = six_members_in(|node| format!("zone={}", node % 3));
     // Replace each time-series disk with a fuller one: 620 + 620 / 2 GiB exceeds the limit of 925 GiB.
     for node in 1..=6 {
         scene.machine(node).file_systems.pop();
@@ -551,10 +554,13 @@ fn new_host_and_five_using_gib(used: u64) -> Scene {
 fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
     let slowdown = |scene: Scene| severity_of_check(&scene, scale_out(&[NEW_HOST]), "ts-disk-slows");
 
-    assert_eq!(slowdown(new_host_and_five_using_gib(920)), None);
-    assert_eq!(slowdown(new_host_and_five_using_gib(930)), Some(Severity::Info));
+    assert_eq!(slowdown(new_host_and_five_using_gib(TS_LIMIT_GIB - 5)), None);
+    assert_eq!(slowdown(new_host_and_five_using_gib(TS_LIMIT_GIB + 5)), Some(Severity::Info));
     // Each of three members already has a replica of every range, so none of them can receive one.
-    assert_eq!(slowdown(three_and_a_new_host(UsedGib { per_member: 930, on_new_host: 0 })), None);
+    assert_eq!(
+        slowdown(three_and_a_new_host(UsedGib { per_member: TS_LIMIT_GIB + 5, on_new_host: 0 })),
+        None
+    );
 }
 
 /// Node 5 is replaced. Each of its replicas can go to the new node, or to one of the two members that lack
@@ -566,7 +572,7 @@ fn a_new_node_gets_two_thirds_if_there_are_three_candidates() {
         |gib| ts_disk_full_messages(&new_host_and_five_using_gib(gib), replace(&[5], &[NEW_HOST])).len();
 
     assert_eq!(overfull_members_if_using(853), 0);
-    assert_eq!(overfull_members_if_using(855), 4);
+    assert_eq!(overfull_members_if_using(855), 4, "every remaining member is too full");
 }
 
 /// The members' disks are close to their limit of 925 GiB. By default, KWDB copies a dead node's time-series
@@ -589,7 +595,7 @@ fn full_members_do_not_block_the_replacement_of_a_lost_machine_unless_kwdb_would
 #[test]
 fn a_new_host_that_is_alone_in_its_zone_needs_room_for_every_range() {
     let severities_if_joining = |zone: &str| {
-        let mut scene = six_members(|node| format!("zone={}", node % 2));
+        let mut scene = six_members_in(|node| format!("zone={}", node % 2));
         add_ts_disk_using_gib(&mut scene, 7, "/ts", 0);
         scene.cluster.host_mut(7).placement.get_or_insert_default().locality = zone.into();
         for node in 1..=6 {
@@ -608,7 +614,9 @@ fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
     let mut scene = Scene::five_members();
     // Every store starts out on `/`. Only those of the members are moved to a data disk.
     for node in 1..NEW_HOST {
-        let Fact::Known(space) = &mut scene.machine(node).file_systems[0].space else { panic!() };
+        let Fact::Known(space) = &mut scene.machine(node).file_systems[0].space else {
+            panic!("no file system")
+        };
         space.mount = "/data".into();
     }
 
@@ -617,9 +625,14 @@ fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
 
 #[test]
 fn scale_out_promises_free_space_only_for_relational_data() {
-    for (kind, separate_ts_disk_gib) in
-        [(RangeKind::Relational, None), (RangeKind::TimeSeries, None), (RangeKind::TimeSeries, Some(800))]
-    {
+    let no_ts_disk = None;
+    let no_measured_rates = None;
+
+    for (kind, separate_ts_disk_gib) in [
+        (RangeKind::Relational, no_ts_disk),
+        (RangeKind::TimeSeries, no_ts_disk),
+        (RangeKind::TimeSeries, Some(800)),
+    ] {
         let mut scene = Scene::five_members();
         spread_evenly(&mut scene, kind);
         for node in 1..NEW_HOST {
@@ -634,7 +647,7 @@ fn scale_out_promises_free_space_only_for_relational_data() {
         let observation = scene.cluster.observe();
         let plan =
             plan(&observation, &scene.cluster.request(scale_out(&[NEW_HOST])), &Policy::default()).unwrap();
-        let disks = forecast(&observation, &plan, None).disks;
+        let disks = forecast(&observation, &plan, no_measured_rates).disks;
 
         let member = disks.iter().find(|disk| disk.role == Role::Stays).unwrap();
         let usage_falls = member.after < member.now;

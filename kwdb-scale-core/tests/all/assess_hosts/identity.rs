@@ -26,7 +26,7 @@ fn judge(wanted: &str, ip: &str, store: StoreFacts) -> Verdict {
     let networks = with_nonlocal_bind.map(|(ip, prefix)| LocalNetwork { ip: ip.parse().unwrap(), prefix });
     machine.addresses = Fact::Known(networks.into());
 
-    let mut facts = HostFacts::new("h4", false);
+    let mut facts = uninspected_host(4);
     facts.machine = Some(Box::new(machine));
     facts.stores = vec![store];
 
@@ -60,7 +60,7 @@ fn machine_is_judged_by_its_store_and_its_addresses() {
         ("NAT, with the store moved aside", NODE_4, PRIVATE, store_moved_aside("4-2"), Believed),
         ("a second node on a machine", "10.0.0.2:26258", "10.0.0.2", no_store(), Believed),
         ("the same behind NAT", "10.0.0.2:26258", PRIVATE, store_last_used_by(NODE_2), Believed),
-        ("a lab", "127.0.0.4:26257", PRIVATE, no_store(), Believed),
+        ("a node at a loopback address", "127.0.0.4:26257", PRIVATE, no_store(), Believed),
         ("a name that does not resolve", "db4:26257", "10.0.0.2", store_last_used_by(NODE_2), Believed),
         (
             "an unreadable store",
@@ -87,7 +87,8 @@ fn members_with_a_wildcard_or_a_shared_address_are_named() {
         let mut observation = cluster.observe();
         observation.nodes.get_mut(&NodeId(5)).unwrap().address = Fact::Known(advertised.into());
 
-        let findings = assess(&observation, &cluster.request(scale_out(&[])), &Policy::default()).findings;
+        let no_change = cluster.request(scale_out(&[]));
+        let findings = assess(&observation, &no_change, &Policy::default()).findings;
         let finding = findings.iter().find(|finding| finding.check == "members-addresses").unwrap();
         assert!(finding.message.contains(words), "{finding}");
     }

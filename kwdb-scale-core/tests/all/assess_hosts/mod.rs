@@ -25,6 +25,13 @@ use support::*;
 const NEW_HOST: u32 = 6;
 /// The store of the new host.
 const STORE: &str = "/data/n6";
+/// Stands in a table where other cases have the words of the expected refusal.
+const ACCEPTED: Option<&str> = None;
+
+/// Returns the fact that an inspection has looked for something, and that it does not exist.
+fn absent<T>() -> Fact<Option<T>> {
+    Fact::Known(None)
+}
 
 /// Five members and a joining host, each on its own machine. All connections between them work.
 struct Scene {
@@ -229,7 +236,7 @@ fn reports_an_installation_with_another_mode_security_or_method() {
 #[test]
 fn warns_about_a_disabled_unit() {
     let mut scene = Scene::five_members();
-    let unit = Unit { enabled: "disabled".into(), ..unit("inactive", None) };
+    let unit = Unit { enabled: "disabled".into(), ..inactive_unit() };
     scene.machine(NEW_HOST).unit = Fact::Known(Some(unit));
     // A disabled unit does not matter unless it starts the node.
     scene.assert_join_has_no_warning();
@@ -250,9 +257,9 @@ fn refuses_a_new_host_that_already_runs_kwdb() {
     scene.machine(NEW_HOST).processes = Fact::Known(other.clone());
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    let unrelated_pid = 9;
     // An active unit is refused, unless its main process is the other host's node.
-    let active = unit("active", Some(unrelated_pid));
+    let unrelated_pid = 9;
+    let active = active_unit(unrelated_pid);
     scene.machine(NEW_HOST).unit = Fact::Known(Some(active.clone()));
     scene.assert_join_refused("host-not-running", &["kaiwudb.service is active"]);
 
@@ -282,7 +289,7 @@ fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
     scene.cluster.host_mut(NEW_HOST).by_service = true;
     scene.machine(NEW_HOST).inside = true;
     scene.machine(NEW_HOST).described = Some(new_host_configuration());
-    scene.machine(NEW_HOST).installed = Fact::Known(None);
+    scene.machine(NEW_HOST).installed = absent();
     let kw7 = Owner::Container { engine: "docker".into(), name: "kw7".into() };
     scene.machine(NEW_HOST).owner = kw7.clone();
     scene.assert_allows(scale_out(&[NEW_HOST]));
@@ -290,12 +297,12 @@ fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
     scene.machine(NEW_HOST).container = Fact::Known(Some(container));
     scene.assert_join_refused("host-not-running", &["container kw7 of kwdb is running"]);
 
-    scene.machine(NEW_HOST).container = Fact::Known(None);
+    scene.machine(NEW_HOST).container = absent();
     scene.assert_join_refused("process-owner", &["has no container kw7"]);
 
     // A unit that is configured as the owner must exist too.
     scene.machine(NEW_HOST).owner = Owner::Systemd { unit: "kwbase-2".into() };
-    scene.machine(NEW_HOST).unit = Fact::Known(None);
+    scene.machine(NEW_HOST).unit = absent();
     scene.assert_join_refused("process-owner", &["has no unit kwbase-2"]);
 
     // So must the container engine.
@@ -308,15 +315,18 @@ fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
 }
 
 /// Returns a unit that starts its node as the user kaiwudb.
-fn unit(active: &str, main_pid: Option<u32>) -> Unit {
-    let user = Some("kaiwudb".into());
+fn inactive_unit() -> Unit {
     Unit {
-        active: active.into(),
+        active: "inactive".into(),
         enabled: "enabled".into(),
-        main_pid,
-        user,
+        main_pid: None,
+        user: Some("kaiwudb".into()),
         starts: start_line_joining(&["10.0.0.1:26257"]),
     }
+}
+
+fn active_unit(main_pid: u32) -> Unit {
+    Unit { active: "active".into(), main_pid: Some(main_pid), ..inactive_unit() }
 }
 
 fn new_host_configuration() -> Described {
@@ -370,8 +380,11 @@ fn refuses_a_listen_address_that_the_machine_does_not_have() {
 fn reports_resource_limits_below_those_of_kwdbs_service() {
     let mut scene = Scene::five_members();
     let hard_limit = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
+
     // kwbase needs 1700 files for each store, and 256 more.
-    scene.machine(NEW_HOST).limits.open_files = hard_limit(1955);
+    let required_files = 1700 + 256;
+    let recommended_files = 15_000;
+    scene.machine(NEW_HOST).limits.open_files = hard_limit(required_files - 1);
     scene.assert_join_refused("host-open-files", &["h6 may open 1955 files", "does not start below 1956"]);
 
     // A service has its own limits, so those of the login do not matter.
@@ -380,12 +393,14 @@ fn reports_resource_limits_below_those_of_kwdbs_service() {
 
     // The soft limit does not matter, because kwbase raises it.
     scene.cluster.host_mut(NEW_HOST).by_service = false;
-    scene.machine(NEW_HOST).limits.open_files = Fact::Known(Limit { soft: Some(256), hard: Some(1956) });
+    scene.machine(NEW_HOST).limits.open_files =
+        Fact::Known(Limit { soft: Some(256), hard: Some(required_files) });
     scene.assert_join_warns("host-limits", &["1956; kwbase recommends 15000"]);
 
-    // KWDB's service sets `vm.max_map_count` to 10,000,000.
-    scene.machine(NEW_HOST).limits.open_files = hard_limit(14_999);
-    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(65_530);
+    let map_count_of_linux = 65_530;
+    let map_count_of_kwdbs_service = 10_000_000;
+    scene.machine(NEW_HOST).limits.open_files = hard_limit(recommended_files - 1);
+    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(map_count_of_linux);
     scene.assert_join_warns("host-limits", &["14999; kwbase recommends 15000", "65530"]);
 
     // deploy.sh join starts the node with KWDB's service, which sets the limits. Any value of `script`,
@@ -395,15 +410,20 @@ fn reports_resource_limits_below_those_of_kwdbs_service() {
     assert!(!warnings.contains(&"host-limits".to_owned()));
 
     scene.cluster.host_mut(NEW_HOST).script = None;
-    scene.machine(NEW_HOST).limits.open_files = hard_limit(15_000);
-    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(10_000_000);
+    scene.machine(NEW_HOST).limits.open_files = hard_limit(recommended_files);
+    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(map_count_of_kwdbs_service);
     scene.assert_join_has_no_warning();
 }
 
-fn clock_ahead(millis: i64, uncertainty_millis: i64) -> Fact<ClockOffset> {
+struct Millis {
+    ahead: i64,
+    uncertainty: i64,
+}
+
+fn clock(Millis { ahead, uncertainty }: Millis) -> Fact<ClockOffset> {
     Fact::Known(ClockOffset {
-        offset: SignedDuration::from_millis(millis),
-        uncertainty: SignedDuration::from_millis(uncertainty_millis),
+        offset: SignedDuration::from_millis(ahead),
+        uncertainty: SignedDuration::from_millis(uncertainty),
     })
 }
 
@@ -412,15 +432,15 @@ fn compares_clocks_with_the_members_allowing_for_uncertainty() {
     let mut scene = Scene::five_members();
     // The new host is 450 ± 10 ms ahead and the members 5 ± 10 ms, so they differ by at least 425 ms. The
     // limit is 400 ms.
-    scene.machine(NEW_HOST).clock = clock_ahead(450, 10);
+    scene.machine(NEW_HOST).clock = clock(Millis { ahead: 450, uncertainty: 10 });
     scene.assert_join_refused("host-clock-far", &["h6", "from 5 of 5 others", "425 ms from host h1"]);
 
     // Three members are as far ahead as the new host. A node keeps running if its clock differs from fewer
     // than half of the members, so this is only a warning.
     let mut mostly_agreeing = Scene::five_members();
-    mostly_agreeing.machine(NEW_HOST).clock = clock_ahead(450, 10);
+    mostly_agreeing.machine(NEW_HOST).clock = clock(Millis { ahead: 450, uncertainty: 10 });
     for node in 1..=3 {
-        mostly_agreeing.machine(node).clock = clock_ahead(450, 10);
+        mostly_agreeing.machine(node).clock = clock(Millis { ahead: 450, uncertainty: 10 });
     }
     mostly_agreeing.assert_join_warns("host-clock", &["h6", "from 2 of 5 others"]);
 
@@ -431,12 +451,12 @@ fn compares_clocks_with_the_members_allowing_for_uncertainty() {
     mostly_agreeing.assert_join_warns("host-clock", &["h6", "from 2 of 2 others"]);
 
     // With an uncertainty of 100 ms, the same offset proves nothing.
-    scene.machine(NEW_HOST).clock = clock_ahead(450, 100);
+    scene.machine(NEW_HOST).clock = clock(Millis { ahead: 450, uncertainty: 100 });
     scene.assert_join_has_no_warning();
 
     // All hosts differ equally from the operator's clock, which is ignored.
     for node in 1..=NEW_HOST {
-        scene.machine(node).clock = clock_ahead(60_000, 10);
+        scene.machine(node).clock = clock(Millis { ahead: 60_000, uncertainty: 10 });
     }
     scene.assert_join_has_no_warning();
 
@@ -495,7 +515,7 @@ fn refusals_if_archive_is_requested(scene: &Scene) -> Vec<String> {
 
 fn remove_certificates_of_new_host(scene: &mut Scene) {
     scene.cluster.host_mut(NEW_HOST).can_authenticate = Fact::Known(false);
-    scene.machine(NEW_HOST).certificates = Fact::Known(None);
+    scene.machine(NEW_HOST).certificates = absent();
 }
 
 /// Asserts that the archive is refused if it is requested, and does not make up for missing certificates.
@@ -575,12 +595,15 @@ fn warns_about_a_members_host_that_cannot_be_inspected() {
     scene.assert_only_finding(scale_in(&[5]), Severity::Warn, "hosts-of-members", &words);
 }
 
+fn file_named<'a>(dir: &'a mut CertificateDirectory, name: &str) -> &'a mut CertificateFile {
+    dir.files.iter_mut().find(|f| f.name == name).unwrap()
+}
+
 fn certificate_of<'a>(
     dir: &'a mut CertificateDirectory,
     name: &str,
 ) -> &'a mut kwdb_scale_core::certificate::Certificate {
-    let file = dir.files.iter_mut().find(|f| f.name == name).unwrap();
-    match &mut file.certificate {
+    match &mut file_named(dir, name).certificate {
         Some(Fact::Known(certificate)) => certificate,
         other => panic!("{other:?}"),
     }
@@ -628,13 +651,12 @@ fn warns_about_a_member_whose_store_lacks_the_start_mode_file() {
 #[test]
 fn warns_about_leftover_certificate_files() {
     let mut scene = Scene::five_members();
-    let left = Leftover { path: "/tmp/kaiwudb_certs".into(), mode: 0o755, owner: "root".into() };
-    scene.machine(3).leftovers = Fact::Known(vec![left]);
+    let leftover = |path: &str, mode| Leftover { path: path.into(), mode, owner: "root".into() };
+    scene.machine(3).leftovers = Fact::Known(vec![leftover("/tmp/kaiwudb_certs", 0o755)]);
     scene.assert_join_warns("host-leftovers", &["host h3: /tmp/kaiwudb_certs (mode 755, of root)"]);
 
     // A killed or running operation has its temporary files in `certs.new-*`. The check `ca-key-open` reports
     // a key among them only if the key's own mode makes it world-readable.
-    let leftover = |path: &str, mode| Leftover { path: path.into(), mode, owner: "root".into() };
     let dir = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1";
     let key = format!("{dir}/ca.key");
     scene.machine(3).leftovers = Fact::Known(vec![leftover(dir, 0o700), leftover(&key, 0o600)]);
@@ -785,14 +807,14 @@ fn assert_install_refusal(assessment: &Assessment, words: Option<&str>) {
 #[test]
 fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
     for (build, user, refusal_mentions) in
-        [("V2.2.2", "kaiwudb", Some("sudo")), ("V2.2.2", "root", None), ("V3.0.0", "kaiwudb", None)]
+        [("V2.2.2", "kaiwudb", Some("sudo")), ("V2.2.2", "root", ACCEPTED), ("V3.0.0", "kaiwudb", ACCEPTED)]
     {
         let mut scene = scene_of_release(build);
         for node in 1..=NEW_HOST {
             run_by_systemd(scene.machine(node)).user = Some(user.into());
         }
         // The new host has no unit yet.
-        scene.machine(NEW_HOST).unit = Fact::Known(None);
+        scene.machine(NEW_HOST).unit = absent();
 
         let assessment = scene.assess(scale_out_with_install());
 
@@ -803,15 +825,18 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
 #[test]
 fn install_is_refused_for_another_architecture_but_not_another_os_version() {
     let same_as_members = None;
-    for (architecture, refusal_mentions) in [(same_as_members, None), (Some("riscv64"), Some("riscv64"))] {
+    for (architecture, refusal_mentions) in [(same_as_members, ACCEPTED), (Some("riscv64"), Some("riscv64"))]
+    {
         let mut scene = scene_of_release("V3.0.0");
         for node in 1..=NEW_HOST {
             run_by_systemd(scene.machine(node));
         }
 
         // The new host has no unit yet, and another version of the operating system.
-        scene.machine(NEW_HOST).unit = Fact::Known(None);
-        let Fact::Known(system) = &mut scene.machine(NEW_HOST).system else { panic!() };
+        scene.machine(NEW_HOST).unit = absent();
+        let Fact::Known(system) = &mut scene.machine(NEW_HOST).system else {
+            panic!("the system is unknown")
+        };
         system.version = Some("99".into());
         if let Some(architecture) = architecture {
             system.architecture = architecture.into();
@@ -826,10 +851,11 @@ fn install_is_refused_for_another_architecture_but_not_another_os_version() {
 /// Before V3.0.0, a node without sudo could lose time-series data. Without such data, it is only a warning.
 #[test]
 fn reports_missing_sudo_only_before_v3() {
+    let no_finding = None;
     for (build, kind, expected) in [
         ("V2.2.2", RangeKind::TimeSeries, Some(Severity::Refuse)),
         ("V2.2.2", RangeKind::Relational, Some(Severity::Warn)),
-        ("V3.0.0", RangeKind::TimeSeries, None),
+        ("V3.0.0", RangeKind::TimeSeries, no_finding),
     ] {
         let mut scene = scene_of_release(build);
         scene.cluster.ranges.iter_mut().for_each(|range| range.kind = kind);

@@ -2,6 +2,9 @@
 
 use super::*;
 
+/// The host that joins again after its node, which had the same number, was removed.
+const OLD_HOST: u32 = 5;
+
 /// Returns a scene in which node 5 was removed, and its data is still on its host.
 fn scene_with_node_5_removed() -> Scene {
     let mut scene = Scene::five_members();
@@ -47,17 +50,17 @@ fn store_objections(scene: &Scene, node: u32, old_data: OldData) -> String {
 #[test]
 fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     let mut scene = scene_with_node_5_removed();
-    assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::MoveAside), "");
 
     mount_old_store_at(&mut scene, "/data/n5");
-    let text = store_objections(&scene, 5, OldData::MoveAside);
+    let text = store_objections(&scene, OLD_HOST, OldData::MoveAside);
     assert_contains_all(&text, &["/data/n5 of host h5 is a mount point", "delete", "clear it yourself"]);
-    assert_eq!(store_objections(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
 
     // A store that the user may not rename cannot be moved aside either.
     mount_old_store_at(&mut scene, "/");
     old_store(&mut scene).unmovable = true;
-    let text = store_objections(&scene, 5, OldData::MoveAside);
+    let text = store_objections(&scene, OLD_HOST, OldData::MoveAside);
     assert_contains_all(
         &text,
         &[
@@ -67,10 +70,10 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
             "delete its files",
         ],
     );
-    assert_eq!(store_objections(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
     assert!(
-        store_objections(&scene, 5, OldData::Refuse).contains("delete its files"),
-        "what would be refused is not offered"
+        store_objections(&scene, OLD_HOST, OldData::Refuse).contains("delete its files"),
+        "deleting is suggested, because moving would be refused"
     );
     old_store(&mut scene).unmovable = false;
 
@@ -78,11 +81,11 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     free_ports_of_host_5(&mut scene);
     old_store(&mut scene).leads_to = Some("/big/n5".into());
     for old_data in [OldData::MoveAside, OldData::Delete] {
-        let text = store_objections(&scene, 5, old_data);
+        let text = store_objections(&scene, OLD_HOST, old_data);
         assert_contains_all(&text, &["/data/n5 of host h5 leads to /big/n5", "empty /big/n5 yourself"]);
         assert!(!suggests_clearing(&text), "{text}");
     }
-    let text = store_objections(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
     assert!(text.contains("holds a node's files") && !suggests_clearing(&text), "{text}");
 }
 
@@ -118,11 +121,11 @@ fn old_data_is_moved_aside_to_the_first_free_name() {
 
     // Another node's directory that was moved aside earlier does not conflict.
     old_store(&mut scene).asides = vec!["/data/n5.node-3".into()];
-    assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::MoveAside), "");
 
     // If the same node's directory was already moved aside, as after a failed start, a number is appended.
     old_store(&mut scene).asides = vec!["/data/n5.node-5".into()];
-    assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::MoveAside), "");
     assert_eq!(planned_aside_path(&mut scene), "/data/n5.node-5-2");
 
     old_store(&mut scene).asides = ["", "-2", "-4"].map(|more| format!("/data/n5.node-5{more}")).to_vec();
@@ -142,13 +145,13 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     // A directory that is bind-mounted onto itself is a mount point, although it is on its parent's file
     // system.
     old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5".into()]);
-    assert!(store_objections(&scene, 5, OldData::MoveAside).contains("is a mount point"));
-    assert_eq!(store_objections(&scene, 5, OldData::Delete), "");
+    assert!(store_objections(&scene, OLD_HOST, OldData::MoveAside).contains("is a mount point"));
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
 
     // With a mount below the store, neither moving nor deleting is allowed or suggested.
     for old_data in [OldData::MoveAside, OldData::Delete] {
         old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into(), "/data/n5/a/b".into()]);
-        let text = store_objections(&scene, 5, old_data);
+        let text = store_objections(&scene, OLD_HOST, old_data);
         assert_contains_all(
             &text,
             &[
@@ -161,7 +164,7 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
         assert!(!suggests_clearing(&text), "{text}");
 
         old_store(&mut scene).mounts = Fact::unknown("the host has no /proc/self/mountinfo");
-        let text = store_objections(&scene, 5, old_data);
+        let text = store_objections(&scene, OLD_HOST, old_data);
         assert!(
             text.contains("what is mounted below /data/n5 of host h5 is unknown: the host has no"),
             "{text}"
@@ -169,7 +172,7 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     }
 
     old_store(&mut scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]);
-    let text = store_objections(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
     assert!(text.contains("holds a node's files") && !suggests_clearing(&text), "{text}");
     assert!(text.contains("mounted below it: /data/n5/tsdb"), "{text}");
 }
@@ -204,24 +207,24 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
 
     // For a removed node's data, the method that would succeed is suggested.
     let mut scene = scene_with_node_5_removed();
-    fill_store(&mut scene, 5, &["CURRENT", "precious"]);
-    let text = store_objections(&scene, 5, OldData::Refuse);
+    fill_store(&mut scene, OLD_HOST, &["CURRENT", "precious"]);
+    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
     assert!(text.contains("move the directory aside"), "{text}");
-    assert_eq!(store_objections(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::MoveAside), "");
 
     // A mount point cannot be moved, and a store with someone else's file is not deleted.
     mount_old_store_at(&mut scene, "/data/n5");
-    let text = store_objections(&scene, 5, OldData::Refuse);
+    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
     assert!(!suggests_clearing(&text), "{text}");
 
     // With only KWDB's files, the mount point can be emptied.
-    fill_store(&mut scene, 5, &["CURRENT"]);
-    let text = store_objections(&scene, 5, OldData::Refuse);
+    fill_store(&mut scene, OLD_HOST, &["CURRENT"]);
+    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
     assert!(text.contains("delete its files"), "{text}");
-    assert_eq!(store_objections(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
 
-    fill_store(&mut scene, 5, &["precious"]);
-    let text = store_objections(&scene, 5, OldData::Refuse);
+    fill_store(&mut scene, OLD_HOST, &["precious"]);
+    let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
     assert!(text.contains("not KWDB's") && !suggests_clearing(&text), "{text}");
 }
 
@@ -232,7 +235,7 @@ fn suggests_clearing(text: &str) -> bool {
 
 /// Returns the findings about the old data of host 5.
 fn old_data_findings(scene: &Scene, old_data: OldData) -> Vec<Finding> {
-    let mut findings = scale_out_findings(scene, 5, old_data);
+    let mut findings = scale_out_findings(scene, OLD_HOST, old_data);
     findings.retain(|f| f.check == "host-store-empty" || f.check == "old-data");
     findings
 }
@@ -256,7 +259,7 @@ fn findings_about_old_data_do_not_contradict_each_other() {
 
     // Files that are not KWDB's prevent only deletion. Moving aside is suggested, and no finding announces a
     // deletion.
-    fill_store(&mut scene, 5, &["CURRENT", "precious"]);
+    fill_store(&mut scene, OLD_HOST, &["CURRENT", "precious"]);
     let found = old_data_findings(&scene, OldData::Delete);
     assert_eq!(check_names(&found), ["host-store-empty"]);
     assert!(cures(&found).ends_with("or move the directory aside"), "{found:?}");
@@ -266,7 +269,7 @@ fn findings_about_old_data_do_not_contradict_each_other() {
     let is_mount_point = |scene: &mut Scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5".into()]);
     let has_mount_inside =
         |scene: &mut Scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]);
-    let has_odd_file_name = |scene: &mut Scene| fill_store(scene, 5, &["CURRENT", "pre\\ncious"]);
+    let has_odd_file_name = |scene: &mut Scene| fill_store(scene, OLD_HOST, &["CURRENT", "pre\\ncious"]);
     let removal_unconfirmed = |scene: &mut Scene| scene.cluster.other_gateways.clear();
     let obstacles: [fn(&mut Scene); 4] =
         [is_mount_point, has_mount_inside, has_odd_file_name, removal_unconfirmed];
@@ -296,8 +299,7 @@ fn never_suggests_clearing_a_store_that_a_node_uses() {
     // for each way to treat them.
     let findings_for_each_method = |change: fn(&mut Cluster)| {
         let mut scene = Scene::five_members();
-        scene.cluster.host_mut(NEW_HOST).stores[0].content =
-            scene.cluster.host_mut(4).stores[0].content.clone();
+        fill_store(&mut scene, NEW_HOST, &["kwbase.start_mode"]);
         change(&mut scene.cluster);
         [OldData::Refuse, OldData::MoveAside, OldData::Delete]
             .map(|old_data| store_objections_without_connections(&scene, NEW_HOST, old_data))
@@ -309,8 +311,9 @@ fn never_suggests_clearing_a_store_that_a_node_uses() {
     // A node uses the store if its process runs on it, or if the store has the address of a member that is
     // only down.
     let runs = findings_for_each_method(|c| {
+        let pid = 17;
         c.host_mut(NEW_HOST).users =
-            Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "ops", "kwbase")]);
+            Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, pid, "ops", "kwbase")]);
     });
     let is_down = findings_for_each_method(|c| {
         c.host_mut(NEW_HOST).stores[0].advertised = Fact::Known(Some(address(4)));
@@ -328,10 +331,10 @@ fn a_possible_last_copy_of_time_series_rows_may_be_moved_but_not_deleted() {
     let mut scene = Scene::five_members();
     scene.cluster.remove(5);
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
-    assert_eq!(store_objections_without_connections(&scene, 5, OldData::Delete), "");
+    assert_eq!(store_objections_without_connections(&scene, OLD_HOST, OldData::Delete), "");
 
     scene.cluster.set("ts.raft_log.sync_period", "10s");
-    let refused = store_objections_without_connections(&scene, 5, OldData::Delete);
+    let refused = store_objections_without_connections(&scene, OLD_HOST, OldData::Delete);
     assert!(refused.contains("only copy") && refused.contains(Choice::MoveOldData.words()), "{refused}");
-    assert_eq!(store_objections_without_connections(&scene, 5, OldData::MoveAside), "");
+    assert_eq!(store_objections_without_connections(&scene, OLD_HOST, OldData::MoveAside), "");
 }

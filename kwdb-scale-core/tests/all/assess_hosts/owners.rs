@@ -4,7 +4,7 @@ use super::*;
 
 /// Gives the new host an inactive unit with this command line. `None` means that the unit does not report it.
 fn set_unit_command(scene: &mut Scene, starts: Option<StartLine>) {
-    scene.machine(NEW_HOST).unit = Fact::Known(Some(Unit { starts, ..unit("inactive", None) }));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(Unit { starts, ..inactive_unit() }));
 }
 
 #[track_caller]
@@ -50,7 +50,12 @@ fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
     let mut scene = scene_with_unit_on_new_host();
     let good = || start_line_joining(&["10.0.0.1:26257"]).unwrap();
 
-    assert_command_refused(&mut scene, None, &["unit kwbase-6 of host h6 does not report its command line"]);
+    let unreported = None;
+    assert_command_refused(
+        &mut scene,
+        unreported,
+        &["unit kwbase-6 of host h6 does not report its command line"],
+    );
 
     let single =
         StartLine { start_mode: Some(StartMode::SingleReplica), ..start_line_joining(&["a:1"]).unwrap() };
@@ -122,7 +127,7 @@ fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
     scene.assert_join_refused("process-owner", &["has --join=192.168.0.6, where no member is alive"]);
 
     // The certificate directory must match the configuration even if the certificates do not exist yet.
-    scene.machine(NEW_HOST).certificates = Fact::Known(None);
+    scene.machine(NEW_HOST).certificates = absent();
     set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/certs".into()), ..good() }));
     let found = scene.assess(scale_out(&[NEW_HOST])).findings;
     let owner_findings: Vec<_> =
@@ -158,12 +163,11 @@ fn refuses_a_store_that_the_units_user_cannot_write() {
     }
 
     // The store stays unwritable for kaiwudb. But a numeric user id may be any user, so nothing is refused.
-    scene.machine(NEW_HOST).unit =
-        Fact::Known(Some(Unit { user: Some("1001".into()), ..unit("inactive", None) }));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(Unit { user: Some("1001".into()), ..inactive_unit() }));
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
     // The unit's user does not matter unless the unit starts the node.
-    scene.machine(NEW_HOST).unit = Fact::Known(Some(unit("inactive", None)));
+    scene.machine(NEW_HOST).unit = Fact::Known(Some(inactive_unit()));
     scene.cluster.host_mut(NEW_HOST).by_service = false;
     scene.assert_allows(scale_out(&[NEW_HOST]));
 }
@@ -186,7 +190,7 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
     machine.owner = Owner::Systemd { unit: "kwbase-5".into() };
     // At first the configured unit is active and runs the leaving node, so it can stop it.
     let leaving_process = process("/data/n5");
-    let unit = unit("active", Some(leaving_process.pid));
+    let unit = active_unit(leaving_process.pid);
     machine.unit = Fact::Known(Some(unit.clone()));
     machine.processes = Fact::Known(vec![leaving_process.clone()]);
     assert_eq!(owner_refusal(&scene), None);
@@ -241,7 +245,8 @@ fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
     };
     // `Node` means that the process runs a node on the store. `File` means that it only has a file open
     // there.
-    let one_process = |hold| Fact::Known(vec![DirectoryUser::new(hold, 17, "root", "kwbase")]);
+    let pid = 17;
+    let one_process = |hold| Fact::Known(vec![DirectoryUser::new(hold, pid, "root", "kwbase")]);
 
     assert_eq!(refusals(one_process(DirectoryHold::Node)), "");
     assert!(
@@ -256,18 +261,17 @@ fn refuses_to_stop_a_node_by_signal_if_its_process_is_not_found() {
 fn refuses_a_leaving_host_whose_store_belongs_to_another_node() {
     for owner in [Owner::Quit, Owner::Pid, Owner::Systemd { unit: "kaiwudb".into() }] {
         let mut scene = Scene::five_members();
-        scene.machine(5).owner = owner;
-        let facts = scene.cluster.host_mut(5);
-        // A node's process, with the id 17, is using the store.
-        facts.users = Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, 17, "root", "kwbase")]);
-        // The store was last used with the address of node 1.
-        facts.stores[0].advertised = Fact::Known(Some("10.0.0.1:26257".into()));
+        scene.machine(LEAVING).owner = owner;
+        let facts = scene.cluster.host_mut(LEAVING);
+        let pid = 17;
+        facts.users = Fact::Known(vec![DirectoryUser::new(DirectoryHold::Node, pid, "root", "kwbase")]);
+        facts.stores[0].advertised = Fact::Known(Some(address(1)));
 
         let words = [
             "host h5 does not confirm node 5: its store /data/n5 is that of node 1",
             "how host h5 is reached",
         ];
-        let refused = scene.assess(scale_in(&[5]));
+        let refused = scene.assess(scale_in(&[LEAVING]));
         let refusal_text: String =
             refused.refusals().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
         assert_contains_all(&refusal_text, &words);
@@ -299,30 +303,30 @@ fn assert_stop_refused(scene: &Scene, words: &[&str]) {
 /// A node that is stopped without its unit or container would be restarted.
 #[test]
 fn refuses_to_stop_a_node_whose_unit_or_container_is_not_configured() {
-    let by_unit = |pid: u32| Fact::Known(Some(unit("active", Some(pid))));
+    let by_unit = |pid: u32| Fact::Known(Some(active_unit(pid)));
 
     let scene = leaving_node_with(|machine, process| machine.unit = by_unit(process.pid));
     let words = ["node 5 belongs to unit kaiwudb.service of host h5", "no owner is configured", "boot"];
     assert_stop_refused(&scene, &words);
-    assert_stop_refused(&scene, &["cure: configure host h5 with owner = \"systemd\""]);
+    assert_stop_refused(&scene, &[r#"cure: configure host h5 with owner = "systemd""#]);
 
     // A unit with another name is found through the control group of the process.
     let scene = leaving_node_with(|_, process| process.unit = Some("kw-5.service".into()));
     assert_stop_refused(
         &scene,
-        &["belongs to unit kw-5.service", "owner = \"systemd\" and unit = \"kw-5.service\""],
+        &["belongs to unit kw-5.service", r#"owner = "systemd" and unit = "kw-5.service""#],
     );
 
     // The message shortens the container's id of 64 digits to 12.
     let scene = leaving_node_with(|_, process| process.container = Some("0123456789abcdef".repeat(4)));
-    assert_stop_refused(&scene, &["belongs to container 0123456789ab of host h5", "owner = \"container\""]);
+    assert_stop_refused(&scene, &["belongs to container 0123456789ab of host h5", r#"owner = "container""#]);
 
     let scene = leaving_node_with(|machine, process| {
         // Commands run inside a container, whose main process is the node.
         machine.inside = true;
         process.pid = 1;
     });
-    assert_stop_refused(&scene, &["belongs to the container of host h5", "container = \"NAME\""]);
+    assert_stop_refused(&scene, &["belongs to the container of host h5", r#"container = "NAME""#]);
 
     // No refusal for the unit of another node on the machine, or for a node that was started by hand in a
     // container.

@@ -27,7 +27,9 @@ pub use planning::{assess, healthy_details, plan};
 
 /// Number of hosts in the inventory, regardless of the number of nodes.
 pub const HOSTS: u32 = 12;
-const GIB: u64 = 1 << 30;
+pub const GIB: u64 = 1 << 30;
+/// The capacity of every store.
+pub const STORE_CAPACITY: u64 = 100 * GIB;
 
 /// A cluster as rows.
 #[derive(Clone, Debug)]
@@ -77,15 +79,27 @@ pub fn stores_of(node: u32, per_node: u32) -> Vec<StoreId> {
     (0..per_node).map(|i| StoreId(100 + node * 10 + i)).collect()
 }
 
-pub fn zone(id: u64, target: &str, range: Option<&str>, database: Option<&str>, factor: u32) -> ZoneRow {
-    let sql = format!(
-        "ALTER {target} CONFIGURE ZONE USING\n\trange_min_bytes = 134217728,\n\tgc.ttlseconds = 90000,\n\tnum_replicas = {factor},\n\tconstraints = '[]',\n\tlease_preferences = '[]'"
-    );
+fn range_zone(id: u64, range: &str, factor: u32) -> ZoneRow {
+    ZoneRow { range_name: Some(range.to_owned()), ..zone(id, &format!("RANGE {range}"), factor) }
+}
+
+/// Joins the fields of a zone as KWDB prints them.
+pub fn zone_fields(fields: &[&str]) -> String {
+    fields.join(",\n\t")
+}
+
+fn zone(id: u64, target: &str, factor: u32) -> ZoneRow {
+    let fields = zone_fields(&[
+        "range_min_bytes = 134217728",
+        "gc.ttlseconds = 90000",
+        &format!("num_replicas = {factor}"),
+        "constraints = '[]'",
+        "lease_preferences = '[]'",
+    ]);
+    let sql = format!("ALTER {target} CONFIGURE ZONE USING\n\t{fields}");
     ZoneRow {
         zone_id: id,
         target: Some(target.to_owned()),
-        range_name: range.map(str::to_owned),
-        database: database.map(str::to_owned),
         raw_config_sql: Some(sql.clone()),
         full_config_sql: Some(sql),
         ..ZoneRow::default()
@@ -102,7 +116,7 @@ pub fn partition_zone(fields: &str) -> ZoneRow {
 pub fn partition_zone_with_factor(factor: u32, fields: &str) -> ZoneRow {
     let target = "PARTITION a OF INDEX app.public.pt@primary".to_owned();
     ZoneRow {
-        zone_id: 79,
+        zone_id: PARTITIONED_TABLE_ID,
         subzone_id: 1,
         database: Some("app".into()),
         table: Some("pt".into()),
@@ -134,6 +148,7 @@ const KEYS: [(&str, &str, &str, u32); 9] = [
 pub const USER_RANGE: usize = 6;
 /// The index of the only range of the table to which [`partition_zone`] belongs.
 pub const PARTITIONED_RANGE: usize = 8;
+pub const PARTITIONED_TABLE_ID: u64 = 79;
 
 impl Cluster {
     /// A healthy multi-replica cluster of nodes 1 to `n` with one store each.
@@ -154,11 +169,11 @@ impl Cluster {
             stores: Vec::new(),
             ranges: Vec::new(),
             zones: vec![
-                zone(0, "RANGE default", Some("default"), None, 3),
-                zone(1, "DATABASE system", None, Some("system"), 5),
-                zone(16, "RANGE meta", Some("meta"), None, 5),
-                zone(17, "RANGE system", Some("system"), None, 5),
-                zone(22, "RANGE liveness", Some("liveness"), None, 5),
+                range_zone(0, "default", 3),
+                ZoneRow { database: Some("system".into()), ..zone(1, "DATABASE system", 5) },
+                range_zone(16, "meta", 5),
+                range_zone(17, "system", 5),
+                range_zone(22, "liveness", 5),
             ],
             // Background jobs that occur on every cluster. `JobRow::hinders` ignores them.
             jobs: vec![
@@ -191,7 +206,8 @@ impl Cluster {
                 host(node),
                 InventoryHost { address: address(node), sql_address: None, brpc_address: None },
             );
-            cluster.hosts.insert(host(node), Fact::Known(host_facts(node, node <= n)));
+            let facts = if node <= n { member_host(node) } else { free_host(node) };
+            cluster.hosts.insert(host(node), Fact::Known(facts));
         }
         cluster.spread_replicas();
         cluster
@@ -224,7 +240,7 @@ impl Cluster {
             self.stores.push(StoreRow {
                 node_id: NodeId(node),
                 store_id: store,
-                capacity: Some(100 * GIB),
+                capacity: Some(STORE_CAPACITY),
                 available: Some(80 * GIB),
                 used: Some(10 * GIB),
                 range_count: Some(3),
@@ -247,7 +263,7 @@ impl Cluster {
 
     /// Like [`Self::spread_replicas`], with `default_factor` as the replication factor of `RANGE default`.
     pub fn spread_with_factor(&mut self, default_factor: u32) {
-        self.zones[0] = zone(0, "RANGE default", Some("default"), None, default_factor);
+        self.zones[0] = range_zone(0, "default", default_factor);
         let nodes: Vec<u32> = self.liveness.iter().map(|l| l.node_id.0).collect();
         let single = self.nodes.iter().any(|n| n.start_mode == Some(StartMode::SingleReplica));
         self.ranges = KEYS
@@ -433,14 +449,27 @@ impl Cluster {
     }
 }
 
-/// Returns a healthy host. A member's store and port are in use, and those of any other host are free.
-pub fn host_facts(node: u32, member: bool) -> HostFacts {
-    let content =
-        if member { StoreContent::InUse(vec!["kwbase.start_mode".into()]) } else { StoreContent::Absent };
-    let mut facts = HostFacts::new(host(node), false);
+/// Returns an insecure host of which nothing is known yet.
+pub fn uninspected_host(node: u32) -> HostFacts {
+    let secure = false;
+    HostFacts::new(host(node), secure)
+}
+
+/// Returns a healthy host whose store and port are in use.
+pub fn member_host(node: u32) -> HostFacts {
+    healthy_host(node, StoreContent::InUse(vec!["kwbase.start_mode".into()]), vec![address(node)])
+}
+
+/// Returns a healthy host whose store and port are free.
+pub fn free_host(node: u32) -> HostFacts {
+    healthy_host(node, StoreContent::Absent, Vec::new())
+}
+
+fn healthy_host(node: u32, content: StoreContent, listening: Vec<Address>) -> HostFacts {
+    let mut facts = uninspected_host(node);
     facts.build = Fact::Known("V3.2.1".into());
     facts.stores = vec![StoreFacts::new(format!("/data/n{node}"), Fact::Known(content))];
-    facts.listening = Fact::Known(if member { vec![address(node)] } else { Vec::new() });
+    facts.listening = Fact::Known(listening);
     facts.can_authenticate = Fact::Known(true);
     facts.start_flags = Some(Fact::Known(SharedFlags::default()));
     facts.users = Fact::Known(Vec::new());

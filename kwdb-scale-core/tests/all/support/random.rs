@@ -238,7 +238,7 @@ impl Spec {
                 cluster.host_mut(i).can_authenticate = Fact::Known(self.hosts_can_authenticate);
                 continue;
             }
-            *cluster.host_mut(i) = host_facts(i, false);
+            *cluster.host_mut(i) = free_host(i);
             match self.host {
                 Host::Fine => {}
                 Host::Missing => drop(cluster.hosts.insert(host(i), Fact::unknown("no route"))),
