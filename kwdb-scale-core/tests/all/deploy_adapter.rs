@@ -15,9 +15,30 @@ use kwdb_scale_core::topology::Address;
 /// The parts of a host's reply: the general facts, and those of the installation. `|` stands for a NUL byte.
 const HOST_REPLY: &str =
     "Kuser ops|Sabsent|Kversion-state 0|Kversion KaiwuDB Version:  V3.2.1|T|E|Kclock 5.2|Z0|";
-const INSTALLATION_REPLY: &str = "XS+|XD-|XI+|XL/k/kwbase start --certs-dir=/etc/kaiwudb/certs --store=/var/lib/kaiwudb|\
-                    XN{ argv[]=/k/kwbase start --certs-dir=/etc/kaiwudb/certs --store=/var/lib/kaiwudb ; }|XW+|XMbare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26257\n8080\nkaiwudb\ntls\nfalse\n\
-                    10.0.0.4|XP0|XA- ca.crt\n2|XC|XK-|XT+|XH+|XE|";
+const INSTALLATION_REPLY: &str = concat!(
+    "XS+|", // sudo works.
+    "XD-|", // deploy.sh is missing.
+    "XI+|", // The unit exists.
+    // The unit's command, in its file and as systemd has loaded it.
+    "XL/k/kwbase start --certs-dir=/etc/kaiwudb/certs --store=/var/lib/kaiwudb|",
+    "XN{ argv[]=/k/kwbase start --certs-dir=/etc/kaiwudb/certs --store=/var/lib/kaiwudb ; }|",
+    "XW+|", // The certificate directory exists.
+    "XM",   // The installer's file MODE follows.
+    r"bare
+multi-replication
+/usr/local/kaiwudb
+/var/lib/kaiwudb
+26257
+8080
+kaiwudb
+tls
+false
+10.0.0.4|",
+    "XP0|",              // The unit has no main process.
+    "XA- ca.crt\n2|XC|", // tar lists one file of the archive, and then exits with 2.
+    "XK-|XT+|XH+|",      // There is no sm4.key, but script(1) and the node's user exist.
+    "XE|",
+);
 
 /// Inspects the host. The mock expects exactly one command, and replies with `answer`.
 async fn inspect(security: Security, answer: Result<String, PortError>) -> Result<HostFacts, PortError> {
@@ -28,6 +49,8 @@ async fn inspect(security: Security, answer: Result<String, PortError>) -> Resul
             let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
             // One script inspects both the installation and the host. The arguments for the installation come
             // first.
+            let default_root = "";
+            let no_output_dir = "";
             host.as_str() == "n4"
                 && argv[..2] == ["sh", "-c"]
                 && ["deploy.sh", "Kclock", "archive()"].iter().all(|word| argv[2].contains(word))
@@ -36,11 +59,11 @@ async fn inspect(security: Security, answer: Result<String, PortError>) -> Resul
                         "sh",
                         "/opt/k",
                         archive,
-                        "",
+                        default_root,
                         "docker podman",
                         "kaiwudb-container",
                         "kaiwudb",
-                        "",
+                        no_output_dir,
                         "places /var/lib/kaiwudb",
                         "sh",
                         "-c",
@@ -84,7 +107,8 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     let script = facts.script.unwrap().known().unwrap().clone();
     assert_eq!(script.address.as_deref(), Some("10.0.0.4"));
     assert!(script.unusable.len() == 1 && script.unusable[0].contains("/opt/k/deploy.sh"), "{script:?}");
-    assert_eq!((script.unfit, script.archive), (vec![], Some(true)));
+    assert_eq!(script.unfit, [""; 0]);
+    assert_eq!(script.archive, Some(true), "the archive is where deploy.sh expects it");
     assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is not an archive"));
 
     // On an insecure cluster, deploy.sh needs no certificate archive, so none is searched for.

@@ -7,6 +7,9 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use kwdb_scale_core::version::Version;
 use std::time::Duration;
 
+const UNKNOWN_VERSION: Option<Version> = None;
+const DEFAULT_DRAIN_WAIT: Option<Duration> = None;
+
 fn secure_host() -> KwbaseHost {
     let mut host = KwbaseHost::new("n4", Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
     host.listen_addr = Some("10.0.0.4:26257".into());
@@ -38,13 +41,13 @@ fn builds_the_commands_of_the_scaling_page() {
     let mut lines = Vec::new();
     for host in [secure_host(), insecure_host()] {
         for mode in [StartMode::MultiReplica, StartMode::SingleReplica] {
-            lines.push(host.start(&mode, &join_list(), None).unwrap());
+            lines.push(host.start(&mode, &join_list(), UNKNOWN_VERSION).unwrap());
         }
         lines.push(host.node_status(&gateway, StatusOptions::default()).unwrap());
         lines.push(host.node_decommission(&gateway, &[NodeId(4)], Wait::None).unwrap());
         let with_decommission = StatusOptions { decommission: true, ..StatusOptions::default() };
         lines.push(host.node_status(&gateway, with_decommission).unwrap());
-        lines.push(host.quit(&leaving, None).unwrap());
+        lines.push(host.quit(&leaving, DEFAULT_DRAIN_WAIT).unwrap());
     }
 
     insta::assert_snapshot!(snapshot(&lines));
@@ -102,13 +105,14 @@ fn builds_a_start_command_with_every_option() {
 
     // Each of the three stores needs a time-series directory of its own.
     let fewer = KwbaseHost { ts_store: vec!["/ts".into()], ..host.clone() };
-    let refused = fewer.start(&StartMode::MultiReplica, &join_list(), None).unwrap_err().to_string();
+    let refused =
+        fewer.start(&StartMode::MultiReplica, &join_list(), UNKNOWN_VERSION).unwrap_err().to_string();
     assert!(
         refused.contains("1 directories for time-series data") && refused.contains("3 stores"),
         "{refused}"
     );
 
-    let line = host.start(&StartMode::MultiReplica, &join_list(), None).unwrap();
+    let line = host.start(&StartMode::MultiReplica, &join_list(), UNKNOWN_VERSION).unwrap();
     insta::assert_snapshot!(snapshot(&[line]));
 
     let again: KwbaseHost = serde_json::from_str(&serde_json::to_string(&host).unwrap()).unwrap();
@@ -142,26 +146,28 @@ fn passes_brpc_addr_only_since_v3() {
     assert_eq!(flag(Some(Version::new(2, 2, 2))), None);
     assert_eq!(flag(Some(Version::new(3, 0, 0))).as_deref(), Some("--brpc-addr=:27257"));
     // An unknown version is treated as the newest.
-    assert_eq!(flag(None).as_deref(), Some("--brpc-addr=:27257"));
+    assert_eq!(flag(UNKNOWN_VERSION).as_deref(), Some("--brpc-addr=:27257"));
 }
 
 /// If `--brpc-addr` has no host or has `0.0.0.0`, the start command needs a host in `--listen-addr`. For
 /// example, `:26300` then becomes `0.0.0.0:26300`.
 #[test]
 fn listen_addr_has_a_host_whenever_brpc_needs_it() {
-    for (listen, brpc, expected) in [
-        (None, None, Some("0.0.0.0:26257")),
+    let unset = None;
+    let no_flag = None;
+    for (listen, brpc, listen_flag) in [
+        (unset, unset, Some("0.0.0.0:26257")),
         (Some(":26300"), Some("0.0.0.0:27257"), Some("0.0.0.0:26300")),
-        (Some("10.0.0.4"), None, Some("10.0.0.4")),
-        (None, Some("10.0.0.4:27257"), None),
+        (Some("10.0.0.4"), unset, Some("10.0.0.4")),
+        (unset, Some("10.0.0.4:27257"), no_flag),
     ] {
         let mut host = insecure_host();
         host.advertise_addr = Some("kw4".into());
         host.listen_addr = listen.map(Address::from);
         host.brpc_addr = brpc.map(Address::from);
 
-        let line = host.start(&StartMode::MultiReplica, &join_list(), None).unwrap();
-        assert_eq!(line.argv().iter().find_map(|word| word.strip_prefix("--listen-addr=")), expected);
+        let line = host.start(&StartMode::MultiReplica, &join_list(), UNKNOWN_VERSION).unwrap();
+        assert_eq!(line.argv().iter().find_map(|word| word.strip_prefix("--listen-addr=")), listen_flag);
     }
 }
 
@@ -169,32 +175,32 @@ fn listen_addr_has_a_host_whenever_brpc_needs_it() {
 fn rejects_commands_with_missing_or_malformed_arguments() {
     let host = insecure_host();
     let gateway = Address::new("10.0.0.1:26257");
-    let start = |mode: StartMode, join: &[&str]| {
+    let start_error = |mode: StartMode, join: &[&str]| {
         let join: Vec<Address> = join.iter().copied().map(Address::from).collect();
-        host.start(&mode, &join, None).unwrap_err()
+        host.start(&mode, &join, UNKNOWN_VERSION).unwrap_err()
     };
 
     let no_join = CommandError::NoJoin { host: HostName::new("n4") };
-    assert_eq!(start(StartMode::MultiReplica, &[]), no_join);
+    assert_eq!(start_error(StartMode::MultiReplica, &[]), no_join);
     // The join list has only the node's own address, with and without the default port.
-    assert_eq!(start(StartMode::MultiReplica, &["10.0.0.4:26257", "10.0.0.4"]), no_join);
+    assert_eq!(start_error(StartMode::MultiReplica, &["10.0.0.4:26257", "10.0.0.4"]), no_join);
     assert!(matches!(
-        start(StartMode::MultiReplica, &["a:1,b:2"]),
+        start_error(StartMode::MultiReplica, &["a:1,b:2"]),
         CommandError::Address { what: "--join", .. }
     ));
 
-    assert_eq!(start(StartMode::SingleNode, &["a:1"]), CommandError::StartMode(StartMode::SingleNode));
+    assert_eq!(start_error(StartMode::SingleNode, &["a:1"]), CommandError::StartMode(StartMode::SingleNode));
     let odd = StartMode::Unknown("start-x".into());
-    assert_eq!(start(odd.clone(), &["a:1"]), CommandError::StartMode(odd));
+    assert_eq!(start_error(odd.clone(), &["a:1"]), CommandError::StartMode(odd));
 
     assert_eq!(host.node_decommission(&gateway, &[], Wait::None), Err(CommandError::NoNodes("decommission")));
     assert_eq!(host.node_recommission(&gateway, &[]), Err(CommandError::NoNodes("recommission")));
 
     for address in ["", ":26257", "a b:1", "a:x", "-a:1", "::1"] {
-        let error = host.quit(&Address::new(address), None).unwrap_err();
+        let error = host.quit(&Address::new(address), DEFAULT_DRAIN_WAIT).unwrap_err();
         assert!(matches!(error, CommandError::Address { what: "--host", .. }), "{address}: {error}");
     }
-    assert!(host.quit(&Address::new("[::1]:26257"), None).is_ok());
+    assert!(host.quit(&Address::new("[::1]:26257"), DEFAULT_DRAIN_WAIT).is_ok());
 }
 
 #[test]
@@ -257,15 +263,16 @@ fn rejects_extra_flags_that_the_library_sets_itself() {
 
 #[test]
 fn passes_environment_variables_to_the_command() {
+    let deadline = Duration::from_secs(1);
     let mut host = insecure_host();
     host.env.insert("KWBASE_SCAN_INTERVAL".into(), "5m".into());
-    let plain = host.version().command(Duration::from_secs(1));
+    let plain = host.version().command(deadline);
     assert_eq!(plain.env.get("KWBASE_SCAN_INTERVAL").map(String::as_str), Some("5m"));
-    assert_eq!((plain.deadline, plain.stdin), (Duration::from_secs(1), None));
+    assert_eq!((plain.deadline, plain.stdin), (deadline, None));
 
     // The variables of `docker` itself would not reach the container, so `env` sets them inside it.
     host.exec_prefix = ["docker", "exec", "-i", "kw"].map(String::from).to_vec();
-    let inside = host.version().command(Duration::from_secs(1));
+    let inside = host.version().command(deadline);
     assert!(inside.env.is_empty());
     assert_eq!(inside.argv[..6], ["docker", "exec", "-i", "kw", "env", "KWBASE_SCAN_INTERVAL=5m"]);
 }

@@ -60,7 +60,7 @@ fn all_files() -> BTreeSet<String> {
 }
 
 /// Recordings in human-readable formats. They need not parse, because this library always requests CSV.
-const NOT_FOR_MACHINES: &[&str] = &[
+const HUMAN_READABLE: &[&str] = &[
     "20-status-3/format-html.txt",
     "20-status-3/format-raw.txt",
     "20-status-3/format-records.txt",
@@ -143,7 +143,7 @@ fn verb_of(command: &str) -> &str {
 fn assert_does_not_parse(file: &str, verb: &str, text: &str) {
     let parsed =
         if verb == "ls" { parse::node_ls(text).map(drop) } else { parse::node_status(text).map(drop) };
-    assert!(parsed.is_err(), "{file} was understood all the same: {parsed:?}");
+    assert!(parsed.is_err(), "{file} is listed as unparsable, but parses: {parsed:?}");
 }
 
 /// A recording is a file with a command of the real `kwbase` and its output.
@@ -152,9 +152,9 @@ fn every_recording_parses_or_is_a_listed_exception() {
     // The exceptions are failed commands, and formats that only people read. Each is removed from its list
     // when its file is found.
     let mut failing = failures();
-    let mut for_people: BTreeSet<&str> = NOT_FOR_MACHINES.iter().copied().collect();
-    let mut statuses = 0;
-    let mut marks = 0;
+    let mut for_people: BTreeSet<&str> = HUMAN_READABLE.iter().copied().collect();
+    let mut status_count = 0;
+    let mut progress_count = 0;
 
     for file in all_files() {
         // Other tests read the starts and the SQL results, and the simulator's tests read the help texts.
@@ -186,12 +186,12 @@ fn every_recording_parses_or_is_a_listed_exception() {
         match verb {
             "status" => {
                 assert_status_parses(&file, &recorded);
-                statuses += 1;
+                status_count += 1;
             }
             "ls" => assert_eq!(parse::node_ls(text).unwrap(), [1, 2, 3].map(NodeId), "{file}"),
             "decommission" | "recommission" => {
                 assert_progress_tables_parse(&file, verb, text);
-                marks += 1;
+                progress_count += 1;
             }
             "drain" | "quit" => {
                 assert_eq!(text, "ok\n", "{file}");
@@ -204,9 +204,11 @@ fn every_recording_parses_or_is_a_listed_exception() {
 
     assert!(failing.is_empty(), "listed, but not recorded: {failing:?}");
     assert!(for_people.is_empty(), "listed, but not recorded: {for_people:?}");
-    assert_eq!((statuses, marks), (97, 15), "recordings were skipped or added");
+    assert_eq!(status_count, 97, "recordings of `node status` were skipped or added");
+    assert_eq!(progress_count, 15, "recordings of `decommission` or `recommission` were skipped or added");
 }
 
+/// The expected values are those of node 2 in the recording.
 #[test]
 fn parses_every_column_of_node_status() {
     let rows = parse::node_status(&recorded_stdout("20-status-3/--all.csv.txt")).unwrap();
@@ -287,7 +289,7 @@ fn parses_decommission_progress_tables_and_the_final_message() {
     let hanging =
         parse::decommission(&recorded_stdout("44-three-nodes/01-decommission-3-wait-all.txt")).unwrap();
     assert_eq!(hanging.tables.len(), 1);
-    assert_eq!(hanging.last()[0].replicas, 79);
+    assert_eq!(hanging.last()[0].replicas, 79, "the recorded count of node 3");
     assert!(!hanging.no_more_data);
 }
 
@@ -367,10 +369,13 @@ fn successful_start_output_is_no_failure_and_its_banner_is_hidden() {
 fn tolerates_reordered_added_and_missing_columns() {
     // This output has reordered, added and missing columns, a NULL, a time with an offset, quotes, a login
     // banner and CRLF.
-    let text = "Welcome to host n1\r\n\"is_live\",status,started_at,\"id\",address,locality\r\n\
-                true,fine,2026-11-23 12:54:11+00:00,7,NULL,\"region=a,zone=b\"\r\n";
+    let text = r#"Welcome to host n1
+"is_live",status,started_at,"id",address,locality
+true,fine,2026-11-23 12:54:11+00:00,7,NULL,"region=a,zone=b"
+"#
+    .replace('\n', "\r\n");
 
-    let rows = parse::node_status(text).unwrap();
+    let rows = parse::node_status(&text).unwrap();
     assert_eq!(rows.len(), 1);
     assert_eq!((rows[0].node_id, rows[0].is_live), (NodeId(7), Some(true)));
     assert_eq!(rows[0].started_at.unwrap().to_string(), "2026-11-23T12:54:11Z");
@@ -383,19 +388,31 @@ fn rejects_malformed_or_incomplete_output() {
     let no_header = parse::node_status("ERROR: no\n").unwrap_err();
     assert!(matches!(no_header, ParseError::NoHeader { .. }));
 
-    let short = parse::node_status("id,address,is_live\n1,a:1,true\n2,b:1\n").unwrap_err();
-    assert_eq!(short, ParseError::Fields { line: 3, fields: 2, columns: 3 });
+    let short_row = r"id,address,is_live
+1,a:1,true
+2,b:1
+";
+    let error = parse::node_status(short_row).unwrap_err();
+    assert_eq!(error, ParseError::Fields { line: 3, fields: 2, columns: 3 });
 
-    let word = parse::node_status("id,is_live\n1,perhaps\n").unwrap_err();
-    assert!(matches!(word, ParseError::Value { line: 2, column: "is_live", .. }), "{word}");
+    let not_a_boolean = r"id,is_live
+1,perhaps
+";
+    let error = parse::node_status(not_a_boolean).unwrap_err();
+    assert!(matches!(error, ParseError::Value { line: 2, column: "is_live", .. }), "{error}");
 
     // An unknown replica count is an error, not zero.
-    let head = "id,is_live,replicas,is_decommissioning,is_draining\n";
-    let null = parse::decommission(&format!("{head}4,true,NULL,true,false\n")).unwrap_err();
-    assert_eq!(null, ParseError::Missing { line: 2, column: "replicas" });
-    let no_column =
-        parse::decommission("id,is_live,is_decommissioning,is_draining\n4,true,true,false\n").unwrap_err();
-    assert_eq!(no_column, ParseError::Missing { line: 2, column: "replicas" });
+    let null_count = r"id,is_live,replicas,is_decommissioning,is_draining
+4,true,NULL,true,false
+";
+    let error = parse::decommission(null_count).unwrap_err();
+    assert_eq!(error, ParseError::Missing { line: 2, column: "replicas" });
+
+    let no_count = r"id,is_live,is_decommissioning,is_draining
+4,true,true,false
+";
+    let error = parse::decommission(no_count).unwrap_err();
+    assert_eq!(error, ParseError::Missing { line: 2, column: "replicas" });
 
     assert!(parse::node_ls("").is_err());
     assert!(output::version("kwbase\n").is_err());

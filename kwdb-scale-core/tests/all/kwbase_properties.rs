@@ -24,7 +24,7 @@ fn special_argument() -> impl Strategy<Value = String> {
 }
 
 /// Generates table-like text, which gets past the parsers' header check.
-fn tableish() -> impl Strategy<Value = String> {
+fn table_like_text() -> impl Strategy<Value = String> {
     let field = "(id|address|is_live|replicas|NULL|true|-?[0-9]{1,21}|2026-11-23 12:54:11(\\.[0-9]{0,10})?|\"|[^\0]{0,4})";
     let line = (proptest::collection::vec(field, 1..6), prop_oneof![Just(","), Just("\t")])
         .prop_map(|(fields, separator)| fields.join(separator));
@@ -72,7 +72,7 @@ proptest! {
     }
 
     #[test]
-    fn parsers_never_panic_on_tables(text in tableish()) {
+    fn parsers_never_panic_on_tables(text in table_like_text()) {
         parse_everything(&text);
     }
 
@@ -111,7 +111,8 @@ proptest! {
         prop_assume!(host.validate().is_ok());
         let join: Vec<Address> = join.into_iter().map(Address::new).collect();
 
-        if let Ok(line) = host.start(&StartMode::MultiReplica, &join, None) {
+        let unknown_version = None;
+        if let Ok(line) = host.start(&StartMode::MultiReplica, &join, unknown_version) {
             let flag = line.argv().iter().find_map(|a| a.strip_prefix("--join="));
             prop_assert!(flag.is_some_and(|seeds| !seeds.is_empty()));
         } else if host.listen_addr.is_none() {

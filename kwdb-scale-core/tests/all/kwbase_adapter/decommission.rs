@@ -1,19 +1,22 @@
 //! Tests decommissioning and recommissioning, and how failed commands are classified.
 
 use kwdb_scale_core::ports::{
-    BegunMark, CommandEnd, CommandOutput, DecommissionControl, DecommissionStatus, MockHostTransport,
-    PortError, PortErrorKind,
+    BegunMark, CommandEnd, CommandOutput, DecommissionControl, Gateway, MockHostTransport, PortError,
+    PortErrorKind,
 };
 use kwdb_scale_core::topology::NodeId;
 
-use super::{CSV_HEADER, DEADLINE, exited, expect_run, gateway_on, kwbase, recorded_output};
-
-fn marked_with_replicas(node: NodeId, replicas: u64) -> DecommissionStatus {
-    DecommissionStatus { node, is_live: true, replicas, decommissioning: true, draining: false }
-}
+use super::{
+    DEADLINE, exited, expect_run, failed, gateway_on, gateway_without_host, kwbase, marked_with_replicas,
+    progress_table, recorded_output, reply, succeeded, unmarked_with_replicas,
+};
 
 #[tokio::test]
 async fn runs_decommission_on_the_gateways_host() {
+    let stdout = r"id,is_live,replicas,is_decommissioning,is_draining
+4,true,54,true,false
+5,true,3,true,false
+";
     let mut mock = MockHostTransport::new();
     mock.expect_run()
         .withf(|host, command| {
@@ -21,12 +24,10 @@ async fn runs_decommission_on_the_gateways_host() {
             host.as_str() == "n1" && command.argv.join(" ") == line && command.deadline == DEADLINE
         })
         .times(1)
-        .return_once(|_, _| {
-            Ok(exited(0, &format!("{CSV_HEADER}4,true,54,true,false\n5,true,3,true,false\n"), "\n"))
-        });
+        .return_once(move |_, _| Ok(exited(0, stdout, "\n")));
 
     // The ids are sorted, and the duplicate is dropped.
-    let marked = kwbase(mock).mark(&gateway_on(Some("n1")), &[5, 4, 5].map(NodeId), DEADLINE).await.unwrap();
+    let marked = kwbase(mock).mark(&gateway_on("n1"), &[5, 4, 5].map(NodeId), DEADLINE).await.unwrap();
     assert_eq!(marked, [marked_with_replicas(NodeId(4), 54), marked_with_replicas(NodeId(5), 3)]);
 }
 
@@ -49,7 +50,7 @@ async fn parses_recorded_decommission_and_recommission_output() {
         recorded_output("40-decommission-none/05-recommission-4-again.txt"),
     );
     let kwbase = kwbase(mock);
-    let via = gateway_on(Some("n1"));
+    let via = gateway_on("n1");
 
     assert_eq!(
         kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap(),
@@ -57,7 +58,7 @@ async fn parses_recorded_decommission_and_recommission_output() {
     );
     assert_eq!(
         kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap(),
-        [DecommissionStatus { decommissioning: false, ..marked_with_replicas(NodeId(4), 48) }]
+        [unmarked_with_replicas(NodeId(4), 48)]
     );
     // This adapter has no separate status call.
     assert_eq!(kwbase.status(&via, &[NodeId(4)], DEADLINE).await.unwrap(), None);
@@ -67,19 +68,18 @@ async fn parses_recorded_decommission_and_recommission_output() {
 #[tokio::test]
 async fn an_empty_node_list_fails_without_running_a_command() {
     let kwbase = kwbase(MockHostTransport::new());
-    let via = gateway_on(Some("n1"));
+    let via = gateway_on("n1");
     assert_eq!(kwbase.mark(&via, &[], DEADLINE).await.unwrap_err().kind(), PortErrorKind::Config);
     assert_eq!(kwbase.recommission(&via, &[], DEADLINE).await.unwrap_err().kind(), PortErrorKind::Config);
 }
 
 #[tokio::test]
 async fn output_that_omits_a_requested_node_is_malformed() {
-    let without_node_5 = format!("{CSV_HEADER}4,true,54,true,false\n");
-    for stdout in [without_node_5, CSV_HEADER.to_owned(), String::new()] {
+    let without_node_5 = progress_table(&[marked_with_replicas(NodeId(4), 54)]);
+    for stdout in [without_node_5, progress_table(&[]), String::new()] {
         let mut mock = MockHostTransport::new();
-        mock.expect_run().times(1).return_once(move |_, _| Ok(exited(0, &stdout, "")));
-        let error =
-            kwbase(mock).mark(&gateway_on(Some("n1")), &[4, 5].map(NodeId), DEADLINE).await.unwrap_err();
+        mock.expect_run().times(1).return_once(move |_, _| Ok(succeeded(&stdout)));
+        let error = kwbase(mock).mark(&gateway_on("n1"), &[4, 5].map(NodeId), DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Malformed, "{}", error.chain());
     }
 }
@@ -94,7 +94,7 @@ async fn classifies_recorded_failures() {
         let mut mock = MockHostTransport::new();
         mock.expect_run().times(1).return_once(move |_, _| Ok(recorded_output(file)));
 
-        let error = kwbase(mock).mark(&gateway_on(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+        let error = kwbase(mock).mark(&gateway_on("n1"), &[NodeId(4)], DEADLINE).await.unwrap_err();
 
         assert_eq!(error.kind(), kind, "{}", error.chain());
     }
@@ -114,21 +114,51 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
         ),
         ("ERROR: node cannot be drained before it has been initialized", PortErrorKind::NotInitialised),
         (
-            "ERROR: cannot load certificates.\n\nproblem with client cert for user root: not found",
+            r"ERROR: cannot load certificates.
+
+problem with client cert for user root: not found",
             PortErrorKind::Authentication,
         ),
-        ("ERROR: SSL authentication error while connecting.\n\nx509: unknown authority", PortErrorKind::Tls),
         (
-            "ERROR: cannot establish secure connection to insecure server.\nMaybe use --insecure?",
+            r"ERROR: SSL authentication error while connecting.
+
+x509: unknown authority",
             PortErrorKind::Tls,
         ),
-        ("ERROR: operation timed out.\n\ncontext deadline exceeded", PortErrorKind::Deadline),
-        ("ERROR: cannot dial server.\n\nread tcp 1.1.1.1:2->1.1.1.1:1: i/o timeout", PortErrorKind::Deadline),
         (
-            "ERROR: server closed the connection.\nIs this a KwDB node?\n\nIf the node is configured to require secure connections,\nremove --insecure\n\ndial tcp 1.1.1.1:1: connect: no route to host",
+            r"ERROR: cannot establish secure connection to insecure server.
+Maybe use --insecure?",
+            PortErrorKind::Tls,
+        ),
+        (
+            r"ERROR: operation timed out.
+
+context deadline exceeded",
+            PortErrorKind::Deadline,
+        ),
+        (
+            r"ERROR: cannot dial server.
+
+read tcp 1.1.1.1:2->1.1.1.1:1: i/o timeout",
+            PortErrorKind::Deadline,
+        ),
+        (
+            r"ERROR: server closed the connection.
+Is this a KwDB node?
+
+If the node is configured to require secure connections,
+remove --insecure
+
+dial tcp 1.1.1.1:1: connect: no route to host",
             PortErrorKind::Unreachable,
         ),
-        ("ERROR: server closed the connection.\nIs this a KwDB node?\n\nEOF", PortErrorKind::ConnectionLost),
+        (
+            r"ERROR: server closed the connection.
+Is this a KwDB node?
+
+EOF",
+            PortErrorKind::ConnectionLost,
+        ),
         ("ERROR: unknown flag: --wait", PortErrorKind::Config),
         ("ERROR: rpc error: code = Unknown desc = something new", PortErrorKind::Other),
         ("ERROR: something new", PortErrorKind::CommandFailed),
@@ -136,9 +166,8 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
         ("", PortErrorKind::CommandFailed),
     ] {
         let mut mock = MockHostTransport::new();
-        mock.expect_run().times(1).return_once(move |_, _| Ok(exited(1, "", stderr)));
-        let error =
-            kwbase(mock).recommission(&gateway_on(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+        mock.expect_run().times(1).return_once(move |_, _| Ok(failed(stderr)));
+        let error = kwbase(mock).recommission(&gateway_on("n1"), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{stderr}: {}", error.chain());
     }
 
@@ -149,9 +178,8 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
         (CommandEnd::Signal(9), PortErrorKind::Other),
     ] {
         let mut mock = MockHostTransport::new();
-        mock.expect_run().return_once(move |_, _| Ok(CommandOutput { end, ..exited(1, "", "") }));
-        let error =
-            kwbase(mock).recommission(&gateway_on(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+        mock.expect_run().return_once(move |_, _| Ok(CommandOutput { end, ..failed("") }));
+        let error = kwbase(mock).recommission(&gateway_on("n1"), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), kind);
     }
 }
@@ -161,18 +189,20 @@ async fn classifies_error_texts_and_exit_codes_without_recordings() {
 #[tokio::test]
 async fn uses_the_control_host_if_the_gateway_has_no_configured_host() {
     let line = "kwbase node recommission 4 --format=csv --host=n1:26257 --insecure";
-    for gateway_host in [None, Some("not-described")] {
+    for via in [gateway_without_host(), gateway_on("not-described")] {
         let without_control = kwbase(MockHostTransport::new());
-        let error = without_control
-            .recommission(&gateway_on(gateway_host), &[NodeId(4)], DEADLINE)
-            .await
-            .unwrap_err();
+        let error = without_control.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Config);
 
         let mut mock = MockHostTransport::new();
-        expect_run(&mut mock, "n4", line, exited(0, &format!("{CSV_HEADER}4,true,1,false,false\n"), ""));
+        expect_run(
+            &mut mock,
+            "n4",
+            line,
+            succeeded(&progress_table(&[unmarked_with_replicas(NodeId(4), 1)])),
+        );
         let with_control = kwbase(mock).with_control_host("n4".into()).unwrap();
-        with_control.recommission(&gateway_on(gateway_host), &[NodeId(4)], DEADLINE).await.unwrap();
+        with_control.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
     }
 }
 
@@ -186,7 +216,7 @@ async fn an_unconfigured_host_cannot_be_the_control_host() {
 async fn propagates_a_transport_error() {
     let mut mock = MockHostTransport::new();
     mock.expect_run().return_once(|_, _| Err(PortError::new(PortErrorKind::ConnectionLost, "gone")));
-    let error = kwbase(mock).mark(&gateway_on(Some("n1")), &[NodeId(4)], DEADLINE).await.unwrap_err();
+    let error = kwbase(mock).mark(&gateway_on("n1"), &[NodeId(4)], DEADLINE).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost);
 }
 
@@ -194,21 +224,19 @@ async fn propagates_a_transport_error() {
 /// of the possible gateways. It skips hosts that are not configured, because no command can have run there.
 #[tokio::test]
 async fn searches_only_configured_gateway_hosts_for_a_running_decommission() {
-    let mark = |via: &[Option<&str>]| BegunMark {
-        nodes: vec![NodeId(4)],
-        hosts: vec!["n4".into()],
-        via: via.iter().map(|host| gateway_on(*host)).collect(),
-    };
+    let mark_via = |via: Vec<Gateway>| BegunMark { nodes: vec![NodeId(4)], hosts: vec!["n4".into()], via };
     // Of the gateways' hosts, only n1 is configured. Its reply `P17` names a running process.
     let mut mock = MockHostTransport::new();
     mock.expect_run()
         .withf(|host, _| host.as_str() == "n1")
         .times(1)
-        .return_once(|_, _| Ok(exited(0, "P17\0E\0", "")));
+        .return_once(|_, _| Ok(succeeded(&reply(&["P17", "E"]))));
 
-    let found = kwbase(mock).mark_under_way(&mark(&[None, Some("n1"), Some("n9")])).await.unwrap();
+    let begun = mark_via(vec![gateway_without_host(), gateway_on("n1"), gateway_on("n9")]);
+    let found = kwbase(mock).mark_under_way(&begun).await.unwrap();
     assert!(found.unwrap().contains("host n1 (process 17)"));
 
-    let error = kwbase(MockHostTransport::new()).mark_under_way(&mark(&[None])).await.unwrap_err();
+    let begun = mark_via(vec![gateway_without_host()]);
+    let error = kwbase(MockHostTransport::new()).mark_under_way(&begun).await.unwrap_err();
     assert!(error.to_string().contains("no host with kwbase is known"), "{error}");
 }

@@ -10,14 +10,31 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::topology::Address;
 
-use super::{DEADLINE, VERSION, exited, host, kwbase};
+use super::{DEADLINE, VERSION, exited, failed, host, kwbase, listener, reply, succeeded};
+
+const NO_EXEC_PREFIX: &[&str] = &[];
+const DOCKER_EXEC_PREFIX: &[&str] = &["docker", "exec", "-i", "kw"];
+
+// Arguments of the script that inspects a host.
+const NO_CERTS_DIR: &str = "";
+const NO_CA_KEY: &str = "";
+const STORE_COUNT: &str = "1";
 
 /// Expects the single command that inspects a host, and replies with `answer`.
 fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
     mock.expect_run()
         .withf(|host, command| {
             let argv: Vec<&str> = command.argv.iter().map(String::as_str).collect();
-            let tail = ["sh", "kwbase", "", "", "n4", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"];
+            let tail = [
+                "sh",
+                "kwbase",
+                NO_CERTS_DIR,
+                NO_CA_KEY,
+                "n4",
+                STORE_COUNT,
+                "/var/lib/kaiwudb",
+                "/var/lib/kaiwudb/tsdb",
+            ];
             host.as_str() == "n4"
                 && argv[..2] == ["sh", "-c"]
                 && argv[3..8] == ["sh", "docker podman", "kaiwudb-container", "kaiwudb.service", "/var/lib"]
@@ -31,13 +48,22 @@ fn expect_inspection(mock: &mut MockHostTransport, answer: CommandOutput) {
 #[tokio::test]
 async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
     let mut mock = MockHostTransport::new();
-    // The first letter of a field is its kind: `K` is a named value, `S` the store, `T` the start of the
-    // socket table, and `L` a listening port in hexadecimal. `E` and `Z` end the reply. 0x6699 is none of the
-    // node's ports.
-    let answer = format!(
-        "Kclock 5.1\0Kuser ops\0Sabsent\0Kversion-state 0\0Kversion {VERSION}\0T\0L00000000:6699\0E\0Kclock 5.2\0Z0\0"
-    );
-    expect_inspection(&mut mock, exited(0, &answer, ""));
+    // The first letter of a field is its kind: `K` is a named value, `S` the store, and `T` the start of the
+    // socket table. `E` and `Z` end the reply.
+    let unrelated_port = 26265;
+    let answer = reply(&[
+        "Kclock 5.1",
+        "Kuser ops",
+        "Sabsent",
+        "Kversion-state 0",
+        &format!("Kversion {VERSION}"),
+        "T",
+        &listener(unrelated_port),
+        "E",
+        "Kclock 5.2",
+        "Z0",
+    ]);
+    expect_inspection(&mut mock, succeeded(&answer));
 
     let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
 
@@ -58,10 +84,20 @@ async fn inspection_of_a_fresh_host_finds_no_store_and_no_listener() {
 #[tokio::test]
 async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
     let mut mock = MockHostTransport::new();
-    // `N` is a file in the store, and `L` a listening port in hexadecimal (0x1F90 = 8080). One file is
-    // reported twice. `version-state absent` means that kwbase is missing.
-    let answer = "Sdir\0Nkwbase.start_mode\0NCURRENT\0Nkwbase.start_mode\0Kversion-state absent\0T\0L00000000:1F90\0E\0Z0\0";
-    expect_inspection(&mut mock, exited(0, answer, ""));
+    // `N` is a file in the store. One file is reported twice. `version-state absent` means that kwbase is
+    // missing.
+    let answer = reply(&[
+        "Sdir",
+        "Nkwbase.start_mode",
+        "NCURRENT",
+        "Nkwbase.start_mode",
+        "Kversion-state absent",
+        "T",
+        &listener(8080),
+        "E",
+        "Z0",
+    ]);
+    expect_inspection(&mut mock, succeeded(&answer));
 
     let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
 
@@ -73,10 +109,9 @@ async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
 
 #[tokio::test]
 async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
-    let failed = exited(1, "", "boom");
-    let without_end_marker = exited(0, "Sabsent\0E\0", "");
-    let garbled = exited(0, "something else\n", "");
-    for answer in [failed, without_end_marker, garbled] {
+    let without_end_marker = succeeded(&reply(&["Sabsent", "E"]));
+    let garbled = succeeded("something else\n");
+    for answer in [failed("boom"), without_end_marker, garbled] {
         let mut mock = MockHostTransport::new();
         expect_inspection(&mut mock, answer);
         // Without a socket table in the reply, the RPC, HTTP and brpc ports are probed.
@@ -132,17 +167,30 @@ fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
     mock.expect_run().times(1).return_once(|_, c| {
         // The inspection starts on the machine, and enters the container from there.
         assert_eq!(c.argv[..2], ["sh", "-c"]);
-        let way = ["docker", "exec", "-i", "kw", "env", "LD_LIBRARY_PATH=/kaiwudb/lib", "sh", "-c"];
+        let prefix = ["docker", "exec", "-i", "kw", "env", "LD_LIBRARY_PATH=/kaiwudb/lib", "sh", "-c"];
         // The prefix follows the names of the container engines and of the container to search for.
-        assert_eq!(c.argv[9..17], way);
+        assert_eq!(c.argv[9..17], prefix);
         // Locks are read on the machine, but the store directories are resolved inside the container.
-        let way = "docker exec -i kw env 'LD_LIBRARY_PATH=/kaiwudb/lib' sh -c ";
-        assert!(c.argv[8].starts_with(way) && c.argv[8].ends_with(" sh /var/lib/kaiwudb"), "{}", c.argv[8]);
+        let prefix = "docker exec -i kw env 'LD_LIBRARY_PATH=/kaiwudb/lib' sh -c ";
+        assert!(
+            c.argv[8].starts_with(prefix) && c.argv[8].ends_with(" sh /var/lib/kaiwudb"),
+            "{}",
+            c.argv[8]
+        );
         // The directory for the output of a start is on the machine.
         assert_eq!(c.argv[7], "/var/log");
         assert_eq!(
             c.argv[18..],
-            ["sh", "kwbase", "/kaiwudb/certs", "", "c1", "1", "/var/lib/kaiwudb", "/var/lib/kaiwudb/tsdb"]
+            [
+                "sh",
+                "kwbase",
+                "/kaiwudb/certs",
+                NO_CA_KEY,
+                "c1",
+                STORE_COUNT,
+                "/var/lib/kaiwudb",
+                "/var/lib/kaiwudb/tsdb"
+            ]
         );
         assert!(c.env.is_empty());
         Ok(answer)
@@ -154,24 +202,34 @@ fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
 /// `docker exec`. Its output is a list of records, each with a letter for its kind and a NUL at its end.
 #[tokio::test]
 async fn inspects_a_container_through_its_exec_prefix() {
-    // The machine prints `outer`, and the container `inner`. `C-` is a missing certificate file, `L` a
-    // listening port, and `Z` the exit code of the command in the container.
-    let outer = "Kclock 1.0\0Kuser ops\0Kunit-state absent\0";
-    let inner = format!(
-        "Sdir\0Kversion-state 0\0Kversion {VERSION}\0C+ca.crt\0C+client.root.crt\0C-client.root.key\0Kcerts absent\0T\0L00000000:6A7B\0L00000000:1F90\0"
-    );
+    // The machine prints `outer`, and the container `inner`. `C-` is a missing certificate file, and `Z` the
+    // exit code of the command in the container.
+    let unrelated_port = 27259;
+    let outer = reply(&["Kclock 1.0", "Kuser ops", "Kunit-state absent"]);
+    let inner = reply(&[
+        "Sdir",
+        "Kversion-state 0",
+        &format!("Kversion {VERSION}"),
+        "C+ca.crt",
+        "C+client.root.crt",
+        "C-client.root.key",
+        "Kcerts absent",
+        "T",
+        &listener(unrelated_port),
+        &listener(8080),
+    ]);
 
-    let answer = exited(0, &format!("{outer}{inner}E\0Kclock 1.1\0Z0\0"), "");
+    let end = reply(&["E", "Kclock 1.1", "Z0"]);
+    let answer = succeeded(&format!("{outer}{inner}{end}"));
     let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
-    // The container listens on 0x6A7B = 27259 and 0x1F90 = 8080. Only the second is a port of the node.
     assert_eq!(facts.listening, Fact::Known(vec!["c1:8080".into()]));
-    // Commands cannot log in, because root's key is missing.
-    assert_eq!((facts.can_authenticate, facts.secure), (Fact::Known(false), true));
+    assert_eq!(facts.can_authenticate, Fact::Known(false), "root's key is missing");
+    assert!(facts.secure);
     assert!(facts.machine.unwrap().inside);
 
     // If the container is not running, the machine's facts are known, and those from inside are unknown.
-    let answer =
-        exited(0, &format!("{outer}Kclock 1.1\0Z1\0"), "Error response from daemon: No such container: kw\n");
+    let end = reply(&["Kclock 1.1", "Z1"]);
+    let answer = exited(0, &format!("{outer}{end}"), "Error response from daemon: No such container: kw\n");
     let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
     for why in
         [facts.build.why_unknown(), facts.stores[0].content.why_unknown(), facts.listening.why_unknown()]
@@ -182,11 +240,13 @@ async fn inspects_a_container_through_its_exec_prefix() {
         );
     }
     let machine = facts.machine.unwrap();
-    assert_eq!((machine.user, machine.unit), (Fact::Known("ops".into()), Fact::Known(None)));
+    assert_eq!(machine.user, Fact::Known("ops".into()));
+    assert_eq!(machine.unit, Fact::Known(None), "the machine is known to have no unit");
     assert!(machine.processes.known().is_none() && machine.certificates.known().is_none());
 
     // If the command inside the container is interrupted, its partial output is discarded.
-    let answer = exited(0, &format!("{outer}{inner}Kclock 1.1\0Z137\0"), "");
+    let end = reply(&["Kclock 1.1", "Z137"]);
+    let answer = succeeded(&format!("{outer}{inner}{end}"));
     let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
     assert!(facts.build.known().is_none() && facts.stores[0].content.known().is_none());
     assert!(facts.listening.known().is_none());
@@ -195,8 +255,8 @@ async fn inspects_a_container_through_its_exec_prefix() {
 /// Inspects a fully configured host, and returns the configuration that the facts include.
 async fn described_for(owner: Owner, prefix: &[&str]) -> Option<Described> {
     let mut mock = MockHostTransport::new();
-    let answer = "Kclock 1.0\0Kuser ops\0Kclock 1.1\0Z1\0";
-    mock.expect_run().return_once(move |_, _| Ok(exited(0, answer, "no")));
+    let answer = reply(&["Kclock 1.0", "Kuser ops", "Kclock 1.1", "Z1"]);
+    mock.expect_run().return_once(move |_, _| Ok(exited(0, &answer, "no")));
     mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
 
     let mut host = host("n4");
@@ -219,8 +279,7 @@ async fn described_for(owner: Owner, prefix: &[&str]) -> Option<Described> {
 async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
     let unit = Owner::Systemd { unit: "kw".into() };
     let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
-    // `described_for` configures a host with these values and the time-series directory /ts. Its arguments
-    // are the owner and the `exec_prefix`.
+    // `described_for` configures a host with these values and the time-series directory /ts.
     let whole = Described {
         stores: vec!["/var/lib/kaiwudb".into()],
         certs_dir: Some("/certs".into()),
@@ -229,21 +288,30 @@ async fn inspection_includes_the_configuration_if_a_service_owns_the_node() {
         locality: Some("region=a".into()),
     };
 
-    assert_eq!(described_for(Owner::Quit, &[]).await, None);
-    assert_eq!(described_for(unit, &[]).await, Some(whole.clone()));
-    assert_eq!(described_for(container(), &["docker", "exec", "-i", "kw"]).await, Some(whole.clone()));
+    assert_eq!(described_for(Owner::Quit, NO_EXEC_PREFIX).await, None);
+    assert_eq!(described_for(unit, NO_EXEC_PREFIX).await, Some(whole.clone()));
+    assert_eq!(described_for(container(), DOCKER_EXEC_PREFIX).await, Some(whole.clone()));
 
     // Without an `exec_prefix`, the paths on a container's command line are internal to it and cannot be
     // compared.
     let without_paths = Described { stores: Vec::new(), certs_dir: None, ..whole };
-    assert_eq!(described_for(container(), &[]).await, Some(without_paths));
+    assert_eq!(described_for(container(), NO_EXEC_PREFIX).await, Some(without_paths));
 }
 
 /// Inspects a machine that has the address 10.0.0.8, but is configured to listen on 10.0.0.7.
 async fn unbindable_addresses(owner: Owner, prefix: &[&str]) -> Vec<Address> {
     let mut mock = MockHostTransport::new();
-    let answer = "Kclock 1.0\0Sabsent\0Kversion-state absent\0Kaddress 127.0.0.0/8\0Kaddress 10.0.0.8/32\0E\0Kclock 1.1\0Z0\0";
-    mock.expect_run().return_once(move |_, _| Ok(exited(0, answer, "")));
+    let answer = reply(&[
+        "Kclock 1.0",
+        "Sabsent",
+        "Kversion-state absent",
+        "Kaddress 127.0.0.0/8",
+        "Kaddress 10.0.0.8/32",
+        "E",
+        "Kclock 1.1",
+        "Z0",
+    ]);
+    mock.expect_run().return_once(move |_, _| Ok(succeeded(&answer)));
     mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
 
     let mut host = host("n7");
@@ -261,27 +329,35 @@ async fn unbindable_addresses(owner: Owner, prefix: &[&str]) -> Vec<Address> {
 }
 
 /// The machine has only 10.0.0.8 and loopback, but its node is configured to listen on 10.0.0.7. Its
-/// advertised address is not reported, because that may be behind NAT. The helper takes the node's owner and
-/// the `exec_prefix`, which runs a command inside the container.
+/// advertised address is not reported, because that may be behind NAT.
 #[tokio::test]
 async fn finds_listen_addresses_that_the_machine_does_not_have() {
     let container = || Owner::Container { engine: "docker".into(), name: "kw".into() };
     let not_on_machine = [Address::new("10.0.0.7:26257")];
 
-    assert_eq!(unbindable_addresses(Owner::Quit, &[]).await, not_on_machine);
-    assert_eq!(unbindable_addresses(Owner::Systemd { unit: "kw".into() }, &[]).await, not_on_machine);
-    assert_eq!(unbindable_addresses(container(), &["docker", "exec", "-i", "kw"]).await, not_on_machine);
+    assert_eq!(unbindable_addresses(Owner::Quit, NO_EXEC_PREFIX).await, not_on_machine);
+    assert_eq!(
+        unbindable_addresses(Owner::Systemd { unit: "kw".into() }, NO_EXEC_PREFIX).await,
+        not_on_machine
+    );
+    assert_eq!(unbindable_addresses(container(), DOCKER_EXEC_PREFIX).await, not_on_machine);
     // Without an `exec_prefix`, the container's addresses were not inspected.
-    assert_eq!(unbindable_addresses(container(), &[]).await, []);
+    assert_eq!(unbindable_addresses(container(), NO_EXEC_PREFIX).await, []);
 }
 
 /// Returns the port conflicts of a host that listens on 10.0.0.7:26257, after applying `change`.
 async fn port_clashes(build: &str, change: impl FnOnce(&mut KwbaseHost)) -> Vec<String> {
     let mut mock = MockHostTransport::new();
-    let answer = format!(
-        "Kclock 1.0\0Sabsent\0Kversion-state 0\0Kversion KaiwuDB Version: {build}\0E\0Kclock 1.1\0Z0\0"
-    );
-    mock.expect_run().return_once(move |_, _| Ok(exited(0, &answer, "")));
+    let answer = reply(&[
+        "Kclock 1.0",
+        "Sabsent",
+        "Kversion-state 0",
+        &format!("Kversion KaiwuDB Version: {build}"),
+        "E",
+        "Kclock 1.1",
+        "Z0",
+    ]);
+    mock.expect_run().return_once(move |_, _| Ok(succeeded(&answer)));
     mock.expect_probe().returning(|_, _, _| Ok(PortState::Closed));
 
     let mut host = host("n7");

@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, Security};
 use kwdb_scale_core::ports::{
-    Command, CommandEnd, CommandOutput, DecommissionControl, Gateway, HostTransport, MockHostTransport,
-    NodeLifecycle,
+    Command, CommandEnd, CommandOutput, DecommissionControl, DecommissionStatus, Gateway, HostTransport,
+    MockHostTransport, NodeLifecycle,
 };
 use kwdb_scale_core::topology::{Address, HostName, NodeId};
 
 const DEADLINE: Duration = Duration::from_secs(60);
-const CSV_HEADER: &str = "id,is_live,replicas,is_decommissioning,is_draining\n";
-const VERSION: &str = "KaiwuDB Version:  V3.2.1\nBuild Time:       2026/11/23 12:00:00\n";
+const VERSION: &str = r"KaiwuDB Version:  V3.2.1
+Build Time:       2026/11/23 12:00:00
+";
 
 fn host(name: &str) -> KwbaseHost {
     let mut host = KwbaseHost::new(name, Security::Insecure);
@@ -32,14 +33,47 @@ fn kwbase(transport: MockHostTransport) -> Kwbase<MockHostTransport> {
     Kwbase::new(Arc::new(transport), ["n1", "n4"].map(host)).unwrap()
 }
 
-/// Returns node 1 as a gateway, with the name of its host if that is known.
-fn gateway_on(host: Option<&str>) -> Gateway {
-    Gateway {
-        node: NodeId(1),
-        address: "n1:26257".into(),
-        sql_address: "n1:26257".into(),
-        host: host.map(HostName::from),
+fn gateway_without_host() -> Gateway {
+    Gateway { node: NodeId(1), address: "n1:26257".into(), sql_address: "n1:26257".into(), host: None }
+}
+
+fn gateway_on(host: &str) -> Gateway {
+    Gateway { host: Some(host.into()), ..gateway_without_host() }
+}
+
+fn marked_with_replicas(node: NodeId, replicas: u64) -> DecommissionStatus {
+    DecommissionStatus { node, is_live: true, replicas, decommissioning: true, draining: false }
+}
+
+fn unmarked_with_replicas(node: NodeId, replicas: u64) -> DecommissionStatus {
+    DecommissionStatus { decommissioning: false, ..marked_with_replicas(node, replicas) }
+}
+
+/// Returns the table that `node decommission` and `node recommission` print.
+fn progress_table(rows: &[DecommissionStatus]) -> String {
+    let mut table = "id,is_live,replicas,is_decommissioning,is_draining\n".to_owned();
+    for DecommissionStatus { node: NodeId(id), is_live, replicas, decommissioning, draining } in rows {
+        table += &format!("{id},{is_live},{replicas},{decommissioning},{draining}\n");
     }
+    table
+}
+
+/// Returns the output of a script that inspects a host. The first letter of a field is its kind.
+fn reply(fields: &[&str]) -> String {
+    fields.join("\0") + "\0"
+}
+
+/// Returns the field of a [`reply`] for a socket that listens on every address.
+fn listener(port: u16) -> String {
+    format!("L00000000:{port:04X}")
+}
+
+fn succeeded(stdout: &str) -> CommandOutput {
+    exited(0, stdout, "")
+}
+
+fn failed(stderr: &str) -> CommandOutput {
+    exited(1, "", stderr)
 }
 
 fn exited(code: i32, stdout: &str, stderr: &str) -> CommandOutput {

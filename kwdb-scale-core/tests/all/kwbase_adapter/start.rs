@@ -5,7 +5,7 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::topology::{Address, StartMode};
 
-use super::{DEADLINE, VERSION, exited, expect_run, kwbase};
+use super::{DEADLINE, VERSION, expect_run, failed, kwbase, succeeded};
 
 fn start_request() -> StartNode {
     StartNode {
@@ -18,7 +18,7 @@ fn start_request() -> StartNode {
 
 /// Expects the commands that prepare a start, and makes the start itself return `spawned`.
 fn expect_start(mock: &mut MockHostTransport, spawned: Spawned) {
-    expect_run(mock, "n4", "kwbase version", exited(0, VERSION, ""));
+    expect_run(mock, "n4", "kwbase version", succeeded(VERSION));
     mock.expect_put()
         .withf(|host, path, content, mode| {
             host.as_str() == "n4"
@@ -56,7 +56,7 @@ async fn start_reports_started_or_still_starting() {
 
 /// Expects a start up to the creation of its output file, which fails because the directory is missing.
 fn expect_missing_parent(mock: &mut MockHostTransport) {
-    expect_run(mock, "n4", "kwbase version", exited(0, VERSION, ""));
+    expect_run(mock, "n4", "kwbase version", succeeded(VERSION));
     let error = PortError::new(PortErrorKind::NotFound, "its directory does not exist");
     mock.expect_put().times(1).return_once(move |_, _, _, _| Err(error));
 }
@@ -67,7 +67,7 @@ fn expect_missing_parent(mock: &mut MockHostTransport) {
 async fn start_creates_the_missing_parent_directory_of_a_store() {
     let mut mock = MockHostTransport::new();
     expect_missing_parent(&mut mock);
-    expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", exited(0, "", ""));
+    expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", succeeded(""));
     mock.expect_put().times(1).return_once(|_, _, _, _| Ok(()));
     mock.expect_spawn().times(1).return_once(|_, _| Ok(Spawned::Ended(CommandEnd::Exit(0))));
     assert_eq!(kwbase(mock).start(&start_request()).await.unwrap(), StartOutcome::Started);
@@ -78,20 +78,31 @@ async fn start_fails_if_the_parent_directory_of_a_store_cannot_be_created() {
     let mut mock = MockHostTransport::new();
     // The store is /var/lib/kaiwudb. Writing the output file beside it fails, because /var/lib is missing.
     expect_missing_parent(&mut mock);
-    expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", exited(1, "", "mkdir: Permission denied\n"));
+    expect_run(&mut mock, "n4", "mkdir -p -- /var/lib", failed("mkdir: Permission denied\n"));
     let error = kwbase(mock).start(&start_request()).await.unwrap_err().to_string();
     assert_eq!(error, "/var/lib cannot be made on host n4: mkdir: Permission denied; nothing was started");
 }
 
 #[tokio::test]
 async fn a_failed_start_reports_the_cause_from_its_output() {
-    let printed = "*\n* WARNING: RUNNING IN INSECURE MODE!\n* \n* - Any user, even root, can log in\n*\n\u{1b}[31mERROR: Check start mode \
-                   failed! Node start mode is start, should be start-single-replica\u{1b}[0m\n";
+    let red = "\u{1b}[31m";
+    let reset = "\u{1b}[0m";
+    let blank_banner_line = "* ";
+    let printed = format!(
+        r"*
+* WARNING: RUNNING IN INSECURE MODE!
+{blank_banner_line}
+* - Any user, even root, can log in
+*
+{red}ERROR: Check start mode failed! Node start mode is start, should be start-single-replica{reset}
+"
+    );
+
     let mut mock = MockHostTransport::new();
     expect_start(&mut mock, Spawned::Ended(CommandEnd::Exit(1)));
     mock.expect_get()
         .withf(|host, path, _| host.as_str() == "n4" && path == "/var/lib/kaiwudb.start.log")
-        .return_once(|_, _, _| Ok(printed.as_bytes().to_vec()));
+        .return_once(|_, _, _| Ok(printed.into_bytes()));
 
     let StartOutcome::Failed(text) = kwbase(mock).start(&start_request()).await.unwrap() else {
         panic!("no failure")

@@ -9,7 +9,10 @@ use kwdb_scale_core::ports::{
 };
 use kwdb_scale_core::topology::{HostName, NodeId};
 
-use super::{CSV_HEADER, DEADLINE, exited, expect_run, gateway_on, host, kwbase, recorded_output};
+use super::{
+    DEADLINE, exited, expect_run, failed, gateway_on, gateway_without_host, host, kwbase, listener,
+    marked_with_replicas, progress_table, recorded_output, reply, succeeded, unmarked_with_replicas,
+};
 
 /// Returns a request to stop node 4 on host n4, through node 1 on host n1.
 fn stop_request() -> StopNode {
@@ -17,7 +20,7 @@ fn stop_request() -> StopNode {
         node: NodeId(4),
         address: "n4:26257".into(),
         host: Some("n4".into()),
-        via: gateway_on(Some("n1")),
+        via: gateway_on("n1"),
         deadline: DEADLINE,
     }
 }
@@ -59,8 +62,12 @@ async fn drain_and_stop_run_on_a_remaining_host() {
 /// Writes a script that replies from the files `.status` and `.count` beside it, and logs to `.quit`.
 fn write_fake_kwbase(dir: &std::path::Path) -> String {
     let program = dir.join("kw base").display().to_string();
-    let text = "case \"$1 $2\" in\n'node status') exec cat \"$0.status\" ;;\n\
-                'node decommission') exec cat \"$0.count\" ;;\nquit*) echo \"$*\" >>\"$0.quit\"; echo ok ;;\nesac\n";
+    let text = r#"case "$1 $2" in
+'node status') exec cat "$0.status" ;;
+'node decommission') exec cat "$0.count" ;;
+quit*) echo "$*" >>"$0.quit"; echo ok ;;
+esac
+"#;
     std::fs::write(&program, text).unwrap();
     program
 }
@@ -94,41 +101,45 @@ async fn stop_with_replies(program: &str, status: Option<&str>, count: &str) -> 
 #[tokio::test]
 async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
     // The quoted comma in the locality must not shift the later columns.
-    let status_table = |address: &str, is_marked: bool| {
-        let header = "id,address,locality,is_decommissioning,is_draining";
-        format!("{header}\n4,{address},\"a=1,b=2\",{is_marked},false\n")
-    };
-    let count_table =
-        |replicas: u32, is_marked: bool| format!("{CSV_HEADER}4,true,{replicas},{is_marked},false\n");
-    let marked = status_table("n4:26257", true);
-    let empty = count_table(0, true);
+    let marked = r#"id,address,locality,is_decommissioning,is_draining
+4,n4:26257,"a=1,b=2",true,false
+"#;
+    let empty = progress_table(&[marked_with_replicas(NodeId(4), 0)]);
     let dir = tempfile::tempdir().unwrap();
     let program = write_fake_kwbase(dir.path());
     let quit_log = format!("{program}.quit");
 
-    let recommissioned = status_table("n4:26257", false);
-    let moved = status_table("n5:26257", true);
-    let refilled = count_table(3, true);
-    let empty_but_unmarked = count_table(0, false);
-    // `status` is the output of `node status`, or `None` if that fails. `count` is that of
-    // `node decommission`.
+    let recommissioned = r#"id,address,locality,is_decommissioning,is_draining
+4,n4:26257,"a=1,b=2",false,false
+"#;
+    let moved = marked.replace("n4:26257", "n5:26257");
+    let status_fails = None;
+    let refilled = progress_table(&[marked_with_replicas(NodeId(4), 3)]);
+    let empty_but_unmarked = progress_table(&[unmarked_with_replicas(NodeId(4), 0)]);
+
+    // `status` is the output of `node status`, and `count` that of `node decommission`.
     for (status, count, kind, words) in [
         (
-            Some(&*recommissioned),
+            Some(recommissioned),
             &empty,
             PortErrorKind::Denied,
             "node 4 is not marked as decommissioning ('false')",
         ),
-        (Some(&*moved), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at 'n5:26257'"),
         (
-            Some(&*marked),
-            &refilled,
+            Some(moved.as_str()),
+            &empty,
             PortErrorKind::Denied,
-            "a remaining member counts '3' replicas on node 4",
+            "a remaining member knows node 4 at 'n5:26257'",
         ),
-        (Some(&*marked), &empty_but_unmarked, PortErrorKind::Denied, "by the count node 4 is not marked"),
+        (Some(marked), &refilled, PortErrorKind::Denied, "a remaining member counts '3' replicas on node 4"),
+        (Some(marked), &empty_but_unmarked, PortErrorKind::Denied, "by the count node 4 is not marked"),
         (Some(""), &empty, PortErrorKind::Denied, "a remaining member knows node 4 at ''"),
-        (None, &empty, PortErrorKind::Unreachable, "a remaining member did not report the status of node 4"),
+        (
+            status_fails,
+            &empty,
+            PortErrorKind::Unreachable,
+            "a remaining member did not report the status of node 4",
+        ),
     ] {
         let error = stop_with_replies(&program, status, count).await.unwrap_err();
 
@@ -138,19 +149,22 @@ async fn stop_quits_only_if_a_remaining_member_confirms_the_node_is_empty() {
             text.starts_with("kwbase quit on n1: nothing was stopped: ") && text.contains(words),
             "{text}"
         );
-        assert!(!std::path::Path::new(&quit_log).exists(), "{words}");
+        assert!(!std::path::Path::new(&quit_log).exists(), "quit ran although {words}");
     }
 
-    stop_with_replies(&program, Some(marked.as_str()), &empty).await.unwrap();
+    stop_with_replies(&program, Some(marked), &empty).await.unwrap();
     let quit = std::fs::read_to_string(&quit_log).unwrap();
     // The drain gets 45 s of the request's deadline of 60 s.
     assert_eq!(quit, "quit --drain-wait=45000ms --host=n4:26257 --insecure\n");
 }
 
-/// The output of inspecting a host that listens on the node's port.
-const LISTENS: &str = "T\0L00000000:6691\0Kproc-looked yes\0E\0";
-/// The same for a host that does not listen on that port.
-const DOES_NOT_LISTEN: &str = "T\0L00000000:1F90\0Kproc-looked yes\0E\0";
+const NODE_PORT: u16 = 26257;
+const OTHER_PORT: u16 = 8080;
+
+/// Returns the output of inspecting a host that listens only on `port`.
+fn host_listening_on(port: u16) -> CommandOutput {
+    succeeded(&reply(&["T", &listener(port), "Kproc-looked yes", "E"]))
+}
 
 fn unreachable_host() -> Result<CommandOutput, PortError> {
     Err(PortError::new(PortErrorKind::Unreachable, "no"))
@@ -171,14 +185,15 @@ async fn stop_given(
 async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
     let connection_refused = || recorded_output("27-http-drain/06-quit-again-5-down.txt");
 
-    let host_without_listener = Ok(exited(0, DOES_NOT_LISTEN, ""));
-    stop_given(connection_refused(), host_without_listener).await.unwrap();
+    stop_given(connection_refused(), Ok(host_listening_on(OTHER_PORT))).await.unwrap();
 
     // A timeout proves nothing.
-    let timed_out = exited(
-        1,
-        "",
-        "ERROR: cannot dial server.\n\ndial tcp 10.0.0.4:26257: i/o timeout\nFailed running \"quit\"\n",
+    let timed_out = failed(
+        r#"ERROR: cannot dial server.
+
+dial tcp 10.0.0.4:26257: i/o timeout
+Failed running "quit"
+"#,
     );
     assert_eq!(
         stop_given(timed_out, unreachable_host()).await.unwrap_err().kind(),
@@ -186,7 +201,7 @@ async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_lis
     );
 
     // The stop fails if the node's host still shows a listener, or is unreachable.
-    for host_reply in [Ok(exited(0, LISTENS, "")), unreachable_host()] {
+    for host_reply in [Ok(host_listening_on(NODE_PORT)), unreachable_host()] {
         let error = stop_given(connection_refused(), host_reply).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Unreachable);
         let words = "node 4 was not stopped, and host n4 does not say that its process has ended: let n4:26257 be reached";
@@ -207,8 +222,8 @@ async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_lis
 #[tokio::test]
 async fn reads_the_process_state_from_the_nodes_own_host() {
     for (answer, state) in [
-        (Ok(exited(0, LISTENS, "")), ProcessState::Running),
-        (Ok(exited(0, DOES_NOT_LISTEN, "")), ProcessState::Stopped),
+        (Ok(host_listening_on(NODE_PORT)), ProcessState::Running),
+        (Ok(host_listening_on(OTHER_PORT)), ProcessState::Stopped),
         // If the host is unreachable, no connection test from another host is used instead.
         (unreachable_host(), ProcessState::Unknown),
     ] {
@@ -229,11 +244,13 @@ async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report()
         (Ok(PortState::NoAnswer), ProcessState::Unknown),
         (Err(PortError::new(PortErrorKind::Unreachable, "no")), ProcessState::Unknown),
     ] {
-        // The node's host is unknown, not configured (n9), or configured (n4).
-        for host in [None, Some(HostName::from("n9")), Some("n4".into())] {
+        let unknown = None;
+        let not_configured = Some(HostName::from("n9"));
+        let configured = Some(HostName::from("n4"));
+        for host in [unknown, not_configured, configured] {
             let mut mock = MockHostTransport::new();
             // The host reports no socket table, as on a system other than Linux.
-            mock.expect_run().returning(|_, _| Ok(exited(0, "E\0", "")));
+            mock.expect_run().returning(|_, _| Ok(succeeded(&reply(&["E"]))));
             // The gateway's host n1 probes the port of node 4.
             let probed = answer.clone();
             mock.expect_probe()
@@ -247,6 +264,6 @@ async fn probes_the_port_from_a_remaining_host_if_the_nodes_host_cannot_report()
 
 #[tokio::test]
 async fn process_state_is_unknown_if_neither_node_nor_gateway_has_a_host() {
-    let nowhere = StopNode { host: None, via: gateway_on(None), ..stop_request() };
+    let nowhere = StopNode { host: None, via: gateway_without_host(), ..stop_request() };
     assert_eq!(kwbase(MockHostTransport::new()).process(&nowhere).await.unwrap(), ProcessState::Unknown);
 }
