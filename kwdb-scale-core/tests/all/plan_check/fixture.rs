@@ -23,9 +23,15 @@ use kwdb_scale_core::topology::{
     Address, ClusterId, HostName, Locality, NodeClass, NodeId, RangeId, StartMode, StoreId,
 };
 
+use crate::support::{uninspected_host, zone_fields};
+
 pub(crate) const CLUSTER: &str = "6a1f5a3c-3f0e-4d4e-9d5c-0d6b7f1a2b3c";
 pub(crate) const REBALANCE_SETTING: &str = "kv.allocator.ts_consider_rebalance.enabled";
 pub(crate) const REPAIR_SETTING: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
+
+/// The id of the node that every cluster here has removed earlier.
+pub(crate) const REMOVED_NODE: u32 = 9;
+pub(crate) const NO_OBSERVATION: Option<&Observation> = None;
 
 pub(crate) fn now() -> Timestamp {
     "2026-03-01T12:00:00Z".parse().unwrap()
@@ -113,10 +119,15 @@ pub(crate) fn range_row(id: u64, start_key: &str, stores: &[u32]) -> RangeRow {
 }
 
 pub(crate) fn zone_row(id: u64, range: &str, factor: u32) -> ZoneRow {
-    let sql = format!(
-        "ALTER RANGE {range} CONFIGURE ZONE USING\n\trange_min_bytes = 134217728,\n\trange_max_bytes = 536870912,\n\t\
-         gc.ttlseconds = 90000,\n\tnum_replicas = {factor},\n\tconstraints = '[]',\n\tlease_preferences = '[]'"
-    );
+    let fields = zone_fields(&[
+        "range_min_bytes = 134217728",
+        "range_max_bytes = 536870912",
+        "gc.ttlseconds = 90000",
+        &format!("num_replicas = {factor}"),
+        "constraints = '[]'",
+        "lease_preferences = '[]'",
+    ]);
+    let sql = format!("ALTER RANGE {range} CONFIGURE ZONE USING\n\t{fields}");
     ZoneRow {
         zone_id: id,
         target: Some(format!("RANGE {range}")),
@@ -165,10 +176,10 @@ impl Cluster {
     /// Creates `members` live nodes, and a removed node 9 that had the address of node 1.
     pub(crate) fn new(members: u32, mode: &StartMode) -> Self {
         let ids = 1..=members;
-        let mut removed = liveness_row(9);
+        let mut removed = liveness_row(REMOVED_NODE);
         removed.decommissioning = Some(true);
         removed.expiration = Some(ago(3600));
-        let mut removed_node = node_row(9, mode);
+        let mut removed_node = node_row(REMOVED_NODE, mode);
         removed_node.address = Some(address(1));
         removed_node.is_live = Some(false);
         let copies: Vec<Vec<u32>> = if *mode == StartMode::MultiReplica {
@@ -179,7 +190,10 @@ impl Cluster {
         Self {
             liveness: ids.clone().map(liveness_row).chain([removed]).collect(),
             nodes: ids.clone().map(|n| node_row(n, mode)).chain([removed_node]).collect(),
-            stores: ids.map(|n| store_row(n, store(n))).chain([store_row(9, store(9))]).collect(),
+            stores: ids
+                .map(|n| store_row(n, store(n)))
+                .chain([store_row(REMOVED_NODE, store(REMOVED_NODE))])
+                .collect(),
             ranges: vec![
                 range_row(1, "/Min", &copies[0]),
                 range_row(2, "/System/tse", &copies[1]),
@@ -241,7 +255,7 @@ pub(crate) fn inventory(hosts: impl IntoIterator<Item = u32>) -> Inventory {
 
 /// Returns the facts of a host on which nothing runs yet.
 pub(crate) fn free_host(n: u32) -> Fact<HostFacts> {
-    let mut facts = HostFacts::new(host(n), false);
+    let mut facts = uninspected_host(n);
     facts.build = Fact::Known("V3.2.1".into());
     facts.stores = vec![StoreFacts::new("/data/kwdb", Fact::Known(StoreContent::Empty))];
     facts.listening = Fact::Known(Vec::new());
@@ -269,23 +283,23 @@ pub(crate) fn join(n: u32, mode: &StartMode, others: &[u32]) -> Step {
 pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) observation: Observation,
-    /// `true` if the plan's id is recomputed from its content before the plan is checked.
-    pub(crate) seal: bool,
+    /// `true` if the plan's id must not be recomputed after a mutation.
+    pub(crate) keeps_id: bool,
 }
 
 impl World {
     /// Recomputes the plan's id, so that the checker does not reject the plan merely for having been edited.
-    pub(crate) fn seal(&mut self) {
+    pub(crate) fn recompute_id(&mut self) {
         self.plan.id = self.plan.content_id().unwrap();
     }
 
     /// Returns the names of the rules that the plan violates.
-    pub(crate) fn broken(&self) -> BTreeSet<&'static str> {
+    pub(crate) fn violated_rules(&self) -> BTreeSet<&'static str> {
         check(&self.plan, Some(&self.observation)).iter().map(|v| v.rule).collect()
     }
 
     /// Formats all violations, for assertion messages.
-    pub(crate) fn verdict(&self) -> String {
+    pub(crate) fn violations_text(&self) -> String {
         check(&self.plan, Some(&self.observation)).iter().map(|v| format!("\n  {v}")).collect()
     }
 }
@@ -336,7 +350,7 @@ fn world(
             refused: BTreeSet::new(),
         },
         start_mode: mode.clone(),
-        known_ids: (1..=members).chain([9]).map(NodeId).collect(),
+        known_ids: (1..=members).chain([REMOVED_NODE]).map(NodeId).collect(),
         members_before: members as usize,
         members_after: members as usize + add.len() - remove.len(),
         gateways: vec![gateway(1), gateway(2), gateway(3)],
@@ -352,8 +366,8 @@ fn world(
             .collect(),
         steps,
     };
-    let mut world = World { plan, observation, seal: true };
-    world.seal();
+    let mut world = World { plan, observation, keeps_id: false };
+    world.recompute_id();
     world
 }
 
@@ -387,8 +401,8 @@ pub(crate) fn come_back() -> World {
     let steps = vec![
         Step::ClearData {
             host: host(5),
-            nodes: nodes(&[9]),
-            stores: BTreeSet::from([store(9)]),
+            nodes: nodes(&[REMOVED_NODE]),
+            stores: BTreeSet::from([store(REMOVED_NODE)]),
             directories: vec![OldDirectory {
                 path: "/data/kwdb".into(),
                 aside: Some("/data/kwdb.node-9".into()),
@@ -402,7 +416,7 @@ pub(crate) fn come_back() -> World {
     let operation = Goal::ScaleOut { hosts: vec![host(5)] };
     let options = Options { old_data: OldData::MoveAside, ..Options::default() };
     let mut world = world(4, &mode, operation, options, (&[5], &[]), steps);
-    world.observation.nodes.get_mut(&NodeId(9)).unwrap().address = Fact::Known(address(5));
+    world.observation.nodes.get_mut(&NodeId(REMOVED_NODE)).unwrap().address = Fact::Known(address(5));
     if let Some(Fact::Known(facts)) = world.observation.hosts.get_mut(&host(5)) {
         facts.stores[0].content = Fact::Known(StoreContent::InUse(vec!["CURRENT".into()]));
     }
@@ -525,7 +539,7 @@ fn kill(world: &mut World, ids: &[u32]) {
         world.plan.fingerprint.nodes.get_mut(&NodeId(*id)).unwrap().class = NodeClass::Dead;
     }
     world.plan.fingerprint.settings.insert(REPAIR_SETTING.into(), Fact::Known("false".into()));
-    world.seal();
+    world.recompute_id();
 }
 
 /// Nodes 5 and 6 of six are dead and will not come back.
@@ -580,7 +594,7 @@ pub(crate) fn one_by_one() -> World {
     let operation = Goal::ReplaceOneByOne { nodes: leaving, hosts: [5, 6, 7].map(host).to_vec() };
     let mut world = world(3, &mode, operation, Options::default(), (&[5, 6, 7], &[1, 2, 3]), steps);
     world.plan.gateways.remove(0);
-    world.seal();
+    world.recompute_id();
     world
 }
 
@@ -588,7 +602,7 @@ pub(crate) fn one_by_one() -> World {
 pub(crate) fn reach_one_by_one() -> World {
     let mut world = one_by_one();
     world.plan.request.operation = Goal::ReachOneByOne { members: [5, 6, 7].map(host).to_vec() };
-    world.seal();
+    world.recompute_id();
     world
 }
 
@@ -602,7 +616,7 @@ pub(crate) fn nothing() -> World {
 pub(crate) fn reach() -> World {
     let mut world = replace();
     world.plan.request.operation = Goal::Reach { members: vec![host(1), host(2), host(3), host(5)] };
-    world.seal();
+    world.recompute_id();
     world
 }
 

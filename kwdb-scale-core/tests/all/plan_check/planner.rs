@@ -31,8 +31,7 @@ enum Oddity {
     StaleStatus(u32),
     Marked(u32),
     NoReplicas(u32),
-    /// A node with a NULL liveness column: 0 for decommissioning, 2 for upgrading, 3 for expiration.
-    Null(u32, u8),
+    Null(u32, LivenessColumn),
     NoDescriptor(u32),
     NotHeard(u32),
     OwnSqlAddress(u32),
@@ -52,8 +51,17 @@ enum Oddity {
     Locality(u32, &'static str),
 }
 
+#[derive(Clone, Debug)]
+enum LivenessColumn {
+    Decommissioning,
+    Upgrading,
+    Expiration,
+}
+
 fn oddity() -> impl Strategy<Value = Oddity> {
     let n = 1..9_u32;
+    let columns =
+        vec![LivenessColumn::Decommissioning, LivenessColumn::Upgrading, LivenessColumn::Expiration];
     let constraint = (n.clone(), 0..4_u8).prop_map(|(n, form)| {
         Oddity::Constraint(match form {
             0 => format!("'[+region=NODE{n}]'"),
@@ -68,7 +76,7 @@ fn oddity() -> impl Strategy<Value = Oddity> {
         n.clone().prop_map(Oddity::Draining),
         n.clone().prop_map(Oddity::StaleStatus),
         n.clone().prop_map(Oddity::Marked),
-        (n.clone(), prop::sample::select(vec![0, 2, 3])).prop_map(|(n, what)| Oddity::Null(n, what)),
+        (n.clone(), prop::sample::select(columns)).prop_map(|(n, column)| Oddity::Null(n, column)),
         n.clone().prop_map(Oddity::NoDescriptor),
         n.clone().prop_map(Oddity::NotHeard),
         n.clone().prop_map(Oddity::OwnSqlAddress),
@@ -116,12 +124,12 @@ fn apply_oddity(cluster: &mut Cluster, oddity: &Oddity) {
                 range.replicas.retain(|replica| *replica != store(*n));
             }
         }
-        Oddity::Null(n, what) if is_member(*n) => {
+        Oddity::Null(n, column) if is_member(*n) => {
             let row = &mut cluster.liveness[index(*n)];
-            match what {
-                0 => row.decommissioning = None,
-                2 => row.upgrading = None,
-                _ => row.expiration = None,
+            match column {
+                LivenessColumn::Decommissioning => row.decommissioning = None,
+                LivenessColumn::Upgrading => row.upgrading = None,
+                LivenessColumn::Expiration => row.expiration = None,
             }
         }
         Oddity::NoDescriptor(n) => cluster.nodes.retain(|row| row.node_id != NodeId(*n)),
@@ -311,15 +319,20 @@ fn kind(plan: &Plan) -> &'static str {
     }
 }
 
+/// Asserts that the random cases have covered each of these kinds of plan, or refusals, often enough.
+#[track_caller]
+fn assert_each_seen_at_least(times: usize, kinds: &[&str], seen: &BTreeMap<String, usize>) {
+    for &kind in kinds {
+        assert!(seen.get(kind).is_some_and(|n| *n >= times), "too few of '{kind}': {seen:?}");
+    }
+}
+
 #[test]
 fn plans_for_healthy_clusters_pass_the_checker() {
     let cluster_count = 600;
     let seen = assert_plans_valid_and_count_kinds(recipes_with_oddities(0), cluster_count);
 
-    // The random cases must cover each kind of plan, and refusals.
-    for kind in ["out", "in", "replace", "nothing", "refused"] {
-        assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
-    }
+    assert_each_seen_at_least(5, &["out", "in", "replace", "nothing", "refused"], &seen);
 }
 
 #[test]
@@ -329,10 +342,7 @@ fn plans_for_faulty_or_unusual_clusters_pass_the_checker() {
     let cluster_count = 3000;
     let seen = assert_plans_valid_and_count_kinds(recipes_with_oddities(3), cluster_count);
 
-    // The random cases must cover each kind of change, and refusals.
-    for kind in ["out", "in", "replace", "refused"] {
-        assert!(seen.get(kind).is_some_and(|n| *n >= 5), "too few of '{kind}': {seen:?}");
-    }
+    assert_each_seen_at_least(5, &["out", "in", "replace", "refused"], &seen);
 }
 
 #[test]
@@ -341,10 +351,7 @@ fn repairs_that_the_checks_accept_pass_the_checker() {
     let cluster_count = 3000;
     let seen = assert_plans_valid_and_count_kinds(repairs(), cluster_count);
 
-    // The cases must include enough scale-ins, replacements, and requests that the planner refuses.
-    for kind in ["in", "replace", "refused"] {
-        assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
-    }
+    assert_each_seen_at_least(100, &["in", "replace", "refused"], &seen);
 }
 
 #[test]
@@ -353,10 +360,7 @@ fn removals_of_marked_nodes_that_the_checks_accept_pass_the_checker() {
     let cluster_count = 3000;
     let seen = assert_plans_valid_and_count_kinds(removals_of_marked_nodes(), cluster_count);
 
-    // The cases must include enough scale-ins, and enough requests that the planner refuses.
-    for kind in ["in", "refused"] {
-        assert!(seen.get(kind).is_some_and(|n| *n >= 100), "too few of '{kind}': {seen:?}");
-    }
+    assert_each_seen_at_least(100, &["in", "refused"], &seen);
 }
 
 #[test]
@@ -369,7 +373,11 @@ fn host_at_the_sql_address_of_a_dead_member_is_refused() {
         operation: Goal::ScaleOut { hosts: vec![host(4)] },
         options: Options::default(),
     };
-    assert!(assert_plans_valid_and_count_kinds(Just(recipe), 1).contains_key("refused"));
+
+    let cluster_count = 1;
+    let seen = assert_plans_valid_and_count_kinds(Just(recipe), cluster_count);
+
+    assert!(seen.contains_key("refused"));
 }
 
 /// If the ids were equal, the other tests would not notice code that confuses a store with its node.

@@ -1,16 +1,21 @@
 //! Reorders, removes and duplicates steps, and tests that every plan that the checker still accepts is safe.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use kwdb_scale_core::plan::{Plan, Step, check};
 use kwdb_scale_core::topology::NodeId;
 use proptest::prelude::*;
 
-use super::fixture::{World, all, scale_in};
+use super::fixture::{NO_OBSERVATION, World, all, scale_in};
 use crate::property;
 
 static WORLDS: LazyLock<Vec<(&str, World)>> = LazyLock::new(all);
+
+// Indices into `WORLDS`.
+const BASIC_PLANS: Range<usize> = 0..7;
+const ONE_BY_ONE_PLAN: usize = 12;
 
 /// Walks through the steps and describes the first unsafe one. This oracle shares no code with the checker's
 /// rules.
@@ -124,19 +129,18 @@ proptest! {
     /// Steps of a valid plan are swapped, moved, removed, doubled or given another node, at random.
     #[test]
     fn shuffled_plans_that_pass_the_checker_are_safe(
-        // The first seven valid plans, or number 12, which replaces nodes one by one.
-        which in prop_oneof![7 => 0..7_usize, 2 => Just(12)],
+        which in prop_oneof![7 => BASIC_PLANS, 2 => Just(ONE_BY_ONE_PLAN)],
         edits in prop::collection::vec(edit(), 1..5),
     ) {
         let (name, mut world) = WORLDS[which].clone();
         for edit in &edits {
             apply(&mut world.plan.steps, edit);
         }
-        // Recompute the plan's id, or the checker would reject every edit.
-        world.seal();
+        // With the old id, the checker would reject every edit.
+        world.recompute_id();
 
         // If the checker accepts the result, so must `first_unsafe_step`, which shares no code with it.
-        if check(&world.plan, None).is_empty() {
+        if check(&world.plan, NO_OBSERVATION).is_empty() {
             prop_assert_eq!(first_unsafe_step(&world.plan), None, "{} after {:?}: {:?}", name, edits, world.plan.steps);
         }
     }
@@ -153,10 +157,9 @@ fn checker_rejects_a_stop_before_the_node_is_empty() {
             let stop = world.plan.steps.iter().position(|s| *s == Step::Stop { node: NodeId(node) }).unwrap();
             let stop = world.plan.steps.remove(stop);
             world.plan.steps.insert(too_early, stop);
-            // Recompute the plan's id after the edit.
-            world.seal();
+            world.recompute_id();
 
-            let rules: Vec<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
+            let rules: Vec<&str> = check(&world.plan, NO_OBSERVATION).iter().map(|v| v.rule).collect();
             assert!(rules.contains(&"stop-after-empty"), "{rules:?}");
         }
     }

@@ -14,7 +14,7 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         valid: scale_in,
         mutate: |world| {
             world.plan.id = "0123456789abcdef".into();
-            world.seal = false;
+            world.keeps_id = true;
         },
         violates: &["content-id"],
     },
@@ -23,7 +23,7 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         valid: scale_in,
         mutate: |world| {
             world.plan.policy.list_ranges += 1;
-            world.seal = false;
+            world.keeps_id = true;
         },
         violates: &["content-id"],
     },
@@ -113,11 +113,11 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         violates: &["request-covered"],
     },
     Mutation {
-        name: "a node that never was",
+        name: "the request names an unknown node",
         valid: scale_in,
         mutate: |world| {
             world.plan.request.operation =
-                Goal::ScaleIn { nodes: [5, 6, 77].map(|n| NodeRef::Id(NodeId(n))).to_vec() }
+                Goal::ScaleIn { nodes: [5, 6, UNKNOWN].map(|n| NodeRef::Id(NodeId(n))).to_vec() }
         },
         violates: &["request-covered"],
     },
@@ -137,7 +137,7 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         violates: &["leaving-as-changed", "leaving-stores", "members-after"],
     },
     Mutation {
-        name: "the change says others",
+        name: "the change names another node than the one that leaves",
         valid: replace,
         mutate: |world| world.plan.change.remove = nodes(&[3]),
         violates: &["leaving-as-changed", "change-asked", "request-covered"],
@@ -188,13 +188,13 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         violates: &["known-ids", "observed-known-ids"],
     },
     Mutation {
-        name: "no stores pinned",
+        name: "a leaving node lists no stores",
         valid: scale_in,
         mutate: |world| world.plan.leaving[0].stores.clear(),
         violates: &["leaving-stores", "observed-leaving"],
     },
     Mutation {
-        name: "a store of both",
+        name: "two leaving nodes list the same store",
         valid: scale_in,
         mutate: |world| {
             world.plan.leaving[0].stores.insert(store(6));
@@ -202,7 +202,7 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         violates: &["leaving-stores", "leaving-identity", "observed-leaving"],
     },
     Mutation {
-        name: "leaving node elsewhere by the fingerprint",
+        name: "the fingerprint lacks the address of a leaving node",
         valid: scale_in,
         mutate: |world| fingerprint_of(world, 5).address = Fact::unknown("NULL"),
         violates: &["leaving-identity"],
@@ -222,7 +222,7 @@ pub(super) const DOCUMENT: &[Mutation] = &[
     Mutation {
         name: "unknown host",
         valid: scale_in,
-        mutate: |world| world.plan.leaving[0].host = Some(host(77)),
+        mutate: |world| world.plan.leaving[0].host = Some(host(UNKNOWN)),
         violates: &["leaving-host"],
     },
     Mutation {
@@ -238,7 +238,7 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         violates: &["gateways-stay"],
     },
     Mutation {
-        name: "one gateway for two proofs",
+        name: "a scale-in has only one gateway",
         valid: scale_in,
         mutate: |world| world.plan.gateways.truncate(1),
         violates: &["gateways-enough", "observed-several"],
@@ -262,7 +262,7 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         violates: &["gateways-members", "join-list", "verify-complete"],
     },
     Mutation {
-        name: "a gateway elsewhere",
+        name: "a gateway has another address than its node",
         valid: scale_out,
         mutate: |world| world.plan.gateways[2].address = address(33),
         violates: &["gateways-members", "observed-gateways"],
@@ -303,7 +303,7 @@ pub(super) const DOCUMENT: &[Mutation] = &[
         violates: &["all-alive", "verify-complete"],
     },
     Mutation {
-        name: "two remain",
+        name: "only two members remain",
         valid: scale_in,
         mutate: |world| {
             // Make both the plan and the observation describe three members, of which one leaves.
@@ -329,8 +329,8 @@ pub(super) const DOCUMENT: &[Mutation] = &[
             three.plan.members_before = 3;
             three.plan.members_after = 2;
 
-            *mark_mut(&mut three, 0) = nodes(&[3]);
-            *mark_mut(&mut three, 1) = nodes(&[3]);
+            *nodes_of_step(&mut three, leave_drained::MARK) = nodes(&[3]);
+            *nodes_of_step(&mut three, leave_drained::AWAIT_EMPTY) = nodes(&[3]);
             *verify_mut(&mut three).members = nodes(&[1, 2]);
             *verify_mut(&mut three).left = nodes(&[3]);
             three.observation.ranges = Fact::Known(vec![]);

@@ -13,7 +13,7 @@ pub(super) const FACTS: &[Mutation] = &[
         violates: &["observed-authority"],
     },
     Mutation {
-        name: "a member trusts another",
+        name: "a member trusts another authority",
         valid: certified,
         mutate: |world| {
             if let Some(Fact::Known(facts)) = &mut world.observation.authority {
@@ -60,7 +60,7 @@ pub(super) const FACTS: &[Mutation] = &[
         name: "a Removed id is not known",
         valid: scale_out,
         mutate: |world| {
-            world.plan.known_ids.remove(&NodeId(9));
+            world.plan.known_ids.remove(&NodeId(REMOVED_NODE));
         },
         violates: &["observed-known-ids"],
     },
@@ -77,7 +77,7 @@ pub(super) const FACTS: &[Mutation] = &[
         violates: &["observed-start-mode"],
     },
     Mutation {
-        name: "a member more",
+        name: "one more member is observed",
         valid: scale_out,
         mutate: |world| {
             let mut observed = node(world, 4).clone();
@@ -101,7 +101,7 @@ pub(super) const FACTS: &[Mutation] = &[
         violates: &["observed-leaving"],
     },
     Mutation {
-        name: "a leaving node's bit is set already",
+        name: "a leaving node is already marked",
         valid: scale_in,
         mutate: |world| {
             let observed = node(world, 5);
@@ -111,13 +111,13 @@ pub(super) const FACTS: &[Mutation] = &[
         violates: &["observed-leaving", "observed-members-before"],
     },
     Mutation {
-        name: "a leaving node's life is not known",
+        name: "it is unknown whether a leaving node is live",
         valid: scale_in,
         mutate: |world| node(world, 5).is_live = Fact::unknown("NULL"),
         violates: &["observed-leaving"],
     },
     Mutation {
-        name: "a leaving node elsewhere",
+        name: "a leaving node has another address",
         valid: scale_in,
         mutate: |world| node(world, 5).address = Fact::Known(address(55)),
         violates: &["observed-leaving"],
@@ -162,13 +162,13 @@ pub(super) const FACTS: &[Mutation] = &[
         violates: &["observed-gateways"],
     },
     Mutation {
-        name: "a gateway elsewhere",
+        name: "a gateway has another address",
         valid: scale_in,
         mutate: |world| node(world, 2).address = Fact::Known(address(22)),
         violates: &["observed-gateways"],
     },
     Mutation {
-        name: "a gateway's SQL elsewhere",
+        name: "a gateway has another SQL address",
         valid: scale_in,
         mutate: |world| node(world, 2).sql_address = Fact::Known(address(22)),
         violates: &["observed-gateways"],
@@ -196,10 +196,10 @@ pub(super) const FACTS: &[Mutation] = &[
         violates: &["observed-alive"],
     },
     Mutation {
-        name: "somebody else's leaving node",
+        name: "a node outside the plan is being decommissioned",
         valid: scale_in,
         mutate: |world| {
-            let observed = node(world, 9);
+            let observed = node(world, REMOVED_NODE);
             observed.class = NodeClass::Leaving;
             observed.replicas = Fact::Known(2);
         },
@@ -216,7 +216,7 @@ pub(super) const FACTS: &[Mutation] = &[
         violates: &["observed-alive", "observed-minimum", "observed-zone-need"],
     },
     Mutation {
-        name: "a zone wants more than live",
+        name: "a zone needs more replicas than there are live members",
         valid: scale_in,
         mutate: |world| {
             // Two of six members leave, so a replication factor of 5 falls to 3. Only 3 of the remaining 4
@@ -267,15 +267,13 @@ pub(super) const FACTS: &[Mutation] = &[
         violates: &["observed-constraints"],
     },
     Mutation {
-        name: "a quoted one",
+        name: "a counted constraint with escaped quotes",
         valid: scale_in,
-        mutate: |world| {
-            constrain(world, "e'{\\'+region=NODE1,+zone=x\\': 1, \\'+region=NODE6,-zone=y\\': 1}'")
-        },
+        mutate: |world| constrain(world, r"e'{\'+region=NODE1,+zone=x\': 1, \'+region=NODE6,-zone=y\': 1}'"),
         violates: &["observed-constraints"],
     },
     Mutation {
-        name: "too few are left that a prohibition allows",
+        name: "a constraint excludes too many remaining nodes",
         valid: scale_in,
         mutate: |world| constrain(world, "'[-region=NODE3, -region=NODE4]'"),
         violates: &["observed-constraints"],

@@ -3,6 +3,7 @@
 mod document;
 mod facts;
 mod gone;
+mod positions;
 mod steps;
 
 use std::collections::BTreeSet;
@@ -19,17 +20,22 @@ use kwdb_scale_core::topology::{Address, ClusterId, NodeClass, NodeId, StartMode
 use self::document::DOCUMENT;
 use self::facts::FACTS;
 use self::gone::GONE;
+use self::positions::*;
 use self::steps::STEPS;
 use super::fixture::{
-    REBALANCE_SETTING, World, address, all, authority, certified, come_back, gateway, host, install, join,
-    leave_drained, nodes, nothing, now, one_by_one, partition_row, range_row, reach, replace, replace_gone,
-    scale_in, scale_in_gone, scale_in_one_by_one, scale_out, single_replica_out, store, zone_row,
+    NO_OBSERVATION, REBALANCE_SETTING, REMOVED_NODE, World, address, all, authority, certified, come_back,
+    gateway, host, install, join, leave_drained, nodes, nothing, now, one_by_one, partition_row, range_row,
+    reach, replace, replace_gone, scale_in, scale_in_gone, scale_in_one_by_one, scale_out,
+    single_replica_out, store, zone_row,
 };
+
+/// The number of a node or host that no cluster here has.
+const UNKNOWN: u32 = 77;
 
 /// A mutation that makes a valid plan invalid.
 struct Mutation {
     name: &'static str,
-    /// Returns the valid plan and its observation. Indices of steps refer to this function in `fixture.rs`.
+    /// Returns the valid plan and its observation.
     valid: fn() -> World,
     mutate: fn(&mut World),
     /// The exact set of rules that must be reported.
@@ -79,7 +85,7 @@ fn cleared_mut(world: &mut World) -> ClearDataFields<'_> {
     }
 }
 
-fn mark_mut(world: &mut World, index: usize) -> &mut Vec<NodeId> {
+fn nodes_of_step(world: &mut World, index: usize) -> &mut Vec<NodeId> {
     match &mut world.plan.steps[index] {
         Step::Mark { nodes } | Step::AwaitEmpty { nodes } | Step::MarkGone { nodes } => nodes,
         other => panic!("step {index} is {other:?}"),
@@ -114,20 +120,19 @@ fn node(world: &mut World, id: u32) -> &mut kwdb_scale_core::observation::Node {
 
 #[track_caller]
 fn assert_breaks_no_rule(world: &World) {
-    assert!(world.broken().is_empty(), "{}", world.verdict());
+    assert!(world.violated_rules().is_empty(), "{}", world.violations_text());
 }
 
 #[test]
 fn valid_plans_break_no_rule() {
-    // Each world is a hand-written valid plan with its observation. `broken` lists the violated rules.
+    // Each world is a valid plan with its observation, built without the planner.
     for (name, world) in all() {
-        assert!(world.broken().is_empty(), "{name}:{}", world.verdict());
+        assert!(world.violated_rules().is_empty(), "{name}:{}", world.violations_text());
     }
 }
 
 /// Each `world` is a valid plan with its observation. `constrain` adds a table partition with these zone
-/// constraints and a replica on each leaving node. A plan's `fingerprint` has the facts that it depends on,
-/// and `seal` recomputes its id after an edit.
+/// constraints and a replica on each leaving node. A plan's `fingerprint` has the facts that it depends on.
 #[test]
 fn harmless_variations_of_a_plan_break_no_rule() {
     let mut world = scale_in();
@@ -158,27 +163,25 @@ fn harmless_variations_of_a_plan_break_no_rule() {
         node(&mut world, n).is_live = Fact::Known(false);
     }
     world.plan.gateways.truncate(1);
-    let join_step = 1;
-    join_mut(&mut world, join_step).join.truncate(1);
-    world.seal();
+    join_mut(&mut world, single_replica_out::JOIN).join.truncate(1);
+    world.recompute_id();
     assert_breaks_no_rule(&world);
 
-    // Node 9 was left drained: marked, empty, still running.
+    // The removed node was left drained instead: marked, empty, still running.
     let mut world = scale_in();
-    node(&mut world, 9).class = NodeClass::Leaving;
-    node(&mut world, 9).replicas = Fact::Known(0);
+    node(&mut world, REMOVED_NODE).class = NodeClass::Leaving;
+    node(&mut world, REMOVED_NODE).replicas = Fact::Known(0);
     let mut fingerprint = world.plan.fingerprint.nodes[&NodeId(1)].clone();
     fingerprint.class = NodeClass::Leaving;
-    world.plan.fingerprint.nodes.insert(NodeId(9), fingerprint);
-    world.seal();
+    world.plan.fingerprint.nodes.insert(NodeId(REMOVED_NODE), fingerprint);
+    world.recompute_id();
     assert_breaks_no_rule(&world);
 
     // A setting that is already off needs no step.
     let mut world = single_replica_out();
-    let set_setting_step = 0;
-    world.plan.steps.remove(set_setting_step);
+    world.plan.steps.remove(single_replica_out::SET_SETTING);
     world.plan.fingerprint.settings.insert(REBALANCE_SETTING.into(), Fact::Known("false".into()));
-    world.seal();
+    world.recompute_id();
     assert_breaks_no_rule(&world);
 
     // A dead member does not prevent a scale-out, and stores that were not inspected violate no rule.
@@ -193,7 +196,7 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     // The final verification does not expect node 4.
     verify_mut(&mut world).members.pop();
     world.observation.hosts.clear();
-    world.seal();
+    world.recompute_id();
     assert_breaks_no_rule(&world);
 }
 
@@ -205,15 +208,14 @@ fn each_mutation_violates_exactly_the_expected_rules() {
     for case in all_mutations() {
         let mut world = (case.valid)();
         (case.mutate)(&mut world);
-        // Sealing recomputes the plan's id, so that the edit alone is no violation. A mutation can turn that
-        // off.
-        if world.seal {
-            world.seal();
+        // With the old id, every edit of the plan would be a violation.
+        if !world.keeps_id {
+            world.recompute_id();
         }
 
         let expected: BTreeSet<&str> = case.violates.iter().copied().collect();
-        if world.broken() != expected {
-            wrong.push(format!("{}: expected {expected:?}, got{}", case.name, world.verdict()));
+        if world.violated_rules() != expected {
+            wrong.push(format!("{}: expected {expected:?}, got{}", case.name, world.violations_text()));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -231,14 +233,13 @@ fn every_rule_is_covered_by_a_mutation() {
 
 #[test]
 fn rules_that_need_an_observation_are_skipped_without_one() {
-    // Each case makes a valid plan contradict its observation. `check` is given no observation here.
+    // Each case makes a valid plan contradict its observation.
     for case in FACTS {
         let mut world = (case.valid)();
         (case.mutate)(&mut world);
-        // Recompute the plan's id, so that the edit itself is no violation.
-        world.seal();
+        world.recompute_id();
 
-        let violated: BTreeSet<&str> = check(&world.plan, None).iter().map(|v| v.rule).collect();
+        let violated: BTreeSet<&str> = check(&world.plan, NO_OBSERVATION).iter().map(|v| v.rule).collect();
         let rules_on_plan_alone: BTreeSet<&str> =
             rules().filter(|r| !r.needs_observation()).map(|r| r.name).collect();
         assert!(violated.is_subset(&rules_on_plan_alone), "{}: {violated:?}", case.name);
@@ -249,12 +250,10 @@ fn rules_that_need_an_observation_are_skipped_without_one() {
 fn a_violation_names_step_and_source() {
     let mut world = replace();
     // Messages count steps from 1, so the stop becomes step 4.
-    let (await_empty, stop_node_4) = (3, 4);
-    world.plan.steps.swap(await_empty, stop_node_4);
-    // Recompute the plan's id after the edit.
-    world.seal();
+    world.plan.steps.swap(replace::AWAIT_EMPTY, replace::STOP);
+    world.recompute_id();
 
-    let text: Vec<String> = check(&world.plan, None).iter().map(ToString::to_string).collect();
+    let text: Vec<String> = check(&world.plan, NO_OBSERVATION).iter().map(ToString::to_string).collect();
     assert_eq!(
         text,
         [
@@ -274,16 +273,7 @@ fn checker_accepts_equivalent_spellings_of_an_address() {
             let port = host.address.port().unwrap();
             host.address = Address::new(format!("[::ffff:{ip}]:{port}"));
         }
-        // Recompute the plan's id after the edit.
-        world.seal();
-        assert!(world.broken().is_empty(), "{name}:{}", world.verdict());
-    }
-}
-
-fn lower_dead_time(steps: &mut Vec<Step>, value: &str, set_at: usize, restore_at: Option<usize>) {
-    let name = "server.time_until_store_dead".to_owned();
-    steps.insert(set_at, Step::SetSetting { name: name.clone(), value: value.to_owned() });
-    if let Some(index) = restore_at {
-        steps.insert(index, Step::RestoreSetting { name });
+        world.recompute_id();
+        assert!(world.violated_rules().is_empty(), "{name}:{}", world.violations_text());
     }
 }

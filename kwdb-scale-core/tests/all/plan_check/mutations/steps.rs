@@ -6,24 +6,24 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "an installation unasked",
         valid: certified,
-        mutate: |world| world.plan.steps.insert(0, install(5)),
+        mutate: |world| world.plan.steps.insert(certified::CERTIFY, install(5)),
         violates: &["install-as-asked"],
     },
     Mutation {
         name: "a hook unasked",
         valid: certified,
         mutate: |world| {
-            world
-                .plan
-                .steps
-                .insert(2, Step::Hook { hook: kwdb_scale_core::hook::Hook::Joined, node: host(5).into() })
+            world.plan.steps.insert(
+                certified::VERIFY,
+                Step::Hook { hook: kwdb_scale_core::hook::Hook::Joined, node: host(5).into() },
+            )
         },
         violates: &["hooks-as-asked"],
     },
     Mutation {
         name: "enabled before the join",
         valid: certified,
-        mutate: |world| world.plan.steps.insert(0, Step::Enable { host: host(5) }),
+        mutate: |world| world.plan.steps.insert(certified::CERTIFY, Step::Enable { host: host(5) }),
         violates: &["enable-after-join"],
     },
     Mutation {
@@ -42,21 +42,21 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "certificates forgotten",
         valid: certified,
         mutate: |world| {
-            world.plan.steps.remove(0);
+            world.plan.steps.remove(certified::CERTIFY);
         },
         violates: &["certify-as-asked"],
     },
     Mutation {
         name: "certificates after the join",
         valid: certified,
-        mutate: |world| world.plan.steps.swap(0, 1),
+        mutate: |world| world.plan.steps.swap(certified::CERTIFY, certified::JOIN),
         violates: &["certify-as-asked"],
     },
     Mutation {
-        name: "no fingerprint",
+        name: "a malformed fingerprint of the CA",
         valid: certified,
         mutate: |world| {
-            if let Step::Certify { authority, .. } = &mut world.plan.steps[0] {
+            if let Step::Certify { authority, .. } = &mut world.plan.steps[certified::CERTIFY] {
                 *authority = "AB".repeat(32);
             }
         },
@@ -93,20 +93,20 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "a stop of a leaving node of a single-replica cluster",
         valid: single_replica_out,
-        mutate: |world| world.plan.steps.insert(2, Step::Stop { node: NodeId(3) }),
+        mutate: |world| world.plan.steps.insert(single_replica_out::VERIFY, Step::Stop { node: NodeId(3) }),
         violates: &["single-replica-stays", "stop-leaving-only", "observed-ranges"],
     },
     Mutation {
         name: "joins in another order",
         valid: scale_out,
-        mutate: |world| world.plan.steps.swap(0, 1),
+        mutate: |world| world.plan.steps.swap(scale_out::JOIN_5, scale_out::JOIN_6),
         violates: &["joins-as-changed"],
     },
     Mutation {
         name: "a join is missing",
         valid: scale_out,
         mutate: |world| {
-            world.plan.steps.remove(1);
+            world.plan.steps.remove(scale_out::JOIN_6);
             world.plan.members_after -= 1;
         },
         violates: &["joins-as-changed"],
@@ -115,12 +115,12 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "a host twice",
         valid: scale_out,
         mutate: |world| {
-            world.plan.steps[1] = world.plan.steps[0].clone();
+            world.plan.steps[scale_out::JOIN_6] = world.plan.steps[scale_out::JOIN_5].clone();
         },
         violates: &["joins-as-changed", "join-host", "join-address-free"],
     },
     Mutation {
-        name: "a host of no inventory",
+        name: "a host that the inventory lacks",
         valid: scale_out,
         mutate: |world| {
             world.plan.request.inventory.hosts.remove(&host(6));
@@ -130,14 +130,14 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "an address that is not the inventory's",
         valid: scale_out,
-        mutate: |world| *join_mut(world, 1).address = address(66),
+        mutate: |world| *join_mut(world, scale_out::JOIN_6).address = address(66),
         violates: &["join-host"],
     },
     Mutation {
         name: "an address of a member",
         valid: scale_out,
         mutate: |world| {
-            *join_mut(world, 1).address = address(4);
+            *join_mut(world, scale_out::JOIN_6).address = address(4);
             world.plan.request.inventory.hosts.get_mut(&host(6)).unwrap().address = address(4);
         },
         violates: &["join-address-free", "observed-address-free"],
@@ -146,7 +146,7 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "joins with another mode",
         valid: scale_out,
         mutate: |world| {
-            if let Step::Join { mode, .. } = &mut world.plan.steps[0] {
+            if let Step::Join { mode, .. } = &mut world.plan.steps[scale_out::JOIN_5] {
                 *mode = StartMode::SingleReplica;
             }
         },
@@ -156,7 +156,7 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "start-single-node",
         valid: scale_out,
         mutate: |world| {
-            if let Step::Join { mode, .. } = &mut world.plan.steps[0] {
+            if let Step::Join { mode, .. } = &mut world.plan.steps[scale_out::JOIN_5] {
                 *mode = StartMode::SingleNode;
             }
         },
@@ -169,13 +169,13 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["clear-as-asked"],
     },
     Mutation {
-        name: "deleted, and to be moved",
+        name: "deletes data that was to be moved",
         valid: come_back,
         mutate: |world| cleared_mut(world).directories[0].aside = None,
         violates: &["clear-as-asked"],
     },
     Mutation {
-        name: "moved, and to be deleted",
+        name: "moves data that was to be deleted",
         valid: come_back,
         mutate: |world| world.plan.request.options.old_data = OldData::Delete,
         violates: &["clear-as-asked"],
@@ -183,15 +183,15 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "cleared after the join",
         valid: come_back,
-        mutate: |world| world.plan.steps.swap(0, 1),
+        mutate: |world| world.plan.steps.swap(come_back::CLEAR_DATA, come_back::JOIN),
         violates: &["clear-as-asked", "observed-store-free"],
     },
     Mutation {
         name: "cleared twice",
         valid: come_back,
         mutate: |world| {
-            let step = world.plan.steps[0].clone();
-            world.plan.steps.insert(0, step);
+            let step = world.plan.steps[come_back::CLEAR_DATA].clone();
+            world.plan.steps.insert(come_back::CLEAR_DATA, step);
         },
         violates: &["clear-as-asked"],
     },
@@ -202,13 +202,13 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["clear-as-asked", "observed-store-free"],
     },
     Mutation {
-        name: "lists nothing",
+        name: "lists no file to clear",
         valid: come_back,
         mutate: |world| cleared_mut(world).directories[0].entries.clear(),
         violates: &["clear-as-asked", "observed-cleared"],
     },
     Mutation {
-        name: "lists what is not there",
+        name: "lists a file that the store lacks",
         valid: come_back,
         mutate: |world| {
             let entry = OldEntry { name: "LOCK".into(), foreign: false };
@@ -217,7 +217,7 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["observed-cleared"],
     },
     Mutation {
-        name: "deletes what is none of KWDB's",
+        name: "deletes a file that is not KWDB's",
         valid: come_back,
         mutate: |world| {
             world.plan.request.options.old_data = OldData::Delete;
@@ -228,13 +228,13 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["clear-as-asked"],
     },
     Mutation {
-        name: "clears nobody's",
+        name: "clears data without naming its node",
         valid: come_back,
         mutate: |world| cleared_mut(world).nodes.clear(),
         violates: &["clear-removed-only"],
     },
     Mutation {
-        name: "clears a member's",
+        name: "clears the data of a member",
         valid: come_back,
         mutate: |world| cleared_mut(world).nodes.push(NodeId(2)),
         violates: &["clear-removed-only", "observed-cleared"],
@@ -248,13 +248,13 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["clear-removed-only", "observed-cleared"],
     },
     Mutation {
-        name: "clears a stranger's",
+        name: "clears the data of an unknown node",
         valid: come_back,
-        mutate: |world| cleared_mut(world).nodes.push(NodeId(77)),
+        mutate: |world| cleared_mut(world).nodes.push(NodeId(UNKNOWN)),
         violates: &["clear-removed-only", "observed-cleared"],
     },
     Mutation {
-        name: "no store pinned",
+        name: "clears data without naming its store",
         valid: come_back,
         mutate: |world| cleared_mut(world).stores.clear(),
         violates: &["clear-removed-only", "observed-cleared"],
@@ -275,7 +275,7 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["clear-own-directories", "observed-store-free"],
     },
     Mutation {
-        name: "clears by a detour",
+        name: "clears a path that contains ..",
         valid: come_back,
         mutate: |world| cleared_mut(world).directories[0].path = "/data/../etc".into(),
         violates: &["clear-own-directories", "observed-store-free"],
@@ -293,23 +293,23 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["clear-own-directories"],
     },
     Mutation {
-        name: "it came back to life",
+        name: "the node whose data is cleared runs again",
         valid: come_back,
-        mutate: |world| node(world, 9).class = NodeClass::Leaving,
+        mutate: |world| node(world, REMOVED_NODE).class = NodeClass::Leaving,
         violates: &["observed-address-free", "observed-cleared"],
     },
     Mutation {
-        name: "it had another address",
+        name: "the node whose data is cleared had another address",
         valid: come_back,
-        mutate: |world| node(world, 9).address = Fact::Known(address(7)),
+        mutate: |world| node(world, REMOVED_NODE).address = Fact::Known(address(7)),
         violates: &["observed-cleared"],
     },
     Mutation {
-        name: "a range names its store",
+        name: "a range has a learner on the cleared store",
         valid: come_back,
         mutate: |world| {
             if let Fact::Known(ranges) = &mut world.observation.ranges {
-                ranges[1].learners.push(store(9));
+                ranges[1].learners.push(store(REMOVED_NODE));
             }
         },
         violates: &["observed-cleared"],
@@ -317,64 +317,64 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "no join list",
         valid: scale_out,
-        mutate: |world| join_mut(world, 0).join.clear(),
+        mutate: |world| join_mut(world, scale_out::JOIN_5).join.clear(),
         violates: &["join-list"],
     },
     Mutation {
         name: "a join list of one",
         valid: scale_out,
-        mutate: |world| join_mut(world, 0).join.truncate(1),
+        mutate: |world| join_mut(world, scale_out::JOIN_5).join.truncate(1),
         violates: &["observed-several"],
     },
     Mutation {
         name: "joins itself",
         valid: scale_out,
-        mutate: |world| join_mut(world, 0).join.push(address(5)),
+        mutate: |world| join_mut(world, scale_out::JOIN_5).join.push(address(5)),
         violates: &["join-list"],
     },
     Mutation {
         name: "joins a leaving node",
         valid: replace,
-        mutate: |world| join_mut(world, 1).join.push(address(4)),
+        mutate: |world| join_mut(world, replace::JOIN).join.push(address(4)),
         violates: &["join-list"],
     },
     Mutation {
-        name: "joins one twice",
+        name: "a member is in the join list twice",
         valid: scale_out,
-        mutate: |world| join_mut(world, 0).join.push(address(1)),
+        mutate: |world| join_mut(world, scale_out::JOIN_5).join.push(address(1)),
         violates: &["join-list"],
     },
     Mutation {
-        name: "joins a stranger",
+        name: "the join list has an address without a member",
         valid: scale_out,
-        mutate: |world| join_mut(world, 0).join.push(address(8)),
+        mutate: |world| join_mut(world, scale_out::JOIN_5).join.push(address(8)),
         violates: &["join-list"],
     },
     Mutation {
         name: "balance before the last join",
         valid: scale_out,
-        mutate: |world| world.plan.steps.swap(1, 2),
+        mutate: |world| world.plan.steps.swap(scale_out::JOIN_6, scale_out::AWAIT_BALANCE),
         violates: &["balance-placed"],
     },
     Mutation {
         name: "balance twice",
         valid: scale_out,
-        mutate: |world| world.plan.steps.insert(3, Step::AwaitBalance),
+        mutate: |world| world.plan.steps.insert(scale_out::VERIFY, Step::AwaitBalance),
         violates: &["balance-placed"],
     },
     Mutation {
-        name: "balance amid a drain",
+        name: "balance is awaited before the leaving node is empty",
         valid: replace,
         mutate: |world| {
             world.plan.request.options.await_balance = true;
-            world.plan.steps.insert(3, Step::AwaitBalance);
+            world.plan.steps.insert(replace::AWAIT_EMPTY, Step::AwaitBalance);
         },
         violates: &["balance-placed"],
     },
     Mutation {
         name: "balance of a single-replica cluster",
         valid: single_replica_out,
-        mutate: |world| world.plan.steps.insert(2, Step::AwaitBalance),
+        mutate: |world| world.plan.steps.insert(single_replica_out::VERIFY, Step::AwaitBalance),
         violates: &["balance-multi-replica"],
     },
     Mutation {
@@ -387,7 +387,7 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "no balance",
         valid: scale_out,
         mutate: |world| {
-            world.plan.steps.remove(2);
+            world.plan.steps.remove(scale_out::AWAIT_BALANCE);
         },
         violates: &["balance-as-asked"],
     },
@@ -395,7 +395,7 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "no mark",
         valid: leave_drained,
         mutate: |world| {
-            world.plan.steps.remove(0);
+            world.plan.steps.remove(leave_drained::MARK);
         },
         violates: &["mark-once"],
     },
@@ -403,15 +403,17 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "two marks",
         valid: scale_in,
         mutate: |world| {
-            *mark_mut(world, 0) = nodes(&[5]);
-            world.plan.steps.insert(1, Step::Mark { nodes: nodes(&[6]) });
+            *nodes_of_step(world, scale_in::MARK) = nodes(&[5]);
+            world.plan.steps.insert(scale_in::AWAIT_EMPTY, Step::Mark { nodes: nodes(&[6]) });
         },
         violates: &["mark-once", "mark-after-empty"],
     },
     Mutation {
         name: "a batch marked before the one before it is empty",
         valid: scale_in_one_by_one,
-        mutate: |world| world.plan.steps.swap(1, 3),
+        mutate: |world| {
+            world.plan.steps.swap(scale_in_one_by_one::AWAIT_EMPTY_5, scale_in_one_by_one::MARK_6)
+        },
         violates: &["mark-after-empty", "stop-after-empty"],
     },
     Mutation {
@@ -423,160 +425,161 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "a mark of nobody",
         valid: scale_in,
-        mutate: |world| mark_mut(world, 0).clear(),
+        mutate: |world| nodes_of_step(world, scale_in::MARK).clear(),
         violates: &["mark-once"],
     },
     Mutation {
         name: "a mark of one too many",
         valid: scale_in,
-        mutate: |world| mark_mut(world, 0).push(NodeId(4)),
+        mutate: |world| nodes_of_step(world, scale_in::MARK).push(NodeId(4)),
         violates: &["mark-once"],
     },
     Mutation {
         name: "a mark of one too few",
         valid: scale_in,
         mutate: |world| {
-            mark_mut(world, 0).pop();
+            nodes_of_step(world, scale_in::MARK).pop();
         },
         violates: &["mark-once"],
     },
     Mutation {
         name: "a mark of one twice",
         valid: scale_in,
-        mutate: |world| mark_mut(world, 0).push(NodeId(5)),
+        mutate: |world| nodes_of_step(world, scale_in::MARK).push(NodeId(5)),
         violates: &["mark-once"],
     },
     Mutation {
         name: "a mark before a join",
         valid: replace,
-        mutate: |world| world.plan.steps.swap(1, 2),
+        mutate: |world| world.plan.steps.swap(replace::JOIN, replace::MARK),
         violates: &["mark-after-joins"],
     },
     Mutation {
         name: "the cluster gets smaller on the way",
         valid: one_by_one,
         mutate: |world| {
-            world.plan.steps[..4].rotate_left(1);
-            join_mut(world, 3).join.remove(0);
+            world.plan.steps[..one_by_one::JOIN_6].rotate_left(1);
+            let moved_join = one_by_one::JOIN_6 - 1;
+            join_mut(world, moved_join).join.remove(0);
         },
         violates: &["one-by-one-size", "gateways-enough"],
     },
     Mutation {
-        name: "two spare machines",
+        name: "two hosts join before a node leaves",
         valid: one_by_one,
         mutate: |world| {
-            let join = world.plan.steps.remove(4);
-            world.plan.steps.insert(1, join);
+            let join = world.plan.steps.remove(one_by_one::JOIN_6);
+            world.plan.steps.insert(one_by_one::MARK_1, join);
         },
         violates: &["one-by-one-size"],
     },
     Mutation {
-        name: "joins before the one before has left",
+        name: "the second host joins before the first node has stopped",
         valid: one_by_one,
-        mutate: |world| world.plan.steps.swap(3, 4),
+        mutate: |world| world.plan.steps.swap(one_by_one::STOP_1, one_by_one::JOIN_6),
         violates: &["one-by-one-order"],
     },
     Mutation {
-        name: "joins one that leaves next",
+        name: "the join list has the node that leaves next",
         valid: one_by_one,
-        mutate: |world| join_mut(world, 0).join.push(address(1)),
+        mutate: |world| join_mut(world, one_by_one::JOIN_5).join.push(address(1)),
         violates: &["join-list"],
     },
     Mutation {
-        name: "emptiness before the mark",
+        name: "waits for an empty node before marking it",
         valid: leave_drained,
-        mutate: |world| world.plan.steps.swap(0, 1),
+        mutate: |world| world.plan.steps.swap(leave_drained::MARK, leave_drained::AWAIT_EMPTY),
         violates: &["empty-after-mark"],
     },
     Mutation {
-        name: "emptiness of one not awaited",
+        name: "does not wait until the leaving node is empty",
         valid: leave_drained,
         mutate: |world| {
-            world.plan.steps.remove(1);
+            world.plan.steps.remove(leave_drained::AWAIT_EMPTY);
         },
         violates: &["empty-covers"],
     },
     Mutation {
-        name: "emptiness of a member awaited",
+        name: "waits until a remaining member is empty",
         valid: scale_in,
-        mutate: |world| mark_mut(world, 1).push(NodeId(4)),
+        mutate: |world| nodes_of_step(world, scale_in::AWAIT_EMPTY).push(NodeId(4)),
         violates: &["empty-covers"],
     },
     Mutation {
-        name: "emptiness of nobody awaited",
+        name: "a wait for empty nodes names none",
         valid: scale_in,
-        mutate: |world| world.plan.steps.insert(2, Step::AwaitEmpty { nodes: vec![] }),
+        mutate: |world| world.plan.steps.insert(scale_in::DRAIN_5, Step::AwaitEmpty { nodes: vec![] }),
         violates: &["empty-covers"],
     },
     Mutation {
         name: "a member is stopped",
         valid: scale_in,
         mutate: |world| {
-            world.plan.steps.insert(6, Step::Drain { node: NodeId(4) });
-            world.plan.steps.insert(7, Step::Stop { node: NodeId(4) });
+            world.plan.steps.insert(scale_in::VERIFY, Step::Drain { node: NodeId(4) });
+            world.plan.steps.insert(scale_in::VERIFY + 1, Step::Stop { node: NodeId(4) });
         },
         violates: &["stop-leaving-only"],
     },
     Mutation {
         name: "a member is drained",
         valid: scale_in,
-        mutate: |world| world.plan.steps.insert(6, Step::Drain { node: NodeId(4) }),
+        mutate: |world| world.plan.steps.insert(scale_in::VERIFY, Step::Drain { node: NodeId(4) }),
         violates: &["stop-leaving-only"],
     },
     Mutation {
         name: "stopped before empty",
         valid: replace,
-        mutate: |world| world.plan.steps.swap(3, 4),
+        mutate: |world| world.plan.steps.swap(replace::AWAIT_EMPTY, replace::STOP),
         violates: &["stop-after-empty"],
     },
     Mutation {
         name: "drained before empty",
         valid: scale_in,
         mutate: |world| {
-            let drain = world.plan.steps.remove(2);
-            world.plan.steps.insert(1, drain);
+            let drain = world.plan.steps.remove(scale_in::DRAIN_5);
+            world.plan.steps.insert(scale_in::AWAIT_EMPTY, drain);
         },
         violates: &["stop-after-empty"],
     },
     Mutation {
-        name: "stopped before it is empty, the other is",
+        name: "node 6 is stopped when only node 5 is empty",
         valid: scale_in,
         mutate: |world| {
-            *mark_mut(world, 1) = nodes(&[5]);
-            world.plan.steps.insert(6, Step::AwaitEmpty { nodes: nodes(&[6]) });
+            *nodes_of_step(world, scale_in::AWAIT_EMPTY) = nodes(&[5]);
+            world.plan.steps.insert(scale_in::VERIFY, Step::AwaitEmpty { nodes: nodes(&[6]) });
         },
         violates: &["stop-after-empty"],
     },
     Mutation {
         name: "stopped twice",
         valid: scale_in,
-        mutate: |world| world.plan.steps.insert(4, Step::Stop { node: NodeId(5) }),
+        mutate: |world| world.plan.steps.insert(scale_in::DRAIN_6, Step::Stop { node: NodeId(5) }),
         violates: &["stop-once"],
     },
     Mutation {
         name: "drained twice",
         valid: scale_in,
-        mutate: |world| world.plan.steps.insert(3, Step::Drain { node: NodeId(5) }),
+        mutate: |world| world.plan.steps.insert(scale_in::STOP_5, Step::Drain { node: NodeId(5) }),
         violates: &["stop-once"],
     },
     Mutation {
         name: "drained after the stop",
         valid: scale_in,
-        mutate: |world| world.plan.steps.swap(2, 3),
+        mutate: |world| world.plan.steps.swap(scale_in::DRAIN_5, scale_in::STOP_5),
         violates: &["stop-once"],
     },
     Mutation {
         name: "one is not stopped",
         valid: scale_in,
         mutate: |world| {
-            world.plan.steps.remove(5);
+            world.plan.steps.remove(scale_in::STOP_6);
         },
         violates: &["finish-as-asked"],
     },
     Mutation {
         name: "stopped though it was to run on",
         valid: leave_drained,
-        mutate: |world| world.plan.steps.insert(2, Step::Stop { node: NodeId(4) }),
+        mutate: |world| world.plan.steps.insert(leave_drained::VERIFY, Step::Stop { node: NodeId(4) }),
         violates: &["finish-as-asked"],
     },
     Mutation {
@@ -589,7 +592,7 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "not drained",
         valid: scale_in,
         mutate: |world| {
-            world.plan.steps.remove(2);
+            world.plan.steps.remove(scale_in::DRAIN_5);
         },
         violates: &["drain-as-asked"],
     },
@@ -603,7 +606,8 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "set to true",
         valid: single_replica_out,
         mutate: |world| {
-            world.plan.steps[0] = Step::SetSetting { name: REBALANCE_SETTING.into(), value: "true".into() }
+            world.plan.steps[single_replica_out::SET_SETTING] =
+                Step::SetSetting { name: REBALANCE_SETTING.into(), value: "true".into() }
         },
         violates: &["setting-as-asked"],
     },
@@ -611,7 +615,7 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "another setting",
         valid: single_replica_out,
         mutate: |world| {
-            world.plan.steps[0] =
+            world.plan.steps[single_replica_out::SET_SETTING] =
                 Step::SetSetting { name: "server.time_until_store_dead".into(), value: "false".into() }
         },
         violates: &["setting-as-asked"],
@@ -619,14 +623,14 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "set too late",
         valid: replace,
-        mutate: |world| world.plan.steps.swap(0, 1),
+        mutate: |world| world.plan.steps.swap(replace::SET_SETTING, replace::JOIN),
         violates: &["setting-as-asked"],
     },
     Mutation {
         name: "not set",
         valid: single_replica_out,
         mutate: |world| {
-            world.plan.steps.remove(0);
+            world.plan.steps.remove(single_replica_out::SET_SETTING);
         },
         violates: &["setting-as-asked"],
     },
@@ -640,7 +644,7 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "not restored",
         valid: replace,
         mutate: |world| {
-            world.plan.steps.remove(5);
+            world.plan.steps.remove(replace::RESTORE_SETTING);
         },
         violates: &["restore-as-asked"],
     },
@@ -648,7 +652,7 @@ pub(super) const STEPS: &[Mutation] = &[
         name: "restored without being set",
         valid: replace,
         mutate: |world| {
-            world.plan.steps.remove(0);
+            world.plan.steps.remove(replace::SET_SETTING);
             world.plan.request.options.redistribution = Redistribution::Leave;
         },
         violates: &["restore-as-asked"],
@@ -656,13 +660,18 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "restored twice",
         valid: replace,
-        mutate: |world| world.plan.steps.insert(5, Step::RestoreSetting { name: REBALANCE_SETTING.into() }),
+        mutate: |world| {
+            world
+                .plan
+                .steps
+                .insert(replace::RESTORE_SETTING, Step::RestoreSetting { name: REBALANCE_SETTING.into() })
+        },
         violates: &["restore-as-asked"],
     },
     Mutation {
         name: "restored before the stop",
         valid: replace,
-        mutate: |world| world.plan.steps.swap(4, 5),
+        mutate: |world| world.plan.steps.swap(replace::STOP, replace::RESTORE_SETTING),
         violates: &["restore-as-asked"],
     },
     Mutation {
@@ -670,7 +679,7 @@ pub(super) const STEPS: &[Mutation] = &[
         valid: scale_in,
         mutate: |world| {
             world.plan.steps.insert(
-                0,
+                scale_in::MARK,
                 Step::SetSetting { name: "kv.snapshot_recovery.max_rate".into(), value: "1.0 GiB".into() },
             )
         },
@@ -687,15 +696,15 @@ pub(super) const STEPS: &[Mutation] = &[
     Mutation {
         name: "verified before the end",
         valid: leave_drained,
-        mutate: |world| world.plan.steps.swap(1, 2),
+        mutate: |world| world.plan.steps.swap(leave_drained::AWAIT_EMPTY, leave_drained::VERIFY),
         violates: &["verify-last"],
     },
     Mutation {
         name: "verified twice",
         valid: leave_drained,
         mutate: |world| {
-            let verify = world.plan.steps[2].clone();
-            world.plan.steps.insert(1, verify);
+            let verify = world.plan.steps[leave_drained::VERIFY].clone();
+            world.plan.steps.insert(leave_drained::AWAIT_EMPTY, verify);
         },
         violates: &["verify-last"],
     },
@@ -748,10 +757,10 @@ pub(super) const STEPS: &[Mutation] = &[
         violates: &["verify-complete"],
     },
     Mutation {
-        name: "a join of none asked in a scale-in",
+        name: "a host joins during a scale-in",
         valid: scale_in,
         mutate: |world| {
-            world.plan.steps.insert(0, join(7, &StartMode::MultiReplica, &[1, 2]));
+            world.plan.steps.insert(scale_in::MARK, join(7, &StartMode::MultiReplica, &[1, 2]));
             world.plan.members_after += 1;
         },
         violates: &["joins-as-changed"],
