@@ -49,8 +49,7 @@ fn every_link_in_the_docs_has_a_target() {
             seen += 1;
         }
     }
-    // The search itself must have found the links.
-    assert!(seen > 20, "{seen}");
+    assert!(seen > 20, "the search is broken: it found only {seen} links");
 }
 
 #[test]
@@ -59,7 +58,10 @@ fn every_file_and_test_that_the_design_names_exists() {
     let design = fs::read_to_string(docs.join("design.md")).unwrap();
     assert!(!design.contains(".rs`"), "name a file with a link, so that it is checked");
 
-    let (_, rules) = design.split_once("| rule | enforced in | test |\n|---|---|---|\n").unwrap();
+    let table_head = r"| rule | enforced in | test |
+|---|---|---|
+";
+    let (_, rules) = design.split_once(table_head).unwrap();
     for rule in rules.lines().take_while(|line| line.starts_with('|')) {
         // Each row ends with a link whose text is the name of a test, and whose target is its file.
         let (_, link) = rule.trim_end_matches(") |").rsplit_once("[`").unwrap();

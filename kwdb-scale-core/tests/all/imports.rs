@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+const CRATE_ROOT: &[String] = &[];
+
 /// Collects the module path and the source of each file below `dir`, without tests and comments.
 fn modules(dir: &Path, path: &[String], found: &mut Vec<(Vec<String>, String)>) {
     for entry in fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()) {
@@ -88,15 +90,23 @@ fn cycle(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
 /// Returns the path and the source of each module of the crate `name`.
 fn modules_of(name: &str) -> Vec<(Vec<String>, String)> {
     let mut all = Vec::new();
-    modules(&PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"), &[], &mut all);
+    modules(
+        &PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"),
+        CRATE_ROOT,
+        &mut all,
+    );
     all
 }
 
 #[test]
 fn modules_have_no_import_cycles() {
-    ["kwdb-scale-core", "kwdb-scale", "kwscale"].into_iter().for_each(assert_no_cycle);
-    let importers_of_hosts =
-        imports(&modules_of("kwdb-scale-core"), &[]).into_iter().filter(|(_, to)| to.contains("hosts"));
+    for name in ["kwdb-scale-core", "kwdb-scale", "kwscale"] {
+        assert_no_cycle(name);
+    }
+
+    let importers_of_hosts = imports(&modules_of("kwdb-scale-core"), CRATE_ROOT)
+        .into_iter()
+        .filter(|(_, to)| to.contains("hosts"));
     assert_eq!(importers_of_hosts.count(), 0, "no other module imports hosts");
 }
 
@@ -113,7 +123,7 @@ fn assert_no_cycle(name: &str) {
     let all = modules_of(name);
     let parents: BTreeSet<&[String]> =
         all.iter().flat_map(|(path, _)| (0..path.len()).filter_map(|depth| path.get(..depth))).collect();
-    assert!(imports(&all, &[]).values().any(|to| !to.is_empty()), "no import was found");
+    assert!(imports(&all, CRATE_ROOT).values().any(|to| !to.is_empty()), "no import was found");
     for parent in parents {
         let edges = imports(&all, parent);
         let found = cycle(&edges);
@@ -136,7 +146,7 @@ fn detects_an_import_cycle() {
         module("d", "use std::fmt;"),
     ];
 
-    assert_eq!(cycle(&imports(&all, &[])), ["a", "b", "c"]);
+    assert_eq!(cycle(&imports(&all, CRATE_ROOT)), ["a", "b", "c"]);
     let without_a = &all[1..];
-    assert!(cycle(&imports(without_a, &[])).is_empty());
+    assert!(cycle(&imports(without_a, CRATE_ROOT)).is_empty());
 }

@@ -41,18 +41,18 @@ fn plan_texts_match_the_snapshots() {
 
 #[test]
 fn a_later_scale_in_stops_a_node_that_was_left_drained() {
-    let mut five = Cluster::new(5);
-    five.mark(5);
-    five.empty(5);
+    let mut cluster = Cluster::new(5);
+    cluster.mark(5);
+    cluster.empty(5);
 
-    let stop = plan_for(&five, scale_in(&[5]), Options::default());
+    let stop = plan_for(&cluster, scale_in(&[5]), Options::default());
     // The marked and empty node 5 no longer counts as a member.
     assert_eq!((stop.members_before, stop.members_after), (4, 4));
     let steps: Vec<&str> = stop.steps.iter().map(|s| s.name()).collect();
     assert_eq!(steps, ["mark", "await-empty", "stop", "verify"]);
 
     let leave = Options { finish: Finish::LeaveDrained, ..Options::default() };
-    assert!(plan_for(&five, scale_in(&[5]), leave).is_empty(), "it is so already");
+    assert!(plan_for(&cluster, scale_in(&[5]), leave).is_empty(), "node 5 is already marked and empty");
 }
 
 #[test]
@@ -81,8 +81,8 @@ fn plan_json_round_trips_and_edits_are_detected() {
     let json = plan.to_json().unwrap();
     assert_eq!(Plan::from_json(&json).unwrap(), plan);
 
-    let edited = json.replace("\"members_after\":4", "\"members_after\":3");
-    assert_ne!(edited, json);
+    let edited = json.replace(r#""members_after":4"#, r#""members_after":3"#);
+    assert_ne!(edited, json, "the edit must have found its field");
     assert!(matches!(Plan::from_json(&edited), Err(PlanError::Changed { .. })));
 
     let newer = json.replace("kwdb-scale.plan/v1", "kwdb-scale.plan/v2");

@@ -32,7 +32,9 @@ fn recorded_rows(release: Version, query: &Query) -> Rows {
 #[test]
 fn settings_have_the_defaults_that_we_assume() {
     for release in RELEASES {
-        let Rows::Settings(settings) = recorded_rows(release, &Query::Settings(Vec::new())) else { panic!() };
+        let Rows::Settings(settings) = recorded_rows(release, &Query::Settings(Vec::new())) else {
+            panic!("{release}: these are the rows of another query")
+        };
         for setting in &settings {
             assert!(is_default(&setting.name, &setting.value, Some(release)), "{release}: {setting:?}");
         }
@@ -47,11 +49,14 @@ fn settings_have_the_defaults_that_we_assume() {
 #[test]
 fn liveness_lasts_as_long_as_we_assume() {
     for release in RELEASES {
-        let Rows::Liveness(rows) = recorded_rows(release, &Query::Liveness) else { panic!() };
+        let Rows::Liveness(rows) = recorded_rows(release, &Query::Liveness) else {
+            panic!("{release}: these are the rows of another query")
+        };
         let lasts = rows[0].expiration.unwrap().duration_since(rows[0].updated_at.unwrap());
 
         let assumed = Capabilities::of(Some(release)).liveness_expiry_secs;
-        assert!((lasts.as_secs_f64() - f64::from(assumed)).abs() < 0.5, "{release}: {lasts}");
+        let tolerance_secs = 0.5;
+        assert!((lasts.as_secs_f64() - f64::from(assumed)).abs() < tolerance_secs, "{release}: {lasts}");
     }
 }
 
@@ -62,7 +67,8 @@ fn node_status_is_parsed_although_its_times_have_a_zone() {
     for (release, started) in RELEASES.into_iter().zip(["17:49:00.197186", "17:50:26.424702"]) {
         let nodes = node_status(&read_recording(release, "node-status")).unwrap();
 
-        assert_eq!(nodes[3].build, Some(release.to_string()));
-        assert_eq!(nodes[3].started_at, Some(format!("2026-12-29T{started}Z").parse().unwrap()));
+        let fourth_node = &nodes[3];
+        assert_eq!(fourth_node.build, Some(release.to_string()));
+        assert_eq!(fourth_node.started_at, Some(format!("2026-12-29T{started}Z").parse().unwrap()));
     }
 }

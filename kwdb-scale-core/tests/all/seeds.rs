@@ -3,8 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The ways to begin a property test.
-const BEGINNINGS: [&str; 2] = ["proptest! {", "TestRunner::"];
+const PROPERTY_TEST_OPENERS: [&str; 2] = ["proptest! {", "TestRunner::"];
 
 fn rust_files(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
@@ -33,12 +32,10 @@ fn every_property_test_uses_the_shared_configuration() {
         let source = fs::read_to_string(file).unwrap();
         let count = |text: &str| source.matches(text).count();
 
-        // `BEGINNINGS` has the texts that start a property test. Each needs a call of the shared
-        // configuration, or proptest would draw its own seed.
-        let tests: usize = BEGINNINGS.into_iter().map(count).sum();
+        // Without the shared configuration, proptest would draw its own seed.
+        let tests: usize = PROPERTY_TEST_OPENERS.into_iter().map(count).sum();
         assert!(count("property::config(") >= tests, "{} lacks a property::config", file.display());
         seen += tests;
     }
-    // The search itself must have found the tests.
-    assert!(seen > 10, "{seen}");
+    assert!(seen > 10, "the search is broken: it found only {seen} property tests");
 }

@@ -22,12 +22,13 @@ fn operations_can_be_spawned() {
 
     let _advance = |operation: &mut Operation| assert_send(operation.advance(Duration::from_secs(1)));
 
-    let _whole = |plan: Plan, ports: Ports, undo: bool| {
+    let _begin_or_undo = |plan: Plan, ports: Ports, undo: bool| {
         assert_spawnable(async move {
             let mut operation = if undo {
                 Operation::resume(ports).await?
             } else {
-                Operation::begin_with_consent(plan, ports, None).await?
+                let no_consent = None;
+                Operation::begin_with_consent(plan, ports, no_consent).await?
             };
             if undo {
                 operation.canceller().cancel(Cancel::Undo);

@@ -15,7 +15,8 @@ use kwdb_scale_core::schema::ReadError;
 use serde_json::{Value, json};
 
 use self::samples::{
-    event_lines, journal_lines, json_values, sample_events, sample_observations, sample_plans,
+    SCALE_IN_SAMPLE, event_lines, journal_lines, json_values, sample_events, sample_observations,
+    sample_plans,
 };
 use self::validation::{
     LENIENT, SCHEMA_NAMES, assert_invalid, assert_valid, assert_valid_despite_unknown_field, faults, schema,
@@ -92,8 +93,7 @@ fn events_match_their_schema() {
 fn unknown_fields_are_allowed() {
     let future_value = || json!({"a newer": ["library", "wrote", "this"]});
 
-    // This sample is a scale-in, whose first step marks the nodes.
-    let mut plan = serde_json::to_value(&sample_plans()[2]).unwrap();
+    let mut plan = serde_json::to_value(&sample_plans()[SCALE_IN_SAMPLE]).unwrap();
     for place in [
         "",
         "/policy",
@@ -109,7 +109,7 @@ fn unknown_fields_are_allowed() {
     }
     plan["steps"][0]["mark"]["future"] = future_value();
     assert_valid_despite_unknown_field("plan", &plan);
-    assert_eq!(serde_json::from_value::<Plan>(plan).unwrap(), sample_plans()[2]);
+    assert_eq!(serde_json::from_value::<Plan>(plan).unwrap(), sample_plans()[SCALE_IN_SAMPLE]);
 
     let first = &sample_observations()[0];
     let mut observation = serde_json::to_value(first).unwrap();
@@ -160,7 +160,10 @@ fn another_major_version_is_refused() {
     assert!(matches!(event, Err(ReadError::Schema { .. })));
 
     let without_version = Observation::from_json("{}");
-    assert!(matches!(without_version, Err(ReadError::Shape { .. })), "it is malformed instead");
+    assert!(
+        matches!(without_version, Err(ReadError::Shape { .. })),
+        "a document without a version is malformed"
+    );
 
     let line = format!("{}\n", samples["journal"]);
     assert!(matches!(journal::decode(&line), Err(journal::CodecError::Schema { .. })));
@@ -168,17 +171,16 @@ fn another_major_version_is_refused() {
 
 #[test]
 fn schemas_reject_invalid_documents() {
-    // This sample is a scale-in, whose first step marks the nodes.
-    let good = serde_json::to_value(&sample_plans()[2]).unwrap();
+    let good = serde_json::to_value(&sample_plans()[SCALE_IN_SAMPLE]).unwrap();
     type Edit = fn(&mut Value);
     let breaking_edits: [(&str, Edit); 8] = [
         ("no known ids", |v| drop(v.as_object_mut().unwrap().remove("known_ids"))),
-        ("an id that is no id", |v| v["id"] = json!("xyz")),
-        ("a negative node", |v| v["leaving"][0]["node"] = json!(-4)),
-        ("a node by name", |v| v["known_ids"][0] = json!("n1")),
-        ("a step of no kind", |v| v["steps"][0] = json!({"wipe": {"node": 4}})),
+        ("a malformed plan id", |v| v["id"] = json!("xyz")),
+        ("a negative node id", |v| v["leaving"][0]["node"] = json!(-4)),
+        ("a name as a node id", |v| v["known_ids"][0] = json!("n1")),
+        ("a step of an unknown kind", |v| v["steps"][0] = json!({"wipe": {"node": 4}})),
         ("a step of two kinds", |v| v["steps"][0]["stop"] = json!({"node": 4})),
-        ("a mark of nobody", |v| v["steps"][0]["mark"]["nodes"] = json!([])),
+        ("a mark step without nodes", |v| v["steps"][0]["mark"]["nodes"] = json!([])),
         ("a fact both known and not", |v| v["fingerprint"]["cluster_id"]["unknown"] = json!("why")),
     ];
 

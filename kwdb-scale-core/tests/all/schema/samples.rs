@@ -31,6 +31,9 @@ use crate::plan_check::fixture;
 use crate::plan_check::fixture::{address, host, nodes, now};
 use crate::support_machine as machine;
 
+/// The index in [`sample_plans`] of a scale-in, whose first step marks the nodes.
+pub(super) const SCALE_IN_SAMPLE: usize = 2;
+
 /// Returns plans that together contain every kind of step, goal and finding.
 pub(super) fn sample_plans() -> Vec<Plan> {
     let mut plans: Vec<Plan> = fixture::all().into_iter().map(|(_, world)| world.plan).collect();
@@ -56,7 +59,7 @@ pub(super) fn sample_plans() -> Vec<Plan> {
     }
 
     // This plan, a scale-in, gets the optional fields and the rare variants. It need not make sense.
-    let odd = &mut plans[2];
+    let odd = &mut plans[SCALE_IN_SAMPLE];
     let mut options = ExtraOptions::default().streams(Streams::Ignore);
     options.hooks = [Hook::Joined, Hook::Leaving, Hook::Removed].into();
     options.take_over = true;

@@ -21,8 +21,15 @@ fn uri(name: &str) -> String {
     format!("file:///schema/{name}-v1.schema.json")
 }
 
+#[derive(Clone, Copy)]
+enum Level {
+    Root,
+    Nested,
+}
+
 /// Makes a schema strict, so that every object forbids the properties that it does not list.
-fn make_strict(value: &mut Value, root: bool) {
+fn make_strict(value: &mut Value, level: Level) {
+    let root = matches!(level, Level::Root);
     match value {
         Value::Object(map) => {
             if map.contains_key("properties") && !map.contains_key("additionalProperties") {
@@ -35,15 +42,15 @@ fn make_strict(value: &mut Value, root: bool) {
             }
             for (key, child) in map.iter_mut() {
                 if !(root && key == "oneOf") {
-                    make_strict(child, false);
+                    make_strict(child, Level::Nested);
                 } else if let Value::Array(branches) = child {
                     for branch in branches {
-                        make_strict(&mut branch["properties"], false);
+                        make_strict(&mut branch["properties"], Level::Nested);
                     }
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(|i| make_strict(i, false)),
+        Value::Array(items) => items.iter_mut().for_each(|i| make_strict(i, Level::Nested)),
         _ => {}
     }
 }
@@ -51,12 +58,12 @@ fn make_strict(value: &mut Value, root: bool) {
 /// Validators by schema name and strictness. A strict one rejects unknown properties.
 static VALIDATORS: LazyLock<BTreeMap<(&str, bool), Validator>> = LazyLock::new(|| {
     let mut validators = BTreeMap::new();
-    for strict in [false, true] {
+    for strict in [LENIENT, STRICT] {
         let mut builder = Registry::new();
         for name in SCHEMA_NAMES {
             let mut schema = schema(name);
             if strict {
-                make_strict(&mut schema, true);
+                make_strict(&mut schema, Level::Root);
             }
             builder = builder.add(uri(name), schema).unwrap();
         }
@@ -78,7 +85,7 @@ pub(super) fn faults(name: &str, value: &Value, strict: bool) -> Vec<String> {
 
 #[track_caller]
 pub(super) fn assert_valid(name: &str, value: &Value) {
-    for strict in [false, true] {
+    for strict in [LENIENT, STRICT] {
         let faults = faults(name, value, strict);
         assert!(faults.is_empty(), "strict {strict}: {faults:#?}\n{value:#}");
     }
