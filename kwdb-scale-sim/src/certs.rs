@@ -335,7 +335,9 @@ mod tests {
     fn creates_the_same_files_as_kwbase_cert() {
         let tmp = tempfile::tempdir().unwrap();
         let dir = tmp.path().join("certs");
-        create(&dir, &["127.0.0.1", "localhost"], &["root"]).unwrap();
+        let hosts = ["127.0.0.1", "localhost"];
+        let users = ["root"];
+        create(&dir, &hosts, &users).unwrap();
         create_client(&dir, "alice").unwrap();
 
         for (file, name) in

@@ -141,7 +141,8 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(4096);
         let request = format!("GET {target} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
         client.write_all(request.as_bytes()).await.unwrap();
-        serve(server, None, || readiness).await.unwrap();
+        let no_tls = None;
+        serve(server, no_tls, || readiness).await.unwrap();
         let mut answer = String::new();
         client.read_to_string(&mut answer).await.unwrap();
         answer
@@ -158,7 +159,7 @@ mod tests {
 
         let answer = get("/health?ready=1", Readiness::Not("node is shutting down")).await;
         assert!(answer.starts_with("HTTP/1.1 503 Service Unavailable\r\n"));
-        assert!(answer.contains("\"message\": \"node is shutting down\""));
+        assert!(answer.contains(r#""message": "node is shutting down""#));
     }
 
     #[tokio::test]

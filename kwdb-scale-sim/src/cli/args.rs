@@ -184,14 +184,15 @@ mod tests {
     fn reports_unknown_and_malformed_flags() {
         assert_eq!(parse("--nope").unwrap_err().0, "unknown flag: --nope");
         assert_eq!(parse("--host").unwrap_err().0, "flag needs an argument: --host");
-        assert!(parse("--insecure=maybe").unwrap_err().0.starts_with("invalid argument \"maybe\""));
+        assert!(parse("--insecure=maybe").unwrap_err().0.starts_with(r#"invalid argument "maybe""#));
     }
 
     #[test]
     fn fills_in_default_host_and_port() {
-        assert_eq!(full_address("", "26257").as_str(), "localhost:26257");
-        assert_eq!(full_address("h", "26257").as_str(), "h:26257");
-        assert_eq!(full_address(":1", "26257").as_str(), "localhost:1");
-        assert_eq!(full_address("[::1]:5", "26257").as_str(), "[::1]:5");
+        let default_port = "26257";
+        assert_eq!(full_address("", default_port).as_str(), "localhost:26257");
+        assert_eq!(full_address("h", default_port).as_str(), "h:26257");
+        assert_eq!(full_address(":1", default_port).as_str(), "localhost:1");
+        assert_eq!(full_address("[::1]:5", default_port).as_str(), "[::1]:5");
     }
 }

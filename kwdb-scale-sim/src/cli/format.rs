@@ -175,13 +175,26 @@ mod tests {
     #[test]
     fn prints_a_one_column_table_like_kwbase() {
         let rows: Vec<Vec<String>> = (1..=3).map(|n| vec![n.to_string()]).collect();
-        assert_eq!(Format::Table.print(&["id"], &rows), "  id\n------\n   1\n   2\n   3\n(3 rows)\n");
+        let table = r"  id
+------
+   1
+   2
+   3
+(3 rows)
+";
+        assert_eq!(Format::Table.print(&["id"], &rows), table);
     }
 
     #[test]
     fn separators_inside_a_field_are_quoted() {
         let rows = vec![vec!["1".to_owned(), "region=a,zone=b".to_owned()]];
-        assert_eq!(Format::Csv.print(&["id", "l"], &rows), "id,l\n1,\"region=a,zone=b\"\n");
-        assert_eq!(Format::Tsv.print(&["id", "l"], &rows), "id\tl\n1\tregion=a,zone=b\n");
+        let csv = r#"id,l
+1,"region=a,zone=b"
+"#;
+        let tsv = "id\tl
+1\tregion=a,zone=b
+";
+        assert_eq!(Format::Csv.print(&["id", "l"], &rows), csv);
+        assert_eq!(Format::Tsv.print(&["id", "l"], &rows), tsv, "a comma is no separator here");
     }
 }

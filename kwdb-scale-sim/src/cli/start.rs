@@ -350,13 +350,15 @@ mod tests {
     #[test]
     fn parses_a_real_start_command() {
         let args = parse(
-            "start --insecure --store=/data/n4 --listen-addr=127.0.0.1:26260 --http-addr=127.0.0.1:8083 --brpc-addr=127.0.0.1:27260 --join=127.0.0.1:26257,127.0.0.1:26258 --cache=64MiB --max-sql-memory=64MiB --pid-file=/data/n4.pid --background",
+            "start --insecure --store=/data/n4 --listen-addr=127.0.0.1:26260 --http-addr=127.0.0.1:8083 \
+             --brpc-addr=127.0.0.1:27260 --join=127.0.0.1:26257,127.0.0.1:26258 --cache=64MiB \
+             --max-sql-memory=64MiB --pid-file=/data/n4.pid --background",
         )
         .unwrap();
         // Without `--advertise-addr`, the listen address is advertised.
         assert_eq!(args.advertise.as_str(), "127.0.0.1:26260");
         assert_eq!(args.http.as_str(), "127.0.0.1:8083");
-        assert_eq!(args.join.len(), 2);
+        assert_eq!(args.join.len(), 2, "`--join` is split at its comma");
         assert_eq!(args.stores, ["/data/n4"]);
         assert!(args.background && args.certs_dir.is_none());
     }

@@ -378,7 +378,7 @@ mod tests {
                 return runs;
             }
         }
-        panic!("it never ends: {runs:?}");
+        panic!("the request has not ended after 20 s: {runs:?}");
     }
 
     struct Scene {
@@ -418,10 +418,10 @@ mod tests {
         // `job` asks the leaseholder to process `range`, which has a replica on every store but `free`.
         let Scene { world, via, job, range, free } = four_nodes();
         let mut cluster = world.cluster();
-        let replaced_store = None;
-        let waiting_queue = None;
+        let no_store_to_remove = None;
+        let no_waiting_queue = None;
         // Another request has just begun to add a replica on the one store that has none.
-        cluster.begin_change(range, free, replaced_store, waiting_queue);
+        cluster.begin_change(range, free, no_store_to_remove, no_waiting_queue);
 
         let runs = run_to_end(&mut cluster, &via, &job);
 
@@ -448,7 +448,7 @@ mod tests {
 
         // An empty error means success.
         assert_eq!(runs[0].ended.as_deref(), Some(""), "{runs:?}");
-        assert!(cluster.now().duration_since(begun).as_secs() < 2, "no scanner was waited for");
+        assert!(cluster.now().duration_since(begun).as_secs() < 2, "it must not wait for the scanner");
         let voters = &cluster.ranges[range].voters;
         assert!(voters.contains(&free), "{voters:?}");
         assert!(!voters.contains(&follower), "{voters:?}");
@@ -484,7 +484,8 @@ mod tests {
         assert!(error.to_string().starts_with("initial connection heartbeat failed: "), "{error}");
 
         // A request to all nodes succeeds as a whole, and has the error in the dead node's run.
-        let runs = cluster.enqueue_range(&via, &Enqueue { node: None, ..job }).unwrap();
+        let all_nodes = None;
+        let runs = cluster.enqueue_range(&via, &Enqueue { node: all_nodes, ..job }).unwrap();
         let error = runs.iter().find(|run| run.node == NodeId(4)).unwrap().ended.clone().unwrap();
         let text_before_status = "failed to dial into node 4 (";
         assert!(error.starts_with(text_before_status), "{error}");

@@ -157,7 +157,7 @@ mod tests {
         assert!(!list[0].allows(&"region=NODE3".into(), no_attributes));
         assert!(list[0].allows(&"region=NODE1".into(), no_attributes));
 
-        let map = parse_constraints("{\"+region=NODE1\": 1, \"+region=NODE2\": 2}").unwrap();
+        let map = parse_constraints(r#"{"+region=NODE1": 1, "+region=NODE2": 2}"#).unwrap();
         assert_eq!(map[1].replicas, Some(2));
 
         assert_eq!(parse_constraints("region"), None, "neither a list nor a map");
@@ -168,9 +168,14 @@ mod tests {
     fn formats_the_default_zone_like_kwdb() {
         let zones = defaults();
         let text = config_sql("RANGE default", &[&zones[&ZoneTarget::Range("default".into())]]);
-        assert_eq!(
-            text,
-            "ALTER RANGE default CONFIGURE ZONE USING\n\trange_min_bytes = 134217728,\n\trange_max_bytes = 536870912,\n\tgc.ttlseconds = 90000,\n\tnum_replicas = 3,\n\tts_merge.days = 240h0m0s,\n\tconstraints = '[]',\n\tlease_preferences = '[]'"
-        );
+        let expected = "ALTER RANGE default CONFIGURE ZONE USING
+\trange_min_bytes = 134217728,
+\trange_max_bytes = 536870912,
+\tgc.ttlseconds = 90000,
+\tnum_replicas = 3,
+\tts_merge.days = 240h0m0s,
+\tconstraints = '[]',
+\tlease_preferences = '[]'";
+        assert_eq!(text, expected);
     }
 }

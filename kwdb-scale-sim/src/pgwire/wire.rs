@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn splits_statements_only_outside_quotes() {
-        assert_eq!(split_statements("SET a = 'x;y'; SELECT \";\";;  "), ["SET a = 'x;y'", "SELECT \";\""]);
+        assert_eq!(split_statements(r#"SET a = 'x;y'; SELECT ";";;  "#), ["SET a = 'x;y'", r#"SELECT ";""#]);
         assert!(split_statements(" ; ").is_empty());
     }
 

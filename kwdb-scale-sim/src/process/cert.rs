@@ -490,12 +490,12 @@ mod tests {
         (
             "create-client Root/.. --certs-dir=c --ca-key=c/ca.key",
             1,
-            "failed to generate client certificate and key: username \"root/..\" invalid",
+            r#"failed to generate client certificate and key: username "root/.." invalid"#,
         ),
         ("list --certs-dir=c", 0, ""),
         ("list --certs-dir=none", 0, ""),
-        ("list x", 1, "unknown command \"x\" for \"kwbase cert list\""),
-        ("bogus", 1, "unknown sub-command: \"bogus\""),
+        ("list x", 1, r#"unknown command "x" for "kwbase cert list""#),
+        ("bogus", 1, r#"unknown sub-command: "bogus""#),
     ];
 
     /// Replays the commands of `RECORDED`, and compares their exit codes and errors. With `KWDB_SCALE_KWBASE`

@@ -339,7 +339,7 @@ mod tests {
             ("GRANT admin TO alice", Statement::GrantAdmin { to: "alice".to_owned() }),
             (
                 "ALTER TABLE app.kv SPLIT AT SELECT generate_series(1000, 20000, 1000)",
-                Statement::Split { database: database.clone(), table: table.clone(), points: 20 },
+                Statement::Split { database: database.clone(), table: table.clone(), points: 20000 / 1000 },
             ),
             (
                 "ALTER TABLE app.kv CONFIGURE ZONE USING num_replicas=5",
@@ -374,9 +374,9 @@ mod tests {
     #[test]
     fn accepts_the_documented_health_query_and_rejects_other_statements() {
         // This is the health query from KWDB's page on scaling.
-        let query = "SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,\n   \
-                    sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated\n\
-                    FROM kwdb_internal.kv_store_status;";
+        let query = r"SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,
+   sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated
+FROM kwdb_internal.kv_store_status;";
         assert_eq!(Statement::parse(query), Some(Statement::Health));
 
         let with_condition = query.replace(';', " WHERE node_id < 4");

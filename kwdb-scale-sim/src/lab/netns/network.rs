@@ -283,9 +283,11 @@ mod tests {
 
     #[test]
     fn chosen_subnet_avoids_existing_addresses_and_routes() {
-        let text = "2: eth0    inet 192.0.2.2/24 brd 192.0.2.255 scope global eth0\n\
-                    default via 192.0.2.1 dev eth0\n10.0.0.0/9 via 192.0.2.1 dev eth0\n10.200.7.0/24 dev x";
-        let taken = parse_prefixes(text);
+        let addresses_and_routes = r"2: eth0    inet 192.0.2.2/24 brd 192.0.2.255 scope global eth0
+default via 192.0.2.1 dev eth0
+10.0.0.0/9 via 192.0.2.1 dev eth0
+10.200.7.0/24 dev x";
+        let taken = parse_prefixes(addresses_and_routes);
         // The random number that proposes these as the second and third octet of a subnet.
         let proposing = |octets: [u8; 2]| u64::from(u16::from_le_bytes(octets));
 
@@ -294,13 +296,14 @@ mod tests {
         let draw = || proposals.next().map_or(0, proposing);
         assert_eq!(free_subnet(&taken, draw), Some([10, 200, 8]));
 
-        let all_of_ten = (u32::from(Ipv4Addr::new(10, 0, 0, 0)), 0xff00_0000);
+        let eight_bit_mask = 0xff00_0000;
+        let all_of_ten = (u32::from(Ipv4Addr::new(10, 0, 0, 0)), eight_bit_mask);
         // The next private range is 172.16.0.0/12, whose second octet begins at 16.
         assert_eq!(free_subnet(&[all_of_ten], || proposing([7, 5])), Some([172, 16 + 7, 5]));
 
         // An empty mask matches every address.
         let everything = (0, 0);
-        assert_eq!(free_subnet(&[everything], || 1), None);
+        assert_eq!(free_subnet(&[everything], || proposing([1, 0])), None);
     }
 
     #[test]

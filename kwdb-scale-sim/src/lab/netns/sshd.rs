@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn quotes_and_escapes_paths_for_ssh_config() {
         // In `ssh_config`, a space needs quotes, and a literal `%` is written `%%`.
-        assert_eq!(quote_for_ssh_config(Path::new("/a b/50%/id")), "\"/a b/50%%/id\"");
+        assert_eq!(quote_for_ssh_config(Path::new("/a b/50%/id")), r#""/a b/50%%/id""#);
     }
 
     #[test]
