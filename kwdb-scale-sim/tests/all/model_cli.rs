@@ -101,7 +101,7 @@ fn init_waits_for_the_node_to_listen() {
 
     assert_eq!(reply.exit, None, "the command still runs");
     // It tries once a second, and warns each time.
-    assert!(reply.stderr.lines().count() >= 4, "{}", reply.stderr);
+    assert!(reply.stderr.lines().count() as u64 >= time_limit.as_secs() - 1, "{}", reply.stderr);
     for line in reply.stderr.lines() {
         assert!(line.starts_with("warning: node not ready") && line.ends_with("(retrying)"), "{line}");
     }
@@ -159,7 +159,8 @@ fn wrong_or_missing_certificates_give_kwbase_errors() {
 fn start_with_the_wrong_mode_fails_with_a_message_on_stdout() {
     // The cluster is multi-replica, and the fourth node tries to join it as single-replica.
     let mut cluster = settled_cluster(3);
-    let line = "start-single-replica --insecure --store=/data/n4 --listen-addr=127.0.0.1:26260 --brpc-addr=:27260 --http-addr=:8083 --join=127.0.0.1:26257 --background";
+    let line = "start-single-replica --insecure --store=/data/n4 --listen-addr=127.0.0.1:26260 \
+                --brpc-addr=:27260 --http-addr=:8083 --join=127.0.0.1:26257 --background";
 
     let reply = kwbase(&mut cluster, line);
     assert_eq!(reply.exit, Some(1));
@@ -172,7 +173,7 @@ fn start_with_the_wrong_mode_fails_with_a_message_on_stdout() {
     // If the port is in use, the error names the flag to change, as the real one does.
     let on_port_of_node_1 = line.replace("26260", "26257");
     let in_right_mode = on_port_of_node_1.replace("-single-replica", "");
-    let again = kwbase(&mut cluster, &in_right_mode);
-    assert!(again.stderr.contains("--listen-addr"), "{again:?}");
-    assert_eq!(again.exit, Some(1), "{again:?}");
+    let port_in_use = kwbase(&mut cluster, &in_right_mode);
+    assert!(port_in_use.stderr.contains("--listen-addr"), "{port_in_use:?}");
+    assert_eq!(port_in_use.exit, Some(1), "{port_in_use:?}");
 }

@@ -3,7 +3,7 @@
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_sim::model::{Cluster, Link, QueryError};
 
-use crate::model_support::{address, seconds, settled_cluster};
+use crate::model_support::{address, freeze, seconds, settled_cluster};
 
 /// Returns the reply of the model in the words of the recording.
 fn reply(cluster: &Cluster, gateway: u32, query: &Query) -> String {
@@ -24,11 +24,11 @@ fn reply(cluster: &Cluster, gateway: u32, query: &Query) -> String {
 /// Causes a failure, and compares the replies with a recording. Returns the number of replies that were
 /// compared.
 ///
-/// `is_modelled` takes the seconds since the failure, the gateway and the query.
+/// `is_compared` takes the seconds since the failure, the gateway and the query.
 fn assert_replies_as_recorded(
     recording: &str,
     fail: impl FnOnce(&mut Cluster),
-    is_modelled: fn(u64, u32, &Query) -> bool,
+    is_compared: fn(u64, u32, &Query) -> bool,
 ) -> usize {
     let mut cluster = settled_cluster(5);
     cluster.advance(seconds(600));
@@ -50,7 +50,7 @@ fn assert_replies_as_recorded(
             // The model has no connections.
             _ => continue,
         };
-        if !is_modelled(after, gateway, &query) {
+        if !is_compared(after, gateway, &query) {
             continue;
         }
 
@@ -72,8 +72,7 @@ fn node_that_is_cut_off_answers_like_a_real_one() {
     let cut = |cluster: &mut Cluster| cluster.cut(Link::Peers(address(1)));
 
     let replies_compared = assert_replies_as_recorded(include_str!("../data/cut-off.csv"), cut, is_compared);
-    // This many lines of the recording pass the filter and have a query that the model knows.
-    assert_eq!(replies_compared, 35);
+    assert_eq!(replies_compared, 35, "one for each line with a known query that passes the filter");
 }
 
 /// In a real cluster, nodes 1 and 2 were split from the other three, and both sides were queried. Each line
@@ -87,13 +86,11 @@ fn both_sides_of_a_split_answer_like_real_ones() {
     let split = |cluster: &mut Cluster| cluster.cut(Link::Split(vec![address(1), address(2)]));
 
     let replies_compared = assert_replies_as_recorded(include_str!("../data/split.csv"), split, is_compared);
-    // This many lines of the recording pass the filter and have a query that the model knows.
-    assert_eq!(replies_compared, 25);
+    assert_eq!(replies_compared, 25, "one for each line with a known query that passes the filter");
 }
 
 /// When the disk of a real node stalled, the node either kept gossiping or fell as silent as a frozen
 /// process. Each CSV file has the cluster's replies in one of these cases, and the model must give the same.
-/// The counts show that no reply was skipped by mistake.
 #[test]
 fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
     // For the node that keeps gossiping, compare only which nodes are live in the gossip of node 2.
@@ -101,11 +98,12 @@ fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
     let stall = |cluster: &mut Cluster| assert!(cluster.stall_disk(&address(3)));
     let replies_compared =
         assert_replies_as_recorded(include_str!("../data/stalled-disk-gossips.csv"), stall, is_gossip_of_n2);
-    assert_eq!(replies_compared, 3);
+    assert_eq!(replies_compared, 3, "one for each line with a known query that passes the filter");
 
     // The silent node is modelled as a frozen one.
-    let freeze = |cluster: &mut Cluster| assert!(cluster.freeze_node(&address(3), true));
+    let every_reply = |_, _, _: &Query| true;
+    let silence = |cluster: &mut Cluster| assert!(freeze(cluster, &address(3)));
     let replies_compared =
-        assert_replies_as_recorded(include_str!("../data/stalled-disk-silent.csv"), freeze, |_, _, _| true);
-    assert_eq!(replies_compared, 20);
+        assert_replies_as_recorded(include_str!("../data/stalled-disk-silent.csv"), silence, every_reply);
+    assert_eq!(replies_compared, 20, "one for each line with a known query that passes the filter");
 }

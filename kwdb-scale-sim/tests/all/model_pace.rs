@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use kwdb_scale_core::topology::{Address, NodeId};
-use kwdb_scale_sim::model::{Cluster, Config, NodeStart, TableSpec};
+use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
 
-fn address(n: u32) -> Address {
-    Address::new(format!("127.0.0.1:{}", 26256 + n))
-}
+use crate::model_support::{SYSTEM_RANGES, address, table_with_ranges};
 
 fn settled_cluster(nodes: u32) -> Cluster {
     let mut cluster = Cluster::new(Config::default());
@@ -39,8 +37,7 @@ fn seconds_until(cluster: &mut Cluster, limit: u64, done: impl Fn(&Cluster) -> b
 #[test]
 fn fourth_node_gets_its_replicas_in_about_a_minute() {
     let mut cluster = settled_cluster(3);
-    let system_ranges = 57;
-    cluster.create_table(TableSpec::new("app", "kv", 78 - system_ranges)).unwrap();
+    cluster.create_table(table_with_ranges(78 - SYSTEM_RANGES)).unwrap();
     cluster.advance(Duration::from_secs(12));
 
     cluster.start_node(NodeStart::new(address(4), vec![address(1)])).unwrap();
@@ -50,7 +47,7 @@ fn fourth_node_gets_its_replicas_in_about_a_minute() {
     let waited = seconds_until(&mut cluster, limit_seconds, |cluster| replicas_on(cluster, 4) >= 45).unwrap();
 
     let took = startup_seconds + waited;
-    assert!((20..=120).contains(&took), "{took} s");
+    assert!((20..=120).contains(&took), "{took} s is far from the real 48 to 60 s");
 }
 
 /// A real node with 40 to 55 small replicas became empty in 60 to 140 s. The model is random, so its bounds
@@ -58,13 +55,13 @@ fn fourth_node_gets_its_replicas_in_about_a_minute() {
 #[test]
 fn decommission_of_a_small_node_takes_one_or_two_minutes() {
     let mut cluster = settled_cluster(4);
-    cluster.create_table(TableSpec::new("app", "kv", 21)).unwrap();
+    cluster.create_table(table_with_ranges(21)).unwrap();
     cluster.advance(Duration::from_secs(300));
     let held = replicas_on(&cluster, 4);
-    assert!((40..=65).contains(&held), "{held}");
+    assert!((40..=65).contains(&held), "the node must be about as full as the real one: {held} replicas");
 
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     let limit_seconds = 600;
     let took = seconds_until(&mut cluster, limit_seconds, |cluster| replicas_on(cluster, 4) == 0).unwrap();
-    assert!((40..=200).contains(&took), "{took} s");
+    assert!((40..=200).contains(&took), "{took} s is far from the real 60 to 140 s");
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
-use kwdb_scale_sim::model::{Cluster, Config, NodeStart, TableSpec};
+use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
 use model_support::*;
 use proptest::prelude::*;
 
@@ -20,11 +20,11 @@ enum Op {
     StartOnNewStore(u32),
     Kill(u32),
     Stop(u32),
-    Freeze(u32, bool),
+    SetFrozen { node: u32, frozen: bool },
     Mark(u32),
     Unmark(u32),
     Drain(u32),
-    Split(u32),
+    Split { new_ranges: u32 },
 }
 
 fn operation_on_nodes(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> {
@@ -34,22 +34,23 @@ fn operation_on_nodes(nodes: std::ops::Range<u32>) -> impl Strategy<Value = Op> 
         1 => nodes.clone().prop_map(Op::StartOnNewStore),
         1 => nodes.clone().prop_map(Op::Kill),
         1 => nodes.clone().prop_map(Op::Stop),
-        1 => (nodes.clone(), any::<bool>()).prop_map(|(n, f)| Op::Freeze(n, f)),
+        1 => (nodes.clone(), any::<bool>()).prop_map(|(node, frozen)| Op::SetFrozen { node, frozen }),
         2 => nodes.clone().prop_map(Op::Mark),
         2 => nodes.clone().prop_map(Op::Unmark),
         1 => nodes.prop_map(Op::Drain),
-        1 => (1u32..10).prop_map(Op::Split),
+        1 => (1u32..10).prop_map(|new_ranges| Op::Split { new_ranges }),
     ]
 }
 
-/// Applies an operation, and ignores its errors. An advance of time is split into `pieces` steps. `turn`
-/// makes the name of a new store unique.
-fn perform(cluster: &mut Cluster, op: &Op, pieces: u64, turn: usize) {
+struct StepsPerAdvance(u64);
+
+/// Applies an operation, and ignores its errors. `turn` makes the name of a new store unique.
+fn perform(cluster: &mut Cluster, op: &Op, StepsPerAdvance(steps): StepsPerAdvance, turn: usize) {
     match op {
         Op::AdvanceMillis(ms) => {
             let until = cluster.now() + Duration::from_millis(*ms);
-            for i in 1..pieces {
-                cluster.advance_to(until - Duration::from_millis(ms - ms * i / pieces));
+            for i in 1..steps {
+                cluster.advance_to(until - Duration::from_millis(ms - ms * i / steps));
             }
             cluster.advance_to(until);
         }
@@ -60,11 +61,11 @@ fn perform(cluster: &mut Cluster, op: &Op, pieces: u64, turn: usize) {
         }
         Op::Kill(n) => drop(cluster.kill_node(&address(*n))),
         Op::Stop(n) => drop(cluster.stop_node(&address(*n))),
-        Op::Freeze(n, frozen) => drop(cluster.freeze_node(&address(*n), *frozen)),
+        Op::SetFrozen { node, frozen } => drop(cluster.freeze_node(&address(*node), *frozen)),
         Op::Mark(n) => drop(cluster.decommission(&address(1), &[NodeId(*n)])),
         Op::Unmark(n) => drop(cluster.recommission(&address(1), &[NodeId(*n)])),
         Op::Drain(n) => drop(cluster.drain(&address(*n))),
-        Op::Split(n) => drop(cluster.split("app", "kv", *n)),
+        Op::Split { new_ranges } => drop(cluster.split("app", "kv", *new_ranges)),
     }
 }
 
@@ -133,13 +134,12 @@ proptest! {
         let mut in_one_step = settled_cluster_with(config.clone(), StartMode::MultiReplica, 4);
         let mut in_seven_steps = settled_cluster_with(config, StartMode::MultiReplica, 4);
         for cluster in [&mut in_one_step, &mut in_seven_steps] {
-            cluster.create_table(TableSpec::new("app", "kv", 5)).unwrap();
+            cluster.create_table(table_with_ranges(5)).unwrap();
         }
 
-        // Both get the same operations, but the second splits every advance of time into seven steps.
         for (turn, op) in ops.iter().enumerate() {
-            perform(&mut in_one_step, op, 1, turn);
-            perform(&mut in_seven_steps, op, 7, turn);
+            perform(&mut in_one_step, op, StepsPerAdvance(1), turn);
+            perform(&mut in_seven_steps, op, StepsPerAdvance(7), turn);
         }
 
         prop_assert_eq!(all_query_results(&in_one_step), all_query_results(&in_seven_steps));
@@ -152,11 +152,10 @@ proptest! {
     ) {
         let config = Config { seed, ..Config::default() };
         let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, 5);
-        cluster.create_table(TableSpec::new("app", "kv", 5)).unwrap();
+        cluster.create_table(table_with_ranges(5)).unwrap();
 
-        let steps_per_advance = 1;
         for (turn, op) in ops.iter().enumerate() {
-            perform(&mut cluster, op, steps_per_advance, turn);
+            perform(&mut cluster, op, StepsPerAdvance(1), turn);
             // It returns `None` if no node answers, which random failures may cause.
             let _ = assert_descriptors_consistent(&cluster);
         }
@@ -175,7 +174,7 @@ proptest! {
         prop_assume!(!leaving.is_empty() && remaining >= 3);
         let config = Config { seed, ..Config::default() };
         let mut cluster = settled_cluster_with(config, StartMode::MultiReplica, nodes);
-        cluster.create_table(TableSpec::new("app", "kv", table_ranges)).unwrap();
+        cluster.create_table(table_with_ranges(table_ranges)).unwrap();
         cluster.advance(seconds(30));
 
         cluster.decommission(&address(1), &leaving).unwrap();
@@ -183,7 +182,7 @@ proptest! {
         while leaving.iter().any(|n| cluster.replica_count(*n) > 0) {
             seconds_waited += 1;
             let left: u64 = leaving.iter().map(|n| cluster.replica_count(*n)).sum();
-            prop_assert!(seconds_waited < 1200, "{} left", left);
+            prop_assert!(seconds_waited < 20 * 60, "{} replicas are left after 20 minutes", left);
             cluster.advance(seconds(1));
             for range in ranges_via(&cluster, 1) {
                 prop_assert!(range.replicas.len() >= 3, "{:?}", range);

@@ -38,7 +38,7 @@ fn five_nodes() -> (Cluster, BTreeSet<u64>) {
     let mut cluster = settled_cluster(5);
     cluster.advance(seconds(600));
     let with_five: BTreeSet<u64> = ranges_with_voters(&cluster, 5).iter().map(|r| r.range_id.0).collect();
-    assert!(with_five.len() >= 39, "{}", with_five.len());
+    assert!(with_five.len() >= MIN_FIVE_REPLICA_RANGES, "{}", with_five.len());
     (cluster, with_five)
 }
 
@@ -52,7 +52,7 @@ fn kwdb_removes_live_replicas_if_a_member_dies_while_ranges_shrink() {
     cluster.decommission(&address(1), &[NodeId(5)]).unwrap();
     cluster.advance(seconds(1));
     cluster.kill_node(&address(4));
-    cluster.advance(seconds(119));
+    cluster.advance(seconds(2 * 60 - 1));
 
     let dead = store_of(&cluster, 4);
     let weakened = count_below_three_live(&cluster, &five_replica_ranges, &[dead]);
@@ -60,7 +60,7 @@ fn kwdb_removes_live_replicas_if_a_member_dies_while_ranges_shrink() {
     // The model must weaken at least 80 % of them, as KWDB did with 46 of 57.
     assert!(
         weakened * 100 >= five_replica_ranges.len() * 80,
-        "{weakened} of {}: KWDB does worse",
+        "only {weakened} of {} ranges are weakened",
         five_replica_ranges.len()
     );
     let shrunk = ranges_with_voters(&cluster, 3);
@@ -78,7 +78,8 @@ fn recommission_restores_the_removed_replicas() {
     cluster.advance(seconds(10));
 
     cluster.recommission(&address(1), &[NodeId(5)]).unwrap();
-    cluster.advance(seconds(300));
+    let time_to_grow = seconds(300);
+    cluster.advance(time_to_grow);
 
     let dead = store_of(&cluster, 4);
     assert_eq!(count_below_three_live(&cluster, &five_replica_ranges, &[dead]), 0);
@@ -104,8 +105,9 @@ fn decommission_with_two_members_down_loses_the_quorum() {
     cluster.kill_node(&address(4));
 
     // Node 1 stops answering queries once those ranges have no quorum.
-    let lost = advance_until(&mut cluster, seconds(300), |cluster| cluster.gateway(&address(1)).is_err());
-    assert!(lost.is_some(), "the system ranges must lose their quorum");
+    let seconds_until_lost =
+        advance_until(&mut cluster, seconds(300), |cluster| cluster.gateway(&address(1)).is_err());
+    assert!(seconds_until_lost.is_some(), "the system ranges must lose their quorum");
 }
 
 fn restart_together(cluster: &mut Cluster, nodes: &[u32]) {
@@ -141,7 +143,11 @@ fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     let weakened = count_below_three_live(&not_restarted, &five_replica_ranges, &[dead]);
     assert_eq!(weakened, 0, "nodes that know of the death drop the dead replica first");
     let weakened = count_below_three_live(&cluster, &five_replica_ranges, &[dead]);
-    assert!(weakened > five_replica_ranges.len() / 2, "{weakened} of {}", five_replica_ranges.len());
+    assert!(
+        weakened > five_replica_ranges.len() / 2,
+        "restarted nodes must weaken most ranges, not {weakened} of {}",
+        five_replica_ranges.len()
+    );
 
     cluster.advance(seconds(30 * 60));
     assert_eq!(replicas_on(&cluster, 4), 0, "the restarted nodes now consider the store dead too");

@@ -44,6 +44,14 @@ fn gossip_of(cluster: &Cluster, node: u32) -> Option<NodeRow> {
     nodes_via(cluster, 1).into_iter().find(|row| row.node_id.0 == node)
 }
 
+fn liveness_probe(cluster: &Cluster, node: u32) -> Option<Health> {
+    cluster.health(&address(node), false)
+}
+
+fn readiness_probe(cluster: &Cluster, node: u32) -> Option<Health> {
+    cluster.health(&address(node), true)
+}
+
 /// Returns three members, a minute after node 4 was decommissioned and stopped.
 fn cluster_with_node_4_removed() -> Cluster {
     let mut cluster = settled_cluster(4);
@@ -82,17 +90,18 @@ fn decommission_on_three_nodes_hangs_silently_until_a_fourth_joins() {
 /// has too few.
 #[test]
 fn a_new_node_gets_leases_until_it_is_within_five_of_the_mean() {
+    let old_nodes = 6;
     for seed in 0..5 {
         let mut cluster =
-            settled_cluster_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, 6);
-        cluster.create_table(TableSpec::new("app", "kv", 60)).unwrap();
+            settled_cluster_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, old_nodes);
+        cluster.create_table(table_with_ranges(60)).unwrap();
         cluster.advance(seconds(600));
 
-        join_node(&mut cluster, start_joining(7, &[1]));
+        join_node(&mut cluster, start_joining(old_nodes + 1, &[1]));
         cluster.advance(seconds(600));
 
         let leases: Vec<u64> = stores_via(&cluster, 1).iter().map(|s| s.lease_count.unwrap()).collect();
-        let mean = leases.iter().sum::<u64>().div_ceil(7);
+        let mean = leases.iter().sum::<u64>().div_ceil(u64::from(old_nodes) + 1);
         assert!(leases.iter().all(|count| count.abs_diff(mean) <= 5), "seed {seed}: {leases:?}");
     }
 }
@@ -105,7 +114,7 @@ fn recommissioned_node_keeps_its_replicas() {
 
     cluster.recommission(&address(2), &[NodeId(4)]).unwrap();
     let left = replicas_on(&cluster, 4);
-    assert!(left > 0);
+    assert!(left > 0, "the recommission must come before the node is empty");
     cluster.advance(seconds(300));
     assert!(replicas_on(&cluster, 4) >= left);
 }
@@ -114,8 +123,8 @@ fn recommissioned_node_keeps_its_replicas() {
 fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
     let mut cluster = settled_cluster(4);
     cluster.kill_node(&address(4));
-    let dead_for = 25 * 60;
-    cluster.advance(seconds(dead_for));
+    let seconds_dead = 25 * 60;
+    cluster.advance(seconds(seconds_dead));
     assert!(replicas_on(&cluster, 4) > 0);
     let mut unmarked = cluster.clone();
 
@@ -123,8 +132,11 @@ fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
     assert!(empties_within(&mut cluster, NodeId(4), seconds(300)));
 
     let waited = advance_until(&mut unmarked, seconds(1200), |cluster| replicas_on(cluster, 4) == 0).unwrap();
-    let minutes_since_death = (dead_for + waited) / 60;
-    assert!((30..40).contains(&minutes_since_death), "{minutes_since_death}");
+    let minutes_since_death = (seconds_dead + waited) / 60;
+    assert!(
+        (30..40).contains(&minutes_since_death),
+        "it must be empty soon after 30 minutes, not {minutes_since_death}"
+    );
 
     // The 30 minutes are a setting.
     let mut with_short_wait = settled_cluster(4);
@@ -139,7 +151,7 @@ fn five_replicas_shrink_to_three_when_the_fifth_node_leaves() {
     let mut cluster = settled_cluster(5);
     cluster.advance(seconds(300));
     let ranges_with_five = ranges_via(&cluster, 1).iter().filter(|range| range.replicas.len() == 5).count();
-    assert!(ranges_with_five >= 39, "system ranges want five: {ranges_with_five}");
+    assert!(ranges_with_five >= MIN_FIVE_REPLICA_RANGES, "system ranges want five: {ranges_with_five}");
 
     cluster.decommission(&address(1), &[NodeId(5)]).unwrap();
     assert!(empties_within(&mut cluster, NodeId(5), seconds(600)));
@@ -152,8 +164,8 @@ fn five_replicas_shrink_to_three_when_the_fifth_node_leaves() {
 #[test]
 fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded() {
     let mut cluster = settled_cluster(4);
-    // The table has three ranges.
-    let spec = TableSpec { partitions: vec!["a".to_owned()], ..TableSpec::new("app", "pt", 3) };
+    let table_ranges = 3;
+    let spec = TableSpec { partitions: vec!["a".to_owned()], ..TableSpec::new("app", "pt", table_ranges) };
     cluster.create_table(spec).unwrap();
     let partition = ZoneTarget::Partition {
         database: "app".to_owned(),
@@ -163,24 +175,25 @@ fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded(
 
     // By default, node 3 has the locality `region=NODE3`.
     let not_on_node_3 = Some("[-region=NODE3]");
+    let same_replica_count = None;
 
     // KWDB does not accept the constraint on the table, only on its partition.
     let table = ZoneTarget::Table { database: "app".to_owned(), table: "pt".to_owned() };
-    let refused = cluster.configure_zone(table, None, not_on_node_3).unwrap_err();
+    let refused = cluster.configure_zone(table, same_replica_count, not_on_node_3).unwrap_err();
     let feature_not_supported = "0A000";
     assert_eq!(refused.code, feature_not_supported);
-    cluster.configure_zone(partition.clone(), None, not_on_node_3).unwrap();
+    cluster.configure_zone(partition.clone(), same_replica_count, not_on_node_3).unwrap();
 
     // Replicas leave node 3, so that 1, 2 and 4 have one each.
     cluster.advance(seconds(300));
     assert_eq!(table_replicas_on(&cluster, "pt", NodeId(3)), 0);
-    assert_eq!(table_replicas_on(&cluster, "pt", NodeId(4)), 3);
+    assert_eq!(table_replicas_on(&cluster, "pt", NodeId(4)), table_ranges as usize);
 
     // Only node 3 could take these three replicas, and the constraint forbids that.
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     cluster.advance(seconds(1200));
-    assert_eq!(table_replicas_on(&cluster, "pt", NodeId(4)), 3);
-    assert_eq!(replicas_on(&cluster, 4), 3, "only what the constraint holds is left");
+    assert_eq!(table_replicas_on(&cluster, "pt", NodeId(4)), table_ranges as usize);
+    assert_eq!(replicas_on(&cluster, 4), u64::from(table_ranges), "all other replicas have left");
     assert!(reports_full_replication(&cluster), "the gauges give no sign of the hang");
 
     assert!(cluster.discard_zone(&partition));
@@ -194,8 +207,8 @@ fn single_replica_cluster_neither_rebalances_nor_decommissions() {
     let held: Vec<u64> = (1..=3).map(|n| replicas_on(&cluster, n)).collect();
     assert_eq!(held[1..], [0, 0]);
 
-    let spread = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 6) };
-    cluster.create_table(spread).unwrap();
+    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 6) };
+    cluster.create_table(table).unwrap();
     assert_eq!(
         (replicas_on(&cluster, 2), replicas_on(&cluster, 3)),
         (2, 2),
@@ -219,7 +232,7 @@ fn two_stores_of_a_node_never_hold_the_same_range() {
     let mut cluster = settled_cluster(3);
     let directories = vec!["a".to_owned(), "b".to_owned()];
     join_node(&mut cluster, NodeStart { stores: directories, ..start_joining(4, &[1]) });
-    cluster.create_table(TableSpec::new("app", "kv", 40)).unwrap();
+    cluster.create_table(table_with_ranges(40)).unwrap();
     cluster.advance(seconds(900));
 
     let stores_of_4: Vec<_> =
@@ -290,11 +303,10 @@ fn node_with_unreachable_join_addresses_waits_forever() {
 
     assert_eq!(cluster.process(&address(4)).unwrap().phase, Phase::Waiting);
     assert_eq!(cluster.gateway(&address(4)), Err(QueryError::Hang));
-    let liveness_probe = cluster.health(&address(4), false);
-    assert_eq!(liveness_probe, Some(Health::Ok));
-    let readiness_probe = cluster.health(&address(4), true);
-    assert!(matches!(readiness_probe, Some(Health::NotReady(_))));
-    assert_eq!(cluster.decommission_status(&address(4), &[]), Err(RpcError::WaitingForInit));
+    assert_eq!(liveness_probe(&cluster, 4), Some(Health::Ok));
+    assert!(matches!(readiness_probe(&cluster, 4), Some(Health::NotReady(_))));
+    let all_nodes = [];
+    assert_eq!(cluster.decommission_status(&address(4), &all_nodes), Err(RpcError::WaitingForInit));
     assert_eq!(nodes_via(&cluster, 1).len(), 3, "the members never hear of it");
 }
 
@@ -339,8 +351,8 @@ fn old_store_keeps_the_node_id_and_fresh_store_gets_a_new_one() {
     cluster.kill_node(&address(4));
     let fresh = NodeStart { stores: vec!["fresh".to_owned()], ..start_joining(4, &[1]) };
     assert_eq!(join_node(&mut cluster, fresh), NodeId(5));
-    let here = nodes_via(&cluster, 1).iter().filter(|n| n.address == Some(address(4))).count();
-    assert_eq!(here, 2, "two rows share one address");
+    let rows_at_address = nodes_via(&cluster, 1).iter().filter(|n| n.address == Some(address(4))).count();
+    assert_eq!(rows_at_address, 2, "gossip lists both node 4 and node 5 there");
 }
 
 #[test]
@@ -431,8 +443,7 @@ fn drained_nodes_refuse_clients_and_stay_members() {
     assert!(cluster.drain(&address(4)).unwrap() > 0);
     assert_eq!(cluster.drain(&address(4)), Ok(0));
     assert_eq!(cluster.gateway(&address(4)), Err(QueryError::NotAccepting));
-    let readiness_probe = cluster.health(&address(4), true);
-    assert_eq!(readiness_probe, Some(Health::NotReady("node is shutting down")));
+    assert_eq!(readiness_probe(&cluster, 4), Some(Health::NotReady("node is shutting down")));
 
     cluster.advance(seconds(300));
     let row = liveness_of(&cluster, 4);
@@ -450,13 +461,15 @@ fn drained_nodes_refuse_clients_and_stay_members() {
 fn frozen_node_hangs_and_loses_liveness_until_thawed() {
     let mut cluster = settled_cluster(4);
 
-    cluster.freeze_node(&address(4), true);
+    freeze(&mut cluster, &address(4));
     assert_eq!(cluster.gateway(&address(4)), Err(QueryError::Hang));
-    cluster.advance(seconds(30));
+    let time_to_lose_liveness = seconds(30);
+    cluster.advance(time_to_lose_liveness);
     assert!(liveness_of(&cluster, 4).expiration.unwrap() < cluster.now());
 
-    cluster.freeze_node(&address(4), false);
-    cluster.advance(seconds(5));
+    thaw(&mut cluster, &address(4));
+    let time_to_become_live = seconds(5);
+    cluster.advance(time_to_become_live);
     assert_eq!(cluster.gateway(&address(4)), Ok(NodeId(4)));
     assert!(liveness_of(&cluster, 4).expiration.unwrap() > cluster.now());
 }
@@ -464,9 +477,10 @@ fn frozen_node_hangs_and_loses_liveness_until_thawed() {
 #[test]
 fn decommission_fails_at_an_unknown_id_but_marks_earlier_ids() {
     let mut cluster = settled_cluster(4);
+    let unknown = NodeId(99);
 
-    let wrong = cluster.decommission(&address(1), &[NodeId(4), NodeId(99), NodeId(3)]).unwrap_err();
-    assert_eq!(wrong, RpcError::UnknownNode { id: NodeId(99), mark: true });
+    let error = cluster.decommission(&address(1), &[NodeId(4), unknown, NodeId(3)]).unwrap_err();
+    assert_eq!(error, RpcError::UnknownNode { id: unknown, mark: true });
     cluster.advance(seconds(1));
     // The rows are those of nodes 1 to 4. Node 4 came before the unknown id in the request, and node 3 after
     // it.
@@ -477,7 +491,8 @@ fn decommission_fails_at_an_unknown_id_but_marks_earlier_ids() {
 #[test]
 fn decommission_fails_while_a_node_is_upgrading() {
     let mut cluster = settled_cluster(4);
-    cluster.set_upgrading(NodeId(2), true);
+    let is_upgrading = true;
+    cluster.set_upgrading(NodeId(2), is_upgrading);
     assert_eq!(cluster.decommission(&address(1), &[NodeId(3)]), Err(RpcError::Upgrading));
 }
 
@@ -490,7 +505,7 @@ fn replicas_spread_over_localities() {
         join_node(&mut cluster, NodeStart { locality, ..start_joining(n, &[1]) });
     }
 
-    cluster.create_table(TableSpec::new("app", "kv", 20)).unwrap();
+    cluster.create_table(table_with_ranges(20)).unwrap();
     cluster.advance(seconds(900));
 
     let stores_of_4 = store_ids_of(&cluster, 4);

@@ -4,13 +4,14 @@
 //! `data/observed-index.txt` lists every recording. The supported ones are stored verbatim in the test data
 //! of `kwdb-scale-core`. `data/observed-uncovered.txt` lists the others with a reason, and may only shrink.
 
+use crate::model_support::table_with_ranges;
 use crate::observed_support;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kwdb_scale_core::topology::StartMode;
-use kwdb_scale_sim::model::{Security, TableSpec};
+use kwdb_scale_core::topology::{NodeId, StartMode};
+use kwdb_scale_sim::model::Security;
 use observed_support::{INDEX, Replay, covered, uncovered};
 
 /// Number of recordings that the simulator does not support. Lower it when the list gets shorter.
@@ -52,6 +53,7 @@ fn assert_replays_insecure_cluster() -> BTreeSet<String> {
     }
     replay.check("help/quit.txt");
     replay.check("help/init.txt");
+
     let seeds = &ADDRESSES[..3];
     replay.at("2026-11-23T12:54:06Z");
     replay.start(ADDRESSES[0], seeds, StartMode::MultiReplica);
@@ -62,30 +64,32 @@ fn assert_replays_insecure_cluster() -> BTreeSet<String> {
     replay.at("2026-11-23T12:54:12.200Z");
     replay.start(ADDRESSES[2], seeds, StartMode::MultiReplica);
     replay.check("03-node-status-3nodes.txt");
-    replay.check_dir_except("20-status-3", &[]);
+    replay.check_dir("20-status-3");
+
     replay.at("2026-11-23T12:55:40Z");
-    replay.cluster().create_table(TableSpec::new("app", "kv", 21)).unwrap();
+    replay.cluster().create_table(table_with_ranges(21)).unwrap();
     replay.check("30-scale-out/01-before.txt");
     replay.check_start_at_line("30-scale-out/02-start-node4.txt", 0);
     replay.check_dir_except("30-scale-out", &["01-", "02-"]);
-    replay.check_dir_except("40-decommission-none", &[]);
+
+    replay.check_dir("40-decommission-none");
     replay.check("41-decommission-live/01-decommission-4-wait-live.txt");
     replay.check("41-decommission-live/02-status.txt");
-    replay.check_dir_except("42-decommission-bad", &[]);
+    replay.check_dir("42-decommission-bad");
     replay.check_list("43-decommission-finish", &["00-", "01-", "02-", "03-", "04-", "05-", "06-"]);
     // The real node's last heartbeat was at 44.665, 15 s before the expiration in 12-liveness.txt. Its quit
     // began at 48.9.
-    replay.align_heartbeat(ADDRESSES[0], 4, "2026-11-23T12:58:48.900Z", "2026-11-23T12:58:44.665Z");
+    replay.align_heartbeat(ADDRESSES[0], NodeId(4), "2026-11-23T12:58:48.900Z", "2026-11-23T12:58:44.665Z");
     replay.check_list("43-decommission-finish", &["09-"]);
-    for after in [0, 3, 8, 12] {
-        replay.check(&format!("43-decommission-finish/10-after-quit-status-decommission-plus-{after}.txt"));
-        replay.check(&format!("43-decommission-finish/11-after-quit-status-plain-plus-{after}.txt"));
-        if after == 0 {
+    for seconds in [0, 3, 8, 12] {
+        replay.check(&format!("43-decommission-finish/10-after-quit-status-decommission-plus-{seconds}.txt"));
+        replay.check(&format!("43-decommission-finish/11-after-quit-status-plain-plus-{seconds}.txt"));
+        if seconds == 0 {
             replay.delay_by(Duration::from_millis(900));
         }
     }
     replay.check_list("43-decommission-finish", &["13-", "14-", "15-", "16-"]);
-    replay.check_dir_except("44-three-nodes", &[]);
+    replay.check_dir("44-three-nodes");
 
     // The removed node restarts on its old store and is recommissioned.
     replay.at("2026-11-23T13:00:20Z");
@@ -141,7 +145,7 @@ fn assert_replays_secure_cluster() -> BTreeSet<String> {
     replay.check_list("70-secure", &["06-", "06b-", "07-", "08-", "09-", "21-", "22-"]);
     // The real node exited 85 ms before its next heartbeat. A simulated one may take 0.2 s longer, so shift
     // its heartbeats by 0.3 s.
-    replay.align_heartbeat(addresses[0], 4, "2026-11-23T13:07:36.700Z", "2026-11-23T13:07:31.932Z");
+    replay.align_heartbeat(addresses[0], NodeId(4), "2026-11-23T13:07:36.700Z", "2026-11-23T13:07:31.932Z");
     replay.check_list("70-secure", &["23-", "24-", "25-", "27-"]);
     replay.check("70-secure/30-status-as-alice.txt");
     replay.done()
@@ -159,7 +163,7 @@ fn assert_replays_single_replica_cluster() -> BTreeSet<String> {
     replay.at("2026-11-23T13:13:12.200Z");
     replay.start(addresses[2], &addresses, StartMode::SingleReplica);
     replay.check("80-single-replica/02-status.txt");
-    replay.cluster().create_table(TableSpec::new("app", "kv", 1)).unwrap();
+    replay.cluster().create_table(table_with_ranges(1)).unwrap();
     replay.check_list("80-single-replica", &["05-", "06-", "08-", "09-"]);
     replay.done()
 }

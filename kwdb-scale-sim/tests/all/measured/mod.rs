@@ -8,23 +8,16 @@ use std::time::Duration;
 
 use figures::*;
 use kwdb_scale_core::rows::{Query, Rows};
-use kwdb_scale_core::topology::{Address, NodeId, StoreId};
-use kwdb_scale_sim::model::{Cluster, Config, Enqueue, EnqueueRun, NodeStart, TableSpec, Timings};
+use kwdb_scale_core::topology::{NodeId, StoreId};
+use kwdb_scale_sim::model::{Cluster, Config, Enqueue, EnqueueRun, NodeStart, Timings};
+
+use crate::model_support::{SYSTEM_RANGES, address, seconds, table_with_ranges};
 
 const SEEDS: std::ops::Range<u64> = 1..4;
-/// The number of seeds.
-const RUNS: f64 = 3.0;
-
-fn address(n: u32) -> Address {
-    Address::new(format!("127.0.0.1:{}", 26256 + n))
-}
+const RUNS: f64 = (SEEDS.end - SEEDS.start) as f64;
 
 fn start(n: u32) -> NodeStart {
     NodeStart::new(address(n), (1..=3).map(address).collect())
-}
-
-fn seconds(n: u64) -> Duration {
-    Duration::from_secs(n)
 }
 
 fn replicas_on(cluster: &Cluster, nodes: &[u32]) -> u64 {
@@ -35,7 +28,7 @@ fn replicas_on(cluster: &Cluster, nodes: &[u32]) -> u64 {
 fn advance_until(cluster: &mut Cluster, done: impl Fn(&Cluster) -> bool) -> f64 {
     let began = cluster.now();
     while !done(cluster) {
-        assert!(cluster.now().duration_since(began).as_secs() < 7200, "it never comes about");
+        assert!(cluster.now().duration_since(began).as_secs() < 7200, "still not done after two hours");
         cluster.advance(Duration::from_millis(200));
     }
     cluster.now().duration_since(began).as_secs_f64()
@@ -56,9 +49,8 @@ fn settled_cluster(seed: u64, timings: Timings, nodes: u32, table_ranges: u32) -
     }
     cluster.advance(seconds(120));
 
-    cluster.create_table(TableSpec::new("app", "kv", table_ranges)).unwrap();
-    let system_ranges = 57;
-    assert_eq!(cluster.range_count() as u32, system_ranges + table_ranges);
+    cluster.create_table(table_with_ranges(table_ranges)).unwrap();
+    assert_eq!(cluster.range_count() as u32, SYSTEM_RANGES + table_ranges);
     cluster.advance(seconds(2400));
 
     mark(&mut cluster, &[spare]);
@@ -319,12 +311,13 @@ fn rebalancing_onto_a_new_node_matches_measurements() {
         let table_ranges = 600;
         let mut cluster = settled_cluster(seed, Timings::default(), nodes, table_ranges);
         let began = cluster.now();
-        // The new node is number 6, because the setup has added and removed a node 5.
-        cluster.start_node(start(6)).unwrap();
-        advance_until(&mut cluster, |cluster| replicas_on(cluster, &[6]) > 0);
+        // The setup has added and removed a node 5.
+        let new_node = 6;
+        cluster.start_node(start(new_node)).unwrap();
+        advance_until(&mut cluster, |cluster| replicas_on(cluster, &[new_node]) > 0);
 
         for ((_, tolerance), mean_time) in NEW_NODE_BALANCE.iter().zip(&mut mean_times) {
-            advance_until(&mut cluster, |cluster| is_balanced(cluster, &[1, 2, 3, 4, 6], *tolerance));
+            advance_until(&mut cluster, |cluster| is_balanced(cluster, &[1, 2, 3, 4, new_node], *tolerance));
             *mean_time += seconds_since(began, &cluster) / RUNS;
         }
     }

@@ -6,7 +6,12 @@ use std::time::Duration;
 
 use kwdb_scale_core::rows::{LivenessRow, NodeRow, Query, RangeRow, Rows, StoreRow};
 use kwdb_scale_core::topology::{Address, NodeId, StartMode};
-use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
+use kwdb_scale_sim::model::{Cluster, Config, NodeStart, TableSpec, ZoneTarget};
+
+/// The number of ranges in a settled cluster without tables.
+pub(crate) const SYSTEM_RANGES: u32 = 57;
+/// At least this many of the system ranges have five replicas in a settled cluster of five nodes.
+pub(crate) const MIN_FIVE_REPLICA_RANGES: usize = 39;
 
 pub(crate) fn address(n: u32) -> Address {
     Address::new(format!("127.0.0.1:{}", 26256 + n))
@@ -46,6 +51,39 @@ pub(crate) fn settled_cluster_with(config: Config, mode: StartMode, nodes: u32) 
 
 pub(crate) fn settled_cluster(nodes: u32) -> Cluster {
     settled_cluster_with(Config::default(), StartMode::MultiReplica, nodes)
+}
+
+/// Returns the relational table `app.kv`.
+pub(crate) fn table_with_ranges(ranges: u32) -> TableSpec {
+    TableSpec::new("app", "kv", ranges)
+}
+
+#[track_caller]
+pub(crate) fn set_replication_factor(cluster: &mut Cluster, target: ZoneTarget, replicas: u32) {
+    let no_constraints = None;
+    cluster.configure_zone(target, Some(replicas), no_constraints).unwrap();
+}
+
+/// Suspends a process, like SIGSTOP. Returns `false` if none runs at the address.
+pub(crate) fn freeze(cluster: &mut Cluster, address: &Address) -> bool {
+    cluster.freeze_node(address, true)
+}
+
+pub(crate) fn thaw(cluster: &mut Cluster, address: &Address) {
+    cluster.freeze_node(address, false);
+}
+
+/// Makes each copy of a time-series range to these nodes fail, as with a full disk.
+pub(crate) fn fail_time_series_copies_to(cluster: &mut Cluster, nodes: &[u32]) {
+    for node in nodes {
+        cluster.refuse_series(NodeId(*node), true);
+    }
+}
+
+pub(crate) fn allow_time_series_copies_to(cluster: &mut Cluster, nodes: &[u32]) {
+    for node in nodes {
+        cluster.refuse_series(NodeId(*node), false);
+    }
 }
 
 pub(crate) fn replicas_on(cluster: &Cluster, node: u32) -> u64 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kwdb_scale_core::rows::{Query, Rows};
-use kwdb_scale_core::topology::{Address, StartMode};
+use kwdb_scale_core::topology::{Address, NodeId, StartMode};
 use kwdb_scale_sim::cli::{Certs, ClientEnv, Next, Session};
 use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart, Security};
@@ -120,7 +120,13 @@ impl Replay {
 
     /// Shifts the replay so that at `time` the node's last heartbeat is as old as it was in the recording,
     /// where it was at `heartbeat`.
-    pub(crate) fn align_heartbeat(&mut self, gateway: &str, node: u32, time: &str, heartbeat: &str) {
+    pub(crate) fn align_heartbeat(
+        &mut self,
+        gateway: &str,
+        NodeId(node): NodeId,
+        time: &str,
+        heartbeat: &str,
+    ) {
         let parse = |t: &str| t.parse::<Timestamp>().unwrap();
         self.advance_to(parse(time) + self.lag);
         let wanted = parse(time).duration_since(parse(heartbeat)).as_millis();
@@ -183,6 +189,10 @@ impl Replay {
         let env = self.env.clone();
         let (_, stderr, exit) = self.run(&argv(line), &env, Duration::from_secs(60));
         assert_eq!(exit, Some(0), "{line}: {stderr}");
+    }
+
+    pub(crate) fn check_dir(&mut self, dir: &str) {
+        self.check_dir_except(dir, &[]);
     }
 
     /// Checks the supported recordings in `dir`, except those that begin with a prefix in `skipped`.
