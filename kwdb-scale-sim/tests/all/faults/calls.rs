@@ -96,7 +96,7 @@ async fn assert_survives_one_fault_in_each_action(scene: &Scene, calls: &BTreeMa
 async fn scale_out_over_old_data_survives_one_fault_in_clearing_or_inspection() {
     let scene = Scene::rejoin_over_old_data().await;
     let calls = count_calls(&scene).await;
-    assert_eq!(calls[&Call::ClearData], 1);
+    assert_eq!(calls[&Call::ClearData], 1, "the faults below cover only the first clearing");
 
     for fault in every_fault() {
         assert_survives_fault(&scene, Call::ClearData, Which::Nth(1), fault).await;
@@ -158,7 +158,9 @@ async fn assert_survives_lasting_failure_of_each_call(scene: &Scene) {
     }
 }
 
-/// Runs a scale-out that loses the answer to its start. The members list the new node after 60 s, and as live
+const SECONDS_UNTIL_LISTED: i64 = 60;
+
+/// Runs a scale-out that loses the answer to its start. The members list the new node late, and as live only
 /// after `live_after` seconds. Returns the number of inspections.
 async fn inspections_if_live_after(scene: &Scene, live_after: i64) -> u32 {
     let mut trial = scene.new_trial();
@@ -168,7 +170,7 @@ async fn inspections_if_live_after(scene: &Scene, live_after: i64) -> u32 {
     let list_late: Edit = Arc::new(move |_, answer| {
         let Rows::Nodes(rows) = &mut answer.rows else { return };
         let seconds = world.now().duration_since(begun).as_secs();
-        rows.retain(|row| known.contains(&row.node_id) || seconds >= 60);
+        rows.retain(|row| known.contains(&row.node_id) || seconds >= SECONDS_UNTIL_LISTED);
         for row in rows.iter_mut().filter(|row| !known.contains(&row.node_id)) {
             row.is_live = Some(seconds >= live_after);
         }
@@ -179,7 +181,7 @@ async fn inspections_if_live_after(scene: &Scene, live_after: i64) -> u32 {
     ];
 
     let end = trial.run_with_faults(&TestJournal::default(), &faults).await.unwrap();
-    trial.assert_done(&end, "heard of late");
+    trial.assert_done(&end, "the members list the new node late");
     trial.calls[&Call::Inspect]
 }
 
@@ -188,10 +190,8 @@ async fn inspections_if_live_after(scene: &Scene, live_after: i64) -> u32 {
 async fn host_is_not_inspected_again_once_members_list_its_node() {
     let scene = Scene::scale_out_by_one().await;
 
-    // The members list the node after 60 s. It becomes live after 80 s in one run, and after 110 s in the
-    // other.
-    let with_short_wait = inspections_if_live_after(&scene, 80).await;
-    let with_long_wait = inspections_if_live_after(&scene, 110).await;
+    let with_short_wait = inspections_if_live_after(&scene, SECONDS_UNTIL_LISTED + 20).await;
+    let with_long_wait = inspections_if_live_after(&scene, SECONDS_UNTIL_LISTED + 50).await;
 
     // If inspections went on until the node is live, the longer wait would have more of them.
     assert_eq!(with_short_wait, with_long_wait);
@@ -210,7 +210,7 @@ async fn hanging_stop_call_times_out_and_a_resume_finishes() {
 
     trial.stop_hangs = false;
     let end = trial.resume(&journal).await;
-    trial.assert_done(&end, "answers again");
+    trial.assert_done(&end, "resumed with a stop call that returns");
 }
 
 /// After the mark, the liveness answers omit node 3. The replicas that a range needs depend on the number of

@@ -59,10 +59,11 @@ async fn assert_can_be_undone(scene: &Scene, moment: Moment) {
     {
         // Only a restart undoes a drain.
         assert!(!journal.has_stop_intent().await, "{case}: {stopped:?}");
-        let address = SimHost::numbered(4).address;
+        let drained_node = 4;
+        let address = SimHost::numbered(drained_node).address;
         trial.world.cluster().stop_node(&address);
         trial.world.advance(Duration::from_secs(20));
-        trial.restart_now(4);
+        trial.restart_now(drained_node);
         trial.world.advance(Duration::from_secs(20));
         end = trial.resume(&journal).await;
     }
@@ -103,9 +104,10 @@ async fn replace_can_be_cancelled_or_undone_at_any_point() {
 async fn interrupted_undo_is_finished_by_a_resume() {
     let scene = Scene::replace_with_setting_and_drain().await;
     let mut trial = scene.new_trial();
-    // The undo is requested while record 12 is written, so record 13 holds the request.
-    let ask_for_undo = (Moment::Record(12), Cancel::Undo);
-    let interrupt_undo = (Moment::Record(13), Cancel::Leave);
+    let midway_record = 12;
+    let undo_request_record = midway_record + 1;
+    let ask_for_undo = (Moment::Record(midway_record), Cancel::Undo);
+    let interrupt_undo = (Moment::Record(undo_request_record), Cancel::Leave);
     let journal = TestJournal::cancelling_at(&[ask_for_undo, interrupt_undo]);
 
     let end = trial.run(&journal).await.unwrap();
@@ -113,5 +115,5 @@ async fn interrupted_undo_is_finished_by_a_resume() {
     assert_eq!(stopped.reason, StopReason::Cancelled);
 
     let end = trial.resume(&journal).await;
-    trial.assert_undone(&end, "undo, left, resumed");
+    trial.assert_undone(&end, "resumed after the interruption");
 }

@@ -206,9 +206,9 @@ async fn valid_existing_certificates_are_not_replaced() {
     let journal = TestJournal::default();
     let end = trial.run(&journal).await.unwrap();
 
-    trial.assert_done(&end, "good already");
-    let certify = |r: &Record| matches!(r, Record::Intent { act: Act::Certify { .. }, .. });
-    assert!(!journal.all_records().await.iter().any(certify));
+    trial.assert_done(&end, "the certificates are already valid");
+    let is_installation = |r: &Record| matches!(r, Record::Intent { act: Act::Certify { .. }, .. });
+    assert!(!journal.all_records().await.iter().any(is_installation));
 }
 
 /// Another user has started a node on the host since the plan was made. Its certificates must not be touched.
@@ -233,6 +233,8 @@ async fn stops_if_a_node_was_started_on_the_host_after_planning() {
     assert!(matches!(stopped.reason, StopReason::GateClosed | StopReason::Refused), "{stopped:?}");
 }
 
+const INSTALLATION_TAG: &str = "20260102T030405Z-0a1b2c3d-1";
+
 /// A fake host of an abandoned operation.
 #[derive(Clone, Debug, Default)]
 struct AbandonedHost {
@@ -240,7 +242,7 @@ struct AbandonedHost {
     look_error: Option<PortErrorKind>,
     clean_error: Option<PortErrorKind>,
     /// True if the leftovers remain even after `clean` succeeds.
-    stays: bool,
+    keeps_leftovers: bool,
     cleaned: Arc<Mutex<Vec<CertifyHost>>>,
 }
 
@@ -251,23 +253,23 @@ fn failing(kind: Option<PortErrorKind>) -> Result<(), PortError> {
 #[async_trait]
 impl CertificateControl for AbandonedHost {
     async fn authority(&self, _members: &[HostName]) -> Result<AuthorityFacts, PortError> {
-        unreachable!("nobody asks for the authority")
+        unreachable!("a cleanup does not need the authority")
     }
 
     async fn look(&self, job: &CertifyHost) -> Result<CertificateFacts, PortError> {
-        assert_eq!((job.tag.as_str(), &job.made), ("20260102T030405Z-0a1b2c3d-1", &None));
+        assert_eq!((job.tag.as_str(), &job.made), (INSTALLATION_TAG, &None));
         failing(self.look_error)?;
-        let gone = !self.stays && !self.cleaned.lock().unwrap().is_empty();
+        let gone = !self.keeps_leftovers && !self.cleaned.lock().unwrap().is_empty();
         let leftovers = if gone { Vec::new() } else { self.facts.leftovers.clone() };
         Ok(CertificateFacts { leftovers, ..self.facts.clone() })
     }
 
     async fn install(&self, _job: &CertifyHost) -> Result<(), PortError> {
-        unreachable!("nothing is installed")
+        unreachable!("a cleanup installs nothing")
     }
 
     async fn restore(&self, _job: &CertifyHost) -> Result<(), PortError> {
-        unreachable!("nothing is put back")
+        unreachable!("a cleanup restores nothing")
     }
 
     async fn clean(&self, job: &CertifyHost) -> Result<(), PortError> {
@@ -318,8 +320,7 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     // An operation that installed no certificates has nothing to clean.
     assert!(clean_certificates(&ledger, &AbandonedHost::default(), now).await.is_empty());
 
-    let tag = "20260102T030405Z-0a1b2c3d-1";
-    ledger.certified.insert(n5.clone(), certification_of(&n5, tag));
+    ledger.certified.insert(n5.clone(), certification_of(&n5, INSTALLATION_TAG));
     let clean =
         async |host: &AbandonedHost| clean_certificates(&ledger, host, now).await.remove(&n5).unwrap();
 
@@ -327,7 +328,7 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     assert_eq!(clean(&tidy).await, Remains::Nothing);
     assert_eq!(tidy.successful_cleans(), 0);
 
-    let path = format!("/etc/kaiwudb/certs.new-{tag} on host n5");
+    let path = format!("/etc/kaiwudb/certs.new-{INSTALLATION_TAG} on host n5");
     let temporary = CertificateFacts { leftovers: vec![path.clone()], ..CertificateFacts::default() };
     let untidy = AbandonedHost::with(&temporary);
     assert_eq!(clean(&untidy).await, Remains::Removed(vec![path.clone()]));
@@ -356,7 +357,7 @@ async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
     assert_eq!(denying.successful_cleans(), 0);
 
     // The removal reports success, but a second look still finds the file.
-    let file_stays = AbandonedHost { stays: true, ..AbandonedHost::with(&temporary) };
+    let file_stays = AbandonedHost { keeps_leftovers: true, ..AbandonedHost::with(&temporary) };
     assert_left(&clean(&file_stays).await, &[&path], "still exists");
     assert_eq!(file_stays.successful_cleans(), 1);
 }

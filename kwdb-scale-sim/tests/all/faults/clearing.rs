@@ -20,7 +20,8 @@ fn show_recommission(_: &Query, answer: &mut Answer) {
 fn show_new_node_at_the_address(_: &Query, answer: &mut Answer) {
     let Rows::Nodes(rows) = &mut answer.rows else { return };
     let member = rows.first().unwrap().clone();
-    rows.push(NodeRow { node_id: NodeId(9), address: Some(SimHost::numbered(5).address), ..member });
+    let unused_id = NodeId(9);
+    rows.push(NodeRow { node_id: unused_id, address: Some(SimHost::numbered(5).address), ..member });
 }
 
 /// The plan clears the data of the removed node 5. After the checks, the members' replies show that node as

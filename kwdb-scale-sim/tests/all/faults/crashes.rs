@@ -14,7 +14,7 @@ pub(crate) async fn assert_resumes_after_every_crash(scene: Scene) {
     let end = trial.run(&journal).await.unwrap();
     trial.assert_done(&end, "without a crash");
     let records = journal.all_records().await.len();
-    assert!(records > 5, "{records}");
+    assert!(records > 5, "too few records for a whole operation: {records}");
 
     for n in 1..=records {
         for how in [Crash::Before, Crash::After] {
@@ -73,10 +73,11 @@ async fn scale_in_that_leaves_the_node_drained_resumes_after_any_crash() {
 /// After a crash at any record of an undo, a resume continues the undo.
 #[tokio::test]
 async fn undo_resumes_after_any_crash() {
-    // The undo is requested while record 12 is written, so record 13 holds the request.
-    const UNDO_REQUEST: usize = 13;
+    // The undo is requested while some record is written, so the next one holds the request.
+    const MIDWAY_RECORD: usize = 12;
+    const UNDO_REQUEST: usize = MIDWAY_RECORD + 1;
     let scene = Scene::replace_with_setting_and_drain().await;
-    let cancel = [(Moment::Record(UNDO_REQUEST - 1), Cancel::Undo)];
+    let cancel = [(Moment::Record(MIDWAY_RECORD), Cancel::Undo)];
 
     let mut trial = scene.new_trial();
     let journal = TestJournal::cancelling_at(&cancel);

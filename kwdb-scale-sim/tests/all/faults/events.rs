@@ -9,6 +9,7 @@ use kwdb_scale_sim::memory::SimHost;
 use kwdb_scale_sim::model::{Cluster, MembershipStatus, Phase, TableSpec, ZoneTarget};
 
 use super::scene::{Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
+use crate::model_support::{freeze, thaw};
 
 /// Seconds after the start at which to inject an event: in the preflight, around the mark, in the middle,
 /// around the stop, and at the end.
@@ -105,7 +106,8 @@ async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
             Some(StopReason::Refused) => assert!(!journal.has_any_intent().await, "{case}"),
             Some(StopReason::GateClosed | StopReason::Deadline) => {
                 trial.restart_now(1);
-                trial.world.advance(Duration::from_secs(60));
+                let time_to_become_live = Duration::from_secs(60);
+                trial.world.advance(time_to_become_live);
                 let end = trial.resume(&journal).await;
                 trial.assert_done(&end, &case);
             }
@@ -123,7 +125,8 @@ async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
 async fn node_recommissioned_by_another_user_is_not_marked_again() {
     let scene = Scene::remove_one_of_five().await;
     let mut runs_that_noticed = 0;
-    for second in (0..120).step_by(6) {
+    let seconds_across_the_operation = (0..120).step_by(6);
+    for second in seconds_across_the_operation {
         let case = format!("recommissioned at {second} s");
         let mut trial = scene.new_trial();
         schedule_after(&trial, second, |cluster| {
@@ -139,8 +142,8 @@ async fn node_recommissioned_by_another_user_is_not_marked_again() {
             assert!(!is_marked(&cluster, NodeId(5)), "{case}: it was marked again");
         }
     }
-    // A recommission before the mark or after the end goes unnoticed. Several must have fallen in between.
-    assert!(runs_that_noticed > 3, "{runs_that_noticed}");
+    // A recommission before the mark or after the end goes unnoticed.
+    assert!(runs_that_noticed > 3, "only {runs_that_noticed} recommissions fell between mark and end");
 }
 
 /// Returns an event that starts a node at the address of node 5. An empty store makes it a new node.
@@ -160,7 +163,7 @@ async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     // The stop is sent after about 81 s. A node that joins in the last second before it cannot be seen in
     // time.
     for (killed_at, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
-        let case = format!("killed at {killed_at} s, another there {gap} s later");
+        let case = format!("killed at {killed_at} s, a new node starts there {gap} s later");
         let mut trial = scene.new_trial();
         schedule_after(&trial, killed_at, kill_node(5));
         schedule_after(&trial, killed_at + gap, start_new_node_on_host_5());
@@ -191,7 +194,7 @@ async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
     let mut trial = scene.new_trial();
     let midway_second = 20;
     schedule_after(&trial, midway_second, |cluster| {
-        cluster.freeze_node(&address(5), true);
+        freeze(cluster, &address(5));
     });
 
     let journal = TestJournal::default();
@@ -199,7 +202,7 @@ async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
     assert_eq!(stop_reason(&end), Some(StopReason::GateClosed), "{end:?}");
     assert!(!journal.has_stop_intent().await);
 
-    trial.world.cluster().freeze_node(&address(5), false);
+    thaw(&mut trial.world.cluster(), &address(5));
     let time_to_become_live = Duration::from_secs(30);
     trial.world.advance(time_to_become_live);
     let end = trial.resume(&journal).await;
@@ -209,8 +212,9 @@ async fn frozen_leaving_node_is_not_stopped_until_it_responds() {
 /// Returns an event that forbids replicas of `targets` on node 3, which is in the region NODE3.
 fn ban_from_node_3(targets: [ZoneTarget; 2]) -> impl FnOnce(&mut Cluster) + Send + 'static {
     move |cluster| {
+        let same_replica_count = None;
         for target in targets {
-            cluster.configure_zone(target, None, Some("[-region=NODE3]")).unwrap();
+            cluster.configure_zone(target, same_replica_count, Some("[-region=NODE3]")).unwrap();
         }
     }
 }
@@ -264,10 +268,10 @@ async fn node_that_restarts_after_its_stop_is_not_reported_as_removed() {
 
     let journal = TestJournal::default();
     let end = trial.run(&journal).await.unwrap();
-    trial.assert_no_rule_broken("came back");
+    trial.assert_no_rule_broken("restarted after its stop");
     assert_eq!(stop_reason(&end), Some(StopReason::GateClosed), "{end:?}");
 
     // The restart happens only once, so the node stays down when the resumed operation stops it.
     let end = trial.resume(&journal).await;
-    trial.assert_done(&end, "came back once");
+    trial.assert_done(&end, "resumed after the restart");
 }

@@ -84,7 +84,7 @@ async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() 
 
         // The waits between attempts grow, so there are few of them.
         let attempt_limit = 15;
-        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ATTEMPT * attempt_limit, "the pauses grow");
+        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ATTEMPT * attempt_limit, "too many attempts");
     }
 }
 
@@ -110,9 +110,11 @@ async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() 
 /// guard and an undo retry even after `Denied`, an error that a retry does not usually cure.
 #[tokio::test]
 async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
-    // The first nine calls are denied, so each of the four remaining members is tried at least twice in vain.
-    let faults =
-        Vec::from_iter((1..=9).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))));
+    // Each remaining member is tried at least twice in vain.
+    let denied_calls = 2 * CALLS_PER_ATTEMPT + 1;
+    let faults = Vec::from_iter(
+        (1..=denied_calls).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))),
+    );
 
     // The member returns after 90 s, so the scale-in can finish.
     let mut trial = scale_in_with_member_down(Duration::from_secs(90)).await;
@@ -162,7 +164,8 @@ async fn second_stop_names_the_danger() {
     let first_stop = (Moment::Record(MARK_INTENT + 1), Cancel::Leave);
     let second_stop = (Moment::Record(MARK_INTENT + 2), Cancel::Leave);
     let journal = TestJournal::cancelling_at(&[first_stop, second_stop]);
-    let (stopped, _) = run_to_stop(&mut trial, &journal, &[]).await;
+    let no_faults = [];
+    let (stopped, _) = run_to_stop(&mut trial, &journal, &no_faults).await;
 
     assert!(is_shrinking(&trial), "{stopped:?}");
     assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
@@ -248,7 +251,8 @@ async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
 async fn recommissioned_node_that_dies_is_named_unless_a_repair_has_marked_it() {
     for is_repaired in [false, true] {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
-        let died = trial.world.now() + Duration::from_secs(60);
+        let time_to_recommission = Duration::from_secs(60);
+        let died = trial.world.now() + time_to_recommission;
         trial.world.at(died, |cluster| assert!(cluster.kill_node(&SimHost::numbered(5).address)));
         if is_repaired {
             // This mark stands for another user's repair.

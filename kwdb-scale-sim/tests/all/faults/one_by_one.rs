@@ -14,22 +14,24 @@ use kwdb_scale_sim::model::ZoneTarget;
 use super::cancels::assert_can_be_cancelled_everywhere;
 use super::crashes::assert_resumes_after_every_crash;
 use super::scene::{Scene, TestJournal, cluster_of, host_names, is_marked, node_refs};
+use crate::model_support::set_replication_factor;
 
 fn one_by_one(nodes: &[u32], hosts: &[u16]) -> Goal {
     Goal::ReplaceOneByOne { nodes: node_refs(nodes), hosts: host_names(hosts) }
 }
 
-/// Creates a cluster of `nodes` nodes, and `spares` spare hosts numbered from 11.
-fn cluster_with_spares(nodes: u16, spares: u16) -> World {
+/// Creates a cluster of `nodes` nodes, and spare hosts with these numbers.
+fn cluster_with_spares(nodes: u16, spares: &[u16]) -> World {
     let world = cluster_of(nodes);
-    for n in 11..11 + spares {
+    for &n in spares {
         world.add_host(SimHost::numbered(n));
     }
     world
 }
 
 async fn replacing_all_of_three() -> Scene {
-    Scene::new(&cluster_with_spares(3, 3), one_by_one(&[1, 2, 3], &[11, 12, 13]), Options::default()).await
+    let spares = [11, 12, 13];
+    Scene::new(&cluster_with_spares(3, &spares), one_by_one(&[1, 2, 3], &spares), Options::default()).await
 }
 
 /// Returns the order of the plan's joins and stops.
@@ -46,7 +48,8 @@ fn joins_and_stops(plan: &Plan) -> Vec<String> {
 fn track_peak_of_running_nodes(world: &World) -> Arc<Mutex<usize>> {
     let peak = Arc::new(Mutex::new(0));
     let shared = peak.clone();
-    let addresses: Vec<Address> = (1..20).map(|n| SimHost::numbered(n).address).collect();
+    let every_host_number = 1..20;
+    let addresses: Vec<Address> = every_host_number.map(|n| SimHost::numbered(n).address).collect();
 
     // The condition never holds, so the world keeps evaluating it.
     world.when(
@@ -68,14 +71,15 @@ async fn replaces_all_three_nodes_with_at_most_four_running() {
         joins_and_stops(&scene.plan),
         ["join n11", "stop 1", "join n12", "stop 2", "join n13", "stop 3"]
     );
-    let violations = check(&scene.plan, None);
+    let no_observation = None;
+    let violations = check(&scene.plan, no_observation);
     assert_eq!(violations, []);
 
     let mut trial = scene.new_trial();
     let peak = track_peak_of_running_nodes(&trial.world);
     trial.assert_runs_to_done("all of three").await;
 
-    assert_eq!(*peak.lock().unwrap(), 4);
+    assert_eq!(*peak.lock().unwrap(), 4, "three members and one spare");
     // The three new hosts have become nodes 4 to 6.
     for node in 4..=6 {
         assert!(trial.world.cluster().replica_count(NodeId(node)) > 0);
@@ -86,8 +90,9 @@ async fn replaces_all_three_nodes_with_at_most_four_running() {
 #[tokio::test]
 async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
     let options = Options { batch: NonZeroU32::new(2), ..Options::default() };
-    let goal = one_by_one(&[1, 2, 3, 4, 5], &[11, 12, 13, 14, 15]);
-    let scene = Scene::new(&cluster_with_spares(5, 5), goal, options).await;
+    let spares = [11, 12, 13, 14, 15];
+    let goal = one_by_one(&[1, 2, 3, 4, 5], &spares);
+    let scene = Scene::new(&cluster_with_spares(5, &spares), goal, options).await;
     let first_batch = ["join n11", "join n12", "stop 1", "stop 2"];
     let second_batch = ["join n13", "join n14", "stop 3", "stop 4"];
     let rest = ["join n15", "stop 5"];
@@ -101,8 +106,7 @@ async fn replaces_two_nodes_at_a_time_with_a_batch_of_two() {
 #[tokio::test]
 async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
     let goal = Goal::ReachOneByOne { members: host_names(&[1, 11, 12, 13, 14]) };
-    let scene = Scene::new(&cluster_with_spares(3, 4), goal, Options::default()).await;
-    // Nodes 1 to 3 are the members, and hosts 11 to 14 the spares.
+    let scene = Scene::new(&cluster_with_spares(3, &[11, 12, 13, 14]), goal, Options::default()).await;
     assert_eq!(
         joins_and_stops(&scene.plan),
         ["join n11", "stop 2", "join n12", "stop 3", "join n13", "join n14"]
@@ -116,12 +120,12 @@ async fn reaches_the_target_membership_by_alternating_joins_and_removals() {
 /// five when host 11 or 12 joins, and shrinks again when node 1 or 2 is marked.
 #[tokio::test]
 async fn replaces_nodes_of_a_four_node_cluster_with_replication_factor_five() {
-    let world = cluster_with_spares(4, 2);
-    let replicas = Some(5);
-    world.cluster().configure_zone(ZoneTarget::Database("app".into()), replicas, None).unwrap();
+    let spares = [11, 12];
+    let world = cluster_with_spares(4, &spares);
+    set_replication_factor(&mut world.cluster(), ZoneTarget::Database("app".into()), 5);
     let time_to_settle = Duration::from_secs(600);
     world.advance(time_to_settle);
-    let scene = Scene::new(&world, one_by_one(&[1, 2], &[11, 12]), Options::default()).await;
+    let scene = Scene::new(&world, one_by_one(&[1, 2], &spares), Options::default()).await;
 
     let mut trial = scene.new_trial();
     trial.assert_runs_to_done("factor of five").await;
@@ -142,21 +146,25 @@ async fn no_node_is_stopped_while_another_member_is_down() {
     );
 
     let journal = TestJournal::default();
-    let End::Stopped(stopped) = trial.run(&journal).await.unwrap() else { panic!("it went on") };
+    let End::Stopped(stopped) = trial.run(&journal).await.unwrap() else {
+        panic!("the operation did not stop")
+    };
     // The operation may stall instead, if the last replicas have no target.
     let waited = matches!(stopped.reason, StopReason::GateClosed | StopReason::Stalled);
     assert!(waited, "{stopped:?}");
     assert!(trial.world.cluster().listening(&SimHost::numbered(2).address), "node 2 was stopped");
 
     trial.restart_now(3);
-    trial.world.advance(Duration::from_secs(60));
+    let time_to_become_live = Duration::from_secs(60);
+    trial.world.advance(time_to_become_live);
     let end = trial.resume(&journal).await;
     trial.assert_done(&end, "after the death of node 3");
 }
 
 /// Replaces only two of the three nodes, since the third would repeat the second's steps.
 async fn replacing_two_of_three() -> Scene {
-    Scene::new(&cluster_with_spares(3, 2), one_by_one(&[1, 2], &[11, 12]), Options::default()).await
+    let spares = [11, 12];
+    Scene::new(&cluster_with_spares(3, &spares), one_by_one(&[1, 2], &spares), Options::default()).await
 }
 
 #[tokio::test]

@@ -7,11 +7,14 @@ use kwdb_scale_core::plan::{Refusal, check};
 use kwdb_scale_core::request::{Finish, Goal, OldData, Options};
 use kwdb_scale_core::topology::{NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, SimHost, World};
-use kwdb_scale_sim::model::{Config, MembershipStatus, TableSpec, ZoneTarget};
+use kwdb_scale_sim::model::{Config, MembershipStatus, ZoneTarget};
 
 use super::scene::{
     Scene, TestJournal, Trial, cluster_of, host_names, moved_aside, scale_in, scale_out, try_plan,
 };
+use crate::model_support::{set_replication_factor, table_with_ranges};
+
+const TIME_TO_BECOME_LIVE: Duration = Duration::from_secs(30);
 
 /// Plans and runs an operation on a copy of the world, and checks its end state.
 async fn assert_reaches_goal(world: &World, operation: Goal, options: Options) -> Trial {
@@ -42,7 +45,7 @@ async fn node_left_drained_blocks_nothing_and_can_be_stopped_later() {
 
     // If it is restarted on its old store, another scale-in stops it again.
     trial.restart_now(5);
-    trial.world.advance(Duration::from_secs(30));
+    trial.world.advance(TIME_TO_BECOME_LIVE);
     let trial = assert_reaches_goal(&trial.world, scale_in(&[5]), Options::default()).await;
     let plan = try_plan(&trial.world, scale_in(&[5]), Options::default()).await.unwrap();
     assert!(plan.is_empty(), "node 5 is already stopped");
@@ -87,9 +90,10 @@ async fn removes_a_node_with_two_stores() {
         SimHost { stores, ..SimHost::numbered(n) }
     });
     world.start_all(&StartMode::MultiReplica, hosts.collect());
-    world.cluster().create_table(TableSpec::new("app", "kv", 20)).unwrap();
-    world.advance(Duration::from_secs(300));
-    assert!(world.cluster().replica_count(NodeId(4)) > 0);
+    world.cluster().create_table(table_with_ranges(20)).unwrap();
+    let time_to_settle = Duration::from_secs(300);
+    world.advance(time_to_settle);
+    assert!(world.cluster().replica_count(NodeId(4)) > 0, "the leaving node must have replicas to move");
 
     let trial = assert_reaches_goal(&world, scale_in(&[4]), Options::default()).await;
     assert_eq!(trial.plan.leaving[0].stores.len(), 2);
@@ -116,8 +120,7 @@ async fn wiped_machine_rejoins_at_its_old_address_with_a_new_id() {
 async fn scale_in_below_replication_factor_five_succeeds_with_a_finding() {
     let world = cluster_of(5);
     let target = ZoneTarget::Table { database: "app".into(), table: "kv".into() };
-    let replicas = Some(5);
-    world.cluster().configure_zone(target, replicas, None).unwrap();
+    set_replication_factor(&mut world.cluster(), target, 5);
     let time_to_replicate = Duration::from_secs(600);
     world.advance(time_to_replicate);
     assert_eq!(world.cluster().under_replicated(), 0);
@@ -130,8 +133,9 @@ async fn scale_in_below_replication_factor_five_succeeds_with_a_finding() {
 #[tokio::test]
 async fn adds_a_node_to_a_single_replica_cluster() {
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 2);
-    world.cluster().create_table(TableSpec::new("app", "kv", 6)).unwrap();
-    world.advance(Duration::from_secs(60));
+    world.cluster().create_table(table_with_ranges(6)).unwrap();
+    let time_to_settle = Duration::from_secs(60);
+    world.advance(time_to_settle);
     world.add_host(SimHost::numbered(3));
 
     let scene = Scene::new(&world, scale_out(&[3]), Options::default()).await;
@@ -173,15 +177,16 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
     let refusal = try_plan(&trial.world, scale_out(&[5]), Options::default()).await.unwrap_err();
     assert!(reasons(&refusal).contains("/data/n5 of host n5 holds a node's files"), "{refusal}");
 
-    for (old_data, fate) in [
+    for (old_data, expected_step) in [
         (OldData::MoveAside, "move /data/n5 to /data/n5.node-5"),
         (OldData::Delete, "DELETE what is in /data/n5"),
     ] {
         let options = Options { old_data, ..Options::default() };
         let scene = Scene::new(&trial.world, scale_out(&[5]), options).await;
-        assert_eq!(check(&scene.plan, None), [], "the plan checker finds no violation");
+        let no_observation = None;
+        assert_eq!(check(&scene.plan, no_observation), [], "the plan checker finds no violation");
         let text = scene.plan.to_string();
-        assert!(text.contains(fate), "{text}");
+        assert!(text.contains(expected_step), "{text}");
         assert!(text.contains(&scene.plan.consent().unwrap()), "{text}");
 
         let token_of_another_plan = "clear-0123456789abcdef";
@@ -195,7 +200,7 @@ async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
         rejoin.assert_runs_to_done("with consent").await;
         let cluster = rejoin.world.cluster();
         let host = rejoin.world.host(&host_names(&[5])[0]).unwrap();
-        assert_eq!(cluster.process(&host.address).unwrap().node, Some(NodeId(6)), "it got an id of its own");
+        assert_eq!(cluster.process(&host.address).unwrap().node, Some(NodeId(6)), "it must get a new id");
     }
 }
 
@@ -217,7 +222,7 @@ async fn data_of_a_member_or_an_unknown_owner_is_not_cleared() {
     let world = cluster_of(5);
     // `moved_aside` asks to clear old data. Host 5 runs a member, so nothing is planned for it.
     let is_plan_empty = try_plan(&world, scale_out(&[5]), moved_aside()).await.map(|plan| plan.is_empty());
-    assert_eq!(is_plan_empty, Ok(true), "a member is there already");
+    assert_eq!(is_plan_empty, Ok(true), "host 5 already runs a member");
 
     let trial = assert_reaches_goal(&world, scale_in(&[5]), Options::default()).await;
     // No removed node had this address, so nothing shows whose data the host holds.
@@ -234,11 +239,11 @@ async fn data_of_a_removed_node_that_runs_again_is_not_cleared() {
     let scene = Scene::rejoin_over_old_data().await;
     let mut trial = scene.new_trial();
     trial.restart_now(5);
-    trial.world.advance(Duration::from_secs(30));
+    trial.world.advance(TIME_TO_BECOME_LIVE);
 
     let end = trial.run(&TestJournal::default()).await.unwrap();
 
-    trial.assert_no_rule_broken("came back");
+    trial.assert_no_rule_broken("the removed node runs again");
     let End::Stopped(stopped) = &end else { panic!("{end:?}") };
     assert_eq!(stopped.reason, StopReason::Refused, "{stopped:?}");
     assert_eq!(trial.calls[&Call::ClearData], 0);

@@ -15,6 +15,7 @@ use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::Cluster;
 
 use super::scene::{Crash, Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
+use crate::model_support::MIN_FIVE_REPLICA_RANGES;
 
 fn address(n: u16) -> Address {
     SimHost::numbered(n).address
@@ -29,7 +30,7 @@ fn live_and_total_voters(world: &World) -> BTreeMap<RangeId, (usize, usize)> {
     let cluster = world.cluster();
     let hosts = world.hosts();
     let ask = |query: &Query| hosts.iter().find_map(|h| cluster.rows(h.sql(), query).ok()).map(|a| a.rows);
-    let Some(Rows::Ranges(ranges)) = ask(&Query::Ranges) else { panic!("no quorum of the system") };
+    let Some(Rows::Ranges(ranges)) = ask(&Query::Ranges) else { panic!("no node lists the ranges") };
     let Some(Rows::Stores(stores)) = ask(&Query::Stores) else { panic!("no stores") };
 
     let up: BTreeSet<NodeId> = hosts
@@ -98,7 +99,7 @@ fn ports(trial: &Trial, journal: &TestJournal, queue: Queue) -> Ports {
 async fn time_undisturbed_run(scene: &Scene, queue: Queue) -> (Timestamp, u64) {
     let trial = scene.new_trial();
     let had_five = ranges_with_five_replicas(&trial.world);
-    assert!(had_five.len() >= 39, "{}", had_five.len());
+    assert!(had_five.len() >= MIN_FIVE_REPLICA_RANGES, "{}", had_five.len());
 
     let journal = TestJournal::default();
     let mut operation = Operation::begin(trial.plan.clone(), ports(&trial, &journal, queue)).await.unwrap();
@@ -108,7 +109,7 @@ async fn time_undisturbed_run(scene: &Scene, queue: Queue) -> (Timestamp, u64) {
     };
     while shrinks(&trial.world) {
         let next = trial.world.now() + Duration::from_millis(500);
-        assert_eq!(run_until(&mut operation, &trial.world, next).await, None);
+        assert_eq!(run_until(&mut operation, &trial.world, next).await, None, "the operation ended early");
     }
 
     let marked = marked_at(&timed_records(&journal).await);
@@ -119,7 +120,7 @@ async fn time_undisturbed_run(scene: &Scene, queue: Queue) -> (Timestamp, u64) {
 /// minutes later, every range that had five replicas must have three live ones. Once the node is back, the
 /// operation continues by itself.
 async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
-    let mut scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    let mut scene = Scene::remove_one_of_five().await;
     scene.plan.policy.stall_after = SignedDuration::from_mins(10);
     let (marked, seconds) = time_undisturbed_run(&scene, queue).await;
     println!("ranges gave up replicas for {seconds} s");
@@ -137,7 +138,7 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
                 Operation::begin(trial.plan.clone(), ports(&trial, &journal, queue)).await.unwrap();
             let later = marked + Duration::from_secs(second + 120);
             let end = run_until(&mut operation, &trial.world, later).await;
-            assert_eq!(end, None, "{case}");
+            assert_eq!(end, None, "{case}: the operation must still be waiting");
 
             let now = live_and_total_voters(&trial.world);
             let weakened: Vec<_> =
@@ -153,7 +154,7 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
             }
         }
     }
-    assert!(runs_with_recommission > 0, "the mark was never taken back: this shows nothing");
+    assert!(runs_with_recommission > 0, "no run has made the guard recommission node 5");
 }
 
 /// Removing one of five nodes shrinks the system ranges from five replicas to three. Each case kills one
@@ -204,13 +205,14 @@ async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
 #[ignore = "slow"]
 async fn quorum_guard_resumes_after_a_crash_at_any_record() {
     const MARK_INTENT: usize = 3;
-    let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    let scene = Scene::remove_one_of_five().await;
     let (mark_time, _) = time_undisturbed_run(&scene, Queue::Available).await;
+    let outage_seconds = 70;
     let trial_with_outage = || {
         let trial = scene.new_trial();
         let restart_node_4 = trial.restart_event(4);
         trial.world.at(mark_time + Duration::from_millis(300), |cluster| kill(cluster, 4));
-        trial.world.at(mark_time + Duration::from_secs(70), restart_node_4);
+        trial.world.at(mark_time + Duration::from_secs(outage_seconds), restart_node_4);
         trial
     };
 
@@ -238,7 +240,7 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
             assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Journal), "{case}: {end:?}");
 
             // Half of the cases resume soon, and the others only when the outage is over.
-            let seconds_until_resume = if how == Crash::After { 5 } else { 90 };
+            let seconds_until_resume = if how == Crash::After { 5 } else { outage_seconds + 20 };
             trial.world.advance(Duration::from_secs(seconds_until_resume));
             let end = trial.resume(&journal).await;
             trial.assert_done(&end, &case);
@@ -252,7 +254,7 @@ async fn quorum_guard_resumes_after_a_crash_at_any_record() {
 /// can be resumed.
 #[tokio::test]
 async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
-    let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    let scene = Scene::remove_one_of_five().await;
     // A first run without faults gives the time of the mark. Node 2 dies just after it, while system ranges
     // shrink from five replicas to three.
     let (mark_time, _) = time_undisturbed_run(&scene, Queue::Available).await;
@@ -271,7 +273,8 @@ async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
     assert!(!is_marked(&trial.world.cluster(), NodeId(5)));
 
     trial.restart_now(2);
-    trial.world.advance(Duration::from_secs(30));
+    let time_to_become_live = Duration::from_secs(30);
+    trial.world.advance(time_to_become_live);
     let end = trial.resume(&journal).await;
     trial.assert_done(&end, "resumed");
 }
@@ -280,7 +283,7 @@ async fn recommissions_and_stops_resumably_if_a_member_stays_down() {
 /// first.
 #[tokio::test]
 async fn dead_leaving_node_is_not_recommissioned() {
-    let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    let scene = Scene::remove_one_of_five().await;
     // A first run without faults gives the time of the mark. Without nudges (`Queue::Missing`), ranges are
     // still shrinking from five replicas to three when the two nodes die.
     let (mark_time, _) = time_undisturbed_run(&scene, Queue::Missing).await;
@@ -291,7 +294,8 @@ async fn dead_leaving_node_is_not_recommissioned() {
     let journal = TestJournal::default();
     let mut operation =
         Operation::begin(trial.plan.clone(), ports(&trial, &journal, Queue::Missing)).await.unwrap();
-    run_until(&mut operation, &trial.world, mark_time + Duration::from_secs(100)).await;
+    let long_after_both_deaths = mark_time + Duration::from_secs(100);
+    run_until(&mut operation, &trial.world, long_after_both_deaths).await;
 
     assert!(!has_recommission(&timed_records(&journal).await));
     assert!(is_marked(&trial.world.cluster(), NodeId(5)));
@@ -305,7 +309,7 @@ async fn cancel_after_mark(scene: &Scene, queue: Queue, times: u32) -> (Trial, T
     let canceller: Canceller = operation.canceller();
     while !is_marked(&trial.world.cluster(), NodeId(5)) {
         let next = trial.world.now() + Duration::from_millis(10);
-        assert_eq!(run_until(&mut operation, &trial.world, next).await, None);
+        assert_eq!(run_until(&mut operation, &trial.world, next).await, None, "the operation ended early");
     }
 
     for _ in 0..times {
@@ -327,10 +331,10 @@ fn count_ranges_above_three_replicas(world: &World) -> usize {
 /// meanwhile. So a first Ctrl-C waits until they have shrunk. A second one exits immediately.
 #[tokio::test]
 async fn first_cancel_waits_for_shrinking_ranges_and_second_exits_immediately() {
-    let scene = Scene::new(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    let scene = Scene::remove_one_of_five().await;
     // With nudges (`Queue::Available`), the ranges shrink before a second cancel could arrive.
     for (queue, cancels) in [(Queue::Available, 1), (Queue::Missing, 1), (Queue::Missing, 2)] {
-        let case = format!("queue {queue:?}, asked {cancels} times");
+        let case = format!("queue {queue:?}, cancelled {cancels} times");
         let (mut trial, journal, end) = cancel_after_mark(&scene, queue, cancels).await;
 
         assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{case}: {end:?}");

@@ -11,6 +11,7 @@ use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::{Config, TableSpec, Timings};
 
 use super::scene::{TestJournal, is_marked, scale_in, try_plan};
+use crate::model_support::table_with_ranges;
 
 /// Creates a cluster whose liveness gossip is so slow that two operations can both check before either sees
 /// the other's mark.
@@ -19,7 +20,7 @@ fn cluster_with_slow_gossip(nodes: u16) -> World {
     let timings = Timings { liveness_lag: (lag, lag), ..Timings::default() };
     let config = Config { timings, ..Config::default() };
     let world = World::started_with(config, StartMode::MultiReplica, nodes);
-    world.cluster().create_table(TableSpec::new("app", "kv", 8)).unwrap();
+    world.cluster().create_table(table_with_ranges(8)).unwrap();
     world.advance(Duration::from_secs(300));
     world
 }
@@ -145,22 +146,22 @@ async fn run_until_both_mark(world: &World, operators: &mut [Operator; 2]) {
 
 /// Two operators without a common lock mark nodes 5 and 6 at the same moment. The removal of the lower id
 /// goes on, and the other yields. That holds even if either process is killed right after its mark, and
-/// resumed `away` seconds later.
+/// resumed some time later.
 #[tokio::test]
 async fn same_operation_wins_if_either_crashes_and_resumes() {
     const WINNER: usize = 0;
     const LOSER: usize = 1;
 
     for killed in [WINNER, LOSER] {
-        for away in [3, 40, 400] {
-            let case = format!("operator {killed} killed, resumed {away} s later");
+        for seconds_dead in [3, 40, 400] {
+            let case = format!("operator {killed} killed, resumed {seconds_dead} s later");
             let world = cluster_with_slow_gossip(6);
             let mut operators = begin_two_scale_ins(&world, &[5], &[6]).await;
             run_until_both_mark(&world, &mut operators).await;
             assert!([5, 6].iter().all(|n| is_marked(&world.cluster(), NodeId(*n))), "{case}");
 
             operators[killed].kill();
-            run_both(&world, &mut operators, Duration::from_secs(away)).await;
+            run_both(&world, &mut operators, Duration::from_secs(seconds_dead)).await;
             operators[killed].resume(&world).await;
             run_both(&world, &mut operators, ONE_HOUR).await;
 
@@ -221,7 +222,7 @@ fn mark_node_6_after_node_5(world: &World, delay: i64) {
 async fn stops_and_names_a_node_that_another_user_decommissions() {
     // Node 6 is marked together with node 5, or in the middle of the operation.
     for second in [0, 130] {
-        let case = format!("marked {second} s after ours");
+        let case = format!("node 6 marked {second} s after node 5");
         let world = cluster_with_slow_gossip(7);
         let many_ranges = 300;
         world.cluster().create_table(TableSpec::new("app", "large", many_ranges)).unwrap();
@@ -241,7 +242,7 @@ async fn stops_and_names_a_node_that_another_user_decommissions() {
             stopped.message.contains("someone else marked") && stopped.message.contains("node 6"),
             "{case}: {stopped:?}"
         );
-        assert!(is_marked(&world.cluster(), NodeId(6)), "{case}: it is not ours to take back");
+        assert!(is_marked(&world.cluster(), NodeId(6)), "{case}: another user's mark must stay");
     }
 }
 
@@ -251,9 +252,9 @@ async fn stops_and_names_a_node_that_another_user_decommissions() {
 async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
     let mut both_marked = 0;
     // Each case starts 1.3 s later, to vary when the second operation sees the first one's mark.
-    for delay in 0..8 {
+    for case in 0..8 {
         let world = cluster_with_slow_gossip(5);
-        world.advance(Duration::from_millis(delay * 1300));
+        world.advance(Duration::from_millis(case * 1300));
         let plan = plan_of(&world, scale_in(&[5])).await;
         let mut operators = [Operator::begin(&world, &plan).await, Operator::begin(&world, &plan).await];
 
