@@ -16,9 +16,11 @@ use kwdb_scale_core::topology::{NodeId, StartMode, StoreId};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::{Config, TableSpec};
 
+use crate::model_support::SYSTEM_RANGES;
 use crate::planning::plan;
 
 const MIB: u64 = 1 << 20;
+const TIME_TO_SETTLE: Duration = Duration::from_secs(4 * 3600);
 const NO_MEASUREMENTS: Option<&Measured> = None;
 
 /// The size of a cluster and of its table. With zero ranges, there is no table.
@@ -46,6 +48,10 @@ fn settled_world(config: Config, Size { nodes, ranges, bytes_per_range }: Size) 
         }
     }
     world
+}
+
+fn settled_world_without_table(nodes: u16) -> World {
+    settled_world(Config::default(), Size { nodes, ranges: 0, bytes_per_range: 0 })
 }
 
 async fn plan_scale_in(world: &World, leaving: &[u32], pace: Pace) -> (Observation, Plan) {
@@ -76,14 +82,14 @@ fn forecast_seconds(forecast: &Forecast) -> f64 {
 }
 
 #[track_caller]
-fn assert_within_factor_of_two(foretold: f64, took: f64, what: &str) {
-    assert!((0.5..=2.0).contains(&(foretold / took)), "{what}: {foretold} s foretold, {took} s taken");
+fn assert_within_factor_of_two(predicted: f64, took: f64, what: &str) {
+    assert!((0.5..=2.0).contains(&(predicted / took)), "{what}: {predicted} s predicted, {took} s taken");
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
-    for (nodes, ranges, mib, pace) in [
+    for (nodes, ranges, mib_per_range, pace) in [
         (5, 0, 1, Pace::Tail),
         (4, 40, 1, Pace::Tail),
         (6, 600, 1, Pace::Tail),
@@ -92,7 +98,8 @@ async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
         (6, 200, 64, Pace::Tail),
         (4, 200, 512, Pace::Tail),
     ] {
-        let world = settled_world(Config::default(), Size { nodes, ranges, bytes_per_range: mib * MIB });
+        let world =
+            settled_world(Config::default(), Size { nodes, ranges, bytes_per_range: mib_per_range * MIB });
         let last_node = u32::from(nodes);
         let (observation, plan) = plan_scale_in(&world, &[last_node], pace).await;
 
@@ -102,7 +109,7 @@ async fn scale_in_duration_is_within_a_factor_of_two_of_the_forecast() {
         assert_within_factor_of_two(
             forecast_seconds(&forecast),
             took,
-            &format!("{nodes} nodes, {ranges} ranges of {mib} MiB, {pace:?}"),
+            &format!("{nodes} nodes, {ranges} ranges of {mib_per_range} MiB, {pace:?}"),
         );
     }
 }
@@ -131,10 +138,10 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
     let (observation, plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
     let first = forecast_seconds(&forecast(&observation, &plan, NO_MEASUREMENTS));
     let (took, former) = run_and_measure(&world, plan).await;
-    assert!(first * 2.0 < took, "{first} s foretold, {took} s taken: the settings say nothing of slow disks");
+    assert!(first * 2.0 < took, "{first} s predicted, {took} s taken: the forecast must be too short");
     assert_eq!(Some(&former.replicas), observation.nodes[&NodeId(6)].replicas.known());
 
-    world.advance(Duration::from_secs(4 * 3600));
+    world.advance(TIME_TO_SETTLE);
     let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
     let second = forecast(&observation, &plan, Some(&Measured::by(vec![former.clone()])));
     // The basis names the earlier removal by its date, whose year begins with "20".
@@ -160,7 +167,6 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
-    let system_ranges = 57;
     let bytes_per_range = 1000;
 
     for (nodes, leaving, ranges, pace, recorded_seconds) in [
@@ -175,7 +181,7 @@ async fn forecast_matches_recorded_runs_of_a_real_kwdb() {
         (4, &[4], 357, Pace::Tail, 86.5),
     ] {
         let world =
-            settled_world(Config::default(), Size { nodes, ranges: ranges - system_ranges, bytes_per_range });
+            settled_world(Config::default(), Size { nodes, ranges: ranges - SYSTEM_RANGES, bytes_per_range });
         let (observation, plan) = plan_scale_in(&world, leaving, pace).await;
 
         let forecast = forecast(&observation, &plan, NO_MEASUREMENTS);
@@ -205,7 +211,8 @@ async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
     let forecast = forecast(&observation, &plan, Some(&Measured::by(vec![first_removal])));
 
     assert!(forecast.basis.starts_with("the removal of"), "{forecast}");
-    assert_within_factor_of_two(forecast_seconds(&forecast), 28.0, "the fifth node");
+    let recorded_seconds = 28.0;
+    assert_within_factor_of_two(forecast_seconds(&forecast), recorded_seconds, "the second removal");
 }
 
 /// Each row is a removal of one node that was timed on a lab. The lab's `--speed` makes the servers' clocks
@@ -237,8 +244,8 @@ async fn forecast_matches_recorded_runs_of_sped_up_labs() {
     }
 }
 
-fn edit_stores(observation: &mut Observation, node: u32, edit: impl Fn(&mut StoreRow)) {
-    for store in observation.nodes.get_mut(&NodeId(node)).unwrap().stores.values_mut() {
+fn edit_stores(observation: &mut Observation, node: NodeId, edit: impl Fn(&mut StoreRow)) {
+    for store in observation.nodes.get_mut(&node).unwrap().stores.values_mut() {
         edit(&mut store.status);
     }
 }
@@ -259,7 +266,8 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
     let text = ordinary.to_string();
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 2, "{text}");
-    assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
+    let max_columns = 100;
+    assert!(lines.iter().all(|line| line.len() <= max_columns), "{text}");
     let size = kwdb_scale_core::words::size(used_on_n4);
     assert!(lines[0].starts_with(&format!("moves {size} of relational data; ")), "{text}");
     assert!(lines[0].ends_with(" % full"), "{text}");
@@ -269,17 +277,17 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
     assert_eq!(serde_json::from_str::<Forecast>(&json).unwrap(), ordinary);
 
     // A member whose disk is nearly full of other files.
-    edit_stores(&mut observation, 2, |row| {
+    edit_stores(&mut observation, NodeId(2), |row| {
         // It is 79.5 % full, and so large that the moved data hardly counts.
         row.capacity = Some(1000 * used_on_n4);
-        row.available = Some(205 * used_on_n4);
+        row.available = Some((1000 - 795) * used_on_n4);
     });
     let full = forecast(&observation, &plan, NO_MEASUREMENTS);
     let fullest = full.fullest.known().unwrap();
     assert_eq!((fullest.node, fullest.percent), (NodeId(2), 80), "{full}");
 
     // A value that the servers do not report is unknown, never zero.
-    edit_stores(&mut observation, 4, |row| row.used = Some(0));
+    edit_stores(&mut observation, NodeId(4), |row| row.used = Some(0));
     let with_zero_bytes = forecast(&observation, &plan, NO_MEASUREMENTS);
     assert_eq!(
         with_zero_bytes.bytes.why_unknown(),
@@ -287,7 +295,7 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
     );
 
     // Node 4 now seems to have started at the moment of its last report.
-    edit_stores(&mut observation, 4, |row| row.started_at = row.updated_at);
+    edit_stores(&mut observation, NodeId(4), |row| row.started_at = row.updated_at);
     let just_started = forecast(&observation, &plan, NO_MEASUREMENTS);
     for why in [
         just_started.bytes.why_unknown(),
@@ -296,28 +304,26 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
     ] {
         assert_eq!(why, Some("n4 started less than a minute ago"));
     }
-    let expected =
-        "moves data of unknown size, because n4 started less than a minute ago\ntakes an unknown time\n";
+    let expected = r"moves data of unknown size, because n4 started less than a minute ago
+takes an unknown time
+";
     assert_eq!(just_started.to_string(), expected);
 }
 
 #[tokio::test]
 async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
-    let world = settled_world(Config::default(), Size { nodes: 4, ranges: 0, bytes_per_range: 0 });
+    let world = settled_world_without_table(4);
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 40) };
     world.cluster().create_table(table).unwrap();
-    world.advance(Duration::from_secs(4 * 3600));
+    world.advance(TIME_TO_SETTLE);
 
     let (observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
     let estimate = forecast(&observation, &plan, NO_MEASUREMENTS);
     // The total is known, but not how it divides into relational and time-series data.
     assert!(estimate.bytes.known().is_some(), "{estimate:?}");
     assert!(estimate.relational_bytes.known().is_none(), "{estimate:?}");
-    // The sentence ends with "inspected".
-    assert!(
-        estimate.to_string().contains("time-series: unknown, because the disks of host n4 were not"),
-        "{estimate}"
-    );
+    let start_of_reason = "time-series: unknown, because the disks of host n4 were not";
+    assert!(estimate.to_string().contains(start_of_reason), "{estimate}");
 
     // The duration must be about right even so.
     let (took, _) = run_and_measure(&world, plan).await;
@@ -327,7 +333,7 @@ async fn time_series_size_is_unknown_if_the_disks_were_not_inspected() {
 /// When one of five nodes leaves, ranges with five replicas drop its replica instead of moving it.
 #[tokio::test]
 async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
-    let world = settled_world(Config::default(), Size { nodes: 5, ranges: 0, bytes_per_range: 0 });
+    let world = settled_world_without_table(5);
     let (mut observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
 
     // Keep only the ranges with a replica on every store. They shrink, so nothing is copied.
@@ -344,7 +350,7 @@ async fn forecast_excludes_replicas_that_are_dropped_instead_of_moved() {
 
 #[tokio::test]
 async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
-    let world = settled_world(Config::default(), Size { nodes: 4, ranges: 0, bytes_per_range: 0 });
+    let world = settled_world_without_table(4);
     let table = TableSpec {
         kind: RangeKind::TimeSeries,
         bytes_per_range: 8 * MIB,
@@ -352,7 +358,7 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     };
     world.cluster().create_table(table).unwrap();
     world.add_host(SimHost::numbered(5));
-    world.advance(Duration::from_secs(4 * 3600));
+    world.advance(TIME_TO_SETTLE);
 
     let mut measured = Measured::default();
     let Rows::Sizes(sizes) = world.cluster().rows(&SimHost::numbered(1).address, &Query::Sizes).unwrap().rows

@@ -16,9 +16,12 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode, S
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, MemLock, SimHost, Which, World};
 use kwdb_scale_sim::model::{Cluster, Config, MembershipStatus, Security, TableSpec, ZoneTarget};
 
+use crate::model_support::{fail_time_series_copies_to, set_replication_factor, table_with_ranges};
 use crate::planning::plan;
 
 const MOVE_TIME_SERIES_OFF_DEAD_NODES: &str = "kv.allocator.ts_store_dead_rebalance.enabled";
+const TIME_TO_SETTLE: Duration = Duration::from_secs(3600);
+const TIME_TO_LOSE_LIVENESS: Duration = Duration::from_secs(20);
 
 fn address(n: u16) -> Address {
     SimHost::numbered(n).address
@@ -30,26 +33,26 @@ struct Nodes {
     dead: u16,
 }
 
-/// Creates a settled cluster with 40 relational and 10 time-series ranges. Its dead nodes died 20 s ago.
+/// Creates a settled cluster with 40 relational and 10 time-series ranges. Its dead nodes have just died.
 fn cluster_of(nodes: Nodes) -> World {
     configured_cluster_of(Config::default(), nodes)
 }
 
 fn configured_cluster_of(config: Config, Nodes { total, dead }: Nodes) -> World {
     let world = World::started_with(config, StartMode::MultiReplica, total);
-    world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
+    world.cluster().create_table(table_with_ranges(40)).unwrap();
     let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "metrics", 10) };
     world.cluster().create_table(series).unwrap();
     // With five replicas, every range keeps its quorum when two nodes die.
     if dead > 1 {
-        world.cluster().configure_zone(ZoneTarget::Range("default".into()), Some(5), None).unwrap();
+        set_replication_factor(&mut world.cluster(), ZoneTarget::Range("default".into()), 5);
     }
-    world.advance(Duration::from_secs(3600));
+    world.advance(TIME_TO_SETTLE);
 
     for n in total - dead + 1..=total {
         world.cluster().kill_node(&address(n));
     }
-    world.advance(Duration::from_secs(20));
+    world.advance(TIME_TO_LOSE_LIVENESS);
     world
 }
 
@@ -190,14 +193,11 @@ async fn repair_with_failing_copies_is_reported_as_stalled() {
     let table =
         TableSpec { kind: RangeKind::TimeSeries, bytes_per_range, ..TableSpec::new("tsdb", "large", 4) };
     world.cluster().create_table(table).unwrap();
-    world.advance(Duration::from_secs(3600));
+    world.advance(TIME_TO_SETTLE);
 
     world.cluster().kill_node(&address(4));
-    world.advance(Duration::from_secs(20));
-    // Every copy of a time-series range to a remaining node fails, as with a full disk.
-    for node in 1..=3 {
-        world.cluster().refuse_series(NodeId(node), true);
-    }
+    world.advance(TIME_TO_LOSE_LIVENESS);
+    fail_time_series_copies_to(&mut world.cluster(), &[1, 2, 3]);
 
     let began = world.now();
     let stopped = expect_stopped(plan_and_run(&world, world.ports(), scale_in_gone(&[4])).await);
@@ -206,7 +206,7 @@ async fn repair_with_failing_copies_is_reported_as_stalled() {
     // The message is "KWDB begins to copy r<range id> and fails, the last time to <store>".
     assert!(stopped.message.contains("KWDB begins to copy r"), "{stopped:?}");
     assert!(stopped.message.contains("and fails, the last time to"), "{stopped:?}");
-    assert!(took < SignedDuration::from_mins(35), "{took:#}");
+    assert!(took < SignedDuration::from_mins(35), "it must stop well before the 40 minutes: {took:#}");
 }
 
 #[tokio::test]
@@ -237,7 +237,7 @@ async fn a_new_machine_takes_the_address_of_the_dead_one() {
     let report = expect_done(plan_and_run(&world, world.ports(), goal).await);
 
     assert_repaired(&world, 3);
-    assert_eq!(world.node_on("n3"), Some(NodeId(4)));
+    assert_eq!(world.node_on("n3"), Some(NodeId(4)), "the new machine gets the next free id");
     // The report usually advises taking the dead node's address out of the `--join` lists.
     assert!(!report.contains("--join"), "its address is in use: {report}");
 
@@ -264,7 +264,7 @@ async fn removes_two_dead_nodes_together_if_every_range_has_a_quorum() {
     let marks = records.iter().filter(
         |r| matches!(&r.record, Record::Intent { act: Act::MarkGone { nodes }, .. } if nodes.len() == 2),
     );
-    assert_eq!(marks.count(), 1, "both in one call");
+    assert_eq!(marks.count(), 1, "one call must mark both nodes");
 }
 
 #[tokio::test]
@@ -301,10 +301,10 @@ async fn removal_is_refused_if_ranges_have_lost_two_of_three_replicas() {
     let world = World::started(5);
     // Each range has three replicas on five nodes, so some of the 60 are on both node 4 and node 5.
     world.cluster().create_table(TableSpec::new("app", "kv", 60)).unwrap();
-    world.advance(Duration::from_secs(3600));
+    world.advance(TIME_TO_SETTLE);
     world.cluster().kill_node(&address(4));
     world.cluster().kill_node(&address(5));
-    world.advance(Duration::from_secs(20));
+    world.advance(TIME_TO_LOSE_LIVENESS);
 
     let ports = world.ports();
     let refusal = try_plan(&world, &ports, scale_in_gone(&[4, 5])).await.unwrap_err();
@@ -322,8 +322,9 @@ async fn repairs_time_series_ranges_and_restores_the_setting() {
     for setting in [MOVE_TIME_SERIES_OFF_DEAD_NODES, "kv.allocator.ts_consider_rebalance.enabled"] {
         world.cluster().set_setting(setting, "false").unwrap();
     }
-    world.advance(Duration::from_secs(7200));
-    assert!(world.cluster().replica_count(NodeId(4)) > 0, "it is repaired already: this shows nothing");
+    let time_for_kwdbs_own_repair = Duration::from_secs(7200);
+    world.advance(time_for_kwdbs_own_repair);
+    assert!(world.cluster().replica_count(NodeId(4)) > 0, "KWDB must have left replicas to repair");
 
     let was_enabled =
         flag_when(&world, |cluster| cluster.setting(MOVE_TIME_SERIES_OFF_DEAD_NODES) == Some("true"));
@@ -367,11 +368,11 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     world.advance(Duration::from_secs(300));
 
     world.cluster().kill_node(&address(2));
-    world.advance(Duration::from_secs(20));
-    let start = SimHost::numbered(2).node_start(StartMode::MultiReplica, vec![address(1)]);
-    world.cluster().start_node(start).unwrap();
+    world.advance(TIME_TO_LOSE_LIVENESS);
+    restart_of_node(2)(&mut world.cluster());
     let restarted_at = world.now();
-    world.advance(Duration::from_secs(60));
+    let time_to_become_live = Duration::from_secs(60);
+    world.advance(time_to_become_live);
 
     let has_lost_live_replica = flag_when_a_needed_replica_is_lost(&world);
 
@@ -386,8 +387,8 @@ async fn mark_waits_until_a_restarted_member_considers_the_store_dead() {
     let is_mark = |r: &&JournalRecord| matches!(r.record, Record::Intent { act: Act::MarkGone { .. }, .. });
     let mark_delay = records.iter().find(is_mark).unwrap().at.duration_since(restarted_at);
     // The repair lowers `server.time_until_store_dead` to two minutes, which node 2 counts from its restart.
-    assert!(mark_delay >= SignedDuration::from_mins(2), "marked {mark_delay:#} after the start");
-    assert!(mark_delay <= SignedDuration::from_mins(3), "marked {mark_delay:#} after the start");
+    assert!(mark_delay >= SignedDuration::from_mins(2), "marked {mark_delay:#} after the restart");
+    assert!(mark_delay <= SignedDuration::from_mins(3), "marked {mark_delay:#} after the restart");
 }
 
 fn restart_of_node(n: u16) -> impl FnOnce(&mut Cluster) + Send + 'static {
@@ -416,7 +417,7 @@ async fn dead_node_that_returns_midway_is_emptied_but_not_stopped() {
     assert!(stop.message.contains("is removed, but running again"), "{stop:?}");
     assert!(stop.reason.is_resumable());
     assert_repaired(&world, 4);
-    assert!(world.cluster().listening(&address(4)), "it is not stopped from here");
+    assert!(world.cluster().listening(&address(4)), "the operation must not stop the node");
 
     // The user stops it.
     world.cluster().kill_node(&address(4));
@@ -431,7 +432,8 @@ async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
     let mut operation = plan_and_begin(&world, world.ports(), scale_in_gone(&[4])).await;
     // Node 4 restarts after the plan was made, but before it runs.
     restart_of_node(4)(&mut world.cluster());
-    world.advance(Duration::from_secs(10));
+    let time_to_become_live = Duration::from_secs(10);
+    world.advance(time_to_become_live);
     let stop = expect_stopped(operation.run().await);
     assert!(operation.ledger().marked.is_empty(), "{stop:?}");
 
@@ -553,22 +555,17 @@ async fn resume_after_a_crash_at_any_record() {
     initial_world.cluster().set_setting(MOVE_TIME_SERIES_OFF_DEAD_NODES, "false").unwrap();
     initial_world.advance(Duration::from_secs(15));
 
-    for replaces in [false, true] {
-        // Node 4 is the dead one. It is either replaced by host 5, or only removed.
-        let goal = |world: &World| {
-            if replaces {
-                replace_with_new_host(world, NodeId(4), HostNumber(5))
-            } else {
-                scale_in_gone(&[4])
-            }
-        };
+    let remove_dead_node: fn(&World) -> Goal = |_| scale_in_gone(&[4]);
+    let replace_dead_node: fn(&World) -> Goal =
+        |world| replace_with_new_host(world, NodeId(4), HostNumber(5));
 
+    for prepare_goal in [remove_dead_node, replace_dead_node] {
         // A run without a crash counts the records.
         let world = initial_world.fork();
         let journal = MemJournal::default();
         let ports = Ports { journal: Arc::new(journal.clone()), ..world.ports() };
-        let goal_now = goal(&world);
-        expect_done(plan_and_run(&world, ports, goal_now).await);
+        let goal = prepare_goal(&world);
+        expect_done(plan_and_run(&world, ports, goal).await);
         let records = journal.records().await.unwrap().len();
 
         for written in 1..records {
@@ -578,7 +575,7 @@ async fn resume_after_a_crash_at_any_record() {
             let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: written });
             let ports =
                 Ports { journal: failing_journal, lock: Arc::new(MemLock::default()), ..world.ports() };
-            let goal = goal(&world);
+            let goal = prepare_goal(&world);
             let plan = try_plan(&world, &ports, goal).await.unwrap();
             run_until_crash(plan, ports).await;
 

@@ -16,11 +16,13 @@ use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
 use kwdb_scale_core::start_command::SharedFlags;
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, SimHost, SimTransport, Which, World};
-use kwdb_scale_sim::model::{Config, Security, TableSpec};
+use kwdb_scale_sim::model::{Config, Security};
 
+use crate::model_support::table_with_ranges;
 use crate::planning::plan;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_secs(60);
+const TIME_TO_SETTLE: Duration = Duration::from_secs(5 * 60);
 
 fn kwbase(world: &World) -> Kwbase<SimTransport> {
     let hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
@@ -35,7 +37,7 @@ fn gateway(world: &World, n: u16) -> Gateway {
 
 fn stop_request(world: &World, n: u16) -> StopNode {
     let g = gateway(world, n);
-    StopNode { node: g.node, address: g.address, host: g.host, via: gateway(world, 1), deadline: MINUTE }
+    StopNode { node: g.node, address: g.address, host: g.host, via: gateway(world, 1), deadline: DEADLINE }
 }
 
 async fn apply(world: &World, ports: Ports, operation: Goal) -> End {
@@ -53,8 +55,8 @@ fn kwbase_ports(world: &World) -> Ports {
 async fn assert_scales_out_and_in(config: Config) {
     let security = config.security.clone();
     let world = World::started_with(config, StartMode::MultiReplica, 4);
-    world.cluster().create_table(TableSpec::new("app", "kv", 21)).unwrap();
-    world.advance(MINUTE * 5);
+    world.cluster().create_table(table_with_ranges(21)).unwrap();
+    world.advance(TIME_TO_SETTLE);
     world.add_host(SimHost { security, ..SimHost::numbered(5) });
 
     let out = Goal::ScaleOut { hosts: vec![HostName::new("n5")] };
@@ -96,7 +98,7 @@ async fn removes_a_node_that_has_a_separate_sql_port() {
         ..SimHost::numbered(n)
     };
     world.start_all(&StartMode::MultiReplica, (1..=4).map(host).collect());
-    world.advance(MINUTE * 5);
+    world.advance(TIME_TO_SETTLE);
 
     assert_removes_node_4(&world, kwbase(&world)).await;
 }
@@ -108,7 +110,7 @@ fn four_nodes_started_with(flag: &str) -> World {
         world.cluster().set_start_flags(&SimHost::numbered(n).address, flags.clone());
     }
     world.start_all(&StartMode::MultiReplica, (1..=4).map(SimHost::numbered).collect());
-    world.advance(MINUTE * 5);
+    world.advance(TIME_TO_SETTLE);
     world
 }
 
@@ -122,15 +124,15 @@ fn kwbase_with_extra_flag(world: &World, flag: &str) -> Kwbase<SimTransport> {
 
 #[tokio::test]
 async fn commands_pass_the_configured_or_discovered_cluster_name() {
-    for is_configured in [true, false] {
+    for is_name_configured in [true, false] {
         let world = four_nodes_started_with("--cluster-name=prod");
 
         // An adapter that does not know the name is rejected.
         let via = gateway(&world, 1);
-        let error = kwbase(&world).mark(&via, &[NodeId(4)], MINUTE).await.unwrap_err();
+        let error = kwbase(&world).mark(&via, &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert!(error.chain().contains("expects cluster name"), "{}", error.chain());
 
-        let kwbase = if is_configured {
+        let kwbase = if is_name_configured {
             kwbase_with_extra_flag(&world, "--cluster-name=prod")
         } else {
             // With a source of facts, the adapter learns the name from the cluster.
@@ -138,11 +140,11 @@ async fn commands_pass_the_configured_or_discovered_cluster_name() {
         };
 
         // Each kind of command needs the name: a mark, a recommission, and those of a whole scale-in.
-        let marked = kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap();
+        let marked = kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
         assert!(marked[0].decommissioning);
-        let recommissioned = kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap();
+        let recommissioned = kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
         assert!(!recommissioned[0].decommissioning);
-        world.advance(MINUTE * 5);
+        world.advance(TIME_TO_SETTLE);
         assert_removes_node_4(&world, kwbase).await;
     }
 }
@@ -171,9 +173,9 @@ async fn command_errors_map_to_the_right_error_kinds() {
     let kwbase = kwbase(&world);
     let via = gateway(&world, 1);
     // There is no node 99. KWDB marks node 4 before it fails, so that mark is taken back.
-    let unknown = kwbase.mark(&via, &[NodeId(4), NodeId(99)], MINUTE).await.unwrap_err();
+    let unknown = kwbase.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await.unwrap_err();
     assert_eq!(unknown.kind(), PortErrorKind::UnknownNode, "{}", unknown.chain());
-    let back = kwbase.recommission(&via, &[NodeId(4)], MINUTE).await.unwrap();
+    let back = kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
     assert!(!back[0].decommissioning, "the recommission must clear the mark");
 
     // A start in the wrong mode fails.
@@ -182,7 +184,7 @@ async fn command_errors_map_to_the_right_error_kinds() {
     // An adapter knows only the hosts that existed when it was made.
     let kwbase = self::kwbase(&world);
     let join = vec![via.address.clone()];
-    let start = StartNode { host: HostName::new("n5"), mode, join, deadline: MINUTE };
+    let start = StartNode { host: HostName::new("n5"), mode, join, deadline: DEADLINE };
     let StartOutcome::Failed(text) = kwbase.start(&start).await.unwrap() else { panic!() };
     assert!(text.contains("start-single-replica"), "{text}");
 
@@ -191,8 +193,8 @@ async fn command_errors_map_to_the_right_error_kinds() {
     let refused = kwbase.stop(&stop).await.unwrap_err();
     assert_eq!(refused.kind(), PortErrorKind::Denied, "{}", refused.chain());
     // Repeating the mark returns the number of replicas that are left.
-    while kwbase.mark(&via, &[NodeId(4)], MINUTE).await.unwrap()[0].replicas > 0 {
-        world.advance(MINUTE);
+    while kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap()[0].replicas > 0 {
+        world.advance(Duration::from_secs(60));
     }
     kwbase.drain(&stop).await.unwrap();
     kwbase.stop(&stop).await.unwrap();
@@ -205,7 +207,7 @@ async fn command_errors_map_to_the_right_error_kinds() {
 #[tokio::test]
 async fn mark_on_a_single_replica_cluster_fails_with_its_own_error_kind() {
     let single = World::started_with(Config::default(), StartMode::SingleReplica, 3);
-    let refused = kwbase(&single).mark(&gateway(&single, 1), &[NodeId(3)], MINUTE).await.unwrap_err();
+    let refused = kwbase(&single).mark(&gateway(&single, 1), &[NodeId(3)], DEADLINE).await.unwrap_err();
     assert_eq!(refused.kind(), PortErrorKind::SingleReplica, "{}", refused.chain());
 }
 
@@ -218,10 +220,10 @@ async fn a_command_that_hangs_ends_at_its_deadline() {
     }
 
     let began = world.now();
-    let late = kwbase(&world).mark(&gateway(&world, 1), &[NodeId(3)], MINUTE).await.unwrap_err();
+    let error = kwbase(&world).mark(&gateway(&world, 1), &[NodeId(3)], DEADLINE).await.unwrap_err();
 
-    assert_eq!(late.kind(), PortErrorKind::Deadline, "{}", late.chain());
-    assert_eq!(world.now().duration_since(began).as_secs(), 60);
+    assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());
+    assert_eq!(world.now().duration_since(began).as_secs(), DEADLINE.as_secs() as i64);
 }
 
 #[tokio::test]
@@ -235,7 +237,7 @@ async fn lost_answer_is_reported_as_connection_lost() {
     let hosts: Vec<_> = world.hosts().iter().map(SimHost::kwbase).collect();
     let kwbase = Kwbase::new(Arc::new(lossy), hosts).unwrap();
 
-    let lost = kwbase.mark(&gateway(&world, 1), &[NodeId(4)], MINUTE).await.unwrap_err();
+    let lost = kwbase.mark(&gateway(&world, 1), &[NodeId(4)], DEADLINE).await.unwrap_err();
 
     assert_eq!(lost.kind(), PortErrorKind::ConnectionLost);
     let via = gateway(&world, 1).address;

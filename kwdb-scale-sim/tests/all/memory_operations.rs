@@ -25,7 +25,14 @@ use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, MemLock, SimHost, Which, World};
 use kwdb_scale_sim::model::{Config, TableSpec, ZoneTarget};
 
+use crate::model_support::{
+    allow_time_series_copies_to, fail_time_series_copies_to, freeze, set_replication_factor,
+    table_with_ranges,
+};
 use crate::planning::plan;
+
+/// A leaving node of `settled_cluster` has lost most of its replicas once it has fewer than this.
+const LAST_REPLICAS: u64 = 20;
 
 async fn try_plan(world: &World, ports: &Ports, operation: Goal) -> Result<Plan, Refusal> {
     try_plan_with(world, ports, operation, Options::default()).await
@@ -70,7 +77,7 @@ fn expect_stopped(end: End) -> Stopped {
 /// Creates a settled cluster of `nodes` nodes with a table of 40 ranges.
 fn settled_cluster(nodes: u16) -> World {
     let world = World::started(nodes);
-    world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
+    world.cluster().create_table(table_with_ranges(40)).unwrap();
     world.advance(Duration::from_secs(600));
     world
 }
@@ -95,19 +102,22 @@ async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
     let world = settled_cluster(4);
     world.add_host(SimHost::numbered(5));
     world.cluster().kill_node(&address(4));
-    world.advance(Duration::from_secs(30));
+    let time_to_lose_liveness = Duration::from_secs(30);
+    world.advance(time_to_lose_liveness);
 
     let began = world.now();
     let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
 
-    assert!(world.now().duration_since(began) < SignedDuration::from_mins(20), "{report}");
+    let well_before_the_repair = SignedDuration::from_mins(20);
+    assert!(world.now().duration_since(began) < well_before_the_repair, "{report}");
     assert!(report.contains("node 4"), "{report}");
     assert!(report.contains("is down; repair its network"), "{report}");
     assert!(world.cluster().under_replicated() > 0, "the scale-out must end before the repair");
 
     // Once the ranges are repaired, the report no longer mentions the dead node.
     world.add_host(SimHost::numbered(6));
-    world.advance(Duration::from_secs(3600));
+    let time_to_repair = Duration::from_secs(3600);
+    world.advance(time_to_repair);
     let report = run_to_done(&world, scale_out(&["n6"])).await.join("\n");
     assert!(!report.contains("is down"), "{report}");
 }
@@ -131,7 +141,7 @@ async fn adds_and_removes_the_same_host_twice() {
     }
 
     let took = world.now().duration_since(began);
-    assert!(took.as_secs() < 3600, "{took:?}");
+    assert!(took.as_secs() < 3600, "the four operations must end within an hour: {took:?}");
 }
 
 /// Gossip forgets a stopped node's address after two hours, but the last status that the node wrote still has
@@ -144,7 +154,8 @@ async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
 
     let ports = world.ports();
     let options = ObserveOptions::default();
-    let observation = observe(&*ports.facts, None, &options).await.unwrap();
+    let no_host_access = None;
+    let observation = observe(&*ports.facts, no_host_access, &options).await.unwrap();
     let node = &observation.nodes[&NodeId(4)];
     // The SQL address comes from gossip, whereas `address` is also in the status row.
     assert!(node.sql_address.known().is_none(), "gossip must have forgotten the node");
@@ -179,7 +190,7 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
     let config = Config { seed, ..Config::default() };
     let world = World::started_with(config, StartMode::MultiReplica, 4);
     world.advance(Duration::from_secs(300));
-    world.cluster().create_table(TableSpec::new("app", "kv", 60)).unwrap();
+    world.cluster().create_table(table_with_ranges(60)).unwrap();
     world.advance(Duration::from_secs(1200));
 
     let ports = world.ports();
@@ -191,7 +202,7 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
     let mut operation = Operation::begin(plan, ports).await.unwrap();
 
     let mut events = operation.events();
-    let mut seen = None;
+    let mut noticed = None;
     loop {
         // Advance one step at a time, so that each event's time is the current time.
         match operation.advance(Duration::from_nanos(1)).await {
@@ -203,11 +214,11 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
         let since = |at: jiff::Timestamp| at.duration_since(empty.unwrap()).as_secs_f64();
         while let Some(Some(event)) = events.next().now_or_never() {
             match event {
-                Progress::Replicas { left: 0, .. } if seen.is_none() => seen = Some(since(world.now())),
+                Progress::Replicas { left: 0, .. } if noticed.is_none() => noticed = Some(since(world.now())),
                 Progress::StepDone { step, .. } if step == empty_step => {
                     let records = journal.records().await.unwrap();
                     let done = |r: &&JournalRecord| matches!(r.record, Record::StepDone { step, .. } if step + 1 == empty_step);
-                    return (seen.unwrap(), since(records.iter().find(done).unwrap().at));
+                    return (noticed.unwrap(), since(records.iter().find(done).unwrap().at));
                 }
                 _ => {}
             }
@@ -221,10 +232,13 @@ async fn seconds_until_noticed_and_confirmed(seed: u64, pace: Pace) -> (f64, f64
 async fn empty_node_is_noticed_within_a_second() {
     for pace in [Pace::Server, Pace::Tail, Pace::Full] {
         for seed in 1..=4 {
-            let (seen, proven) = seconds_until_noticed_and_confirmed(seed, pace).await;
-            println!("{pace:?}, seed {seed}: seen after {seen:.2} s, proven after {proven:.2} s");
-            assert!(seen <= 1.0, "{pace:?}, seed {seed}: seen after {seen:.2} s");
-            assert!((10.0..=13.0).contains(&proven), "{pace:?}, seed {seed}: proven after {proven:.2} s");
+            let (noticed, confirmed) = seconds_until_noticed_and_confirmed(seed, pace).await;
+            println!("{pace:?}, seed {seed}: noticed after {noticed:.2} s, confirmed after {confirmed:.2} s");
+            assert!(noticed <= 1.0, "{pace:?}, seed {seed}: noticed after {noticed:.2} s");
+            assert!(
+                (10.0..=13.0).contains(&confirmed),
+                "{pace:?}, seed {seed}: confirmed after {confirmed:.2} s"
+            );
         }
     }
 }
@@ -267,10 +281,8 @@ async fn repeatedly_failing_copy_is_a_stall() {
     let ranges = 2;
     let seconds_per_copy = 200;
     let world = with_large_ranges(RangeKind::TimeSeries, ranges, seconds_per_copy);
-    // Node 5 will leave, and every copy of a time-series range to one of the others fails.
-    for node in 1..=4 {
-        world.cluster().refuse_series(NodeId(node), true);
-    }
+    let remaining_nodes = [1, 2, 3, 4];
+    fail_time_series_copies_to(&mut world.cluster(), &remaining_nodes);
 
     let began = world.now();
     let ports = world.ports();
@@ -283,16 +295,14 @@ async fn repeatedly_failing_copy_is_a_stall() {
     let took = world.now().duration_since(began);
 
     assert_eq!(stopped.reason, StopReason::Stalled, "{stopped:?}");
-    assert!(took < SignedDuration::from_hours(3), "{took:#}");
+    assert!(took < SignedDuration::from_hours(3), "it must stop long before the deadline: {took:#}");
     // The message begins "KWDB begins to copy r<range id> and fails".
     assert!(stopped.message.contains("KWDB begins to copy r"), "{stopped:?}");
     assert!(stopped.message.contains("and fails"), "{stopped:?}");
     assert!(stopped.next[0].contains("time-series directories"), "{stopped:?}");
 
     // Once the disks have space again, a resume finishes.
-    for node in 1..=4 {
-        world.cluster().refuse_series(NodeId(node), false);
-    }
+    allow_time_series_copies_to(&mut world.cluster(), &remaining_nodes);
     let ports = Ports { journal, ..world.ports() };
     let end = Operation::resume(ports).await.unwrap().run().await;
     assert!(matches!(end, End::Done(_)), "{end:?}");
@@ -305,12 +315,14 @@ fn number_after(report: &str, words: &str) -> u32 {
 }
 
 /// A new node can reach its share of replicas with relational ranges alone. So the report says how many
-/// time-series ranges it has, and warns here when it has none.
+/// time-series ranges it has, and warns when it has none.
 #[tokio::test]
 async fn scale_out_reports_the_new_nodes_time_series_ranges() {
     for is_rebalancing_on in [true, false] {
         let world = settled_cluster(4);
-        let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", 20) };
+        let table_ranges = 20;
+        let table =
+            TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", table_ranges) };
         world.cluster().create_table(table).unwrap();
         world.advance(Duration::from_secs(3600));
         world.cluster().set_setting(TS_REBALANCE, &is_rebalancing_on.to_string()).unwrap();
@@ -318,13 +330,14 @@ async fn scale_out_reports_the_new_nodes_time_series_ranges() {
 
         let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
 
-        let time_series_ranges = number_after(&report, "of 20 time-series ranges n5 (node 5) has ");
+        let ranges_on_new_node =
+            number_after(&report, &format!("of {table_ranges} time-series ranges n5 (node 5) has "));
         let warns = report.contains("time-series data is not balanced");
         if is_rebalancing_on {
-            assert!(time_series_ranges > 0, "{report}");
+            assert!(ranges_on_new_node > 0, "{report}");
             assert!(!warns, "{report}");
         } else {
-            assert_eq!(time_series_ranges, 0, "{report}");
+            assert_eq!(ranges_on_new_node, 0, "{report}");
             assert!(warns, "{report}");
         }
     }
@@ -341,9 +354,9 @@ async fn join_waits_as_long_as_ranges_are_being_copied() {
     let seconds_per_copy = 200;
     let table = TableSpec { bytes_per_range: rate * seconds_per_copy, ..TableSpec::new("app", "large", 12) };
     world.cluster().create_table(table).unwrap();
-    let num_replicas = Some(5);
-    world.cluster().configure_zone(ZoneTarget::Database("app".into()), num_replicas, None).unwrap();
-    world.advance(Duration::from_secs(4 * 3600));
+    set_replication_factor(&mut world.cluster(), ZoneTarget::Database("app".into()), 5);
+    let time_to_settle = Duration::from_secs(4 * 3600);
+    world.advance(time_to_settle);
     world.add_host(SimHost::numbered(5));
 
     let began = world.now();
@@ -386,7 +399,7 @@ async fn leaving_node_is_not_stopped_if_a_remaining_node_dies() {
     let world = settled_cluster(5);
     // Node 2 dies while the last replicas leave node 5.
     world.when(
-        |cluster| cluster.replica_count(NodeId(5)) < 20,
+        |cluster| cluster.replica_count(NodeId(5)) < LAST_REPLICAS,
         |cluster| {
             cluster.kill_node(&address(2));
         },
@@ -395,12 +408,13 @@ async fn leaving_node_is_not_stopped_if_a_remaining_node_dies() {
     let ports = world.ports();
     let journal = ports.journal.clone();
     let stopped = expect_stopped(plan_and_run(&world, ports, scale_in(&[5])).await);
-    assert!(world.cluster().listening(&address(5)), "it was not stopped: {stopped:?}");
+    assert!(world.cluster().listening(&address(5)), "node 5 must still run: {stopped:?}");
 
     // Restart the remaining node, and resume the operation from its journal.
     let start = SimHost::numbered(2).node_start(StartMode::MultiReplica, vec![address(1)]);
     world.cluster().start_node(start).unwrap();
-    world.advance(Duration::from_secs(120));
+    let time_to_recover = Duration::from_secs(120);
+    world.advance(time_to_recover);
     let ports = Ports { journal, ..world.ports() };
     let end = Operation::resume(ports).await.unwrap().run().await;
     assert!(matches!(end, End::Done(_)), "{end:?}");
@@ -413,7 +427,7 @@ async fn leaving_node_is_not_stopped_if_another_user_recommissions_it() {
     let world = settled_cluster(4);
     // Someone takes the mark back through node 2 while the last replicas leave node 4.
     world.when(
-        |cluster| cluster.replica_count(NodeId(4)) < 20,
+        |cluster| cluster.replica_count(NodeId(4)) < LAST_REPLICAS,
         |cluster| drop(cluster.recommission(&address(2), &[NodeId(4)])),
     );
 
@@ -473,10 +487,11 @@ async fn node_is_not_stopped_if_one_gateway_wrongly_reports_it_empty() {
     );
 
     // Midway, freeze one of the three remaining nodes, so that node 4 cannot be emptied.
+    let replicas_left_midway = 30;
     world.when(
-        |cluster| cluster.replica_count(NodeId(4)) < 30,
+        move |cluster| cluster.replica_count(NodeId(4)) < replicas_left_midway,
         |cluster| {
-            cluster.freeze_node(&address(3), true);
+            freeze(cluster, &address(3));
         },
     );
 
@@ -529,17 +544,17 @@ async fn scale_in_finishes_although_one_gateway_hangs() {
         let end = plan_and_run(&world, Ports { facts: facts.clone(), ..ports }, scale_in(&[5])).await;
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
-        assert!(facts.asked.load(Ordering::SeqCst) > hangs_after_queries, "it never hung");
+        assert!(facts.asked.load(Ordering::SeqCst) > hangs_after_queries, "the gateway never hung");
         assert!(!world.cluster().listening(&address(5)));
     }
 }
 
-/// Records the gateways of status calls and counts the marks. `miscount` makes one gateway report extra
-/// replicas.
+/// Records the gateways of status calls and counts the marks.
 #[derive(Debug)]
 struct RecordingControl {
     inner: Arc<dyn DecommissionControl>,
-    miscount: Option<(NodeId, u64)>,
+    /// The gateway that reports one replica too many.
+    miscounting_gateway: Option<NodeId>,
     marks: AtomicUsize,
     asked: Mutex<BTreeSet<NodeId>>,
 }
@@ -573,8 +588,8 @@ impl DecommissionControl for RecordingControl {
     ) -> Result<Option<Vec<DecommissionStatus>>, PortError> {
         self.asked.lock().unwrap().insert(via.node);
         let mut statuses = self.inner.status(via, nodes, deadline).await?;
-        if let Some((_, miscount)) = self.miscount.filter(|(node, _)| *node == via.node) {
-            statuses.iter_mut().flatten().for_each(|status| status.replicas += miscount);
+        if self.miscounting_gateway == Some(via.node) {
+            statuses.iter_mut().flatten().for_each(|status| status.replicas += 1);
         }
         Ok(statuses)
     }
@@ -583,14 +598,13 @@ impl DecommissionControl for RecordingControl {
 #[tokio::test]
 #[ignore = "slow"]
 async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
-    // The operation asks nodes 1 and 2.
-    let reports_one_replica_too_many = |node| Some((NodeId(node), 1));
-    for miscount in [None, reports_one_replica_too_many(1), reports_one_replica_too_many(2)] {
+    // The operation asks nodes 1 and 2. At most one of them reports one replica too many.
+    for miscounting_gateway in [None, Some(NodeId(1)), Some(NodeId(2))] {
         let world = settled_cluster(4);
         let ports = world.ports();
         let control = Arc::new(RecordingControl {
             inner: ports.control.clone(),
-            miscount,
+            miscounting_gateway,
             marks: AtomicUsize::new(0),
             asked: Mutex::default(),
         });
@@ -601,15 +615,15 @@ async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
         assert_eq!(*control.asked.lock().unwrap(), BTreeSet::from([NodeId(1), NodeId(2)]));
         assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
         let is_stopped = !world.cluster().listening(&address(4));
-        let both_report_empty = miscount.is_none();
+        let both_report_empty = miscounting_gateway.is_none();
         assert_eq!(is_stopped, both_report_empty, "{end:?}");
-        match (end, miscount) {
+        match (end, miscounting_gateway) {
             (End::Done(_), None) => {}
-            (End::Stopped(stopped), Some((node, _))) => {
+            (End::Stopped(stopped), Some(node)) => {
                 let expected_text = format!("{} reports 1", address(u16::try_from(node.0).unwrap()));
                 assert!(stopped.message.contains(&expected_text), "{stopped:?}");
             }
-            (end, miscount) => panic!("{miscount:?}: {end:?}"),
+            (end, _) => panic!("{miscounting_gateway:?}: {end:?}"),
         }
     }
 }

@@ -9,8 +9,9 @@ use kwdb_scale_core::policy::Policy;
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
 use kwdb_scale_core::topology::{NodeId, StartMode};
 use kwdb_scale_sim::memory::World;
-use kwdb_scale_sim::model::{Config, TableSpec};
+use kwdb_scale_sim::model::Config;
 
+use crate::model_support::table_with_ranges;
 use crate::planning::plan;
 
 /// An operation's progress events with their times, and the time at which the last leaving node became empty.
@@ -34,7 +35,7 @@ impl Timeline {
 /// Removes `leaving` from a cluster of `nodes` nodes, and records the operation's events.
 async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timeline {
     let world = World::started_with(Config { seed, ..Config::default() }, StartMode::MultiReplica, nodes);
-    world.cluster().create_table(TableSpec::new("app", "kv", 40)).unwrap();
+    world.cluster().create_table(table_with_ranges(40)).unwrap();
     world.advance(Duration::from_secs(1200));
 
     let ports = world.ports();
@@ -71,10 +72,13 @@ async fn timeline_of_scale_in(seed: u64, nodes: u16, leaving: &[u32]) -> Timelin
 async fn scale_in_ends_within_30_seconds_after_the_node_is_empty() {
     let nodes = 5;
     let leaving = [5];
+    let both_waits = 10.0 + 15.0;
+    let expected_seconds = both_waits - 1.5..=both_waits + 4.0;
+
     for seed in 1..=6 {
         let took = timeline_of_scale_in(seed, nodes, &leaving).await.seconds_after_empty();
         println!("seed {seed}: {took:.1} s");
-        assert!((23.5..=29.0).contains(&took), "seed {seed}: {took:.1} s");
+        assert!(expected_seconds.contains(&took), "seed {seed}: {took:.1} s");
     }
 }
 
@@ -89,7 +93,7 @@ async fn nodes_that_leave_together_are_stopped_concurrently() {
 
         let took = timeline.seconds_after_empty();
         println!("seed {seed}: {took:.1} s");
-        assert!(took <= 32.0, "seed {seed}: {took:.1} s");
+        assert!(took <= 32.0, "seed {seed}: two stops must take about as long as one, not {took:.1} s");
 
         let stop_of_6_begins =
             timeline.position(|e| matches!(e, Progress::Acting { act: Act::Stop { node: NodeId(6) } }));
