@@ -155,10 +155,10 @@ async fn kwbase_decommission_control_meets_its_contract() {
 async fn in_memory_lifecycle_meets_its_contract() {
     let world = World::started(4);
     let added_hosts = add_fresh_and_broken_hosts(&world);
-    // The contract's tests use `control` to mark a node before they stop it. This adapter also stops unmarked
+    // The contract's tests use a control to mark a node before they stop it. This adapter also stops unmarked
     // nodes, so it needs none.
-    let control = None;
-    assert_meets_lifecycle_contract(&world, &*world.ports().lifecycle, control, added_hosts).await;
+    let no_control = None;
+    assert_meets_lifecycle_contract(&world, &*world.ports().lifecycle, no_control, added_hosts).await;
 }
 
 #[tokio::test]
@@ -167,7 +167,8 @@ async fn kwbase_lifecycle_meets_its_contract() {
     let added_hosts = add_fresh_and_broken_hosts(&world);
     let kwbase = kwbase(&world);
     // This adapter stops only marked and empty nodes, so the suite also uses it to mark them.
-    assert_meets_lifecycle_contract(&world, &kwbase, Some(&kwbase), added_hosts).await;
+    let control: &dyn DecommissionControl = &kwbase;
+    assert_meets_lifecycle_contract(&world, &kwbase, Some(control), added_hosts).await;
 }
 
 #[tokio::test]

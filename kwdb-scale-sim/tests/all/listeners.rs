@@ -1,5 +1,6 @@
 //! Tests the simulator's in-process listeners with a real PostgreSQL client.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,12 +27,13 @@ impl ListeningNodes {
     }
 }
 
-/// Three nodes that have replicated their ranges.
-async fn three_nodes(security: Security, pace: Pace, certs: Option<&std::path::Path>) -> ListeningNodes {
-    three_nodes_with(Config { security, ..Config::default() }, pace, certs).await
+async fn three_insecure_nodes() -> ListeningNodes {
+    let no_certs = None;
+    three_nodes_with(Config { security: Security::Insecure, ..Config::default() }, no_certs).await
 }
 
-async fn three_nodes_with(config: Config, pace: Pace, certs: Option<&std::path::Path>) -> ListeningNodes {
+/// Starts three nodes, and lets them replicate their ranges. Their clock moves only when a test advances it.
+async fn three_nodes_with(config: Config, certs: Option<&Path>) -> ListeningNodes {
     let security = config.security.clone();
     let addresses = free_addresses(3).unwrap();
     let mut cluster = Cluster::new(config);
@@ -44,7 +46,7 @@ async fn three_nodes_with(config: Config, pace: Pace, certs: Option<&std::path::
     cluster.init(&addresses[0]).unwrap();
     cluster.advance(Duration::from_secs(300));
     let cluster = Arc::new(Mutex::new(cluster));
-    let mut listeners = Listeners::new(Arc::clone(&cluster), pace);
+    let mut listeners = Listeners::new(Arc::clone(&cluster), Pace::Manual);
     if let Some(certs) = certs {
         listeners = listeners.secure(certs).unwrap();
     }
@@ -87,7 +89,7 @@ fn code_and_message(error: &tokio_postgres::Error) -> (String, String) {
 
 #[tokio::test]
 async fn core_queries_over_sql_return_the_models_rows() {
-    let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let nodes = three_insecure_nodes().await;
     let address = &nodes.addresses[1];
     let client = connect(address).await.unwrap();
     let Rows::Stores(stores) = nodes.model().rows(address, &Query::Stores).unwrap().rows else { panic!() };
@@ -115,7 +117,7 @@ async fn core_queries_over_sql_return_the_models_rows() {
 
 #[tokio::test]
 async fn answers_simple_statements_and_rejects_unsupported_ones() {
-    let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let nodes = three_insecure_nodes().await;
     let client = connect(&nodes.addresses[0]).await.unwrap();
 
     let rows = select(&client, "SET statement_timeout = '5s'; SELECT 1; SELECT version()").await;
@@ -148,7 +150,7 @@ async fn answers_simple_statements_and_rejects_unsupported_ones() {
 
 #[tokio::test]
 async fn unknown_user_cannot_log_in() {
-    let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let nodes = three_insecure_nodes().await;
     let config = format!("host=127.0.0.1 port={} user=nosuchuser", nodes.addresses[0].port().unwrap());
     let Err(error) = tokio_postgres::connect(&config, NoTls).await else { panic!() };
     // Even an insecure node reports an unknown user as a failed password, with its generic error code.
@@ -160,7 +162,8 @@ async fn unknown_user_cannot_log_in() {
 
 #[tokio::test]
 async fn old_release_rejects_newer_queries_as_recorded() {
-    let nodes = three_nodes_with(Config::release("V2.2.2"), Pace::Manual, None).await;
+    let no_certs = None;
+    let nodes = three_nodes_with(Config::release("V2.2.2"), no_certs).await;
     let client = connect(&nodes.addresses[0]).await.unwrap();
     let recordings = concat!(env!("CARGO_MANIFEST_DIR"), "/../kwdb-scale-core/tests/data/releases/V2.2.2");
 
@@ -174,7 +177,7 @@ async fn old_release_rejects_newer_queries_as_recorded() {
 
 #[tokio::test]
 async fn non_admin_user_cannot_read_the_topology() {
-    let nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let nodes = three_insecure_nodes().await;
     let is_admin = false;
     nodes.listeners.set_user("bob", "Bob_123456", is_admin);
     let config = format!("host=127.0.0.1 port={} user=bob", nodes.addresses[0].port().unwrap());
@@ -205,7 +208,7 @@ async fn non_admin_user_cannot_read_the_topology() {
 
 #[tokio::test]
 async fn drained_node_refuses_clients_and_killed_node_closes_its_port() {
-    let mut nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let mut nodes = three_insecure_nodes().await;
     let address = nodes.addresses[2].clone();
     let idle = connect(&address).await.unwrap();
     let transaction = connect(&address).await.unwrap();
@@ -234,16 +237,17 @@ async fn drained_node_refuses_clients_and_killed_node_closes_its_port() {
     }
 
     // After a restart, the node accepts clients again.
-    let again = NodeStart::new(address.clone(), nodes.addresses.clone());
-    nodes.model().start_node(again).unwrap();
+    let restart = NodeStart::new(address.clone(), nodes.addresses.clone());
+    nodes.model().start_node(restart).unwrap();
     nodes.listeners.open(&address).await.unwrap();
-    nodes.model().advance(Duration::from_secs(5));
+    let time_to_start = Duration::from_secs(5);
+    nodes.model().advance(time_to_start);
     connect(&address).await.unwrap();
 }
 
 #[tokio::test]
 async fn clients_stall_until_the_quorum_is_restored() {
-    let mut nodes = three_nodes(Security::Insecure, Pace::Manual, None).await;
+    let mut nodes = three_insecure_nodes().await;
     let client = connect(&nodes.addresses[0]).await.unwrap();
 
     // With two of three nodes dead, no range has a quorum.
@@ -260,17 +264,23 @@ async fn clients_stall_until_the_quorum_is_restored() {
     assert!(outcome.is_err(), "both must still be waiting: {outcome:?}");
 
     for address in &nodes.addresses[1..] {
-        let again = NodeStart::new(address.clone(), nodes.addresses.clone());
-        nodes.model().start_node(again).unwrap();
+        let restart = NodeStart::new(address.clone(), nodes.addresses.clone());
+        nodes.model().start_node(restart).unwrap();
         nodes.listeners.open(address).await.unwrap();
     }
-    nodes.model().advance(Duration::from_secs(30));
+    let time_to_regain_quorum = Duration::from_secs(30);
+    nodes.model().advance(time_to_regain_quorum);
     query.await.unwrap();
     new_connection.await.unwrap();
 }
 
-/// Returns a connector that trusts the CA in `ca_dir`, and presents root's certificate from `client_dir`.
-fn connector(ca_dir: &std::path::Path, client_dir: Option<&std::path::Path>) -> MakeRustlsConnect {
+/// The certificate that a client presents.
+enum ClientCert<'a> {
+    Missing,
+    RootFrom(&'a Path),
+}
+
+fn connector_trusting(ca_dir: &Path, client_cert: ClientCert<'_>) -> MakeRustlsConnect {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca_dir.join("ca.crt")).unwrap()).unwrap();
     let builder = rustls::ClientConfig::builder_with_provider(kwdb_scale_tls::provider())
@@ -278,7 +288,7 @@ fn connector(ca_dir: &std::path::Path, client_dir: Option<&std::path::Path>) -> 
         .unwrap()
         .with_root_certificates(roots);
 
-    let Some(dir) = client_dir else {
+    let ClientCert::RootFrom(dir) = client_cert else {
         return MakeRustlsConnect::new(builder.with_no_client_auth());
     };
     let certificate = CertificateDer::from_pem_file(dir.join("client.root.crt")).unwrap();
@@ -295,43 +305,42 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     certs::create(&other_ca_certs, &["127.0.0.1"], &["root"]).unwrap();
 
     let security = Security::Ca(std::fs::read_to_string(cluster_certs.join("ca.crt")).unwrap());
-    let nodes = three_nodes(security, Pace::Manual, Some(&cluster_certs)).await;
+    let nodes = three_nodes_with(Config { security, ..Config::default() }, Some(&cluster_certs)).await;
     let is_admin = true;
     nodes.listeners.set_user("alice", "Alice_12345", is_admin);
 
     let port = nodes.addresses[0].port().unwrap();
-    let as_user = |user: &str, password: &str| {
-        format!("host=127.0.0.1 port={port} sslmode=require user={user} {password}")
-    };
+    let over_tls = |login: &str| format!("host=127.0.0.1 port={port} sslmode=require {login}");
 
-    let with_root_certificate = || connector(&cluster_certs, Some(&cluster_certs));
-    let without_certificate = || connector(&cluster_certs, None);
+    let with_root_certificate = || connector_trusting(&cluster_certs, ClientCert::RootFrom(&cluster_certs));
+    let without_certificate = || connector_trusting(&cluster_certs, ClientCert::Missing);
 
     // Root's certificate authenticates root and no other user.
     let (client, connection) =
-        tokio_postgres::connect(&as_user("root", ""), with_root_certificate()).await.unwrap();
+        tokio_postgres::connect(&over_tls("user=root"), with_root_certificate()).await.unwrap();
     tokio::spawn(connection);
     client.simple_query("SELECT 1").await.unwrap();
-    let Err(error) = tokio_postgres::connect(&as_user("alice", ""), with_root_certificate()).await else {
+    let Err(error) = tokio_postgres::connect(&over_tls("user=alice"), with_root_certificate()).await else {
         panic!("root's certificate authenticated alice")
     };
     let (code, _) = code_and_message(&error);
     assert_eq!(code, "XXUUU", "the code of errors without a category");
 
-    // Passwords.
-    let alice = as_user("alice", "password=Alice_12345");
+    // Without a certificate, the password decides.
+    let alice = over_tls("user=alice password=Alice_12345");
     assert!(tokio_postgres::connect(&alice, without_certificate()).await.is_ok());
-    let Err(error) = tokio_postgres::connect(&as_user("alice", "password=no"), without_certificate()).await
+    let Err(error) =
+        tokio_postgres::connect(&over_tls("user=alice password=no"), without_certificate()).await
     else {
         panic!("a wrong password was accepted")
     };
     let (_, message) = code_and_message(&error);
     assert_eq!(message, "password authentication failed for user alice");
 
-    let trusting_other_ca = connector(&other_ca_certs, None);
+    let trusting_other_ca = connector_trusting(&other_ca_certs, ClientCert::Missing);
     assert!(tokio_postgres::connect(&alice, trusting_other_ca).await.is_err());
-    let signed_by_other_ca = connector(&cluster_certs, Some(&other_ca_certs));
-    assert!(tokio_postgres::connect(&as_user("root", ""), signed_by_other_ca).await.is_err());
+    let signed_by_other_ca = connector_trusting(&cluster_certs, ClientCert::RootFrom(&other_ca_certs));
+    assert!(tokio_postgres::connect(&over_tls("user=root"), signed_by_other_ca).await.is_err());
 
     // A plaintext connection is accepted, but needs a password.
     let plain = format!("host=127.0.0.1 port={port} sslmode=disable user=alice password=Alice_12345");
