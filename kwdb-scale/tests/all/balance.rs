@@ -8,6 +8,7 @@ use kwdb_scale::{Change, Cluster, NodeId, Operation, PastStep};
 
 use crate::large::{Layout, until};
 use crate::suspend::newest;
+use crate::switches::Switches as _;
 
 /// Adds n4 to three nodes with time-series ranges, and returns when step 2, the wait for balance, begins.
 async fn add_n4_until_it_balances(range_mib: u64) -> (World, Cluster, Operation) {
@@ -30,7 +31,7 @@ async fn copies_that_fail_are_named_and_are_no_progress() {
     let range_mib = 512;
     let (world, cluster, operation) = add_n4_until_it_balances(range_mib).await;
     // From now on, each copy of a time-series range to n4 fails, as with a full disk.
-    world.cluster().refuse_series(NodeId(4), true);
+    world.cluster().fail_time_series_copies_to(NodeId(4));
     operation.wait().await.unwrap();
 
     // Failed copies do not prolong the wait. It gives up, and the scale-out is still done.

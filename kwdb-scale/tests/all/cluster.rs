@@ -14,6 +14,8 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, Operation,
 use kwdb_scale_sim::memory::{Call, Fault, Faulty, Which};
 use kwdb_scale_sim::model::TableSpec;
 
+use crate::switches::Switches as _;
+
 const PATIENCE: Duration = Duration::from_secs(600);
 
 fn five_members_and_empty_n6() -> World {
@@ -562,7 +564,7 @@ async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_cha
     for (nodes, return_helps) in [(4, true), (3, false)] {
         let world = World::started(nodes);
         let n2 = SimHost::numbered(2).address;
-        world.cluster().freeze_node(&n2, true);
+        world.cluster().freeze(&n2);
         world.advance(Duration::from_secs(60));
         let cluster = Cluster::simulated(&world);
 
@@ -575,7 +577,7 @@ async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_cha
 
         // n2 returns while the plan still has patience.
         let back = world.now() + SignedDuration::from_mins(5);
-        world.at(back, move |cluster| assert!(cluster.freeze_node(&n2, false)));
+        world.at(back, move |cluster| assert!(cluster.thaw(&n2)));
         let planned = cluster.plan_within(Change::remove(["n3"]), PATIENCE).await;
         assert_eq!(planned.is_ok(), return_helps, "{planned:?}");
         let has_waited = world.now() >= back;

@@ -9,6 +9,7 @@ use kwdb_scale::sim::World;
 use kwdb_scale::{Change, Cluster, Cure, Unfinished};
 
 use crate::large::{Layout, PATIENCE, until_replicas_move};
+use crate::switches::Switches as _;
 
 fn four_members() -> World {
     Layout { members: 4, kind: RangeKind::Relational, ranges: 20, range_mib: 64 }.settled()
@@ -96,7 +97,7 @@ async fn resume_ignoring_streams_finishes_while_a_stream_is_enabled() {
     let world = four_members();
     let cluster = Cluster::simulated(&world);
     let stopped = stopped_removal(&cluster).await;
-    world.cluster().set_stream("s", true);
+    world.cluster().enable_stream("s");
 
     cluster.resume_ignoring_streams(stopped.past()).await.unwrap().wait().await.unwrap();
 }

@@ -17,6 +17,7 @@ use kwdb_scale::{
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
 use crate::large::PATIENCE;
+use crate::switches::Switches as _;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -63,7 +64,7 @@ const FAILURES_OF_N2: [Condition; 6] = [
         cure: Some(World::heal),
     },
     Condition {
-        cause: |world| assert!(world.cluster().freeze_node(&address(2), true)),
+        cause: |world| assert!(world.cluster().freeze(&address(2))),
         words_if_host_is_asked: "it is cut off or frozen",
         words_from_cluster_alone: "is down",
         cure: Some(|world| restart(&mut world.cluster(), 2)),

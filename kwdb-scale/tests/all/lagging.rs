@@ -13,6 +13,7 @@ use kwdb_scale::{Change, Cluster, ClusterBuilder, NodeId, Operation, Pace, StopR
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus};
 
 use crate::large::PATIENCE;
+use crate::switches::Switches as _;
 
 /// The node that leaves.
 const N5: NodeId = NodeId(5);
@@ -180,7 +181,7 @@ async fn repair_sends_no_mark_that_an_upgrade_bars() {
 
     // n5 dies during its upgrade. KWDB then rejects all marks until
     // `server.time_until_store_dead` has passed.
-    world.cluster().set_upgrading(N5, true);
+    world.cluster().begin_upgrade(N5);
     world.kill("n5");
     let control = Arc::new(Faulty::new(&world, world.ports().control));
 

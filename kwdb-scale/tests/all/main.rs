@@ -41,6 +41,7 @@ mod short_replicas;
 mod spread;
 mod streams;
 mod suspend;
+mod switches;
 mod take_over;
 mod unattended;
 mod warnings;

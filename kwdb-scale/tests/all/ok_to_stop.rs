@@ -12,6 +12,7 @@ use kwdb_scale_sim::model::ZoneTarget;
 
 use crate::large::{Layout, PATIENCE};
 use crate::repair::{cluster_that_passes_answers_to, members_with_dead_n3_and_sleeping_ranges};
+use crate::switches::Switches as _;
 
 /// Returns a cluster in which n3 is live again, but needs minutes for its snapshots.
 fn n3_lags_on_five_ranges(kind: RangeKind) -> World {
@@ -81,7 +82,7 @@ async fn node_that_is_down_is_not_asked() {
     let cluster = Cluster::simulated(&world);
 
     // With five replicas, every range keeps its quorum without n5 and n2.
-    world.cluster().configure_zone(ZoneTarget::Range("default".to_owned()), Some(5), None).unwrap();
+    world.cluster().set_replicas_per_range(ZoneTarget::Range("default".to_owned()), 5);
     let time_to_settle = Duration::from_secs(600);
     world.advance(time_to_settle);
     world.kill("n5");

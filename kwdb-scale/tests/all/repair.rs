@@ -16,6 +16,7 @@ use kwdb_scale::sim::{Call, Fault, Faulty, SimHost, TableSpec, Which, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Cure, Error, Event, NodeId, Operation, Pace, async_trait};
 
 use crate::large::{PATIENCE, until};
+use crate::switches::Switches as _;
 
 /// After this long, gossip has forgotten the stores of a dead node.
 const UNTIL_GOSSIP_FORGETS: Duration = Duration::from_secs(150);
@@ -72,7 +73,7 @@ async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
 async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
     let world = settled_members(4);
     world.cluster().set_build(NodeId(3), "V3.1.0");
-    world.cluster().set_upgrading(NodeId(3), true);
+    world.cluster().begin_upgrade(NodeId(3));
     world.cluster().set_setting(TIME_UNTIL_DEAD, "3h").unwrap();
     world.kill("n3");
     world.advance(Duration::from_secs(20));
@@ -618,7 +619,7 @@ async fn node_that_dies_while_ranges_grow_can_be_removed() {
 
     // Every range begins to grow to five replicas just as n6 dies.
     let default_zone = kwdb_scale_sim::model::ZoneTarget::Range("default".to_owned());
-    world.cluster().configure_zone(default_zone, Some(5), None).unwrap();
+    world.cluster().set_replicas_per_range(default_zone, 5);
     world.kill("n6");
     world.advance(Duration::from_secs(20));
 

@@ -14,6 +14,7 @@ use kwdb_scale_sim::memory::MemStore;
 use crate::interleaving::{After, interrupted};
 use crate::large::PATIENCE;
 use crate::suspend::newest;
+use crate::switches::Switches as _;
 
 fn patient(change: Change) -> ReviewRequest<'static> {
     ReviewRequest::new(change).patience(PATIENCE)
@@ -160,7 +161,7 @@ async fn resume_options_set_the_initiator_and_ignore_streams() {
     let past = interrupted(&world, Change::remove(["n4"]), After::Mark).await;
 
     // An enabled stream would stop a resume that does not ignore it.
-    world.cluster().set_stream("s", true);
+    world.cluster().enable_stream("s");
 
     let options = ResumeOptions::default().by("autoscaler: 100% full").ignore_streams();
     let operation = cluster.resume_with(&past, options).await.unwrap();

@@ -11,6 +11,7 @@ use kwdb_scale_sim::model::ZoneTarget;
 
 use crate::large::Layout;
 use crate::spread::Run;
+use crate::switches::Switches as _;
 
 /// A cluster with small time-series tables. KWDB creates five ranges for each.
 struct SeriesCluster {
@@ -77,7 +78,7 @@ async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
 
         // No remaining node accepts time-series ranges, so the removal stalls.
         for node in 1..=3 {
-            world.cluster().refuse_series(NodeId(node), true);
+            world.cluster().fail_time_series_copies_to(NodeId(node));
         }
         let cluster = Cluster::simulated(&world);
         let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
@@ -118,7 +119,7 @@ async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
         let world = SeriesCluster { release, members: 5, tables: 10 }.with_empty_host();
 
         // With four members left, these ranges shrink from five replicas to three.
-        world.cluster().configure_zone(ZoneTarget::Database("ts".to_owned()), Some(5), None).unwrap();
+        world.cluster().set_replicas_per_range(ZoneTarget::Database("ts".to_owned()), 5);
         world.advance(Duration::from_secs(1800));
 
         // At `Pace::Server`, an operation normally sends no nudges. From V3.2 on, it does for these ranges.

@@ -16,6 +16,8 @@ use kwdb_scale::{
 use kwdb_scale_sim::model::{Cluster as Model, MembershipStatus, ZoneTarget};
 use tokio::sync::Notify;
 
+use crate::switches::Switches as _;
+
 const MINUTE: Duration = Duration::from_secs(60);
 /// The time after which KWDB has replaced the replicas of a dead node.
 const UNTIL_REPLICATED_AGAIN: Duration = Duration::from_secs(3000);
@@ -213,7 +215,7 @@ async fn join_that_adds_replicas_is_no_cure() {
     let plant = Plant::with_members(4).await;
 
     // A fifth member would let each range grow from three replicas to five.
-    plant.world.cluster().configure_zone(ZoneTarget::Database("plant".into()), Some(5), None).unwrap();
+    plant.world.cluster().set_replicas_per_range(ZoneTarget::Database("plant".into()), 5);
     plant.lose_rows(NodeId(3));
 
     // Replacing n3 with balancing off usually cures its short replicas. Here the additional replicas could be

@@ -11,6 +11,8 @@ use kwdb_scale::core::topology::StartMode;
 use kwdb_scale::sim::{Config, SimHost, World};
 use kwdb_scale::{Change, Cluster, Cure, Error, Operation, Plan, ResumeOptions, ReviewRequest, Streams};
 
+use crate::switches::Switches as _;
+
 const PATIENCE: Duration = Duration::from_secs(600);
 /// A report dates a gap this much earlier, because a stream also loses the rows since its last checkpoint.
 const CHECKPOINT_MARGIN_SECONDS: i64 = 60;
@@ -24,8 +26,8 @@ fn four_members_and_two_empty_hosts() -> World {
 
 /// Creates stream `s` and disables it, so that it has an end time. Returns that time.
 fn add_disabled_stream(world: &World) -> Timestamp {
-    world.cluster().set_stream("s", true);
-    world.cluster().set_stream("s", false);
+    world.cluster().enable_stream("s");
+    world.cluster().disable_stream("s");
     world.now()
 }
 
@@ -49,7 +51,7 @@ async fn start_and_enable_stream_meanwhile(world: &World, cluster: &Cluster, cha
             let has_n5_joined = rows.len() > 4;
             has_n5_joined || rows.iter().any(|row| row.decommissioning == Some(true))
         },
-        |model| model.set_stream("s", true),
+        |model| model.enable_stream("s"),
     );
     cluster.start(plan).await.unwrap()
 }
@@ -58,10 +60,10 @@ async fn start_and_enable_stream_meanwhile(world: &World, cluster: &Cluster, cha
 async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
     let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
-    world.cluster().set_stream("s", true);
+    world.cluster().enable_stream("s");
 
     // A disabled stream must add no reason to the refusal.
-    world.cluster().set_stream("off", false);
+    world.cluster().disable_stream("off");
 
     for change in [Change::add(["n5"]), Change::remove(["n4"]), Change::replace(["n4"], ["n5"]).one_by_one()]
     {
@@ -107,7 +109,7 @@ async fn a_stream_enabled_after_planning_refuses_the_start() {
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
 
-    world.cluster().set_stream("s", true);
+    world.cluster().enable_stream("s");
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
 
     assert_eq!(stopped.reason(), Some(StopReason::Refused));
@@ -212,7 +214,7 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
 async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died() {
     let world = four_members_and_two_empty_hosts();
     let cluster = Cluster::simulated(&world);
-    world.cluster().set_stream("s", true);
+    world.cluster().enable_stream("s");
     world.cluster().kill_node(&SimHost::numbered(4).address);
     let died = world.now();
     world.advance(Duration::from_secs(600));

@@ -14,6 +14,7 @@ use kwdb_scale::sim::{SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, Past, Redistribution, Why};
 
 use crate::large::{Layout, PATIENCE, rate_and_balance_settings, until};
+use crate::switches::Switches as _;
 
 const N6: NodeId = NodeId(6);
 
@@ -103,7 +104,7 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
     let paused_settings = rate_and_balance_settings(&world);
 
     // An enabled stream fails the checks, so the operation stays suspended.
-    world.cluster().set_stream("s", true);
+    world.cluster().enable_stream("s");
     let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
 
     assert_eq!(stopped.reason(), Some(StopReason::Suspended), "{stopped}");

@@ -6,6 +6,7 @@ use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode,
 
 use super::*;
 use crate::short_replicas::{Source, create_meters};
+use crate::switches::Switches as _;
 
 impl Scene {
     /// Returns why the controller has not fenced. That must be its only alert.
@@ -55,7 +56,7 @@ async fn machine_that_the_plan_needs_is_not_fenced() {
 impl Scene {
     /// Suspends the process on the host with this number, as SIGSTOP would.
     fn freeze_node(&self, host: u16) {
-        self.world.cluster().freeze_node(&SimHost::numbered(host).address, true);
+        self.world.cluster().freeze(&SimHost::numbered(host).address);
     }
 
     /// Makes the next fence end the node of `host`.
