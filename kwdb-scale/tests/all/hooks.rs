@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kwdb_scale::core::execute::{self, Ports};
+use kwdb_scale::core::execute;
 use kwdb_scale::core::plan::{Plan, Step, check};
 use kwdb_scale::core::ports::{HookRunner, PortError};
 use kwdb_scale::sim::{SimHost, World};
@@ -14,7 +14,7 @@ use kwdb_scale::{
 use tokio::sync::Notify;
 
 use crate::large::{PATIENCE, until};
-use crate::suspend::{Crashing, newest};
+use crate::suspend::{crash_points, crashing_at, newest};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
@@ -113,7 +113,6 @@ impl HookRunner for Recorder {
     }
 }
 
-/// Returns four members and two empty hosts.
 fn four_members_and_two_empty_hosts() -> World {
     let world = World::started(4);
     (5..=6).for_each(|n| world.add_host(SimHost::numbered(n)));
@@ -230,7 +229,8 @@ async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
     let mut plan = Plan::clone(&with_hooks.plan(replace_n4_with_n5()).await.unwrap());
     let stop = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
     plan.steps.swap(stop - 1, stop);
-    assert!(check(&plan, None).iter().any(|violation| violation.rule == "hooks-as-asked"));
+    let no_observation = None;
+    assert!(check(&plan, no_observation).iter().any(|violation| violation.rule == "hooks-as-asked"));
 }
 
 #[tokio::test]
@@ -384,20 +384,15 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
     let (cluster, _) = cluster_with_hooks(Recorder::new(&original)).await;
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
 
+    let hooks_without_crash = CALLS_OF_A_REPLACEMENT.split(", ").count();
     let mut repeated_hooks = 0;
-    for (record, stores_last_record) in (2..).flat_map(|record| [(record, false), (record, true)]) {
+    for (record, crash) in crash_points() {
         let world = original.fork();
         let ports = world.ports();
         let recorder = Arc::new(Recorder::new(&world));
 
-        // Run until the journal crashes, before or after it has written the record.
-        let journal = Arc::new(Crashing {
-            inner: ports.journal.clone(),
-            appends_left: record.into(),
-            stores_last_record,
-        });
-        let mut operation =
-            execute::Operation::begin(Plan::clone(&plan), Ports { journal, ..ports.clone() }).await.unwrap();
+        let crashing_ports = crashing_at(&ports, record, crash);
+        let mut operation = execute::Operation::begin(Plan::clone(&plan), crashing_ports).await.unwrap();
         operation.set_hooks(recorder.clone());
         operation.run().await;
         drop(operation);
@@ -408,14 +403,12 @@ async fn after_a_crash_at_any_record_no_node_is_stopped_before_its_hook() {
         assert!(matches!(operation.run().await, End::Done(_)), "record {record}");
 
         let calls = &mut *recorder.calls.lock().unwrap();
-
-        // A run without a crash calls three hooks.
-        repeated_hooks += calls.len() - 3;
+        repeated_hooks += calls.len() - hooks_without_crash;
         calls.dedup();
         assert_eq!(calls.join(", "), CALLS_OF_A_REPLACEMENT, "record {record}");
     }
 
-    assert_eq!(repeated_hooks, 3, "each hook runs again only if its end was not recorded");
+    assert_eq!(repeated_hooks, hooks_without_crash, "each hook runs again only if its end was not recorded");
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use kwdb_scale::core::topology::{NodeClass, NodeId};
 use kwdb_scale::sim::{SimHost, TableSpec, World};
 use kwdb_scale::{Change, Cluster, ClusterBuilder, Error, ErrorReason, Past, Redistribution, Why};
 
-use crate::large::{Layout, PATIENCE, rate_and_balance_settings, until};
+use crate::large::{Layout, PATIENCE, rate_and_balance_settings, until, until_replicas_move};
 use crate::switches::Switches as _;
 
 const N6: NodeId = NodeId(6);
@@ -70,7 +70,7 @@ async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
         // during the pause.
         assert_eq!(rate_and_balance_settings(&world)[..3], before[..3], "the rates are restored");
         assert_nothing_moves(&world);
-        assert!(world.cluster().replica_count(N6) > 0);
+        assert!(world.cluster().replica_count(N6) > 0, "the pause has come before n6 was empty");
 
         // The paused operation blocks other changes.
         let other = cluster.plan(Change::add(["n7"])).await.unwrap();
@@ -113,6 +113,11 @@ async fn resume_repeats_the_checks_before_it_decommissions_again() {
     assert_eq!(cluster.observe().await.unwrap().nodes[&N6].class, NodeClass::Member);
 }
 
+enum Halt {
+    Suspend,
+    Stop,
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
@@ -121,20 +126,21 @@ async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
     // The scale-in of n6 is suspended, or else stopped. Then a node dies.
     let remaining = 2;
     let leaving = 6;
-    for (is_suspended, dead_host) in
-        [(true, remaining), (false, remaining), (true, leaving), (false, leaving)]
+    for (halt, dead_host) in
+        [(Halt::Suspend, remaining), (Halt::Stop, remaining), (Halt::Suspend, leaving), (Halt::Stop, leaving)]
     {
         let world = original.fork();
         let cluster = Cluster::simulated(&world);
         let before = rate_and_balance_settings(&world);
-        if is_suspended {
+        if matches!(halt, Halt::Suspend) {
             start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
         } else {
             start_emptying_n6(&cluster).await.stop().await.unwrap_err();
         }
 
         world.cluster().kill_node(&SimHost::numbered(dead_host).address);
-        world.advance(Duration::from_secs(30));
+        let until_seen_down = Duration::from_secs(30);
+        world.advance(until_seen_down);
         let replace = Change::replace([format!("n{dead_host}")], ["n7"]).gone();
         let plan = cluster.plan_within(replace, PATIENCE).await.unwrap();
         let repair = cluster.start(plan).await.unwrap();
@@ -150,19 +156,30 @@ async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Crash {
+    BeforeWrite,
+    AfterWrite,
+}
+
+/// Returns both kinds of crash for the number of each record, without end. It skips the first record.
+pub(crate) fn crash_points() -> impl Iterator<Item = (usize, Crash)> {
+    (2..).flat_map(|record| [(record, Crash::BeforeWrite), (record, Crash::AfterWrite)])
+}
+
 /// A journal whose append fails once, when `appends_left` counts down to zero.
 #[derive(Debug)]
-pub(crate) struct Crashing {
-    pub(crate) inner: Arc<dyn Journal>,
-    pub(crate) appends_left: AtomicUsize,
-    pub(crate) stores_last_record: bool,
+struct Crashing {
+    inner: Arc<dyn Journal>,
+    appends_left: AtomicUsize,
+    crash: Crash,
 }
 
 #[async_trait]
 impl Journal for Crashing {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
         let is_last = self.appends_left.fetch_sub(1, Ordering::Relaxed) == 1;
-        if !is_last || self.stores_last_record {
+        if !is_last || self.crash == Crash::AfterWrite {
             self.inner.append(record).await?;
         }
         if is_last { Err(PortError::new(PortErrorKind::Other, "the process was killed")) } else { Ok(()) }
@@ -174,8 +191,8 @@ impl Journal for Crashing {
 }
 
 /// Returns ports whose journal fails its append number `record`, counted from 1.
-fn crashing_at(ports: &Ports, record: usize, stores_last_record: bool) -> Ports {
-    let journal = Crashing { inner: ports.journal.clone(), appends_left: record.into(), stores_last_record };
+pub(crate) fn crashing_at(ports: &Ports, record: usize, crash: Crash) -> Ports {
+    let journal = Crashing { inner: ports.journal.clone(), appends_left: record.into(), crash };
     Ports { journal: Arc::new(journal), ..ports.clone() }
 }
 
@@ -196,7 +213,7 @@ fn is_stopped_by(end: &End, reason: StopReason) -> bool {
 }
 
 /// Simulates a crash by failing one write to the journal, for each record of a pause in turn, and likewise in
-/// the resume. `stores_last_record` says whether the failed write still reaches the journal.
+/// the resume.
 #[tokio::test]
 #[ignore = "slow"]
 async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
@@ -207,10 +224,10 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
 
     let mut crashed_suspensions = 0;
     let mut crashed_resumes = 0;
-    for (record, stores_last_record) in (2..).flat_map(|record| [(record, false), (record, true)]) {
+    for (record, crash) in crash_points() {
         let world = original.fork();
         let ports = world.ports();
-        let crashing_ports = || crashing_at(&ports, record, stores_last_record);
+        let crashing_ports = || crashing_at(&ports, record, crash);
         begin_and_interrupt(Plan::clone(&plan), ports.clone()).await;
 
         // The first suspension crashes, and the second succeeds.
@@ -234,9 +251,11 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
         assert_eq!(world.cluster().replica_count(N6), 0, "record {record}");
     }
 
-    // The loop must not have ended early: it covers at least 18 records, each in two ways.
-    assert!(crashed_suspensions >= 36, "{crashed_suspensions}");
-    assert!(crashed_resumes >= 36, "{crashed_resumes}");
+    let fewest_records = 18;
+    let crashes_per_record = 2;
+    let fewest_crashes = fewest_records * crashes_per_record;
+    assert!(crashed_suspensions >= fewest_crashes, "the loop has ended early: {crashed_suspensions}");
+    assert!(crashed_resumes >= fewest_crashes, "the loop has ended early: {crashed_resumes}");
 }
 
 #[tokio::test]
@@ -247,7 +266,7 @@ async fn an_accepted_undo_or_pause_survives_a_crash() {
         let cluster = Cluster::simulated(&world);
         let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
         let operation = cluster.start(plan).await.unwrap();
-        until(&operation, |now| now.replicas.is_some()).await;
+        until_replicas_move(&operation).await;
         operation.stop().await.unwrap_err();
 
         let past = newest(&cluster).await;
@@ -272,11 +291,7 @@ async fn an_accepted_undo_or_pause_survives_a_crash() {
 #[tokio::test]
 async fn suspend_running_returns_when_the_journal_has_the_request() {
     let cluster = Cluster::simulated(&six_members());
-    let operation = cluster
-        .start(cluster.plan_within(remove_n6_at_a_raised_rate(), PATIENCE).await.unwrap())
-        .await
-        .unwrap();
-    until(&operation, |now| now.replicas.is_some()).await;
+    let _operation = start_emptying_n6(&cluster).await;
 
     cluster.suspend_running(&newest(&cluster).await).await.unwrap();
     cluster.simulate_crash().await;
@@ -300,8 +315,8 @@ async fn pause_waits_until_an_empty_node_is_confirmed_empty() {
     let (operation, cluster) = start().await;
     operation.wait().await.unwrap();
     let past = newest(&cluster).await;
-    let emptying_step = 1;
-    let confirmed_at = past.steps()[emptying_step].ended.unwrap();
+    let index_of_emptying = 1;
+    let confirmed_at = past.steps()[index_of_emptying].ended.unwrap();
     let just_before_confirmation =
         confirmed_at.duration_since(past.began()) - jiff::SignedDuration::from_secs(4);
 
@@ -332,7 +347,7 @@ async fn start_emptying_n6(cluster: &Cluster) -> kwdb_scale::Operation {
         .start(cluster.plan_within(remove_n6_at_a_raised_rate(), PATIENCE).await.unwrap())
         .await
         .unwrap();
-    until(&operation, |progress| progress.replicas.is_some()).await;
+    until_replicas_move(&operation).await;
     operation
 }
 
