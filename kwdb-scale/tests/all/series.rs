@@ -45,8 +45,8 @@ async fn removal_warns(world: &World, check: &str) -> bool {
 async fn plan_warns_if_moves_would_double_rows() {
     // `ts.dedup.rule` says what KWDB does with duplicate time-series rows. If it keeps them, moving a range
     // can double rows. Without a time-series table, there is nothing to warn of.
-    for (tables, rule, warns) in [(1, "keep.experimental", true), (1, "override", false), (0, "keep", false)]
-    {
+    for (tables, rule) in [(1, "keep.experimental"), (1, "override"), (0, "keep")] {
+        let warns = tables > 0 && rule.starts_with("keep");
         let world = SeriesCluster { release: "V3.2.1", members: 4, tables }.with_empty_host();
         world.cluster().set_setting("ts.dedup.rule", rule).unwrap();
         assert_eq!(removal_warns(&world, "ts-duplicates").await, warns, "{tables} tables, {rule}");
@@ -72,7 +72,8 @@ async fn plan_of_a_scale_out_says_how_disk_space_returns() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn plan_and_stall_advise_an_upgrade_before_v3_2() {
-    for (release, advises) in [("V3.1.0", true), ("V3.2.0", false)] {
+    for release in ["V3.1.0", "V3.2.0"] {
+        let advises = release == "V3.1.0";
         let world = SeriesCluster { release, members: 4, tables: 2 }.with_empty_host();
         assert_eq!(removal_warns(&world, "ts-release").await, advises);
 
@@ -96,8 +97,10 @@ async fn assert_requests_halve_the_time(world: &World, change: Change) {
 
     let figures =
         format!("{change:?}: {} s, forecast {} s, alone {alone} s", run.seconds(), run.forecast_seconds);
-    assert!(run.series_requests() > 20 && run.seconds() <= 0.5 * alone, "{figures}");
-    assert!((0.5..=2.0).contains(&(run.forecast_seconds / run.seconds())), "{figures}");
+    assert!(run.series_requests() > 20, "many time-series ranges must be requested: {figures}");
+    assert!(run.seconds() <= 0.5 * alone, "{figures}");
+    let within_a_factor_of_two = 0.5..=2.0;
+    assert!(within_a_factor_of_two.contains(&(run.forecast_seconds / run.seconds())), "{figures}");
 }
 
 /// Nudges ("requests") for time-series ranges at least halve the time that KWDB needs alone.
@@ -109,13 +112,15 @@ async fn requests_speed_up_a_scale_in_and_a_repair() {
         .await;
 
     world.kill("n4");
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
     assert_requests_halve_the_time(&world, Change::remove(["n4"]).gone()).await;
 }
 
 #[tokio::test]
 async fn ranges_that_must_drop_replicas_are_requested_at_any_pace_from_v3_2() {
-    for (release, is_requested) in [("V3.1.0", false), ("V3.2.0", true)] {
+    for release in ["V3.1.0", "V3.2.0"] {
+        let is_requested = release == "V3.2.0";
         let world = SeriesCluster { release, members: 5, tables: 10 }.with_empty_host();
 
         // With four members left, these ranges shrink from five replicas to three.
@@ -140,7 +145,8 @@ async fn no_copy_is_requested_before_v3_2() {
 async fn no_repair_is_requested_while_it_is_switched_off() {
     let world = Layout { members: 4, kind: RangeKind::TimeSeries, ranges: 300, range_mib: 32 }.settled();
     world.kill("n4");
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
 
     for is_on in [true, false] {
         let mut run = Run::new(&world, Change::remove(["n4"]).gone().pace(Pace::Full)).await;

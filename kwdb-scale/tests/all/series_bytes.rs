@@ -123,14 +123,19 @@ async fn apply(cluster: &Cluster, change: Change) -> (Vec<Progress>, String) {
     (seen, operation.wait().await.unwrap().lines().join("\n"))
 }
 
-/// Returns the last reported total of time-series bytes, and whether the first report was an upper bound.
-fn reported_total(events: &[Progress]) -> (u64, bool) {
+struct ReportedBytes {
+    last_total: u64,
+    began_as_upper_bound: bool,
+}
+
+fn reported_series_bytes(events: &[Progress]) -> ReportedBytes {
     let mut reports = events.iter().filter_map(|event| match event {
         Progress::TimeSeriesBytes { of, is_upper_bound, .. } => Some((*of, *is_upper_bound)),
         _ => None,
     });
-    let first = reports.next().unwrap();
-    (reports.next_back().unwrap_or(first).0, first.1)
+    let (first_total, began_as_upper_bound) = reports.next().unwrap();
+    let last_total = reports.next_back().map_or(first_total, |(total, _)| total);
+    ReportedBytes { last_total, began_as_upper_bound }
 }
 
 #[track_caller]
@@ -165,9 +170,9 @@ async fn progress_gives_the_bytes_that_are_sent_and_measures_them_once() {
 
     let (events, _) = apply(&cluster, Change::remove(["n4"])).await;
 
-    let (total, is_upper_bound) = reported_total(&events);
-    assert_near(total, sent);
-    assert!(!is_upper_bound);
+    let reported = reported_series_bytes(&events);
+    assert_near(reported.last_total, sent);
+    assert!(!reported.began_as_upper_bound);
     assert_eq!(facts.take_count_of_block_queries(), 1);
 }
 
@@ -189,8 +194,7 @@ async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
         assert_eq!(facts.take_count_of_block_queries(), 1);
 
         let (events, _) = apply(&cluster, Change::remove(["n4"])).await;
-        let (_, is_upper_bound) = reported_total(&events);
-        assert!(is_upper_bound, "{blocks:?}");
+        assert!(reported_series_bytes(&events).began_as_upper_bound, "{blocks:?}");
         assert_eq!(facts.take_count_of_block_queries(), 1, "{blocks:?}");
     }
 }
@@ -201,14 +205,14 @@ async fn size_is_an_upper_bound_if_the_blocks_cannot_be_read() {
 async fn repair_does_not_wait_for_measurements() {
     let world = SeriesCluster { members: 4, ranges: 40 }.with_empty_host();
     world.kill("n4");
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
     let (cluster, facts) = cluster_that_records_queries(&world, Blocks::AreRead).await;
 
     assert!(forecast(&cluster, Change::remove(["n4"]).gone()).await.is_upper_bound);
     let (events, _) = apply(&cluster, Change::remove(["n4"]).gone()).await;
 
-    let (_, is_upper_bound) = reported_total(&events);
-    assert!(is_upper_bound);
+    assert!(reported_series_bytes(&events).began_as_upper_bound);
     assert_eq!(facts.take_count_of_block_queries(), 0);
 }
 
@@ -236,9 +240,10 @@ async fn scale_out_ends_with_the_shares_of_time_series_data() {
 /// advises moving ranges by hand (the "recipe") only if the uneven part is large for the disk.
 #[tokio::test]
 async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_the_recipe() {
-    // One huge range of 6.25 GiB makes the bytes uneven. That matters on a disk of 20 GiB, but not on one of
-    // 2,000.
-    for (disk_gib, is_advised) in [(20, true), (2000, false)] {
+    // One huge range of 6.25 GiB makes the bytes uneven. That matters only on the small disk.
+    let small = 20;
+    let ample = 2000;
+    for disk_gib in [small, ample] {
         let config =
             Config { seed: 1, store_capacity: disk_gib << 30, store_foreign: 0, ..Config::default() };
         let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 20, range_mib: RANGE_MIB }
@@ -256,7 +261,7 @@ async fn shares_are_weighed_by_bytes_and_only_an_excess_that_fills_a_disk_gets_t
         // 20 others, so the node that leads it leads at least 100 / 120 = 83 % of the bytes.
         let some_node_leads = |percent: u32| ending.contains(&format!("% / {percent} %"));
         assert!((83..=100).any(some_node_leads), "{ending}");
-        assert_eq!(ending.contains("Even out bytes by hand"), is_advised, "{ending}");
+        assert_eq!(ending.contains("Even out bytes by hand"), disk_gib == small, "{ending}");
     }
 }
 

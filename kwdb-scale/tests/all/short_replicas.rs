@@ -81,6 +81,8 @@ impl FactSource for Source {
     }
 }
 
+pub(crate) fn ignore_progress(_: usize, _: usize) {}
+
 /// Creates the time-series table `plant.meters`, and lets its ranges spread.
 pub(crate) fn create_meters(world: &World) {
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("plant", "meters", RANGES as u32) };
@@ -131,7 +133,7 @@ impl Plant {
     }
 
     /// Begins a scale-in of n4, and crashes once that is marked.
-    async fn crash_during_scale_in(&self) {
+    async fn crash_after_marking_n4(&self) {
         let marked = Arc::new(Notify::new());
         let notify = marked.clone();
         let is_marked =
@@ -174,12 +176,15 @@ async fn scale_out_is_refused_and_its_cure_restores_every_replica() {
         assert!(text.contains("plant.meters"), "{text}");
         assert!(!refusal.is_transient());
 
-        // The cure takes n3 out. Its last comparison covers all 12 ranges of the table `plant.meters`.
+        // The cure takes n3 out. Its last comparison covers all ranges of the table `plant.meters`.
         let Cure::Plan(cure) = refusal.cures().remove(0) else { panic!("{:?}", refusal.cures()) };
         let proof = plant.start(cure).await.wait().await.unwrap();
         assert_eq!(plant.world.cluster().short_replicas(), []);
         assert_eq!(short_nodes(proof.warnings()), [].into());
-        assert!(proof.to_string().contains("in 12 of 12 time-series ranges"), "{proof}");
+        assert!(
+            proof.to_string().contains(&format!("in {RANGES} of {RANGES} time-series ranges")),
+            "{proof}"
+        );
     }
 }
 
@@ -283,7 +288,8 @@ async fn doubled_rows_and_a_take_over_only_cause_a_warning() {
 
     // A decommission that was begun by hand moves replicas already.
     plant.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
-    plant.world.advance(Duration::from_secs(2));
+    let until_members_see_mark = Duration::from_secs(2);
+    plant.world.advance(until_members_see_mark);
     assert_eq!(plant.severity_of_row_check(Change::remove(["n4"]).take_over()).await, Severity::Warn);
 }
 
@@ -296,7 +302,7 @@ async fn loss_after_the_plan_refuses_the_start() {
     let stopped = plant.cluster.start(plan).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::Refused));
     assert!(stopped.to_string().contains("node 2 lacks"), "{stopped}");
-    assert_eq!(plant.world.node_on("n9"), None);
+    assert_eq!(plant.world.node_on("n9"), None, "no node has joined");
 }
 
 #[tokio::test(start_paused = true)]
@@ -317,7 +323,7 @@ async fn loss_during_a_change_is_in_its_last_lines_and_its_history() {
 #[tokio::test(start_paused = true)]
 async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
     let plant = Plant::with_members(4).await;
-    plant.crash_during_scale_in().await;
+    plant.crash_after_marking_n4().await;
     plant.lose_rows(NodeId(2));
 
     // Crash again as soon as the resume has found the loss.
@@ -333,7 +339,7 @@ async fn finding_at_a_resume_outlasts_a_crash_and_a_timeout() {
     // The next resume cannot compare anything, so only the journal knows of the loss.
     plant.source.set(Counting::Hangs);
     let proof = plant.resume().await.wait().await.unwrap();
-    assert!(proof.to_string().contains("in 0 of 12 time-series ranges"), "{proof}");
+    assert!(proof.to_string().contains(&format!("in 0 of {RANGES} time-series ranges")), "{proof}");
     assert!(plant.warned_in_history().await.contains(&Some(NodeId(2))));
 }
 
@@ -346,12 +352,12 @@ async fn count_that_crashes_a_node_costs_no_quorum() {
         plant.world.cluster().tear_files(NodeId(node));
     }
 
-    let first = plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison;
+    let first = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
     assert!(first.to_string().contains("files are damaged"), "{first}");
 
     // Further comparisons must not crash enough nodes to cost a quorum.
     for _ in 0..4 {
-        assert!(!plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison.are_all_equal());
+        assert!(!plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison.are_all_equal());
         plant.world.advance(Duration::from_secs(5));
     }
     assert_eq!(plant.world.cluster().ranges_without_quorum(), []);
@@ -440,23 +446,23 @@ async fn each_stage_compares_once_and_a_status_does_not() {
 async fn slow_pass_covers_every_node_and_claims_no_more() {
     let plant = Plant::with_members(5).await;
 
-    // Counting the rows of each of the table's 12 ranges takes two seconds.
+    // Counting the rows of each range takes two seconds.
     plant.source.set(Counting::Takes(Duration::from_secs(2)));
 
     // A plan has time for only five counts, and chooses them to cover all five nodes.
     let note = plant.finding(Change::add(["n9"]), "rows-compared").await;
-    assert!(note.message.contains("in 5 of 12"), "{note}");
+    assert!(note.message.contains(&format!("in 5 of {RANGES}")), "{note}");
     let nodes_counted = BTreeSet::from_iter(plant.source.take_counts().into_iter().flatten());
     assert_eq!(nodes_counted.len(), 5);
 
     // An explicit comparison has no such limit.
-    assert!(plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison.are_all_equal());
+    assert!(plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison.are_all_equal());
 
     // The plan of a repair has even less time.
     plant.world.kill("n5");
     plant.world.advance(UNTIL_REPLICATED_AGAIN);
     let note = plant.finding(Change::replace(["n5"], ["n9"]).gone(), "rows-compared").await;
-    assert!(note.message.contains("in 1 of 12"), "{note}");
+    assert!(note.message.contains(&format!("in 1 of {RANGES}")), "{note}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -470,7 +476,7 @@ async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
         plant.lose_rows(NodeId(3));
         plant.source.set(counting);
 
-        let rows = plant.cluster.compare_rows(|_, _| {}).await.unwrap();
+        let rows = plant.cluster.compare_rows(ignore_progress).await.unwrap();
         assert_eq!(rows.comparison.compared, 0);
         assert!(!rows.comparison.are_all_equal());
 
@@ -493,7 +499,7 @@ async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
     plant.world.kill("n3");
     plant.world.advance(MINUTE);
 
-    let while_down = plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison;
+    let while_down = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
     assert!(!while_down.are_all_equal());
 
     // The advice for a node that is down names the log that shows damaged time-series files.
@@ -502,7 +508,7 @@ async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
 
     plant.world.restart("n3");
     plant.world.advance(Duration::from_secs(10));
-    let while_behind = plant.cluster.compare_rows(|_, _| {}).await.unwrap().comparison;
+    let while_behind = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
     assert_eq!(while_behind.short, []);
     assert!(while_behind.to_string().contains("catching up"), "{while_behind}");
 }
@@ -513,7 +519,7 @@ async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
 async fn pause_and_undo_abandon_a_comparison() {
     for is_undo in [false, true] {
         let plant = Plant::with_members(4).await;
-        plant.crash_during_scale_in().await;
+        plant.crash_after_marking_n4().await;
         plant.source.set(Counting::Hangs);
         let operation = plant.resume().await;
         let mut events = operation.events();
@@ -539,11 +545,11 @@ async fn pause_and_undo_abandon_a_comparison() {
 async fn resume_compares_only_once_no_range_drops_replicas() {
     // On the way from five members to four, the system ranges shrink from five replicas to three.
     let plant = Plant::with_members(5).await;
-    plant.crash_during_scale_in().await;
+    plant.crash_after_marking_n4().await;
     plant.world.advance(Duration::from_secs(1));
     let count_shrinking =
         async || shrinking(&plant.cluster.observe().await.unwrap()).known().unwrap().ranges.len();
-    assert!(count_shrinking().await > 0);
+    assert!(count_shrinking().await > 0, "the resume must begin while ranges drop replicas");
 
     // The resume's first count of rows hangs, so that the test sees the cluster as the comparison begins.
     plant.source.set(Counting::Hangs);

@@ -16,6 +16,7 @@ use kwdb_scale_sim::memory::{Call, Fault, Faulty, Which};
 use kwdb_scale_sim::model::TableSpec;
 
 const PATIENCE: Duration = Duration::from_secs(600);
+const UNTIL_SEEN_DOWN: Duration = Duration::from_secs(600);
 
 async fn apply_with_consent(cluster: &Cluster, change: Change) {
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
@@ -37,7 +38,7 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
     // An operation stops n6, whereas n5 dies.
     apply_with_consent(&cluster, Change::remove(["n6"])).await;
     world.cluster().kill_node(&SimHost::numbered(5).address);
-    world.advance(PATIENCE);
+    world.advance(UNTIL_SEEN_DOWN);
     apply_with_consent(&cluster, Change::remove(["n5"]).gone()).await;
 
     let mut observation = cluster.observe().await.unwrap();
@@ -62,13 +63,14 @@ async fn removed_node_is_safe_to_wipe_only_if_a_journal_records_its_stop() {
 /// node may then have their only copy, so its disk is not safe to wipe.
 #[tokio::test]
 async fn older_releases_replicate_rows_before_they_acknowledge_them() {
-    for (release, has_last_copy) in [("V3.1.0", false), ("V3.2.0", true)] {
+    for release in ["V3.1.0", "V3.2.0"] {
+        let has_last_copy = release == "V3.2.0";
         let world = World::started_with(Config::release(release), StartMode::MultiReplica, 4);
         let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("ts", "rows", 5) };
         world.cluster().create_table(table).unwrap();
         world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
         world.kill("n4");
-        world.advance(PATIENCE);
+        world.advance(UNTIL_SEEN_DOWN);
 
         let cluster = Cluster::simulated(&world);
 
