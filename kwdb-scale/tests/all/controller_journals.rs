@@ -15,8 +15,9 @@ use tempfile::TempDir;
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 const HOUR: Duration = Duration::from_secs(3600);
-/// The token that 60d1aeaa has offered for the removal that was undone. Services keep tokens in their
-/// inventory.
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The token that the build of commit 60d1aeaa has offered for the removal that was undone. Services keep
+/// tokens in their inventory.
 const RELEASE_TOKEN: &str = "20261123T130456.764Z-1";
 
 struct FixedList(Desired);
@@ -111,7 +112,7 @@ async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() 
     assert_eq!(scene.decide(members()).await, Decision::CallPerson(Alert::TooManyRepairs("n2".into())));
 
     // A day after that fence the budget is free again, and n6 is the spare that is left.
-    scene.world.advance(23 * HOUR);
+    scene.world.advance(DAY - HOUR);
     let repair = Decision::Repair { node: NodeId(2), host: "n2".into(), spares: vec!["n6".into()] };
     assert_eq!(scene.decide(members()).await, repair);
 }
@@ -128,7 +129,7 @@ async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
     assert_eq!(scene.decide(without_n7).await, Decision::Wait(Wait::BetweenChanges(next_change_at)));
 
     let with_n5 = || Desired::members(["n1", "n2", "n3", "n4", "n7", "n5"]);
-    scene.world.advance(23 * HOUR);
+    scene.world.advance(DAY - HOUR);
     assert_eq!(scene.decide(with_n5()).await, Decision::Wait(Wait::Budget));
 
     scene.world.advance(HOUR);

@@ -10,12 +10,13 @@ async fn reboot_does_not_count_as_time_off_the_list() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n4");
     scene.unlist("n4");
-    scene.run_for(15 * MINUTE).await;
+    scene.run_for(UNTIL_REMOVED + 5 * MINUTE).await;
 
     scene.world.restart("n4");
 
-    // A removal needs ten minutes off the list, and only the eight after the restart count.
-    assert!(matches!(scene.run_for(8 * MINUTE).await, Decision::Wait(Wait::Unlisted { .. })));
+    // Only the time since the restart counts.
+    let decision = scene.run_for(UNTIL_REMOVED - 2 * MINUTE).await;
+    assert!(matches!(decision, Decision::Wait(Wait::Unlisted { .. })));
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,7 +157,7 @@ async fn death_is_an_alert_without_the_list_or_the_journals() {
         // Either the list of members or the store of the journals cannot be read, which is the alert
         // `failing`.
         if is_list_broken {
-            scene.site.state().broken = Some("inventory");
+            scene.site.state().broken = Some(Part::Inventory);
         } else {
             scene.store.fail_during(scene.world.now()..Timestamp::MAX);
         }
@@ -213,7 +214,7 @@ async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
     let marks = crate::network::cut_off_n3_at_each_mark_of_n5(&scene.world, failures);
 
     assert!(matches!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::Unfinished { .. })));
-    assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), 3);
+    assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), failures - 1);
 }
 
 #[tokio::test(start_paused = true)]

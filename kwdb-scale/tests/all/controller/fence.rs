@@ -5,7 +5,7 @@ use kwdb_scale::core::fact::Fact;
 use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode, StartOutcome, StopNode};
 
 use super::*;
-use crate::short_replicas::{Source, create_meters};
+use crate::short_replicas::{Source, create_meters, ignore_progress};
 use crate::switches::Switches as _;
 
 impl Scene {
@@ -164,7 +164,7 @@ async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_
 
     // No rows are counted before the repair is planned, which is after an hour.
     scene.world.cut_off("n3");
-    scene.run_for(50 * MINUTE).await;
+    scene.run_for(UNTIL_LOST - 10 * MINUTE).await;
     assert_eq!(source.take_counts().len(), 0);
 
     // The replicas on n2 become short of rows, so those on the running n3 may be needed.
@@ -174,7 +174,7 @@ async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_
 
     // Planning for both spares has counted rows as often as one comparison does.
     let for_two_spares = source.take_counts().len();
-    assert!(scene.cluster.compare_rows(|_, _| {}).await.unwrap().finding.is_some());
+    assert!(scene.cluster.compare_rows(ignore_progress).await.unwrap().finding.is_some());
     assert_eq!(for_two_spares, source.take_counts().len());
 }
 
@@ -282,7 +282,7 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
 
     scene.world.kill("n3");
     // The second outage has not lasted an hour yet, so there is still only the first fence.
-    scene.run_for(50 * MINUTE).await;
+    scene.run_for(UNTIL_LOST - 10 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "n3");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n5");
 

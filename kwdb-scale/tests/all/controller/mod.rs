@@ -26,10 +26,21 @@ const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 /// How long a node must be down before the controller replaces it: the default of `Limits::lost_after`.
 const UNTIL_LOST: Duration = HOUR;
+/// How long a host must be off the list before its removal: the default of `Limits::remove_after`.
+const UNTIL_REMOVED: Duration = Duration::from_secs(10 * 60);
 
 /// The service around the controller: its inventory, its fence and its hooks.
 #[derive(Default)]
 struct Site(Mutex<State>);
+
+/// A part of the service that can fail.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Part {
+    Fence,
+    Inventory,
+    Report,
+    JoinedHook,
+}
 
 #[derive(Default)]
 struct State {
@@ -39,8 +50,7 @@ struct State {
     released: Vec<String>,
     /// Runs when a repair has been decided.
     before_repair: Option<fn(&mut State)>,
-    /// The part that fails: "fence", "inventory", "report" or "hook", which is the hook `joined`.
-    broken: Option<&'static str>,
+    broken: Option<Part>,
     /// The broken part panics.
     panics: bool,
     fenced: Vec<String>,
@@ -58,14 +68,14 @@ impl Site {
         self.0.lock().unwrap()
     }
 
-    fn fail_if_broken(&self, part: &'static str) -> HookResult {
+    fn fail_if_broken(&self, part: Part) -> HookResult {
         if self.state().broken != Some(part) {
             return Ok(());
         }
 
         let panics = self.state().panics;
-        assert!(!panics, "the {part} panics");
-        Err(format!("the {part} is broken").into())
+        assert!(!panics, "{part:?} panics");
+        Err(format!("{part:?} is broken").into())
     }
 }
 
@@ -73,7 +83,7 @@ impl Site {
 impl Platform for Site {
     async fn desired(&self, overview: &Overview) -> Result<Desired, Box<dyn Error + Send + Sync>> {
         self.state().since_last_addition = overview.since_last_addition;
-        self.fail_if_broken("inventory")?;
+        self.fail_if_broken(Part::Inventory)?;
         let state = self.state();
         let desired = Desired::members(state.members.clone())
             .spares(state.spares.clone())
@@ -85,7 +95,7 @@ impl Platform for Site {
     }
 
     fn report(&self, report: &Report) {
-        let _ = self.fail_if_broken("report");
+        let _ = self.fail_if_broken(Part::Report);
         match report {
             Report::Decided(Decision::Repair { .. }) => {
                 let mut state = self.state();
@@ -106,7 +116,7 @@ impl Platform for Site {
 #[async_trait]
 impl Fence for Site {
     async fn fence(&self, host: &HostName) -> HookResult {
-        self.fail_if_broken("fence")?;
+        self.fail_if_broken(Part::Fence)?;
         self.state().fenced.push(host.to_string());
         if let Some(event) = self.state().after_fence.take() {
             event();
@@ -118,7 +128,7 @@ impl Fence for Site {
 #[async_trait]
 impl Hooks for Site {
     async fn joined(&self, _: &HookNode) -> HookResult {
-        self.fail_if_broken("hook")
+        self.fail_if_broken(Part::JoinedHook)
     }
 }
 
@@ -285,7 +295,7 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
         Decision::Remove { node: NodeId(5), host: "n6".into() }
     );
     assert_eq!(scene.alert_log(), "");
-    assert_eq!(scene.count_operations().await, 1);
+    assert_eq!(scene.count_operations().await, 1, "only the repair has run");
 }
 
 /// All nodes are down for two hours, and n4 does not return. Its hour until a fence begins only when the
@@ -301,7 +311,7 @@ async fn outage_of_the_site_does_not_count_towards_a_loss() {
     // the controller has seen it for 15 minutes.
     scene.run_for(14 * MINUTE).await;
     assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`");
-    // A fence needs an hour, and only these 50 minutes since the outage count.
+    // A fence needs an hour, and only the 14 + 36 minutes since the outage count.
     scene.run_for(36 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
     assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`, raised `down`");
@@ -377,7 +387,7 @@ async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
 #[tokio::test]
 async fn failed_fence_changes_nothing_and_becomes_an_alert_that_clears() {
     let mut scene = Scene::four_members_and_two_spares().await;
-    scene.site.state().broken = Some("fence");
+    scene.site.state().broken = Some(Part::Fence);
     scene.world.kill("n3");
 
     // The fence first fails after an hour, and failures become an alert after 15 minutes.
@@ -441,7 +451,8 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     assert!(matches!(scene.run_for(25 * MINUTE).await, Decision::Wait(Wait::BetweenChanges(_))));
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n7");
     let since_addition = scene.site.state().since_last_addition.expect("the service is told of the addition");
-    assert!((20 * MINUTE..30 * MINUTE).contains(&since_addition));
+    let about_25_minutes = 20 * MINUTE..30 * MINUTE;
+    assert!(about_25_minutes.contains(&since_addition));
 
     // The removal of n4 follows, which leaves nothing to do.
     assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
@@ -456,13 +467,16 @@ async fn swap_adds_first_and_waits_before_it_removes() {
     assert_eq!(action.as_deref(), Some(&Decision::Add("n4".into())));
 }
 
-/// A removal needs ten minutes off the list without a break, so three times eight minutes do not suffice.
+/// Separate times off the list do not add up.
 #[tokio::test]
 async fn member_that_is_only_briefly_unlisted_stays() {
     let mut scene = Scene::four_members_and_two_spares().await;
     for _ in 0..3 {
         scene.unlist("n4");
-        assert!(matches!(scene.run_for(8 * MINUTE).await, Decision::Wait(Wait::Unlisted { .. })));
+        assert!(matches!(
+            scene.run_for(UNTIL_REMOVED - 2 * MINUTE).await,
+            Decision::Wait(Wait::Unlisted { .. })
+        ));
 
         scene.list_as_member("n4");
         assert_eq!(scene.run_for(MINUTE).await, Decision::Nothing);
@@ -555,7 +569,7 @@ async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inven
 
     // The addition of n7 stops at its failing hook.
     scene.list_as_member("n7");
-    scene.site.state().broken = Some("hook");
+    scene.site.state().broken = Some(Part::JoinedHook);
     scene.run_for(2 * HOUR).await;
 
     let history = scene.cluster.history().await.unwrap();
@@ -566,7 +580,7 @@ async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inven
     assert_eq!(scene.alert_log(), "raised `stuck`");
 
     // Now the hook works, but the service fails to list the desired members. The addition is still finished.
-    scene.site.state().broken = Some("inventory");
+    scene.site.state().broken = Some(Part::Inventory);
     scene.run_for(2 * HOUR).await;
     assert!(scene.cluster.unfinished().await.unwrap().is_empty());
 }
@@ -578,7 +592,7 @@ async fn operation_that_waits_for_a_lost_member_gives_way_to_its_repair() {
 
     // The addition of n7 stops at its failing hook.
     scene.list_as_member("n7");
-    scene.site.state().broken = Some("hook");
+    scene.site.state().broken = Some(Part::JoinedHook);
     scene.run_for(10 * MINUTE).await;
 
     // The hook works again, but the resumed addition now waits for n2. The spare n5 still replaces n2.
@@ -659,7 +673,7 @@ async fn idle_controller_inspects_no_host_and_scans_once_an_hour() {
         })
         .await;
 
-    assert_eq!(scene.run_for(110 * MINUTE).await, Decision::Nothing);
+    assert_eq!(scene.run_for(2 * HOUR - 10 * MINUTE).await, Decision::Nothing);
     assert_eq!(*scans.count.lock().unwrap(), 2, "one scan at the start, and one after an hour");
     assert_eq!(hosts.count(Call::Inspect), 0);
 }

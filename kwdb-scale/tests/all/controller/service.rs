@@ -9,13 +9,13 @@ async fn panic_of_the_service_is_a_failure_with_a_reason() {
     scene.site.state().panics = true;
     scene.world.kill("n3");
 
-    scene.site.state().broken = Some("inventory");
+    scene.site.state().broken = Some(Part::Inventory);
     assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::PlatformFailed));
-    scene.site.state().broken = Some("fence");
+    scene.site.state().broken = Some(Part::Fence);
     assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceFailed));
 
     // A panic in a report does not prevent the repair.
-    scene.site.state().broken = Some("report");
+    scene.site.state().broken = Some(Part::Report);
     scene.run_for(4 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }

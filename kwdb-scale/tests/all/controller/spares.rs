@@ -127,7 +127,9 @@ async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_rele
     // A restart does not clear the alert. Only the release of its token does.
     scene.restart_controller();
     scene.run_for(MINUTE).await;
-    let [Alert::ZoneMajority { token, .. }] = scene.controller.alerts() else { panic!("it is forgotten") };
+    let [Alert::ZoneMajority { token, .. }] = scene.controller.alerts() else {
+        panic!("the alert must survive a restart")
+    };
 
     scene.site.state().released.push(token.clone());
     scene.run_for(MINUTE).await;
@@ -147,5 +149,5 @@ async fn host_that_is_listed_twice_also_stands_for_its_earlier_spare() {
 
     // One entry of n3 stands for its new node and the other for n5, which is therefore not removed.
     assert!(scene.hosts_with_nodes().await.contains("n5"));
-    assert_eq!(scene.cluster.status().await.unwrap().members, 5);
+    assert_eq!(scene.cluster.status().await.unwrap().members, 5, "n1 to n5 are all members");
 }

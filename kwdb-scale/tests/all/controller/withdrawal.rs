@@ -4,6 +4,9 @@ use kwdb_scale::core::ports::{HostFacts, NodeLifecycle, ProcessState, StartNode,
 
 use super::*;
 
+/// Enough time for the controller to give up a failing host, and to try others.
+const TIME_TO_TRY_HOSTS: Duration = Duration::from_secs(90 * 60);
+
 /// Makes the start of a node fail on `hosts`.
 #[derive(Debug)]
 struct BadHosts {
@@ -70,7 +73,7 @@ async fn next_spare_is_taken_without_an_alert() {
     for at_start in [AtStart::NodeFails, AtStart::MachineIsLost] {
         let mut scene = Scene::with_failing_starts_on(&["n5"], at_start).await;
         scene.world.kill("n3");
-        assert_eq!(scene.run_for(150 * MINUTE).await, Decision::Nothing);
+        assert_eq!(scene.run_for(UNTIL_LOST + TIME_TO_TRY_HOSTS).await, Decision::Nothing);
         assert_eq!(scene.alert_log(), "");
         assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
     }
@@ -83,7 +86,7 @@ async fn only_two_operations_are_withdrawn_in_a_day() {
     scene.site.state().spares.extend(["n7", "n8"]);
     scene.world.kill("n3");
 
-    scene.run_for(150 * MINUTE).await;
+    scene.run_for(UNTIL_LOST + TIME_TO_TRY_HOSTS).await;
 
     // The repairs with n5 and n6 are withdrawn. The third is stuck on n7, although n8 would work.
     assert_eq!(scene.alert_log(), "raised `stuck`");
@@ -100,11 +103,14 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
     // controller trying n5.
     scene.site.state().members.extend(["n5", "n8"]);
     scene.run_for(20 * MINUTE).await;
-    assert_eq!(scene.cluster.unfinished().await.unwrap().len(), 1);
+    assert_eq!(scene.cluster.unfinished().await.unwrap().len(), 1, "the addition of n5 is not withdrawn");
 
     // Once n8 passes the checks, the addition of n5 is undone, and n8 is added.
     scene.world.add_host(SimHost::numbered(8));
-    assert_eq!(scene.run_for(90 * MINUTE).await, Decision::CallPerson(Alert::DoesNotStart("n5".into())));
+    assert_eq!(
+        scene.run_for(TIME_TO_TRY_HOSTS).await,
+        Decision::CallPerson(Alert::DoesNotStart("n5".into()))
+    );
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n8");
 
     // The node of n5 starts after all.
