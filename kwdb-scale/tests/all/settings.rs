@@ -7,15 +7,21 @@ use kwdb_scale::core::ports::{PortError, Ports, SettingsControl};
 use kwdb_scale::sim::{MemJournals, SimHost, World};
 use kwdb_scale::{Address, Change, Cluster, ClusterBuilder, Finding, Severity, async_trait};
 
-use crate::large::{PATIENCE, until};
+use crate::large::{PATIENCE, until, until_replicas_move};
 
 fn remove_n4_at_64_mib() -> Change {
     Change::remove(["n4"]).rate("64MiB".parse().unwrap())
 }
 
-async fn cluster_with_settings_port(world: &World, can_reset: bool) -> Cluster {
+#[derive(Clone, Copy, PartialEq)]
+enum SettingsPort {
+    CanReset,
+    CannotReset,
+}
+
+async fn cluster_with_settings_port(world: &World, port: SettingsPort) -> Cluster {
     let wrap = move |mut ports: Ports| {
-        if !can_reset {
+        if port == SettingsPort::CannotReset {
             ports.settings = Arc::new(WithoutReset(ports.settings.clone()));
         }
         ports
@@ -42,17 +48,21 @@ impl SettingsControl for WithoutReset {
 async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
     // The scale-in raises two rates. The recovery rate gets its old value back. The rebalance rate was never
     // set, so it is reset, or set to its default of 16 MiB if the port cannot reset.
-    for (can_reset, rebalance_row) in [(true, None), (false, Some("16777216"))] {
+    let not_stored = None;
+    let default_in_bytes = Some("16777216");
+    for (port, stored_rebalance_rate) in
+        [(SettingsPort::CanReset, not_stored), (SettingsPort::CannotReset, default_in_bytes)]
+    {
         let world = World::started(4);
         world.cluster().set_setting(RECOVERY_RATE, "15000000").unwrap();
-        let cluster = cluster_with_settings_port(&world, can_reset).await;
+        let cluster = cluster_with_settings_port(&world, port).await;
 
         let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
 
         let model = world.cluster();
         assert_eq!(model.stored_setting(RECOVERY_RATE), Some("15000000"));
-        assert_eq!(model.stored_setting(REBALANCE_RATE), rebalance_row);
+        assert_eq!(model.stored_setting(REBALANCE_RATE), stored_rebalance_rate);
     }
 }
 
@@ -72,7 +82,7 @@ async fn plan_and_undo_report_the_current_rate_settings() {
 
     // Someone else changes the rate during the operation.
     let operation = cluster.start(plan).await.unwrap();
-    until(&operation, |now| now.replicas.is_some()).await;
+    until_replicas_move(&operation).await;
     world.cluster().set_setting(RECOVERY_RATE, "128 MiB").unwrap();
     let undone = operation.undo().await.unwrap().to_string();
     assert!(undone.contains(&format!("{RECOVERY_RATE} stays 128 MiB")), "{undone}");
@@ -116,9 +126,12 @@ async fn setting_that_someone_else_has_changed_is_not_restored() {
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
     let operation = cluster.start(plan).await.unwrap();
-    until(&operation, |_| !operation.ledger().marked.is_empty()).await;
 
-    world.cluster().set_setting(RECOVERY_RATE, "32 MiB").unwrap();
+    // A plan changes its settings before it marks a node, so the rate is 64 MiB by the time of the mark.
+    until(&operation, |_| !operation.ledger().marked.is_empty()).await;
+    let someone_elses_rate = "32 MiB";
+    world.cluster().set_setting(RECOVERY_RATE, someone_elses_rate).unwrap();
+
     operation.wait().await.unwrap();
-    assert_eq!(world.cluster().setting(RECOVERY_RATE), Some("32 MiB"));
+    assert_eq!(world.cluster().setting(RECOVERY_RATE), Some(someone_elses_rate));
 }

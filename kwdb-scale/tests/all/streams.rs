@@ -14,8 +14,10 @@ use kwdb_scale::{Change, Cluster, Cure, Error, Operation, Plan, ResumeOptions, R
 use crate::switches::Switches as _;
 
 const PATIENCE: Duration = Duration::from_secs(600);
-/// A report dates a gap this much earlier, because a stream also loses the rows since its last checkpoint.
-const CHECKPOINT_MARGIN_SECONDS: i64 = 60;
+/// A stream that stops also loses the rows since its last checkpoint. This is KWDB's default interval.
+const CHECKPOINT_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+/// A report dates a gap this long before the stream has stopped, which amply covers that interval.
+const REPORT_MARGIN_SECONDS: i64 = 60;
 
 /// Returns four members, and the empty hosts n5 and n6.
 fn four_members_and_two_empty_hosts() -> World {
@@ -119,15 +121,14 @@ async fn a_stream_enabled_after_planning_refuses_the_start() {
 async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
     let drain = Options { drain: true, ..Options::default() };
 
-    // Each case has the number of the host whose join, stop or drain is held back.
-    for (change, host) in [
+    for (change, held_back_host) in [
         (Change::add(["n5", "n6"]), 6),
         (Change::remove(["n4"]), 4),
         (Change::remove(["n4"]).options(drain), 4),
     ] {
         let world = four_members_and_two_empty_hosts();
         let cluster = Cluster::simulated(&world);
-        let address = SimHost::numbered(host).address;
+        let address = SimHost::numbered(held_back_host).address;
         let disabled_at = add_disabled_stream(&world);
         let is_serving = || world.cluster().gateway(&address).is_ok();
         let was_serving = is_serving();
@@ -148,7 +149,7 @@ async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
         assert_ne!(is_serving(), was_serving, "the node must have joined or stopped now");
         assert_eq!(
             disabled_at.duration_since(rows_missing_since(&report.to_string())).as_secs(),
-            CHECKPOINT_MARGIN_SECONDS,
+            REPORT_MARGIN_SECONDS,
             "{report}"
         );
     }
@@ -182,7 +183,7 @@ async fn missing_rows_are_reported_for_a_stream_enabled_after_the_last_join() {
     // The report says that rows may be missing since shortly before the stream was disabled.
     assert_eq!(
         disabled_at.duration_since(rows_missing_since(&report)).as_secs(),
-        CHECKPOINT_MARGIN_SECONDS,
+        REPORT_MARGIN_SECONDS,
         "{report}"
     );
 }
@@ -199,12 +200,10 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     assert!(!warns_of_streams(&plan));
 
-    // The report dates the gap a margin earlier, because a stream also loses the rows since its last
-    // checkpoint.
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
     assert_eq!(
         disabled_at.duration_since(rows_missing_since(&report)).as_secs(),
-        CHECKPOINT_MARGIN_SECONDS,
+        REPORT_MARGIN_SECONDS,
         "{report}"
     );
 }
@@ -217,6 +216,8 @@ async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died
     world.cluster().enable_stream("s");
     world.cluster().kill_node(&SimHost::numbered(4).address);
     let died = world.now();
+
+    // Ten minutes pass, so that the time of the repair cannot be mistaken for `died`.
     world.advance(Duration::from_secs(600));
 
     let plan = cluster.plan_within(Change::replace(["n4"], ["n5"]).gone(), PATIENCE).await.unwrap();
@@ -224,19 +225,17 @@ async fn replacing_a_dead_node_only_warns_and_reports_missing_rows_since_it_died
 
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
 
-    // The report says since when the stream's target may lack rows. That must be at least 10 s before the
-    // death, because a stream also loses the rows since its last checkpoint.
+    // The report counts back from the expiry of n4's liveness record, so its margin to the death is inexact.
     let margin = died.duration_since(rows_missing_since(&report));
-    assert!((SignedDuration::from_secs(10)..SignedDuration::from_secs(70)).contains(&margin), "{report}");
+    assert!(margin >= CHECKPOINT_INTERVAL, "the gap must reach back to the last checkpoint: {report}");
+    let tolerance_seconds = 10;
+    assert!(margin.as_secs() < REPORT_MARGIN_SECONDS + tolerance_seconds, "{report}");
 }
 
 #[tokio::test]
 async fn releases_before_3_0_have_no_streams() {
-    let world = World::started_with(
-        Config { version: "V2.2.2".into(), ..Config::default() },
-        StartMode::MultiReplica,
-        4,
-    );
+    let config = Config { version: "V2.2.2".into(), ..Config::default() };
+    let world = World::started_with(config, StartMode::MultiReplica, 4);
     let cluster = Cluster::simulated(&world);
 
     // This release cannot list streams, which must cause neither a warning nor a stop.
