@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kwdb_scale::controller::{Alert, Controller, Desired, Limits, Overview, Platform, Report};
-use kwdb_scale::core::diagnosis::diagnose;
+use kwdb_scale::core::diagnosis::{Clue, diagnose};
 use kwdb_scale::core::observation::{Observation, Reply, full_survey};
 use kwdb_scale::core::ports::{FactSource, Ports};
 use kwdb_scale::core::topology::StartMode;
@@ -20,6 +20,7 @@ use crate::large::PATIENCE;
 use crate::switches::Switches as _;
 
 const MINUTE: Duration = Duration::from_secs(60);
+const NO_CLUE_FROM_HOST: Option<Clue> = None;
 
 fn address(host: u16) -> Address {
     SimHost::numbered(host).address
@@ -46,8 +47,12 @@ struct Condition {
     words_if_host_is_asked: &'static str,
     /// The words for a caller that does not: an operation and a controller.
     words_from_cluster_alone: &'static str,
-    /// `None` if the cure is a removal.
-    cure: Option<fn(&World)>,
+    cure: Remedy,
+}
+
+enum Remedy {
+    ByHand(fn(&World)),
+    RemoveAsGone,
 }
 
 const FAILURES_OF_N2: [Condition; 6] = [
@@ -55,19 +60,19 @@ const FAILURES_OF_N2: [Condition; 6] = [
         cause: |world| assert!(world.kill("n2")),
         words_if_host_is_asked: "is down: its process has ended",
         words_from_cluster_alone: "is down",
-        cure: Some(|world| assert!(world.restart("n2"))),
+        cure: Remedy::ByHand(|world| assert!(world.restart("n2"))),
     },
     Condition {
         cause: |world| assert!(world.cut_off("n2")),
         words_if_host_is_asked: "it is cut off or frozen",
         words_from_cluster_alone: "is down",
-        cure: Some(World::heal),
+        cure: Remedy::ByHand(World::heal),
     },
     Condition {
         cause: |world| assert!(world.cluster().freeze(&address(2))),
         words_if_host_is_asked: "it is cut off or frozen",
         words_from_cluster_alone: "is down",
-        cure: Some(|world| restart(&mut world.cluster(), 2)),
+        cure: Remedy::ByHand(|world| restart(&mut world.cluster(), 2)),
     },
     Condition {
         cause: |world| {
@@ -76,13 +81,13 @@ const FAILURES_OF_N2: [Condition; 6] = [
         },
         words_if_host_is_asked: "its host does not answer",
         words_from_cluster_alone: "is down",
-        cure: Some(World::heal),
+        cure: Remedy::ByHand(World::heal),
     },
     Condition {
         cause: |world| assert!(world.cluster().stall_disk(&address(2))),
         words_if_host_is_asked: "its disk has stalled",
         words_from_cluster_alone: "its disk has stalled",
-        cure: Some(|world| restart(&mut world.cluster(), 2)),
+        cure: Remedy::ByHand(|world| restart(&mut world.cluster(), 2)),
     },
     Condition {
         cause: |world| {
@@ -93,7 +98,7 @@ const FAILURES_OF_N2: [Condition; 6] = [
         },
         words_if_host_is_asked: "node 5 has taken its address",
         words_from_cluster_alone: "node 5 has taken its address",
-        cure: None,
+        cure: Remedy::RemoveAsGone,
     },
 ];
 
@@ -105,8 +110,6 @@ async fn diagnoses(cluster: &Cluster) -> Vec<(NodeId, Diagnosis)> {
     status.nodes.iter().filter_map(|node| Some((node.id, node.diagnosis?))).collect()
 }
 
-/// Each condition has a way to make n2 fail, the words of its diagnosis when the host is asked, and an action
-/// that cures it. Without such an action, the cure is to remove the node.
 #[tokio::test(start_paused = true)]
 async fn status_and_plan_name_the_cause_and_its_cure_works() {
     for Condition { cause, words_if_host_is_asked, cure, .. } in FAILURES_OF_N2 {
@@ -126,11 +129,12 @@ async fn status_and_plan_name_the_cause_and_its_cure_works() {
         assert!(refusal.contains(words_if_host_is_asked), "{words_if_host_is_asked}: {refusal}");
         assert!(refusal.contains(diagnosis.cure()), "{words_if_host_is_asked}: {refusal}");
 
-        if let Some(cure) = cure {
-            cure(&world);
-        } else {
-            let plan = cluster.plan_within(Change::remove([NodeId(2)]).gone(), PATIENCE).await.unwrap();
-            cluster.start(plan).await.unwrap().wait().await.unwrap();
+        match cure {
+            Remedy::ByHand(act) => act(&world),
+            Remedy::RemoveAsGone => {
+                let plan = cluster.plan_within(Change::remove([NodeId(2)]).gone(), PATIENCE).await.unwrap();
+                cluster.start(plan).await.unwrap().wait().await.unwrap();
+            }
         }
         world.advance(15 * MINUTE);
         assert_eq!(diagnoses(&cluster).await, [], "{words_if_host_is_asked}");
@@ -147,7 +151,7 @@ async fn answers_on_stops_and_wipes_give_the_same_account() {
         let cluster = Cluster::simulated(&world);
         cause(&world);
         world.advance(MINUTE);
-        let diagnosis = diagnose(&cluster.observe().await.unwrap(), NodeId(2), None).unwrap();
+        let diagnosis = diagnose(&cluster.observe().await.unwrap(), NodeId(2), NO_CLUE_FROM_HOST).unwrap();
 
         let stop = cluster.ok_to_stop(["n3", "n4"]).await.unwrap().to_string();
         assert!(stop.contains(words_from_cluster_alone), "{stop}");
@@ -213,7 +217,8 @@ async fn lines_of_failing_scale_in(members: u16, cause: fn(&World)) -> Vec<Strin
 #[ignore = "slow"]
 async fn operation_names_the_same_cause() {
     for Condition { cause, words_from_cluster_alone, .. } in FAILURES_OF_N2 {
-        let lines = lines_of_failing_scale_in(4, cause).await;
+        let members = 4;
+        let lines = lines_of_failing_scale_in(members, cause).await;
         let names_cause =
             |line: &&String| line.contains("n2 (node 2)") && line.contains(words_from_cluster_alone);
         assert!(
@@ -282,10 +287,10 @@ async fn split_is_named_from_either_side() {
     split_off_n1_and_n2(&world);
     world.advance(Duration::from_secs(6));
 
-    // From the smaller side, at once and a minute later.
+    // From the smaller side, seconds after the split and a minute later.
     for _ in 0..2 {
         let observation = observe_over_open_connection(&world, address(1)).await;
-        assert_eq!(diagnose(&observation, NodeId(3), None), Some(Diagnosis::NoMajority));
+        assert_eq!(diagnose(&observation, NodeId(3), NO_CLUE_FROM_HOST), Some(Diagnosis::NoMajority));
         world.advance(MINUTE);
     }
 
@@ -388,7 +393,8 @@ async fn tables_without_a_quorum_are_named_first() {
 
     let review = cluster.review(Change::remove(["n4", "n5"]).gone()).await.unwrap();
     let finding = review.findings().iter().find(|finding| finding.check == "ranges-available").unwrap();
-    assert!(finding.evidence.iter().take(2).all(|line| line.contains("app.rows")), "{finding}");
+    let mut tables_and_first_range = finding.evidence.iter().take(2);
+    assert!(tables_and_first_range.all(|line| line.contains("app.rows")), "{finding}");
 }
 
 #[tokio::test(start_paused = true)]

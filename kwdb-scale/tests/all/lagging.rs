@@ -44,18 +44,25 @@ fn mark_in(answer: &mut Answer) -> Option<&mut bool> {
     rows.iter_mut().find(|row| row.node_id == N5)?.decommissioning.as_mut()
 }
 
-/// Returns an edit that keeps showing this state of the mark for some seconds after it has ended.
-fn lingering_mark(state: bool) -> impl Fn(&mut Answer) + Send + Sync {
+#[derive(PartialEq)]
+enum Mark {
+    Set,
+    Unset,
+}
+
+/// Returns an edit that keeps showing this state of the mark for `LAG` after it has ended.
+fn lingering(state: Mark) -> impl Fn(&mut Answer) + Send + Sync {
+    let old_flag = state == Mark::Set;
     let shown_until = Mutex::new(None);
     move |answer| {
         let now = answer.server_time;
         let Some(mark) = mark_in(answer) else { return };
 
         let mut until = shown_until.lock().unwrap();
-        if *mark == state {
+        if *mark == old_flag {
             *until = Some(now + LAG);
         } else if Some(now) < *until {
-            *mark = state;
+            *mark = old_flag;
         }
     }
 }
@@ -91,7 +98,7 @@ async fn recommission_is_not_repeated_while_its_effect_spreads() {
     let control = Arc::new(Faulty::new(&world, world.ports().control));
 
     // The members go on showing the mark for four seconds after it is cleared. `control` only counts calls.
-    let still_marked = lingering_mark(true);
+    let still_marked = lingering(Mark::Set);
     let builder = with_control(with_edited_answers(&world, still_marked), &control);
     let operation = start(builder, Change::remove([N5]).pace(Pace::Server)).await;
     run_and_log_for(MINUTE, &world, &operation).await;
@@ -107,7 +114,7 @@ async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
     let fault = Fault::LoseAnswer(PortErrorKind::CommandFailed);
     let control = Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::Nth(1), fault));
 
-    let not_yet_marked = lingering_mark(false);
+    let not_yet_marked = lingering(Mark::Unset);
     let builder = with_control(with_edited_answers(&world, not_yet_marked), &control);
     let repair = start(builder, Change::remove([N5]).gone()).await;
     repair.wait().await.expect("the error of the mark must not stop the repair");
@@ -188,8 +195,7 @@ async fn repair_sends_no_mark_that_an_upgrade_bars() {
     let builder = with_control(ClusterBuilder::simulated(&world), &control);
     start(builder, Change::remove([N5]).gone()).await.wait().await.unwrap();
 
-    // A mark that came too early would have failed, and been repeated.
-    assert_eq!(control.count(Call::Mark), 1);
+    assert_eq!(control.count(Call::Mark), 1, "a mark that comes too early fails, and is repeated");
 }
 
 #[tokio::test(start_paused = true)]

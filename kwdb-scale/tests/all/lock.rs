@@ -11,12 +11,12 @@ use crate::large::PATIENCE;
 
 /// A lock that is released too slowly to be acquired a second time.
 #[derive(Debug, Default)]
-struct SlowRelease {
+struct SingleUseLock {
     was_acquired: AtomicBool,
 }
 
 #[async_trait]
-impl OperationLock for SlowRelease {
+impl OperationLock for SingleUseLock {
     async fn acquire(&self, label: &str) -> Result<Box<dyn LockGuard>, PortError> {
         if self.was_acquired.swap(true, Ordering::Relaxed) {
             return Err(PortError::new(PortErrorKind::Denied, "the lock is still held"));
@@ -32,10 +32,10 @@ async fn cluster_with_lock(lock: Arc<dyn OperationLock>) -> Cluster {
 
 #[tokio::test]
 async fn start_takes_the_lock_once() {
-    let cluster = cluster_with_lock(Arc::new(SlowRelease::default())).await;
+    let cluster = cluster_with_lock(Arc::new(SingleUseLock::default())).await;
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
 
-    // `SlowRelease` can be acquired only once, so success proves that there was no second attempt.
+    // A second attempt to take the lock would fail.
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 

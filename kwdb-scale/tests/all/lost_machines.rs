@@ -67,11 +67,9 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     let cure = Cure::ResumeIfGone { id: operation.id(), machines: vec![NodeRef::from("n4")] };
     assert!(stopped.outlook().cures.contains(&cure), "{:?}", stopped.outlook());
 
-    // With `--gone n4`, the scale-in finishes. The raised rate is reset, and the `removed` hook is told that
-    // its node is gone.
     resume_stating_gone(&cluster, "n4").await.unwrap().wait().await.unwrap();
-    assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), None);
-    assert_eq!(*removals.were_gone.lock().unwrap(), [true]);
+    assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), None, "the raised rate is reset");
+    assert_eq!(*removals.were_gone.lock().unwrap(), [true], "the `removed` hook is told that n4 is gone");
 }
 
 /// The new machine of a scale-out is lost. `resume --gone n4` is refused, but `resume --undo --gone n4` ends
@@ -89,7 +87,8 @@ async fn only_an_undo_accepts_the_loss_of_a_new_machine() {
     until(&operation, |_| world.cluster().replica_count(NodeId(4)) > 0).await;
     operation.stop().await.unwrap_err();
     lose_machine(&world, 4);
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
 
     let refusal = resume_stating_gone(&cluster, "n4").await.unwrap_err();
     assert_eq!(refusal.cures(), [Cure::Undo(operation.id())]);

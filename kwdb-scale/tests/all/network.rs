@@ -52,6 +52,10 @@ impl Moment {
         moment
     }
 
+    fn at_once(world: &World) -> Self {
+        Self::when(world, |_| true)
+    }
+
     /// Returns the first moment after this one at which a condition holds.
     fn then(&self, world: &World, condition: impl Fn(&Model) -> bool + Send + 'static) -> Self {
         let earlier = self.clone();
@@ -116,7 +120,9 @@ fn time_of_first_line_with(lines: &[(Timestamp, String)], words: &str) -> Option
 async fn guard_acts_at_once_whichever_member_is_cut_off() {
     // At the mark of n5, the member `victim` is cut off from the other nodes. The member `hidden` stays
     // healthy, but the operation cannot reach it.
-    for (victim, hidden) in [(1, None), (2, None), (4, None), (3, Some(1))] {
+    let none_hidden = None;
+    let n1_hidden = Some(1);
+    for (victim, hidden) in [(1, none_hidden), (2, none_hidden), (4, none_hidden), (3, n1_hidden)] {
         let world = settled_members(5);
         let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
         marked.cut(&world, Link::Peers(address(victim)), seconds(120));
@@ -160,18 +166,20 @@ async fn guard_recommissions_a_leaving_node_that_only_gossip_misses() {
     let operation = start(&cluster, Change::remove(["n5"])).await;
     let lines = assert_finishes(operation).await;
 
-    // The loss of n3 makes the guard clear the mark. It neither waits for gossip nor calls n5 down.
-    assert!(cleared.time() < marked.time() + seconds(10));
+    // The loss of n3 makes the guard clear the mark.
+    assert!(cleared.time() < marked.time() + seconds(10), "the guard must not wait until gossip shows n5");
     assert_eq!(time_of_first_line_with(&lines, "cannot be recommissioned"), None);
 }
 
-/// Cuts n3 off for a minute at each of the next marks of n5, and returns the moments of those marks.
+const OUTAGE_OF_N3: Duration = Duration::from_secs(60);
+
+/// Cuts n3 off at each of the next marks of n5, and returns the moments of those marks.
 pub(crate) fn cut_off_n3_at_each_mark_of_n5(world: &World, times: usize) -> Vec<Moment> {
     let mut marks = Vec::new();
-    let mut cleared = Moment::when(world, |_| true);
+    let mut cleared = Moment::at_once(world);
     for _ in 0..times {
         let marked = cleared.then(world, |model| is_marked(model, NodeId(5)));
-        marked.cut(world, Link::Peers(address(3)), seconds(60));
+        marked.cut(world, Link::Peers(address(3)), OUTAGE_OF_N3);
         cleared = marked.then(world, |model| !is_marked(model, NodeId(5)));
         marks.push(marked);
     }
@@ -200,9 +208,10 @@ async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark()
     }
     operation.wait().await.unwrap();
 
-    // Each new mark has waited for the cut of 60 s to heal, and for 30 s more.
+    // Each new mark has waited until n3 was back, and had stayed healthy for a while.
+    let probation = seconds(30);
     for (earlier, later) in marks.iter().zip(marks.iter().skip(1)) {
-        assert!(later.time() >= earlier.time() + seconds(60 + 30));
+        assert!(later.time() >= earlier.time() + OUTAGE_OF_N3 + probation);
     }
 }
 
@@ -212,8 +221,9 @@ enum Held {
     Recommission,
 }
 
-/// Loses the first mark, or else the first recommission, on its way to the gateway. The link heals after
-/// 200 s.
+const CALL_IS_HELD_FOR: Duration = Duration::from_secs(200);
+
+/// Holds the first mark, or else the first recommission, on its way to the gateway.
 #[derive(Debug)]
 struct HoldsFirstCall {
     world: World,
@@ -227,12 +237,12 @@ impl HoldsFirstCall {
         connect(world, move |ports| Ports { control: control.clone(), ..without_move_requests(ports) }).await
     }
 
-    /// Cuts the link to the gateway for 200 s, if this is the first call of the kind to hold.
+    /// Cuts the link to the gateway for a while, if this is the first call of the kind to hold.
     fn cut_once(&self, via: &Gateway, call: Held) {
         if call == self.held && !self.has_held.swap(true, Ordering::Relaxed) {
             let link = Link::Node(via.address.clone());
             self.world.cluster().cut(link.clone());
-            self.world.at(self.world.now() + seconds(200), move |model| model.heal(&link));
+            self.world.at(self.world.now() + CALL_IS_HELD_FOR, move |model| model.heal(&link));
         }
     }
 }
@@ -266,25 +276,25 @@ async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
     let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
     let marked_again = cleared.then(&world, |model| is_marked(model, NodeId(5)));
 
-    // The loss of n3 makes the guard recommission n5. Its first call is held on a link that is cut for 200 s.
+    // The loss of n3 makes the guard recommission n5. Its first call is held on a link that is cut.
     let cluster = HoldsFirstCall::connect(&world, Held::Recommission).await;
     let operation = start(&cluster, Change::remove(["n5"])).await;
     assert_finishes(operation).await;
 
-    // The guard does not wait for that call, but clears the mark through another member.
-    assert!(cleared.time() <= down.time() + seconds(6));
+    assert!(cleared.time() <= down.time() + seconds(6), "another member must clear the mark at once");
 
     // n3 is back after 40 s, but the held recommission could still arrive and clear a new mark. So n5 is
-    // marked again only when the link has healed (200 s), and the member behind it has then been a witness
-    // for `act_deadline` (30 s).
-    assert!(marked_again.time() >= marked.time() + seconds(200 + 30));
+    // marked again only when the link has healed, and the member behind it has then been a witness for
+    // `act_deadline`.
+    let act_deadline = seconds(30);
+    assert!(marked_again.time() >= marked.time() + CALL_IS_HELD_FOR + act_deadline);
 }
 
 #[tokio::test(start_paused = true)]
 async fn undo_outlasts_a_late_mark() {
     let world = settled_members(4);
 
-    // The link to a member is cut for 200 s just as the first mark is sent, so that call is held on its way.
+    // The link to a member is cut just as the first mark is sent, so that call is held on its way.
     let cluster = HoldsFirstCall::connect(&world, Held::Mark).await;
     let operation = start(&cluster, Change::remove(["n4"])).await;
     until_replicas_move(&operation).await;
@@ -292,7 +302,7 @@ async fn undo_outlasts_a_late_mark() {
     operation.undo().await.unwrap();
 
     // Wait until the link has healed, so that the held mark can arrive.
-    world.advance(seconds(300));
+    world.advance(CALL_IS_HELD_FOR + seconds(100));
     assert!(!is_marked(&world.cluster(), NodeId(4)));
 }
 
@@ -325,7 +335,8 @@ async fn wait_for_a_late_mark_does_not_use_up_the_time_of_an_undo() {
 
 fn lose_n5(world: &World) {
     world.kill("n5");
-    world.advance(seconds(20));
+    let until_seen_down = seconds(20);
+    world.advance(until_seen_down);
 }
 
 fn remove_lost_n5() -> Change {
@@ -386,27 +397,32 @@ async fn member_with_old_gossip_is_named_and_does_not_hide_the_mark() {
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(remove_lost_n5()).await.unwrap();
 
-    let began = world.now();
+    let soon = world.now() + seconds(30);
 
     // From now on, n3 still answers us but hears nothing from its peers.
-    let from_now = Moment::when(&world, |_| true);
+    let from_now = Moment::at_once(&world);
     from_now.cut(&world, Link::Peers(address(3)), seconds(300));
     let lines = assert_finishes(cluster.start(plan).await.unwrap()).await;
 
-    // Within 30 s, the progress names n3, and no longer waits for members "to agree" on the mark of n5.
-    assert!(
-        time_of_first_line_with(&lines, "n3 (node 3)").is_some_and(|at| at < began + seconds(30)),
-        "{lines:#?}"
-    );
-    assert!(!lines.iter().any(|(at, line)| line.contains("to agree") && *at > began + seconds(30)));
+    // The progress soon names n3, and no longer waits for members "to agree" on the mark of n5.
+    assert!(time_of_first_line_with(&lines, "n3 (node 3)").is_some_and(|at| at < soon), "{lines:#?}");
+    assert!(!lines.iter().any(|(at, line)| line.contains("to agree") && *at > soon));
+}
+
+const SECONDS_PER_SLOW_SCAN: u64 = 20;
+const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, PartialEq)]
+enum Scans {
+    FirstTimesOut,
+    AllAreSlow,
 }
 
 /// Makes the scans of the ranges slow once `n4` has joined, and records when liveness is read from then on.
 #[derive(Debug)]
 struct SlowScans {
     world: World,
-    /// The first scan times out, and the others are quick.
-    fails_once: bool,
+    behaviour: Scans,
     has_failed: AtomicBool,
     liveness_reads: Mutex<Vec<Timestamp>>,
 }
@@ -421,9 +437,11 @@ impl FactSource for SlowScans {
         match query {
             _ if self.world.node_on("n4").is_none() => {}
             Query::Liveness => self.liveness_reads.lock().unwrap().push(self.world.now()),
-            Query::Ranges if !self.fails_once => self.world.advance(seconds(20)),
+            Query::Ranges if self.behaviour == Scans::AllAreSlow => {
+                self.world.advance(seconds(SECONDS_PER_SLOW_SCAN))
+            }
             Query::Ranges if !self.has_failed.swap(true, Ordering::Relaxed) => {
-                self.world.advance(seconds(30));
+                self.world.advance(SCAN_TIMEOUT);
                 return Err(PortError::new(PortErrorKind::Deadline, "the scan has timed out"));
             }
             _ => {}
@@ -436,14 +454,13 @@ impl FactSource for SlowScans {
 /// scans, so that it notices a failed member.
 #[tokio::test(start_paused = true)]
 async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
-    for fails_once in [true, false] {
+    for behaviour in [Scans::FirstTimesOut, Scans::AllAreSlow] {
         let world = settled_members(3);
         world.add_host(SimHost::numbered(4));
 
-        // Either the first scan of the ranges times out after 30 s, or every scan takes 20 s.
         let scans = Arc::new(SlowScans {
             world: world.clone(),
-            fails_once,
+            behaviour,
             has_failed: false.into(),
             liveness_reads: Mutex::default(),
         });
@@ -455,10 +472,11 @@ async fn liveness_is_read_between_scans_that_are_slow_or_fail() {
         let operation = start(&cluster, Change::add(["n4"])).await;
         assert_finishes(operation).await;
 
-        // Between two reads of liveness there is time for one scan of 20 or 30 s, but never for two.
+        let one_scan = i64::try_from(SECONDS_PER_SLOW_SCAN).unwrap();
+        let one_scan_but_not_two = one_scan..2 * one_scan;
         let reads = scans.liveness_reads.lock().unwrap();
         let longest_gap = reads.windows(2).map(|pair| pair[1].duration_since(pair[0]).as_secs()).max();
-        assert!(longest_gap.is_some_and(|gap| (20..40).contains(&gap)), "{longest_gap:?}");
+        assert!(longest_gap.is_some_and(|gap| one_scan_but_not_two.contains(&gap)), "{longest_gap:?}");
     }
 }
 

@@ -18,7 +18,9 @@ const N2: &str = "127.0.0.1:26258";
 /// The state of a store, which a test changes when a record arrives.
 #[derive(Debug, Default)]
 struct State {
-    /// The error of appends. `Deadline` stands for one that never returns.
+    /// Appends never return.
+    journal_hangs: bool,
+    /// The error of appends.
     journal_error: Option<PortErrorKind>,
     lease_error: Option<PortErrorKind>,
     /// How often the lease has expired and been renewed.
@@ -62,11 +64,11 @@ impl Store {
 impl Journal for Store {
     async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
         (self.script)(&mut self.state(), &record.record, &self.world);
-        let failure = self.state().journal_error;
-        match failure {
-            Some(PortErrorKind::Deadline) => std::future::pending().await,
-            Some(kind) => return Err(PortError::new(kind, "the store is down")),
-            None => {}
+        if self.state().journal_hangs {
+            return std::future::pending().await;
+        }
+        if let Some(kind) = self.state().journal_error {
+            return Err(PortError::new(kind, "the store is down"));
         }
 
         // An action counts as done when an outcome other than a failure follows its intent.
@@ -108,7 +110,8 @@ impl LockGuard for Store {
 
         // An expired lease cannot be extended.
         self.lapses()?;
-        assert!(!std::mem::replace(&mut self.state().is_extended, true), "the last extension was kept");
+        let was_extended = std::mem::replace(&mut self.state().is_extended, true);
+        assert!(!was_extended, "each extension must be given back before the next");
         Ok(())
     }
 
@@ -186,7 +189,7 @@ async fn death_of_a_member_causes_a_recommission_even_if_the_journal_is_down() {
     // In each script, node 2 dies as soon as the leaving node is marked.
     let journal_hangs: BeforeEachRecord = |state, record, world| {
         if ends_mark_step(record) {
-            state.journal_error = Some(PortErrorKind::Deadline);
+            state.journal_hangs = true;
             world.cluster().kill_node(&N2.into());
         }
     };
@@ -231,14 +234,14 @@ async fn outage_stops_the_operation_only_after_ranges_have_dropped_their_replica
 
     let (store, result) = remove_n5_with(fails_after_mark).await;
 
-    // With four members left, the system ranges shrink from five replicas to three. `unwatched` would be set
-    // if the operation had stopped before that was over.
     assert_eq!(result.unwrap_err().reason(), Some(StopReason::Journal));
-    let status = Cluster::simulated(&store.world).status().await.unwrap();
-    assert!(status.unwatched.is_none(), "ranges still drop replicas");
 
-    // No action after the mark was recorded as done.
-    assert!(matches!(store.state().done[..], [Act::Mark { .. }]));
+    // With four members left, the system ranges shrink from five replicas to three. A status reports them as
+    // `unwatched` if they still do so while no operation runs.
+    let status = Cluster::simulated(&store.world).status().await.unwrap();
+    assert!(status.unwatched.is_none(), "the operation must not stop while ranges drop replicas");
+
+    assert!(matches!(store.state().done[..], [Act::Mark { .. }]), "only the mark is recorded as done");
 }
 
 #[tokio::test]
@@ -312,7 +315,8 @@ async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
     let world = World::started(5);
     let mut plan = Cluster::simulated(&world).plan_within(Change::remove(["n5"]), PATIENCE).await.unwrap();
     let mut forged = kwdb_scale::core::plan::Plan::clone(&plan);
-    forged.steps.remove(1);
+    let index_of_emptying = 1;
+    forged.steps.remove(index_of_emptying);
     plan = forged.into();
 
     // The journal begins with the plan that lacks a step.
@@ -323,7 +327,7 @@ async fn resume_refuses_a_journal_whose_plan_was_tampered_with() {
 
     let [unfinished] = Cluster::simulated(&world).unfinished().await.unwrap().try_into().unwrap();
     assert!(matches!(unfinished.resume().await, Err(Error::Unsound { .. })));
-    assert_eq!(journal.records().await.unwrap().len(), 2, "the refusal appends nothing");
+    assert_eq!(journal.records().await.unwrap().len(), 2, "nothing follows `Begun` and `Admitted`");
 }
 
 /// Counts the journals that are opened.

@@ -138,10 +138,11 @@ async fn replaced_holder_reports_no_state_and_points_to_the_status() {
 async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
     let site = Site::with_two_services().await;
     let operation = site.start_removing_n6().await;
-    site.store.fail_during(site.next_seconds(1200));
+    let outage_seconds = 20 * 60;
+    site.store.fail_during(site.next_seconds(outage_seconds));
 
     // Just before the store returns, n6 is empty but has not been stopped.
-    site.let_run_for_seconds(&operation, 1190).await;
+    site.let_run_for_seconds(&operation, outage_seconds - 10).await;
     let node = site.first.observe().await.unwrap().nodes.remove(&NodeId(6)).unwrap();
     assert_eq!(node.replicas.known(), Some(&0));
     assert_eq!(node.is_live.known(), Some(&true));
@@ -154,11 +155,13 @@ async fn operation_outlasts_an_outage_and_begins_nothing_during_it() {
 async fn pause_that_falls_due_in_an_outage_happens_after_it() {
     let site = Site::with_two_services().await;
     let operation = site.start_removing_n6().await;
-    site.store.fail_during(site.next_seconds(60));
-    operation.suspend_at(site.next_seconds(45).end).unwrap();
+    let outage_seconds = 60;
+    site.store.fail_during(site.next_seconds(outage_seconds));
+    let during_outage = site.world.now() + Duration::from_secs(45);
+    operation.suspend_at(during_outage).unwrap();
 
     // The pause is overdue, and the store is still down.
-    site.let_run_for_seconds(&operation, 55).await;
+    site.let_run_for_seconds(&operation, outage_seconds - 5).await;
     assert!(site.is_n6_marked());
 
     // Once the store is back, the pause clears the mark.
@@ -240,12 +243,13 @@ async fn local_repair_takes_the_lock_when_the_store_returns_and_outlives_its_los
     // The repair starts without the lock, because the store is down.
     site.world.kill("n6");
     let plan = local.plan_within(Change::remove(["n6"]).gone().pace(Pace::Server), PATIENCE).await.unwrap();
-    site.store.fail_during(site.next_seconds(10));
+    let outage_seconds = 10;
+    site.store.fail_during(site.next_seconds(outage_seconds));
     let repair = local.start(plan).await.unwrap();
     let mut events = repair.events();
 
     // The store returns, and the repair takes its lock.
-    site.let_run_for_seconds(&repair, 11).await;
+    site.let_run_for_seconds(&repair, outage_seconds + 1).await;
     tokio::time::advance(Duration::from_secs(1)).await;
     site.let_run_for_seconds(&repair, 5).await;
     assert!(other.acquire("a scale-out").await.is_err());
@@ -280,7 +284,8 @@ async fn guard_keeps_watching_while_an_undo_waits_for_the_store() {
     until(&operation, |snapshot| snapshot.step == emptying_step).await;
 
     // The undo cannot be recorded, but the death of n2 still makes the guard recommission n5.
-    shared_store.fail_during(world.now()..world.now() + PATIENCE);
+    let outage = Duration::from_secs(600);
+    shared_store.fail_during(world.now()..world.now() + outage);
     world.kill("n2");
     assert_eq!(operation.undo().await.unwrap_err().reason(), Some(StopReason::Journal));
     assert_ne!(world.cluster().membership_status(NodeId(5)), Some(MembershipStatus::Decommissioning));

@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kwdb_scale::core::execute::{ObserveError, ObserveOptions, SeedRules, observe_through};
-use kwdb_scale::core::ports::{FactSource, MockFactSource, PortError, PortErrorKind};
+use kwdb_scale::core::ports::{FactSource, MockFactSource, NodeLifecycle, PortError, PortErrorKind};
 use kwdb_scale::core::rows::{Answer, Query};
 use kwdb_scale::sim::{Link, SimHost, World};
 use kwdb_scale::{Address, Change, Cluster, async_trait};
 use kwdb_scale_local::SystemClock;
 use tokio::sync::OnceCell;
+
+const NO_ACCESS_TO_HOSTS: Option<&dyn NodeLifecycle> = None;
 
 #[tokio::test(start_paused = true)]
 async fn silent_seeds_are_not_awaited() {
@@ -20,10 +22,10 @@ async fn silent_seeds_are_not_awaited() {
         world.cluster().cut(Link::Host(SimHost::numbered(host).address));
     }
 
-    // This is virtual time, and the deadline of one query is 15 s.
+    let far_below_query_deadline = Duration::from_secs(2);
     let began = world.now();
     Cluster::simulated(&world).id().await.unwrap();
-    assert!(world.now() < began + Duration::from_secs(2), "{}", world.now().duration_since(began));
+    assert!(world.now() < began + far_below_query_deadline, "{}", world.now().duration_since(began));
 }
 
 #[tokio::test(start_paused = true)]
@@ -72,9 +74,9 @@ async fn slow_member_keeps_its_login_although_another_seed_answers_first() {
     let facts = SlowLogins { world, connections, logins: 0.into() };
     let rules = SeedRules { cluster_id: None, clock: Some(Arc::new(SystemClock::new())) };
 
-    // One member is the gateway. `other_views` has the answers of the other two.
-    let observation = observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap();
-    assert_eq!(observation.other_views.len(), 2);
+    let observation =
+        observe_through(&facts, &rules, NO_ACCESS_TO_HOSTS, &ObserveOptions::default()).await.unwrap();
+    assert_eq!(observation.other_views.len(), 2, "one view of each member except the gateway");
     assert_eq!(facts.logins.into_inner(), 3, "one login for each member");
 }
 
@@ -88,7 +90,7 @@ async fn error_of_seeds(kinds: &[PortErrorKind]) -> ObserveError {
         .returning(move |seed, _| Err(PortError::new(*errors.get(seed).unwrap(), "it fails (mend it)")));
 
     let rules = SeedRules { cluster_id: Some("ours".into()), clock: None };
-    observe_through(&facts, &rules, None, &ObserveOptions::default()).await.unwrap_err()
+    observe_through(&facts, &rules, NO_ACCESS_TO_HOSTS, &ObserveOptions::default()).await.unwrap_err()
 }
 
 /// If the seeds fail in different ways, the error must name the likely cause. `error_of_seeds` takes one kind
@@ -113,7 +115,8 @@ async fn spare_is_asked_only_if_a_live_member_does_not_answer() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(4));
     world.kill("n3");
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
 
     // The spare n4 is a seed too, but asking a silent seed costs seconds.
     let is_spare_asked = async || {
@@ -133,7 +136,8 @@ async fn spare_is_asked_only_if_a_live_member_does_not_answer() {
 async fn repair_warns_of_a_member_that_is_asked_in_vain() {
     let world = World::started(5);
     world.kill("n5");
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
 
     // n4 is live, but we cannot ask it whether n5 is down.
     world.cluster().cut(Link::Node(SimHost::numbered(4).address));
