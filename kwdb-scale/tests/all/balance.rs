@@ -10,33 +10,34 @@ use crate::large::{Layout, until};
 use crate::suspend::newest;
 use crate::switches::Switches as _;
 
-/// Adds n4 to three nodes with time-series ranges, and returns when step 2, the wait for balance, begins.
+/// The number of the wait for balance among the steps of a scale-out, counted from 1.
+const BALANCE_STEP: usize = 2;
+
+/// Adds n4 to three nodes with time-series ranges, and returns when the wait for balance begins.
 async fn add_n4_until_it_balances(range_mib: u64) -> (World, Cluster, Operation) {
     let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 100, range_mib }.settled();
     world.add_host(SimHost::numbered(4));
 
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::add(["n4"])).await.unwrap()).await.unwrap();
-    until(&operation, |progress| progress.step == 2).await;
+    until(&operation, |progress| progress.step == BALANCE_STEP).await;
     (world, cluster, operation)
 }
 
-/// Returns the record of the wait for balance, which is the second step of the newest operation.
+/// Returns the record of the wait for balance in the newest operation.
 async fn balance_step(cluster: &Cluster) -> PastStep {
-    newest(cluster).await.steps().get(1).unwrap().clone()
+    newest(cluster).await.steps().get(BALANCE_STEP - 1).unwrap().clone()
 }
 
 #[tokio::test]
 async fn copies_that_fail_are_named_and_are_no_progress() {
     let range_mib = 512;
     let (world, cluster, operation) = add_n4_until_it_balances(range_mib).await;
-    // From now on, each copy of a time-series range to n4 fails, as with a full disk.
     world.cluster().fail_time_series_copies_to(NodeId(4));
-    operation.wait().await.unwrap();
+    operation.wait().await.expect("the wait gives up, and the scale-out is still done");
 
-    // Failed copies do not prolong the wait. It gives up, and the scale-out is still done.
     let step = balance_step(&cluster).await;
-    assert!(step.took.as_mins() < 60, "{step:?}");
+    assert!(step.took.as_mins() < 60, "failed copies must not prolong the wait: {step:?}");
     assert!(
         step.note.as_ref().unwrap().contains("not balanced, because copies to n4 (node 4) fail"),
         "{step:?}"
@@ -52,14 +53,14 @@ async fn wait_names_a_member_that_died_and_continues_when_it_is_back() {
 
         let stopped = operation.wait().await.unwrap_err();
         assert!(stopped.to_string().contains(cause), "{stopped}");
-        assert_eq!(balance_step(&cluster).await.ended, None);
+        assert_eq!(balance_step(&cluster).await.ended, None, "the wait is unfinished");
 
         world.restart(host);
         let time_to_become_live = Duration::from_secs(10);
         world.advance(time_to_become_live);
         cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
 
-        // The resumed wait has lasted until the new node had its share of the replicas.
-        assert!(world.cluster().replica_count(NodeId(4)) > 100);
+        let replicas_on_n4 = world.cluster().replica_count(NodeId(4));
+        assert!(replicas_on_n4 > 100, "the resumed wait must last until n4 has its share");
     }
 }

@@ -34,8 +34,8 @@ async fn forecast_uses_the_duration_of_an_earlier_removal() {
 
     // The basis names the earlier removal by its date.
     let date = second.basis.strip_prefix("the removal of ");
-    let century = "20";
-    assert!(date.is_some_and(|date| date.starts_with(century)), "{second}");
+    let first_digits_of_year = "20";
+    assert!(date.is_some_and(|date| date.starts_with(first_digits_of_year)), "{second}");
 }
 
 #[tokio::test]
@@ -62,7 +62,8 @@ async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
     // A list of the present members changes nothing.
     let nothing = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await.unwrap();
     assert!(nothing.is_empty());
-    let forecast = forecast::forecast(&cluster.observe().await.unwrap(), &nothing, None);
+    let no_measurements = None;
+    let forecast = forecast::forecast(&cluster.observe().await.unwrap(), &nothing, no_measurements);
     assert_eq!(forecast.to_string(), "moves nothing, and takes no time\n");
 }
 

@@ -61,7 +61,9 @@ async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
 #[tokio::test]
 async fn scale_out_names_a_new_disk_that_is_full() {
     // Every disk has 100 GiB, and counts as full from 95 %.
-    for (free, named) in [(10 * GIB, None), (2 * GIB, Some(NodeId(4)))] {
+    let no_node = None;
+    let new_node = Some(NodeId(4));
+    for (free, named) in [(10 * GIB, no_node), (2 * GIB, new_node)] {
         let world = World::started(3);
         world.add_host(SimHost::numbered(4));
         world.advance(Duration::from_secs(120));

@@ -150,9 +150,9 @@ async fn move_requests_empty_a_node_almost_as_fast_as_the_copy_rate_allows() {
     let seconds = format!(
         "on the virtual clock: limit {lower_bound}, alone {server_pace}, default {default_pace}, raised {raised_rate}"
     );
-    assert!(default_pace <= 1.3 * lower_bound, "{seconds}");
-    assert!(default_pace <= 0.9 * server_pace, "{seconds}");
-    assert!(raised_rate <= 0.2 * server_pace, "{seconds}");
+    assert!(default_pace <= 1.3 * lower_bound, "the default must be near the lower bound {seconds}");
+    assert!(default_pace <= 0.9 * server_pace, "the default must beat KWDB alone {seconds}");
+    assert!(raised_rate <= 0.2 * server_pace, "a raised rate must be five times as fast {seconds}");
 }
 
 /// KWDB's scanner would reach the range during a long copy that we requested, and restart the copy.
@@ -170,13 +170,19 @@ async fn move_requests_do_not_restart_copies_of_large_ranges() {
     }
 }
 
-/// Records each request, and whether a node was down.
+#[derive(Clone, Debug)]
+struct MoveRequest {
+    #[expect(dead_code, reason = "shown when an assertion fails")]
+    range: RangeId,
+    was_a_member_down: bool,
+}
+
+/// Records each request to move a range.
 #[derive(Debug)]
 struct Recorded {
     inner: Arc<dyn ReplicateQueue>,
     world: World,
-    /// Each requested range, and whether a member was down at that time.
-    requests: Mutex<Vec<(RangeId, bool)>>,
+    requests: Mutex<Vec<MoveRequest>>,
 }
 
 #[async_trait]
@@ -195,9 +201,9 @@ impl ReplicateQueue for Recorded {
         };
 
         // The operation gets five seconds to notice that a liveness record has expired.
-        let is_down =
+        let was_a_member_down =
             rows.iter().any(|row| row.expiration.unwrap() + SignedDuration::from_secs(5) < self.world.now());
-        self.requests.lock().unwrap().push((range, is_down));
+        self.requests.lock().unwrap().push(MoveRequest { range, was_a_member_down });
         self.inner.enqueue(via, node, range, deadline).await
     }
 }
@@ -232,7 +238,7 @@ async fn no_move_is_requested_while_a_member_is_down() {
     let requests = queue.requests.lock().unwrap().clone();
     assert!(requests.len() > 10, "moves must be requested before the death: {requests:?}");
     assert!(world.cluster().replica_count(NodeId(4)) > 0, "n4 must have more to move");
-    assert!(!requests.iter().any(|(_range, was_a_member_down)| *was_a_member_down), "{requests:?}");
+    assert!(!requests.iter().any(|request| request.was_a_member_down), "{requests:?}");
 }
 
 #[tokio::test]
@@ -258,7 +264,8 @@ async fn raised_rate_does_not_shorten_the_copy_timeout_and_is_restored() {
 async fn removing_a_dead_node_warns_of_a_lower_copy_rate() {
     let world = Layout { members: 4, kind: RangeKind::Relational, ranges: 4, range_mib: 1 }.settled();
     world.cluster().kill_node(&SimHost::numbered(4).address);
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
     let cluster = Cluster::simulated(&world);
     let repair =
         |rate: &str| cluster.plan_within(Change::remove(["n4"]).gone().rate(rate.parse().unwrap()), PATIENCE);
@@ -308,9 +315,11 @@ async fn estimated_time_left_accounts_for_remaining_bytes() {
         }
     }
 
-    // At the default 16 MiB/s, one such range alone takes half a minute.
     assert!(!estimates.is_empty());
-    assert!(estimates.iter().all(|eta| eta.as_secs() >= 10), "{estimates:?}");
+
+    // At the default 16 MiB/s, one such range alone takes half a minute.
+    let a_third_of_one_copy = SignedDuration::from_secs(10);
+    assert!(estimates.iter().all(|eta| *eta >= a_third_of_one_copy), "{estimates:?}");
 }
 
 /// Slow copies count as progress, even if more ranges are left than the 256 that the executor lists at once.
@@ -331,7 +340,7 @@ async fn slow_copies_do_not_trigger_the_stall_or_empty_deadline() {
     let until = world.now() + Duration::from_secs(3600);
     while world.now() < until {
         operation.advance(Duration::from_secs(60)).await;
-        assert_eq!(operation.ledger().ended, None::<End>);
+        assert_eq!(operation.ledger().ended, None::<End>, "the scale-in must still run");
     }
     let most_ranges_in_a_list = 256;
     assert!(world.cluster().replica_count(NodeId(4)) > most_ranges_in_a_list);

@@ -76,7 +76,8 @@ async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
     world.cluster().begin_upgrade(NodeId(3));
     world.cluster().set_setting(TIME_UNTIL_DEAD, "3h").unwrap();
     world.kill("n3");
-    world.advance(Duration::from_secs(20));
+    let until_seen_down = Duration::from_secs(20);
+    world.advance(until_seen_down);
     let died = world.now();
 
     // A scale-out needs no mark. The repair lowers the dead time while it runs, and so does not wait three
@@ -87,7 +88,7 @@ async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
     assert!(plan.findings.iter().any(|finding| finding.check == "gone-upgrading"));
     cluster.start(plan).await.unwrap().wait().await.unwrap();
     assert_eq!(ranges_on_n3(&world), []);
-    assert!(world.now() < died + Duration::from_secs(1800));
+    assert!(world.now() < died + Duration::from_secs(1800), "the repair must not take hours");
     assert_eq!(world.cluster().setting(TIME_UNTIL_DEAD), Some("3h0m0s"));
 
     // The removed node still counts as upgrading until the dead time of three hours has passed.
@@ -241,32 +242,38 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
     assert_eq!(waiting, []);
 }
 
+const EXTRA_IDLE_RANGES: u32 = 300;
+
 /// Returns a cluster in which n3 has just died, and has left many ranges asleep.
 pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
     let world = settled_members(members);
-    world.cluster().split("app", "rows", 300);
+    world.cluster().split("app", "rows", EXTRA_IDLE_RANGES);
     world.advance(Duration::from_secs(1800));
     world.cluster().leave_idle("app", "rows");
     world.kill("n3");
-    world.advance(Duration::from_secs(20));
+    let until_seen_down = Duration::from_secs(20);
+    world.advance(until_seen_down);
     world
 }
 
 #[tokio::test]
 async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
-    // The table has over 300 ranges that no client uses. Those that the dead n3 led "sleep": they elect no
-    // new leader until something queries them.
+    // No client uses the ranges of the table. Those that the dead n3 led "sleep": they elect no new leader until
+    // something queries them.
     let world = members_with_dead_n3_and_sleeping_ranges(3);
     let (cluster, requests) = Requests::watch(&world).await;
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();
-    assert!(world.cluster().sleeping_ranges() > 50, "planning must leave them asleep");
+    assert!(world.cluster().sleeping_ranges() > 50, "planning must leave many ranges asleep");
 
     let operation = cluster.start(plan).await.unwrap();
     until(&operation, |snapshot| snapshot.step > 1).await;
-    assert_eq!(world.cluster().sleeping_ranges(), 0);
+    assert_eq!(world.cluster().sleeping_ranges(), 0, "all are awake by the end of the first step");
 
     operation.wait().await.unwrap();
-    assert!(requests.so_far().len() > 300, "our requests must move the ranges, not KWDB's scanner");
+    assert!(
+        requests.so_far().len() > EXTRA_IDLE_RANGES as usize,
+        "our requests must move the ranges, not KWDB's scanner"
+    );
 }
 
 /// Returns a handle that lets `visit` read or change the answer to every query.
@@ -303,8 +310,7 @@ async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
         ends.push(world.now());
     }
 
-    // Both repairs end at the same virtual time.
-    assert_eq!(ends.first(), ends.last());
+    assert_eq!(ends.first(), ends.last(), "both repairs end at the same virtual time");
 }
 
 /// Unused ranges whose leader has died "sleep": they elect no new one until they are queried. The query for
@@ -434,7 +440,7 @@ async fn no_time_is_estimated_from_the_copies_before_the_mark() {
             estimates.push(eta);
         }
     }
-    assert!(estimates.len() > 1, "{estimates:?}");
+    assert!(estimates.len() > 1, "the test needs several reports: {estimates:?}");
     assert!(estimates.iter().all(Option::is_none), "{estimates:?}");
 }
 
@@ -454,10 +460,9 @@ async fn tables_are_repaired_while_the_mark_waits() {
     let cluster = cluster_that_can_be_watched(&world).await;
     let operation = start_repair_and_assert_tables_move_before_mark(&world, &cluster).await;
 
-    // No range has dropped a live replica that it needed, and `server.time_until_store_dead` is reset.
     operation.wait().await.unwrap();
-    assert_eq!(world.cluster().take_weakened_ranges(), [].into());
-    assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None);
+    assert_eq!(world.cluster().take_weakened_ranges(), [].into(), "no range drops a replica that it needs");
+    assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None, "the dead time is reset");
 }
 
 /// The dead n3 returns before its repair has marked it. The repair stops, and restores
@@ -477,7 +482,8 @@ async fn return_before_the_mark_restores_the_dead_time_and_a_resume_lowers_it_ag
     assert_eq!(dead_time(&world), "30m0s");
 
     world.kill("n3");
-    world.advance(Duration::from_secs(20));
+    let until_seen_down = Duration::from_secs(20);
+    world.advance(until_seen_down);
     let resumed = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
     until(&resumed, |_| dead_time(&world) == "2m0s").await;
     resumed.wait().await.unwrap();
@@ -512,9 +518,10 @@ async fn repair_goes_on_with_a_warning_if_the_dead_time_cannot_be_lowered() {
 
     let notes = notes_until_the_mark(&operation).await;
 
-    // n3 still has most of its ranges, and the warning gives the statement that was denied.
-    assert!(ranges_on_n3(&world).len() > 50, "the mark must not wait for the copies");
-    assert!(notes.contains("SET CLUSTER SETTING server.time_until_store_dead = '2m0s';"), "{notes}");
+    let most_of_its_ranges = 50;
+    assert!(ranges_on_n3(&world).len() > most_of_its_ranges, "the mark must not wait for the copies");
+    let denied_statement = "SET CLUSTER SETTING server.time_until_store_dead = '2m0s';";
+    assert!(notes.contains(denied_statement), "{notes}");
 }
 
 #[tokio::test]
@@ -610,7 +617,7 @@ async fn ranges_with_a_learner_on_the_dead_node_are_requested() {
 
     // KWDB's scanner comes to a few of them first.
     let requested = abandoned.iter().filter(|range| requests.so_far().contains(range)).count();
-    assert!(requested > 5, "most must be requested, but only {requested} of {abandoned:?} were");
+    assert!(requested > learners / 2, "most must be requested, but only {requested} of {abandoned:?} were");
 }
 
 #[tokio::test]
@@ -621,7 +628,8 @@ async fn node_that_dies_while_ranges_grow_can_be_removed() {
     let default_zone = kwdb_scale_sim::model::ZoneTarget::Range("default".to_owned());
     world.cluster().set_replicas_per_range(default_zone, 5);
     world.kill("n6");
-    world.advance(Duration::from_secs(20));
+    let until_seen_down = Duration::from_secs(20);
+    world.advance(until_seen_down);
 
     let cluster = Cluster::simulated(&world);
     let plan = cluster.plan(Change::remove(["n6"]).gone()).await.unwrap();

@@ -249,6 +249,13 @@ fn is_of_table(range: &RangeRow, table: &str) -> bool {
     range.table.as_deref() == Some(table)
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Balancing {
+    seconds_to_fill: f64,
+    moves: f64,
+    first_request: Option<jiff::SignedDuration>,
+}
+
 /// "Move requests" are nudges. `Pace::Server` sends none, `Tail` begins when few ranges are left or their
 /// movement slows down, and `Full` sends them from the start.
 #[tokio::test]
@@ -263,23 +270,20 @@ async fn move_requests_balance_small_ranges_sooner_without_extra_moves_and_as_fo
 
         run.assert_forecast_is_within_a_factor_of_two(pace);
         let first_request = run.time_until_first_request();
-        results.push((seconds_to_fill, run.moves(), first_request));
+        results.push(Balancing { seconds_to_fill, moves: run.moves(), first_request });
     }
 
     println!("{results:?}");
     let [server, tail, full] = results[..] else { panic!() };
-    let (server_seconds, server_moves, server_first_request) = server;
-    let (tail_seconds, tail_moves, tail_first_request) = tail;
-    let (full_seconds, full_moves, full_first_request) = full;
 
     // Nudges fill n4 sooner, and may cost at most 30 % more moves.
-    assert!(full_seconds <= 0.25 * server_seconds, "{results:?}");
-    assert!(tail_seconds < server_seconds, "{results:?}");
-    assert!(full_moves.max(tail_moves) <= 1.3 * server_moves, "{results:?}");
+    assert!(full.seconds_to_fill <= 0.25 * server.seconds_to_fill, "{results:?}");
+    assert!(tail.seconds_to_fill < server.seconds_to_fill, "{results:?}");
+    assert!(full.moves.max(tail.moves) <= 1.3 * server.moves, "{results:?}");
 
-    assert!(server_first_request.is_none(), "{results:?}");
-    assert!(full_first_request.is_some(), "{results:?}");
-    assert!(full_first_request < tail_first_request, "{results:?}");
+    assert!(server.first_request.is_none(), "{results:?}");
+    assert!(full.first_request.is_some(), "{results:?}");
+    assert!(full.first_request < tail.first_request, "{results:?}");
 }
 
 #[tokio::test]
@@ -299,7 +303,7 @@ async fn full_pace_applies_to_balancing_after_replace_and_members() {
         let requests_before = run.requests();
 
         let run = run.finish().await;
-        assert!(run.requests() > requests_before + 10, "{change:?}");
+        assert!(run.requests() > requests_before + 10, "balancing must request many moves: {change:?}");
     }
 }
 
@@ -347,14 +351,14 @@ async fn rebalance_rate_decides_which_ranges_count_as_large() {
     let mut run = Run::add_n4(&world, Pace::Full).await;
     run.until_n4_has_replicas(60).await;
 
-    // "large" is the table's name.
-    assert!(run.count_requests(|r| is_of_table(&r.range, "large")) > 0);
+    let table = "large";
+    assert!(run.count_requests(|r| is_of_table(&r.range, table)) > 0);
 
     // n4 gets three quarters of 300 ranges, at 4 s each, which makes 900 s.
     assert!(run.forecast_seconds > 900.0, "{} s", run.forecast_seconds);
 
     // Ranges that take so long to copy count as large, and are nudged one at a time.
-    assert_eq!(run.overlapping_requests("large"), 0);
+    assert_eq!(run.overlapping_requests(table), 0);
 }
 
 #[tokio::test]
@@ -448,9 +452,8 @@ async fn no_move_is_requested_for_a_range_with_a_learner() {
         learners_seen += had_learners.len();
     }
 
-    // The test proves something only if there were both requests and learners.
-    assert!(run.requests() > 10);
-    assert!(learners_seen > 30, "{learners_seen}");
+    assert!(run.requests() > 10, "the test needs many requests");
+    assert!(learners_seen > 30, "the test needs many learners: {learners_seen}");
 }
 
 #[tokio::test]
@@ -495,9 +498,9 @@ async fn no_move_is_requested_after_a_pause_is_due() {
 
     assert!(matches!(&end, End::Stopped(stopped) if stopped.reason == StopReason::Suspended));
 
-    // Moves were requested before, but none later than a second after the pause was due.
-    assert!(run.requests() > 20);
-    assert_eq!(run.count_requests(|r| r.at > due + Duration::from_secs(1)), 0);
+    assert!(run.requests() > 20, "the test needs many requests before the pause");
+    let time_to_notice = Duration::from_secs(1);
+    assert_eq!(run.count_requests(|r| r.at > due + time_to_notice), 0);
 }
 
 #[tokio::test]
@@ -528,13 +531,13 @@ async fn move_requests_stop_if_they_have_no_effect() {
 
     let run = Run::with(&world, change, Rpc::AnswersWithoutMoving).await.finish().await;
 
-    // A first round tries 16 ranges. Not all 600 are nudged, and KWDB then needs minutes at its own pace.
+    // If KWDB happens to move a nudged range by itself, one large batch of nudges follows the first round.
+    let first_round = 16;
+    let far_from_all_ranges = 450;
     let requests = run.requests();
-    assert!((16..=450).contains(&requests), "{requests}");
-    assert!(run.seconds() > 300.0, "{} s", run.seconds());
+    assert!((first_round..=far_from_all_ranges).contains(&requests), "{requests}");
+    assert!(run.seconds() > 300.0, "KWDB needs minutes at its own pace: {} s", run.seconds());
 
-    // If KWDB happens to move a nudged range by itself, one large batch of nudges follows, hence the wide
-    // bounds above. Even so, the nudges end within a minute.
     let after_a_minute = run.began + Duration::from_secs(60);
     assert_eq!(run.count_requests(|request| request.at > after_a_minute), 0);
 }

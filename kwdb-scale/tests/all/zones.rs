@@ -11,6 +11,7 @@ use kwdb_scale::{Change, Cluster, Plan, ReviewRequest};
 use crate::large::PATIENCE;
 
 const RANGES: u32 = 120;
+const TIME_TO_SETTLE: Duration = Duration::from_secs(3 * 3600);
 
 /// One letter for the zone of each host. The hosts are numbered from n1, members first.
 struct ZoneLetters<'a> {
@@ -28,7 +29,7 @@ fn world_in_zones(ZoneLetters { members, spare }: ZoneLetters<'_>) -> World {
 
     let table = TableSpec { bytes_per_range: 64 << 20, ..TableSpec::new("app", "kv", RANGES) };
     world.cluster().create_table(table).unwrap();
-    world.advance(Duration::from_secs(3 * 3600));
+    world.advance(TIME_TO_SETTLE);
     world
 }
 
@@ -58,7 +59,7 @@ async fn a_node_in_a_third_zone_gets_a_replica_of_every_range() {
 
     let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
-    world.advance(Duration::from_secs(3 * 3600));
+    world.advance(TIME_TO_SETTLE);
 
     let ranges = world.cluster().range_count() as u64;
     assert_eq!(replicas(&world, "n5"), ranges);
@@ -86,7 +87,7 @@ async fn disk_forecast_accounts_for_zones() {
         let (plan, forecast) = forecast(&cluster, change).await;
 
         cluster.start(plan).await.unwrap().wait().await.unwrap();
-        world.advance(Duration::from_secs(3 * 3600));
+        world.advance(TIME_TO_SETTLE);
         let after = cluster.observe().await.unwrap();
 
         // Skip the zone that gains a node. KWDB balances the number of replicas, so bytes need not become
@@ -106,7 +107,8 @@ async fn disk_forecast_accounts_for_zones() {
             let host = format!("n{}", members.len() + 1);
             let store = &after.nodes[&world.node_on(&host).unwrap()].stores.values().next().unwrap().status;
             let ratio = *forecast.bytes.known().unwrap() as f64 / store.used.unwrap() as f64;
-            assert!((0.8..1.25).contains(&ratio), "{members}+{spare}: {ratio}");
+            let roughly_equal = 0.8..1.25;
+            assert!(roughly_equal.contains(&ratio), "{members}+{spare}: {ratio}");
         }
     }
 }
@@ -116,6 +118,7 @@ async fn disk_forecast_accounts_for_zones() {
 async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_replicas() {
     let majority = "locality-majority";
     let moves = "locality-moves";
+    let not_shown = None;
 
     // Each letter is the zone of one host. With only two zones left, one holds two of a range's three
     // replicas (`majority`). If a zone comes or goes, replicas move between zones (`moves`).
@@ -132,8 +135,8 @@ async fn plan_shows_members_per_zone_and_warns_if_a_zone_gains_a_majority_of_rep
         ("aaabbb", "", Change::remove(["n6"]), Some("zone=b 3 → 2, zone=a 3 → 3"), &[]),
         ("aabb", "c", Change::add(["n5"]), Some("zone=c 0 → 1, zone=a 2 → 2, zone=b 2 → 2"), &[moves]),
         // Zones are shown only if there are several, and one of them has several members.
-        ("aaaa", "a", Change::add(["n5"]), None, &[]),
-        ("abcd", "e", Change::add(["n5"]), None, &[]),
+        ("aaaa", "a", Change::add(["n5"]), not_shown, &[]),
+        ("abcd", "e", Change::add(["n5"]), not_shown, &[]),
     ] {
         let world = world_in_zones(ZoneLetters { members, spare });
         let plan = Cluster::simulated(&world).plan_within(change, PATIENCE).await.unwrap();
@@ -190,7 +193,8 @@ async fn disk_forecast_does_not_add_the_logs_of_a_leaving_store_to_other_disks()
     let with_logs = forecast::forecast(&observation, &review.plan.unwrap(), Some(&measured)).fullest;
     let percent_with_logs = with_logs.known().unwrap().percent;
     let percent_without_logs = without_logs.known().unwrap().percent;
-    assert!(percent_with_logs.abs_diff(percent_without_logs) <= 1);
+    let tolerance_in_points = 1;
+    assert!(percent_with_logs.abs_diff(percent_without_logs) <= tolerance_in_points);
 }
 
 #[tokio::test]
