@@ -17,6 +17,7 @@ use kwdb_scale_sim::model::TableSpec;
 use crate::switches::Switches as _;
 
 const PATIENCE: Duration = Duration::from_secs(600);
+const TIME_TO_SETTLE: Duration = Duration::from_secs(600);
 
 fn five_members_and_empty_n6() -> World {
     let world = World::started(5);
@@ -59,7 +60,11 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
     let mut events = operation.events();
     let Some(Event::Snapshot(first)) = events.next().await else { panic!("the snapshot comes first") };
-    assert_eq!((first.goal.as_str(), first.step, first.end), ("scale-out by n6", 0, None));
+    assert_eq!(
+        (first.goal.as_str(), first.step, first.end),
+        ("scale-out by n6", 0, None),
+        "no step has begun"
+    );
 
     let proof = operation.wait().await.unwrap();
     assert!(proof.to_string().starts_with("done:\n  n6 joined as node 6"), "{proof}");
@@ -111,7 +116,7 @@ async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     let stopped_step = before.steps().last().unwrap();
     assert!(stopped_step.ended.is_none(), "{:?}", before.steps());
 
-    let ten_hours = Duration::from_secs(36_000);
+    let ten_hours = Duration::from_secs(10 * 3600);
     world.advance(ten_hours);
     let resumed = paused.resume().await.unwrap();
     resumed.wait().await.unwrap();
@@ -129,7 +134,10 @@ async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     assert!(resumption.by.as_ref().is_some_and(|by| by.contains('@')), "{resumption:?}");
 
     assert!(after.duration() > before.duration(), "the second run counts");
-    assert!(after.duration().as_secs() < 36_000, "the ten hours between the runs do not count");
+    assert!(
+        after.duration() < SignedDuration::try_from(ten_hours).unwrap(),
+        "the time between the runs does not count"
+    );
     assert!(cluster.unfinished().await.unwrap().is_empty());
 }
 
@@ -212,7 +220,8 @@ async fn undo_keeps_a_node_that_joined_and_then_died_as_a_member() {
     // The node joins unobserved, and then dies.
     world.advance(Duration::from_secs(60));
     assert!(world.cluster().kill_node(&address));
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
 
     let undone = operation.undo().await.unwrap().to_string();
     assert!(undone.contains("node 6 on host n6 has joined and stays a member"), "{undone}");
@@ -229,7 +238,8 @@ async fn undo_does_not_recommission_an_empty_node_that_is_down() {
     // Both nodes become empty, and then n7 dies.
     world.advance(Duration::from_secs(3600));
     assert!(world.cluster().kill_node(&SimHost::numbered(7).address));
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
 
     let undone = operation.undo().await.unwrap().to_string();
     let nodes = cluster.observe().await.unwrap().nodes;
@@ -306,7 +316,7 @@ async fn refusal_has_cures_and_writes_no_journal() {
 #[tokio::test]
 async fn refused_replacement_of_a_dead_node_has_a_cure_that_runs_and_no_journal() {
     let world = five_members_and_empty_n6();
-    world.advance(Duration::from_secs(600));
+    world.advance(TIME_TO_SETTLE);
     let cluster = Cluster::simulated(&world);
     world.cluster().kill_node(&SimHost::numbered(4).address);
     let time_to_count_as_down = Duration::from_secs(60);
@@ -378,7 +388,7 @@ async fn builder_uses_custom_checks_and_journals() {
 #[ignore = "slow"]
 async fn member_that_dies_during_a_scale_in_can_be_replaced_after_the_undo() {
     let world = five_members_and_empty_n6();
-    world.advance(Duration::from_secs(600));
+    world.advance(TIME_TO_SETTLE);
     let cluster = Cluster::simulated(&world);
     let operation = start_removing_n5(&cluster).await;
 
@@ -414,7 +424,15 @@ fn password_file_is_read_only_once() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.toml");
     let pipe = dir.path().join("pipe");
-    let text = "[cluster]\nsecure = true\ncerts = \"none\"\nseeds = [\"127.0.0.1:1\"]\n[sql]\npassword_file = \"pipe\"\n";
+    let text = r#"
+        [cluster]
+        secure = true
+        certs = "none"
+        seeds = ["127.0.0.1:1"]
+
+        [sql]
+        password_file = "pipe"
+    "#;
     std::fs::write(&file, text).unwrap();
 
     // The pipe gives the password once. A second read would block for ever.
@@ -510,13 +528,14 @@ async fn planning_a_replacement_waits_until_the_node_counts_as_dead() {
 #[tokio::test]
 async fn plan_says_that_only_the_new_node_can_delay_a_repair() {
     let world = five_members_and_empty_n6();
-    world.advance(PATIENCE);
+    world.advance(TIME_TO_SETTLE);
     assert!(world.kill("n3"));
     let cluster = Cluster::simulated(&world);
 
     let removal = Change::remove(["n3"]);
     let replacement = Change::replace(["n3"], ["n6"]);
-    for (change, expects_delay) in [(removal, false), (replacement, true)] {
+    for change in [removal, replacement.clone()] {
+        let expects_delay = change == replacement;
         let plan = plan(&cluster, change.gone()).await;
 
         let names_delay = plan.findings.iter().any(|finding| finding.check == "gone-known");
@@ -560,20 +579,22 @@ async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
 
 #[tokio::test]
 async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_change() {
-    // Three members must remain, so the return of n2 helps only in a cluster of four.
-    for (nodes, return_helps) in [(4, true), (3, false)] {
+    for nodes in [4, 3] {
+        // Three members must remain, so the return of n2 helps only in a cluster of four.
+        let return_helps = nodes == 4;
         let world = World::started(nodes);
         let n2 = SimHost::numbered(2).address;
         world.cluster().freeze(&n2);
-        world.advance(Duration::from_secs(60));
+        let until_seen_down = Duration::from_secs(60);
+        world.advance(until_seen_down);
         let cluster = Cluster::simulated(&world);
 
         let Err(Error::Refused(refusal)) = cluster.plan(Change::remove(["n3"])).await else {
             panic!("not refused")
         };
-        let remain = refusal.reasons().find(|finding| finding.check == "members-remain").unwrap();
-        let advises_the_return = remain.cure.as_deref() == Some("bring back the members that are down");
-        assert_eq!(advises_the_return, return_helps, "{remain}");
+        let too_few = refusal.reasons().find(|finding| finding.check == "members-remain").unwrap();
+        let advises_the_return = too_few.cure.as_deref() == Some("bring back the members that are down");
+        assert_eq!(advises_the_return, return_helps, "{too_few}");
 
         // n2 returns while the plan still has patience.
         let back = world.now() + SignedDuration::from_mins(5);
@@ -640,9 +661,9 @@ async fn hosts_behind_custom_ports_need_no_transport() {
     assert!(error.to_string().contains("ClusterBuilder::transport"));
 
     // With a port of our own for the hosts, the same configuration is accepted.
-    let agent = five_members_and_empty_n6().ports().lifecycle;
-    let with_agent =
-        builder().ports(move |ports| kwdb_scale::core::ports::Ports { lifecycle: agent.clone(), ..ports });
-    let cluster = with_agent.build().await.unwrap();
+    let custom_port = five_members_and_empty_n6().ports().lifecycle;
+    let with_custom_port = builder()
+        .ports(move |ports| kwdb_scale::core::ports::Ports { lifecycle: custom_port.clone(), ..ports });
+    let cluster = with_custom_port.build().await.unwrap();
     cluster.ports().lifecycle.inspect(&"n1".into()).await.unwrap();
 }

@@ -51,7 +51,8 @@ async fn observe_within_waits_until_a_change_is_accepted() {
     // A node that has just died still counts as live for some seconds.
     assert!(cluster.plan(Change::remove(["n4"]).gone()).await.is_err());
 
-    let observation = cluster.observe_within(&request, PATIENCE, |_| {}).await.unwrap();
+    let ignore_waits = |_: &_| {};
+    let observation = cluster.observe_within(&request, PATIENCE, ignore_waits).await.unwrap();
     assert!(!cluster.plan_for(&observation, &request).await.unwrap().is_empty());
 }
 

@@ -52,14 +52,15 @@ async fn start_flags_of_members_and_new_hosts_are_compared_by_value() {
     // `--max-offset`, a node uses 500 ms.
     let refused = Some(("host-flags", Severity::Refuse));
     let warned = Some(("host-raft-store", Severity::Warn));
+    let accepted = None;
     for (one, other, expected) in [
         ("--max-offset=250ms", "", refused),
         ("--max-offset=250ms", "--max-offset=1s", refused),
-        ("--max-offset=0.5s", "", None),
+        ("--max-offset=0.5s", "", accepted),
         ("--cluster-name=a", "", refused),
         ("--cluster-name=a", "--cluster-name=b", refused),
-        ("--cluster-name=a", "--cluster-name a", None),
-        ("--cluster-name=a --disable-cluster-name-verification", "--cluster-name=b", None),
+        ("--cluster-name=a", "--cluster-name a", accepted),
+        ("--cluster-name=a --disable-cluster-name-verification", "--cluster-name=b", accepted),
         ("--use-raft-store", "", warned),
     ] {
         for (members, new) in [(one, other), (other, one)] {
@@ -84,9 +85,11 @@ async fn unreadable_start_flags_refuse_and_unreported_ones_warn() {
     let Review { request, mut observation, .. } = cluster.review(Change::add(["n4"])).await.unwrap();
     let details = cluster.details(&observation).await;
 
+    let unreadable = Some(Fact::unknown("no access"));
+    let unreported = None;
     for (flags, expected) in [
-        (Some(Fact::unknown("no access")), ("host-flags", Severity::Refuse)),
-        (None, ("host-flags-unreported", Severity::Warn)),
+        (unreadable, ("host-flags", Severity::Refuse)),
+        (unreported, ("host-flags-unreported", Severity::Warn)),
     ] {
         let Some(Fact::Known(host)) = observation.hosts.get_mut(&"n4".into()) else {
             panic!("n4 is unknown")
@@ -113,7 +116,7 @@ async fn flags_that_change_after_the_preflight_stop_the_join() {
     let stopped = cluster.start(plan).await.unwrap().wait().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
     assert!(stopped.to_string().contains("host n5 would start with --max-offset=500ms"), "{stopped}");
-    assert!(!world.cluster().listening(&address(5)));
+    assert!(!world.cluster().listening(&address(5)), "n5 must not have started");
 
     // n5 gets the members' value again, in another spelling.
     set_flags(&world, 5, "--max-offset=0.25s");

@@ -182,7 +182,8 @@ async fn refused_removal_of_a_dead_node_does_not_undo_a_paused_operation() {
     world.advance(until_seen_down);
     let repair = cluster.plan(Change::remove(["n2"]).gone()).await.unwrap();
     world.restart("n2");
-    world.advance(Duration::from_secs(30));
+    let until_seen_live = Duration::from_secs(30);
+    world.advance(until_seen_live);
 
     let refused = cluster.start(repair).await.unwrap().wait().await.unwrap_err();
     assert_eq!(refused.reason(), Some(StopReason::Refused));
@@ -200,7 +201,8 @@ async fn undo_reports_that_a_node_removed_as_dead_is_running_again() {
     let past = interrupted(&world, Change::remove(["n5"]).gone(), After::Emptying).await;
 
     world.restart("n5");
-    world.advance(Duration::from_secs(30));
+    let until_seen_live = Duration::from_secs(30);
+    world.advance(until_seen_live);
 
     let undone = Cluster::simulated(&world).undo(&past).await.unwrap().wait().await.unwrap().to_string();
     assert!(undone.contains("n5 (node 5) is running again"), "{undone}");
@@ -217,5 +219,5 @@ async fn removed_node_is_not_recommissioned() {
     // The cure is a new change, since the old node cannot return.
     let refusal = cluster.recommission(&[NodeId(4)]).await.unwrap_err();
     assert!(matches!(refusal.cures()[..], [Cure::Plan(_)]), "{refusal}");
-    assert_eq!(cluster.observe().await.unwrap().counted_members(), 3);
+    assert_eq!(cluster.observe().await.unwrap().counted_members(), 3, "n4 stays removed");
 }

@@ -54,7 +54,7 @@ async fn removing_a_dead_node_only_warns_about_running_jobs() {
 }
 
 /// Starts a change, and an export as soon as a node is marked.
-async fn start_with_export(world: &World, cluster: &Cluster, change: Change) -> Operation {
+async fn start_with_export_at_mark(world: &World, cluster: &Cluster, change: Change) -> Operation {
     let plan = cluster.plan_within(change, PATIENCE).await.unwrap();
     world.when(
         |model| {
@@ -76,7 +76,7 @@ async fn a_drain_and_a_stop_wait_for_an_export() {
         let change = Change::remove(["n4"]).options(Options { drain, ..Options::default() });
 
         // The export begins at the mark of n4, and does not end by itself, so the wait for it is given up.
-        let stopped = start_with_export(&world, &cluster, change).await.wait().await.unwrap_err();
+        let stopped = start_with_export_at_mark(&world, &cluster, change).await.wait().await.unwrap_err();
         assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
         assert!(stopped.to_string().contains("while waiting for EXPORT"), "{stopped}");
         assert!(world.cluster().gateway(&SimHost::numbered(4).address).is_ok(), "n4 still serves clients");
@@ -101,7 +101,8 @@ async fn the_wait_for_an_export_ends_when_a_member_is_down() {
         model.kill_node(&SimHost::numbered(3).address);
     });
 
-    let stopped = start_with_export(&world, &cluster, Change::remove(["n6"])).await.wait().await.unwrap_err();
+    let stopped =
+        start_with_export_at_mark(&world, &cluster, Change::remove(["n6"])).await.wait().await.unwrap_err();
     let text = stopped.to_string();
     assert!(text.contains("stopped waiting for EXPORT"), "{text}");
     assert!(text.contains("n3 (node 3) is down"), "{text}");

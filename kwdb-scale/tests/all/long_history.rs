@@ -37,7 +37,7 @@ impl Journals for Watched {
 
 /// The id of a removal's plan, its whole journal, and the part up to its admission.
 struct Removal {
-    plan: String,
+    plan_id: String,
     done: String,
     interrupted: String,
 }
@@ -53,7 +53,7 @@ async fn record_removal(world: &World, host: &str) -> Removal {
     let admitted = records.iter().position(|entry| entry.record == Record::Admitted).unwrap();
     let lines = records.iter().map(|record| encode(record).unwrap());
     Removal {
-        plan: past.ledger().plan.id.clone(),
+        plan_id: past.ledger().plan.id.clone(),
         done: lines.clone().collect(),
         interrupted: lines.take(admitted + 1).collect(),
     }
@@ -65,7 +65,7 @@ async fn old_finished_journals_are_read_only_where_they_matter() {
     let removal_of_n6 = record_removal(&world, "n6").await;
     let removal_of_n5 = record_removal(&world, "n5").await;
 
-    // The oldest journal is unfinished, and many finished ones follow it.
+    // The oldest journal, 100, is unfinished, and many finished ones follow it. 101 is left free for later.
     let dir = tempfile::tempdir().unwrap();
     let journals = Arc::new(Watched { files: FileJournals::in_dir(dir.path()), opened: Mutex::default() });
     let write = |id: &str, text: &str| std::fs::write(journals.files.path(id), text).unwrap();
@@ -80,12 +80,12 @@ async fn old_finished_journals_are_read_only_where_they_matter() {
     cluster.status().await.unwrap();
     let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
     cluster.start(plan).await.unwrap().wait().await.unwrap();
-    assert_eq!(cluster.unfinished().await.unwrap().len(), 1);
+    assert_eq!(cluster.unfinished().await.unwrap().len(), 1, "journal 100 is found");
     assert!(!journals.opened.lock().unwrap().contains(&"105".to_owned()));
 
     // An old journal shows that another operation has finished the plan of journal 100. It must be read, so
     // that 100 no longer counts as unfinished.
-    write(&format!("101-scale-in-{}", removal_of_n6.plan), &removal_of_n6.done);
+    write(&format!("101-scale-in-{}", removal_of_n6.plan_id), &removal_of_n6.done);
     assert!(cluster.unfinished().await.unwrap().is_empty());
 
     // Now only an old finished journal records the stop of n6.

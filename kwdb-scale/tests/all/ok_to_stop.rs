@@ -86,7 +86,8 @@ async fn node_that_is_down_is_not_asked() {
     let time_to_settle = Duration::from_secs(600);
     world.advance(time_to_settle);
     world.kill("n5");
-    world.advance(Duration::from_secs(60));
+    let until_seen_down = Duration::from_secs(60);
+    world.advance(until_seen_down);
 
     // A question to the dead n5 would fail, and the answer would then be no.
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
@@ -145,7 +146,7 @@ async fn idle_ranges_without_a_leader_are_woken() {
     let world = members_with_dead_n3_and_sleeping_ranges(3);
     world.restart("n3");
     world.advance(Duration::from_secs(20));
-    assert!(world.cluster().sleeping_ranges() > 50);
+    assert!(world.cluster().sleeping_ranges() > 50, "the restart of n3 must leave many ranges asleep");
 
     // Unused ranges whose leader has died "sleep": they elect no new one until they are queried. Only a
     // leader can confirm that replicas have caught up, so a yes proves that `ok_to_stop` has woken them.
@@ -193,13 +194,14 @@ async fn required_proof_that_is_impossible_means_no_at_once() {
 async fn answer_is_no_until_a_vacuum_has_ended() {
     let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 5, range_mib: 1 }.settled();
     let cluster = Cluster::simulated(&world);
-    world.cluster().run_vacuum(Duration::from_secs(100));
+    let vacuum_lasts = Duration::from_secs(100);
+    world.cluster().run_vacuum(vacuum_lasts);
 
     let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
     assert!(!answer.is_yes(), "{answer}");
     assert!(answer.to_string().contains("VACUUM TS DATABASES is running"), "{answer}");
 
-    let patiently = StopRequest::new(["n2"]).patience(Duration::from_secs(120));
+    let patiently = StopRequest::new(["n2"]).patience(vacuum_lasts + Duration::from_secs(20));
     assert!(cluster.ok_to_stop(patiently).await.unwrap().is_yes());
 }
 
@@ -207,16 +209,20 @@ async fn answer_is_no_until_a_vacuum_has_ended() {
 async fn answer_is_no_while_a_removal_needs_every_member() {
     // The last node is marked. Of five members it is live, and the system ranges shrink from five replicas to
     // three. Of four it is dead, and its ranges are under-replicated.
-    for (members, dead_host) in [(5, None), (4, Some("n4"))] {
+    let all_live = None;
+    let n4_dead = Some("n4");
+    for (members, dead_host) in [(5, all_live), (4, n4_dead)] {
         let world = Layout { members, kind: RangeKind::Relational, ranges: 20, range_mib: 1 }.settled();
         let cluster = Cluster::simulated(&world);
         let leaving = NodeId(members.into());
         if let Some(host) = dead_host {
             world.kill(host);
-            world.advance(Duration::from_secs(30));
+            let until_seen_down = Duration::from_secs(30);
+            world.advance(until_seen_down);
         }
         world.cluster().decommission(&SimHost::numbered(1).address, &[leaving]).unwrap();
-        world.advance(Duration::from_secs(2));
+        let until_members_see_mark = Duration::from_secs(2);
+        world.advance(until_members_see_mark);
 
         let answer = cluster.ok_to_stop(["n2"]).await.unwrap();
         assert!(!answer.is_yes(), "{answer}");
@@ -252,7 +258,7 @@ async fn answer_names_the_other_nodes_of_the_machine() {
     assert_eq!(machine.other_nodes[..], [NodeId(3)]);
     assert!(!machine.may_all_stop);
 
-    assert_eq!(cluster.ok_to_stop(["n1"]).await.unwrap().shared_machine(), None);
+    assert_eq!(cluster.ok_to_stop(["n1"]).await.unwrap().shared_machine(), None, "n1 has its own machine");
 }
 
 /// Fails the query for the running statements.

@@ -12,7 +12,8 @@ async fn class_of_n4(cluster: &Cluster) -> NodeClass {
 #[tokio::test]
 async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
     let mut crashes_while_marked = 0;
-    for events_before_crash in 2..12 {
+    let around_the_mark = 2..12;
+    for events_before_crash in around_the_mark {
         let cluster = Cluster::simulated(&World::started(4));
         let mut events =
             cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap().events();
@@ -35,7 +36,10 @@ async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
         assert_eq!(class_of_n4(&cluster).await, NodeClass::Member, "{events_before_crash}");
         crashes_while_marked += 1;
     }
-    assert!(crashes_while_marked > 2, "only {crashes_while_marked} crashes have left n4 marked");
+    assert!(
+        crashes_while_marked > 2,
+        "the test needs several crashes with n4 marked: {crashes_while_marked}"
+    );
 }
 
 #[tokio::test]
@@ -73,9 +77,11 @@ async fn repair_of_another_operator_is_not_ended_without_a_warning() {
 async fn assert_recommission_of_dead_n4_warns(world: World) {
     world.add_host(SimHost::numbered(5));
     world.kill("n4");
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
     world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
-    world.advance(Duration::from_secs(2));
+    let until_members_see_mark = Duration::from_secs(2);
+    world.advance(until_members_see_mark);
     let cluster = Cluster::simulated(&world);
 
     let refusal = cluster.plan(Change::add(["n5"])).await.unwrap_err();

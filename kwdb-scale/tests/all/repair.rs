@@ -258,8 +258,8 @@ pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
 
 #[tokio::test]
 async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
-    // No client uses the ranges of the table. Those that the dead n3 led "sleep": they elect no new leader until
-    // something queries them.
+    // No client uses the ranges of the table. Those that the dead n3 led "sleep": they elect no new leader
+    // until something queries them.
     let world = members_with_dead_n3_and_sleeping_ranges(3);
     let (cluster, requests) = Requests::watch(&world).await;
     let plan = cluster.review(replace_n3()).await.unwrap().into_plan().unwrap();

@@ -18,7 +18,7 @@ use serde_json::json;
 use tracing::Instrument as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::large::{PATIENCE, until};
+use crate::large::{PATIENCE, until_replicas_move};
 use crate::suspend::newest;
 
 fn four_members_and_empty_n5() -> World {
@@ -114,7 +114,8 @@ async fn member_list_is_refused_for_a_listed_dead_node_and_removes_unlisted_node
     let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     assert!(world.kill("n3"));
-    world.advance(Duration::from_secs(30));
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
 
     for change in
         [Change::members(["n1", "n2", "n3", "n4"]), Change::members(["n1", "n2", "n3", "n4"]).gone()]
@@ -145,7 +146,7 @@ async fn status_shows_the_time_of_the_last_progress_of_a_stalled_operation() {
     let cluster = Cluster::simulated(&world);
     let other_instance = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
-    until(&operation, |now| now.replicas.is_some()).await;
+    until_replicas_move(&operation).await;
 
     // The death of n2 stalls the operation for ten minutes.
     assert!(world.kill("n2"));
@@ -238,7 +239,7 @@ async fn error_sources_can_be_downcast() {
     let world = four_members_and_empty_n5();
     let cluster = Cluster::simulated(&world);
     let operation = cluster.start(cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
-    until(&operation, |now| now.replicas.is_some()).await;
+    until_replicas_move(&operation).await;
     assert!(operation.stop().await.unwrap_err().source().is_none());
 
     // An undo that cannot get the lock has a chain of causes.

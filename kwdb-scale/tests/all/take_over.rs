@@ -11,8 +11,10 @@ use kwdb_scale::{
 };
 use kwdb_scale_sim::memory::MemStore;
 
-use crate::large::{PATIENCE, until};
+use crate::large::until_replicas_move;
 use crate::suspend::newest;
+
+const CALL_DEADLINE: Duration = Duration::from_secs(600);
 
 fn gateway_n1() -> Gateway {
     let address = SimHost::numbered(1).address;
@@ -21,13 +23,13 @@ fn gateway_n1() -> Gateway {
 
 /// Marks a node as an operator would with `kwbase`, and lets the members learn of it.
 async fn decommission_by_hand(world: &World, node: NodeId) {
-    world.control().mark(&gateway_n1(), &[node], PATIENCE).await.unwrap();
+    world.control().mark(&gateway_n1(), &[node], CALL_DEADLINE).await.unwrap();
     world.advance(Duration::from_secs(2));
 }
 
 /// Clears a mark as an operator would with `kwbase`, and lets the members learn of it.
 pub(crate) async fn recommission_by_hand(world: &World, node: NodeId) {
-    world.control().recommission(&gateway_n1(), &[node], PATIENCE).await.unwrap();
+    world.control().recommission(&gateway_n1(), &[node], CALL_DEADLINE).await.unwrap();
     world.advance(Duration::from_secs(2));
 }
 
@@ -105,7 +107,8 @@ async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up(
     for host in [remaining_member, marked_node] {
         let world = world.fork();
         assert!(world.kill(host));
-        world.advance(Duration::from_secs(20));
+        let until_seen_down = Duration::from_secs(20);
+        world.advance(until_seen_down);
         let cluster = Cluster::simulated(&world);
 
         let error = cluster.plan(take_over_n5()).await.unwrap_err();
@@ -143,20 +146,19 @@ async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
 async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it() {
     // A person set the mark on n5, so an undo leaves it. A pause, however, has already cleared it. The undo's
     // report says what has become of "the mark that was taken over".
-    let mark_stays = "stays on n5";
-    let mark_is_cleared = "has been removed";
-    for (is_paused, expected_text, expected_class) in
-        [(false, mark_stays, NodeClass::Leaving), (true, mark_is_cleared, NodeClass::Member)]
-    {
+    let mark_stays = ("stays on n5", NodeClass::Leaving);
+    let mark_is_cleared = ("has been removed", NodeClass::Member);
+    for is_paused in [false, true] {
         let (_, cluster) = five_members_with_n5_marked().await;
         let operation = start_slow_take_over(&cluster).await;
-        until(&operation, |now| now.replicas.is_some()).await;
+        until_replicas_move(&operation).await;
         if is_paused {
             operation.suspend().unwrap();
             assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
         }
 
         let undone = operation.undo().await.unwrap().to_string();
+        let (expected_text, expected_class) = if is_paused { mark_is_cleared } else { mark_stays };
         assert!(undone.contains(expected_text), "{undone}");
         assert_eq!(class_of_n5(&cluster).await, expected_class);
     }

@@ -21,7 +21,9 @@ async fn disk_usage_is_that_of_the_fullest_store() {
     let mut observation = cluster.observe().await.unwrap();
 
     // One of the two stores has 10 of its 1,000 MiB left, or does not report its free space.
-    for (available, usage) in [(Some(10 << 20), Some(0.99)), (None, None)] {
+    let nearly_full = (Some(10 << 20), Some(0.99));
+    let unreported = (None, None);
+    for (available, usage) in [nearly_full, unreported] {
         let node = observation.nodes.get_mut(&NodeId(1)).unwrap();
         node.stores.values_mut().next().unwrap().status.available = available;
         assert_eq!(cluster.status_of(&observation).await.nodes[0].disk_usage(), usage);
@@ -63,13 +65,15 @@ async fn closed_handle_runs_no_operation() {
 
 #[tokio::test]
 async fn refusal_is_transient_if_the_error_behind_it_is() {
-    for (kind, is_transient) in [(PortErrorKind::Unreachable, true), (PortErrorKind::Authentication, false)] {
+    let transient = PortErrorKind::Unreachable;
+    let lasting = PortErrorKind::Authentication;
+    for kind in [transient, lasting] {
         let world = World::started(3);
         world.add_host(SimHost::numbered(4));
         let cluster = cluster_whose_host_inspections_fail(&world, kind).await;
 
         let error = cluster.plan(Change::add(["n4"])).await.unwrap_err();
-        assert_eq!(error.is_transient(), is_transient, "{error}");
+        assert_eq!(error.is_transient(), kind == transient, "{error}");
     }
 }
 

@@ -77,7 +77,7 @@ async fn stop_has_its_warnings_until_a_resume_settles_them() {
 
     // Schedule a pause for tomorrow. The failed hook stops the operation long before that, so it also warns
     // that the pause will not happen.
-    operation.suspend_at(world.now() + Duration::from_secs(86_400)).unwrap();
+    operation.suspend_at(world.now() + Duration::from_secs(24 * 3600)).unwrap();
 
     let stopped = operation.wait().await.unwrap_err();
     assert_eq!(kinds(stopped.warnings()), [WarningKind::HookFailed, WarningKind::PauseMissed]);
@@ -93,9 +93,9 @@ async fn recommission_by_the_guard_is_a_warning() {
     let world = World::started(5);
     let (_, operation) = start_with_hook_that_fails_once(&world, Change::remove(["n5"])).await;
 
-    // A member dies in step 2, while n5 is being emptied, so the guard recommissions n5. The hook plays no
-    // part.
-    until(&operation, |now| now.step == 2).await;
+    // A member dies while n5 is being emptied, so the guard recommissions n5. The hook plays no part.
+    let emptying_step = 2;
+    until(&operation, |now| now.step == emptying_step).await;
     world.kill("n2");
 
     let stopped = operation.wait().await.unwrap_err();
