@@ -525,15 +525,28 @@ mod tests {
         let base = tempfile::tempdir().unwrap();
         let means = super::Means::CommandLine { why: "no answer".to_owned(), refused: None };
 
-        for (control, warns) in [("auto", true), ("command-line", false)] {
+        let warning_with_control = async |control: &str| {
             let file = base.path().join("cluster.toml");
-            let host = "[[host]]\nname = \"n1\"\ntransport = \"local\"\nlisten_addr = \"127.0.0.1:1\"";
-            std::fs::write(&file, format!("[cluster]\nsecure = false\ncontrol = \"{control}\"\n{host}"))
-                .unwrap();
+            let text = format!(
+                r#"
+                [cluster]
+                secure = false
+                control = "{control}"
+
+                [[host]]
+                name = "n1"
+                transport = "local"
+                listen_addr = "127.0.0.1:1"
+                "#
+            );
+            std::fs::write(&file, text).unwrap();
 
             let cluster = Cluster::open(&file).await.unwrap();
-            assert_eq!(cluster.0.access.fallback_warning(Some(&means)).is_some(), warns);
-        }
+            cluster.0.access.fallback_warning(Some(&means))
+        };
+
+        assert!(warning_with_control("auto").await.is_some());
+        assert!(warning_with_control("command-line").await.is_none());
     }
 
     /// The admin RPC needs root's certificate. It comes from the directory that the configuration names. If

@@ -63,12 +63,22 @@ fn command(id: u32, line: &str) -> StartCommand {
     StartCommand::new(NodeId(id), line.split(' '), ["KWBASE_BACKGROUND_RESTART=1"])
 }
 
+/// Where the nodes run, as seen from the machine that drafts the configuration.
+#[derive(Clone, Copy, PartialEq)]
+enum Hosts {
+    Local,
+    Remote,
+}
+
 /// Drafts an insecure cluster, and asserts that the configuration is valid and round-trips through its text.
-fn draft(nodes: &[(u32, &str)], commands: &[StartCommand], is_here: bool) -> Draft {
-    let draft = Draft::of(ClusterSpec::insecure("orders", []), &observed(nodes), commands, |_| is_here);
+fn draft(nodes: &[(u32, &str)], commands: &[StartCommand], hosts: Hosts) -> Draft {
+    let is_local = hosts == Hosts::Local;
+    let draft = Draft::of(ClusterSpec::insecure("orders", []), &observed(nodes), commands, |_| is_local);
     let text = draft.to_string();
     assert_eq!(toml::from_str::<ClusterSpec>(&text).unwrap(), draft.spec, "{text}");
-    Resolved::from_spec(&draft.spec, Path::new("/"), None).unwrap_or_else(|e| panic!("{e:?}\n{text}"));
+
+    let no_file = None;
+    Resolved::from_spec(&draft.spec, Path::new("/"), no_file).unwrap_or_else(|e| panic!("{e:?}\n{text}"));
     draft
 }
 
@@ -83,24 +93,37 @@ fn the_recorded_start_command_of_a_real_node_becomes_a_host() {
     let row = vec![Some("1".to_owned()), cell("[\"kwbase\""), cell("[\"KWBASE")];
     let commands = start_command::parse(&COLUMNS, &[row]).unwrap();
 
-    let is_local = true;
-    assert_eq!(
-        draft(&[(1, "127.0.0.1:26257")], &commands, is_local).to_string(),
-        "# Cluster 3f2c, as its nodes reported it on 2026-12-22 12:00 UTC.\n\
-         # Review the lines that begin with #: those values could not be determined.\n\
-         \n[cluster]\nid = \"3f2c\"\nlabel = \"orders\"\nsecure = false\n\
-         \n[[host]]\nname = \"n1\"\ntransport = \"local\"\nprogram = \"kwbase\"\nstores = [\"/data/n1\"]\n\
-         listen_addr = \"127.0.0.1:26257\"\nhttp_addr = \"127.0.0.1:8080\"\nbrpc_addr = \"127.0.0.1:27257\"\n\
-         cache = \"64MiB\"\nmax_sql_memory = \"64MiB\"\npid_file = \"/data/n1.pid\"\n"
-    );
+    let expected = r#"# Cluster 3f2c, as its nodes reported it on 2026-12-22 12:00 UTC.
+# Review the lines that begin with #: those values could not be determined.
+
+[cluster]
+id = "3f2c"
+label = "orders"
+secure = false
+
+[[host]]
+name = "n1"
+transport = "local"
+program = "kwbase"
+stores = ["/data/n1"]
+listen_addr = "127.0.0.1:26257"
+http_addr = "127.0.0.1:8080"
+brpc_addr = "127.0.0.1:27257"
+cache = "64MiB"
+max_sql_memory = "64MiB"
+pid_file = "/data/n1.pid"
+"#;
+    assert_eq!(draft(&[(1, "127.0.0.1:26257")], &commands, Hosts::Local).to_string(), expected);
 }
 
 #[test]
 fn settings_that_most_hosts_share_become_defaults() {
-    let addresses: Vec<String> = (1..=30).map(|i| format!("db{i}.example.com:26257")).collect();
+    let last = 30;
+    let with_larger_cache = 7;
+    let addresses: Vec<String> = (1..=last).map(|i| format!("db{i}.example.com:26257")).collect();
     let nodes: Vec<(u32, &str)> = (1..).zip(addresses.iter().map(String::as_str)).collect();
     let start = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --ts-store /ts --brpc-addr=:27257 --listen-addr=0.0.0.0:26257";
-    let cache_flag = |i: &u32| if *i == 7 { "--cache=2GiB" } else { "--cache=1GiB" };
+    let cache_flag = |i: &u32| if *i == with_larger_cache { "--cache=2GiB" } else { "--cache=1GiB" };
     let commands: Vec<StartCommand> = nodes
         .iter()
         .map(|(i, address)| {
@@ -108,19 +131,30 @@ fn settings_that_most_hosts_share_become_defaults() {
         })
         .collect();
 
-    let is_local = false;
-    let draft = draft(&nodes, &commands, is_local);
+    let draft = draft(&nodes, &commands, Hosts::Remote);
     let text = draft.to_string();
 
     let host_section = |i: u32, more: &str| {
         format!(
-            "\n[[host]]\nname = \"db{i}\"\nssh = \"db{i}.example.com\"\nadvertise_addr = \"db{i}.example.com:26257\"\n{more}"
+            r#"
+[[host]]
+name = "db{i}"
+ssh = "db{i}.example.com"
+advertise_addr = "db{i}.example.com:26257"
+{more}"#
         )
     };
-    assert!(text.ends_with(&format!("{}{}", host_section(29, ""), host_section(30, ""))), "{text}");
-    assert!(text.contains(&host_section(7, "cache = \"2GiB\"\n")), "{text}");
-    let defaults = "[defaults]\ntransport = \"ssh\"\nstores = [\"/data\"]\nts_store = [\"/ts\"]\nlisten_addr = \"0.0.0.0:26257\"\n\
-                    brpc_addr = \":27257\"\ncache = \"1GiB\"\n";
+    assert!(text.ends_with(&format!("{}{}", host_section(last - 1, ""), host_section(last, ""))), "{text}");
+    assert!(text.contains(&host_section(with_larger_cache, "cache = \"2GiB\"\n")), "{text}");
+
+    let defaults = r#"[defaults]
+transport = "ssh"
+stores = ["/data"]
+ts_store = ["/ts"]
+listen_addr = "0.0.0.0:26257"
+brpc_addr = ":27257"
+cache = "1GiB"
+"#;
     assert!(text.contains(defaults), "{text}");
 }
 
@@ -130,6 +164,7 @@ fn values_that_cannot_be_determined_become_comments() {
     // Node 1 has relative paths and a password, node 4 has the program path of KWDB's image, and node 6
     // reports no start command.
     let start = "start --insecure --brpc-addr=:27257";
+    let no_environment = [];
     let commands = [
         command(
             1,
@@ -138,12 +173,11 @@ fn values_that_cannot_be_determined_become_comments() {
         StartCommand::new(
             NodeId(4),
             format!("/kaiwudb/bin/kwbase {start} --store=/kaiwudb/deploy/kwdb-container").split(' '),
-            [],
+            no_environment,
         ),
     ];
 
-    let is_local = false;
-    let draft = draft(&nodes, &commands, is_local);
+    let draft = draft(&nodes, &commands, Hosts::Remote);
 
     let names: Vec<&str> =
         draft.spec.host.iter().filter_map(|host| Some(host.name.as_ref()?.as_str())).collect();
@@ -153,11 +187,11 @@ fn values_that_cannot_be_determined_become_comments() {
 
     let text = draft.to_string();
     for comment in [
-        "# stores = [\"data\"]  # relative to the directory",
-        "# program = \"./kwbase\"  # relative",
-        "# pid_file = \"run/pid\"  # relative",
-        "# stores = [\"/kaiwudb/deploy/kwdb-container\"]  # inside its container",
-        "# owner = \"container\"",
+        r#"# stores = ["data"]  # relative to the directory"#,
+        r#"# program = "./kwbase"  # relative"#,
+        r#"# pid_file = "run/pid"  # relative"#,
+        r#"# stores = ["/kaiwudb/deploy/kwdb-container"]  # inside its container"#,
+        r#"# owner = "container""#,
         "# The start command is not known",
     ] {
         assert!(text.contains(comment), "{comment}\n{text}");
@@ -200,14 +234,17 @@ fn draft_with_owner(owner: serde_json::Value) -> String {
         machine[key] = unknown.clone();
     }
 
-    let mut facts = HostFacts::new("n1", false);
+    let is_secure = false;
+    let mut facts = HostFacts::new("n1", is_secure);
     facts.machine = Some(serde_json::from_value(machine).unwrap());
     let mut observation = observed(&[(1, "10.0.0.1:26257")]);
     observation.hosts.insert(HostName::new("n1"), Fact::Known(facts));
 
     let line = "/usr/local/kaiwudb/bin/kwbase start --insecure --store=/data --listen-addr=10.0.0.1:26257 --brpc-addr=:27257";
-    let command = StartCommand::new(NodeId(1), line.split(' '), []);
-    Draft::of(ClusterSpec::insecure("orders", []), &observation, &[command], |_| true).to_string()
+    let no_environment = [];
+    let command = StartCommand::new(NodeId(1), line.split(' '), no_environment);
+    let is_local = true;
+    Draft::of(ClusterSpec::insecure("orders", []), &observation, &[command], |_| is_local).to_string()
 }
 
 /// The owner of a node comes from the inspection of its host.
@@ -252,13 +289,12 @@ fn hosts_are_named_by_their_dns_labels_or_else_by_node_id() {
 
 #[test]
 fn locality_is_a_default_only_if_all_hosts_agree() {
-    let is_local = false;
     let default_for = |zones: [&str; 3]| {
         let commands = (1..)
             .zip(zones)
             .map(|(id, zone)| command(id, &format!("kwbase start --store=/data --locality={zone}")));
         let nodes = [(1, "a:1"), (2, "b:1"), (3, "c:1")];
-        draft(&nodes, &Vec::from_iter(commands), is_local).spec.defaults.locality
+        draft(&nodes, &Vec::from_iter(commands), Hosts::Remote).spec.defaults.locality
     };
 
     assert_eq!(default_for(["zone=a", "zone=a", "zone=b"]), None);
@@ -284,8 +320,10 @@ fn host_describes_the_live_node_at_its_address() {
 #[test]
 fn old_flags_for_addresses_become_the_current_keys() {
     let old = command(1, "kwbase start --store=/data --host=db1 --port 26300 --http-port=8081");
-    let is_local = false;
-    let text = draft(&[(1, "db1:26300")], &[old], is_local).to_string();
+    let text = draft(&[(1, "db1:26300")], &[old], Hosts::Remote).to_string();
 
-    assert!(text.ends_with("listen_addr = \"db1:26300\"\nhttp_addr = \":8081\"\n"), "{text}");
+    let current_keys = r#"listen_addr = "db1:26300"
+http_addr = ":8081"
+"#;
+    assert!(text.ends_with(current_keys), "{text}");
 }

@@ -126,7 +126,12 @@ mod tests {
     async fn permission_error_names_the_journal_directory_and_suggests_chown() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");
-        std::fs::write(&file, "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\n").unwrap();
+        let text = r#"
+            [cluster]
+            secure = false
+            seeds = ["127.0.0.1:1"]
+        "#;
+        std::fs::write(&file, text).unwrap();
         let cluster = Cluster::open(&file).await.unwrap();
 
         let error = cluster.event_log_error(&io::ErrorKind::PermissionDenied.into()).to_string();

@@ -142,18 +142,38 @@ mod tests {
 
     const NO_FINDINGS: [&str; 0] = [];
 
-    /// Returns the findings for a new host with the TOML `keys`, when the three members have the locality
-    /// `of_members`.
-    async fn findings_for_new_host(keys: &str, of_members: Option<&str>) -> Vec<String> {
+    /// The locality of the three members.
+    #[derive(Clone, Copy)]
+    enum Members {
+        In(&'static str),
+        /// Each has the one that KWDB makes up, such as `region=NODE1`.
+        WithDefaultLocality,
+    }
+
+    /// Returns the findings for a new host n4 with the TOML `keys`.
+    async fn findings_for_new_host(keys: &str, members: Members) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");
-        let host = "[[host]]\nname = \"n4\"\ntransport = \"local\"\nlisten_addr = \"127.0.0.4:1\"";
-        std::fs::write(&file, format!("[cluster]\nsecure = false\n{host}\n{keys}\n")).unwrap();
+        let text = format!(
+            r#"
+            [cluster]
+            secure = false
+
+            [[host]]
+            name = "n4"
+            transport = "local"
+            listen_addr = "127.0.0.4:1"
+            {keys}
+            "#
+        );
+        std::fs::write(&file, text).unwrap();
         let cluster = Cluster::open(&file).await.unwrap();
+
         let mut observation = observed(&[(1, "127.0.0.1:1"), (2, "127.0.0.2:1"), (3, "127.0.0.3:1")]);
-        if let Some(locality) = of_members {
+        if let Members::In(locality) = members {
             observation.nodes.values_mut().for_each(|node| node.locality = Fact::Known(locality.into()));
         }
+
         let request = cluster.request_for(Change::add(["n4"])).unwrap();
         let mut details = Details::default();
         details.configuration = cluster.configuration(&observation).await;
@@ -161,17 +181,23 @@ mod tests {
         found.iter().map(|f| format!("{} [{}] {}", f.severity, f.check, f.message)).collect()
     }
 
-    /// Each call has the TOML keys of the new host n4, and the locality of the members. With `None` they have
-    /// the one that KWDB makes up, such as `region=NODE1`.
     #[tokio::test]
     async fn warns_if_locality_tiers_or_their_order_differ_from_the_members() {
-        let members = Some("region=a,zone=b");
-        assert_eq!(findings_for_new_host("locality = \"region=x,zone=y\"", members).await, NO_FINDINGS);
-        assert_eq!(findings_for_new_host("", None).await, NO_FINDINGS, "KWDB makes the same tier up for all");
-        assert_eq!(findings_for_new_host("locality = \"region=NODE4\"", None).await, NO_FINDINGS);
+        let members = Members::In("region=a,zone=b");
+        assert_eq!(findings_for_new_host(r#"locality = "region=x,zone=y""#, members).await, NO_FINDINGS);
+        assert_eq!(
+            findings_for_new_host("", Members::WithDefaultLocality).await,
+            NO_FINDINGS,
+            "KWDB gives the new host the tier `region` too"
+        );
+        assert_eq!(
+            findings_for_new_host(r#"locality = "region=NODE4""#, Members::WithDefaultLocality).await,
+            NO_FINDINGS
+        );
+
         for (keys, has) in [
-            ("locality = \"zone=y,region=x\"", "the locality tiers zone, region"),
-            ("locality = \"region=x\"", "the locality tiers region"),
+            (r#"locality = "zone=y,region=x""#, "the locality tiers zone, region"),
+            (r#"locality = "region=x""#, "the locality tiers region"),
             ("", "no locality"),
         ] {
             let warning = format!(
@@ -183,13 +209,20 @@ mod tests {
 
     #[tokio::test]
     async fn refuses_ts_store_count_that_differs_from_store_count() {
-        let findings_with_ts_stores = async |series: &str| {
-            findings_for_new_host(&format!("stores = [\"/a\", \"/b\"]\nts_store = [{series}]"), None).await
+        let findings_with_ts_stores = async |directories: &str| {
+            let keys = format!(
+                r#"
+                stores = ["/a", "/b"]
+                ts_store = [{directories}]
+                "#
+            );
+            findings_for_new_host(&keys, Members::WithDefaultLocality).await
         };
+
         // The new host n4 has two stores, so it needs two time-series directories, or none.
         assert_eq!(findings_with_ts_stores("").await, NO_FINDINGS);
-        assert_eq!(findings_with_ts_stores("\"/c\", \"/d\"").await, NO_FINDINGS);
-        for wrong in ["\"/c\"", "\"/c\", \"/d\", \"/e\""] {
+        assert_eq!(findings_with_ts_stores(r#""/c", "/d""#).await, NO_FINDINGS);
+        for wrong in [r#""/c""#, r#""/c", "/d", "/e""#] {
             let message = findings_with_ts_stores(wrong).await.concat();
             let text_before_the_counts = "refused [host-ts-store] host n4 has ";
             assert!(message.starts_with(text_before_the_counts), "{wrong}: {message}");

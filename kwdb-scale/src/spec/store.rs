@@ -140,21 +140,35 @@ impl StoreSpec {
 mod tests {
     use super::*;
 
-    fn credentials(lines: &str) -> Result<Option<Secure>, &'static str> {
-        let spec: StoreSpec =
-            toml::from_str(&format!("name = 'north'\naddress = 'db:5432'\n{lines}")).unwrap();
+    fn credentials(keys: &str) -> Result<Option<Secure>, &'static str> {
+        let table = format!(
+            "name = 'north'
+             address = 'db:5432'
+             {keys}"
+        );
+        let spec: StoreSpec = toml::from_str(&table).unwrap();
         spec.tls_credentials(Path::new("/site"))
     }
 
     /// `credentials` parses these keys of `[store]`, and resolves their paths against `/site`.
     #[test]
     fn client_certificate_and_server_name_are_used_or_refused() {
-        let all = "ca = 'ca'\nclient_cert = 'cert'\nclient_key = 'key'\nserver_name = 'primary'";
+        let all = "
+            ca = 'ca'
+            client_cert = 'cert'
+            client_key = 'key'
+            server_name = 'primary'
+        ";
         let expected =
             Secure::ca_file("/site/ca").client_cert_files("/site/cert", "/site/key").server_name("primary");
         assert_eq!(format!("{:?}", credentials(all).unwrap().unwrap()), format!("{expected:?}"));
 
         assert!(credentials("server_name = 'primary'").unwrap_err().contains("need ca"));
-        assert!(credentials("ca = 'ca'\nclient_cert = 'cert'").unwrap_err().contains("set both"));
+
+        let without_key = "
+            ca = 'ca'
+            client_cert = 'cert'
+        ";
+        assert!(credentials(without_key).unwrap_err().contains("set both"));
     }
 }

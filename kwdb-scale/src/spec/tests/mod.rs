@@ -7,39 +7,23 @@ use kwdb_scale_core::owner::Owner;
 
 use super::*;
 
-const MINIMAL: &str =
-    "[cluster]\nsecure = false\n[[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n";
+const MINIMAL: &str = r#"[cluster]
+secure = false
+[[host]]
+name = "n1"
+listen_addr = "10.0.0.1:26257"
+"#;
 
-const SECURE: &str = "[cluster]\nsecure = true\ncerts = \"c\"\n[[host]]\nname = \"n1\"\n\
-                      listen_addr = \"10.0.0.1:26257\"\n";
+const SECURE: &str = r#"[cluster]
+secure = true
+certs = "c"
+[[host]]
+name = "n1"
+listen_addr = "10.0.0.1:26257"
+"#;
 
-/// Both hosts are local and use the cluster's directory, until n2 gets its own directory or machine.
-#[test]
-fn detects_hosts_that_share_a_certificate_directory() {
-    let more = "[[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\n";
-    let config = parse(&format!("{SECURE}{more}")).unwrap();
-    assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), Some(&HostName::new("n1")));
-    for own in ["certs_dir = \"/c2\"\n", "transport = \"ssh\"\n"] {
-        let config = parse(&format!("{SECURE}{more}{own}")).unwrap();
-        assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), None, "{own}");
-    }
-}
-
-/// The file is `/c/cluster.toml`.
-#[test]
-fn local_ca_key_is_resolved_against_the_file_but_not_assumed_to_be_there() {
-    let config = parse(&format!("{SECURE}[certificates]\nca_key = \"safe/ca.key\"\n")).unwrap();
-
-    // The authority is the host that has the CA's key. With `authority_elsewhere`, no host is assumed to.
-    let inventory = config.inventory();
-    assert_eq!(inventory.authority, None, "the file has no `ca_host`");
-    assert!(!inventory.authority_elsewhere, "the checks must still look for the key on the hosts");
-    let insecure = parse(MINIMAL).unwrap().inventory();
-    assert!(insecure.authority_elsewhere, "an insecure cluster has no key to look for");
-    let certificates = config.certificates.unwrap();
-    assert_eq!(certificates.ca_key, Path::new("/c/safe/ca.key"));
-    assert_eq!(certificates.ca_crt, Path::new("/c/safe/ca.crt"));
-}
+const NO_SUDO: Option<Option<String>> = None;
+const SUDO_TO_ROOT: Option<Option<String>> = Some(None);
 
 /// Parses and validates `text` as the file `/c/cluster.toml`.
 fn parse(text: &str) -> Result<Resolved, String> {
@@ -47,6 +31,46 @@ fn parse(text: &str) -> Result<Resolved, String> {
         super::parse(Path::new("/c/cluster.toml"), text.to_owned()).map_err(|e| e.to_string())?;
     Resolved::from_spec(&spec, Path::new("/c"), Some(&source.file))
         .map_err(|wrong| source.error(wrong).to_string())
+}
+
+fn append(file: &str, lines: &[&str]) -> String {
+    format!("{file}{}\n", lines.join("\n"))
+}
+
+/// Returns `MINIMAL` with `line` as the first key of `[cluster]`.
+fn with_cluster_key(line: &str) -> String {
+    MINIMAL.replace("[cluster]", &format!("[cluster]\n{line}"))
+}
+
+/// Both hosts are local and use the cluster's directory, until n2 gets its own directory or machine.
+#[test]
+fn detects_hosts_that_share_a_certificate_directory() {
+    let two_hosts = append(SECURE, &["[[host]]", r#"name = "n2""#, r#"listen_addr = "10.0.0.2:26257""#]);
+    let config = parse(&two_hosts).unwrap();
+    assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), Some(&HostName::new("n1")));
+
+    for own in [r#"certs_dir = "/c2""#, r#"transport = "ssh""#] {
+        let config = parse(&append(&two_hosts, &[own])).unwrap();
+        assert_eq!(config.host_sharing_certificates(&HostName::new("n2")), None, "{own}");
+    }
+}
+
+/// The file is `/c/cluster.toml`.
+#[test]
+fn local_ca_key_is_resolved_against_the_file_but_not_assumed_to_be_there() {
+    let config = parse(&append(SECURE, &["[certificates]", r#"ca_key = "safe/ca.key""#])).unwrap();
+
+    // The authority is the host that has the CA's key. With `authority_elsewhere`, no host is assumed to.
+    let inventory = config.inventory();
+    assert_eq!(inventory.authority, None, "the file has no `ca_host`");
+    assert!(!inventory.authority_elsewhere, "the checks must still look for the key on the hosts");
+
+    let insecure = parse(MINIMAL).unwrap().inventory();
+    assert!(insecure.authority_elsewhere, "an insecure cluster has no key to look for");
+
+    let certificates = config.certificates.unwrap();
+    assert_eq!(certificates.ca_key, Path::new("/c/safe/ca.key"));
+    assert_eq!(certificates.ca_crt, Path::new("/c/safe/ca.crt"));
 }
 
 /// The file is `/c/cluster.toml`, and has only the host n1 at 10.0.0.1:26257.
@@ -65,27 +89,30 @@ fn minimal_file_gets_defaults() {
 #[test]
 fn toml_errors_have_readable_messages() {
     for (text, part_of_error) in [
-        (
-            MINIMAL.replace("secure", "lable = \"a\"\nsecure"),
-            "line 2: unknown key `lable`: did you mean `label`?",
-        ),
+        (with_cluster_key(r#"lable = "a""#), "line 2: unknown key `lable`: did you mean `label`?"),
         // No key is similar to this one, so the error lists them all, beginning with `name`.
-        (format!("{MINIMAL}colour = 1\n"), "unknown key `colour`; the keys here are name, "),
+        (append(MINIMAL, &["colour = 1"]), "unknown key `colour`; the keys here are name, "),
         (MINIMAL.replace("[[host]]", "[host]"), "line 3: `[host]` must be `[[host]]`"),
         (
-            format!("{MINIMAL}stores = \"/data\" # one\n"),
-            "line 6: expected a list: write `stores = [\"/data\"]`",
+            append(MINIMAL, &[r#"stores = "/data" # one"#]),
+            r#"line 6: expected a list: write `stores = ["/data"]`"#,
         ),
         (MINIMAL.replace("secure = false\n", ""), "the key `secure` is missing"),
-        (MINIMAL.replace("false", "\"false\""), "`secure` is true or false, without quotes"),
+        (MINIMAL.replace("false", r#""false""#), "`secure` is true or false, without quotes"),
         (MINIMAL.replace("false", "no"), "`secure` is true or false, without quotes"),
-        (MINIMAL.replace("\"n1\"", "n1"), "line 4: write `name = \"n1\"`"),
-        (MINIMAL.replace("\"10.0.0.1:26257\"", "10.0.0.1:26257"), "write `listen_addr = \"10.0.0.1:26257\"`"),
-        (MINIMAL.replace("secure", "seeds = \"a:1\", \"b:1\"\nsecure"), "write `seeds = [\"a:1\", \"b:1\"]`"),
-        (format!("{MINIMAL}[policy]\npol = \"1s\"\n"), "[policy]: unknown key `pol`: did you mean `poll`?"),
-        (format!("{MINIMAL}[host]\nname = \"n2\"\n"), "`[host]` must be `[[host]]`"),
+        (MINIMAL.replace(r#""n1""#, "n1"), r#"line 4: write `name = "n1"`"#),
         (
-            format!("{}[[host]]\nname = \"n2\"\n", MINIMAL.replace("[[host]]", "[host]")),
+            MINIMAL.replace(r#""10.0.0.1:26257""#, "10.0.0.1:26257"),
+            r#"write `listen_addr = "10.0.0.1:26257"`"#,
+        ),
+        (with_cluster_key(r#"seeds = "a:1", "b:1""#), r#"write `seeds = ["a:1", "b:1"]`"#),
+        (
+            append(MINIMAL, &["[policy]", r#"pol = "1s""#]),
+            "[policy]: unknown key `pol`: did you mean `poll`?",
+        ),
+        (append(MINIMAL, &["[host]", r#"name = "n2""#]), "`[host]` must be `[[host]]`"),
+        (
+            append(&MINIMAL.replace("[[host]]", "[host]"), &["[[host]]", r#"name = "n2""#]),
             "is written `[host]`, and must be `[[host]]`",
         ),
     ] {
@@ -98,11 +125,11 @@ fn toml_errors_have_readable_messages() {
 #[test]
 fn unknown_key_is_reported_with_its_line() {
     for (text, line, key) in [
-        (format!("{MINIMAL}stroes = [\"/a\"]\n"), 6, "stroes"),
-        (format!("{MINIMAL}[sql]\nusr = \"root\"\n"), 7, "usr"),
-        (format!("{MINIMAL}[policy]\npol = \"1s\"\n"), 7, "pol"),
-        (format!("{MINIMAL}[other]\n"), 6, "other"),
-        (format!("{MINIMAL}[certificates]\nca_kye = \"/a\"\n"), 7, "ca_kye"),
+        (append(MINIMAL, &[r#"stroes = ["/a"]"#]), 6, "stroes"),
+        (append(MINIMAL, &["[sql]", r#"usr = "root""#]), 7, "usr"),
+        (append(MINIMAL, &["[policy]", r#"pol = "1s""#]), 7, "pol"),
+        (append(MINIMAL, &["[other]"]), 6, "other"),
+        (append(MINIMAL, &["[certificates]", r#"ca_kye = "/a""#]), 7, "ca_kye"),
     ] {
         let error = parse(&text).unwrap_err();
         assert!(error.contains(&format!("line {line}:")), "{error}");
@@ -114,59 +141,66 @@ fn unknown_key_is_reported_with_its_line() {
 /// in five lines, and `SECURE` a secure one. Both end with the `[[host]]` table of n1.
 #[test]
 fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
-    let host = "[[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n";
+    let cluster_table = |keys: &[&str]| MINIMAL.replace("secure = false", &keys.join("\n"));
+    let second_host_at_same_address =
+        |name| append(MINIMAL, &["[[host]]", name, r#"listen_addr = "10.0.0.1:26257""#]);
+
     for (text, part_of_error) in [
         ("".to_owned(), "cluster"),
-        ("[cluster]\nsecure = false\n".to_owned(), "seeds"),
-        (format!("[cluster]\nsecure = true\n{host}"), "certs"),
-        (format!("[cluster]\nsecure = false\ncerts = \"c\"\n{host}"), "leave certs out"),
-        (format!("[cluster]\nsecure = false\nseeds = [\"a\"]\n{host}"), "host:port"),
-        (format!("[cluster]\nsecure = false\ncontrol_host = \"n9\"\n{host}"), "control_host"),
-        (format!("{MINIMAL}{host}"), "twice"),
-        (format!("{MINIMAL}{}", host.replace("n1", "n2")), "the same address"),
-        (format!("{MINIMAL}{}", host.replace("n1", "7")), "a number"),
-        (format!("{MINIMAL}[[host]]\nname = \"n2\"\n"), "advertise_addr"),
-        (format!("{MINIMAL}stores = [\"rel\"]\n"), "absolute"),
-        (format!("{MINIMAL}transport = \"carrier-pigeon\"\n"), "carrier-pigeon"),
-        (format!("{MINIMAL}[ssh]\nkey = \"none\"\n"), "name your private key"),
-        (format!("{MINIMAL}user = \"ops\"\n"), "ssh = \"ops@HOST:PORT\""),
-        (format!("{MINIMAL}env = {{ A = 100 }}\n"), "env = { A = \"100\" }"),
-        (format!("{MINIMAL}[ssh]\nconfig = \"\"\n"), "[ssh]: config = \"\" is not the path of a file"),
-        (format!("{MINIMAL}[ssh]\nconfig = \"/\"\n"), "[ssh]: config = \"/\" is not the path of a file"),
+        (append("", &["[cluster]", "secure = false"]), "seeds"),
+        (cluster_table(&["secure = true"]), "certs"),
+        (cluster_table(&["secure = false", r#"certs = "c""#]), "leave certs out"),
+        (cluster_table(&["secure = false", r#"seeds = ["a"]"#]), "host:port"),
+        (cluster_table(&["secure = false", r#"control_host = "n9""#]), "control_host"),
+        (second_host_at_same_address(r#"name = "n1""#), "twice"),
+        (second_host_at_same_address(r#"name = "n2""#), "the same address"),
+        (second_host_at_same_address(r#"name = "7""#), "a number"),
+        (append(MINIMAL, &["[[host]]", r#"name = "n2""#]), "advertise_addr"),
+        (append(MINIMAL, &[r#"stores = ["rel"]"#]), "absolute"),
+        (append(MINIMAL, &[r#"transport = "carrier-pigeon""#]), "carrier-pigeon"),
+        (append(MINIMAL, &["[ssh]", r#"key = "none""#]), "name your private key"),
+        (append(MINIMAL, &[r#"user = "ops""#]), r#"ssh = "ops@HOST:PORT""#),
+        (append(MINIMAL, &["env = { A = 100 }"]), r#"env = { A = "100" }"#),
+        (append(MINIMAL, &["[ssh]", r#"config = """#]), r#"[ssh]: config = "" is not the path of a file"#),
+        (append(MINIMAL, &["[ssh]", r#"config = "/""#]), r#"[ssh]: config = "/" is not the path of a file"#),
         (
-            format!("{MINIMAL}[ssh]\nsudo_password_env = \"KWSCALE_TEST_NOT_SET\"\n"),
+            append(MINIMAL, &["[ssh]", r#"sudo_password_env = "KWSCALE_TEST_NOT_SET""#]),
             "KWSCALE_TEST_NOT_SET of sudo_password_env",
         ),
         (
-            format!("{MINIMAL}[ssh]\nsudo_password_env = \"A\"\nsudo_password_file = \"b\"\n"),
+            append(MINIMAL, &["[ssh]", r#"sudo_password_env = "A""#, r#"sudo_password_file = "b""#]),
             "both sudo_password_file",
         ),
         // `PATH` stands for any variable that is set.
-        (format!("{MINIMAL}[ssh]\nsudo_password_env = \"PATH\"\n"), "no [[host]] has sudo"),
-        (format!("{MINIMAL}[certificates]\nca_key = \"/a\"\n"), "secure = false"),
-        (format!("{SECURE}[certificates]\n"), "ca_key"),
-        (format!("{SECURE}[certificates]\nca_key = \"a\"\nca_host = \"n1\"\n"), "absolute"),
-        (format!("{SECURE}[certificates]\nca_key = \"/a\"\nnames = [\"-x\"]\n"), "'-x'"),
-        (format!("{SECURE}[certificates]\nca_key = \"/a\"\nowner = \"root\"\n"), "user:group"),
-        (format!("{MINIMAL}[policy]\nsamples = 0\n"), "samples"),
-        (format!("{MINIMAL}[policy]\nsamples = 1\n"), "2 to 1000"),
-        (format!("{MINIMAL}[policy]\nsample_spacing = \"-1s\"\n"), "not positive"),
+        (append(MINIMAL, &["[ssh]", r#"sudo_password_env = "PATH""#]), "no [[host]] has sudo"),
+        (append(MINIMAL, &["[certificates]", r#"ca_key = "/a""#]), "secure = false"),
+        (append(SECURE, &["[certificates]"]), "ca_key"),
+        (append(SECURE, &["[certificates]", r#"ca_key = "a""#, r#"ca_host = "n1""#]), "absolute"),
+        (append(SECURE, &["[certificates]", r#"ca_key = "/a""#, r#"names = ["-x"]"#]), "'-x'"),
+        (append(SECURE, &["[certificates]", r#"ca_key = "/a""#, r#"owner = "root""#]), "user:group"),
+        (append(MINIMAL, &["[policy]", "samples = 0"]), "samples"),
+        (append(MINIMAL, &["[policy]", "samples = 1"]), "2 to 1000"),
+        (append(MINIMAL, &["[policy]", r#"sample_spacing = "-1s""#]), "not positive"),
         // The error points at the line of `poll`, and not at the valid key before it.
-        (format!("{MINIMAL}[policy]\nlist_ranges = 3\npoll = \"1h\"\n"), "line 8"),
-        (format!("{MINIMAL}[policy]\njoin_deadline = \"2562047788015215h\"\n"), "join_deadline"),
+        (append(MINIMAL, &["[policy]", "list_ranges = 3", r#"poll = "1h""#]), "line 8"),
+        // This is the largest number of hours that a duration can hold.
+        (append(MINIMAL, &["[policy]", r#"join_deadline = "2562047788015215h""#]), "join_deadline"),
         // An hour between polls is too long for the default `stall_after`.
-        (format!("{MINIMAL}[policy]\npoll = \"1h\"\n"), "stall_after"),
+        (append(MINIMAL, &["[policy]", r#"poll = "1h""#]), "stall_after"),
         (MINIMAL.replace("26257", "0"), "port 0"),
-        (MINIMAL.replace("\"n1\"", "\"99999999999\""), "a number"),
-        (MINIMAL.replace("\"n1\"", "\"--help\""), "cannot be used on a command line"),
-        (MINIMAL.replace("\"n1\"", "\"a\\nb\""), "cannot be used on a command line"),
-        (format!("{MINIMAL}[policy]\npoll = \"0s\"\n"), "poll"),
-        (format!("{MINIMAL}[policy]\npoll = \"soon\"\n"), "line 7: [policy]: poll = \"soon\" cannot be used"),
-        (format!("{MINIMAL}[policy]\nsamples = \"many\"\n"), "expected a value such as 3"),
-        (format!("{MINIMAL}[policy]\nstall_after = \"-1s\"\n"), "not positive"),
-        (format!("{MINIMAL}[sql]\npassword_env = \"KWSCALE_TEST_NOT_SET\"\n"), "KWSCALE_TEST_NOT_SET"),
-        (format!("{MINIMAL}[sql]\npassword_file = \"none\"\n"), "/c/none"),
-        (format!("{MINIMAL}[sql]\ndeadline = \"-1s\"\n"), "deadline"),
+        (MINIMAL.replace(r#""n1""#, r#""99999999999""#), "a number"),
+        (MINIMAL.replace(r#""n1""#, r#""--help""#), "cannot be used on a command line"),
+        (MINIMAL.replace(r#""n1""#, r#""a\nb""#), "cannot be used on a command line"),
+        (append(MINIMAL, &["[policy]", r#"poll = "0s""#]), "poll"),
+        (
+            append(MINIMAL, &["[policy]", r#"poll = "soon""#]),
+            r#"line 7: [policy]: poll = "soon" cannot be used"#,
+        ),
+        (append(MINIMAL, &["[policy]", r#"samples = "many""#]), "expected a value such as 3"),
+        (append(MINIMAL, &["[policy]", r#"stall_after = "-1s""#]), "not positive"),
+        (append(MINIMAL, &["[sql]", r#"password_env = "KWSCALE_TEST_NOT_SET""#]), "KWSCALE_TEST_NOT_SET"),
+        (append(MINIMAL, &["[sql]", r#"password_file = "none""#]), "/c/none"),
+        (append(MINIMAL, &["[sql]", r#"deadline = "-1s""#]), "deadline"),
     ] {
         let error = parse(&text).unwrap_err();
         assert!(error.starts_with("/c/cluster.toml"), "{text}\n{error}");
@@ -178,56 +212,74 @@ fn invalid_values_are_reported_in_one_line_with_key_or_remedy() {
 /// `MINIMAL` has the local host n1, and is parsed as `/c/cluster.toml`.
 #[test]
 fn resolves_transport_destination_and_sudo_of_each_host() {
-    let ssh_hosts = "[ssh]\nconfig = \"ssh_config\"\n[[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\n\
-                     transport = \"ssh\"\nssh = \"ops@db2\"\nsudo = \"kaiwudb\"\n[[host]]\nname = \"n3\"\n\
-                     listen_addr = \"10.0.0.3:26257\"\ntransport = \"ssh\"\n";
+    let ssh_hosts = r#"
+        [ssh]
+        config = "ssh_config"
+
+        [[host]]
+        name = "n2"
+        listen_addr = "10.0.0.2:26257"
+        transport = "ssh"
+        ssh = "ops@db2"
+        sudo = "kaiwudb"
+
+        [[host]]
+        name = "n3"
+        listen_addr = "10.0.0.3:26257"
+        transport = "ssh"
+    "#;
     let config = parse(&format!("{MINIMAL}{ssh_hosts}")).unwrap();
+
     assert_eq!(config.ssh.config.as_deref(), Some(Path::new("/c/ssh_config")));
-    assert_eq!(config.reach[&HostName::new("n1")], Reach::Local { sudo: None });
+    assert_eq!(config.reach[&HostName::new("n1")], Reach::Local { sudo: NO_SUDO });
+
     let ssh = |destination: &str, sudo| Reach::Ssh { destination: destination.to_owned(), sudo };
-    // The inner option of `sudo` is the user to become.
-    assert_eq!(config.reach[&HostName::new("n2")], ssh("ops@db2", Some(Some("kaiwudb".to_owned()))));
-    assert_eq!(config.reach[&HostName::new("n3")], ssh("n3", None));
+    let sudo_to_kaiwudb = Some(Some("kaiwudb".to_owned()));
+    assert_eq!(config.reach[&HostName::new("n2")], ssh("ops@db2", sudo_to_kaiwudb));
+    assert_eq!(config.reach[&HostName::new("n3")], ssh("n3", NO_SUDO));
 }
 
 /// The keys are appended to the one `[[host]]` of `MINIMAL`. The default unit is `kaiwudb`, and the default
 /// engine is `docker`.
 #[test]
 fn validates_method_and_owner_of_hosts() {
-    let script = "method = \"deploy.sh\"\ninstall_dir = \"/opt/kwdb_install\"\n";
-    let config = parse(&format!("{MINIMAL}{script}")).unwrap();
+    let with_script = append(MINIMAL, &[r#"method = "deploy.sh""#, r#"install_dir = "/opt/kwdb_install""#]);
+    let config = parse(&with_script).unwrap();
     assert_eq!(config.deploy[0].install_dir, "/opt/kwdb_install");
     assert_eq!(config.hosts[0].owner, Owner::Systemd { unit: "kaiwudb".into() });
 
     // A host that runs `deploy.sh` for a container needs no `output_file`.
-    parse(&format!("{MINIMAL}{script}exec_prefix = [\"docker\", \"exec\", \"-i\", \"c\"]\n")).unwrap();
+    parse(&append(&with_script, &[r#"exec_prefix = ["docker", "exec", "-i", "c"]"#])).unwrap();
 
-    let owned = parse(&format!("{MINIMAL}owner = \"systemd\"\n")).unwrap();
+    let owned = parse(&append(MINIMAL, &[r#"owner = "systemd""#])).unwrap();
     assert_eq!(owned.hosts[0].owner, Owner::Systemd { unit: "kaiwudb".into() });
 
-    let container = parse(&format!("{MINIMAL}owner = \"container\"\ncontainer = \"kw\"\n")).unwrap();
+    let container = parse(&append(MINIMAL, &[r#"owner = "container""#, r#"container = "kw""#])).unwrap();
     assert_eq!(container.hosts[0].owner, Owner::Container { engine: "docker".into(), name: "kw".into() });
 
     for (keys, part_of_error) in [
-        ("method = \"deploy.sh\"\n", "without install_dir"),
-        ("method = \"ansible\"\n", "ansible"),
-        ("install_dir = \"/opt/k\"\n", "add that, or leave it out"),
-        ("method = \"deploy.sh\"\ninstall_dir = \"/opt/a b\"\n", "unquoted"),
-        ("method = \"deploy.sh\"\ninstall_dir = \"/opt/k\"\nowner = \"systemd\"\n", "always unit kaiwudb"),
-        ("owner = \"container\"\n", "the container's name"),
-        ("unit = \"kaiwudb\"\n", "owner = \"systemd\""),
-        ("owner = \"systemd\"\nunit = \"a b\"\n", "owner.systemd.unit"),
+        (vec![r#"method = "deploy.sh""#], "without install_dir"),
+        (vec![r#"method = "ansible""#], "ansible"),
+        (vec![r#"install_dir = "/opt/k""#], "add that, or leave it out"),
+        (vec![r#"method = "deploy.sh""#, r#"install_dir = "/opt/a b""#], "unquoted"),
+        (
+            vec![r#"method = "deploy.sh""#, r#"install_dir = "/opt/k""#, r#"owner = "systemd""#],
+            "always unit kaiwudb",
+        ),
+        (vec![r#"owner = "container""#], "the container's name"),
+        (vec![r#"unit = "kaiwudb""#], r#"owner = "systemd""#),
+        (vec![r#"owner = "systemd""#, r#"unit = "a b""#], "owner.systemd.unit"),
     ] {
-        let error = parse(&format!("{MINIMAL}{keys}")).unwrap_err();
-        assert!(error.contains(part_of_error), "{keys}: {error}");
-        assert!(!error.contains('\n'), "{keys}: {error}");
+        let error = parse(&append(MINIMAL, &keys)).unwrap_err();
+        assert!(error.contains(part_of_error), "{keys:?}: {error}");
+        assert!(!error.contains('\n'), "{keys:?}: {error}");
     }
 }
 
 /// The file is `/c/cluster.toml`.
 #[test]
 fn relative_certs_path_is_resolved_against_the_file() {
-    let text = MINIMAL.replace("secure = false", "secure = true\ncerts = \"certs\"");
+    let text = SECURE.replace(r#"certs = "c""#, r#"certs = "certs""#);
     let config = parse(&text).unwrap();
     assert_eq!(config.certs.as_deref(), Some(Path::new("/c/certs")));
     assert_eq!(config.hosts[0].security, Security::Certs { certs_dir: "/c/certs".into() });
@@ -246,6 +298,7 @@ fn configuration_round_trips_through_toml_and_json() {
 
     let text = toml::to_string(&spec).unwrap();
     assert_eq!(toml::from_str::<ClusterSpec>(&text).unwrap(), spec, "{text}");
+
     let json = serde_json::to_string(&spec).unwrap();
     assert_eq!(serde_json::from_str::<ClusterSpec>(&json).unwrap(), spec, "{json}");
 
@@ -254,27 +307,43 @@ fn configuration_round_trips_through_toml_and_json() {
     assert!(error.to_string().contains("smaples"), "{error}");
 
     spec.policy.samples = 0;
-    let wrong = Resolved::from_spec(&spec, Path::new("/"), None).unwrap_err();
+    let no_file = None;
+    let wrong = Resolved::from_spec(&spec, Path::new("/"), no_file).unwrap_err();
     assert!(wrong.what.contains("samples"), "{wrong:?}");
 }
 
 #[test]
 fn defaults_apply_unless_a_host_overrides_them() {
-    let text = "[cluster]\nsecure = false\n[defaults]\ntransport = \"ssh\"\nsudo = true\nstores = [\"/d\"]\ncache = \"2GiB\"\n\
-                env = { A = \"1\", B = \"1\" }\n\
-                [[host]]\nname = \"n1\"\nlisten_addr = \"10.0.0.1:26257\"\n\
-                [[host]]\nname = \"n2\"\nlisten_addr = \"10.0.0.2:26257\"\ntransport = \"local\"\ncache = \"1GiB\"\nenv = { B = \"2\" }\n";
+    let text = r#"[cluster]
+secure = false
+[defaults]
+transport = "ssh"
+sudo = true
+stores = ["/d"]
+cache = "2GiB"
+env = { A = "1", B = "1" }
+
+[[host]]
+name = "n1"
+listen_addr = "10.0.0.1:26257"
+
+[[host]]
+name = "n2"
+listen_addr = "10.0.0.2:26257"
+transport = "local"
+cache = "1GiB"
+env = { B = "2" }
+"#;
     let config = parse(text).unwrap();
 
-    let sudo_to_root = Some(None);
     assert_eq!(
         config.reach[&HostName::new("n1")],
-        Reach::Ssh { destination: "n1".into(), sudo: sudo_to_root }
+        Reach::Ssh { destination: "n1".into(), sudo: SUDO_TO_ROOT }
     );
     assert_eq!(
         config.reach[&HostName::new("n2")],
-        Reach::Local { sudo: None },
-        "ssh and sudo are left out with their transport"
+        Reach::Local { sudo: NO_SUDO },
+        "the default for sudo applies only to hosts that use SSH"
     );
 
     let [n1, n2] = config.hosts.as_slice() else { panic!("two hosts") };
@@ -282,8 +351,9 @@ fn defaults_apply_unless_a_host_overrides_them() {
     assert_eq!((n1.stores[0].path.as_str(), n2.stores[0].path.as_str()), ("/d", "/d"));
     assert_eq!((n2.env["A"].as_str(), n2.env["B"].as_str()), ("1", "2"), "the variables are merged");
 
-    // A name cannot have a default.
-    let error = parse(&text.replace("[defaults]\n", "[defaults]\nname = \"x\"\n")).unwrap_err();
+    // A name cannot have a default. The error has the line of the table's header.
+    let defaults_with_name = append("[defaults]\n", &[r#"name = "x""#]);
+    let error = parse(&text.replace("[defaults]\n", &defaults_with_name)).unwrap_err();
     assert!(error.contains("line 3: [defaults]: name"), "{error}");
 }
 
@@ -299,7 +369,7 @@ fn example_file_in_the_docs_is_a_valid_production_configuration() {
     let config = Resolved::from_spec(&spec, path.parent().unwrap(), Some(&source.file)).unwrap();
 
     assert!(config.certificates.is_some());
-    assert!(config.hosts.len() >= 4);
+    assert!(config.hosts.len() >= 4, "the example has the three hosts of the smallest cluster, and one more");
     for host in &config.hosts {
         assert!(matches!(config.reach[&host.name], Reach::Ssh { .. }), "{}", host.name);
         assert!(matches!(host.owner, Owner::Systemd { .. }), "{}", host.name);
@@ -310,68 +380,79 @@ fn example_file_in_the_docs_is_a_valid_production_configuration() {
 /// `MINIMAL` has five lines.
 #[test]
 fn host_without_a_name_is_reported_with_its_line() {
-    let error = parse(&format!("{MINIMAL}[[host]]\nlisten_addr = \"10.0.0.2:26257\"\n")).unwrap_err();
+    let error = parse(&append(MINIMAL, &["[[host]]", r#"listen_addr = "10.0.0.2:26257""#])).unwrap_err();
     assert!(error.contains("line 6: [[host]]: the name is missing"), "{error}");
 }
 
 #[test]
 fn journal_directory_includes_the_label_if_there_is_no_file() {
     let spec = |label: &str| ClusterSpec::insecure(label, [HostSpec::local("n1", "10.0.0.1:26257")]);
-    let journal = |spec: &ClusterSpec| Resolved::from_spec(spec, Path::new("/s"), None).map(|r| r.journal);
+    let no_file = None;
+    let journal = |spec: &ClusterSpec| Resolved::from_spec(spec, Path::new("/s"), no_file).map(|r| r.journal);
+
     assert_eq!(journal(&spec("north")).unwrap(), Path::new("/s/kwscale-journal/north"));
     // Characters that are unsafe in a path become dashes.
     assert_eq!(journal(&spec("../x y")).unwrap(), Path::new("/s/kwscale-journal/---x-y"));
     assert!(journal(&spec("")).unwrap_err().what.contains("give the cluster a label"));
 }
 
-/// Each case has a valid part of the file, the typo that replaces it, and the expected advice.
 #[test]
 fn common_typos_get_a_suggested_correction() {
-    let address = "listen_addr = \"10.0.0.1:26257\"";
-    for (right, wrong, words) in [
-        (address, "listen_addr = 28097", "write `listen_addr = \"HOST:28097\"`"),
-        (address, "listen_addr = [\"10.0.0.1:26257\"]", "write `listen_addr = \"10.0.0.1:26257\"`"),
-        (address, "listen_addr = “10.0.0.1:26257”", "write `listen_addr = \"10.0.0.1:26257\"`"),
-        (address, "listen_addr = \"10.0.0.1:26257", "write `listen_addr = \"10.0.0.1:26257\"`"),
-        (address, "listen_addr = \"http://10.0.0.1:26257\"", "is a URL; write host:port"),
-        ("name = \"n1\"", "name: \"n1\"", "write `name = \"n1\"`"),
-        ("name = \"n1\"", "name = \"n1\",", "write `name = \"n1\"`"),
-        ("name = \"n1\"", "name = 1", "write `name = \"1\"`"),
-        ("name = \"n1\"", "name =", "`name =` has no value"),
-        ("name = \"n1\"", "name = \"n1\"\nname = \"n2\"", "line 5: `name` appears twice: keep one"),
-        ("name = \"n1\"", "name = \"n1\"\n// the first", "a comment begins with `#`"),
-        ("name = \"n1\"", "name = \"n1\"\nowner = \"docker\"", "\"docker\" is not one of \"quit\", \"pid\""),
-        ("name = \"n1\"", "name = \"n1\"\nstores = [/data]", "write `stores = [\"/data\"]`"),
-        ("name = \"n1\"", "name = \"n1\"\nstores = /data", "write `stores = [\"/data\"]`"),
-        ("name = \"n1\"", "name = \"n1\"\nlocality = {region = \"a\"}", "write `locality = \"region=a\"`"),
-        ("name = \"n1\"", "name = \"n1\"\n[sql]\ndeadline = 5", "write, for example, `deadline = \"5s\"`"),
-        ("name = \"n1\"", "name = \"n1\"\n[cluster]\nlabel = \"a\"", "`[cluster]` appears twice"),
-        ("name = ", "name\u{3000}= ", "U+3000 only looks like a space"),
-        ("name = ", "\u{a0}name = ", "U+00A0 only looks like a space"),
-        ("secure", "seeds = \"a:1, b:1\"\nsecure", "write `seeds = [\"a:1\", \"b:1\"]`"),
-        ("name = ", "\u{200b}name = ", "U+200B is an invisible character"),
-        ("name = \"n1\"", "name = \"n1\" // the first", "a comment begins with `#`"),
-        ("name = \"n1\"", "name = \"n1\"\nname = \"n2\"", "begin the next host with `[[host]]`"),
-        ("name = \"n1\"", "name = \"n1\"\nseeds = [\"a:1\"]", "`seeds` belongs below `[cluster]`"),
-        ("name = \"n1\"", "name = \"n1\"\nstores = [\"/data \"]", "'/data ' ends with a space"),
-        ("secure", "stores = [\"/data\"]\nsecure", "`stores` belongs below `[[host]]`"),
-        ("secure", "journal = \"C:\\Users\\x\"\nsecure", "write `journal = 'C:\\Users\\x'`"),
-        ("secure", "seeds = [\"a:1,b:1\"]\nsecure", "the seed 'a:1,b:1' contains ','"),
-        ("secure = false", "insecure = true", "write `secure = false`"),
-        (address, "listen_addr = \"10.0.0.1：26257\"", "is not an address: it contains '：'"),
-        (address, "listen_addr = \" 10.0.0.1:26257\"", "is not an address: it contains ' '"),
-        ("[[host]]", "[ [host] ]", "write `[[host]]`"),
-        ("[[host]]", "[[host]", "write `[[host]]`"),
-        ("[[host]]", "[host.n1]", "write `[[host]]`, and below it `name = \"n1\"`"),
-        ("[cluster]", "[[cluster]]", "`[[cluster]]` must be `[cluster]`"),
-        ("[cluster]", "", "`secure` is outside any table: put it below its table, such as `[cluster]`"),
-        ("[cluster]", "cluster:", "write `[cluster]`"),
-        ("[cluster]", "{\"cluster\": {}}", "invalid TOML"),
-        ("false", "False", "write `secure = false`"),
-        ("false", "maybe", "`secure` is true or false, without quotes"),
+    let address = r#"listen_addr = "10.0.0.1:26257""#;
+    let name = r#"name = "n1""#;
+    let replace = |right: &str, wrong: &str| MINIMAL.replacen(right, wrong, 1);
+    let below_name = |lines: &[&str]| replace(name, &format!("{name}\n{}", lines.join("\n")));
+
+    for (text, advice) in [
+        (replace(address, "listen_addr = 28097"), r#"write `listen_addr = "HOST:28097"`"#),
+        (
+            replace(address, r#"listen_addr = ["10.0.0.1:26257"]"#),
+            r#"write `listen_addr = "10.0.0.1:26257"`"#,
+        ),
+        (replace(address, "listen_addr = “10.0.0.1:26257”"), r#"write `listen_addr = "10.0.0.1:26257"`"#),
+        (replace(address, r#"listen_addr = "10.0.0.1:26257"#), r#"write `listen_addr = "10.0.0.1:26257"`"#),
+        (replace(address, r#"listen_addr = "http://10.0.0.1:26257""#), "is a URL; write host:port"),
+        (replace(name, r#"name: "n1""#), r#"write `name = "n1"`"#),
+        (replace(name, r#"name = "n1","#), r#"write `name = "n1"`"#),
+        (replace(name, "name = 1"), r#"write `name = "1"`"#),
+        (replace(name, "name ="), "`name =` has no value"),
+        (below_name(&[r#"name = "n2""#]), "line 5: `name` appears twice: keep one"),
+        (below_name(&["// the first"]), "a comment begins with `#`"),
+        (below_name(&[r#"owner = "docker""#]), r#""docker" is not one of "quit", "pid""#),
+        (below_name(&["stores = [/data]"]), r#"write `stores = ["/data"]`"#),
+        (below_name(&["stores = /data"]), r#"write `stores = ["/data"]`"#),
+        (below_name(&[r#"locality = {region = "a"}"#]), r#"write `locality = "region=a"`"#),
+        (below_name(&["[sql]", "deadline = 5"]), r#"write, for example, `deadline = "5s"`"#),
+        (below_name(&["[cluster]", r#"label = "a""#]), "`[cluster]` appears twice"),
+        (replace("name = ", "name\u{3000}= "), "U+3000 only looks like a space"),
+        (replace("name = ", "\u{a0}name = "), "U+00A0 only looks like a space"),
+        (with_cluster_key(r#"seeds = "a:1, b:1""#), r#"write `seeds = ["a:1", "b:1"]`"#),
+        (replace("name = ", "\u{200b}name = "), "U+200B is an invisible character"),
+        (replace(name, r#"name = "n1" // the first"#), "a comment begins with `#`"),
+        (below_name(&[r#"name = "n2""#]), "begin the next host with `[[host]]`"),
+        (below_name(&[r#"seeds = ["a:1"]"#]), "`seeds` belongs below `[cluster]`"),
+        (below_name(&[r#"stores = ["/data "]"#]), "'/data ' ends with a space"),
+        (with_cluster_key(r#"stores = ["/data"]"#), "`stores` belongs below `[[host]]`"),
+        (with_cluster_key(r#"journal = "C:\Users\x""#), "write `journal = 'C:\\Users\\x'`"),
+        (with_cluster_key(r#"seeds = ["a:1,b:1"]"#), "the seed 'a:1,b:1' contains ','"),
+        (replace("secure = false", "insecure = true"), "write `secure = false`"),
+        (replace(address, r#"listen_addr = "10.0.0.1：26257""#), "is not an address: it contains '：'"),
+        (replace(address, r#"listen_addr = " 10.0.0.1:26257""#), "is not an address: it contains ' '"),
+        (replace("[[host]]", "[ [host] ]"), "write `[[host]]`"),
+        (replace("[[host]]", "[[host]"), "write `[[host]]`"),
+        (replace("[[host]]", "[host.n1]"), r#"write `[[host]]`, and below it `name = "n1"`"#),
+        (replace("[cluster]", "[[cluster]]"), "`[[cluster]]` must be `[cluster]`"),
+        (
+            replace("[cluster]", ""),
+            "`secure` is outside any table: put it below its table, such as `[cluster]`",
+        ),
+        (replace("[cluster]", "cluster:"), "write `[cluster]`"),
+        (replace("[cluster]", r#"{"cluster": {}}"#), "invalid TOML"),
+        (replace("false", "False"), "write `secure = false`"),
+        (replace("false", "maybe"), "`secure` is true or false, without quotes"),
     ] {
-        let error = parse(&MINIMAL.replacen(right, wrong, 1)).unwrap_err();
-        assert!(error.contains(words), "{wrong}: {words}: {error}");
+        let error = parse(&text).unwrap_err();
+        assert!(error.contains(advice), "{text}\n{advice}: {error}");
     }
 }
 
@@ -379,8 +460,15 @@ fn common_typos_get_a_suggested_correction() {
 fn mutated_files_cause_no_panic() {
     let by_hand = include_str!("../../../tests/data/c5fa08c/by-hand/cluster.toml");
     let lab = include_str!("../../../tests/data/c5fa08c/lab/cluster.toml");
-    let with_hooks_and_store = format!(
-        "{SECURE}[hooks]\njoined = [\"a\"]\ndeadline = \"1m\"\n[store]\nname = \"n\"\naddress = \"db:1\"\ntls = false\n"
-    );
+    let hooks_and_store = r#"[hooks]
+joined = ["a"]
+deadline = "1m"
+[store]
+name = "n"
+address = "db:1"
+tls = false
+"#;
+    let with_hooks_and_store = format!("{SECURE}{hooks_and_store}");
+
     crate::mutation::survives(&[by_hand, lab, &with_hooks_and_store], |text| drop(parse(text)));
 }
