@@ -385,10 +385,11 @@ mod tests {
         snapshot.apply(at, &waits("n1 is down"));
         assert_eq!(snapshot.to_string(), format!("{line}, waiting: n1 is down"));
         assert_eq!(snapshot.duration(), None, "it has not ended");
-        let at = at + SignedDuration::from_secs(90);
-        snapshot.apply(at, &Progress::Ended { end: End::Done(Vec::new()) });
+
+        let took = SignedDuration::from_secs(90);
+        snapshot.apply(at + took, &Progress::Ended { end: End::Done(Vec::new()) });
         assert_eq!(snapshot.to_string(), "scale-in of n5: done");
-        assert_eq!(snapshot.duration(), Some(SignedDuration::from_secs(90)));
+        assert_eq!(snapshot.duration(), Some(took));
     }
 
     #[test]

@@ -193,7 +193,7 @@ mod tests {
 
     const AT: Timestamp = Timestamp::UNIX_EPOCH;
 
-    fn beginning() -> Snapshot {
+    fn start_of_scale_in() -> Snapshot {
         let event = serde_json::json!({
             "event": "snapshot", "id": "1", "goal": "scale-in of n5", "began": AT, "since": AT, "pid": 1, "step": 0, "of": 4,
         });
@@ -211,10 +211,11 @@ mod tests {
         event(Progress::Note { text: text.to_owned() })
     }
 
-    fn step(step: usize) -> Event {
-        event(Progress::StepStarted { step, of: 4, what: format!("do {step}") })
+    fn step_started(step: usize, what: &str) -> Event {
+        event(Progress::StepStarted { step, of: 4, what: what.to_owned() })
     }
 
+    /// Returns what another process sees of a running operation.
     fn progress_line(directory: &Path) -> Option<String> {
         Reader::open(directory).unwrap()?.snapshot().unwrap().map(|snapshot| snapshot.to_string())
     }
@@ -227,15 +228,13 @@ mod tests {
         lines
     }
 
-    /// `beginning()` is a scale-in of n5 before the first of its four steps, and `step(2)` starts the step
-    /// "do 2". `progress_line` is what another process sees of a running operation.
     #[tokio::test]
     async fn operation_appears_running_only_while_its_writer_is_alive() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(progress_line(dir.path()), None);
 
-        let mut writer = Writer::create(dir.path(), beginning()).unwrap();
-        writer.write(&step(2));
+        let mut writer = Writer::create(dir.path(), start_of_scale_in()).unwrap();
+        writer.write(&step_started(2, "do 2"));
         assert_eq!(progress_line(dir.path()).unwrap(), "scale-in of n5: step 2 of 4, do 2");
         let events = follow_log(dir.path());
 
@@ -245,7 +244,8 @@ mod tests {
         assert!(Reader::open(dir.path()).unwrap().is_none());
 
         let lines = remaining_lines(events).await;
-        assert_eq!(lines, ["scale-in of n5: comparing the cluster with the plan", "[2/4] do 2"]);
+        let before_the_first_step = "scale-in of n5: comparing the cluster with the plan";
+        assert_eq!(lines, [before_the_first_step, "[2/4] do 2"]);
     }
 
     /// Starts following the running operation, as another process would.
@@ -256,15 +256,15 @@ mod tests {
     #[tokio::test]
     async fn follower_sees_the_end_but_not_the_next_operation() {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = Writer::create(dir.path(), beginning()).unwrap();
+        let mut writer = Writer::create(dir.path(), start_of_scale_in()).unwrap();
         let events = follow_log(dir.path());
 
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
         assert_eq!(progress_line(dir.path()), None, "the operation has ended, though its writer lives");
         drop(writer);
 
-        let mut next = Writer::create(dir.path(), beginning()).unwrap();
-        next.write(&step(1));
+        let mut next = Writer::create(dir.path(), start_of_scale_in()).unwrap();
+        next.write(&step_started(1, "do 1"));
 
         // The follower stops at the end of the first operation, while a new reader sees the next one.
         assert_eq!(remaining_lines(events).await.last().unwrap(), "done");
@@ -274,12 +274,12 @@ mod tests {
     #[tokio::test]
     async fn event_log_size_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = Writer::create(dir.path(), beginning()).unwrap();
-        writer.write(&step(3));
+        let mut writer = Writer::create(dir.path(), start_of_scale_in()).unwrap();
+        writer.write(&step_started(3, "do 3"));
 
         let long = "x".repeat(9_000);
         let mut largest_size = 0;
-        // This writes more than twice the limit.
+        // These 2.7 MB are more than twice `LONGEST_LOG`.
         for _ in 0..300 {
             writer.write(&note(&long));
             largest_size = largest_size.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
@@ -295,7 +295,7 @@ mod tests {
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
         drop(writer);
         let lines = remaining_lines(events).await;
-        assert_eq!(lines[1], "[3/4] do 3");
+        assert_eq!(lines[1], "[3/4] do 3", "the current step follows the line of the snapshot");
         assert_eq!(lines.last().unwrap(), "done");
     }
 
@@ -304,10 +304,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = dir.path().join("new");
         let (sender, events) = mpsc::unbounded_channel();
-        sender.send(step(2)).unwrap();
+        sender.send(step_started(2, "do 2")).unwrap();
         // The recording ends when the channel is closed.
         drop(sender);
-        record(directory.clone(), beginning(), events).await;
+        record(directory.clone(), start_of_scale_in(), events).await;
 
         let (snapshot, _) = Reader::last_seen(&directory).unwrap().unwrap();
         assert_eq!(snapshot.step, 2);

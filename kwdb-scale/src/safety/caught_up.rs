@@ -393,7 +393,7 @@ mod tests {
 
         let mut lag = Lag::default();
         lag.add(pending);
-        assert_eq!(lag.moved, 1);
+        assert_eq!(lag.moved, 1, "the range counts as moved");
         assert_eq!(lag.leaderless.len(), 0);
         assert_eq!(lag.by_node.len(), 0, "no node lags");
     }
