@@ -40,8 +40,12 @@ fn gateway() -> Gateway {
     }
 }
 
-fn status(node: u32, decommissioning: bool) -> DecommissionStatus {
-    DecommissionStatus { node: NodeId(node), is_live: true, replicas: 7, decommissioning, draining: false }
+fn still_marked(node: NodeId) -> DecommissionStatus {
+    DecommissionStatus { node, is_live: true, replicas: 7, decommissioning: true, draining: false }
+}
+
+fn recommissioned(node: NodeId) -> DecommissionStatus {
+    DecommissionStatus { decommissioning: false, ..still_marked(node) }
 }
 
 async fn a_lost_connection_is_tried_again() -> Result<(), String> {
@@ -49,13 +53,13 @@ async fn a_lost_connection_is_tried_again() -> Result<(), String> {
     let mut calls = 0;
     control
         .expect_recommission()
-        .withf(|via, nodes, _| via.node == NodeId(1) && nodes == [NodeId(4)])
+        .withf(|via, nodes, _| via.node == gateway().node && nodes == [NodeId(4)])
         .times(2)
         .returning(move |_, _, _| {
             calls += 1;
             match calls {
                 1 => Err(PortError::new(PortErrorKind::ConnectionLost, "reset by peer")),
-                _ => Ok(vec![status(4, false)]),
+                _ => Ok(vec![recommissioned(NodeId(4))]),
             }
         });
 
@@ -75,7 +79,7 @@ async fn an_unknown_node_is_not_tried_again() -> Result<(), String> {
 
 async fn success_is_not_taken_at_its_word() -> Result<(), String> {
     let mut control = MockDecommissionControl::new();
-    control.expect_recommission().times(1).returning(|_, _, _| Ok(vec![status(4, true)]));
+    control.expect_recommission().times(1).returning(|_, _, _| Ok(vec![still_marked(NodeId(4))]));
     match recommission_with_retry(&control, &gateway(), NodeId(4)).await {
         Err(e) if e.to_string().contains("still marked") => Ok(()),
         other => Err(format!("{other:?}")),
