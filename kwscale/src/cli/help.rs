@@ -104,10 +104,15 @@ mod tests {
 
     #[test]
     fn help_of_a_scale_out_fits_a_screen_and_has_only_its_options() {
-        let help = command().term_width(100).try_get_matches_from(["kwscale", "plan", "scale-out", "-h"]);
+        let screen_columns = 100;
+        let screen_lines = 40;
+
+        // clap returns the help as an error.
+        let help =
+            command().term_width(screen_columns).try_get_matches_from(["kwscale", "plan", "scale-out", "-h"]);
         let help = help.unwrap_err().to_string();
-        assert!(help.lines().count() <= 40, "{help}");
-        assert!(help.lines().all(|line| line.len() <= 100), "{help}");
+        assert!(help.lines().count() <= screen_lines, "{help}");
+        assert!(help.lines().all(|line| line.len() <= screen_columns), "{help}");
 
         let scale_out_option = "--install";
         let scale_in_option = "--batch";

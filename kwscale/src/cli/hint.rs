@@ -360,6 +360,7 @@ mod tests {
             ("apply p.json --dry-run", "there is no --dry-run"),
             ("status --json", "--format json"),
             ("status --host a --port 1 --insecure --cluster c", "kwscale init --seed a:1 --cluster c\n"),
+            // `/dev/null` stands for a configuration file that exists.
             ("status --host a:1 --cluster /dev/null", "leave this option out"),
             (
                 "status --certs-dir=d --host=a --cluster c",

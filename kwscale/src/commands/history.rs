@@ -85,12 +85,13 @@ mod tests {
     use crate::open::JournalPlace;
     use crate::screen::history::{describe_running, operations_table};
     use crate::screen::operations::details_text;
-    use crate::screen::tests::{a_ledger, a_snapshot, assert_screen, global, sample};
+    use crate::screen::tests::{NO_JOURNAL_OPTION, a_ledger, a_snapshot, assert_screen, global, sample};
 
     fn write_one_sample_a_day(journals: &JournalPlace, names: &[&str]) {
         for (day, name) in (1..).zip(names) {
-            // The first record has the plan. A journal's id consists of its time, kind, plan and user.
-            let plan = a_ledger(name, 1).plan;
+            let records_up_to_the_plan = 1;
+            let plan = a_ledger(name, records_up_to_the_plan).plan;
+            // A journal's id consists of its time, kind, plan and user.
             let id = format!("2026120{day}T021400.000Z-{}-{}-ops@bastion", plan.kind(), plan.id);
             std::fs::write(journals.path(&id), sample(name)).unwrap();
         }
@@ -113,7 +114,7 @@ mod tests {
         // Only journals are read, so the seed is never contacted.
         spec.cluster.seeds = Some(vec!["127.0.0.1:1".into()]);
         let cluster = Cluster::builder(spec).directory(dir.path()).build().await.unwrap();
-        let journals = JournalPlace::new(&cluster, None);
+        let journals = JournalPlace::new(&cluster, NO_JOURNAL_OPTION);
 
         std::fs::create_dir_all(cluster.journal_directory().unwrap()).unwrap();
         write_one_sample_a_day(
@@ -126,7 +127,7 @@ mod tests {
         );
 
         let global = global();
-        let overview = Overview::read(&global, None, &cluster).await.unwrap();
+        let overview = Overview::read(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
         assert_screen("history", |size| {
             with_zeroed_times(&operations_table(&overview.survey.history, Some(size)))
         });

@@ -46,11 +46,11 @@ fn started_text(running: &Snapshot, watch: &str, log: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{a_snapshot, assert_screen, global};
+    use crate::screen::tests::{NO_JOURNAL_OPTION, a_snapshot, assert_screen, global};
 
     #[test]
     fn detach_message_matches_snapshots() {
-        let watch = command_in(&global(), None, "watch");
+        let watch = command_in(&global(), NO_JOURNAL_OPTION, "watch");
         let log = Path::new("kwscale-journal/operation.log");
         assert_screen("detached", |_| started_text(&a_snapshot(), &watch, log));
     }

@@ -94,9 +94,12 @@ mod tests {
 
     #[test]
     fn many_long_names_fit_six_lines_of_eighty_columns() {
-        let mut all = vec![disk(&"long-name.".repeat(9), "leaves", 100, 0); 9];
+        let long_name = "long-name.".repeat(9);
+        let more_disks_than_lines = 9;
+        let mut all = vec![disk(&long_name, "leaves", 100, 0); more_disks_than_lines];
         // The only disk that stays must be shown, even with a forecast of 1400 %.
         all.push(disk("db1", "stays", 90, 1400));
+
         let lines = disks(&all);
         assert_eq!(lines.len(), 6, "{lines:#?}");
         assert!(lines[5].contains("db1"), "{lines:#?}");

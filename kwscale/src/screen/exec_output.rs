@@ -218,26 +218,27 @@ mod tests {
             let stderr = String::new();
             outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
         };
-        let cap = OUTPUT_MIB << 20;
+        let limit_in_bytes = OUTPUT_MIB << 20;
         let success = CommandEnd::Exit(0);
         let round = 1;
 
-        let too_long = printed(success, cap, TRUNCATED);
+        let too_long = printed(success, limit_in_bytes, TRUNCATED);
         assert_eq!(too_long.exit(), Exit::Failed);
         assert_eq!(too_long.json(round)["truncated"], true);
         let failure = too_long.failure(Place::BelowOutput).unwrap();
         assert!(failure.starts_with("its output was cut at 4 MiB; cure: "), "{failure}");
 
         // The command's own failure takes precedence over the truncation.
-        let failure = printed(CommandEnd::Exit(7), cap, TRUNCATED).failure(Place::BelowOutput).unwrap();
+        let failure =
+            printed(CommandEnd::Exit(7), limit_in_bytes, TRUNCATED).failure(Place::BelowOutput).unwrap();
         assert!(failure.starts_with("exit code 7"), "{failure}");
 
         // Truncation below the limit means that a child has kept the pipe open.
-        let pipe_kept_open = printed(success, cap - 1, TRUNCATED);
+        let pipe_kept_open = printed(success, limit_in_bytes - 1, TRUNCATED);
         assert_eq!(pipe_kept_open.exit(), Exit::Done);
         assert_eq!(pipe_kept_open.failure(Place::BelowOutput), None);
 
-        let just_fits = printed(success, cap, COMPLETE);
+        let just_fits = printed(success, limit_in_bytes, COMPLETE);
         assert_eq!(just_fits.exit(), Exit::Done);
     }
 
@@ -266,10 +267,10 @@ mod tests {
 
     #[test]
     fn json_has_the_round_the_exit_status_and_the_raw_output() {
-        // The command has printed "out".
         let round = 2;
+        // The command has printed "out".
         let object = ended(CommandEnd::Exit(3)).json(round);
-        assert_eq!(object["round"], 2);
+        assert_eq!(object["round"], round);
         assert_eq!(object["end"], "exit code 3");
         assert_eq!(object["stdout"], "out\n");
 

@@ -232,7 +232,9 @@ mod tests {
     use kwdb_scale::{Cure, Outlook};
 
     use super::*;
-    use crate::screen::tests::{ALL_EVIDENCE, ALL_RECORDS, a_ledger, assert_screen, global};
+    use crate::screen::tests::{
+        ALL_EVIDENCE, ALL_RECORDS, NO_JOURNAL_OPTION, a_ledger, assert_screen, global,
+    };
 
     /// Renders `end` for an operation that took 192 s, with at most `evidence` lines about a stop.
     fn ending(ledger: &Ledger, end: &End, evidence: usize) -> String {
@@ -241,7 +243,7 @@ mod tests {
             outlook.cures = vec![Cure::Resume(String::new()), Cure::Undo(String::new())];
             outlook.marked = ledger.marked.iter().copied().collect();
         }
-        let actions = NextSteps::new(&global(), None, &ledger.plan, &outlook);
+        let actions = NextSteps::new(&global(), NO_JOURNAL_OPTION, &ledger.plan, &outlook);
         let took = Some(SignedDuration::from_secs(192));
         let goal = if ledger.plan.leaving.is_empty() { "scale-out by n5" } else { "scale-in of n6" };
         let ending = Ending { end, ledger, actions: &actions, goal, took, verbose: false };
@@ -252,11 +254,11 @@ mod tests {
     fn operation_results_match_snapshots() {
         // `ending` renders a result as if it had taken 3 min 12 s.
         let done = a_ledger("memory/journal-scale-out.jsonl", ALL_RECORDS);
-        let proof = End::Done(done.notes.clone());
-        assert_screen("ending", |_| ending(&done, &proof, ALL_EVIDENCE));
-        let text = ending(&done, &proof, ALL_EVIDENCE);
+        let success = End::Done(done.notes.clone());
+        assert_screen("ending", |_| ending(&done, &success, ALL_EVIDENCE));
+        let text = ending(&done, &success, ALL_EVIDENCE);
         assert!(text.starts_with("done in 3 min 12 s: "), "{text}");
-        assert_eq!(text.lines().count(), 2, "{text}");
+        assert_eq!(text.lines().count(), 2, "one line for the result, and one for its verification: {text}");
 
         let interrupted = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         let stopped = |reason, message: &str, why: Vec<String>| {
@@ -267,7 +269,8 @@ mod tests {
         assert_screen("stop_on_request", |_| ending(&interrupted, &end, ALL_EVIDENCE));
 
         // Thirty lines of evidence are too many for a small terminal.
-        let ranges: Vec<String> = (60..90)
+        let first_range_id = 60;
+        let ranges: Vec<String> = (first_range_id..first_range_id + 30)
             .map(|range| format!("r{range} at /Table/{range} of shop.orders on s1, s2, s6"))
             .collect();
         let message = "30 replicas on node 6 have not moved for 10m; no other store takes them";

@@ -233,20 +233,22 @@ mod tests {
         let done = |step, note: &str| Progress::StepDone { step, note: note.to_owned() };
         let waits =
             |what: &str| Progress::Waiting { waiting_for: what.to_owned(), until: Timestamp::UNIX_EPOCH };
-        let replicas = |left, per_minute, eta: Option<i64>| Progress::Replicas {
+        let replicas = |left, per_minute, eta_seconds: Option<i64>| Progress::Replicas {
             left,
             of: 1358,
             per_minute,
-            eta: eta.map(SignedDuration::from_secs),
+            eta: eta_seconds.map(SignedDuration::from_secs),
         };
         let wait_reason =
             |left| Progress::WaitReason { reason: WaitReason::Replicas { nodes: vec![NodeId(5)], left } };
+        let no_estimate = None;
+
         vec![
             step(1, "mark n5 (node 5) as decommissioning"),
             Progress::Acting { act: Act::Mark { nodes: vec![NodeId(5)] } },
             done(1, "node 5 marked, seen through 2 members"),
             step(2, "wait until n5 holds no data"),
-            replicas(1358, 0.0, None),
+            replicas(1358, 0.0, no_estimate),
             wait_reason(1358),
             waits("1358 replicas to move"),
             replicas(731, 1213.0, Some(9130)),
@@ -293,9 +295,13 @@ mod tests {
 
     /// Returns the terminal's contents after each event that changes them.
     fn screens(progress: Vec<Progress>, columns: u16) -> String {
-        let term = InMemoryTerm::new(24, columns);
+        let lines = 24;
+        let term = InMemoryTerm::new(lines, columns);
+        let colour = false;
+        let verbose = false;
         let mut screen =
-            TerminalDisplay::new(ProgressDrawTarget::term_like(Box::new(term.clone())), false, false);
+            TerminalDisplay::new(ProgressDrawTarget::term_like(Box::new(term.clone())), colour, verbose);
+
         let mut shown = String::new();
         let mut last = String::new();
         for progress in progress {

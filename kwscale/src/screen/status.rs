@@ -389,7 +389,7 @@ mod tests {
     use kwdb_scale_core::policy::Policy;
 
     use super::*;
-    use crate::screen::tests::{a_plan, sample, status_text};
+    use crate::screen::tests::{UNLIMITED_WIDTH, a_plan, sample, status_text};
 
     #[test]
     fn status_offers_to_remove_dead_nodes_together_where_every_quorum_and_three_members_remain() {
@@ -407,8 +407,8 @@ mod tests {
         // No command may be offered to stop this node: it would be refused while members are down.
         status.removed_running.push(NodeId(6));
 
-        let assert_offers = |status: &Status, count: usize| {
-            let text = status_text(status, None);
+        let assert_number_of_offers = |status: &Status, count: usize| {
+            let text = status_text(status, UNLIMITED_WIDTH);
             assert!(text.contains("n3 (node 3), n4 (node 4) are down"), "{text}");
             assert_eq!(text.matches("scale-in 3 4 --gone").count(), count, "{text}");
             assert_eq!(text.matches("kwscale").count(), count, "no other command is offered: {text}");
@@ -416,14 +416,14 @@ mod tests {
 
         // Three members remain, and every range has its quorum.
         status.ranges.as_mut().unwrap().unavailable = 0;
-        assert_offers(&status, 1);
+        assert_number_of_offers(&status, 1);
 
         let mut without_quorum = status.clone();
         without_quorum.ranges.as_mut().unwrap().unavailable = 1;
-        assert_offers(&without_quorum, 0);
+        assert_number_of_offers(&without_quorum, 0);
 
         let mut with_two_members = status;
         with_two_members.nodes[0].class = NodeClass::Removed;
-        assert_offers(&with_two_members, 0);
+        assert_number_of_offers(&with_two_members, 0);
     }
 }

@@ -24,6 +24,11 @@ const SIZES: [Size; 2] = [Size { columns: 80, lines: 24 }, Size { columns: 120, 
 /// Sets no limit on the lines of evidence.
 pub(crate) const ALL_EVIDENCE: usize = usize::MAX;
 
+pub(crate) const UNLIMITED_WIDTH: Option<usize> = None;
+
+/// The command line has no `--journal`.
+pub(crate) const NO_JOURNAL_OPTION: Option<&Path> = None;
+
 const NO_FORECAST: &[String] = &[];
 
 /// Reads a file that the release c5fa08c wrote.
@@ -102,7 +107,8 @@ fn plans_match_snapshots() {
     // Verbose output has the general notes too, and so does not point to `--verbose`.
     let made = a_plan("lab/plan-scale-in.json");
     let verbose = true;
-    let text = plan(&made, &cluster_name(None), NO_FORECAST, verbose, ALL_EVIDENCE);
+    let no_label = None;
+    let text = plan(&made, &cluster_name(no_label), NO_FORECAST, verbose, ALL_EVIDENCE);
     assert!(text.contains("info [note-rejoin]"), "{text}");
     assert!(!text.contains("--verbose"), "{text}");
 }
@@ -189,7 +195,9 @@ fn refusals_match_snapshots() {
             "try again a minute after the node's start, when it has measured its disk",
         ),
     ];
-    findings.extend((0..7).map(|_| Finding::new("note-disk", Severity::Info, "disk usage may rise")));
+    let general_notes = 7;
+    findings
+        .extend((0..general_notes).map(|_| Finding::new("note-disk", Severity::Info, "disk usage may rise")));
 
     let names = Names::of_plan(&a_plan("lab/plan-scale-in.json"));
     let change = Change::new(Vec::new(), vec![NodeId(3), NodeId(4), NodeId(5)]);
@@ -215,18 +223,20 @@ fn refusals_match_snapshots() {
     assert_screen("refusal_for_many_reasons", |size| screen(&many, size));
 }
 
-/// `observation` has five live members, so one may stop but not two. In `after`, node 5 is removed.
+/// Of five live members, one may stop but not two.
 #[test]
 fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
-    let observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
-    let names = Names::from_observation(&observation, &a_plan("lab/plan-scale-in.json").request.inventory);
-    let after = Observation::from_json(&sample("memory/observation-clear-data.json")).unwrap();
-    let of = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+    let five_members = Observation::from_json(&sample("lab/observation.json")).unwrap();
+    let names = Names::from_observation(&five_members, &a_plan("lab/plan-scale-in.json").request.inventory);
+    let node_5_removed = Observation::from_json(&sample("memory/observation-clear-data.json")).unwrap();
+    let no_details = Default::default();
+    let nodes = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+
     for (name, given) in [
-        ("ok_to_stop_yes", ok_to_stop(&observation, &of(&[4]))),
-        ("ok_to_stop_no", ok_to_stop(&observation, &of(&[3, 4]))),
-        ("safe_to_wipe_yes", safe_to_wipe_with(&after, &Default::default(), &of(&[5]))),
-        ("safe_to_wipe_no", safe_to_wipe_with(&observation, &Default::default(), &of(&[4]))),
+        ("ok_to_stop_yes", ok_to_stop(&five_members, &nodes(&[4]))),
+        ("ok_to_stop_no", ok_to_stop(&five_members, &nodes(&[3, 4]))),
+        ("safe_to_wipe_yes", safe_to_wipe_with(&node_5_removed, &no_details, &nodes(&[5]))),
+        ("safe_to_wipe_no", safe_to_wipe_with(&five_members, &no_details, &nodes(&[4]))),
     ] {
         assert_screen(name, |_| answer(&given, &names));
     }
@@ -239,8 +249,7 @@ fn status_matches_snapshots() {
     let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
     assert_screen("status", |size| status_text(&status, Some(size.columns)));
 
-    let unlimited_width = None;
-    assert!(status_text(&status, unlimited_width).contains("locality"), "the last column is shown");
+    assert!(status_text(&status, UNLIMITED_WIDTH).contains("locality"), "the last column is shown");
 
     let node = observation.nodes.get_mut(&NodeId(3)).unwrap();
     node.class = NodeClass::Dead;

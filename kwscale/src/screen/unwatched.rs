@@ -157,7 +157,7 @@ pub(crate) fn advice(global: &Global, journal: Option<&Path>, nodes: &[NodeId], 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::screen::tests::{ALL_RECORDS, a_ledger, assert_screen, global};
+    use crate::screen::tests::{ALL_RECORDS, NO_JOURNAL_OPTION, a_ledger, assert_screen, global};
 
     /// If a member is down already, the warning says that the danger exists now, and not "If a member …".
     #[test]
@@ -175,12 +175,15 @@ mod tests {
     #[test]
     fn journal_warns_only_if_its_mark_shrinks_ranges() {
         let mut ledger = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
-        for (check, warns) in [("factor-shrinks", true), ("another", false)] {
+        let mut warning_with_finding = |check: &str| {
             for finding in &mut std::sync::Arc::make_mut(&mut ledger.plan).findings {
                 finding.check = check.to_owned();
             }
-            assert_eq!(warning_from_journal(&ledger).is_some(), warns);
-        }
+            warning_from_journal(&ledger)
+        };
+
+        assert!(warning_with_finding("factor-shrinks").is_some());
+        assert!(warning_with_finding("another").is_none());
     }
 
     #[test]
@@ -188,8 +191,10 @@ mod tests {
         let shrinking_ranges = 38;
         let marked = [NodeId(5)];
         let dead_members = [];
-        let text =
-            |way| warning(&marked, shrinking_ranges, &dead_members) + &advice(&global(), None, &marked, way);
+        let text = |way| {
+            warning(&marked, shrinking_ranges, &dead_members)
+                + &advice(&global(), NO_JOURNAL_OPTION, &marked, way)
+        };
         assert_screen("unwatched", |_| [WayToFinish::Resume, WayToFinish::TakeOver].map(text).join("\n\n"));
     }
 }

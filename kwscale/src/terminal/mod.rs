@@ -257,29 +257,38 @@ mod tests {
     #[test]
     fn table_aligns_columns_without_trailing_spaces() {
         let rows = vec![vec!["1".to_owned(), "member".to_owned()], vec!["10".to_owned(), "?".to_owned()]];
-        assert_eq!(table(&["id", "class"], &rows), "id  class\n1   member\n10  ?\n");
+        let aligned = "\
+id  class
+1   member
+10  ?
+";
+        assert_eq!(table(&["id", "class"], &rows), aligned);
     }
 
-    /// Without a size, the output is a pipe, and is only escaped. `refusedly` is no severity, and gets no
-    /// colour.
+    /// `refusedly` is no severity, and gets no colour.
     #[test]
     fn colours_and_wraps_text_only_for_a_terminal() {
         let text = "refused [x] a\u{1b}[2J b\nrefusedly\n";
         let wants_colour = true;
-        assert_eq!(for_screen(text, None, wants_colour), "refused [x] a\\u001b[2J b\nrefusedly\n");
-        let size = Some(Size { columns: 20, lines: 24 });
+
+        let pipe = None;
+        assert_eq!(for_screen(text, pipe, wants_colour), "refused [x] a\\u001b[2J b\nrefusedly\n");
+
+        let terminal = Some(Size { columns: 20, lines: 24 });
         assert_eq!(
-            for_screen(text, size, wants_colour),
+            for_screen(text, terminal, wants_colour),
             "\u{1b}[31mrefused\u{1b}[0m [x]\n  a\\u001b[2J b\nrefusedly\n"
         );
     }
 
     #[test]
     fn clips_the_middle_of_a_very_long_line() {
-        // About 1,500 characters are kept at each end of the line.
         let text = clip_long_lines(&format!("short\nerror: {}; cure\nshort", "数".repeat(1_000_000)));
         assert!(text.starts_with("short\nerror: 数"));
         assert!(text.ends_with("数; cure\nshort"));
-        assert!(text.chars().count() < 3100);
+
+        let kept_at_each_end = 1500;
+        let room_for_the_rest = 100;
+        assert!(text.chars().count() < 2 * kept_at_each_end + room_for_the_rest);
     }
 }

@@ -254,7 +254,10 @@ mod tests {
     fn wraps_a_table_row_within_its_last_column() {
         // The last column begins at 19, but an indent is limited to half of the width, which is 18.
         let row = "2  06:02:53  13 s  wait until n5 holds no data";
-        assert_eq!(wrap(row, 36), "2  06:02:53  13 s  wait until n5\n                  holds no data");
+        let wrapped = "\
+2  06:02:53  13 s  wait until n5
+                  holds no data";
+        assert_eq!(wrap(row, 36), wrapped);
     }
 
     #[test]

@@ -16,8 +16,21 @@ use crate::when::{clock, date_and_time, until};
 fn read_from_file(dir: &Path, text: &str) -> [Option<SignedDuration>; 3] {
     let file = dir.join("cluster.toml");
     let tables = format!(
-        "[cluster]\nsecure = false\nseeds = ['h:1']\n[sql]\ndeadline = '{text}'\n\
-         [hooks]\njoined = ['true']\ndeadline = '{text}'\n[policy]\nempty_deadline = '{text}'"
+        "
+        [cluster]
+        secure = false
+        seeds = ['h:1']
+
+        [sql]
+        deadline = '{text}'
+
+        [hooks]
+        joined = ['true']
+        deadline = '{text}'
+
+        [policy]
+        empty_deadline = '{text}'
+        "
     );
     std::fs::write(&file, tables).unwrap();
 
@@ -29,6 +42,7 @@ proptest! {
     #![proptest_config(property::config(256))]
 
     /// Every printed form of a duration is accepted by options and by the file. Rounding may cost a quarter.
+    /// The ranges reach a few minutes, about a day, and about a year.
     #[test]
     fn durations(seconds in prop_oneof![1..200_i64, 200..90_000_i64, 90_000..30_000_000_i64]) {
         let dir = tempfile::tempdir().unwrap();
@@ -51,15 +65,17 @@ proptest! {
         // This covers the valid rates, from 1 MiB to 1 TiB.
         let bytes = digits << power;
         let text = size(bytes);
-        prop_assert!(parse_size(&text).unwrap().abs_diff(bytes) <= bytes / 19);
+        let just_over_5_percent = bytes / 19;
+        prop_assert!(parse_size(&text).unwrap().abs_diff(bytes) <= just_over_5_percent);
 
         // `Rate::new` rounds in the same way, so the rates are exactly equal.
-for rate in [text.clone(), format!("{text}/s"), text.replace(' ', "")] {
+        for rate in [text.clone(), format!("{text}/s"), text.replace(' ', "")] {
             prop_assert_eq!(rate.parse::<Rate>().ok(), Some(Rate::new(bytes).unwrap()));
         }
     }
 
-    /// Every printed form of a time is accepted by `--until`, and means the same minute.
+    /// Every printed form of a time is accepted by `--until`, and means the same minute. The ranges reach
+    /// a day and about a year.
     #[test]
     fn times(minutes in prop_oneof![5..1_440_i64, 1_440..500_000_i64]) {
         let at = Timestamp::now() + SignedDuration::from_mins(minutes);

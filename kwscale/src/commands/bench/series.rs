@@ -232,8 +232,12 @@ mod tests {
 
     #[test]
     fn proof_fails_if_the_counter_of_any_replica_is_wrong() {
-        // Of 12 rows, range 1 has 5, so each replica of range 2 must have 7.
-        let passes = |rows: [u64; 3]| check_counts(&[(1, vec![5, 5, 5]), (2, rows.into())], 12).is_ok();
+        let total_rows = 5 + 7;
+        let passes = |rows_on_each_replica: [u64; 3]| {
+            let first_range = (1, vec![5, 5, 5]);
+            let second_range = (2, rows_on_each_replica.into());
+            check_counts(&[first_range, second_range], total_rows).is_ok()
+        };
 
         assert!(passes([7, 7, 7]));
         for wrong in [[7, 7, 6], [7, 8, 7], [6, 6, 6], [8, 8, 8]] {

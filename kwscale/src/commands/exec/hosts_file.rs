@@ -130,7 +130,15 @@ mod tests {
 
     #[test]
     fn parses_hosts_in_file_order() {
-        let text = "# the fleet\ndb1\n  10.0.0.2:2222 # second\r\n\n[fd00::1]:22\nfe80::1%eth0\n[::1]";
+        let text = concat!(
+            "# the fleet\n",
+            "db1\n",
+            "  10.0.0.2:2222 # second\r\n",
+            "\n",
+            "[fd00::1]:22\n",
+            "fe80::1%eth0\n",
+            "[::1]",
+        );
         let names: Vec<String> = parse(text).unwrap().iter().map(|t| t.name().to_string()).collect();
         assert_eq!(names, ["db1", "10.0.0.2:2222", "[fd00::1]:22", "fe80::1%eth0", "::1"]);
     }

@@ -144,13 +144,13 @@ mod tests {
 
     #[test]
     fn unreadable_files_are_usage_errors_with_advice() {
-        let none = Path::new("/nonexistent/file");
+        let missing = Path::new("/nonexistent/file");
         let cases = [
-            read_to_limit("the script", none).err(),
-            read_with_mode("the file", none).err(),
-            must_be_readable("the key file", none).err(),
-            host_keys(&[none.to_owned()]).err(),
-            hosts_file::read(none).err(),
+            read_to_limit("the script", missing).err(),
+            read_with_mode("the file", missing).err(),
+            must_be_readable("the key file", missing).err(),
+            host_keys(&[missing.to_owned()]).err(),
+            hosts_file::read(missing).err(),
         ];
         for failure in cases {
             let failure = failure.unwrap();
@@ -205,17 +205,19 @@ mod tests {
             #[command(flatten)]
             args: ExecArgs,
         }
+
         let existing_file = format!("{}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));
         let failure_for = |path: &str| {
             let line = ["exec", "--put", &existing_file, &format!("--to={path}")];
             work_from_args(&<Line as clap::Parser>::try_parse_from(line).unwrap().args).err()
         };
+
         assert!(failure_for("/srv/f").is_none());
         for path in ["srv/f", "f", "./f", "~/f", "-f", "", "/srv/"] {
-            let failure = failure_for(path).unwrap_or_else(|| panic!("{path} was taken"));
+            let failure = failure_for(path).unwrap_or_else(|| panic!("{path} was accepted"));
             assert_eq!(failure.exit, Exit::Usage, "{path}");
-            let said = format!("--to '{path}' is not the absolute path of a file");
-            assert!(failure.to_string().contains(&said), "{failure}");
+            let expected = format!("--to '{path}' is not the absolute path of a file");
+            assert!(failure.to_string().contains(&expected), "{failure}");
         }
     }
 }

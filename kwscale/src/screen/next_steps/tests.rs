@@ -11,7 +11,7 @@ use kwdb_scale_core::topology::NodeId;
 use serde_json::Value;
 
 use crate::open::JournalPlace;
-use crate::screen::tests::global;
+use crate::screen::tests::{NO_JOURNAL_OPTION, global};
 use crate::screen::unfinished::Survey;
 
 /// The event that follows after a scale-in has marked n5 as decommissioning.
@@ -38,10 +38,13 @@ impl Then {
     }
 }
 
+/// The process was killed, so its journal records no end.
+const INTERRUPTED: Option<StopReason> = None;
+
 /// The actions for each reason, in the order of `Then`: a **p**erson, **r**esume, **u**ndo, or replace a dead
 /// node that is **g**one.
 const EXPECTED_ACTIONS: [(Option<StopReason>, [&str; 5]); 15] = [
-    (None, ["ru", "u", "r", "r", "rug"]),
+    (INTERRUPTED, ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Refused), ["", "", "p", "", ""]),
     (Some(StopReason::Cancelled), ["ru", "u", "r", "r", "rug"]),
     (Some(StopReason::Deadline), ["ru", "u", "r", "r", "prug"]),
@@ -67,7 +70,8 @@ async fn scale_in_after_its_mark() -> (World, Vec<Record>) {
         .unwrap();
     let ports = world.ports();
     let mut operation = execute::Operation::begin((*plan).clone(), ports.clone()).await.unwrap();
-    while operation.ledger().cursor == 0 {
+    let marking_step = 0;
+    while operation.ledger().cursor == marking_step {
         operation.advance(Duration::from_millis(1)).await;
         world.advance(Duration::from_millis(100));
     }
@@ -89,6 +93,9 @@ fn journals_after(records: &[Record], reason: Option<StopReason>, then: Then) ->
 
     if matches!(then, Then::NewerOperation) { vec![ours, records.to_vec()] } else { vec![ours] }
 }
+
+/// The id of the first journal in `cluster_with_journals`.
+const OUR_JOURNAL: &str = "0";
 
 /// Returns a cluster with one journal for each list of records. Their ids are `0`, `1` and so on.
 async fn cluster_with_journals(world: &World, all: Vec<Vec<Record>>, lock: MemLock) -> Cluster {
@@ -142,22 +149,22 @@ async fn the_library_and_the_program_offer_the_same_actions() {
             let expected = expected[column];
 
             // The library offers them in the history and, unless the operation has ended for good, in the
-            // list of unfinished ones. Our journal has the id "0".
+            // list of unfinished ones.
             let history = cluster.history().await.unwrap();
             let observation = cluster.observe().await.unwrap();
-            let past = history.get("0").unwrap();
+            let past = history.get(OUR_JOURNAL).unwrap();
             assert_eq!(letters(&history.outlook(past, Some(&observation)).cures), expected, "{case}");
             let unfinished = cluster.unfinished().await.unwrap();
-            let listed = unfinished.iter().find(|it| it.past().id() == "0").map(|it| letters(it.cures()));
+            let listed =
+                unfinished.iter().find(|it| it.past().id() == OUR_JOURNAL).map(|it| letters(it.cures()));
             let is_unfinished = past.why().is_some();
             assert_eq!(listed.as_deref(), is_unfinished.then_some(expected), "{case}");
 
             // The program offers the same as commands and advice.
             let global = global();
-            let actions = Survey::read(&global, &cluster, JournalPlace::new(&cluster, Some("j".as_ref())))
-                .await
-                .unwrap()
-                .actions(past, None);
+            let place = JournalPlace::new(&cluster, Some("j".as_ref()));
+            let actions =
+                Survey::read(&global, &cluster, place).await.unwrap().actions(past, NO_JOURNAL_OPTION);
             assert_eq!(actions.resume.is_some(), expected.contains('r'), "{case}");
             assert_eq!(actions.undo.is_some(), expected.contains('u'), "{case}");
             assert_eq!(actions.advice.len(), expected.matches(['p', 'g']).count(), "{case}");
@@ -183,8 +190,8 @@ async fn operation_counts_as_running_while_another_process_holds_its_lock() {
     let lock = MemLock::default();
     let cluster = cluster_with_journals(&world, vec![records], lock.clone()).await;
 
-    // The only journal has the id "0", and records no end.
-    let why = async || cluster.history().await.unwrap().get("0").unwrap().why();
+    // The journal records no end.
+    let why = async || cluster.history().await.unwrap().get(OUR_JOURNAL).unwrap().why();
 
     // The lock's label names the plan, which ties its holder to that journal.
     let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
