@@ -62,8 +62,8 @@ mod tests {
 
     use super::*;
 
-    async fn error_of(script: &str, deadline: u64) -> PortError {
-        let command = Command::new(["sh", "-c", script]).deadline(Duration::from_secs(deadline));
+    async fn error_of(script: &str, deadline_seconds: u64) -> PortError {
+        let command = Command::new(["sh", "-c", script]).deadline(Duration::from_secs(deadline_seconds));
         run_hook(command, &[]).await.unwrap_err()
     }
 

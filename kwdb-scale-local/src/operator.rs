@@ -41,9 +41,13 @@ mod tests {
 
     #[test]
     fn the_user_name_is_looked_up_by_uid() {
-        let passwd = "root:x:0:0:root:/root:/bin/sh\n\nops:x:1005:1005::/home/ops:/bin/sh\n";
+        let passwd = "\
+root:x:0:0:root:/root:/bin/sh
+
+ops:x:1005:1005::/home/ops:/bin/sh
+";
         assert_eq!(user_name_of(1005, passwd).as_deref(), Some("ops"));
-        assert_eq!(user_name_of(5, passwd), None);
+        assert_eq!(user_name_of(5, passwd), None, "the end of a uid is no match");
     }
 
     #[test]

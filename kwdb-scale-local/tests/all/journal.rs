@@ -16,9 +16,9 @@ fn record(seq: u64) -> JournalRecord {
     JournalRecord { seq, at: "2025-01-02T03:04:05Z".parse().unwrap(), record }
 }
 
-async fn write_journal(path: &Path, records: u64) -> Vec<JournalRecord> {
+async fn write_records(path: &Path, count: u64) -> Vec<JournalRecord> {
     let journal = FileJournal::create_at(path).await.unwrap();
-    for seq in 1..=records {
+    for seq in 1..=count {
         journal.append(&record(seq)).await.unwrap();
     }
     journal.records().await.unwrap()
@@ -44,7 +44,7 @@ async fn records_are_read_back_after_reopening_the_journal() {
 
     journal.append(&record(3)).await.unwrap();
     assert_eq!(journal.records().await.unwrap(), [record(1), record(2), record(3)]);
-    assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 3);
+    assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 3, "one line for each record");
 }
 
 #[tokio::test]
@@ -68,7 +68,7 @@ async fn latest_returns_the_newest_journal_in_the_directory() {
 async fn an_existing_journal_is_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
-    let before = write_journal(&path, 2).await;
+    let before = write_records(&path, 2).await;
 
     let error = FileJournal::create_at(&path).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
@@ -88,7 +88,7 @@ async fn opening_does_not_create_a_journal() {
 async fn a_crash_at_any_byte_loses_the_torn_record_only() {
     let dir = tempfile::tempdir().unwrap();
     let whole = dir.path().join("whole.jsonl");
-    let records = write_journal(&whole, 3).await;
+    let records = write_records(&whole, 3).await;
     let bytes = fs::read(&whole).unwrap();
     let torn = dir.path().join("torn.jsonl");
 
@@ -114,7 +114,7 @@ async fn a_crash_at_any_byte_loses_the_torn_record_only() {
 async fn corruption_before_the_last_line_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
-    write_journal(&path, 3).await;
+    write_records(&path, 3).await;
     let good = fs::read(&path).unwrap();
     let lines: Vec<&[u8]> = good.split_inclusive(|b| *b == b'\n').collect();
     let with_byte = |at: usize, byte: u8| {
@@ -123,13 +123,14 @@ async fn corruption_before_the_last_line_is_an_error() {
         bad
     };
     let in_line_2 = lines[0].len() + lines[1].len() / 2;
+    let start_of_line_2 = &lines[1][..20];
 
     for (what, bad) in [
         ("a byte changed", with_byte(in_line_2, b'!')),
         ("not UTF-8", with_byte(in_line_2, 0xff)),
         ("a line missing", [lines[0], lines[2]].concat()),
         ("a line twice", [lines[0], lines[0]].concat()),
-        ("a line torn in the middle", [lines[0], &lines[1][..20], b"\n", lines[2]].concat()),
+        ("a line torn in the middle", [lines[0], start_of_line_2, b"\n", lines[2]].concat()),
         ("not UTF-8, and a torn end", [&with_byte(in_line_2, 0xff), &b"{\"seq"[..]].concat()),
     ] {
         fs::write(&path, bad).unwrap();
@@ -146,7 +147,7 @@ async fn corruption_before_the_last_line_is_an_error() {
 async fn a_journal_of_a_newer_schema_is_unsupported() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("j.jsonl");
-    write_journal(&path, 3).await;
+    write_records(&path, 3).await;
 
     let newer = fs::read_to_string(&path).unwrap().replace(SCHEMA, "kwdb-scale.journal/v2");
     fs::write(&path, newer).unwrap();

@@ -52,7 +52,9 @@ async fn an_unknown_host_is_rejected_and_named_in_the_error() {
 
     let detached = Detached { command: sh("true"), output_file: "/dev/null".into(), wait: Duration::ZERO };
     assert_eq!(local.spawn(&"n3".into(), &detached).await.unwrap_err().kind(), PortErrorKind::Config);
-    assert_eq!(local.get(&"n3".into(), "/dev/null", 1).await.unwrap_err().kind(), PortErrorKind::Config);
+    let max_bytes = 1;
+    let error = local.get(&"n3".into(), "/dev/null", max_bytes).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Config);
 
     let any = LocalTransport::any_host();
     assert_eq!(any.run(&"n3".into(), &sh("true")).await.unwrap().end, CommandEnd::Exit(0));
@@ -101,7 +103,7 @@ async fn wait_idle_waits_until_cancelled_commands_are_terminated() {
 async fn a_timed_out_command_gets_sigterm_before_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     let bye = dir.path().join("bye");
-    let script = format!("trap 'echo >\"{}\"; exit 0' TERM; while :; do sleep 0.05; done", bye.display());
+    let script = format!(r#"trap 'echo >"{}"; exit 0' TERM; while :; do sleep 0.05; done"#, bye.display());
 
     let error = LocalTransport::any_host()
         .run(&n1(), &sh(&script).deadline(Duration::from_secs(2)))
@@ -218,7 +220,7 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
         assert_eq!(
             getpgid(Some(pid(command_id))).unwrap(),
             pid(command_id),
-            "it is there and leads its own group"
+            "the command still runs, and leads its own group"
         );
         std::fs::write(dir.path().join("stop"), "").unwrap();
         let log = dir.path().join("log");
@@ -244,7 +246,8 @@ async fn kwbase_variables_of_the_caller_are_cleared() {
         return;
     }
 
-    let status = rerun_test_as_child("kwbase_variables_of_the_caller_are_cleared", Path::new("/"))
+    let unused_dir = Path::new("/");
+    let status = rerun_test_as_child("kwbase_variables_of_the_caller_are_cleared", unused_dir)
         .envs([
             ("KWBASE_URL", "postgres://x"),
             ("KWBASE_CERTS_DIR", "/nowhere"),
