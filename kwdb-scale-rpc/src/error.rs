@@ -469,7 +469,8 @@ mod tests {
     fn server_messages_are_reduced_to_one_short_line() {
         // Each control character becomes a space, so the rest of a colour code remains as harmless text.
         assert_eq!(one_line("a\n\u{1b}[31mb\t c"), "a [31mb c");
-        // The text is cut after 1000 characters, and an ellipsis is added.
-        assert!(one_line(&"x".repeat(5000)).chars().count() < 1100);
+
+        let shortened = one_line(&"x".repeat(5000));
+        assert!(shortened.chars().count() < 1100, "only 1000 characters and an ellipsis remain");
     }
 }

@@ -63,17 +63,15 @@ mod tests {
 
     #[test]
     fn a_real_reply_gives_the_progress_of_each_store_in_the_led_ranges() {
-        // `RECORDED` is a real node's reply about two ranges, and the node is the leader only of range 71.
-        // Stores 1 and 2 have acknowledged its writes up to number 13. Store 3 was down, and has acknowledged
-        // none.
         let response = RangesResponse::decode(RECORDED).unwrap();
-        assert_eq!(response.ranges.len(), 2);
+        assert_eq!(response.ranges.len(), 2, "the node follows range 1 and leads range 71");
 
         let led: Vec<RaftProgress> = response.ranges.iter().filter_map(leader_progress).collect();
 
-        let matched = [(StoreId(1), 13), (StoreId(2), 13), (StoreId(3), 0)];
         let term = 6;
         let commit_index = 13;
+        // Store 3 was down, and has acknowledged no write.
+        let matched = [(StoreId(1), commit_index), (StoreId(2), commit_index), (StoreId(3), 0)];
         assert_eq!(led, [RaftProgress::new(RangeId(71), term, commit_index, matched.into())]);
     }
 }

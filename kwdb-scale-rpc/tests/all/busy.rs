@@ -10,13 +10,13 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kwdb_scale_core::ports::{DecommissionControl, Enqueued, PortErrorKind, ReplicateQueue};
+use kwdb_scale_core::ports::{DecommissionControl, Enqueued, Gateway, PortErrorKind, ReplicateQueue};
 use kwdb_scale_core::topology::RangeId;
 use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_rpc::messages::{EnqueueDetails, EnqueueRangeResponse};
 use kwdb_scale_rpc::{AdminRpc, EnqueueRange};
 use prost::Message;
-use sim::{DEADLINE, fails, gateway, hasty, insecure};
+use sim::{DEADLINE, fails, gateway, insecure, with_short_timeouts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -111,6 +111,10 @@ impl Fake {
         fake
     }
 
+    fn gateway(&self) -> Gateway {
+        gateway(1, &self.address)
+    }
+
     fn counts(&self) -> Counts {
         Counts {
             connections: self.connections.load(Ordering::SeqCst),
@@ -163,7 +167,7 @@ async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
     // The server answers with two kinds of timeout, and then succeeds.
     let fake = Fake::start(vec![BUSY, LATE, Reply::Node4IsEmpty]).await;
     let rpc = insecure();
-    let via = gateway(1, &fake.address);
+    let via = fake.gateway();
 
     let status = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert_eq!(status[0].node, NodeId(4));
@@ -173,7 +177,8 @@ async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
 
     // This server stays overloaded.
     let fake = Fake::start(vec![BUSY]).await;
-    let error = fails(rpc.mark(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(900)).await);
+    let time_for_several_attempts = Duration::from_millis(900);
+    let error = fails(rpc.mark(&fake.gateway(), &[NodeId(4)], time_for_several_attempts).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     assert!(error.to_string().contains("tried"), "it says how often it has tried: {error}");
     let word_from_busy_reply = "DistSender";
@@ -186,12 +191,12 @@ async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
 async fn a_hanging_call_is_retried_on_a_new_channel() {
     let fake = Fake::start(vec![Reply::Hang, Reply::Node4IsEmpty]).await;
     let rpc = AdminRpc::builder().attempt_timeout(Duration::from_millis(200)).build().unwrap();
-    rpc.status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await.unwrap();
+    rpc.status(&fake.gateway(), &[NodeId(4)], DEADLINE).await.unwrap();
     assert_eq!(fake.counts(), Counts { connections: 2, calls: 2 });
 
     // Every attempt hangs.
     let fake = Fake::start(vec![Reply::Hang]).await;
-    let error = fails(rpc.status(&gateway(1, &fake.address), &[NodeId(4)], Duration::from_millis(500)).await);
+    let error = fails(rpc.status(&fake.gateway(), &[NodeId(4)], Duration::from_millis(500)).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline);
 }
 
@@ -202,7 +207,7 @@ async fn a_hanging_enqueue_is_not_retried() {
     let fake = Fake::start(vec![Reply::Hang]).await;
     let job = EnqueueRange::replicate(NodeId(1), RangeId(7));
     let time_for_two_attempts = Duration::from_millis(500);
-    let error = fails(rpc.enqueue_range(&gateway(1, &fake.address), &job, time_for_two_attempts).await);
+    let error = fails(rpc.enqueue_range(&fake.gateway(), &job, time_for_two_attempts).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline);
     assert_eq!(fake.counts(), Counts { connections: 1, calls: 1 });
 }
@@ -212,17 +217,15 @@ async fn a_call_that_loses_its_connection_is_reported_as_possibly_done() {
     // The server repeats its last reply. `mark` first asks for the status, and then sets the flag.
     let fake = Fake::start(vec![Reply::Node4IsEmpty, Reply::Disconnect]).await;
     let rpc = insecure();
-    let via = gateway(1, &fake.address);
+    let via = fake.gateway();
 
-    // The status check succeeds. The decommission call then loses its connection twice: first the existing
-    // one, and then a new one.
     let error = fails(rpc.mark(&via, &[NodeId(4)], DEADLINE).await);
 
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
     assert!(error.kind().may_have_been_done());
     let Counts { connections, calls } = fake.counts();
-    assert_eq!(connections, 2);
-    assert_eq!(calls, 3);
+    assert_eq!(connections, 2, "the existing connection and a new one");
+    assert_eq!(calls, 3, "the status check and two attempts to decommission");
 }
 
 #[tokio::test]
@@ -271,7 +274,7 @@ async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
 
     for (words, expected) in rows {
         let fake = Fake::start(vec![Reply::Enqueued(words)]).await;
-        let via = gateway(1, &fake.address);
+        let via = fake.gateway();
 
         let (actual, text) = match insecure().enqueue(&via, NodeId(4), RangeId(7), DEADLINE).await {
             Ok(Enqueued::Processed) => ("processed", String::new()),
@@ -289,13 +292,13 @@ async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
 #[tokio::test]
 async fn an_unknown_server_error_is_passed_on_verbatim() {
     let fake = Fake::start(vec![Reply::Code(Code::Unknown, "raft: stopped")]).await;
-    let error = fails(insecure().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
+    let error = fails(insecure().status(&fake.gateway(), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Other, "{error}");
     assert!(error.to_string().contains("raft: stopped [UNKNOWN]"), "{error}");
 
     // In contrast, a known message gets a kind of its own.
     let fake = Fake::start(vec![Reply::Code(Code::Unavailable, "node is shutting down")]).await;
-    let error = fails(insecure().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
+    let error = fails(insecure().status(&fake.gateway(), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::ShuttingDown, "{error}");
 }
 
@@ -306,7 +309,7 @@ async fn the_number_of_cached_channels_is_limited() {
     let other = Fake::start(vec![Reply::Node4IsEmpty]).await;
 
     for fake in [&one, &one, &other, &one] {
-        rpc.status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await.unwrap();
+        rpc.status(&fake.gateway(), &[NodeId(4)], DEADLINE).await.unwrap();
     }
 
     // The call to `other` evicts the channel to `one`, which must then connect again.
@@ -332,27 +335,28 @@ async fn start_http1_server() -> Address {
 
 #[tokio::test]
 async fn an_address_that_is_not_a_kwdb_rpc_port_is_reported() {
-    // `hasty()` is a client with short timeouts.
     let http = start_http1_server().await;
-    let error = fails(hasty().status(&gateway(1, &http), &[NodeId(4)], DEADLINE).await);
+    let error = fails(with_short_timeouts().status(&gateway(1, &http), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Malformed, "{}", error.chain());
     assert!(error.to_string().contains("RPC address"), "{error}");
 
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::new(silent.local_addr().unwrap().to_string());
-    let error = fails(hasty().status(&gateway(1, &address), &[NodeId(4)], DEADLINE).await);
+    let error = fails(with_short_timeouts().status(&gateway(1, &address), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     assert!(error.to_string().contains("sent nothing"), "{error}");
 
     let fake = Fake::start(vec![Reply::Code(Code::Unimplemented, "unknown method Decommission")]).await;
-    let error = fails(hasty().status(&gateway(1, &fake.address), &[NodeId(4)], DEADLINE).await);
+    let error = fails(with_short_timeouts().status(&fake.gateway(), &[NodeId(4)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unsupported, "{error}");
 }
 
 #[tokio::test]
 async fn a_malformed_address_is_a_config_error() {
     for bad in ["10.0.0.1", "", ":26257", "10.0.0.1:0", "http://10.0.0.1:26257"] {
-        let error = fails(hasty().status(&gateway(1, &Address::new(bad)), &[NodeId(4)], DEADLINE).await);
+        let error = fails(
+            with_short_timeouts().status(&gateway(1, &Address::new(bad)), &[NodeId(4)], DEADLINE).await,
+        );
         assert_eq!(error.kind(), PortErrorKind::Config, "{bad}: {error}");
     }
 }

@@ -17,7 +17,7 @@ use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
 use kwdb_scale_sim::process::{Listeners, Pace, free_addresses, refusing_address};
 use kwdb_scale_sql::SqlSource;
-use sim::{DEADLINE, SimCluster, fails, hasty, insecure};
+use sim::{DEADLINE, SimCluster, fails, insecure, with_short_timeouts};
 
 fn facts(sim: &SimCluster) -> SqlSource {
     SqlSource::builder(sim.addresses.clone()).build().unwrap()
@@ -26,25 +26,25 @@ fn facts(sim: &SimCluster) -> SqlSource {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rpc_client_meets_the_decommission_contract() {
     let sim = SimCluster::plain(5, Pace::Times(100.0)).await;
-    let (_port_reservation, nobody) = refusing_address().unwrap();
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
     contract::decommission_control(&ControlFixture {
         control: &insecure(),
         facts: &facts(&sim),
         clock: &SystemClock::new(),
         via: sim.via(1),
         leaving: [NodeId(4), NodeId(5)],
-        nobody,
+        nobody: closed_port,
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn decommissioning_is_refused_on_a_single_replica_cluster() {
-    let certs = None;
+    let no_certs = None;
     let table_ranges = 0;
-    let sim = SimCluster::new(3, StartMode::SingleReplica, Pace::Times(20.0), certs, table_ranges).await;
+    let sim = SimCluster::new(3, StartMode::SingleReplica, Pace::Times(20.0), no_certs, table_ranges).await;
     let rpc = insecure();
-    let (_port_reservation, nobody) = refusing_address().unwrap();
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
 
     contract::decommission_control_single_replica(&ControlFixture {
         control: &rpc,
@@ -52,7 +52,7 @@ async fn decommissioning_is_refused_on_a_single_replica_cluster() {
         clock: &SystemClock::new(),
         via: sim.via(1),
         leaving: [NodeId(2), NodeId(3)],
-        nobody,
+        nobody: closed_port,
     })
     .await;
 
@@ -119,7 +119,7 @@ async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
     let mut listeners = uninitialised_nodes(&addresses);
     listeners.open(&addresses[0]).await.unwrap();
 
-    let rpc = hasty();
+    let rpc = with_short_timeouts();
     let readiness_of = async |at: &Address| rpc.ready(at, DEADLINE).await;
     assert_eq!(readiness_of(&addresses[0]).await.unwrap(), Readiness::WaitingForInit);
     let error = fails(rpc.status(&sim::gateway(1, &addresses[0]), &[NodeId(1)], DEADLINE).await);
@@ -146,12 +146,13 @@ async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
     // A frozen node gives a timeout.
     let node_3 = &sim.addresses[2];
     assert_eq!(readiness_of(node_3).await.unwrap(), Readiness::Ready);
-    sim.cluster.lock().unwrap().freeze_node(node_3, true);
+    let set_frozen = |frozen| sim.cluster.lock().unwrap().freeze_node(node_3, frozen);
+    set_frozen(true);
     for channel in ["existing channel", "new channel"] {
         let error = fails(rpc.ready(node_3, Duration::from_millis(600)).await);
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{channel}: {error}");
     }
-    sim.cluster.lock().unwrap().freeze_node(node_3, false);
+    set_frozen(false);
     assert_eq!(readiness_of(node_3).await.unwrap(), Readiness::Ready);
 }
 
@@ -164,7 +165,7 @@ fn stop_request(sim: &SimCluster, n: usize) -> StopNode {
 async fn wait_until_stopped(lifecycle: &impl NodeLifecycle, node: &StopNode) {
     let begun = Instant::now();
     while lifecycle.process(node).await.unwrap() != ProcessState::Stopped {
-        assert!(begun.elapsed() < Duration::from_secs(5), "the process is there for ever");
+        assert!(begun.elapsed() < Duration::from_secs(5), "the process has not stopped");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -195,7 +196,7 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
     assert_eq!(last.remaining, 0);
     let text_before_lease_count = "liveness record: 1, range lease iterations: ";
     assert!(steps[1].description.starts_with(text_before_lease_count), "{steps:?}");
-    assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "draining ends nothing");
+    assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "a drained node runs on");
 
     // The stop is refused until the node is marked and empty.
     let error = fails(lifecycle.stop(&four).await);
@@ -216,7 +217,7 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
     let error = fails(lifecycle.drain(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
     let status = insecure().status(&sim.via(1), &[NodeId(3)], DEADLINE).await.unwrap();
-    assert!(status.is_some(), "nobody else was stopped");
+    assert!(status.is_some(), "the gateway still answers");
 }
 
 fn hold_transaction_open(sim: &SimCluster, node: &Address, duration: Duration) {
@@ -333,9 +334,13 @@ async fn ranges_on(sim: &SimCluster, node: NodeId) -> Vec<RangeId> {
     ranges.iter().map(|r| r.range_id).collect()
 }
 
+fn job_for_every_node(range: RangeId) -> EnqueueRange {
+    EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), range) }
+}
+
 /// Enqueues a range on every node. Returns the leaseholder's response, and the refusals of the other nodes.
 async fn enqueue_on_every_node(sim: &SimCluster, range: RangeId) -> (Option<Enqueued>, Vec<Enqueued>) {
-    let job = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), range) };
+    let job = job_for_every_node(range);
     let answers = insecure().enqueue_range(&sim.via(1), &job, DEADLINE).await.unwrap();
     let refused = |a: &Enqueued| {
         let kind = a.error.as_ref().map(|e| e.kind);
@@ -357,10 +362,14 @@ async fn move_replicas_off(sim: &SimCluster, node: NodeId) -> usize {
             return moved;
         }
         rounds += 1;
-        assert!(rounds < 20, "{ranges:?} stay");
+        assert!(rounds < 20, "these ranges never leave the node: {ranges:?}");
         for range in ranges {
             let (holder, others) = enqueue_on_every_node(sim, range).await;
-            assert_eq!(others.len() + usize::from(holder.is_some()), 4, "every node answers");
+            assert_eq!(
+                others.len() + usize::from(holder.is_some()),
+                sim.addresses.len(),
+                "every node answers"
+            );
             if let Some(Enqueued { error: None, events, .. }) = holder {
                 assert!(events.iter().all(|e| e.time.is_some()) && !events.is_empty(), "{events:?}");
                 moved += usize::from(events.iter().any(|e| e.message.starts_with("change replicas")));
@@ -374,15 +383,19 @@ async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
     // Run the clock slowly, so that the scanner moves few ranges by itself.
     let speed = 4.0;
     let table_ranges = 60;
-    let certs = None;
-    let sim = SimCluster::new(4, StartMode::MultiReplica, Pace::Times(speed), certs, table_ranges).await;
+    let no_certs = None;
+    let sim = SimCluster::new(4, StartMode::MultiReplica, Pace::Times(speed), no_certs, table_ranges).await;
     let rpc = insecure();
     rpc.mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
 
     let begun = Instant::now();
     // The helper enqueues each range of node 4 until none is left, and counts the calls that moved one.
     let moved = move_replicas_off(&sim, NodeId(4)).await;
-    assert!(moved > 20, "the calls must do much of the work, but moved only {moved} ranges");
+    let a_third_of_the_table = table_ranges as usize / 3;
+    assert!(
+        moved > a_third_of_the_table,
+        "the calls must do much of the work, but moved only {moved} ranges"
+    );
 
     let model_seconds = begun.elapsed().as_secs_f64() * speed;
     let status = rpc.status(&sim.via(2), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
@@ -408,9 +421,9 @@ async fn enqueue_reports_why_a_range_was_not_moved() {
     }
     let error = response.error.unwrap();
     assert_eq!(error.kind, EnqueueErrorKind::NoPlace);
-    let seen = "0 of 2 live stores are able to take a new replica for the range (2 already have a replica); likely not \
-                enough nodes in cluster";
-    assert_eq!(error.text, seen);
+    let server_message = "0 of 2 live stores are able to take a new replica for the range (2 already have a \
+                          replica); likely not enough nodes in cluster";
+    assert_eq!(error.text, server_message);
 
     // Without the mark the range needs no work, which the case of an idle node relies on.
     rpc.recommission(&via, &[NodeId(3)], DEADLINE).await.unwrap();
@@ -456,17 +469,17 @@ async fn assert_idle_and_dead_nodes_are_reported(sim: &SimCluster, rpc: &AdminRp
     let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
 
     // Without `skip_should_queue`, a queue that has no work does nothing.
-    let job =
-        EnqueueRange { node: None, skip_should_queue: false, ..EnqueueRange::replicate(NodeId(1), range) };
-    let asked = enqueue(job).await.unwrap();
-    assert!(asked.iter().any(|a| a.error.is_none() && a.events.len() == 1), "{asked:?}");
+    let job = EnqueueRange { skip_should_queue: false, ..job_for_every_node(range) };
+    let answers = enqueue(job).await.unwrap();
+    let has_done_nothing = |answer: &Enqueued| answer.error.is_none() && answer.events.len() == 1;
+    assert!(answers.iter().any(has_done_nothing), "{answers:?}");
 
     // All nodes have a replica, and those without the lease report that.
-    let job = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), range) };
-    let not_the_holder = format!(",r{}:", range.0);
+    let job = job_for_every_node(range);
+    let range_in_text = format!(",r{}:", range.0);
     for error in enqueue(job.clone()).await.unwrap().into_iter().filter_map(|a| a.error) {
         assert_eq!(error.kind, EnqueueErrorKind::NotLeaseholder, "{error:?}");
-        assert!(error.text.starts_with("replica [n") && error.text.contains(&not_the_holder), "{error:?}");
+        assert!(error.text.starts_with("replica [n") && error.text.contains(&range_in_text), "{error:?}");
         assert!(error.text.ends_with("] does not have the range lease"), "{error:?}");
     }
 
@@ -508,7 +521,8 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
         // Recommission once the move has begun. The second run then plans no removal, and collides with the
         // first.
         let second = async {
-            tokio::time::sleep(Duration::from_millis(60)).await;
+            let time_to_begin_move = Duration::from_millis(60);
+            tokio::time::sleep(time_to_begin_move).await;
             rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
             enqueue_at_leaseholder(&sim, range).await
         };
@@ -521,7 +535,7 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
         assert!(error.text.starts_with(&text_before_descriptor_details), "{error:?}");
         return;
     }
-    panic!("no call met a change");
+    panic!("the second call never collided with a move");
 }
 
 #[tokio::test]
@@ -555,5 +569,5 @@ async fn the_loser_of_two_concurrent_enqueues_reports_target_not_found() {
             return;
         }
     }
-    panic!("no two calls met on one range");
+    panic!("the two calls never collided");
 }

@@ -12,7 +12,10 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::topology::{HostName, NodeId, RangeId};
 use kwdb_scale_rpc::{AdminRpc, Prefer, Secure};
 use kwdb_scale_sim::process::{Pace, refusing_address};
-use sim::{DEADLINE, SimCluster, fails, gateway, hasty, insecure};
+use sim::{DEADLINE, SimCluster, fails, gateway, insecure, with_short_timeouts};
+
+/// The id of a gateway at which nothing listens.
+const ANY_NODE: usize = 9;
 
 /// Fake host commands that only record their calls. Every lookup on a host fails.
 #[derive(Debug, Default)]
@@ -33,9 +36,13 @@ impl Commands {
 type Statuses = Result<Vec<DecommissionStatus>, PortError>;
 
 /// Returns a request to stop `node`, with node 1 as the gateway.
-fn stop_request(sim: &SimCluster, node: usize, host: Option<&str>) -> StopNode {
+fn stop_request_without_host(sim: &SimCluster, node: usize) -> StopNode {
     let Gateway { node, address, .. } = sim.via(node);
-    StopNode { node, address, host: host.map(HostName::new), via: sim.via(1), deadline: DEADLINE }
+    StopNode { node, address, host: None, via: sim.via(1), deadline: DEADLINE }
+}
+
+fn stop_request_on_host(sim: &SimCluster, node: usize, host: &str) -> StopNode {
+    StopNode { host: Some(HostName::new(host)), ..stop_request_without_host(sim, node) }
 }
 
 fn no_host() -> PortError {
@@ -102,13 +109,12 @@ impl NodeLifecycle for Commands {
 async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
-    let (_port_reservation, nobody) = refusing_address().unwrap();
-    let nobody = gateway(9, &nobody);
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
+    let dead_gateway = gateway(ANY_NODE, &closed_port);
     let via = sim.via(1);
 
-    // The first two gateways are down, and the third accepts the RPC.
     let chosen = Prefer::new(Ok(insecure()), commands.clone())
-        .choose(&[nobody.clone(), nobody.clone(), sim.via(2)])
+        .choose(&[dead_gateway.clone(), dead_gateway.clone(), sim.via(2)])
         .await;
     let why = format!("node 2 at {} accepts it", sim.addresses[1]);
     assert_eq!(chosen.means, Means::AdminRpc { why, marks_on_hosts: false });
@@ -120,10 +126,13 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
     assert!(chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
     chosen.control.recommission(&via, &[four], DEADLINE).await.unwrap();
-    assert_eq!(chosen.lifecycle.process(&stop_request(&sim, 4, None)).await.unwrap(), ProcessState::Running);
+    assert_eq!(
+        chosen.lifecycle.process(&stop_request_without_host(&sim, 4)).await.unwrap(),
+        ProcessState::Running
+    );
 
     // If its host cannot be inspected, a node whose port is closed counts as stopped.
-    let at_closed_port = StopNode { address: nobody.address.clone(), ..stop_request(&sim, 4, None) };
+    let at_closed_port = StopNode { address: closed_port, ..stop_request_without_host(&sim, 4) };
     assert_eq!(chosen.lifecycle.process(&at_closed_port).await.unwrap(), ProcessState::Stopped);
     let on_unknown_host = StopNode { host: Some(HostName::new("n5")), ..at_closed_port.clone() };
     assert_eq!(chosen.lifecycle.process(&on_unknown_host).await.unwrap(), ProcessState::Stopped);
@@ -139,7 +148,7 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     // run then.
     let mark = BegunMark { nodes: vec![four], hosts: Vec::new(), via: vec![via.clone()] };
     assert_eq!(chosen.control.mark_under_way(&mark).await.unwrap(), None);
-    let work = BegunWork::Stop { node: stop_request(&sim, 4, None), via: vec![via.clone()] };
+    let work = BegunWork::Stop { node: stop_request_without_host(&sim, 4), via: vec![via.clone()] };
     assert_eq!(chosen.lifecycle.work_under_way(&work).await.unwrap(), None);
     let with_known_host = BegunMark { hosts: vec![HostName::new("n4")], ..mark };
     assert!(chosen.control.mark_under_way(&with_known_host).await.is_err());
@@ -172,11 +181,11 @@ async fn scripts_and_systemd_units_use_commands_although_the_rpc_is_chosen() {
     assert!(!status[0].decommissioning, "the mark went to the fake command, which only records it");
 
     // The fake commands report that a unit owns the node on `systemd-host`.
-    chosen.lifecycle.stop(&stop_request(&sim, 4, Some("systemd-host"))).await.unwrap();
-    chosen.lifecycle.process(&stop_request(&sim, 4, Some("systemd-host"))).await.unwrap();
+    chosen.lifecycle.stop(&stop_request_on_host(&sim, 4, "systemd-host")).await.unwrap();
+    chosen.lifecycle.process(&stop_request_on_host(&sim, 4, "systemd-host")).await.unwrap();
 
     // Any other node is stopped over the RPC, which refuses because node 3 is not decommissioning.
-    let error = fails(chosen.lifecycle.stop(&stop_request(&sim, 3, Some("n3"))).await);
+    let error = fails(chosen.lifecycle.stop(&stop_request_on_host(&sim, 3, "n3")).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
     assert_eq!(commands.take_calls(), ["mark", "stop", "process"]);
 }
@@ -194,7 +203,7 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
     let (_port_reservation, closed_port) = refusing_address().unwrap();
-    let dead_gateway = gateway(9, &closed_port);
+    let dead_gateway = gateway(ANY_NODE, &closed_port);
     let certs = tempfile::tempdir().unwrap();
     kwdb_scale_sim::certs::create(certs.path(), &["127.0.0.1"], &["root"]).unwrap();
     let tls = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "root")).build();
@@ -203,8 +212,13 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
     // The RPC fails because of a closed port, no gateway, TLS to an insecure cluster, and a missing
     // certificate file.
     for (rpc, gateways, kind, words) in [
-        (Ok(hasty()), vec![dead_gateway], PortErrorKind::Unreachable, "refused"),
-        (Ok(hasty()), Vec::new(), PortErrorKind::Unreachable, "no live remaining member is known"),
+        (Ok(with_short_timeouts()), vec![dead_gateway], PortErrorKind::Unreachable, "refused"),
+        (
+            Ok(with_short_timeouts()),
+            Vec::new(),
+            PortErrorKind::Unreachable,
+            "no live remaining member is known",
+        ),
         (tls, vec![sim.via(1)], PortErrorKind::Tls, "TLS"),
         (without_certificate, vec![sim.via(1)], PortErrorKind::NotFound, "client.nobody.crt"),
     ] {
@@ -232,13 +246,14 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
 #[tokio::test]
 async fn raft_progress_fails_in_an_outage_and_is_absent_only_if_commands_were_asked_for() {
     let (_port_reservation, closed_port) = refusing_address().unwrap();
-    let prefer = || Prefer::new(Ok(hasty()), Arc::new(Commands::default()));
+    let prefer = || Prefer::new(Ok(with_short_timeouts()), Arc::new(Commands::default()));
     let ranges = [RangeId(1)];
 
-    let fallback = prefer().choose(&[gateway(9, &closed_port)]).await;
+    let fallback = prefer().choose(&[gateway(ANY_NODE, &closed_port)]).await;
     let error = fails(fallback.control.raft_progress(&closed_port, &ranges, DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable);
 
-    let configured = prefer().by_commands("a test");
+    let chosen_by = "a test";
+    let configured = prefer().by_commands(chosen_by);
     assert_eq!(configured.control.raft_progress(&closed_port, &ranges, DEADLINE).await.unwrap(), None);
 }

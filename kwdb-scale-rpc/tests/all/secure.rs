@@ -101,12 +101,12 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
         .server_name("localhost");
     assert!(rpc(by_text).status(&via, &[NodeId(4)], DEADLINE).await.unwrap().is_some());
 
-    let other_ca_certs = certs_of_new_ca(&["127.0.0.1"]);
     let alice = assert_all_calls_fail(&via, Secure::certs_dir(cluster_certs.path(), "alice")).await;
     assert_eq!(alice.kind(), PortErrorKind::Denied, "{alice}");
     assert!(alice.to_string().contains("root or node"), "{alice}");
     assert!(alice.chain().contains("user [alice] is not allowed to perform this RPC"), "{}", alice.chain());
 
+    let other_ca_certs = certs_of_new_ca(&["127.0.0.1"]);
     let signed_by_other_ca = mixed_certs(cluster_certs, &other_ca_certs);
     let foreign = assert_all_calls_fail(&via, signed_by_other_ca).await;
     assert_eq!(foreign.kind(), PortErrorKind::Authentication, "{}", foreign.chain());
@@ -153,17 +153,22 @@ async fn tls_to_an_insecure_node_reports_that_it_lacks_tls() {
     assert!(error.to_string().contains("does not support TLS"), "{error}");
 }
 
+enum Wire<'a> {
+    Plaintext,
+    Tls { ca: &'a Path },
+}
+
 /// Calls `path` without a client certificate, and returns the gRPC code and message of the response.
-async fn call_without_certificate(address: &Address, ca: Option<&Path>, path: &str) -> (String, String) {
+async fn call_without_certificate(address: &Address, wire: Wire<'_>, path: &str) -> (String, String) {
     let stream = tokio::net::TcpStream::connect(address.as_str()).await.unwrap();
     let request = http::Request::post(format!("http://{address}{path}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(tonic::body::Body::empty())
         .unwrap();
-    let answer = match ca {
-        None => send(stream, request).await,
-        Some(ca) => {
+    let answer = match wire {
+        Wire::Plaintext => send(stream, request).await,
+        Wire::Tls { ca } => {
             let mut roots = rustls::RootCertStore::empty();
             roots.add(CertificateDer::from_pem_file(ca).unwrap()).unwrap();
             let ring = kwdb_scale_tls::provider();
@@ -207,18 +212,18 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
 
     for method in ["Health", "DecommissionStatus", "Decommission", "Drain", "EnqueueRange"] {
         let path = format!("/kwbase.server.serverpb.Admin/{method}");
-        let reply = call_without_certificate(&sim.addresses[0], Some(&ca), &path).await;
+        let reply = call_without_certificate(&sim.addresses[0], Wire::Tls { ca: &ca }, &path).await;
         let text = "no client certificates in request";
         assert_eq!(reply, (GRPC_UNKNOWN.to_owned(), text.to_owned()), "{method}");
     }
 
     let plain = SimCluster::plain(3, Pace::Times(20.0)).await;
-    let unknown =
-        call_without_certificate(&plain.addresses[0], None, "/kwbase.server.serverpb.Admin/Nope").await;
+    let call_in_plaintext = |path| call_without_certificate(&plain.addresses[0], Wire::Plaintext, path);
+    let unknown = call_in_plaintext("/kwbase.server.serverpb.Admin/Nope").await;
     let text = "unknown method Nope for service kwbase.server.serverpb.Admin";
     assert_eq!(unknown, (GRPC_UNIMPLEMENTED.to_owned(), text.to_owned()));
 
-    let unknown = call_without_certificate(&plain.addresses[0], None, "/grpc.health.v1.Health/Check").await;
+    let unknown = call_in_plaintext("/grpc.health.v1.Health/Check").await;
     assert_eq!(unknown, (GRPC_UNIMPLEMENTED.to_owned(), "unknown service grpc.health.v1.Health".to_owned()));
 }
 
@@ -231,7 +236,8 @@ fn missing_or_invalid_credentials_are_rejected_before_connecting() {
     assert_eq!(no_certificate.kind(), PortErrorKind::Config, "{no_certificate}");
     assert!(no_certificate.to_string().contains("client.root.crt"), "{no_certificate}");
 
-    let missing_file = build_error(Secure::certs_dir(certs.path(), "bob"));
+    let user_without_certificate = "bob";
+    let missing_file = build_error(Secure::certs_dir(certs.path(), user_without_certificate));
     assert_eq!(missing_file.kind(), PortErrorKind::NotFound, "{missing_file}");
     assert!(missing_file.to_string().contains("client.bob.crt"), "{missing_file}");
 

@@ -94,8 +94,8 @@ pub(crate) fn insecure() -> AdminRpc {
     AdminRpc::builder().build().unwrap()
 }
 
-/// Returns a client with short timeouts, for nodes that do not respond.
-pub(crate) fn hasty() -> AdminRpc {
+/// Returns a client for nodes that do not respond.
+pub(crate) fn with_short_timeouts() -> AdminRpc {
     let short = Duration::from_millis(400);
     AdminRpc::builder().connect_timeout(short).startup_timeout(short).build().unwrap()
 }
