@@ -54,7 +54,8 @@ async fn assert_contracts_hold(security: Security, certs: Option<&Path>) {
 /// them against four simulated nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_contracts_hold_on_an_insecure_cluster() {
-    assert_contracts_hold(Security::Insecure, None).await;
+    let no_certs_dir = None;
+    assert_contracts_hold(Security::Insecure, no_certs_dir).await;
 }
 
 /// The contracts are the tests that every adapter for facts and settings must pass. Here the SQL adapter runs

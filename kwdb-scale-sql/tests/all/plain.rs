@@ -3,7 +3,7 @@ use crate::fake;
 
 use std::time::{Duration, Instant};
 
-use fake::{Fake, Talk, cells, error, failure, nobody, table};
+use fake::{Fake, Talk, cells, closed_port, error, failure, table};
 use kwdb_scale_core::ports::{FactSource, PortErrorKind, SettingsControl};
 use kwdb_scale_core::rows::{ClusterRow, Query, ReplicaCountRow, Rows, SettingRow};
 use kwdb_scale_core::secret::Secret;
@@ -118,7 +118,8 @@ async fn concurrent_queries_to_one_node_share_a_connection() {
     let node = healthy_node().await;
     let source = source(&node.address);
 
-    let asked: Vec<_> = (1..=8)
+    let concurrent_queries = 8;
+    let tasks: Vec<_> = (1..=concurrent_queries)
         .map(|n| {
             let source = source.clone();
             let gateway = node.address.clone();
@@ -129,7 +130,7 @@ async fn concurrent_queries_to_one_node_share_a_connection() {
         })
         .collect();
 
-    for task in asked {
+    for task in tasks {
         let (got, wanted) = task.await.unwrap();
         assert_eq!(got, wanted);
     }
@@ -295,14 +296,16 @@ async fn timeouts_of_unresponsive_seeds_do_not_add_up() {
     let three = silent_node().await;
     let good = healthy_node().await;
     let seeds = [&one, &two, &three].map(|node| node.address.clone());
-    let source_with_startup_timeout = |seeds: Vec<Address>, secs: u64| {
+    let source_with_startup_timeout = |seeds: Vec<Address>, timeout: Duration| {
         let builder = SqlSource::builder(seeds).connect_timeout(Duration::from_secs(1));
-        builder.startup_timeout(Duration::from_secs(secs)).build().unwrap()
+        builder.startup_timeout(timeout).build().unwrap()
     };
 
     let begun = Instant::now();
-    let error =
-        source_with_startup_timeout(seeds.to_vec(), 2).fetch_any(&seeds, &Query::Cluster).await.unwrap_err();
+    let error = source_with_startup_timeout(seeds.to_vec(), Duration::from_secs(2))
+        .fetch_any(&seeds, &Query::Cluster)
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline);
     // Each seed gets 1 s to connect and 2 s to start up, so one after another they would take 9 s.
     assert!(begun.elapsed() < Duration::from_secs(6), "three of them took {:?}", begun.elapsed());
@@ -310,8 +313,10 @@ async fn timeouts_of_unresponsive_seeds_do_not_add_up() {
     // If another seed responds, the source does not wait out the timeout of the unresponsive one.
     let seeds = [seeds[0].clone(), good.address.clone()];
     let begun = Instant::now();
-    let answer =
-        source_with_startup_timeout(seeds.to_vec(), 30).fetch_any(&seeds, &Query::Cluster).await.unwrap();
+    let answer = source_with_startup_timeout(seeds.to_vec(), Duration::from_secs(30))
+        .fetch_any(&seeds, &Query::Cluster)
+        .await
+        .unwrap();
     assert_eq!(answer.gateway, good.address);
     assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
 }
@@ -344,7 +349,7 @@ async fn a_timeout_closes_the_connection_and_the_next_query_reconnects() {
         source.fetch(&node.address, &Query::Cluster).await.unwrap().rows,
         canned_rows(&Query::Cluster)
     );
-    assert_eq!(node.connections(), 2);
+    assert_eq!(node.connections(), 2, "the connection that hung, and a new one");
 }
 
 #[tokio::test]
@@ -355,7 +360,7 @@ async fn cancelling_a_query_closes_its_connection() {
     let unanswered_query = Query::ReplicaCounts(vec![StoreId(1)]);
     let asking =
         tokio::time::timeout(Duration::from_millis(200), source.fetch(&node.address, &unanswered_query));
-    assert!(asking.await.is_err());
+    assert!(asking.await.is_err(), "the timeout cancels the query");
     node.wait_for_disconnect().await;
 
     let next_query = Query::ReplicaCounts(vec![StoreId(2)]);
@@ -413,7 +418,7 @@ async fn reconnects_and_retries_when_a_reused_connection_has_died() {
             source.fetch(&node.address, &Query::Cluster).await.unwrap().rows,
             canned_rows(&Query::Cluster)
         );
-        assert_eq!(node.connections(), 2);
+        assert_eq!(node.connections(), 2, "the connection that died, and a new one");
     }
 }
 
@@ -423,7 +428,9 @@ async fn a_query_is_retried_after_a_serialization_failure() {
         let mut talk = Talk::new(stream, heard);
         talk.log_in().await?;
         talk.message().await?;
-        talk.send(&failure("40001", "restart transaction: TransactionRetryWithProtoRefreshError")).await?;
+        let serialization_failure =
+            failure("40001", "restart transaction: TransactionRetryWithProtoRefreshError");
+        talk.send(&serialization_failure).await?;
         talk.serve(canned_rows).await
     })
     .await;
@@ -491,9 +498,9 @@ async fn secure_mode_sends_nothing_to_a_node_that_refuses_tls() {
         Ok(())
     })
     .await;
-    let ca = rcgen::generate_simple_self_signed(vec!["ca".to_owned()]).unwrap().cert.pem();
+    let any_ca = rcgen::generate_simple_self_signed(vec!["ca".to_owned()]).unwrap().cert.pem();
     let source = SqlSource::builder([node.address.clone()])
-        .security(Secure::ca_pem(ca).password(Secret::new("Alice_12345")))
+        .security(Secure::ca_pem(any_ca).password(Secret::new("Alice_12345")))
         .build()
         .unwrap();
 
@@ -506,7 +513,7 @@ async fn secure_mode_sends_nothing_to_a_node_that_refuses_tls() {
 
 #[tokio::test]
 async fn a_closed_port_or_unknown_host_is_reported_as_unreachable() {
-    let dead = nobody().await;
+    let dead = closed_port().await;
     let e = source(&dead).fetch(&dead, &Query::Cluster).await.unwrap_err();
     assert_eq!(e.kind(), PortErrorKind::Unreachable);
     assert!(e.to_string().contains("refused"), "{e}");
@@ -533,7 +540,7 @@ async fn invalid_addresses_are_rejected_before_connecting() {
 
 #[tokio::test]
 async fn the_next_gateway_is_tried_only_after_a_transient_error() {
-    let dead = nobody().await;
+    let dead = closed_port().await;
     let alive = healthy_node().await;
     let draining = node_that_rejects_logins("57P01", "server is not accepting clients").await;
     let refusing = node_that_rejects_logins("XXUUU", "password authentication failed for user root").await;

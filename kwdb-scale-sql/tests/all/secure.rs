@@ -41,6 +41,10 @@ impl Ca {
         self.issuer.pem()
     }
 
+    fn sign_client(&self, user: &str, key: &KeyPair) -> String {
+        self.sign(user, &[], key)
+    }
+
     fn sign(&self, common_name: &str, names: &[&str], key: &KeyPair) -> String {
         let names: Vec<String> = names.iter().map(|n| (*n).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -166,13 +170,13 @@ async fn login_works_with_pkcs1_pkcs8_and_sec1_keys() {
     // The files that `kwbase cert` writes.
     let (pkcs1_pem, rsa_key) = &*RSA;
     assert!(pkcs1_pem.starts_with("-----BEGIN RSA PRIVATE KEY-----"));
-    write(dir.path(), "client.alice.crt", &ca.sign("alice", &[], rsa_key));
+    write(dir.path(), "client.alice.crt", &ca.sign_client("alice", rsa_key));
     write(dir.path(), "client.alice.key", pkcs1_pem);
     query_as_alice(&node.address, Secure::certs_dir(dir.path(), "alice")).await.unwrap();
 
     // The same EC key is given as PKCS#8 and as SEC1.
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    let certificate = ca.sign("alice", &[], &key);
+    let certificate = ca.sign_client("alice", &key);
     for key in [key.serialize_pem(), sec1(&key)] {
         let secure = Secure::ca_pem(ca.pem()).client_cert_pem(&certificate, Secret::new(key));
         query_as_alice(&node.address, secure).await.unwrap();
@@ -229,8 +233,11 @@ async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
     let by_address = secure().server_name("wrong.example").server_name_of(node.address.clone(), "n1.example");
     query_as_alice(&node.address, by_address).await.unwrap();
 
-    let of_another = secure().server_name_of(Address::new("127.0.0.1:1"), "n1.example");
-    assert_eq!(query_as_alice(&node.address, of_another).await.unwrap_err().kind(), PortErrorKind::Tls);
+    let for_another_address = secure().server_name_of(Address::new("127.0.0.1:1"), "n1.example");
+    assert_eq!(
+        query_as_alice(&node.address, for_another_address).await.unwrap_err().kind(),
+        PortErrorKind::Tls
+    );
 }
 
 #[tokio::test]
@@ -241,7 +248,7 @@ async fn a_client_certificate_of_another_ca_is_refused() {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     // The right password does not make up for the certificate.
     let secure = Secure::ca_pem(ca.pem())
-        .client_cert_pem(other_ca.sign("alice", &[], &key), Secret::new(key.serialize_pem()))
+        .client_cert_pem(other_ca.sign_client("alice", &key), Secret::new(key.serialize_pem()))
         .password(Secret::new(RIGHT_PASSWORD));
 
     let error = query_as_alice(&node.address, secure).await.unwrap_err();
@@ -274,7 +281,7 @@ fn missing_or_invalid_credentials_are_rejected_before_connecting() {
     let dir = tempfile::tempdir().unwrap();
     let key = KeyPair::generate().unwrap();
     let other = KeyPair::generate().unwrap();
-    let certificate = ca.sign("alice", &[], &key);
+    let certificate = ca.sign_client("alice", &key);
 
     let ca_file = write(dir.path(), "ca.crt", &ca.pem());
     let cert_file = write(dir.path(), "alice.crt", &certificate);
@@ -318,7 +325,7 @@ fn debug_output_hides_the_password_and_the_key() {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let builder = SqlSource::builder(["127.0.0.1:26257"]).security(
         Secure::ca_pem(ca.pem())
-            .client_cert_pem(ca.sign("alice", &[], &key), Secret::new(key.serialize_pem()))
+            .client_cert_pem(ca.sign_client("alice", &key), Secret::new(key.serialize_pem()))
             .password(Secret::new("hunter2")),
     );
 

@@ -50,7 +50,7 @@ async fn store_passes_the_contract_suites() {
     // The suite appends 2400 events for each cluster. The store keeps 1000, and the last batch of 400.
     let most_per_cluster = 1000 + 400;
     let events: u32 = server.sql("SELECT count(*) FROM kwscale_events").parse().unwrap();
-    assert!(events <= 2 * most_per_cluster);
+    assert!(events <= 2 * most_per_cluster, "the two clusters have kept {events} events");
 }
 
 #[tokio::test]
@@ -128,7 +128,8 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
     assert_refused(PostgresStore::builder("north", server.address()).without_tls(), "none is configured")
         .await;
     assert_refused(without_tls().database("missing"), "create it").await;
-    assert_refused(without_tls().database("postgres"), "owner of the database").await;
+    let owned_by_another_role = "postgres";
+    assert_refused(without_tls().database(owned_by_another_role), "owner of the database").await;
 
     // Restart the server with TLS.
     let certificate = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
@@ -175,7 +176,7 @@ async fn call_on_a_connection_that_hangs_is_repeated_on_a_new_one() {
     // The proxy serves each connection for one call, and then leaves it open but silent. The second call
     // reuses the first connection, so it can succeed only by opening another.
     let mut clients = Vec::new();
-    for _ in 0..2 {
+    for _call in ["first", "second"] {
         let forward = async {
             clients.push(proxy.accept().await.unwrap().0);
             let mut upstream = TcpStream::connect(server.address()).await.unwrap();
@@ -263,7 +264,7 @@ async fn login_that_a_pooler_refuses_is_not_an_outage() {
 async fn description_names_the_schema_that_holds_the_lock() {
     let Some(server) = Postgres::start() else { return };
     let location = async |name| server.store(name).describe().await.unwrap().location.unwrap();
-    let public = format!("{}, database kwscale, schema public, name \"north\"", server.address());
+    let public = format!(r#"{}, database kwscale, schema public, name "north""#, server.address());
     assert_eq!(location("north").await, public);
 
     // The role's own schema now comes first, but has no tables.
@@ -272,7 +273,7 @@ async fn description_names_the_schema_that_holds_the_lock() {
 
     // Without the old tables, the store creates new ones in the role's schema. The name keeps its case.
     server.sql("DROP SCHEMA public CASCADE");
-    assert!(location("North").await.ends_with("schema kwscale, name \"North\""));
+    assert!(location("North").await.ends_with(r#"schema kwscale, name "North""#));
 }
 
 /// LATIN1 and EUC_CN lack some characters. In such a database the shared store warns, and writes `é` as the
@@ -282,7 +283,7 @@ async fn description_names_the_schema_that_holds_the_lock() {
 async fn database_in_another_encoding_holds_every_character() {
     const TEXT: &str = "é数🦀";
     let Some(server) = Postgres::start() else { return };
-    assert_eq!(server.store("north").describe().await.unwrap().warning, None);
+    assert_eq!(server.store("north").describe().await.unwrap().warning, None, "this database is in UTF8");
 
     for encoding in ["LATIN1", "EUC_CN"] {
         server
@@ -300,7 +301,8 @@ async fn database_in_another_encoding_holds_every_character() {
         assert_eq!(journal.records().await.unwrap(), [done]);
 
         store.append_events(&[format!("\"{TEXT}\"")]).await.unwrap();
-        let events = store.events(0).await.unwrap();
+        let from_the_start = 0;
+        let events = store.events(from_the_start).await.unwrap();
         let (_number, stored_line) = &events[0];
         assert_eq!(stored_line, r#""\u00e9\u6570\ud83e\udd80""#);
     }
@@ -319,12 +321,13 @@ async fn rotated_password_is_read_again_and_the_old_one_is_not_repeated() {
     // The restart closes the connection, so the store must log in again.
     server.sql("ALTER ROLE kwscale PASSWORD 'new'");
     restart(&server);
-    for _ in 0..10 {
+    let calls = 10;
+    for _ in 0..calls {
         assert_eq!(store.list().await.unwrap_err().kind(), PortErrorKind::Authentication);
     }
     let log = server.sql("SELECT pg_read_file(current_setting('unix_socket_directories') || '/log')");
     let rejected_logins = log.matches("password authentication failed").count();
-    assert!(rejected_logins < 5, "most of the ten calls must not reach the server");
+    assert!(rejected_logins < calls / 2, "most calls must not reach the server");
 
     std::fs::write(&file, "new\n").unwrap();
     store.list().await.unwrap();

@@ -150,7 +150,11 @@ async fn client_certificate_logs_in_to_a_self_signed_server() {
     server.put("server.key", &server_key.serialize_pem());
     server.put("clients.crt", &client_cert);
     server.put("pg_hba.conf", "hostssl all all 127.0.0.1/32 cert\n");
-    server.configure("ssl = on\nssl_ca_file = 'clients.crt'");
+    server.configure(
+        "\
+ssl = on
+ssl_ca_file = 'clients.crt'",
+    );
     server.down();
     server.up();
 

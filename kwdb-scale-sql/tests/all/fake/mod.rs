@@ -71,7 +71,7 @@ impl Fake {
 }
 
 /// Returns an address on which nothing listens.
-pub async fn nobody() -> Address {
+pub async fn closed_port() -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     Address::new(listener.local_addr().unwrap().to_string())
 }
