@@ -185,7 +185,7 @@ mod tests {
 
     /// Returns a transport to a closed port, so that any call that gets past validation fails as
     /// `Unreachable`.
-    fn transport(privilege: Privilege) -> Result<SshTransport, PortError> {
+    fn unreachable_transport(privilege: Privilege) -> Result<SshTransport, PortError> {
         let keys = HostKeyPolicy::Strict { files: vec!["/nonexistent/known_hosts".into()] };
         let host = SshHost::new("127.0.0.1", "ops", keys).port(1).login(Agent::at("/nonexistent/agent"));
         SshTransport::new([("n1".into(), host.privilege(privilege))])
@@ -201,7 +201,7 @@ mod tests {
             drop(call);
         }
 
-        let original = transport(Privilege::AsIs).unwrap();
+        let original = unreachable_transport(Privilege::AsIs).unwrap();
         assert_shareable(&original);
 
         let command = Command::new(["true"]);
@@ -209,6 +209,7 @@ mod tests {
         let detached = Detached { command: command.clone(), output_file: "/log".into(), wait };
         let n1 = HostName::from("n1");
         let terminal = command.clone();
+        let max_bytes = 1;
         let clone = || (original.clone(), n1.clone());
 
         let (ssh, host) = clone();
@@ -224,7 +225,7 @@ mod tests {
         let (ssh, host) = clone();
         assert_spawnable(async move { ssh.put_owned(&host, "/f", b"x", 0o600, "ops").await });
         let (ssh, host) = clone();
-        assert_spawnable(async move { ssh.get(&host, "/f", 1).await });
+        assert_spawnable(async move { ssh.get(&host, "/f", max_bytes).await });
         let (ssh, host) = clone();
         assert_spawnable(async move { ssh.probe(&host, &Address::from("h:1"), wait).await });
     }
@@ -234,7 +235,7 @@ mod tests {
         let run = async |privilege: Privilege, answer: &str| {
             // A harmless answer comes first, because each answer must be checked.
             let answers = ["yes", answer].map(|text| Answer::new("Password:", Secret::new(text)));
-            let ssh = transport(privilege).unwrap();
+            let ssh = unreachable_transport(privilege).unwrap();
             ssh.run_on_terminal(&"n1".into(), &Command::new(["true"]), answers.into()).await.unwrap_err()
         };
 
@@ -250,7 +251,7 @@ mod tests {
         assert_eq!(run(password("hunter\u{3}"), "x").await.kind(), PortErrorKind::Config);
 
         // A line break is never valid in sudo's password, so the transport cannot even be built.
-        let error = transport(password("hunter2\n")).unwrap_err().chain();
+        let error = unreachable_transport(password("hunter2\n")).unwrap_err().chain();
         assert!(error.starts_with("host 'n1' cannot be used"), "{error}");
         assert!(error.contains("a line break"), "{error}");
     }

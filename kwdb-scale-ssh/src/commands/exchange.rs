@@ -556,7 +556,8 @@ mod tests {
 
     #[test]
     fn a_password_is_advised_only_if_sudo_has_asked_for_one() {
-        let explain = |line| explain_failure_with_sudo(line, "", &Privilege::Sudo { user: None });
+        let no_exit_status = "";
+        let explain = |line| explain_failure_with_sudo(line, no_exit_status, &Privilege::Sudo { user: None });
         assert!(explain(Some("sudo: a password is required")).contains("sudo_password_file"));
 
         for line in ["Unmatched '''.", "Sorry, user ops is not allowed to execute", "sh: 1: sudo: not found"]
@@ -565,7 +566,9 @@ mod tests {
             assert!(text.contains(line), "{text}");
             assert!(!text.contains("password"), "{text}");
         }
-        assert!(!explain(None).contains("password"));
+
+        let nothing_printed = None;
+        assert!(!explain(nothing_printed).contains("password"));
     }
 
     #[test]
@@ -576,20 +579,30 @@ mod tests {
         let line = |text: &str| Some(text.to_owned());
 
         // The first line from sudo itself is chosen.
-        assert_eq!(
-            explain("sudo: unknown user: nobody2\nsudo: error\n"),
-            line("sudo: unknown user: nobody2")
-        );
-        assert_eq!(
-            explain("stty: no terminal\r\nsudo: a password is required\r\n"),
-            line("sudo: a password is required")
-        );
+        let two_errors = "\
+sudo: unknown user: nobody2
+sudo: error
+";
+        assert_eq!(explain(two_errors), line("sudo: unknown user: nobody2"));
+        let after_another_program = "\
+stty: no terminal\r
+sudo: a password is required\r
+";
+        assert_eq!(explain(after_another_program), line("sudo: a password is required"));
 
         // Only the text after the prompt counts.
-        let lecture = "We trust you have received the lecture.\n\nmark-password:ops is not in the sudoers file.\nIt was told.\n";
+        let lecture = "\
+We trust you have received the lecture.
+
+mark-password:ops is not in the sudoers file.
+It was told.
+";
         assert_eq!(explain(lecture), line("ops is not in the sudoers file."));
 
-        let quotes_the_command = "Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret\nsudo -n true' as root on db1.\n";
+        let quotes_the_command = "\
+Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret
+sudo -n true' as root on db1.
+";
         assert_eq!(explain(quotes_the_command), line("Sorry, user ops is not allowed to execute"));
 
         // A warning about the host's name counts only if there is nothing else.
@@ -603,7 +616,7 @@ mod tests {
             line("[31mThis account is not available.")
         );
         let max_quoted_chars = 200;
-        assert_eq!(explain(&"é".repeat(300)).unwrap().chars().count(), max_quoted_chars);
+        assert_eq!(explain(&"é".repeat(max_quoted_chars + 100)).unwrap().chars().count(), max_quoted_chars);
 
         // Blank text, the prompt, a line with the password and the command itself are never quoted.
         for nothing in ["", "\n \r\n", "mark-password:", "sudo: hunter2 is wrong\n", "sh -c x"] {

@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn connect_error_messages_map_to_port_states() {
         let host = SshHost::new("h", "u", HostKeyPolicy::default_files());
-        let classify = |reason| classify_connect_error(&host, "x", reason).map_err(|e| e.kind());
+        let probed_name = "x";
+        let classify = |reason| classify_connect_error(&host, probed_name, reason).map_err(|e| e.kind());
 
         assert_eq!(classify("Connection refused"), Ok(PortState::Closed));
 

@@ -226,8 +226,8 @@ mod tests {
             gone.local_addr().unwrap()
         };
 
-        let first = connect([silent, refused, silent, good]);
-        let stream = timeout(Duration::from_secs(20), first).await.unwrap().unwrap();
+        let connecting = connect([silent, refused, silent, good]);
+        let stream = timeout(Duration::from_secs(20), connecting).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
 
         assert_eq!(connect([refused]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);

@@ -39,8 +39,15 @@ fn strict_policy_with_file(content: &str) -> (tempfile::NamedTempFile, HostKeyPo
 fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
     let key = random_key();
     let other = random_key();
-    let (file, policy) =
-        strict_policy_with_file(&format!("# mine\n[node.example.com]:2222 {}\n", public_text(&key)));
+    let known = format!(
+        "\
+# mine
+[node.example.com]:2222 {}
+",
+        public_text(&key)
+    );
+    let (file, policy) = strict_policy_with_file(&known);
+
     node_verifier(&policy).check(&bare_key(&key)).unwrap();
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication);
@@ -105,8 +112,14 @@ fn revoked_keys_are_never_accepted() {
         let other_revoked = load_with_revoked(policy, &format!("{}\n", public_text(&other))).unwrap();
         other_revoked.check(&bare_key(&key)).unwrap();
 
-        let revoked_on_line_2 =
-            load_with_revoked(policy, &format!("# gone\n{}\n", public_text(&key))).unwrap();
+        let list = format!(
+            "\
+# gone
+{}
+",
+            public_text(&key)
+        );
+        let revoked_on_line_2 = load_with_revoked(policy, &list).unwrap();
         let error = revoked_on_line_2.check(&bare_key(&key)).unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:2 revokes", file.path().display())), "{error}");
@@ -114,7 +127,14 @@ fn revoked_keys_are_never_accepted() {
 
     // A list that is missing or cannot be parsed is an error. `SSHKRL` begins OpenSSH's binary format, which
     // is not supported.
-    let error = load_with_revoked(&policy, &format!("{}\nSSHKRL\n", public_text(&other))).unwrap_err();
+    let list = format!(
+        "\
+{}
+SSHKRL
+",
+        public_text(&other)
+    );
+    let error = load_with_revoked(&policy, &list).unwrap_err();
     assert!(error.to_string().starts_with("line 2 of the file of revoked host keys"), "{error}");
     let gone = SshHost::new("h", "root", policy).revoked_keys("/nonexistent/revoked");
     assert!(HostCheck::load(&gone).unwrap_err().to_string().contains("/nonexistent/revoked"));
@@ -181,7 +201,7 @@ fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
     // Appending works if the last line has no line break, and a revoked key is never added.
     std::fs::write(&file, format!("@revoked * {}", public_text(&other))).unwrap();
     node_verifier(&policy).check(&bare_key(&key)).unwrap();
-    assert_eq!(std::fs::read_to_string(&file).unwrap().lines().count(), 2);
+    assert_eq!(std::fs::read_to_string(&file).unwrap().lines().count(), 2, "the revocation and the new key");
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     assert!(error.to_string().contains("revokes"), "{error}");
 }
@@ -213,7 +233,7 @@ fn accept_new_rejects_a_key_that_it_cannot_record() {
     let policy =
         HostKeyPolicy::AcceptNew { file: dir.path().join("absent/known_hosts"), also: vec![], hashed: false };
     let error = node_verifier(&policy).check(&bare_key(&key)).unwrap_err();
-    assert_eq!(error.kind(), PortErrorKind::NotFound, "not recorded, not accepted: {error}");
+    assert_eq!(error.kind(), PortErrorKind::NotFound, "{error}");
 }
 
 /// Returns `true` if `ssh-keygen` is installed. In CI, panics if it is not.
@@ -292,7 +312,7 @@ struct Cert {
     principals: Vec<&'static str>,
     from_day: i64,
     to_day: i64,
-    critical: bool,
+    has_critical_option: bool,
 }
 
 impl Default for Cert {
@@ -302,7 +322,7 @@ impl Default for Cert {
             principals: vec!["node.example.com"],
             from_day: -1,
             to_day: 1,
-            critical: false,
+            has_critical_option: false,
         }
     }
 }
@@ -325,7 +345,7 @@ impl Cert {
         for principal in &self.principals {
             builder.valid_principal(*principal).unwrap();
         }
-        if self.critical {
+        if self.has_critical_option {
             builder.critical_option("force-command", "x").unwrap();
         }
         builder.sign(authority).unwrap().into()
@@ -359,7 +379,7 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
         (Cert { principals: vec![], ..Cert::default() }, wrong_host),
         (Cert { from_day: -2, to_day: -1, ..Cert::default() }, "not valid now"),
         (Cert { from_day: 1, to_day: 2, ..Cert::default() }, "not valid now"),
-        (Cert { critical: true, ..Cert::default() }, "critical option"),
+        (Cert { has_critical_option: true, ..Cert::default() }, "critical option"),
     ];
     for (certificate, expected) in invalid_certificates {
         let error = verifier.check(&certificate.sign(&authority, &key)).unwrap_err();
@@ -403,9 +423,13 @@ fn a_revoked_certificate_revokes_its_key() {
     let revoked = presented.certificate().unwrap().to_openssh().unwrap();
     let host = "[node.example.com]:2222";
     let known = format!(
-        "@cert-authority * {}\n{host} {}\n@revoked {host} {revoked}\n",
-        public_text(&authority),
-        public_text(&key)
+        "\
+@cert-authority * {authority}
+{host} {key}
+@revoked {host} {revoked}
+",
+        authority = public_text(&authority),
+        key = public_text(&key)
     );
     let (file, policy) = strict_policy_with_file(&known);
 
@@ -418,7 +442,10 @@ fn a_revoked_certificate_revokes_its_key() {
 
     // Also rejected: a certificate that the key signed as a CA.
     let (_file, policy) = strict_policy_with_file(&format!(
-        "@cert-authority * {}\n@revoked {host} {revoked}\n",
+        "\
+@cert-authority * {}
+@revoked {host} {revoked}
+",
         public_text(&key)
     ));
     let error = node_verifier(&policy).check(&Cert::default().sign(&key, &random_key())).unwrap_err();
@@ -429,8 +456,14 @@ fn a_revoked_certificate_revokes_its_key() {
 fn an_unparsable_revoked_line_blocks_connections_to_that_host() {
     let key = random_key();
     let host = "[node.example.com]:2222";
-    let (file, policy) =
-        strict_policy_with_file(&format!("{host} {}\n@revoked {host} ssh-ed25519 AAAA\n", public_text(&key)));
+    let known = format!(
+        "\
+{host} {}
+@revoked {host} ssh-ed25519 AAAA
+",
+        public_text(&key)
+    );
+    let (file, policy) = strict_policy_with_file(&known);
 
     let error =
         HostCheck::load(&SshHost::new("node.example.com", "root", policy.clone()).port(2222)).unwrap_err();

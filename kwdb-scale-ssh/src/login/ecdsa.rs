@@ -75,17 +75,18 @@ mod tests {
     use super::*;
 
     const SHORT: &str = include_str!("../../tests/data/ecdsa-short");
+    const NO_PASSPHRASE: Option<&str> = None;
 
     /// An ECDSA private key is a number, the scalar. In the key file `SHORT` it starts with a zero byte,
     /// which OpenSSH omits. russh rejects such a file.
     #[test]
     fn a_short_private_scalar_is_padded_with_zeros() {
         assert!(
-            russh::keys::decode_secret_key(SHORT, None).is_err(),
+            russh::keys::decode_secret_key(SHORT, NO_PASSPHRASE).is_err(),
             "russh now reads such keys, so this workaround can be deleted"
         );
 
-        let key = parse_short_scalar_key(SHORT, None).unwrap();
+        let key = parse_short_scalar_key(SHORT, NO_PASSPHRASE).unwrap();
 
         assert_eq!(key.key_data().ecdsa().unwrap().private_key_bytes()[0], 0);
         assert_eq!(key.comment().to_string(), "only for tests", "the field after the scalar is intact");
@@ -98,13 +99,13 @@ mod tests {
         let pem = |key: PrivateKey| key.to_openssh(Default::default()).unwrap().to_string();
         let rng = &mut russh::keys::key::safe_rng();
         let ed25519 = PrivateKey::random(rng, russh::keys::Algorithm::Ed25519).unwrap();
-        assert!(parse_short_scalar_key(&pem(ed25519), None).is_none());
+        assert!(parse_short_scalar_key(&pem(ed25519), NO_PASSPHRASE).is_none());
 
         let without_body = format!("{PEM_BEGIN}\n{PEM_END}");
         let corrupted = SHORT.replace('A', "B");
         let truncated = &SHORT[..300];
         for text in ["", PEM_BEGIN, &without_body, &corrupted, truncated] {
-            assert!(parse_short_scalar_key(text, None).is_none(), "{text}");
+            assert!(parse_short_scalar_key(text, NO_PASSPHRASE).is_none(), "{text}");
         }
     }
 }

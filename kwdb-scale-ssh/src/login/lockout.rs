@@ -182,7 +182,9 @@ mod tests {
     use super::*;
     use crate::HostKeyPolicy;
 
+    const ALL_HOSTS: [u8; 5] = [0, 1, 2, 3, 4];
     const NO_HOST_ACCEPTS: &[u8] = &[];
+    const REJECTIONS_UNTIL_SUSPENDED: usize = 2;
 
     /// Asks five hosts twice each, at once and through a new transport. Returns the number of attempts that
     /// they see.
@@ -190,10 +192,10 @@ mod tests {
         let host = |number: u8| {
             SshHost::new(format!("db{number}"), "ops", HostKeyPolicy::Strict { files: Vec::new() })
         };
-        let lockout = Lockout::new(Vec::from_iter((0..5).map(host)).iter());
+        let lockout = Lockout::new(ALL_HOSTS.map(host).iter());
 
         let mut attempts = JoinSet::new();
-        for number in (0..5).chain(0..5) {
+        for number in ALL_HOSTS.into_iter().chain(ALL_HOSTS) {
             let verdict = if accepting.contains(&number) { Verdict::Accepted } else { Verdict::Rejected };
             let lockout = lockout.clone();
             let password = Secret::new(password);
@@ -212,14 +214,13 @@ mod tests {
     /// how many of these ten attempts were really sent.
     #[tokio::test(start_paused = true)]
     async fn two_rejections_suspend_only_that_password_and_only_for_a_while() {
-        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 2);
-        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 0);
+        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, REJECTIONS_UNTIL_SUSPENDED);
+        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 0, "it is suspended");
 
-        let all_hosts = [0, 1, 2, 3, 4];
-        assert_eq!(passwords_sent_in_two_rounds("corrected", &all_hosts).await, 2 * all_hosts.len());
+        assert_eq!(passwords_sent_in_two_rounds("corrected", &ALL_HOSTS).await, 2 * ALL_HOSTS.len());
 
         sleep(SUSPENSION).await;
-        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, 2);
+        assert_eq!(passwords_sent_in_two_rounds("wrong", NO_HOST_ACCEPTS).await, REJECTIONS_UNTIL_SUSPENDED);
     }
 
     /// Each call tries the password twice on each of five hosts. Rejections are remembered between calls.
@@ -227,7 +228,7 @@ mod tests {
     async fn hosts_that_accept_a_password_keep_getting_it() {
         let accepting_hosts = [1, 4];
         let accepted_attempts = 2 * accepting_hosts.len();
-        let rejecting_hosts = 3;
+        let rejecting_hosts = ALL_HOSTS.len() - accepting_hosts.len();
 
         // Each of the other hosts rejects the password once, and is not asked again.
         assert_eq!(
@@ -241,11 +242,13 @@ mod tests {
     /// two of those ten attempts may send the old password, or the account could be locked.
     #[tokio::test(start_paused = true)]
     async fn password_that_is_changed_later_fails_only_twice() {
-        let all_hosts = [0, 1, 2, 3, 4];
-        passwords_sent_in_two_rounds("rotated", &all_hosts).await;
+        passwords_sent_in_two_rounds("rotated", &ALL_HOSTS).await;
         // For this long after an acceptance, all hosts would get the password at once.
         sleep(TRUSTED_FOR).await;
 
-        assert_eq!(passwords_sent_in_two_rounds("rotated", NO_HOST_ACCEPTS).await, 2);
+        assert_eq!(
+            passwords_sent_in_two_rounds("rotated", NO_HOST_ACCEPTS).await,
+            REJECTIONS_UNTIL_SUSPENDED
+        );
     }
 }

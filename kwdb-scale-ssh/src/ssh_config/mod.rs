@@ -572,18 +572,22 @@ fn is_certificate_for(certificate: &Path, identity: &Path) -> bool {
 mod tests {
     use super::*;
 
+    const NO_HOME: Option<&Path> = None;
+
     #[test]
     fn destinations_are_parsed_into_user_host_and_port() {
         let parse = |text| Target::parse(text).map(|t| (t.user, t.host, t.port)).ok();
-        let some =
+        let parts =
             |user: Option<&str>, host: &str, port| Some((user.map(str::to_owned), host.to_owned(), port));
 
-        assert_eq!(parse("h"), some(None, "h", None));
-        assert_eq!(parse("u@h:22"), some(Some("u"), "h", Some(22)));
-        assert_eq!(parse("ssh://u@e.x@h"), some(Some("u@e.x"), "h", None));
-        assert_eq!(parse("[::1]:22"), some(None, "::1", Some(22)));
-        assert_eq!(parse("[::1]"), some(None, "::1", None));
-        assert_eq!(parse("fe80::1"), some(None, "fe80::1", None));
+        let no_user = None;
+        let no_port = None;
+        assert_eq!(parse("h"), parts(no_user, "h", no_port));
+        assert_eq!(parse("u@h:22"), parts(Some("u"), "h", Some(22)));
+        assert_eq!(parse("ssh://u@e.x@h"), parts(Some("u@e.x"), "h", no_port));
+        assert_eq!(parse("[::1]:22"), parts(no_user, "::1", Some(22)));
+        assert_eq!(parse("[::1]"), parts(no_user, "::1", no_port));
+        assert_eq!(parse("fe80::1"), parts(no_user, "fe80::1", no_port));
 
         for bad in ["", "-oProxyCommand=x", "u@", "@h", "-l@h", "h:x", "h:99999", "a\nb", "[::1]22"] {
             assert_eq!(parse(bad), None, "{bad}");
@@ -594,14 +598,20 @@ mod tests {
     fn tilde_tokens_and_variables_in_paths_are_expanded() {
         // `ssh -G` reports the values of `%C %i %L %l %n %p %u` in `controlpath`, in that order and separated
         // by U+001F. This `ssh` does not know `%l`.
-        let printed = "hostname h\ncontrolpath /\u{1f}c0\u{1f}1000\u{1f}box\u{1f}%l\u{1f}N\u{1f}22\u{1f}me";
+        let values = ["/", "c0", "1000", "box", "%l", "N", "22", "me"].join("\u{1f}");
+        let printed = format!(
+            "\
+hostname h
+controlpath {values}"
+        );
         let expand = |path: &str, alias| {
             // The address (`%h`) is "h", and the user (`%r`) is "r". Without an alias, `%k` is the same as
             // `%n`.
-            let tokens = Settings::parse(printed).tokens("h", "r", alias);
+            let tokens = Settings::parse(&printed).tokens("h", "r", alias);
             expand(path, Some(Path::new("/home/u%")), &tokens).map(|p| p.display().to_string())
         };
-        let expanded = |path| expand(path, None).unwrap();
+        let no_alias = None;
+        let expanded = |path| expand(path, no_alias).unwrap();
 
         // The `%` in the home directory's name must not be taken for a token.
         assert_eq!(expanded("~/.ssh/id"), "/home/u%/.ssh/id");
@@ -612,7 +622,7 @@ mod tests {
         assert_eq!(expanded("/$x ${CARGO_PKG_NAME}}"), "/$x kwdb-scale-ssh}");
 
         for bad in ["~other/x", "%T", "%l", "${NO_SUCH_VARIABLE}/id", "${}", "${=}", "${X", "%", "%ä"] {
-            let error = expand(bad, None).unwrap_err().to_string();
+            let error = expand(bad, no_alias).unwrap_err().to_string();
             assert!(error.contains(&format!("'{bad}'")), "{error}");
         }
     }
@@ -629,15 +639,17 @@ mod tests {
             Settings::parse(&text).host("h", Some(home.path()))
         };
 
-        let found = host("ops@db:2222", Some("me")).unwrap();
+        let current_user = Some("me");
+        let found = host("ops@db:2222", current_user).unwrap();
         assert_eq!((found.address.as_str(), found.user.as_str(), found.port), ("db", "ops", 2222));
         let known = home.path().join(".ssh/known_hosts");
         let files = vec![known, "/etc/ssh/ssh_known_hosts".into()];
         assert_eq!(found.host_keys, HostKeyPolicy::Strict { files });
         assert_eq!(found.logins.last(), Some(&KeyFile::new(&id).into()));
 
-        assert_eq!(host("db", Some("me")).unwrap().user, "me");
-        let error = host("db", None).unwrap_err().to_string();
+        assert_eq!(host("db", current_user).unwrap().user, "me");
+        let no_current_user = None;
+        let error = host("db", no_current_user).unwrap_err().to_string();
         assert!(error.contains("write USER@h"), "{error}");
     }
 
@@ -675,13 +687,29 @@ mod tests {
             ("false", &strict),
             ("accept-new", &accept_new),
         ] {
-            let files = "userknownhostsfile /a /b\nglobalknownhostsfile /c";
-            let text = format!("stricthostkeychecking {word}\nhashknownhosts no\n{files}\n");
+            let text = format!(
+                "\
+stricthostkeychecking {word}
+hashknownhosts no
+userknownhostsfile /a /b
+globalknownhostsfile /c
+"
+            );
 
-            let policy = Settings::parse(&text).host_key_policy(None).unwrap();
+            let policy = Settings::parse(&text).host_key_policy(NO_HOME).unwrap();
 
             assert_eq!(&policy, expected, "{word}");
         }
+    }
+
+    fn host_with_setting(keyword: &str, value: &str) -> Result<SshHost, PortError> {
+        let text = format!(
+            "\
+user u
+{keyword} {value}
+"
+        );
+        Settings::parse(&text).host("h", NO_HOME)
     }
 
     #[test]
@@ -689,7 +717,7 @@ mod tests {
         for (word, family) in
             [("any", AddressFamily::Any), ("inet", AddressFamily::V4), ("inet6", AddressFamily::V6)]
         {
-            let host = Settings::parse(&format!("user u\naddressfamily {word}\n")).host("h", None);
+            let host = host_with_setting("addressfamily", word);
             assert_eq!(host.unwrap().family, family);
         }
     }
@@ -698,16 +726,14 @@ mod tests {
     fn proxy_command_and_known_hosts_command_are_unsupported() {
         for (keyword, name) in [("proxycommand", "ProxyCommand"), ("knownhostscommand", "KnownHostsCommand")]
         {
-            let host = |value: &str| Settings::parse(&format!("user u\n{keyword} {value}\n")).host("h", None);
-
             // The error must not show the command's arguments, which may be secret.
-            let error = host("nc secret %h").unwrap_err();
+            let error = host_with_setting(keyword, "nc secret %h").unwrap_err();
             assert_eq!(error.kind(), PortErrorKind::Unsupported);
             assert!(error.to_string().contains(name), "{error}");
             assert!(!error.to_string().contains("secret"), "{error}");
 
             // The value `none` turns the option off.
-            let _host = host("none").unwrap();
+            let _host = host_with_setting(keyword, "none").unwrap();
         }
     }
 }

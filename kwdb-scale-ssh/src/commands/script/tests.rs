@@ -102,8 +102,8 @@ fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
         let output = run_in_login_shell(shell, &line);
         assert_eq!(output.status.code(), Some(7), "{shell}");
         let (_, out, err) = split_output(&output);
-        // The output is `$0`, the number of arguments and both arguments. The variables and the input are
-        // empty.
+        // The output is `$0`, the number of arguments and both arguments. The wrapper's variables and the
+        // input are empty.
         assert_eq!((out.as_str(), err.as_str()), ("name 2 a b -n::\n", ""), "{shell}");
 
         // `set -e` ends the script.
@@ -205,8 +205,11 @@ fn a_process_group_created_by_sudo_is_reported() {
     // This `sudo` drops its two options, and runs the command in a new session.
     let dir = tempfile::tempdir().unwrap();
     let sudo = dir.path().join("sudo");
-    kwdb_scale_sim::programs::write_program(&sudo, "#!/bin/sh\nshift 2\nexec setsid -w \"$@\"\n", 0o755)
-        .unwrap();
+    let script = r#"#!/bin/sh
+shift 2
+exec setsid -w "$@"
+"#;
+    kwdb_scale_sim::programs::write_program(&sudo, script, 0o755).unwrap();
 
     let privilege = Privilege::Sudo { user: None };
     let argv = words(&["sh", "-c", "echo $$"]);
@@ -318,17 +321,18 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         }
 
         // The caller's variables override them. Those that a shell would act on arrive unchanged too.
-        let mut env: BTreeMap<_, _> = names.map(|name| (name.to_owned(), "5".to_owned())).into();
+        let callers_value = "5";
+        let mut env: BTreeMap<_, _> = names.map(|name| (name.to_owned(), callers_value.to_owned())).into();
         for (name, value) in [("PS4", "$(exit 3)"), ("ENV", "/x"), ("LD_X", "/x"), ("BASH_ENV", "/x")] {
             env.insert(name.to_owned(), value.to_owned());
         }
 
         // `IFS`, `PWD` and `PATH` must affect only the command, not the wrapper.
         let mut with_shell_variables = env.clone();
-        let empty = tempfile::tempdir().unwrap();
+        let only_dir_on_path = tempfile::tempdir().unwrap();
         with_shell_variables.insert("IFS".to_owned(), "MARK 0123456789".to_owned());
         with_shell_variables.insert("PWD".to_owned(), "/nowhere".to_owned());
-        with_shell_variables.insert("PATH".to_owned(), empty.path().display().to_string());
+        with_shell_variables.insert("PATH".to_owned(), only_dir_on_path.path().display().to_string());
 
         let env_program = "/usr/bin/env";
         let cases = [
@@ -344,8 +348,9 @@ fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
         }
 
         // The program is looked up on the command's `PATH`.
-        std::os::unix::fs::symlink(env_program, empty.path().join("only-there")).unwrap();
-        assert_has_variable(&output_of(&run_line(&["only-there"], &with_shell_variables)), "n", "5");
+        std::os::unix::fs::symlink(env_program, only_dir_on_path.path().join("only-there")).unwrap();
+        let out = output_of(&run_line(&["only-there"], &with_shell_variables));
+        assert_has_variable(&out, "n", callers_value);
         // `env` and `sh` are not on that `PATH`.
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
             let output =
@@ -401,7 +406,8 @@ fn output_markers_are_unique_and_need_no_quoting() {
 fn a_truncated_start_line_is_distinguished_from_other_output() {
     let mark = mark();
     // The line is recognized wherever it is cut after `MARK`, the fixed prefix of all such tokens.
-    let start = format!("{mark} start 4194304 4194304");
+    let long_pid = 4_194_304;
+    let start = format!("{mark} start {long_pid} {long_pid}");
     for length in MARK.len()..=start.len() {
         let cut = &start[..length];
         assert!(ends_in_partial_start_line(format!("motd\nno newline {cut}").as_bytes(), &mark), "{cut}");
@@ -429,7 +435,7 @@ fn a_truncated_start_line_is_distinguished_from_other_output() {
     let other_mark = format!("{}1", &mark[..mark.len() - 1]);
     assert!(
         mark == other_mark || !ends_in_partial_start_line(other_mark.as_bytes(), &mark),
-        "another command's"
+        "the mark of another command was taken for ours"
     );
 }
 
@@ -448,7 +454,7 @@ fn an_invalid_start_line_yields_no_process_id() {
     ] {
         assert_eq!(find_status(line.as_bytes(), "MARK").unwrap().0, WrapperStatus::Invalid, "{line}");
     }
-    assert_eq!(find_status(b"noise MARK start 5 5", "MARK"), None, "not complete");
+    assert_eq!(find_status(b"noise MARK start 5 5", "MARK"), None, "the line break is still missing");
 
     // sudo's password prompt contains the token too, and must be skipped.
     let after_prompt = format!("{}\r\nMARK start 5 5\r\nrest", prompt("MARK"));
@@ -494,7 +500,8 @@ fn scripts_pass_shellcheck() {
     let watcher = Backstop::Watcher(Duration::from_secs(30));
     let (watched, _) = run("MARK", &Privilege::AsIs, &argv, &env, Input::Empty, watcher).unwrap();
     let detached = spawn("MARK", &Privilege::AsIs, &argv, &env, "/dev/null").unwrap();
-    let ending = end("MARK", &Privilege::AsIs, Process { pid: 2, group: 2 }).unwrap();
+    let any_process = Process { pid: 2, group: 2 };
+    let ending = end("MARK", &Privilege::AsIs, any_process).unwrap();
 
     for line in [wrapped_line(&["true"]), watched, detached, ending] {
         // The shell prints the words of the line instead of running them.

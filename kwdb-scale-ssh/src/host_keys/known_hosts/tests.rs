@@ -41,33 +41,61 @@ fn a_known_key_is_trusted_whatever_its_comment() {
 
 #[test]
 fn a_different_key_is_reported_as_changed_with_its_line_number() {
-    let text = format!("# a comment\n\nother {KEY}\nh {OTHER_KEY}\n");
+    let text = format!(
+        "\
+# a comment
+
+other {KEY}
+h {OTHER_KEY}
+"
+    );
     assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Changed(at_line(4)));
 }
 
 #[test]
 fn any_of_several_listed_keys_is_trusted() {
-    assert_eq!(verdict_on(&format!("h {OTHER_KEY}\nh {KEY}\n"), "h", KEY), KeyStatus::Trusted);
+    let text = format!(
+        "\
+h {OTHER_KEY}
+h {KEY}
+"
+    );
+    assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Trusted);
 }
 
 #[test]
 fn a_revoked_key_is_rejected_even_if_also_listed_as_trusted() {
-    assert_eq!(verdict_on(&format!("h {KEY}\n@revoked * {KEY}\n"), "h", KEY), KeyStatus::Revoked(at_line(2)));
-    // A revocation for another host does not apply.
-    assert_eq!(verdict_on(&format!("h {KEY}\n@revoked x {KEY}\n"), "h", KEY), KeyStatus::Trusted);
+    let revoked_for = |hosts: &str| {
+        format!(
+            "\
+h {KEY}
+@revoked {hosts} {KEY}
+"
+        )
+    };
+
+    assert_eq!(verdict_on(&revoked_for("*"), "h", KEY), KeyStatus::Revoked(at_line(2)));
+    assert_eq!(verdict_on(&revoked_for("x"), "h", KEY), KeyStatus::Trusted, "`x` is another host");
 }
 
 #[test]
 fn revoking_a_certificate_also_revokes_its_key() {
     // `CERT_OF_KEY` certifies `KEY`, and has nothing to do with `OTHER_KEY`.
-    assert_eq!(
-        verdict_on(&format!("h {KEY}\n@revoked h {CERT_OF_KEY} x\n"), "h", KEY),
-        KeyStatus::Revoked(at_line(2))
+    let text = format!(
+        "\
+h {KEY}
+@revoked h {CERT_OF_KEY} x
+"
     );
-    assert_eq!(
-        verdict_on(&format!("h {OTHER_KEY}\n@revoked h {CERT_OF_KEY}\n"), "h", OTHER_KEY),
-        KeyStatus::Trusted
+    assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Revoked(at_line(2)));
+
+    let text = format!(
+        "\
+h {OTHER_KEY}
+@revoked h {CERT_OF_KEY}
+"
     );
+    assert_eq!(verdict_on(&text, "h", OTHER_KEY), KeyStatus::Trusted);
 
     // The same holds for a separate file of revoked keys.
     let mut listed = KnownKeys::default();
@@ -99,7 +127,12 @@ fn a_revoked_line_with_an_invalid_key_is_flagged() {
     let corrupt_certificate = CERT_OF_KEY.replace("AAAA", "AAAB");
 
     for invalid_key in malformed.into_iter().chain([labelled_as_rsa, corrupt_certificate]) {
-        let text = format!("h {KEY}\n@revoked h {invalid_key}\n");
+        let text = format!(
+            "\
+h {KEY}
+@revoked h {invalid_key}
+"
+        );
         assert_eq!(entries_for(&text, "h").unreadable, Some(at_line(2)), "{text}");
 
         // The line matters only for its own host, and only because it is a revocation.
@@ -123,8 +156,16 @@ fn a_tab_may_follow_the_revoked_marker() {
 
 #[test]
 fn unusable_lines_are_skipped() {
-    let text =
-        format!("h\nh ssh-ed25519\nh ssh-new AAAA\nh ssh-ed25519 !!!\n@new h {KEY}\n@revoked\nh {KEY}");
+    let text = format!(
+        "\
+h
+h ssh-ed25519
+h ssh-new AAAA
+h ssh-ed25519 !!!
+@new h {KEY}
+@revoked
+h {KEY}"
+    );
 
     let known = entries_for(&text, "h");
     let usable_lines: Vec<_> = known.entries.iter().map(|entry| entry.place.line).collect();
@@ -171,7 +212,8 @@ fn a_written_line_is_found_again() {
 fn a_pattern_with_many_wildcards_is_matched_quickly() {
     // A matcher that tried every split would never finish.
     let pattern = "*a".repeat(500);
-    assert!(!matches_glob(pattern.as_bytes(), "a".repeat(400).as_bytes()));
+    let too_short_to_match = "a".repeat(400);
+    assert!(!matches_glob(pattern.as_bytes(), too_short_to_match.as_bytes()));
 }
 
 /// Returns the numbers and markers of the lines that this crate finds.
@@ -260,7 +302,8 @@ fn lookup_finds_the_same_lines_as_ssh_keygen() {
     let lines = prop::collection::vec(file_line(), 1..12);
     let case = (lines, prop::sample::select(NAMES.to_vec()));
 
-    let mut runner = TestRunner::new(property::config(400));
+    let case_count = 400;
+    let mut runner = TestRunner::new(property::config(case_count));
     runner
         .run(&case, |(lines, name)| {
             let text = lines.join("\n") + "\n";
