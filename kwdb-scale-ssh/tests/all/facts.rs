@@ -1,6 +1,6 @@
 //! Tests the inspection of a host through a real sshd.
 
-use crate::sshd;
+use crate::{DEFAULT_CONFIG, sshd};
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -28,7 +28,9 @@ impl Clock for LaggingClock {
 
 /// Writes a `kwbase` that reports V3.2.1, unless it inherits `KWBASE_LEFT_OVER` from the login.
 fn write_fake_kwbase(path: &std::path::Path) {
-    let script = "#!/bin/sh\necho \"KaiwuDB Version:  V3.2.1${KWBASE_LEFT_OVER}\"\n";
+    let script = r#"#!/bin/sh
+echo "KaiwuDB Version:  V3.2.1${KWBASE_LEFT_OVER}"
+"#;
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     kwdb_scale_sim::programs::write_program(path, script, 0o755).unwrap();
 }
@@ -54,7 +56,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
 
     let facts = hosts.inspect(&n1()).await.unwrap();
     let sessions = || sshd.log().matches("Starting session: ").count();
-    until("sshd told of the session", async || (sessions() > 0).then_some(())).await;
+    until("sshd has logged the session", async || (sessions() > 0).then_some(())).await;
     assert_eq!(sessions(), 1, "{}", sshd.log());
     assert_eq!(sshd.log().matches("Accepted publickey").count(), 1, "{}", sshd.log());
 
@@ -81,7 +83,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
 
     // A second inspection takes exactly one more session.
     hosts.inspect(&n1()).await.unwrap();
-    until("the second session", async || (sessions() == 2).then_some(())).await;
+    until("sshd has logged a second session", async || (sessions() == 2).then_some(())).await;
 
     // The host reaches the port of its own sshd, and finds port 1 closed.
     let to = [Address::new(format!("127.0.0.1:{}", sshd.port)), Address::new("127.0.0.1:1")];
@@ -89,7 +91,7 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     assert_eq!(reached, [Fact::Known(PortState::Open), Fact::Known(PortState::Closed)]);
 
     // The inspections have left no temporary file.
-    let left: Vec<_> = std::fs::read_dir(sshd.path("")).unwrap().map(|e| e.unwrap().file_name()).collect();
+    let left: Vec<_> = std::fs::read_dir(sshd.dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert!(left.iter().all(|name| !name.to_str().unwrap().starts_with(".kwdb-scale")), "{left:?}");
 }
 
@@ -99,13 +101,13 @@ async fn inspecting_a_host_takes_one_ssh_session() {
 #[ignore = "needs sshd"]
 async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let host = KwbaseHost::new(n1(), Security::Insecure);
     let ssh = sshd::transport(sshd.host().connect_timeout(Duration::from_secs(2)));
     let accurate_clock = Arc::new(LaggingClock::default());
     let hosts = Kwbase::new(Arc::new(ssh), [host]).unwrap().with_clock(accurate_clock);
 
-    sshd.hang(true);
+    sshd.suspend();
     // Only the first port matters: it is open, and is probed again below.
     let addresses = [sshd.port, 1, 2, 3, 4, 5, 6, 7].map(|port| Address::new(format!("127.0.0.1:{port}")));
     let begun = Instant::now();
@@ -113,7 +115,7 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
     let (facts, port_states) =
         tokio::join!(hosts.inspect(&name), hosts.reach(&name, &addresses, Duration::from_secs(1)));
     let took = begun.elapsed();
-    sshd.hang(false);
+    sshd.resume();
 
     assert!(took < Duration::from_secs(6), "{took:?}");
     let error = facts.unwrap_err();
@@ -133,7 +135,7 @@ async fn concurrent_requests_to_a_hung_host_share_one_timeout() {
 #[ignore = "needs sshd"]
 async fn the_time_to_connect_does_not_blur_the_clock_offset() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
 
     for offset in [1, -1].map(SignedDuration::from_hours) {
         // Our clock jumps by a day while the connection hangs. After that, it is behind by `offset`.
@@ -141,11 +143,11 @@ async fn the_time_to_connect_does_not_blur_the_clock_offset() {
         let host = KwbaseHost::new(n1(), Security::Insecure);
         let hosts = Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(clock.clone());
 
-        sshd.hang(true);
+        sshd.suspend();
         let answer_a_day_later = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
             *clock.0.lock().unwrap() = offset;
-            sshd.hang(false);
+            sshd.resume();
         };
         let name = n1();
         let (facts, ()) = tokio::join!(hosts.inspect(&name), answer_a_day_later);

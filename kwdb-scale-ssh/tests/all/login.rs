@@ -1,6 +1,6 @@
 //! Host keys and logins against a real sshd.
 
-use crate::sshd;
+use crate::{DEFAULT_CONFIG, NO_PASSPHRASE, sshd};
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -43,11 +43,15 @@ fn host_accepting_new_keys(sshd: &Sshd, file: &Path) -> SshHost {
 #[ignore = "needs sshd"]
 async fn login_works_with_every_key_type_and_format() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
 
-    for (kind, passphrase) in
-        [("ed25519", ""), ("ecdsa", ""), ("rsa", ""), ("ed25519", "hunter2"), ("rsa", "hunter2")]
-    {
+    for (kind, passphrase) in [
+        ("ed25519", NO_PASSPHRASE),
+        ("ecdsa", NO_PASSPHRASE),
+        ("rsa", NO_PASSPHRASE),
+        ("ed25519", "hunter2"),
+        ("rsa", "hunter2"),
+    ] {
         let name = format!("{kind}-{passphrase}");
         let path = key(sshd.dir.path(), &name, kind, passphrase);
         authorize(&sshd, &[&path]);
@@ -78,7 +82,7 @@ fn copy_recorded_key(sshd: &Sshd, name: &str) -> PathBuf {
 #[ignore = "needs sshd"]
 async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     // This key's private scalar starts with a zero byte, like one key in 256.
     let short = copy_recorded_key(&sshd, "ecdsa-short");
     authorize(&sshd, &[&short]);
@@ -87,7 +91,7 @@ async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
 
     // Encrypt the key with each cipher in turn, under the passphrase `hunter2`.
     let path = short.to_str().unwrap();
-    for (old_passphrase, cipher) in [("", "aes256-ctr"), ("hunter2", "aes256-gcm@openssh.com")] {
+    for (old_passphrase, cipher) in [(NO_PASSPHRASE, "aes256-ctr"), ("hunter2", "aes256-gcm@openssh.com")] {
         keygen(&["-p", "-P", old_passphrase, "-N", "hunter2", "-Z", cipher, "-f", path]);
         let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(&short))).await;
         assert!(error.to_string().contains("give its passphrase"), "{error}");
@@ -101,9 +105,9 @@ async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
 #[ignore = "needs sshd"]
 async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
 
-    let stranger = key(sshd.dir.path(), "stranger", "ed25519", "");
+    let stranger = key(sshd.dir.path(), "stranger", "ed25519", NO_PASSPHRASE);
     let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(&stranger))).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let text = error.to_string();
@@ -139,7 +143,8 @@ async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
     let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(sshd.path("absent")))).await;
     assert_eq!(error.kind(), PortErrorKind::NotFound, "{error}");
     assert!(error.to_string().contains("absent"), "{error}");
-    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(sshd.path("sshd_config")))).await;
+    let not_a_key = sshd.path("sshd_config");
+    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(not_a_key))).await;
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
     assert!(error.to_string().contains("sshd_config"), "{error}");
 
@@ -152,7 +157,7 @@ async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
 async fn password_login_fails_if_the_server_disables_it() {
     let Some(program) = installed() else { return };
     // The test server has `PasswordAuthentication no` by default.
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let error =
         assert_login_fails(sshd.bare_host().login(kwdb_scale_ssh::Login::Password(Secret::new("hunter2"))))
             .await;
@@ -170,13 +175,13 @@ fn certify(authority: &Path, id: &Path) {
 #[ignore = "needs sshd"]
 async fn login_uses_a_user_certificate_and_falls_back_to_the_key() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
-    let authority = key(sshd.dir.path(), "authority", "ed25519", "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
+    let authority = key(sshd.dir.path(), "authority", "ed25519", NO_PASSPHRASE);
     // The server trusts only the CA, so a key without its certificate is rejected.
     std::fs::write(sshd.path("authorized_keys"), format!("cert-authority {}", public(&authority))).unwrap();
 
     for kind in ["ed25519", "ecdsa", "rsa"] {
-        let id = key(sshd.dir.path(), &format!("user-{kind}"), kind, "");
+        let id = key(sshd.dir.path(), &format!("user-{kind}"), kind, NO_PASSPHRASE);
         certify(&authority, &id);
         let certificate = sshd.path(&format!("user-{kind}-cert.pub"));
 
@@ -204,7 +209,7 @@ async fn login_uses_a_user_certificate_and_falls_back_to_the_key() {
 #[ignore = "needs sshd"]
 async fn login_works_with_the_selected_keys_of_an_agent() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let agent = SshAgent::start(sshd.dir.path());
 
     // The agent is still empty.
@@ -213,8 +218,10 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
     assert!(error.to_string().contains("no matching key"), "{error}");
 
     // Each type of key works, whether it is selected or not.
-    let keys: Vec<PathBuf> =
-        ["ed25519", "ecdsa", "rsa"].iter().map(|kind| key(sshd.dir.path(), kind, kind, "")).collect();
+    let keys: Vec<PathBuf> = ["ed25519", "ecdsa", "rsa"]
+        .iter()
+        .map(|kind| key(sshd.dir.path(), kind, kind, NO_PASSPHRASE))
+        .collect();
     for key in &keys {
         agent.add(key);
     }
@@ -242,9 +249,9 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
     assert!(error.to_string().contains("not an OpenSSH public key"), "{error}");
 
     // The agent holds a certificate, here for an RSA key.
-    let authority = key(sshd.dir.path(), "authority", "ed25519", "");
+    let authority = key(sshd.dir.path(), "authority", "ed25519", NO_PASSPHRASE);
     std::fs::write(sshd.path("authorized_keys"), format!("cert-authority {}", public(&authority))).unwrap();
-    let id = key(sshd.dir.path(), "user", "rsa", "");
+    let id = key(sshd.dir.path(), "user", "rsa", NO_PASSPHRASE);
     certify(&authority, &id);
     agent.add(&id);
     let only = Agent::at(&agent.socket).only(id.with_extension("pub"));
@@ -258,17 +265,23 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
 async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let authority = key(dir.path(), "authority", "ed25519", "");
+    let authority = key(dir.path(), "authority", "ed25519", NO_PASSPHRASE);
     let trusted = authority.with_extension("pub");
-    let sshd = Sshd::start(&program, &format!("MaxAuthTries 3\nTrustedUserCAKeys {}", trusted.display()));
+    let config = format!(
+        "\
+MaxAuthTries 3
+TrustedUserCAKeys {}",
+        trusted.display()
+    );
+    let sshd = Sshd::start(&program, &config);
     let agent = SshAgent::start(sshd.dir.path());
     // These keys would use up all attempts if they were offered first.
     for name in ["a", "b", "c"] {
-        agent.add(&key(sshd.dir.path(), name, "ed25519", ""));
+        agent.add(&key(sshd.dir.path(), name, "ed25519", NO_PASSPHRASE));
     }
 
     for kind in ["ed25519", "ecdsa", "rsa"] {
-        let id = key(sshd.dir.path(), &format!("user-{kind}"), kind, "");
+        let id = key(sshd.dir.path(), &format!("user-{kind}"), kind, NO_PASSPHRASE);
         agent.add(&id);
         certify(&authority, &id);
         let certificate = sshd.path(&format!("user-{kind}-cert.pub"));
@@ -314,9 +327,9 @@ async fn host_keys_are_verified_under_each_policy() {
     let Some(program) = installed() else { return };
     // The server has two host keys: `host` and `rsa`.
     let dir = tempfile::tempdir().unwrap();
-    key(dir.path(), "host", "ed25519", "");
-    let rsa = key(dir.path(), "rsa", "rsa", "");
-    let id = key(dir.path(), "id", "ed25519", "");
+    key(dir.path(), "host", "ed25519", NO_PASSPHRASE);
+    let rsa = key(dir.path(), "rsa", "rsa", NO_PASSPHRASE);
+    let id = key(dir.path(), "id", "ed25519", NO_PASSPHRASE);
     std::fs::write(dir.path().join("authorized_keys"), public(&id)).unwrap();
     let sshd = Sshd::start_in(dir, &program, &format!("HostKey {}", rsa.display()));
     let file = sshd.path("recorded");
@@ -331,8 +344,15 @@ async fn host_keys_are_verified_under_each_policy() {
     assert!(recorded.starts_with(&known), "{recorded}");
 
     // A different key for that name is rejected, and the error gives the file and line.
-    let other = key(sshd.dir.path(), "other", "ed25519", "");
-    std::fs::write(&file, format!("# once\n[127.0.0.1]:{} {}", sshd.port, public(&other))).unwrap();
+    let other = key(sshd.dir.path(), "other", "ed25519", NO_PASSPHRASE);
+    let other_key_on_line_2 = format!(
+        "\
+# once
+[127.0.0.1]:{} {}",
+        sshd.port,
+        public(&other)
+    );
+    std::fs::write(&file, other_key_on_line_2).unwrap();
     let error = assert_login_fails(host_accepting_new_keys(&sshd, &file)).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     assert!(error.to_string().contains(&format!("{}:2", file.display())), "{error}");
@@ -362,7 +382,7 @@ async fn host_keys_are_verified_under_each_policy() {
     assert_eq!(
         sshd.logins(),
         successful_logins_above,
-        "nobody logs in to a host that is not known: {}",
+        "no login follows a rejected host key: {}",
         sshd.log()
     );
 }
@@ -386,11 +406,10 @@ async fn a_server_with_only_outdated_algorithms_is_unsupported() {
     keygen(&["-t", "rsa", "-b", "2048", "-N", "", "-f", dir.path().join("host").to_str().unwrap()]);
     // `ssh-rsa` signs with SHA-1.
     let rsa = Sshd::start_in(dir, &program, "HostKeyAlgorithms ssh-rsa");
-    let others = [
-        "KexAlgorithms diffie-hellman-group14-sha1",
-        "Ciphers aes256-cbc",
-        "Ciphers aes256-ctr\nMACs hmac-sha1",
-    ];
+    let outdated_mac = "\
+Ciphers aes256-ctr
+MACs hmac-sha1";
+    let others = ["KexAlgorithms diffie-hellman-group14-sha1", "Ciphers aes256-cbc", outdated_mac];
 
     for sshd in others.map(|outdated| Sshd::start(&program, outdated)).iter().chain([&rsa]) {
         let error = assert_login_fails(sshd.host()).await;
@@ -411,15 +430,14 @@ fn certify_host(authority: &Path, host_key: &Path, identity: &str, principals: &
 async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let authority = key(dir.path(), "authority", "ed25519", "");
+    let authority = key(dir.path(), "authority", "ed25519", NO_PASSPHRASE);
 
     // The host is reached as 127.0.0.1. A principal must be exactly that: a pattern does not count.
-    for (identity, principal, names_the_host) in
-        [("right", "node1,127.0.0.1", true), ("wrong", "node2", false), ("pattern", "127.0.0.*", false)]
-    {
+    let naming_the_host = "node1,127.0.0.1";
+    for (identity, principal) in [("right", naming_the_host), ("wrong", "node2"), ("pattern", "127.0.0.*")] {
         let dir = tempfile::tempdir().unwrap();
-        let host_key = key(dir.path(), "host", "ed25519", "");
-        let id = key(dir.path(), "id", "ed25519", "");
+        let host_key = key(dir.path(), "host", "ed25519", NO_PASSPHRASE);
+        let id = key(dir.path(), "id", "ed25519", NO_PASSPHRASE);
         std::fs::write(dir.path().join("authorized_keys"), public(&id)).unwrap();
         certify_host(&authority, &host_key, identity, principal);
         let certificate = dir.path().join("host-cert.pub");
@@ -430,7 +448,7 @@ async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
         let policy = HostKeyPolicy::Strict { files: vec![file.clone()] };
         let host = SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id));
 
-        if !names_the_host {
+        if principal != naming_the_host {
             let error = assert_login_fails(host).await;
             assert!(error.to_string().contains(principal), "{error}");
             continue;
@@ -471,7 +489,7 @@ async fn preferred_keys_are_offered_first_and_no_key_twice() {
     let sshd = Sshd::start(&program, "MaxAuthTries 2");
     let agent = SshAgent::start(sshd.dir.path());
     let strangers: Vec<PathBuf> =
-        ["a", "b", "c"].iter().map(|name| key(sshd.dir.path(), name, "ed25519", "")).collect();
+        ["a", "b", "c"].iter().map(|name| key(sshd.dir.path(), name, "ed25519", NO_PASSPHRASE)).collect();
     let id = sshd.path("id");
     agent.add(&strangers[0]);
 
@@ -496,7 +514,7 @@ async fn preferred_keys_are_offered_first_and_no_key_twice() {
 #[ignore = "needs sshd"]
 fn a_named_pipe_as_key_or_known_hosts_file_is_rejected_without_blocking() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let pipe = sshd.path("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
 
@@ -568,7 +586,7 @@ fn stalling_agent(socket: &Path, real: PathBuf, questions: usize) {
 #[ignore = "needs sshd"]
 async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let agent = SshAgent::start(sshd.dir.path());
     agent.add(&sshd.path("id"));
 
@@ -586,7 +604,8 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
         assert!(text.contains(expected_timeout), "{text}");
 
         // If all other methods fail too, the error still names the agent.
-        let stranger = key(sshd.dir.path(), &format!("stranger{answers_before_stall}"), "ed25519", "");
+        let stranger =
+            key(sshd.dir.path(), &format!("stranger{answers_before_stall}"), "ed25519", NO_PASSPHRASE);
         let text = assert_login_fails(host.clone().login(KeyFile::new(&stranger))).await.chain();
         assert!(text.contains(socket.to_str().unwrap()), "{text}");
         assert!(text.contains("stranger"), "{text}");
@@ -600,7 +619,11 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
 #[ignore = "needs sshd"]
 async fn a_server_can_require_two_logins_in_sequence() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "PasswordAuthentication yes\nAuthenticationMethods publickey,password");
+    let key_then_password = "\
+PasswordAuthentication yes
+AuthenticationMethods publickey,password";
+    let sshd = Sshd::start(&program, key_then_password);
+
     // `sshd.host()` has only the authorized key `id`.
     let error = assert_login_fails(sshd.host()).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
@@ -622,8 +645,11 @@ async fn a_server_can_require_two_logins_in_sequence() {
     }
 
     // Two keys are required. Offering one twice would exceed `MaxAuthTries`.
-    let sshd = Sshd::start(&program, "MaxAuthTries 2\nAuthenticationMethods publickey,publickey");
-    let other = key(sshd.dir.path(), "other", "ecdsa", "");
+    let two_keys = "\
+MaxAuthTries 2
+AuthenticationMethods publickey,publickey";
+    let sshd = Sshd::start(&program, two_keys);
+    let other = key(sshd.dir.path(), "other", "ecdsa", NO_PASSPHRASE);
     authorize(&sshd, &[&sshd.path("id"), &other]);
     let agent = SshAgent::start(sshd.dir.path());
     agent.add(&sshd.path("id"));
@@ -644,10 +670,12 @@ async fn a_server_can_require_two_logins_in_sequence() {
 async fn a_host_that_wants_a_password_leads_to_ssh_copy_id_and_ssh_add() {
     let Some(program) = installed() else { return };
     for (passwords, keys) in [("yes", "yes"), ("yes", "no"), ("no", "yes")] {
-        let sshd = Sshd::start(
-            &program,
-            &format!("PasswordAuthentication {passwords}\nPubkeyAuthentication {keys}"),
+        let config = format!(
+            "\
+PasswordAuthentication {passwords}
+PubkeyAuthentication {keys}"
         );
+        let sshd = Sshd::start(&program, &config);
         // No key is authorized, so the login always fails. The advice depends on the methods that the server
         // offers.
         std::fs::write(sshd.path("authorized_keys"), "").unwrap();

@@ -1,6 +1,6 @@
 //! Resolves hosts from an ssh_config with the installed `ssh`, and connects to them on real sshd servers.
 
-use crate::sshd;
+use crate::{DEFAULT_CONFIG, NO_PASSPHRASE, sshd};
 
 use kwdb_scale_core::ports::{Command, HostTransport as _, PortError, PortErrorKind};
 use kwdb_scale_ssh::{SshConfig, SshFault};
@@ -17,26 +17,24 @@ async fn log_in(config: &SshConfig, name: &str) -> Result<(), PortError> {
 fn config_with_bastion(node: &Sshd, bastion: &Sshd, new: &std::path::Path) -> SshConfig {
     let file = node.path("config");
     let user = user();
-    let id = |sshd: &Sshd| sshd.path("id").display().to_string();
-    let known = |sshd: &Sshd| sshd.known_hosts().display().to_string();
     let text = format!(
         "Host node direct
-  Port {}
-  IdentityFile {}
-  UserKnownHostsFile /nonexistent/known_hosts {}
+  Port {node_port}
+  IdentityFile {node_key}
+  UserKnownHostsFile /nonexistent/known_hosts {node_known_hosts}
 Match host node
   ProxyJump {user}@bastion
 Host bastion
-  Port {}
-  IdentityFile {}
+  Port {bastion_port}
+  IdentityFile {bastion_key}
   StrictHostKeyChecking accept-new
   HashKnownHosts yes
-  UserKnownHostsFile {}
+  UserKnownHostsFile {new_known_hosts}
 Host revoked
-  Port {}
-  IdentityFile {}
-  UserKnownHostsFile {}
-  RevokedHostKeys {}
+  Port {node_port}
+  IdentityFile {node_key}
+  UserKnownHostsFile {node_known_hosts}
+  RevokedHostKeys {revoked_keys}
 Host commanded
   ProxyCommand nc %h %p
 Host cycle
@@ -47,16 +45,13 @@ Host *
   IdentityAgent none
   GlobalKnownHostsFile none
 ",
-        node.port,
-        id(node),
-        known(node),
-        bastion.port,
-        id(bastion),
-        new.display(),
-        node.port,
-        id(node),
-        known(node),
-        node.path("revoked").display(),
+        node_port = node.port,
+        node_key = node.path("id").display(),
+        node_known_hosts = node.known_hosts().display(),
+        bastion_port = bastion.port,
+        bastion_key = bastion.path("id").display(),
+        new_known_hosts = new.display(),
+        revoked_keys = node.path("revoked").display(),
     );
     std::fs::write(&file, text).unwrap();
 
@@ -71,8 +66,8 @@ Host *
 #[ignore = "needs sshd"]
 async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
     let Some(program) = installed() else { return };
-    let bastion = Sshd::start(&program, "");
-    let node = Sshd::start(&program, "");
+    let bastion = Sshd::start(&program, DEFAULT_CONFIG);
+    let node = Sshd::start(&program, DEFAULT_CONFIG);
     let new_known_hosts = node.path("new");
     let config = config_with_bastion(&node, &bastion, &new_known_hosts);
 
@@ -85,8 +80,8 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
     // The bastion has `accept-new` and `HashKnownHosts yes`, so its key is recorded under a hash, which
     // begins with `|1|`.
     let recorded = std::fs::read_to_string(&new_known_hosts).unwrap();
-    assert_eq!(recorded.lines().count(), 1, "recorded");
-    assert!(recorded.starts_with("|1|"), "as the ssh_config wants it: {recorded}");
+    assert_eq!(recorded.lines().count(), 1, "only the bastion's key is new");
+    assert!(recorded.starts_with("|1|"), "the name is hashed: {recorded}");
 
     for (name, kind) in [
         // This host has a ProxyCommand, and the next is its own jump host.
@@ -113,14 +108,21 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
 #[ignore = "needs sshd"]
 async fn a_timeout_an_invalid_ssh_config_and_a_missing_ssh_are_reported() {
     let Some(program) = installed() else { return };
-    let node = Sshd::start(&program, "");
+    let node = Sshd::start(&program, DEFAULT_CONFIG);
     let file = node.path("config");
     let config = SshConfig::in_file(&file);
 
     // A listener that never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let text = format!(
-        "Host *\n  HostName 127.0.0.1\n  Port {}\n  ConnectTimeout 1\n  IdentityFile {}\n  IdentityAgent none\n",
+        "\
+Host *
+  HostName 127.0.0.1
+  Port {}
+  ConnectTimeout 1
+  IdentityFile {}
+  IdentityAgent none
+",
         silent.local_addr().unwrap().port(),
         node.path("id").display()
     );
@@ -134,7 +136,7 @@ async fn a_timeout_an_invalid_ssh_config_and_a_missing_ssh_are_reported() {
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
     assert!(error.to_string().contains("line 1"), "{error}");
     assert_eq!(SshFault::of(&error), Some(SshFault::SshConfig));
-    assert_eq!(error.chain(), error.to_string(), "the reason is told once");
+    assert_eq!(error.chain(), error.to_string(), "no source repeats the reason");
 
     let error = SshConfig::in_file(&file).program("/nonexistent/ssh").host("x").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::NotFound, "{error}");
@@ -149,10 +151,10 @@ async fn identity_file_selects_the_matching_key_in_the_agent() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxAuthTries 2");
     let agent = SshAgent::start(sshd.dir.path());
-    let id = key(sshd.dir.path(), "locked", "ed25519", "");
+    let id = key(sshd.dir.path(), "locked", "ed25519", NO_PASSPHRASE);
     std::fs::write(sshd.path("authorized_keys"), public(&id)).unwrap();
     for name in ["a", "b", "c"] {
-        agent.add(&key(sshd.dir.path(), name, "ed25519", ""));
+        agent.add(&key(sshd.dir.path(), name, "ed25519", NO_PASSPHRASE));
     }
     agent.add(&id);
 
@@ -209,13 +211,13 @@ Host *
 async fn certificates_from_ssh_config_apply_to_keys_in_the_agent() {
     let Some(program) = installed() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let authority = key(dir.path(), "authority", "ed25519", "");
+    let authority = key(dir.path(), "authority", "ed25519", NO_PASSPHRASE);
     let trusted = format!("TrustedUserCAKeys {}", authority.with_extension("pub").display());
     let sshd = Sshd::start(&program, &trusted);
 
     // Only the agent has the private key. Its certificate is beside the public key, and in `elsewhere`.
     let agent = SshAgent::start(sshd.dir.path());
-    let id = key(sshd.dir.path(), "user", "ed25519", "");
+    let id = key(sshd.dir.path(), "user", "ed25519", NO_PASSPHRASE);
     agent.add(&id);
     std::fs::remove_file(&id).unwrap();
     let public = id.with_extension("pub").display().to_string();
@@ -279,7 +281,7 @@ fn assert_openssh_logs_in(config: &std::path::Path, host: &str) {
 #[ignore = "needs sshd"]
 async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
 
     // Give the key the name to which IdentityFile expands below. `Node` is the host as it is asked for.
     let machine = output_of("uname", &["-n"]);
@@ -298,17 +300,17 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     std::fs::write(dir.join("known Node%"), format!("alias {host_key}")).unwrap();
 
     let text = format!(
-        "Host *
+        r#"Host *
   HostName 127.0.0.1
   HostKeyAlias Alias
   Port {}
   User {}
   IdentityAgent none
-  IdentityFile \"{dir}/%%-%u-%n-%p-%i-%k-%r-%l-%L\"
-  UserKnownHostsFile \"{dir}/absent file\" \"{dir}/known %n%%\"
+  IdentityFile "{dir}/%%-%u-%n-%p-%i-%k-%r-%l-%L"
+  UserKnownHostsFile "{dir}/absent file" "{dir}/known %n%%"
   GlobalKnownHostsFile none
   ControlPath none
-",
+"#,
         sshd.port,
         user(),
         dir = dir.display(),
@@ -332,11 +334,17 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
 #[ignore = "needs sshd"]
 async fn the_advice_for_known_hosts_in_dev_null_works() {
     let Some(program) = installed() else { return };
-    let node = Sshd::start(&program, "");
+    let node = Sshd::start(&program, DEFAULT_CONFIG);
     let file = node.path("config");
     let settings = format!(
-        "HostName 127.0.0.1\nPort {}\nIdentityFile {}\nIdentityAgent none\nStrictHostKeyChecking no\n\
-         GlobalKnownHostsFile none\n",
+        "\
+HostName 127.0.0.1
+Port {}
+IdentityFile {}
+IdentityAgent none
+StrictHostKeyChecking no
+GlobalKnownHostsFile none
+",
         node.port,
         node.path("id").display()
     );

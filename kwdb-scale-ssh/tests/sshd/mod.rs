@@ -174,9 +174,16 @@ impl Sshd {
         self.log().matches("Accepted ").count()
     }
 
-    /// Suspends or resumes the server. While it is suspended, connections open but get no response.
-    pub(crate) fn hang(&self, hangs: bool) {
-        let signal = if hangs { "-STOP" } else { "-CONT" };
+    /// Suspends the server. Until `resume`, connections open but get no response.
+    pub(crate) fn suspend(&self) {
+        self.send_signal("-STOP");
+    }
+
+    pub(crate) fn resume(&self) {
+        self.send_signal("-CONT");
+    }
+
+    fn send_signal(&self, signal: &str) {
         assert!(
             Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success()
         );

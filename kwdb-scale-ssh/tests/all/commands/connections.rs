@@ -6,6 +6,7 @@ use kwdb_scale_core::ports::{HostTransport, PortErrorKind};
 use kwdb_scale_ssh::{HostKeyPolicy, KeyFile, SshHost, SshLimits, SshTransport};
 
 use super::{command, is_alive, read_if_complete, sudo};
+use crate::DEFAULT_CONFIG;
 use crate::sshd::{Sshd, installed, n1, sh, until};
 
 async fn skip_time(duration: Duration) {
@@ -18,7 +19,7 @@ async fn skip_time(duration: Duration) {
 #[ignore = "needs sshd"]
 async fn an_idle_connection_is_closed() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     // Keepalives would time out while the clock runs ahead of the server.
     let mut limits = SshLimits::default();
     limits.keepalive = Duration::from_secs(3600);
@@ -42,7 +43,8 @@ async fn many_commands_share_one_connection() {
     let sshd = Sshd::start(&program, "MaxSessions 5");
     let ssh = sshd.transport();
 
-    let runs: Vec<_> = (0..40)
+    let concurrent_commands = 40;
+    let runs: Vec<_> = (0..concurrent_commands)
         .map(|i| {
             let ssh = ssh.clone();
             tokio::spawn(async move { sh(&ssh, &format!("echo {i}")).await })
@@ -56,14 +58,14 @@ async fn many_commands_share_one_connection() {
     let two_names = SshTransport::new([(n1(), sshd.host()), ("n2".into(), sshd.host())]).unwrap();
     sh(&two_names, "true").await;
     two_names.run(&"n2".into(), &command("true")).await.unwrap();
-    assert_eq!(sshd.logins(), 2, "one of each transport: {}", sshd.log());
+    assert_eq!(sshd.logins(), 2, "one login for each transport: {}", sshd.log());
 }
 
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
     let file = sshd.path("pid");
     let text = format!("echo $$ >'{}'; exec sleep 300", file.display());
@@ -97,7 +99,7 @@ async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
 #[ignore = "needs sshd"]
 async fn a_host_whose_sshd_has_stopped_is_unreachable() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
     // Open a connection, which the transport will try to reuse.
     sh(&ssh, "true").await;
@@ -106,7 +108,7 @@ async fn a_host_whose_sshd_has_stopped_is_unreachable() {
     drop(sshd);
     let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
 
-    assert_eq!(error.kind(), PortErrorKind::Unreachable, "nothing was done: {}", error.chain());
+    assert_eq!(error.kind(), PortErrorKind::Unreachable, "the command was never sent: {}", error.chain());
 }
 
 #[tokio::test]
@@ -125,7 +127,7 @@ async fn invalid_hosts_and_limits_are_rejected() {
     assert_eq!(rejection_of(host().port(0)), PortErrorKind::Config);
     assert_eq!(rejection_of(host().via(host().port(0))), PortErrorKind::Config);
     // sudo would take this user name for an option.
-    assert_eq!(rejection_of(host().privilege(sudo(Some("-i"), None))), PortErrorKind::Config);
+    assert_eq!(rejection_of(host().privilege(sudo(Some("-i")))), PortErrorKind::Config);
 
     let mut limits = SshLimits::default();
     limits.handshakes = 0;

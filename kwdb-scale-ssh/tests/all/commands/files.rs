@@ -4,13 +4,14 @@ use kwdb_scale_core::ports::{HostTransport, PortErrorKind};
 use kwdb_scale_ssh::SshTransport;
 
 use super::sudo;
+use crate::DEFAULT_CONFIG;
 use crate::sshd::{Sshd, can_run, installed, n1, sh, transport, until, user};
 
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn put_owned_succeeds_for_a_valid_owner_and_else_keeps_the_old_file() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
     let path = sshd.path("file");
     let path = path.to_str().unwrap();
@@ -29,6 +30,13 @@ async fn put_owned_succeeds_for_a_valid_owner_and_else_keeps_the_old_file() {
     assert_eq!(left, "0\n", "nothing is left behind");
 }
 
+const MIB: usize = 1 << 20;
+
+/// Returns content whose upload takes long enough to be interrupted.
+fn large_content() -> Vec<u8> {
+    vec![7; 64 * MIB]
+}
+
 fn count_files(dir: &std::path::Path) -> usize {
     std::fs::read_dir(dir).unwrap().count()
 }
@@ -37,13 +45,12 @@ fn count_files(dir: &std::path::Path) -> usize {
 #[ignore = "needs sshd"]
 async fn an_interrupted_upload_leaves_no_file() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
     let dir = sshd.path("uploads");
     std::fs::create_dir(&dir).unwrap();
     let path = dir.join("file");
-    // 64 MiB take long enough to cut the connection during the upload.
-    let content = vec![7; 64 << 20];
+    let content = large_content();
 
     let cut = async {
         until("it has begun", async || (count_files(&dir) > 0).then_some(())).await;
@@ -62,7 +69,7 @@ fn send_signal(signal: &str, whom: &str) {
     assert!(std::process::Command::new("kill").args([signal, "--", whom]).status().unwrap().success());
 }
 
-/// Returns the process group of the upload to `path`, once its watchdog is counting.
+/// Returns the process group of the upload to `path`, once its watcher is counting.
 fn group_of_watched_upload(path: &str) -> Option<String> {
     let output = std::process::Command::new("ps").args(["-eo", "pgid=,args="]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -77,7 +84,7 @@ fn group_of_watched_upload(path: &str) -> Option<String> {
 #[ignore = "needs sshd"]
 async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
     // The parent of a command is the sshd process of its connection.
     let connection_pid = sh(&ssh, "ps -o ppid= -p $$").await;
@@ -85,7 +92,7 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     std::fs::create_dir(&dir).unwrap();
     let host = n1();
     let path = dir.join("file").to_str().unwrap().to_owned();
-    let content = vec![7; 64 << 20];
+    let content = large_content();
 
     // Freeze the connection in the middle of the upload. A process on the host, the watcher, would end the
     // upload at its deadline. That is five minutes away, so only check that the watcher runs, and send its
@@ -115,14 +122,14 @@ async fn a_failed_write_keeps_the_old_file() {
     // Make large writes fail instead of raising SIGXFSZ, and let programs in `~/bin` replace those of the
     // system.
     let limit_file_size =
-        "ForceCommand trap '' XFSZ; ulimit -f 64; PATH=$HOME/bin:$PATH; eval \"$SSH_ORIGINAL_COMMAND\"";
+        r#"ForceCommand trap '' XFSZ; ulimit -f 64; PATH=$HOME/bin:$PATH; eval "$SSH_ORIGINAL_COMMAND""#;
     let sshd = Sshd::start(&program, limit_file_size);
     let ssh = sshd.transport();
     let file = sshd.path("file");
     let path = file.to_str().unwrap();
     ssh.put(&n1(), path, b"old", 0o600).await.unwrap();
 
-    let over_the_limit = &[7; 1 << 20];
+    let over_the_limit = &[7; MIB];
     let files_before = count_files(sshd.dir.path());
     let error = ssh.put(&n1(), path, over_the_limit, 0o600).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::CommandFailed, "{}", error.chain());
@@ -137,7 +144,11 @@ async fn a_failed_write_keeps_the_old_file() {
     for (text, kind) in
         [("Operation not permitted", PortErrorKind::Denied), ("Input/output error", PortErrorKind::Other)]
     {
-        let failing_mv = format!("#!/bin/sh\necho \"mv: cannot move: {text}\" >&2; exit 1\n");
+        let failing_mv = format!(
+            r#"#!/bin/sh
+echo "mv: cannot move: {text}" >&2; exit 1
+"#
+        );
         kwdb_scale_sim::programs::write_program(sshd.path("bin/mv"), &failing_mv, 0o755).unwrap();
 
         let error = ssh.put(&n1(), path, b"new", 0o600).await.unwrap_err();
@@ -156,7 +167,8 @@ async fn upload_error(ssh: &SshTransport, path: &std::path::Path) -> PortErrorKi
 }
 
 async fn download_error(ssh: &SshTransport, path: &std::path::Path) -> PortErrorKind {
-    ssh.get(&n1(), path.to_str().unwrap(), 10).await.unwrap_err().kind()
+    let max_bytes = 10;
+    ssh.get(&n1(), path.to_str().unwrap(), max_bytes).await.unwrap_err().kind()
 }
 
 /// A file that cannot be checked must not be reported as missing.
@@ -164,7 +176,7 @@ async fn download_error(ssh: &SshTransport, path: &std::path::Path) -> PortError
 #[ignore = "needs sshd"]
 async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let dir = sshd.path("closed/inner");
     std::fs::create_dir_all(&dir).unwrap();
     std::fs::write(dir.join("file"), "x").unwrap();
@@ -176,11 +188,11 @@ async fn a_file_in_an_inaccessible_directory_is_denied_not_missing() {
     // Root may enter any directory, so it acts as `nobody`, who must be able to reach the test's files.
     let host = if user() == "root" {
         set_permissions(sshd.dir.path(), 0o755);
-        let may = std::process::Command::new("sudo").args(["-n", "-u", "nobody", "true"]).status();
-        if !can_run(may.is_ok_and(|status| status.success()), "'sudo -n -u nobody' does not work here") {
+        let trial = std::process::Command::new("sudo").args(["-n", "-u", "nobody", "true"]).status();
+        if !can_run(trial.is_ok_and(|status| status.success()), "'sudo -n -u nobody' does not work here") {
             return;
         }
-        sshd.host().privilege(sudo(Some("nobody"), None))
+        sshd.host().privilege(sudo(Some("nobody")))
     } else {
         sshd.host()
     };

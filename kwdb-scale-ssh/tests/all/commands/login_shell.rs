@@ -6,7 +6,8 @@ use kwdb_scale_core::ports::{CommandEnd, HostTransport, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_ssh::Answer;
 
-use super::command;
+use super::{NO_ANSWERS, command};
+use crate::DEFAULT_CONFIG;
 use crate::sshd::{Sshd, has_terminals, installed, n1};
 
 #[tokio::test]
@@ -15,7 +16,7 @@ async fn login_script_output_is_left_out_of_the_command_output() {
     let Some(program) = installed() else { return };
     // ForceCommand simulates a login script that prints text.
     let sshd =
-        Sshd::start(&program, "ForceCommand echo hello; echo hello >&2; eval \"$SSH_ORIGINAL_COMMAND\"");
+        Sshd::start(&program, r#"ForceCommand echo hello; echo hello >&2; eval "$SSH_ORIGINAL_COMMAND""#);
 
     let output = sshd.transport().run(&n1(), &command("echo out; echo err >&2")).await.unwrap();
 
@@ -45,11 +46,11 @@ async fn prompts_on_a_terminal_are_answered_without_echo() {
     if !has_terminals() {
         return;
     }
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
-    let asks = "test -t 0 && test -t 1 && echo on a terminal
+    let asks = r#"test -t 0 && test -t 1 && echo on a terminal
         printf 'Password: '; read -r one; printf 'again: '; read -r two
-        [ \"$one\" = 'hunter 2' ] && [ \"$two\" = \"it's\" ] && echo right";
+        [ "$one" = 'hunter 2' ] && [ "$two" = "it's" ] && echo right"#;
     let answers =
         vec![Answer::new("Password:", Secret::new("hunter 2")), Answer::new("again", Secret::new("it's"))];
 
@@ -58,20 +59,20 @@ async fn prompts_on_a_terminal_are_answered_without_echo() {
     assert_eq!(output.stdout, "on a terminal\nPassword: again: right\n", "no echo, no carriage return");
 
     // An expected prompt that never appears is not an error. The command's exit status is returned.
-    let never = vec![Answer::new("Passphrase", Secret::new("hunter2"))];
-    let output = ssh.run_on_terminal(&n1(), &command("exit 3"), never).await.unwrap();
+    let never_asked_for = vec![Answer::new("Passphrase", Secret::new("hunter2"))];
+    let output = ssh.run_on_terminal(&n1(), &command("exit 3"), never_asked_for).await.unwrap();
     assert_eq!(output.end, CommandEnd::Exit(3));
 
     // A command whose prompt gets no answer ends at the deadline.
     let asks = command("read -r x").deadline(Duration::from_secs(2));
-    let error = ssh.run_on_terminal(&n1(), &asks, vec![]).await.unwrap_err();
+    let error = ssh.run_on_terminal(&n1(), &asks, NO_ANSWERS).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline);
 
     // A command on a terminal cannot also have input.
     let mut with_input = command("true");
     with_input.stdin = Some(vec![]);
     assert_eq!(
-        ssh.run_on_terminal(&n1(), &with_input, vec![]).await.unwrap_err().kind(),
+        ssh.run_on_terminal(&n1(), &with_input, NO_ANSWERS).await.unwrap_err().kind(),
         PortErrorKind::Config
     );
 }
@@ -84,21 +85,22 @@ async fn an_expired_password_or_a_login_prompt_on_a_terminal_is_reported() {
         return;
     }
     // This is what sshd prints for an expired password.
-    let expired = "ForceCommand echo 'WARNING: Your password has expired.'; echo 'You must change your password now and login \
-                   again!'; printf 'Current password: '; read -r x";
+    let expired = "ForceCommand echo 'WARNING: Your password has expired.'; \
+                   echo 'You must change your password now and login again!'; \
+                   printf 'Current password: '; read -r x";
     let sshd = Sshd::start(&program, expired);
     let started = std::time::Instant::now();
 
-    let error = sshd.transport().run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
+    let error = sshd.transport().run_on_terminal(&n1(), &command("true"), NO_ANSWERS).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(error.to_string().contains("password of the login has expired"), "{error}");
-    assert!(started.elapsed() < Duration::from_secs(20), "at once");
+    assert!(started.elapsed() < Duration::from_secs(20), "the call must not wait for its deadline");
 
     // After any other prompt the command may still start, so the call waits until the deadline.
-    let asks = "ForceCommand echo Welcome; printf 'Which site? '; read -r x; eval \"$SSH_ORIGINAL_COMMAND\"";
+    let asks = r#"ForceCommand echo Welcome; printf 'Which site? '; read -r x; eval "$SSH_ORIGINAL_COMMAND""#;
     let sshd = Sshd::start(&program, asks);
     let waits = command("true").deadline(Duration::from_secs(3));
-    let error = sshd.transport().run_on_terminal(&n1(), &waits, vec![]).await.unwrap_err();
+    let error = sshd.transport().run_on_terminal(&n1(), &waits, NO_ANSWERS).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());
     assert!(
         error.to_string().contains("no evidence that it started; the host printed 'Which site?'"),

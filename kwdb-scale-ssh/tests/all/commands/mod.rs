@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use kwdb_scale_core::ports::{Command, Detached};
 use kwdb_scale_core::secret::Secret;
-use kwdb_scale_ssh::Privilege;
+use kwdb_scale_ssh::{Answer, Privilege};
+
+const NO_ANSWERS: Vec<Answer> = Vec::new();
 
 fn command(text: &str) -> Command {
     Command::new(["sh", "-c", text])
@@ -34,10 +36,13 @@ fn detached(text: &str, output_file: &std::path::Path, wait: Duration) -> Detach
     Detached { command: command(text), output_file, wait }
 }
 
-fn sudo(user: Option<&str>, password: Option<&str>) -> Privilege {
-    let user = user.map(str::to_owned);
-    match password {
-        Some(password) => Privilege::SudoPassword { user, password: Secret::new(password) },
-        None => Privilege::Sudo { user },
-    }
+/// Gives sudo no user, so that it runs commands as root.
+const AS_ROOT: Option<&str> = None;
+
+fn sudo(user: Option<&str>) -> Privilege {
+    Privilege::Sudo { user: user.map(str::to_owned) }
+}
+
+fn sudo_with_password(user: Option<&str>, password: &str) -> Privilege {
+    Privilege::SudoPassword { user: user.map(str::to_owned), password: Secret::new(password) }
 }

@@ -6,15 +6,17 @@ use kwdb_scale_core::ports::{HostTransport, PortErrorKind, Spawned};
 use kwdb_scale_ssh::SshTransport;
 
 use super::{command, detached, is_alive, read_if_complete};
+use crate::DEFAULT_CONFIG;
 use crate::sshd::{Sshd, installed, n1, sh, until};
 
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_timed_out_command_gets_sigterm_before_sigkill() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let bye = sshd.path("bye");
-    let script = format!("trap 'echo bye >\"{}\"; exit 0' TERM; while :; do sleep 0.05; done", bye.display());
+    let script =
+        format!(r#"trap 'echo bye >"{}"; exit 0' TERM; while :; do sleep 0.05; done"#, bye.display());
 
     let error =
         sshd.transport().run(&n1(), &command(&script).deadline(Duration::from_secs(2))).await.unwrap_err();
@@ -39,7 +41,7 @@ async fn run_and_cancel(ssh: &SshTransport, text: &str, file: &std::path::Path) 
 async fn a_command_cancelled_during_the_login_script_is_terminated() {
     let Some(program) = installed() else { return };
     let login_waits_for_go =
-        "ForceCommand echo $$ >~/pid; until [ -e ~/go ]; do sleep 0.1; done; eval \"$SSH_ORIGINAL_COMMAND\"";
+        r#"ForceCommand echo $$ >~/pid; until [ -e ~/go ]; do sleep 0.1; done; eval "$SSH_ORIGINAL_COMMAND""#;
     let sshd = Sshd::start(&program, login_waits_for_go);
     let ssh = sshd.transport();
 
@@ -56,7 +58,7 @@ async fn a_command_cancelled_during_the_login_script_is_terminated() {
 async fn a_cancelled_command_that_cannot_be_terminated_is_reported_once() {
     let Some(program) = installed() else { return };
     // Once `~/pid` exists, the host ignores every command, including the one that would kill the first.
-    let sshd = Sshd::start(&program, "ForceCommand [ -e ~/pid ] || eval \"$SSH_ORIGINAL_COMMAND\"");
+    let sshd = Sshd::start(&program, r#"ForceCommand [ -e ~/pid ] || eval "$SSH_ORIGINAL_COMMAND""#);
     let ssh = sshd.transport();
 
     let pid =
@@ -83,7 +85,7 @@ fn process_group_exists(group: &str) -> bool {
 #[ignore = "needs sshd"]
 async fn a_finished_command_leaves_no_process_behind() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
 
     // The command leads its process group, so its pid is also the group's id.
     let group = sh(&sshd.transport(), "echo $$").await;
@@ -95,17 +97,21 @@ async fn a_finished_command_leaves_no_process_behind() {
 #[ignore = "needs sshd"]
 async fn a_detached_command_outlives_the_connection() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
     let log = sshd.path("log");
     let stop = sshd.path("stop");
     // Prints its process id, its session id and the targets of its file descriptors. Then it runs until the
     // file `stop` appears or the test ends.
     let text = format!(
-        "ps -o pid=,sid= -p $$; for i in 0 1 2; do readlink /proc/$$/fd/$i; done; ls /proc/$$/fd | wc -l; echo up
-         while [ -d '{0}' ] && [ ! -e '{1}' ]; do sleep 0.05; done; echo finished",
-        sshd.dir.path().display(),
-        stop.display()
+        "ps -o pid=,sid= -p $$
+         for i in 0 1 2; do readlink /proc/$$/fd/$i; done
+         ls /proc/$$/fd | wc -l
+         echo up
+         while [ -d '{dir}' ] && [ ! -e '{stop}' ]; do sleep 0.05; done
+         echo finished",
+        dir = sshd.dir.path().display(),
+        stop = stop.display()
     );
 
     let spawned = ssh.spawn(&n1(), &detached(&text, &log, Duration::from_millis(100))).await.unwrap();
@@ -130,12 +136,12 @@ async fn a_detached_command_outlives_the_connection() {
 #[ignore = "needs sshd"]
 async fn detached_commands_do_not_exhaust_the_session_limit() {
     let Some(program) = installed() else { return };
-    let sshd = Sshd::start(&program, "MaxSessions 2");
+    let max_sessions = 2;
+    let sshd = Sshd::start(&program, &format!("MaxSessions {max_sessions}"));
     let ssh = sshd.transport();
     let runs_until_test_ends = format!("while [ -d '{}' ]; do sleep 0.1; done", sshd.dir.path().display());
 
-    // Start twice as many commands as the server allows sessions.
-    for i in 0..4 {
+    for i in 0..2 * max_sessions {
         let log = sshd.path(&format!("log{i}"));
         let spawned = ssh
             .spawn(&n1(), &detached(&runs_until_test_ends, &log, Duration::from_millis(10)))

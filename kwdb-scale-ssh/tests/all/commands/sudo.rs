@@ -6,34 +6,39 @@ use kwdb_scale_core::ports::{CommandEnd, HostTransport, PortErrorKind, Spawned};
 use kwdb_scale_core::secret::Secret;
 use kwdb_scale_ssh::{Answer, HostKeyPolicy, KeyFile, Privilege, SshHost, SshTransport};
 
-use super::{command, detached, is_alive, read_if_complete, sudo};
+use super::{AS_ROOT, NO_ANSWERS, command, detached, is_alive, read_if_complete, sudo, sudo_with_password};
 use crate::sshd::{self, PATIENCE, Sshd, can_run, installed, n1, sh, transport, until};
+use crate::{DEFAULT_CONFIG, NO_PASSPHRASE};
 
 /// A fake sudo, which needs neither the real one nor changes to its configuration. It checks its arguments,
 /// asks for the password `hunter2` up to three times, and exports the target user as `SUDO_AS`.
 const SUDO: &str = r#"#!/bin/sh
 user=root ask=no
 while [ $# -gt 0 ]; do
-case $1 in
--n) ask=never ;; -S) ask=yes ;; -p) prompt=$2; shift ;; -u) user=$2; shift ;; --) shift; break ;;
-*) echo "sudo: what is $1?" >&2; exit 1 ;;
-esac
-shift
+    case $1 in
+        -n) ask=never ;;
+        -S) ask=yes ;;
+        -p) prompt=$2; shift ;;
+        -u) user=$2; shift ;;
+        --) shift; break ;;
+        *) echo "sudo: what is $1?" >&2; exit 1 ;;
+    esac
+    shift
 done
 [ "$user" != forbidden ] || { echo "sudo: not allowed to run $*" >&2; exit 1; }
 if [ "$ask" = never ] && [ "$user" != trusted ] && [ -e "$0.failures" ]; then
     echo 'sudo: a password is required' >&2; exit 1
 fi
 if [ "$ask" = yes ] && [ "$user" != trusted ]; then
-for try in 1 2 3; do
-printf %s "$prompt" >&2
-read -r given || exit 1
-[ ! -t 0 ] || echo
-[ "$given" = hunter2 ] && break
+    for try in 1 2 3; do
+        printf %s "$prompt" >&2
+        read -r given || exit 1
+        [ ! -t 0 ] || echo
+        [ "$given" = hunter2 ] && break
         echo "$given" >>"$0.failures"
-[ $try = 3 ] && { echo 'sudo: 3 incorrect password attempts' >&2; exit 1; }
-echo 'Sorry, try again.' >&2
-done
+        [ $try = 3 ] && { echo 'sudo: 3 incorrect password attempts' >&2; exit 1; }
+        echo 'Sorry, try again.' >&2
+    done
 fi
 SUDO_AS=$user; export SUDO_AS
 exec "$@"
@@ -43,11 +48,11 @@ fn sshd_with_fake_sudo(program: &std::path::Path) -> Sshd {
     let dir = tempfile::tempdir().unwrap();
     let sudo = dir.path().join("sudo");
     kwdb_scale_sim::programs::write_program(&sudo, SUDO, 0o755).unwrap();
-    sshd::key(dir.path(), "host", "ed25519", "");
-    let id = sshd::key(dir.path(), "id", "ed25519", "");
+    sshd::key(dir.path(), "host", "ed25519", NO_PASSPHRASE);
+    let id = sshd::key(dir.path(), "id", "ed25519", NO_PASSPHRASE);
     std::fs::write(dir.path().join("authorized_keys"), sshd::public(&id)).unwrap();
     // Put the fake sudo on the `PATH` ahead of anything that a login script adds.
-    let line = format!("ForceCommand PATH='{}':$PATH; eval \"$SSH_ORIGINAL_COMMAND\"", dir.path().display());
+    let line = format!(r#"ForceCommand PATH='{}':$PATH; eval "$SSH_ORIGINAL_COMMAND""#, dir.path().display());
     Sshd::start_in(dir, program, &line)
 }
 
@@ -60,20 +65,20 @@ fn through_sudo(sshd: &Sshd, privilege: Privilege) -> SshTransport {
 async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     let Some(program) = installed() else { return };
     let sshd = sshd_with_fake_sudo(&program);
-    // Each case has sudo's user and password, and the user that the fake sudo exports as `SUDO_AS`.
+    // Each case ends with the user that the fake sudo exports as `SUDO_AS`.
     let cases = [
-        (sudo(None, None), "root"),
-        (sudo(Some("kaiwudb"), None), "kaiwudb"),
-        (sudo(None, Some("hunter2")), "root"),
-        (sudo(Some("kaiwudb"), Some("hunter2")), "kaiwudb"),
+        (sudo(AS_ROOT), "root"),
+        (sudo(Some("kaiwudb")), "kaiwudb"),
+        (sudo_with_password(AS_ROOT, "hunter2"), "root"),
+        (sudo_with_password(Some("kaiwudb"), "hunter2"), "kaiwudb"),
         // sudo does not prompt for this user, and the password must not become the command's input.
-        (sudo(Some("trusted"), Some("hunter2")), "trusted"),
+        (sudo_with_password(Some("trusted"), "hunter2"), "trusted"),
     ];
 
     for (privilege, expected) in cases {
         let ssh = through_sudo(&sshd, privilege.clone());
 
-        let mut cat = command("echo \"$SUDO_AS\"; cat");
+        let mut cat = command(r#"echo "$SUDO_AS"; cat"#);
         cat.stdin = Some(b"the input".to_vec());
         let output = ssh.run(&n1(), &cat).await.unwrap();
         assert_eq!(output.stdout, format!("{expected}\nthe input"), "{privilege:?}");
@@ -89,7 +94,7 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
         let spawned = ssh.spawn(&n1(), &detached("exit 4", &log, PATIENCE)).await.unwrap();
         assert_eq!(spawned, Spawned::Ended(CommandEnd::Exit(4)));
 
-        let asks = command("echo \"$SUDO_AS\"; printf 'More: '; read -r more; echo \"got $more\"");
+        let asks = command(r#"echo "$SUDO_AS"; printf 'More: '; read -r more; echo "got $more""#);
         let answers = vec![Answer::new("More: ", Secret::new("of it"))];
         let output = ssh.run_on_terminal(&n1(), &asks, answers).await.unwrap();
         let expected = format!("{expected}\nMore: got of it\n");
@@ -101,8 +106,7 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     }
 }
 
-/// The fake sudo accepts the password `hunter2`, and appends wrong ones to `sudo.failures`. `sudo(user,
-/// password)` configures whom to run as, and which password to give.
+/// The fake sudo accepts the password `hunter2`, and appends wrong ones to `sudo.failures`.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn failures_under_sudo_are_reported_without_the_password() {
@@ -111,7 +115,7 @@ async fn failures_under_sudo_are_reported_without_the_password() {
 
     // No file can be created in `/proc`. The error must give that cause, and not just the script's exit
     // status.
-    let error = through_sudo(&sshd, sudo(None, None))
+    let error = through_sudo(&sshd, sudo(AS_ROOT))
         .put(&n1(), "/proc/kwdb-scale-file", b"content", 0o600)
         .await
         .unwrap_err();
@@ -119,29 +123,29 @@ async fn failures_under_sudo_are_reported_without_the_password() {
     assert!(!error.to_string().contains("the script ended"), "{error}");
 
     // A wrong password is offered only once.
-    let ssh = through_sudo(&sshd, sudo(None, Some("wrong hunter2")));
+    let ssh = through_sudo(&sshd, sudo_with_password(AS_ROOT, "wrong hunter2"));
     let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
-    let error = ssh.run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
+    let error = ssh.run_on_terminal(&n1(), &command("true"), NO_ANSWERS).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert_eq!(std::fs::read_to_string(sshd.path("sudo.failures")).unwrap(), "wrong hunter2\n");
 
     // The fake sudo needs no password for the user `trusted`, so this call still works.
-    through_sudo(&sshd, sudo(Some("trusted"), Some("wrong hunter2")))
+    through_sudo(&sshd, sudo_with_password(Some("trusted"), "wrong hunter2"))
         .run(&n1(), &command("true"))
         .await
         .unwrap();
 
     // The fake sudo refuses this user and quotes the command, whose secret argument must not be shown.
-    let ssh = through_sudo(&sshd, sudo(Some("forbidden"), None));
+    let ssh = through_sudo(&sshd, sudo(Some("forbidden")));
     let error = ssh.run(&n1(), &command(": hunter2")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
     let cut_before_the_command = "(exit code 1): sudo: not allowed to run";
     assert!(error.to_string().ends_with(cut_before_the_command), "{}", error.chain());
-    let spawned = ssh.spawn(&n1(), &detached("true", &sshd.path("log"), PATIENCE)).await.unwrap_err();
-    assert_eq!(spawned.kind(), PortErrorKind::Denied);
+    let error = ssh.spawn(&n1(), &detached("true", &sshd.path("log"), PATIENCE)).await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Denied);
 }
 
 #[tokio::test]
@@ -153,14 +157,14 @@ async fn commands_run_and_are_terminated_through_the_real_sudo() {
     if !can_run(has_sudo, "'sudo -n' does not work here") {
         return;
     }
-    let sshd = Sshd::start(&program, "");
+    let sshd = Sshd::start(&program, DEFAULT_CONFIG);
 
     // The error quotes sudo's own message.
-    for privilege in [sudo(Some("no-such-user"), None), sudo(Some("no-such-user"), Some("hunter2"))] {
+    for privilege in [sudo(Some("no-such-user")), sudo_with_password(Some("no-such-user"), "hunter2")] {
         let ssh = transport(sshd.host().privilege(privilege));
         let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
-        let on_terminal = ssh.run_on_terminal(&n1(), &command("true"), vec![]).await.unwrap_err();
+        let on_terminal = ssh.run_on_terminal(&n1(), &command("true"), NO_ANSWERS).await.unwrap_err();
         // Whether a colon follows "unknown user" depends on the release of sudo.
         for said in [error.chain(), on_terminal.chain()] {
             assert!(said.contains("(exit code 1): sudo: unknown user"), "{said}");
@@ -169,7 +173,7 @@ async fn commands_run_and_are_terminated_through_the_real_sudo() {
     }
 
     // The test server sets `KWBASE_LEFT_OVER`, which the command must not inherit.
-    let ssh = transport(sshd.host().privilege(sudo(None, None)));
+    let ssh = transport(sshd.host().privilege(sudo(AS_ROOT)));
     let printed = sh(&ssh, "id -u; echo $LC_ALL; env | grep -c ^KWBASE_LEFT || true").await;
     assert_eq!(printed, "0\nC\n0\n", "the id of root, the C locale, and no such variable");
     let output = ssh.run(&n1(), &command("kill -9 $$")).await.unwrap();
@@ -188,6 +192,6 @@ async fn commands_run_and_are_terminated_through_the_real_sudo() {
 async fn debug_output_hides_the_sudo_password() {
     let host = SshHost::new("h", "u", HostKeyPolicy::default_files()).login(KeyFile::new("k"));
 
-    let debug = format!("{:?}", host.privilege(sudo(None, Some("hunter2"))));
+    let debug = format!("{:?}", host.privilege(sudo_with_password(AS_ROOT, "hunter2")));
     assert!(!debug.contains("hunter2"), "{debug}");
 }

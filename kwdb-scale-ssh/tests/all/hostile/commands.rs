@@ -8,13 +8,18 @@ use kwdb_scale_core::ports::{Command, Detached, HostTransport, PortError, PortEr
 use kwdb_scale_ssh::{SshLimits, SshTransport};
 
 use super::server::{Behaviour, Host, Server};
-use super::{PATIENCE, assert_prog_fails, n1, run_prog};
+use super::{NORMAL_OUTPUT, PATIENCE, assert_prog_fails, n1, run_prog};
 
-/// The fake server answers every command with the text "output".
+const MIB: usize = 1 << 20;
+
+fn input_of_size(bytes: usize) -> Vec<u8> {
+    vec![7; bytes]
+}
+
 #[tokio::test]
 async fn a_command_succeeds_on_a_well_behaved_server() {
     let server = Server::start(Host::new(Behaviour::Normal)).await;
-    assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
+    assert_eq!(run_prog(&server.transport()).await.unwrap(), NORMAL_OUTPUT);
 }
 
 /// The start line is what the wrapper script prints just before the command. Each case is tried with an
@@ -50,7 +55,7 @@ async fn a_command_is_not_resent_after_a_lost_connection() {
 
     assert_prog_fails(&server.transport(), PortErrorKind::ConnectionLost).await;
 
-    assert_eq!(received_commands.lock().unwrap().len(), 1, "what may have been done is not done again");
+    assert_eq!(received_commands.lock().unwrap().len(), 1, "the command may have run, so it is sent once");
 }
 
 #[tokio::test]
@@ -71,7 +76,8 @@ async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
     let silent_address = "silent:1".into();
     let mut silent = std::pin::pin!(ssh.probe(&host, &silent_address, Duration::from_secs(600)));
     let others = async {
-        for _ in 0..3 {
+        let other_probes = 3;
+        for _ in 0..other_probes {
             ssh.probe(&n1(), &"h:1".into(), Duration::from_secs(60)).await.unwrap();
         }
     };
@@ -94,7 +100,7 @@ async fn assert_fails_with_input(transport: &SshTransport, stdin: Vec<u8>, deadl
     command.stdin = Some(stdin);
     let start = Instant::now();
     let error = transport.run(&n1(), &command).await.unwrap_err();
-    assert!(start.elapsed() < PATIENCE, "it ends: {:?}", start.elapsed());
+    assert!(start.elapsed() < PATIENCE, "it failed only after {:?}", start.elapsed());
     assert!(error.kind().may_have_been_done(), "{}", error.chain());
     error
 }
@@ -104,12 +110,12 @@ async fn a_command_with_trickling_input_or_output_ends_at_the_deadline() {
     let assert_ends_at_deadline = async |behaviour: Behaviour| {
         let server = Server::start(Host::new(behaviour.clone())).await;
         let ssh = server.transport();
-        let error = assert_fails_with_input(&ssh, vec![7; 4 << 20], Duration::from_secs(2)).await;
+        let error = assert_fails_with_input(&ssh, input_of_size(4 * MIB), Duration::from_secs(2)).await;
 
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{behaviour:?}: {}", error.chain());
         assert!(error.to_string().contains("its process group was terminated"), "{error}");
         // The server is slow only with its first command. The next one works, on the same connection.
-        assert_eq!(run_prog(&ssh).await.unwrap(), "output", "{behaviour:?}");
+        assert_eq!(run_prog(&ssh).await.unwrap(), NORMAL_OUTPUT, "{behaviour:?}");
         assert_eq!(server.connections.load(Ordering::SeqCst), 1, "{behaviour:?}: the connection is reused");
     };
 
@@ -127,7 +133,7 @@ async fn a_stalled_upload_does_not_block_other_commands() {
     let server = Server::start(host).await;
     let ssh = server.transport();
     let host = n1();
-    let content = vec![7; 4 << 20];
+    let content = input_of_size(4 * MIB);
 
     let start = Instant::now();
     let run_during_upload = async {
@@ -139,7 +145,7 @@ async fn a_stalled_upload_does_not_block_other_commands() {
     };
     let (result, output) = tokio::join!(ssh.put(&host, "/tmp/file", &content, 0o600), run_during_upload);
 
-    assert_eq!(output, "output");
+    assert_eq!(output, NORMAL_OUTPUT);
     // The upload's channel closed without confirming the write.
     let error = result.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{}", error.chain());
@@ -157,9 +163,9 @@ async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
         let server = Server::start(Host::new(Behaviour::StopReading)).await;
         let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
         let distant_deadline = 2 * PATIENCE;
-        let error = assert_fails_with_input(&ssh, vec![7; size], distant_deadline).await;
+        let error = assert_fails_with_input(&ssh, input_of_size(size), distant_deadline).await;
         assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{size}: {}", error.chain());
-        assert_eq!(run_prog(&ssh).await.unwrap(), "output", "the next call connects anew");
+        assert_eq!(run_prog(&ssh).await.unwrap(), NORMAL_OUTPUT, "the next call connects anew");
     };
 
     // A server that answers keepalives counts as connected, even if the command is silent.
@@ -170,7 +176,7 @@ async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
     };
 
     let tiny_input = 1;
-    let large_input = 32 << 20;
+    let large_input = 32 * MIB;
     tokio::join!(
         assert_loss_is_noticed(tiny_input),
         assert_loss_is_noticed(large_input),
@@ -210,5 +216,5 @@ async fn channels_that_the_server_opens_are_refused() {
 
     let channel_types = 5;
     let refusals = " ChannelOpenFailure(AdministrativelyProhibited)".repeat(channel_types);
-    assert_eq!(said, format!("output{refusals}"));
+    assert_eq!(said, format!("{NORMAL_OUTPUT}{refusals}"));
 }

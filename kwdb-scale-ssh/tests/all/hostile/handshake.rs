@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::server::{Behaviour, Host, Server};
-use super::{PATIENCE, assert_prog_fails, n1, run_prog, transport};
+use super::{NORMAL_OUTPUT, PATIENCE, assert_prog_fails, n1, run_prog, transport};
 
 /// Makes the server's host key valid for all host names that match `pattern`, and for no others.
 fn trust_server_as(server: &Server, pattern: &str) {
@@ -49,9 +49,9 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
         })
         .collect();
 
-    // The server holds all handshakes until two are waiting.
+    // The server holds all handshakes until as many are waiting as the limit allows.
     let start = Instant::now();
-    while logins.now.load(Ordering::SeqCst) < 2 {
+    while logins.now.load(Ordering::SeqCst) < limits.handshakes {
         assert!(start.elapsed() < PATIENCE);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -61,17 +61,18 @@ async fn concurrent_handshakes_are_limited_across_hosts() {
         run.await.unwrap().unwrap();
     }
 
-    assert_eq!(logins.most.load(Ordering::SeqCst), 2, "the most at once");
+    assert_eq!(logins.most.load(Ordering::SeqCst), limits.handshakes, "the peak of concurrent logins");
 }
 
 #[tokio::test]
 async fn connecting_is_retried_when_the_server_has_too_many_logins() {
     let mut host = Host::new(Behaviour::Normal);
     // The server closes the first three connections before the handshake, as a busy sshd does.
-    host.connections_to_turn_away = 3;
+    let turned_away = 3;
+    host.connections_to_turn_away = turned_away;
     let server = Server::start(host).await;
-    assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
-    assert_eq!(server.connections.load(Ordering::SeqCst), 4);
+    assert_eq!(run_prog(&server.transport()).await.unwrap(), NORMAL_OUTPUT);
+    assert_eq!(server.connections.load(Ordering::SeqCst), turned_away + 1);
 
     // This server turns every attempt away.
     let mut host = Host::new(Behaviour::Normal);
@@ -80,7 +81,7 @@ async fn connecting_is_retried_when_the_server_has_too_many_logins() {
     let text = assert_prog_fails(&server.transport(), PortErrorKind::Unreachable).await;
     assert!(text.contains("MaxStartups"), "{text}");
     assert!(!text.contains("not an SSH server"), "{text}");
-    assert!(server.connections.load(Ordering::SeqCst) > 1);
+    assert!(server.connections.load(Ordering::SeqCst) > 1, "the client has tried again");
 
     // A caller whose deadline expires before the last attempt gets the same explanation.
     let hurried = Command::new(["prog"]).deadline(Duration::from_millis(700));

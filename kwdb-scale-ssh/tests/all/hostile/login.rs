@@ -13,7 +13,7 @@ use russh::keys::ssh_key::private::{EcdsaKeypair, KeypairData};
 use russh::keys::{Algorithm, EcdsaCurve, HashAlg, PrivateKey};
 
 use super::server::{Behaviour, Host, Server, random_key};
-use super::{assert_prog_fails, n1, run_prog, transport};
+use super::{NORMAL_OUTPUT, assert_prog_fails, n1, run_prog, transport};
 
 #[tokio::test]
 async fn a_changed_host_key_is_rejected_on_reconnect() {
@@ -67,7 +67,7 @@ async fn a_valid_key_is_rejected_for_the_wrong_user() {
     assert!(text.contains("give a user"), "{text}");
 
     // The same key works for the right user.
-    assert_eq!(run_prog(&server.transport()).await.unwrap(), "output");
+    assert_eq!(run_prog(&server.transport()).await.unwrap(), NORMAL_OUTPUT);
 }
 
 /// Returns a keyboard-interactive login with these prompts and their answers.
@@ -87,8 +87,8 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
     let password = |text: &str| Login::Password(Secret::new(text));
     let password_and_code = |code: &str| interactive_login([("Password for me", "hunter2"), ("Code:", code)]);
 
-    assert_eq!(run_prog(&connect_with(password("hunter2"))).await.unwrap(), "output");
-    assert_eq!(run_prog(&connect_with(password_and_code("123456"))).await.unwrap(), "output");
+    assert_eq!(run_prog(&connect_with(password("hunter2"))).await.unwrap(), NORMAL_OUTPUT);
+    assert_eq!(run_prog(&connect_with(password_and_code("123456"))).await.unwrap(), NORMAL_OUTPUT);
 
     // A wrong secret is rejected, and is not offered a second time. Each contains `hunter2`, which
     // `assert_prog_fails` looks for to detect a leak.
@@ -129,7 +129,7 @@ async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
         .login(KeyFile::new(server.path("id")))
         .login(password("wrong hunter2"))
         .login(password_and_code("123456"));
-    assert_eq!(run_prog(&transport(all)).await.unwrap(), "output");
+    assert_eq!(run_prog(&transport(all)).await.unwrap(), NORMAL_OUTPUT);
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
     for first in [key.clone().into(), password.clone()] {
         // A password that is configured before the key is tried again once the server offers that method.
         let host = server.bare_host().login(first).login(password.clone()).login(key.clone());
-        assert_eq!(run_prog(&transport(host)).await.unwrap(), "output");
+        assert_eq!(run_prog(&transport(host)).await.unwrap(), NORMAL_OUTPUT);
     }
 
     // This transport has only the key.
@@ -173,7 +173,7 @@ async fn a_slow_password_check_succeeds_or_hints_at_an_expired_password() {
     // The server takes 7 s for each of these passwords, and accepts only the first. After 5 s without a
     // reply, the client suspects an expired password.
     let (right, wrong) = tokio::join!(login("hunter2 slow"), login("slow hunter2"));
-    assert!(start.elapsed() < Duration::from_secs(18), "{:?}", start.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(18), "the logins ended only after {:?}", start.elapsed());
 
     right.unwrap();
     let error = wrong.unwrap_err();

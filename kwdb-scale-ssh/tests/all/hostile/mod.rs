@@ -14,6 +14,9 @@ use kwdb_scale_ssh::{SshHost, SshLimits, SshTransport};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// What the fake server prints for a command that succeeds.
+const NORMAL_OUTPUT: &str = "output";
+
 fn n1() -> HostName {
     "n1".into()
 }
@@ -25,7 +28,7 @@ fn transport(host: SshHost) -> SshTransport {
     SshTransport::with_limits([(n1(), host)], limits).unwrap()
 }
 
-/// Runs `prog` with a secret argument and a deadline of 2 s. A normal server replies with "output".
+/// Runs `prog` with a secret argument and a deadline of 2 s.
 async fn run_prog(transport: &SshTransport) -> Result<String, PortError> {
     let command = Command::new(["prog", "hunter2"]).deadline(Duration::from_secs(2));
     transport.run(&n1(), &command).await.map(|output| output.stdout)
@@ -36,7 +39,7 @@ async fn run_prog(transport: &SshTransport) -> Result<String, PortError> {
 async fn assert_prog_fails(transport: &SshTransport, kind: PortErrorKind) -> String {
     let start = Instant::now();
     let error = run_prog(transport).await.unwrap_err();
-    assert!(start.elapsed() < PATIENCE, "it ends: {:?}", start.elapsed());
+    assert!(start.elapsed() < PATIENCE, "it failed only after {:?}", start.elapsed());
     assert_eq!(error.kind(), kind, "{}", error.chain());
     let text = error.chain();
     assert!(!text.contains("hunter2"), "no argument is shown: {text}");
