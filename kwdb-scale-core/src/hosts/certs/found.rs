@@ -121,14 +121,17 @@ mod tests {
     use crate::hosts::probe::COMMON;
 
     /// Looks like a key, but openssl cannot parse it, so it is neither a match nor a mismatch.
-    const KEY: &[u8] = b"-----BEGIN RSA PRIVATE KEY-----\nc2VjcmV0\n-----END RSA PRIVATE KEY-----\n";
+    const KEY: &[u8] = b"-----BEGIN RSA PRIVATE KEY-----
+c2VjcmV0
+-----END RSA PRIVATE KEY-----
+";
 
     fn certificate() -> Vec<u8> {
         fs::read(format!("{}/tests/data/certs/ca.crt", env!("CARGO_MANIFEST_DIR"))).unwrap()
     }
 
     /// Creates the certificate and key of a new CA. `None` if openssl is missing.
-    fn authority(dir: &Path) -> Option<[Vec<u8>; 2]> {
+    fn create_ca(dir: &Path) -> Option<[Vec<u8>; 2]> {
         let crt = dir.join("made.crt");
         let key = dir.join("made.key");
         let made = Command::new("openssl")
@@ -154,18 +157,18 @@ mod tests {
     fn an_archive_whose_key_does_not_match_its_certificate_is_unusable() {
         let dir = std::env::temp_dir().join(format!("kwdb-archive-keys-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
-        let Some([crt, key]) = authority(&dir) else {
+        let Some([crt, key]) = create_ca(&dir) else {
             eprintln!("not run, because openssl is not installed: whether a key fits its certificate");
             return;
         };
-        // Each call creates a new CA, so this key does not belong to `crt`.
-        let [_, other] = authority(&dir).unwrap();
+        let [_, key_of_other_ca] = create_ca(&dir).unwrap();
         let file = dir.join("kaiwudb_certs.tar.gz");
+        let no_fault = None;
 
         for shell in shells() {
             for (key, fault) in [
-                (&key[..], None),
-                (&other[..], Some("a ca.key that is not the key of its ca.crt")),
+                (&key[..], no_fault),
+                (&key_of_other_ca[..], Some("a ca.key that is not the key of its ca.crt")),
                 (b"", Some("a ca.key that is not a private key")),
                 (b"garbage", Some("a ca.key that is not a private key")),
             ] {
@@ -217,6 +220,12 @@ mod tests {
 
     /// The `overrides` that replace no tool.
     const REAL_TOOLS: &str = "";
+    const WITHOUT_GZIP: &str = r#"command() { [ "$2" != gzip ]; }
+"#;
+    /// `bound` is the script's time limit, and 124 the exit code of `timeout`.
+    const TAR_TIMES_OUT: &str = r#"tar() { sleep 9; }
+bound() { if [ "$1" = tar ]; then (exit 124); else "$@"; fi; }
+"#;
 
     /// Inspects the archive at `path`, and asserts that the key is not printed. `overrides` defines shell
     /// functions that replace the tools.
@@ -226,7 +235,7 @@ mod tests {
             Command::new(shell[0]).args(&shell[1..]).args(["-c", &script, "sh", path]).output().unwrap();
         assert!(output.stderr.is_empty(), "{shell:?}: {}", String::from_utf8_lossy(&output.stderr));
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(!stdout.contains("c2VjcmV0"), "{shell:?}: {stdout}");
+        assert!(!stdout.contains("c2VjcmV0"), "{shell:?} printed the content of `KEY`: {stdout}");
         ArchiveState::read(stdout.split_terminator('\0'))
     }
 
@@ -260,10 +269,14 @@ mod tests {
                 packed(&[("ca.crt", &ca_with_key), ("ca.key", KEY)]),
             ] {
                 fs::write(&file, good).unwrap();
-                let ArchiveState::Usable(of) = inspect_archive(&shell, path, REAL_TOOLS) else {
-                    panic!("{shell:?}: a good archive")
+                let ArchiveState::Usable(found_ca) = inspect_archive(&shell, path, REAL_TOOLS) else {
+                    panic!("{shell:?}: a good archive must be usable")
                 };
-                assert_eq!(*of, Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(), "{shell:?}");
+                assert_eq!(
+                    *found_ca,
+                    Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(),
+                    "{shell:?}"
+                );
             }
 
             let truncated_length = whole.len() - 40;
@@ -289,15 +302,7 @@ mod tests {
 
             // A tool is missing, or times out.
             fs::write(&file, &whole).unwrap();
-            // Shell functions hide gzip, or make the time limit `bound` end tar with the exit code of
-            // `timeout`.
-            for (overrides, words) in [
-                ("command() { [ \"$2\" != gzip ]; }\n", "no tar or no gzip"),
-                (
-                    "tar() { sleep 9; }\nbound() { if [ \"$1\" = tar ]; then (exit 124); else \"$@\"; fi; }\n",
-                    "timed out",
-                ),
-            ] {
+            for (overrides, words) in [(WITHOUT_GZIP, "no tar or no gzip"), (TAR_TIMES_OUT, "timed out")] {
                 match inspect_archive(&shell, path, overrides) {
                     ArchiveState::Unknown(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
                     other => panic!("{shell:?}: {words}: {other:?}"),

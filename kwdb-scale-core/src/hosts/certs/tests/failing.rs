@@ -125,13 +125,18 @@ async fn a_key_that_does_not_match_its_certificate_is_a_fault() {
 /// moved into it, they are removed again.
 #[tokio::test]
 async fn a_failed_installation_removes_the_staged_files() {
-    // Puts a file or a dangling link at the path of the certificate directory.
-    let block_directory = |machine: &Machine, link: bool| {
+    /// What is at the path of the certificate directory.
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Obstacle {
+        File,
+        DanglingLink,
+    }
+
+    let block_directory = |machine: &Machine, obstacle: Obstacle| {
         fs::create_dir(machine.root.join("etc")).unwrap();
-        if link {
-            std::os::unix::fs::symlink("nowhere", machine.dir()).unwrap();
-        } else {
-            fs::write(machine.dir(), "somebody's").unwrap();
+        match obstacle {
+            Obstacle::File => fs::write(machine.dir(), "somebody's").unwrap(),
+            Obstacle::DanglingLink => std::os::unix::fs::symlink("nowhere", machine.dir()).unwrap(),
         }
     };
 
@@ -143,9 +148,9 @@ async fn a_failed_installation_removes_the_staged_files() {
         (error, kwbase.look(&job).await.unwrap())
     };
 
-    for link in [false, true] {
-        let machine = Machine::new(&format!("in the way {link}"));
-        block_directory(&machine, link);
+    for obstacle in [Obstacle::File, Obstacle::DanglingLink] {
+        let machine = Machine::new(&format!("in the way {obstacle:?}"));
+        block_directory(&machine, obstacle);
 
         let (error, look) = install(&machine, LocalShell::default()).await;
 
@@ -155,24 +160,23 @@ async fn a_failed_installation_removes_the_staged_files() {
         assert_eq!((look.leftovers, look.state), (vec![], CertificateState::Untouched));
         let beside = fs::read_dir(machine.root.join("etc")).unwrap().count();
         assert_eq!(beside, 1, "only the file or link that was in the way is left");
-        assert_eq!(machine.dir().is_symlink(), link);
-        if !link {
+        assert_eq!(machine.dir().is_symlink(), obstacle == Obstacle::DanglingLink);
+        if obstacle == Obstacle::File {
             assert!(machine.dir().is_file());
         }
     }
 
-    // The rollback fails too: its script exits with 1 (`None`), or the host is unreachable. The error must
-    // not imply that nothing was done, as `Unreachable` would, and the staging directory `.new-<tag>` is
-    // reported.
-    for (kind, expected_kind) in
-        [(None, PortErrorKind::Other), (Some(PortErrorKind::Unreachable), PortErrorKind::ConnectionLost)]
-    {
+    // The rollback fails too. The error must not imply that nothing was done, as `Unreachable` would, and the
+    // staging directory `.new-<tag>` is reported.
+    for (failure, expected_kind) in [
+        (Failure::ScriptFails, PortErrorKind::Other),
+        (Failure::HostUnreachable, PortErrorKind::ConnectionLost),
+    ] {
         let machine = Machine::new(&format!("in the way {expected_kind:?}"));
-        let link = false;
-        block_directory(&machine, link);
+        block_directory(&machine, Obstacle::File);
+        let failing_rollback = LocalShell { fails: Some(("restore", failure)), ..LocalShell::default() };
 
-        let (error, look) =
-            install(&machine, LocalShell { fails: Some(("restore", kind)), ..LocalShell::default() }).await;
+        let (error, look) = install(&machine, failing_rollback).await;
 
         assert_eq!(error.kind(), expected_kind);
         let text = error.to_string();
@@ -220,7 +224,7 @@ async fn a_lost_connection_leaves_no_temporary_keys() {
                 }
             };
 
-            assert!(!has_succeeded, "{shell} {verb}: nobody read what it said");
+            assert!(!has_succeeded, "{shell} {verb}: a script whose output is closed must fail");
             assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new(), "{shell} {verb}");
             assert!(!machine.beside("new").exists(), "{shell} {verb}");
         }

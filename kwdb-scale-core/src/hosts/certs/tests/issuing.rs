@@ -8,7 +8,7 @@ use super::*;
 async fn issuing_certificates_leaves_no_temporary_files() {
     let machine = Machine::new("issue");
     let issuer = machine.issuer();
-    let found = issuer.authority(Duration::from_secs(20)).await.unwrap();
+    let found = issuer.authority(DEADLINE).await.unwrap();
     assert_eq!((found.certificate.fingerprint, found.can_sign), (ca_fingerprint(), Fact::Known(true)));
     assert_eq!(found.build, Some(Fact::Known("V3.2.1".to_owned())));
 
@@ -30,9 +30,9 @@ async fn issuing_certificates_leaves_no_temporary_files() {
     let left = machine.root.join(format!("tmp/kwdb-scale-{TAG}.aaaaaa"));
     fs::create_dir(&left).unwrap();
     fs::create_dir(machine.root.join("tmp/kwdb-scale-another")).unwrap();
-    let found = issuer.leftovers(TAG, Duration::from_secs(20)).await.unwrap();
+    let found = issuer.leftovers(TAG, DEADLINE).await.unwrap();
     assert!(found.len() == 1 && found[0].contains("aaaaaa"), "{found:?}");
-    issuer.clean(TAG, Duration::from_secs(20)).await.unwrap();
+    issuer.clean(TAG, DEADLINE).await.unwrap();
     assert_eq!(machine.temporary_files().len(), 1, "the directory with another tag stays");
 }
 
@@ -59,7 +59,7 @@ async fn issuing_fails_for_an_unexpected_ca_or_an_unsafe_name() {
 #[tokio::test]
 async fn inspecting_the_ca_reports_a_bad_key_or_program() {
     let machine = Machine::new("unable");
-    let look = async || machine.issuer().authority(Duration::from_secs(20)).await.unwrap();
+    let look = async || machine.issuer().authority(DEADLINE).await.unwrap();
     let openssl = |args: &[&str]| {
         let made =
             std::process::Command::new("openssl").args(args).current_dir(machine.root.join("ca")).output();
@@ -100,7 +100,10 @@ async fn inspecting_the_ca_reports_a_bad_key_or_program() {
     // The program fails, then is not executable, and then is missing.
     let program = machine.root.join("kwbase");
     let why_no_build = async || look().await.build.unwrap().why_unknown().unwrap().to_owned();
-    fs::write(&program, "#!/bin/sh\necho no kwbase; exit 3\n").unwrap();
+    let failing_script = "#!/bin/sh
+echo no kwbase; exit 3
+";
+    fs::write(&program, failing_script).unwrap();
     assert!(why_no_build().await.contains("exit code 3: no kwbase"));
     fs::set_permissions(&program, fs::Permissions::from_mode(0o644)).unwrap();
     assert!(why_no_build().await.contains("it is not an executable file"));

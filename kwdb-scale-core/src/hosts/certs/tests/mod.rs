@@ -25,17 +25,35 @@ const NO_OLD_SET: bool = true;
 const HAS_OLD_SET: bool = false;
 /// A value of `drop_ca_key`: the host has no key of another CA.
 const SAME_CA: bool = false;
-/// A value of `keep_ca_key`: the installation did not leave the CA's key on the host.
+// Values of `keep_ca_key` and `removes_ca_key`: whether the installation leaves the CA's key on the host.
 const WITHOUT_CA_KEY: bool = false;
 const WITH_CA_KEY: bool = true;
 /// A value of `owner`: the files get the owner of their directory.
 const DEFAULT_OWNER: &str = "";
+/// A value of `made`: no directory counts as created by the installation.
+const NO_CREATED_DIR: Option<&str> = None;
 
 mod failing;
 mod issuing;
 
-const FAKE_KEY: &str = "-----BEGIN RSA PRIVATE KEY-----\nc2VjcmV0\n-----END RSA PRIVATE KEY-----\n";
 const TAG: &str = "20260101T000000Z-1a2b3c4d-1";
+const DEADLINE: Duration = Duration::from_secs(20);
+
+const FAKE_KEY: &str = "-----BEGIN RSA PRIVATE KEY-----
+c2VjcmV0
+-----END RSA PRIVATE KEY-----
+";
+
+const FAKE_KWBASE: &str = r#"#!/bin/sh
+[ "$1" != version ] || { echo 'KaiwuDB Version: V3.2.1'; exit 0; }
+here=${0%/*}
+dir=${3#--certs-dir=}
+echo "$@" >> "$here/log"
+[ ! -e "$here/slow" ] || { rm "$here/slow"; sleep 2; }
+[ ! -e "$here/broken" ] || exit 1
+[ "$2" = create-node ] && name=node || name=client.root
+cp "$here/$name.crt" "$here/$name.key" "$dir/"
+"#;
 
 /// Reads a file of a set that kwbase V3.2.1 created. The set has all keys except the CA's.
 fn sample_file(name: &str) -> String {
@@ -52,16 +70,21 @@ fn order(names: &[&str]) -> IssueOrder {
         authority: ca_fingerprint(),
         tag: TAG.to_owned(),
         now: Certificate::from_pem(&sample_file("node.crt")).unwrap().not_before,
-        deadline: Duration::from_secs(20),
+        deadline: DEADLINE,
     }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    ScriptFails,
+    HostUnreachable,
 }
 
 /// Runs commands on this machine.
 #[derive(Debug, Default)]
 struct LocalShell {
-    /// The action that fails instead of running: with this transport error, or with exit code 1 if there is
-    /// none.
-    fails: Option<(&'static str, Option<PortErrorKind>)>,
+    /// The action that fails instead of running, and how.
+    fails: Option<(&'static str, Failure)>,
     /// The action whose standard output is closed before it prints anything.
     closes_output_of: Option<&'static str>,
 }
@@ -71,9 +94,11 @@ impl HostTransport for LocalShell {
     async fn run(&self, _: &HostName, command: &Command) -> Result<CommandOutput, PortError> {
         let no_room = Command::new(["sh", "-c", "echo no room >&2; exit 1"]);
         let command = match self.fails {
-            Some((verb, kind)) if command.argv.iter().any(|word| word == verb) => match kind {
-                Some(kind) => return Err(PortError::new(kind, "it went away")),
-                None => &no_room,
+            Some((verb, failure)) if command.argv.iter().any(|word| word == verb) => match failure {
+                Failure::HostUnreachable => {
+                    return Err(PortError::new(PortErrorKind::Unreachable, "it went away"));
+                }
+                Failure::ScriptFails => &no_room,
             },
             _ => command,
         };
@@ -146,10 +171,7 @@ impl Machine {
             fs::write(root.join(file), sample_file(file)).unwrap();
         }
         let program = root.join("kwbase");
-        let text = "#!/bin/sh\n[ \"$1\" != version ] || { echo 'KaiwuDB Version: V3.2.1'; exit 0; }\nhere=${0%/*}\ndir=${3#--certs-dir=}\necho \"$@\" >> \"$here/log\"\n[ ! -e \"$here/slow\" ] || { rm \"$here/slow\"; sleep 2; }\n[ ! -e \"$here/broken\" ] || exit 1\n\
-             [ \"$2\" = create-node ] && name=node || name=client.root\n\
-             cp \"$here/$name.crt\" \"$here/$name.key\" \"$dir/\"\n";
-        crate::testing::programs::write_program(&program, text).unwrap();
+        crate::testing::programs::write_program(&program, FAKE_KWBASE).unwrap();
         let certs_dir = root.join("etc/my certs").display().to_string();
         let mut host = KwbaseHost::new("n5", Security::Certs { certs_dir });
         host.program = program.display().to_string();
@@ -173,7 +195,7 @@ impl Machine {
             host: &self.host,
             dir: certs_dir,
             tag: TAG,
-            deadline: Duration::from_secs(20),
+            deadline: DEADLINE,
         }
     }
 
@@ -240,14 +262,14 @@ async fn certificates_are_installed_and_restored() {
 
         let ca = directory.stage(&set, DEFAULT_OWNER).await.unwrap().ca;
         assert_eq!(Certificate::from_pem(&ca).unwrap().fingerprint, ca_fingerprint());
-        assert_eq!(directory.inspect(None).await.unwrap().leftovers.len(), 1, "staged, nothing replaced");
+        assert_eq!(directory.inspect(NO_CREATED_DIR).await.unwrap().leftovers.len(), 1, "the staged set");
 
         // The old set is from another CA, whose key must go with it.
         let drop_ca_key = has_old_set;
         let had_no_certificates = !has_old_set;
         directory.commit(drop_ca_key, had_no_certificates).await.unwrap();
         machine.assert_has_new_set();
-        let look = directory.inspect(None).await.unwrap();
+        let look = directory.inspect(NO_CREATED_DIR).await.unwrap();
         assert_eq!(look.key_faults(), Vec::<String>::new());
         assert!(look.leftovers.is_empty() && look.has("node.crt"));
 
@@ -270,11 +292,11 @@ async fn certificates_are_installed_and_restored() {
 
         // A restore may be repeated.
         for _ in 0..2 {
-            directory.restore(had_no_certificates, WITHOUT_CA_KEY, None).await.unwrap();
+            directory.restore(had_no_certificates, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
             if has_old_set {
                 machine.assert_has_old_set()
             } else {
-                assert!(!directory.inspect(None).await.unwrap().has("node.crt"))
+                assert!(!directory.inspect(NO_CREATED_DIR).await.unwrap().has("node.crt"))
             }
         }
     }
@@ -294,7 +316,12 @@ async fn only_the_file_system_of_the_certificates_is_flushed() {
     let accepts_f = ("true", "-f -f");
     let rejects_f = ("false", "-f all -f all");
     for (supports_f, expected) in [accepts_f, rejects_f] {
-        let fake_sync = format!("#!/bin/sh\necho \"${{1:-all}}\" >>\"$0.log\"\n[ $# = 0 ] || {supports_f}\n");
+        let fake_sync = format!(
+            r#"#!/bin/sh
+echo "${{1:-all}}" >>"$0.log"
+[ $# = 0 ] || {supports_f}
+"#
+        );
         crate::testing::programs::write_program(&bin.join("sync"), &fake_sync).unwrap();
 
         let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
@@ -326,17 +353,20 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
         fs::File::options().write(true).open(new.join("pid")).unwrap().set_modified(written).unwrap();
     };
 
-    // A file that is 57 s old causes a wait of about 3 s, and one that is 90 s old causes none.
-    for (age, waits) in [(57, true), (90, false)] {
+    let minute = 60;
+    let seconds_to_wait = 3;
+    let recent = minute - seconds_to_wait;
+    let expired = minute + 30;
+    for age in [recent, expired] {
         leave_staging_of_age(age);
 
         let begun = std::time::Instant::now();
-        directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
+        directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
 
         // Only the wait for the recent run is asserted, because the script itself may be slow.
-        if waits {
+        if age == recent {
             let waited = begun.elapsed();
-            let half_of_the_wait = Duration::from_millis(1500);
+            let half_of_the_wait = Duration::from_secs(seconds_to_wait) / 2;
             assert!(waited > half_of_the_wait, "{age} s old: {waited:?}");
         }
         assert!(!new.exists());
@@ -349,7 +379,7 @@ async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
 /// next run must leave all the old certificates or all the new ones.
 #[tokio::test]
 async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates() {
-    for interrupted_at in ["staged", "committed", "aside moved", "half moved"] {
+    for interrupted_at in ["staged", "commit begun", "backup moved", "half moved"] {
         for restores in [false, true] {
             let machine = Machine::new(&format!("{interrupted_at} {restores}"));
             machine.install_old_set();
@@ -368,7 +398,7 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
                 fs::write(new.join("drop"), "").unwrap();
                 fs::rename(new.join("owner"), new.join("commit")).unwrap();
             }
-            if interrupted_at == "aside moved" || interrupted_at == "half moved" {
+            if interrupted_at == "backup moved" || interrupted_at == "half moved" {
                 fs::rename(new.join("old"), machine.beside("old")).unwrap();
             }
             if interrupted_at == "half moved" {
@@ -376,20 +406,23 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
                 fs::rename(new.join("node.crt"), machine.dir().join("node.crt")).unwrap();
             }
 
-            let look = directory.inspect(None).await.unwrap();
+            let look = directory.inspect(NO_CREATED_DIR).await.unwrap();
             let is_half_done = interrupted_at != "staged";
             assert_eq!(look.state == CertificateState::Half, is_half_done, "{interrupted_at}");
             assert!(!look.leftovers.is_empty(), "{interrupted_at}");
 
             if restores {
-                directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
+                directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
                 machine.assert_has_old_set();
             } else {
                 // Cleaning completes a commit that has begun, and discards a set that was only staged.
                 directory.clean().await.unwrap();
                 if is_half_done { machine.assert_has_new_set() } else { machine.assert_has_old_set() }
             }
-            assert!(directory.inspect(None).await.unwrap().leftovers.is_empty(), "{interrupted_at}");
+            assert!(
+                directory.inspect(NO_CREATED_DIR).await.unwrap().leftovers.is_empty(),
+                "{interrupted_at}"
+            );
         }
     }
 }
@@ -398,24 +431,24 @@ async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates()
 /// unless they have other files.
 #[tokio::test]
 async fn a_restore_removes_only_the_directories_that_the_installation_created() {
-    for interrupted_at in ["staged", "committed", "half moved", "done", "half undone"] {
+    for interrupted_at in ["staged", "commit begun", "half moved", "done", "half undone"] {
         // Before the installation there is nothing, only the parent `etc`, or the certificate directory
         // itself.
-        for before in ["nothing", "above", "directory"] {
+        for before in ["nothing", "parent", "directory"] {
             let machine = Machine::new(&format!("made {interrupted_at} {before}"));
             let etc = machine.root.join("etc");
             match before {
-                "above" => fs::create_dir(&etc).unwrap(),
+                "parent" => fs::create_dir(&etc).unwrap(),
                 "directory" => fs::create_dir_all(machine.dir()).unwrap(),
                 _ => {}
             }
 
             let directory = machine.directory();
             // The topmost directory that is missing now is the one that the installation creates.
-            let created = directory.inspect(None).await.unwrap().missing;
+            let created = directory.inspect(NO_CREATED_DIR).await.unwrap().missing;
             let topmost = match before {
                 "nothing" => Some(&etc),
-                "above" => Some(&machine.dir()),
+                "parent" => Some(&machine.dir()),
                 _ => None,
             };
             assert_eq!(created, topmost.map(|path| path.display().to_string()), "{before}");
@@ -438,7 +471,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
             // An interrupted restore has removed the files, but not all the directories that were created.
             if interrupted_at == "half undone" {
                 let _ = fs::create_dir(machine.dir());
-                directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, None).await.unwrap();
+                directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
                 assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
                 if created.is_some() && before == "nothing" {
                     let _ = fs::remove_dir(machine.dir());
@@ -470,7 +503,7 @@ async fn a_restore_removes_only_the_directories_that_the_installation_created() 
 async fn a_restore_keeps_a_directory_that_holds_another_file() {
     let machine = Machine::new("made, and used by others");
     let directory = machine.directory();
-    let created = directory.inspect(None).await.unwrap().missing;
+    let created = directory.inspect(NO_CREATED_DIR).await.unwrap().missing;
     let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
     directory.stage(&set, DEFAULT_OWNER).await.unwrap();
     directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
@@ -522,7 +555,7 @@ async fn a_second_staging_waits_for_the_first() {
 
     // The staged set can be put into use, and neither run has left anything behind.
     machine.directory().commit(SAME_CA, NO_OLD_SET).await.unwrap();
-    assert!(machine.directory().inspect(None).await.unwrap().leftovers.is_empty());
+    assert!(machine.directory().inspect(NO_CREATED_DIR).await.unwrap().leftovers.is_empty());
 }
 
 /// Tests both uses of an archive with the CA's certificate and key. First a host issues its certificates from
@@ -543,18 +576,17 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
         assert_eq!(machine.dir().join("ca.key").exists(), keep_ca_key);
         assert!(!machine.dir().join(archive::NAME).exists());
-        assert_eq!(directory.inspect(None).await.unwrap().key_faults(), Vec::<String>::new());
+        assert_eq!(directory.inspect(NO_CREATED_DIR).await.unwrap().key_faults(), Vec::<String>::new());
 
         // The host had no certificates before, so an undo leaves none.
-        directory.restore(NO_OLD_SET, keep_ca_key, None).await.unwrap();
+        directory.restore(NO_OLD_SET, keep_ca_key, NO_CREATED_DIR).await.unwrap();
         assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
 
         // Upload the archive as the file that `deploy.sh join` reads.
         let dir = machine.root.join("tmp").display().to_string();
-        let deadline = Duration::from_secs(20);
         let owner = "kaiwudb";
         let upload_to = async |dir: &str| {
-            put_archive(&machine.transport, &machine.host, dir, (&archive, owner), TAG, deadline).await
+            put_archive(&machine.transport, &machine.host, dir, (&archive, owner), TAG, DEADLINE).await
         };
         upload_to(&dir).await.unwrap();
         let file = machine.root.join("tmp").join(archive::NAME);
@@ -564,12 +596,13 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
         // Returns whether the host has the archive, and its faults. Asserts that no temporary file is left.
         let inspect_archive = async |dir: &str, authority: &str| {
             let found =
-                find_archive(&machine.transport, &machine.host, dir, (TAG, authority), deadline).await;
+                find_archive(&machine.transport, &machine.host, dir, (TAG, authority), DEADLINE).await;
             let found = found.unwrap();
             assert_eq!(found.leftovers, Vec::<String>::new());
             (found.exists, found.faults.join("\n"))
         };
-        assert_eq!(inspect_archive(&dir, &archive.authority().fingerprint).await, (true, String::new()));
+        let (exists, faults) = inspect_archive(&dir, &archive.authority().fingerprint).await;
+        assert!(exists && faults.is_empty(), "{faults}");
 
         let other_fingerprint = "cd".repeat(32);
         let (exists, faults) = inspect_archive(&dir, &other_fingerprint).await;
@@ -596,7 +629,7 @@ async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
 
         // The removal may be repeated.
         for _ in 0..2 {
-            remove_archive(&machine.transport, &machine.host, &dir, TAG, deadline).await.unwrap();
+            remove_archive(&machine.transport, &machine.host, &dir, TAG, DEADLINE).await.unwrap();
         }
         assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
         let (exists, _) = inspect_archive(&dir, &archive.authority().fingerprint).await;
@@ -667,8 +700,8 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
     for (what, entries) in [("no key", &good[..1]), ("no certificate", &good[1..])] {
         assert!(matches!(Archive::open(&packed(entries)), Err(ArchiveError::Missing(_))), "{what}");
     }
-    let other = [good[1], ("ca.crt", Kind::Regular, b"-----BEGIN CERTIFICATE-----".as_slice())];
-    assert!(matches!(Archive::open(&packed(&other)), Err(ArchiveError::Authority(_))));
+    let invalid_ca = [good[1], ("ca.crt", Kind::Regular, b"-----BEGIN CERTIFICATE-----".as_slice())];
+    assert!(matches!(Archive::open(&packed(&invalid_ca)), Err(ArchiveError::Authority(_))));
 
     // These are not complete tar.gz files.
     let whole = packed(&good);
@@ -679,14 +712,16 @@ fn archives_with_unsafe_entries_or_sizes_are_rejected() {
     }
 
     // A small file that unpacks to 64 MiB.
+    let mebibyte = 1 << 20;
     let mut bomb = GzEncoder::new(Vec::new(), Compression::best());
     for _ in 0..64 {
-        bomb.write_all(&vec![0; 1 << 20]).unwrap();
+        bomb.write_all(&vec![0; mebibyte]).unwrap();
     }
     assert!(Archive::open(&bomb.finish().unwrap()).is_err());
 
-    // An archive may have 64 files.
-    let names: Vec<String> = (0..70).map(|n| format!("client.u{n}.crt")).collect();
+    let most_files_allowed = 64;
+    let too_many = most_files_allowed + 6;
+    let names: Vec<String> = (0..too_many).map(|n| format!("client.u{n}.crt")).collect();
     let many: Vec<(&str, Kind, &[u8])> =
         names.iter().map(|n| (n.as_str(), Kind::Regular, b"x".as_slice())).collect();
     assert_eq!(Archive::open(&packed(&many)).unwrap_err(), ArchiveError::TooLarge);
@@ -735,19 +770,21 @@ fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
     assert_eq!(shortened_lifetime(&ca, late).as_deref(), Some("99h"));
 }
 
-/// "Soon" is within 30 days. The last argument of `expires_too_soon` is the current time.
+/// "Soon" is within 30 days.
 #[test]
 fn a_certificate_may_expire_soon_only_together_with_its_ca() {
     let days = |count: i64| jiff::SignedDuration::from_hours(24 * count);
     let node = Certificate::from_pem(&sample_file("node.crt")).unwrap();
     let mut ca = Certificate::from_pem(&sample_file("ca.crt")).unwrap();
+    let ten_days_before_expiry = node.not_after - days(10);
+    let day_after_expiry = node.not_after + days(1);
 
     // The CA could issue a certificate that lasts longer, so ten days are too few.
     ca.not_after = node.not_after + days(100);
-    assert!(expires_too_soon(&node, Some(&ca), node.not_after - days(10)));
+    assert!(expires_too_soon(&node, Some(&ca), ten_days_before_expiry));
 
     // The CA ends an hour after the certificate, which is therefore accepted until it expires.
     ca.not_after = node.not_after + jiff::SignedDuration::from_hours(1);
-    assert!(!expires_too_soon(&node, Some(&ca), node.not_after - days(10)));
-    assert!(expires_too_soon(&node, Some(&ca), node.not_after + days(1)));
+    assert!(!expires_too_soon(&node, Some(&ca), ten_days_before_expiry));
+    assert!(expires_too_soon(&node, Some(&ca), day_after_expiry));
 }
