@@ -184,7 +184,7 @@ services:
     /// nothing, and passes only `$$KAIWUDB_START_ARG` on to the container.
     #[test]
     fn start_flags_come_from_the_environment_file_only_if_the_dollar_is_doubled() {
-        let environment = Some("KAIWUDB_START_ARG=\"--max-offset=1s\"");
+        let environment = Some(r#"KAIWUDB_START_ARG="--max-offset=1s""#);
         let offset_millis = |text: &str, environment| {
             shared_flags(text, environment).known().map(|flags| flags.max_offset.as_millis())
         };
@@ -196,7 +196,8 @@ services:
         assert_eq!(offset_millis(&doubled, environment), Some(1000));
 
         // The offset is unknown without the file, or with an unknown variable.
-        assert_eq!(offset_millis(&doubled, None), None);
+        let no_environment_file = None;
+        assert_eq!(offset_millis(&doubled, no_environment_file), None);
         let with_unknown_variable = FILE.replace(" $KAI", " $OTHER_");
         assert_eq!(offset_millis(&with_unknown_variable, environment), None);
 
@@ -211,7 +212,16 @@ services:
     fn a_compose_file_that_differs_from_the_configuration_is_a_fault() {
         // The installer's MODE file and the host's configuration both agree with the compose file `FILE`: a
         // secure node at 10.0.0.4:26258, with its data in /data/kw.
-        let mode = "container\nmulti-replication\nkwdb/kwdb:3.2.1\n/data/kw\n26258\n8080\nkaiwudb\ntls\nfalse\n10.0.0.4";
+        let mode = "container
+multi-replication
+kwdb/kwdb:3.2.1
+/data/kw
+26258
+8080
+kaiwudb
+tls
+false
+10.0.0.4";
         let mode = installed::mode(mode).unwrap();
         let mut host = KwbaseHost::new("n4", Security::Certs { certs_dir: CERTS.into() });
         host.advertise_addr = Some("10.0.0.4:26258".into());

@@ -277,18 +277,25 @@ mod tests {
             |text: &str| format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "");
 
         // The node has died, and `deploy.sh` was killed, or has reported a failure itself.
-        let killed = "Terminated\nkwdb-scale exit 143\nkwdb-scale died\nkwdb-scale log no such flag\n";
-        let early = error_line("Join to cluster failed. For more information, check kwbase's log.");
-        for text in [killed, &format!("{early}kwdb-scale exit 1\nkwdb-scale died\n")] {
+        let killed = "Terminated
+kwdb-scale exit 143
+kwdb-scale died
+kwdb-scale log no such flag
+";
+        let exit_1_and_died = "kwdb-scale exit 1
+kwdb-scale died
+";
+        let join_failed = error_line("Join to cluster failed. For more information, check kwbase's log.");
+        for text in [killed, &format!("{join_failed}{exit_1_and_died}")] {
             let explanation = explain_failed_join(EXIT_1, text);
             assert!(explanation.contains(ended), "{explanation}");
             assert!(!explanation.contains("the node runs"), "{explanation}");
         }
 
         // Failures before the unit was started.
-        let unlogged = "/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: Permission denied\n";
+        let log_denied = "/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: Permission denied\n";
         for (text, expected) in [
-            (unlogged, "could not write to its log /opt/k/log/2026-11-27"),
+            (log_denied, "could not write to its log /opt/k/log/2026-11-27"),
             (&error_line("Join failed: tar: x"), "the certificates could not be made: tar: x"),
             ("bash: no such thing\n", "bash: no such thing"),
         ] {
@@ -298,8 +305,7 @@ mod tests {
         }
 
         // The script's loop was killed before the script itself, which then reports a failed start.
-        let loop_killed_first =
-            format!("{}kwdb-scale exit 1\nkwdb-scale died\n", error_line("Start KaiwuDB failed."));
+        let loop_killed_first = error_line("Start KaiwuDB failed.") + exit_1_and_died;
         assert!(explain_failed_join(EXIT_1, &loop_killed_first).contains(ended));
     }
 
@@ -310,11 +316,20 @@ mod tests {
         const KILLED: CommandEnd = CommandEnd::Signal(9);
         const PREPARATION_FAILED: CommandEnd = CommandEnd::Exit(96);
 
+        let backup_failed = "cp: no space left
+kwdb-scale failed x could not be kept aside
+";
+        let restore_failed = "tar: x
+kwdb-scale exit 2
+cp: read-only
+kwdb-scale failed the unit could not be put back
+";
+
         // Each case has the exit status of `join.sh`, its output, and a part of the explanation.
         for (end, text, expected) in [
             (
                 PREPARATION_FAILED,
-                "cp: no space left\nkwdb-scale failed x could not be kept aside\n",
+                backup_failed,
                 "was not run, because x could not be kept aside: cp: no space left; fix that",
             ),
             (KILLED, "", "ended early (signal 9) and printed nothing; check whether the host restarted"),
@@ -324,11 +339,7 @@ mod tests {
                 "ended early (signal 9); its last output was: sh: fork: no memory",
             ),
             // A failed restore is reported with its own reason.
-            (
-                EXIT_1,
-                "tar: x\nkwdb-scale exit 2\ncp: read-only\nkwdb-scale failed the unit could not be put back\n",
-                "\nthe unit could not be put back: cp: read-only",
-            ),
+            (EXIT_1, restore_failed, "\nthe unit could not be put back: cp: read-only"),
         ] {
             let words = explain_failed_join(end, text);
             assert!(words.contains(expected), "{expected}: {words}");
@@ -350,7 +361,7 @@ mod tests {
             fs::write(at(path), "bare\n").unwrap();
         }
 
-        let sudo = "shift; exec \"$@\"";
+        let sudo = r#"shift; exec "$@""#;
         for (path, text) in
             [("bin/sudo", sudo), ("bin/systemctl", ""), ("bin/journalctl", ""), ("deploy.sh", deploy)]
         {
@@ -360,8 +371,18 @@ mod tests {
 
         let home = dir.path().to_str().unwrap();
         let output = at("out").to_str().unwrap().to_owned();
-        // The head of `join.sh` lists these. The join is insecure, and the node never answers (`false`).
-        let arguments = [home, "10.0.0.1:26257", "", home, home, "", "", &output, "60", "false"];
+        let arguments = [
+            home,             // The install directory.
+            "10.0.0.1:26257", // The member to join.
+            "",               // No TLS.
+            home,             // The directory of the archive.
+            home,             // The root of the tree.
+            "",               // The CA's key is not kept.
+            "",               // No terminal.
+            &output,          // The output file,
+            "60",             // and for how many seconds it is read.
+            "false",          // The status command: the node never answers.
+        ];
         let argv = script_argv(JOIN_SCRIPT, arguments.map(str::to_owned));
         let path = format!("{home}/bin:{}", std::env::var("PATH").unwrap());
 
@@ -372,20 +393,21 @@ mod tests {
         explain_failed_join(CommandEnd::Exit(ended.code().unwrap()), &fs::read_to_string(output).unwrap())
     }
 
-    /// `run_join` runs `join.sh`. It takes the body of a fake `deploy.sh`, and a function that damages the
-    /// installation first.
     #[test]
     fn the_join_script_reports_why_it_failed() {
         // The last line has no line break, as after a prompt on a terminal.
-        let report = run_join("printf 'out of luck'; exit 3", |_| {});
+        let failing_deploy_sh = "printf 'out of luck'; exit 3";
+        let report = run_join(failing_deploy_sh, |_intact_installation| {});
         assert!(report.contains("out of luck") && report.contains("exit code 3"), "{report}");
 
         // The installation has no MODE file.
-        let report = run_join("", |dir| std::fs::remove_file(dir.join("etc/kaiwudb/info/MODE")).unwrap());
+        let empty_deploy_sh = "";
+        let report =
+            run_join(empty_deploy_sh, |dir| std::fs::remove_file(dir.join("etc/kaiwudb/info/MODE")).unwrap());
         assert!(report.contains("was not run, because") && report.contains("No such file"), "{report}");
 
         // The backup of an earlier join is marked as complete, but has no files.
-        let report = run_join("", |dir| {
+        let report = run_join(empty_deploy_sh, |dir| {
             std::fs::create_dir(dir.join("etc/kaiwudb/before-join")).unwrap();
             std::fs::write(dir.join("etc/kaiwudb/before-join/complete"), "").unwrap();
         });

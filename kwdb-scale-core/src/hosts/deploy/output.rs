@@ -342,7 +342,12 @@ mod tests {
 
     #[test]
     fn usage_with_exit_code_zero_is_a_failure() {
-        let usage = "Usage:\n  deploy.sh Commands [Options]\n\nCommands:\n  install                  Install KaiwuDB\n";
+        let usage = "Usage:
+  deploy.sh Commands [Options]
+
+Commands:
+  install                  Install KaiwuDB
+";
         assert_eq!(judge(ScriptCommand::Join, OK, usage), Err(DeployError::Usage));
     }
 

@@ -98,12 +98,28 @@ mod tests {
    2 | 10.0.0.2:26257 | NULL           | V3.2.1 | 2026-11-23 12:54:12.865747 | true         | false
 (2 rows)
 ";
-    const TSV: &str = "id\taddress\tis_live\n1\t10.0.0.1:26257\ttrue\n";
+    const TSV: &str = "\
+id\taddress\tis_live
+1\t10.0.0.1:26257\ttrue
+";
 
     fn shown_with_cluster_table(cluster: &str) -> Shown {
         parse_shown(&format!(
-            "\nkwdb-scale status\n\u{1b}[1;32m[STATUS COMPLETED]:\u{1b}[0mKaiwuDB is runnning now.\n\nkwdb-scale exit 0\n\n\
-             kwdb-scale cluster\n{cluster}\nkwdb-scale kw-status\n{TSV}\nkwdb-scale progress\n17\n\nkwdb-scale end\n"
+            "
+kwdb-scale status
+\u{1b}[1;32m[STATUS COMPLETED]:\u{1b}[0mKaiwuDB is runnning now.
+
+kwdb-scale exit 0
+
+kwdb-scale cluster
+{cluster}
+kwdb-scale kw-status
+{TSV}
+kwdb-scale progress
+17
+
+kwdb-scale end
+"
         ))
     }
 
@@ -116,10 +132,11 @@ mod tests {
         assert_eq!(drawn.kw_status.len(), 1);
         assert_eq!(drawn.progress, Some(17));
 
-        // In `TABLE`, node 1 is live. Node 2 is not, and its SQL address is NULL.
         let nodes: Vec<_> =
             drawn.cluster.iter().map(|r| (r.node_id.0, r.is_live, r.sql_address.is_some())).collect();
-        assert_eq!(nodes, [(1, Some(true), true), (2, Some(false), false)]);
+        let live_with_sql_address = (1, Some(true), true);
+        let down_without_sql_address = (2, Some(false), false);
+        assert_eq!(nodes, [live_with_sql_address, down_without_sql_address]);
         assert!(drawn.cluster[0].started_at.is_some());
 
         // Without a terminal, the columns are separated by tabs. `TSV` has one row.

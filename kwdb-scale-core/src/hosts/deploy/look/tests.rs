@@ -5,8 +5,17 @@ use crate::hosts::command::Security;
 use crate::testing::shellcheck;
 use crate::topology::{Address, StartMode};
 
-const MODE: &str = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26257\n8080\nkaiwudb\n\
-                        insecure\nfalse\n10.0.0.4";
+/// The installer's record of an installation, `/etc/kaiwudb/info/MODE`.
+const MODE: &str = "bare
+multi-replication
+/usr/local/kaiwudb
+/var/lib/kaiwudb
+26257
+8080
+kaiwudb
+insecure
+false
+10.0.0.4";
 
 /// The `ExecStart` that KWDB's installer writes.
 const EXEC: &str = "/k/kwbase start $KAIWUDB_START_ARG --insecure --listen-addr=0.0.0.0:26257 \
@@ -16,11 +25,23 @@ const EXEC: &str = "/k/kwbase start $KAIWUDB_START_ARG --insecure --listen-addr=
 /// Parses the reply of a [`sound_installation`] after `change` has edited it. The head of `look.sh` lists the
 /// tags.
 fn installation_with(change: impl Fn(String) -> String) -> Installation {
-    let unit = format!(
-        "L{EXEC}\0VKAIWUDB_START_ARG=\"\"\0N{{ path=/k/kwbase ; argv[]={EXEC} ; ignore_errors=no ; pid=0 }}"
-    );
-    let text = ["S+", "D+", "I+", &unit, &format!("M{MODE}"), "P0", "W+", "Aabsent", "K-", "T+", "H+", "E"];
-    parse_installation(change(text.join("\0")).split('\0')).unwrap()
+    let items = [
+        "S+",
+        "D+",
+        "I+",
+        &format!("L{EXEC}"),
+        r#"VKAIWUDB_START_ARG="""#,
+        &format!("N{{ path=/k/kwbase ; argv[]={EXEC} ; ignore_errors=no ; pid=0 }}"),
+        &format!("M{MODE}"),
+        "P0",
+        "W+",
+        "Aabsent",
+        "K-",
+        "T+",
+        "H+",
+        "E",
+    ];
+    parse_installation(change(items.join("\0")).split('\0')).unwrap()
 }
 
 /// Returns an insecure bare-metal installation at 10.0.0.4 that is ready to join.
@@ -31,7 +52,8 @@ fn sound_installation() -> Installation {
 /// Adds an archive of the test CA to a reply.
 fn add_archive(text: String) -> String {
     let pem = std::fs::read_to_string(format!("{}/tests/data/certs/ca.crt", env!("CARGO_MANIFEST_DIR")));
-    text.replace("Aabsent", &format!("A- ca.key\n- ca.crt\n0\0C{}", pem.unwrap()))
+    let listing_and_exit_code_of_tar = ["- ca.key", "- ca.crt", "0"].join("\n");
+    text.replace("Aabsent", &format!("A{listing_and_exit_code_of_tar}\0C{}", pem.unwrap()))
 }
 
 fn kwbase(security: Security) -> KwbaseHost {
@@ -58,6 +80,7 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
     let directory_is_not_writable = "cannot create a file in /opt/k, where the script's";
     let first_line_of_mode_is_invalid = "line 1";
     let archive_is_missing = "exactly this name";
+    let tar_exits_with_2 = "A2";
 
     // Each case has an edit of the reply, the host's configuration, and a part of the refusal. The tags are
     // `D` deploy.sh, `H` the user, `I` the unit, `S` sudo, `O` write access, `P` the main pid, `M` the MODE
@@ -86,7 +109,7 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
         ),
         (&|reply| add_archive(tls(reply)).replace("K-", "K+"), &secure, "sm4.key"),
         (
-            &|reply| tls(reply).replace("Aabsent", "A2"),
+            &|reply| tls(reply).replace("Aabsent", tar_exits_with_2),
             &secure,
             "/opt/k/kaiwudb_certs.tar.gz is not an archive",
         ),
@@ -109,12 +132,17 @@ fn each_obstacle_to_a_join_is_named_in_the_refusal() {
 
 #[test]
 fn a_container_installation_is_checked_by_its_compose_file() {
-    // The further items of a container: `G` its status (empty if it does not run), `R` its release, and `F`
-    // its compose file.
-    const FILE: &str = "\0G\0RKaiwuDB Version: V3.2.1\0Fservices:\n  db:\n    ports:\n      - 26257:26257\n    volumes:\n      \
-                            - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container\n    command: /kaiwudb/bin/kwbase  start \
-                            $KAIWUDB_START_ARG --insecure --listen-addr=0.0.0.0:26257 --advertise-addr=10.0.0.4:26257 \
-                            --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.4:26257\n";
+    const COMPOSE_FILE: &str = "services:
+  db:
+    ports:
+      - 26257:26257
+    volumes:
+      - /var/lib/kaiwudb:/kaiwudb/deploy/kaiwudb-container
+    command: /kaiwudb/bin/kwbase  start $KAIWUDB_START_ARG --insecure --listen-addr=0.0.0.0:26257 \
+--advertise-addr=10.0.0.4:26257 --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.4:26257
+";
+    // `G` is the container's status (empty if it does not run), `R` its release, and `F` its compose file.
+    let further_items = ["G", "RKaiwuDB Version: V3.2.1", &format!("F{COMPOSE_FILE}")].join("\0");
 
     let host = DeployHost::new("n4", "/opt/k");
     let bare = kwbase(Security::Insecure);
@@ -126,7 +154,7 @@ fn a_container_installation_is_checked_by_its_compose_file() {
     let container = |reply: String| {
         let unit = "/usr/bin/docker-compose --compatibility up";
         let reply = reply.replace("Mbare", "Mcontainer").replace("H+", "H-").replace(EXEC, unit);
-        reply.replace("\0T+", &format!("\0T+{FILE}"))
+        reply.replace("\0T+", &format!("\0T+\0{further_items}"))
     };
 
     let good = installation_with(container);
@@ -142,7 +170,7 @@ fn a_container_installation_is_checked_by_its_compose_file() {
         installation_with(|reply| change(container(reply))).facts(&host, kwbase).unfit.join("; ")
     };
     // A host must have an `exec_prefix` exactly if it is installed as a container.
-    assert!(unfit(&|reply| reply, &bare).contains("give it exec_prefix = [\"docker\", \"exec\""));
+    assert!(unfit(&|reply| reply, &bare).contains(r#"give it exec_prefix = ["docker", "exec""#));
     let bare_with_prefix = sound_installation().facts(&host, &inside);
     assert!(bare_with_prefix.unfit.join("").contains("it is a bare-metal installation"));
 
@@ -173,7 +201,7 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
     let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
         installation_with(change).facts(&host, kwbase).unfit.join("; ")
     };
-    let empty_environment = "VKAIWUDB_START_ARG=\"\"";
+    let empty_environment = r#"VKAIWUDB_START_ARG="""#;
 
     // A unit is accepted with any `--join` or none, and with more flags in its environment file.
     for good in [" --join 10.0.0.1:26257 ", ""] {
@@ -181,7 +209,7 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         assert_eq!(unfit(&joined, &insecure), "");
     }
     assert_eq!(
-        unfit(&|reply| reply.replace(empty_environment, "VKAIWUDB_START_ARG=\"--cache=1GiB\""), &insecure),
+        unfit(&|reply| reply.replace(empty_environment, r#"VKAIWUDB_START_ARG="--cache=1GiB""#), &insecure),
         ""
     );
 
@@ -207,7 +235,7 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         (&format!("L{EXEC}"), "L/k/kwbase start \\", "run systemctl daemon-reload"),
         (&format!("argv[]={EXEC}"), "argv[]=/k/kwbase start --insecure", "run systemctl daemon-reload"),
         // Extra flags in the unit's environment file.
-        (empty_environment, "VKAIWUDB_START_ARG=\"--store=/data/other\"", wrong_store),
+        (empty_environment, r#"VKAIWUDB_START_ARG="--store=/data/other""#, wrong_store),
     ] {
         let faults = unfit(&|reply| reply.replace(from, to), &insecure);
         assert!(faults.starts_with("its unit kaiwudb ") && faults.contains(words), "{words}: {faults}");
@@ -229,7 +257,7 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
     insecure.locality = Some("region=a".into());
     assert!(unfit(&|reply| reply, &insecure).contains("has no --locality"));
     let with_locality =
-        |reply: String| reply.replace(empty_environment, "VKAIWUDB_START_ARG=\"--locality=region=a\"");
+        |reply: String| reply.replace(empty_environment, r#"VKAIWUDB_START_ARG="--locality=region=a""#);
     assert_eq!(unfit(&with_locality, &insecure), "");
 
     // If the environment file is unreadable, its variable may contain the flag.
@@ -260,19 +288,22 @@ fn reports_every_obstacle_to_running_deploy_sh() {
         reply.replace("D+", "D-").replace("S+", "S-").replace("10.0.0.4", "10.0.0.9")
     });
     let bad = bad.facts(&host, &insecure);
-    assert_eq!((bad.unusable.len(), bad.unfit.len()), (2, 1), "{bad:?}");
+    assert_eq!(bad.unusable.len(), 2, "deploy.sh and sudo: {bad:?}");
+    assert_eq!(bad.unfit.len(), 1, "the address: {bad:?}");
 
     // A running node (the pid `P17`) and another start mode are reported by other facts.
     let single =
         |reply: String| reply.replace("multi-", "single-").replace(" start ", " start-single-replica ");
     let others = installation_with(|reply| single(reply).replace("P0", "P17"));
-    assert_eq!(others.facts(&host, &insecure).unfit, [""; 0]);
+    assert_eq!(others.facts(&host, &insecure).unfit, Vec::<String>::new());
 
     // Only a secure host needs the archive from which `deploy.sh` makes certificates.
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
-    assert_eq!(sound_installation().facts(&host, &secure).archive, Some(false));
+    let missing = Some(false);
+    let present = Some(true);
+    assert_eq!(sound_installation().facts(&host, &secure).archive, missing);
     let good = installation_with(add_archive).facts(&host, &secure);
-    assert!(good.archive == Some(true) && good.archive_fault.is_none(), "{good:?}");
+    assert!(good.archive == present && good.archive_fault.is_none(), "{good:?}");
     let sha256_hex_digits = 64;
     assert_eq!(good.archive_authority.unwrap().known().unwrap().len(), sha256_hex_digits);
 
@@ -280,11 +311,11 @@ fn reports_every_obstacle_to_running_deploy_sh() {
     let damaged =
         installation_with(|reply| add_archive(reply).replace("\n0\0C", "\n2\0C")).facts(&host, &secure);
     assert!(damaged.archive_fault.unwrap().contains("it is damaged"));
-    assert_eq!((damaged.archive, damaged.archive_authority), (Some(true), None));
+    assert_eq!((damaged.archive, damaged.archive_authority), (present, None));
 
     // The archive (`A`) exists, but may not be read.
     let unseen = installation_with(|reply| reply.replace("Aabsent", "Adenied")).facts(&host, &secure);
-    assert_eq!((unseen.archive, unseen.archive_fault), (Some(true), None));
+    assert_eq!((unseen.archive, unseen.archive_fault), (present, None));
     assert_eq!(unseen.archive_authority, Some(Fact::unknown("it is not readable")));
 
     // A damaged MODE file gives no address.
@@ -305,7 +336,9 @@ fn the_key_of_an_encrypted_store_is_found_with_sudo() {
     let sudo = dir.path().join("sudo");
 
     // This `sudo` succeeds only for the test of the key file, which does not exist without it.
-    let fake_sudo = "#!/bin/sh\n[ \"$*\" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]\n";
+    let fake_sudo = r#"#!/bin/sh
+[ "$*" = '-n test -e /nonexistent/etc/kaiwudb/certs/sm4.key' ]
+"#;
     crate::testing::programs::write_program(&sudo, fake_sudo).unwrap();
     let host = DeployHost { root: "/nonexistent".to_owned(), ..DeployHost::new("n4", "/opt/k") };
 
@@ -324,15 +357,21 @@ fn unwritable_directories_are_reported() {
     let writable = dir.path().to_str().unwrap();
     let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
 
-    // Not even root can create a file in /proc. `expected` counts the faults of `install_dir` and `ca_dir`.
+    let default_ca_dir = None;
+    // These count the faults of `install_dir` and of `ca_dir`.
+    let no_fault = [0, 0];
+    let install_dir_fault = [1, 0];
+    let ca_dir_fault = [0, 1];
+
+    // Not even root can create a file in /proc.
     for (install_dir, ca_dir, expected) in [
-        (writable, None, [0, 0]),
-        (writable, Some(writable), [0, 0]),
-        ("/proc", None, [1, 0]),
+        (writable, default_ca_dir, no_fault),
+        (writable, Some(writable), no_fault),
+        ("/proc", default_ca_dir, install_dir_fault),
         // Both name the same directory, which is reported once.
-        ("/proc/", Some("/proc"), [1, 0]),
-        (writable, Some("/proc"), [0, 1]),
-        (writable, Some("/nonexistent"), [0, 1]),
+        ("/proc/", Some("/proc"), install_dir_fault),
+        (writable, Some("/proc"), ca_dir_fault),
+        (writable, Some("/nonexistent"), ca_dir_fault),
     ] {
         let ca_dir = ca_dir.map(str::to_owned);
         // With this `root`, the script finds no installation of the machine that runs the test.
