@@ -1,3 +1,5 @@
+//! Tests of copying the installation of a member, the "model", to a new host.
+
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,6 +22,12 @@ use crate::testing::property;
 const PROGRAM: &str = "/usr/local/kaiwudb/bin/kwbase";
 const UNIT: &str = "/etc/systemd/system/kaiwudb.service";
 const ENVIRONMENT: &str = "/etc/kaiwudb/script/kaiwudb_env";
+/// The text of an environment file that sets nothing.
+const NO_VARIABLES: &str = "";
+
+const MIB: u64 = 1 << 20;
+/// The size of the model's program in `perform`. A part of a copy has at most 64 MiB.
+const TWO_PART_SIZE: u64 = 65 * MIB;
 
 /// The lines that matter of the unit that `deploy.sh` writes.
 const INSTALLER_UNIT: &str = "[Service]
@@ -84,9 +92,9 @@ fn text_of<'a>(recipe: &'a Recipe, path: &str) -> &'a str {
 /// The model is 10.0.0.1. The new host is 10.0.0.4, has `/bin/sysctl`, and joins two members.
 #[test]
 fn a_copied_unit_differs_only_in_the_new_hosts_values() {
-    let recipe =
-        copy_units(&[INSTALLER_UNIT], "KAIWUDB_START_ARG=\"--cache=1GiB\"\n", &model_files(), &new_host())
-            .unwrap();
+    let environment = "KAIWUDB_START_ARG=\"--cache=1GiB\"\n";
+
+    let recipe = copy_units(&[INSTALLER_UNIT], environment, &model_files(), &new_host()).unwrap();
 
     // The node's user has no sudo, so systemd runs sysctl as root (`+`), and ignores a failure (`-`).
     let expected = INSTALLER_UNIT
@@ -94,7 +102,7 @@ fn a_copied_unit_differs_only_in_the_new_hosts_values() {
         .replace("advertise-addr=10.0.0.1", "advertise-addr=10.0.0.4")
         .replace("--join 10.0.0.1:26257", "--join=10.0.0.1:26257,10.0.0.2:26257");
     assert_eq!(text_of(&recipe, UNIT), expected);
-    assert_eq!(text_of(&recipe, ENVIRONMENT), "KAIWUDB_START_ARG=\"--cache=1GiB\"\n");
+    assert_eq!(text_of(&recipe, ENVIRONMENT), environment);
 
     let second_copy = copy_of(&recipe.service, &model_files(), &new_host()).unwrap();
     assert_eq!(text_of(&second_copy, UNIT), expected, "a copy of the copy");
@@ -119,22 +127,34 @@ fn flags_are_adapted_where_they_are_written() {
     host.stores = vec![StoreSpec::from_flag("path=/a,size=20%"), StoreSpec::new("/b")];
     host.locality = Some("rack=4".into());
     let drop_in = format!(
-        "[Service]\nExecStart=\nExecStart={PROGRAM} start \\\n  -s /old \\\n# --store=/older\n  --store=/old2 $MORE\n"
+        r"[Service]
+ExecStart=
+ExecStart={PROGRAM} start \
+  -s /old \
+# --store=/older
+  --store=/old2 $MORE
+"
     );
-    let environment =
-        "IP=10.0.0.1\nOTHER=10.0.0.11\nMORE='--locality \"rack=1\" --advertise-addr=10.0.0.1:26257'\n";
+    let environment = r#"IP=10.0.0.1
+OTHER=10.0.0.11
+MORE='--locality "rack=1" --advertise-addr=10.0.0.1:26257'
+"#;
 
     let recipe = copy_units(&[INSTALLER_UNIT, &drop_in], environment, &model_files(), &host).unwrap();
 
     // 10.0.0.11 only begins like the model's address, so it stays.
-    assert_eq!(
-        text_of(&recipe, ENVIRONMENT),
-        "IP=10.0.0.4\nOTHER=10.0.0.11\nMORE='--locality=rack=4 --advertise-addr=10.0.0.4:26257'\n"
-    );
+    let adapted_environment = "IP=10.0.0.4
+OTHER=10.0.0.11
+MORE='--locality=rack=4 --advertise-addr=10.0.0.4:26257'
+";
+    assert_eq!(text_of(&recipe, ENVIRONMENT), adapted_environment);
 
     // systemd needs the percent sign doubled. The comment stays, and missing flags are appended.
     let adapted = text_of(&recipe, &format!("{UNIT}.d/1.conf"));
-    assert!(adapted.contains("  --store=path=/a,size=20%% --store=/b \\\n# --store=/older\n"), "{adapted}");
+    let stores_and_comment = r"  --store=path=/a,size=20%% --store=/b \
+# --store=/older
+";
+    assert!(adapted.contains(stores_and_comment), "{adapted}");
     assert!(
         adapted.ends_with("$MORE --join=10.0.0.1:26257,10.0.0.2:26257 --certs-dir=/etc/kaiwudb/certs\n"),
         "{adapted}"
@@ -143,20 +163,26 @@ fn flags_are_adapted_where_they_are_written() {
 
 #[test]
 fn an_unsupported_unit_is_refused_with_its_line_number() {
+    let no_line = "";
+
     // Each case has a line that becomes line 8 of the unit, the environment file, and a part of the refusal.
     for (line, environment, named) in [
-        ("ExecStartPre=/opt/mount-disks", "", "service:8 has a command"),
-        ("ExecStartPre=/usr/bin/sudo /opt/x vm.max_map_count=1", "", "service:8 has a command"),
-        ("ExecStop=+/bin/kill $MAINPID", "", "service:8 has a command"),
-        ("ExecStart=/usr/bin/docker-compose up", "", "service:8 runs /usr/bin/docker-compose"),
-        ("ExecStart=+/usr/local/kaiwudb/bin/kwbase start", "", "service:8 runs +/usr"),
-        ("SupplementaryGroups=docker", "", "service:8 has SupplementaryGroups"),
-        ("", "A=1\nKAIWUDB_START_ARG=--store-encryption=key=secret", "kaiwudb_env:2 has --store-encryption"),
-        ("", "KAIWUDB_START_ARG=--tlcp", "kaiwudb_env:1 has --tlcp"),
+        ("ExecStartPre=/opt/mount-disks", NO_VARIABLES, "service:8 has a command"),
+        ("ExecStartPre=/usr/bin/sudo /opt/x vm.max_map_count=1", NO_VARIABLES, "service:8 has a command"),
+        ("ExecStop=+/bin/kill $MAINPID", NO_VARIABLES, "service:8 has a command"),
+        ("ExecStart=/usr/bin/docker-compose up", NO_VARIABLES, "service:8 runs /usr/bin/docker-compose"),
+        ("ExecStart=+/usr/local/kaiwudb/bin/kwbase start", NO_VARIABLES, "service:8 runs +/usr"),
+        ("SupplementaryGroups=docker", NO_VARIABLES, "service:8 has SupplementaryGroups"),
+        (
+            no_line,
+            "A=1\nKAIWUDB_START_ARG=--store-encryption=key=secret",
+            "kaiwudb_env:2 has --store-encryption",
+        ),
+        (no_line, "KAIWUDB_START_ARG=--tlcp", "kaiwudb_env:1 has --tlcp"),
         // The store cannot be adapted as it is written here. The refusal asks for `--store=VALUE`.
-        ("", "KAIWUDB_START_ARG=\"-s /secret\"", "spells a flag"),
+        (no_line, "KAIWUDB_START_ARG=\"-s /secret\"", "spells a flag"),
         // The node would write its logs among its programs.
-        ("", "KAIWUDB_START_ARG=--log-dir=/usr/local/kaiwudb", "also holds programs"),
+        (no_line, "KAIWUDB_START_ARG=--log-dir=/usr/local/kaiwudb", "also holds programs"),
     ] {
         let unit = format!("{INSTALLER_UNIT}{line}\n");
 
@@ -172,7 +198,7 @@ fn an_unsupported_unit_is_refused_with_its_line_number() {
 fn copied_unit_gives_brpc_a_host_to_listen_on() {
     let host =
         KwbaseHost { listen_addr: Some(":26257".into()), brpc_addr: Some(":27257".into()), ..new_host() };
-    let recipe = copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).unwrap();
+    let recipe = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &host).unwrap();
     assert!(text_of(&recipe, UNIT).contains("--listen-addr=0.0.0.0:26257"));
 }
 
@@ -180,22 +206,43 @@ fn copied_unit_gives_brpc_a_host_to_listen_on() {
 fn helper_scripts_and_the_installers_records_name_the_new_host() {
     let mut host = new_host();
     host.advertise_addr = Some("10.0.0.4:26300".into());
+    let mode_file = |store: &str, port: u16, http_port: u16, address: &str| {
+        format!(
+            "bare
+multi-replication
+/usr/local/kaiwudb
+{store}
+{port}
+{http_port}
+kaiwudb
+tls
+false
+{address}
+"
+        )
+    };
+    let node_file = |peers: &str| {
+        format!(
+            "{peers}
+22
+ops
+"
+        )
+    };
     let texts = vec![
-        text(
-            "/etc/kaiwudb/info/MODE",
-            "bare\nmulti-replication\n/usr/local/kaiwudb\n/d\n26257\n8080\nkaiwudb\ntls\nfalse\n10.0.0.1\n",
-        ),
-        text("/etc/kaiwudb/info/NODE", "10.0.0.2 10.0.0.3\n22\nops\n"),
+        text("/etc/kaiwudb/info/MODE", &mode_file("/d", 26257, 8080, "10.0.0.1")),
+        text("/etc/kaiwudb/info/NODE", &node_file("10.0.0.2 10.0.0.3")),
         text("/usr/local/kaiwudb/bin/kw-sql.sh", "sudo -u kaiwudb ./kwbase sql --host=127.0.0.1:26257\n"),
     ];
 
-    let recipe = copy_units(&[INSTALLER_UNIT], "", &Files { texts, ..model_files() }, &host).unwrap();
+    let recipe =
+        copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &Files { texts, ..model_files() }, &host).unwrap();
 
     // MODE gets the new host's address and port, its default store, and the HTTP port of the copied unit,
     // 8081. NODE gets the members that the new host joins, 10.0.0.1 and 10.0.0.2.
-    let mode = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26300\n8081\nkaiwudb\ntls\nfalse\n10.0.0.4\n";
+    let mode = mode_file("/var/lib/kaiwudb", 26300, 8081, "10.0.0.4");
     assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/MODE"), mode);
-    assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/NODE"), "10.0.0.1 10.0.0.2\n22\nops\n");
+    assert_eq!(text_of(&recipe, "/etc/kaiwudb/info/NODE"), node_file("10.0.0.1 10.0.0.2"));
     assert!(text_of(&recipe, "/usr/local/kaiwudb/bin/kw-sql.sh").ends_with("--host=127.0.0.1:26300\n"));
 }
 
@@ -203,7 +250,7 @@ fn helper_scripts_and_the_installers_records_name_the_new_host() {
 fn a_link_may_not_leave_the_copied_tree() {
     let is_link_copied = |target: &str| {
         let links = vec![("/usr/local/kaiwudb/bin/link".to_owned(), target.to_owned())];
-        copy_units(&[INSTALLER_UNIT], "", &Files { links, ..model_files() }, &new_host())
+        copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &Files { links, ..model_files() }, &new_host())
             .map(|recipe| recipe.paths.contains_key("/usr/local/kaiwudb/bin/link"))
     };
 
@@ -251,8 +298,8 @@ fn data_logs_and_keys_are_not_listed() {
 
     let mut files = Files::parse(&Reply::read(&String::from_utf8(output.stdout).unwrap())).unwrap();
     files.programs.sort();
-    // Each program has its path, its mode and its size.
-    assert_eq!(files.programs, [(at("bin/kwbase"), 0o755, 1), (at("lib/lib a.so.1"), 0o755, 1)]);
+    let size = "x".len() as u64;
+    assert_eq!(files.programs, [(at("bin/kwbase"), 0o755, size), (at("lib/lib a.so.1"), 0o755, size)]);
     assert_eq!(files.links, [(at("lib/liba.so"), at("lib/lib a.so.1"))]);
 }
 
@@ -261,7 +308,7 @@ fn a_model_whose_unit_does_not_set_the_map_count_passes_on_its_current_value() {
     // This turns the line that sets `vm.max_map_count` into a comment.
     let unit = INSTALLER_UNIT.replace("ExecStartPre=", "#");
     let copied_unit = |count| {
-        let model = Service { max_map_count: Some(count), ..service(&[&unit], "") };
+        let model = Service { max_map_count: Some(count), ..service(&[&unit], NO_VARIABLES) };
         text_of(&copy_of(&model, &model_files(), &new_host()).unwrap(), UNIT).to_owned()
     };
 
@@ -303,7 +350,7 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
 
     // `*` and `=` need no quotes in a unit.
     host.extra_flags = vec!["--vmodule=raft*=1".to_owned()];
-    let recipe = copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).unwrap();
+    let recipe = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &host).unwrap();
     assert!(text_of(&recipe, UNIT).contains(" --vmodule=raft*=1\n"));
 
     // Each case has a flag that is refused, and a part of the refusal, which shows no value either.
@@ -313,7 +360,7 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     let needs_quotes = ("--x=hidden $a", "--x for host db4");
     for (flag, named) in [unsupported, differs_from_model, needs_quotes] {
         host.extra_flags = vec![flag.to_owned()];
-        let why = copy_units(&[INSTALLER_UNIT], "", &model_files(), &host).err().unwrap();
+        let why = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &host).err().unwrap();
         assert!(why.contains(named) && !why.contains("hidden"), "{why}");
     }
 }
@@ -388,7 +435,7 @@ fn a_container_gets_the_hosts_directories_and_ports() {
     // These values are those of the model's compose file.
     let container = container(&recipe.service).unwrap();
     assert!(container.privileged);
-    assert_eq!(container.mounts.len(), 3);
+    assert_eq!(container.mounts.len(), 3, "the certificates, the store and /dev");
     assert_eq!(container.tag, "kwdb/kwdb:3.2.1");
     assert_eq!(recipe.service.limits()[0], "deploy.resources.limits.cpus=1.500");
 }
@@ -399,7 +446,8 @@ proptest::proptest! {
     #[test]
     fn every_spelling_of_a_compose_file_is_copied_with_its_layout(model in compose::tests::spellings()) {
         // `model` is the installer's compose file, with the same meaning in another layout.
-        let [recipe, plain] = [&*model, compose::tests::INSTALLERS].map(|text| copy_container(text, |_| {}).unwrap());
+        let [recipe, plain] = [&*model, compose::tests::INSTALLERS]
+            .map(|text| copy_container(text, |_unchanged_host| {}).unwrap());
         assert_eq!(recipe.service.arguments_on_machine().flags, plain.service.arguments_on_machine().flags);
 
         let copy = text_of(&recipe, compose::FILE);
@@ -419,7 +467,10 @@ proptest::proptest! {
 
 #[test]
 fn a_container_on_the_hosts_network_listens_at_the_hosts_port() {
-    let ports = "ports:\n      - 8081:8080\n      - 26258:26257\n      - 27257:27257";
+    let ports = "ports:
+      - 8081:8080
+      - 26258:26257
+      - 27257:27257";
     let model = compose::tests::INSTALLERS.replace(ports, "network_mode: host");
 
     let recipe = copy_container(&model, |host| host.advertise_addr = Some("10.0.0.4:26300".into())).unwrap();
@@ -457,7 +508,7 @@ fn a_host_with_too_few_cores_or_without_a_time_zone_is_refused() {
 
 #[test]
 fn a_host_with_only_the_compose_plugin_is_told_to_link_it() {
-    let mut recipe = copy_container(compose::tests::INSTALLERS, |_| {}).unwrap();
+    let mut recipe = copy_container(compose::tests::INSTALLERS, |_unchanged_host| {}).unwrap();
     recipe.missing = ["docker-compose"].into();
     recipe.compose_plugin = Some("/plugin".to_owned());
 
@@ -468,7 +519,6 @@ fn a_host_with_only_the_compose_plugin_is_told_to_link_it() {
 
 #[test]
 fn progress_counts_the_bytes_before_each_part() {
-    const MIB: u64 = 1 << 20;
     let installation: Installation = serde_json::from_value(serde_json::json!({
         "model": "db1", "user": "root", "group": "root", "home": null,
         "paths": [{"path": "/a", "kind": {"program": {"bytes": 65 * MIB, "mode": 0o755}}}],
@@ -506,9 +556,14 @@ fn environment_files_are_found_by_both_names_of_the_property() {
     for property in ["EnvironmentFiles", "EnvironmentFile"] {
         // A shell function stands in for `systemctl show -p PROPERTY`, so `$3` is the property.
         let systemctl = format!(
-            "systemctl() {{ case $3 in FragmentPath) echo $3={} ;; EnvironmentFiles) echo '{property}={} (ignore_errors=no)' ;; esac; }}\n",
-            path_of("unit"),
-            path_of("env")
+            "systemctl() {{
+                case $3 in
+                    FragmentPath) echo $3={unit} ;;
+                    EnvironmentFiles) echo '{property}={environment} (ignore_errors=no)' ;;
+                esac
+            }}\n",
+            unit = path_of("unit"),
+            environment = path_of("env")
         );
 
         let service = read_service_with(&systemctl);
@@ -531,11 +586,10 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
         "paths": [
             {"path": SYSCTL, "kind": "configuration"},
             {"path": UNIT, "kind": "configuration"},
-            {"path": PROGRAM, "kind": {"program": {"bytes": 65 << 20, "mode": 0o755}}},
+            {"path": PROGRAM, "kind": {"program": {"bytes": TWO_PART_SIZE, "mode": 0o755}}},
         ],
     }))
     .unwrap();
-    // A part has at most 64 MiB, so the program of 65 MiB takes two.
     let part = |part| InstallAction::Programs { part, of: 2 };
     assert_eq!(
         Vec::from_iter(installation.actions()),
@@ -558,7 +612,7 @@ async fn an_edited_plan_cannot_install_files_that_the_model_host_lacks() {
     let with_path = |path: &str, kind: serde_json::Value| {
         forged("paths", serde_json::json!([{"path": path, "kind": kind}]))
     };
-    let program = |mode: u32| serde_json::json!({"program": {"bytes": 65 << 20, "mode": mode}});
+    let program = |mode: u32| serde_json::json!({"program": {"bytes": TWO_PART_SIZE, "mode": mode}});
 
     // The model has the group kaiwudb, the home /home/kaiwudb, and only `PROGRAM`, with mode 755.
     for installation in [
@@ -597,7 +651,7 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
             "service" => {
                 format!("U644 {UNIT}\0{INSTALLER_UNIT}\0Kuser kaiwudb\0Kgroup kaiwudb\0Khome /home/kaiwudb\0")
             }
-            "files" => format!("F755 {} {PROGRAM}\0", 65 << 20),
+            "files" => format!("F755 {TWO_PART_SIZE} {PROGRAM}\0"),
             "tools" => "Tsysctl=/sbin/sysctl\0".to_owned(),
             verb => {
                 let path = command.argv.get(8).map_or(String::new(), |path| format!(" {path}"));
@@ -638,12 +692,31 @@ async fn perform(installation: &Installation, actions: &[InstallAction]) -> (Res
 
 #[test]
 fn mutated_units_and_environment_files_cause_no_panic() {
+    let unit = format!(
+        r#"{INSTALLER_UNIT}Environment="A=1 2" \
+ B=%%
+"#
+    );
+    let environment = r#"KAIWUDB_START_ARG="--cache=1GiB"
+#A='b'"#;
+
     // This is a valid reply of the model: its unit (`U`), its environment file (`V`), its account and limits
     // (`K`), a program (`F`) and a record of the installer (`T`).
-    let reply = format!(
-        "U644 {UNIT}\0{INSTALLER_UNIT}Environment=\"A=1 2\" \\\n B=%%\n\0V600 {ENVIRONMENT}\0KAIWUDB_START_ARG=\"--cache=1GiB\"\n#A='b'\0\
-         Kuser kaiwudb\0Kgroup kaiwudb\0Khome /home/kaiwudb\0Kmaps 70000\0F755 9 {PROGRAM}\0T644 /etc/kaiwudb/info/MODE\0bare\n1\n\0E\0"
-    );
+    let items = [
+        &format!("U644 {UNIT}"),
+        &unit,
+        &format!("V600 {ENVIRONMENT}"),
+        environment,
+        "Kuser kaiwudb",
+        "Kgroup kaiwudb",
+        "Khome /home/kaiwudb",
+        "Kmaps 70000",
+        &format!("F755 9 {PROGRAM}"),
+        "T644 /etc/kaiwudb/info/MODE",
+        "bare\n1\n",
+        "E",
+    ];
+    let reply = items.join("\0") + "\0";
     let copy_reply = |text: &str| {
         let reply = Reply::read(text);
         copy_of(&Service::parse(&reply)?, &Files::parse(&reply)?, &new_host()).map(drop)
@@ -657,6 +730,6 @@ fn mutated_units_and_environment_files_cause_no_panic() {
 fn mutated_compose_files_cause_no_panic() {
     crate::testing::mutation::survives(&[compose::tests::INSTALLERS], |text| {
         compose::Compose::parse(text).settings();
-        let _ = copy_container(text, |_| {});
+        let _ = copy_container(text, |_unchanged_host| {});
     });
 }
