@@ -104,6 +104,10 @@ mod tests {
     use crate::testing::shellcheck;
     use crate::topology::HostName;
 
+    const STORE_MODE: u32 = 0o750;
+    /// A value of `aside`: the data is deleted instead of moved.
+    const DELETE: Option<&Path> = None;
+
     fn host(stores: &[&Path]) -> KwbaseHost {
         let mut host = KwbaseHost::new(HostName::new("n5"), Security::Insecure);
         host.stores = stores.iter().map(|s| StoreSpec::new(s.display().to_string())).collect();
@@ -122,7 +126,11 @@ mod tests {
     }
 
     fn to_delete(path: &Path) -> OldDirectory {
-        old_directory(path, None)
+        old_directory(path, DELETE)
+    }
+
+    fn to_move(path: &Path, aside: &Path) -> OldDirectory {
+        old_directory(path, Some(aside))
     }
 
     fn clear(host: &KwbaseHost, directories: &[OldDirectory]) -> Result<String, String> {
@@ -167,7 +175,7 @@ mod tests {
         let store = dir.join(name);
         fs::create_dir_all(store.join("logs")).unwrap();
         fs::write(store.join("kwbase.start_mode"), "start").unwrap();
-        fs::set_permissions(&store, fs::Permissions::from_mode(0o750)).unwrap();
+        fs::set_permissions(&store, fs::Permissions::from_mode(STORE_MODE)).unwrap();
         store
     }
 
@@ -189,15 +197,14 @@ mod tests {
         // A name that a shell would expand if it were not passed as an argument.
         let a = create_store(&dir, "a $(touch canary) '\"--x*;");
         let aside = dir.join("a.node-5");
-        let consent = [old_directory(&a, Some(&aside))];
+        let consent = [to_move(&a, &aside)];
 
         let report = clear(&host(&[&a]), &consent).unwrap();
 
         assert!(report.contains("was moved to"), "{report}");
         assert!(has_store_data(&aside));
         assert_eq!(entry_count(&a), 0);
-        // The new directory has the mode that `create_store` gave the old one.
-        assert_eq!(fs::metadata(&a).unwrap().permissions().mode() & 0o777, 0o750);
+        assert_eq!(fs::metadata(&a).unwrap().permissions().mode() & 0o777, STORE_MODE, "as the old store");
         assert!(!Path::new("canary").exists() && !dir.join("canary").exists());
 
         // A second run does not overwrite the data that was moved aside.
@@ -248,9 +255,8 @@ mod tests {
 
         clear(&host(&[&a]), &consent).unwrap();
 
-        // Only the lost+found at the top stays, with its content. The one in logs is deleted.
-        assert_eq!(entry_count(&a), 1);
-        assert_eq!(entry_count(&a.join("lost+found")), 2);
+        assert_eq!(entry_count(&a), 1, "only the lost+found at the top stays, not the one in logs");
+        assert_eq!(entry_count(&a.join("lost+found")), 2, "#12 and #13 stay");
     }
 
     #[test]
@@ -278,7 +284,7 @@ mod tests {
             (&file, "no directory"),
             (&create_store(&dir, "two\nlines"), "line break"),
         ] {
-            let consent = [old_directory(&a, Some(&dir.join("a.aside"))), to_delete(bad)];
+            let consent = [to_move(&a, &dir.join("a.aside")), to_delete(bad)];
             let error = clear(&host(&[&a, bad]), &consent).unwrap_err();
             assert!(error.contains(why) && error.starts_with("host n5"), "{error}");
             assert!(has_store_data(&a) && has_store_data(&b));
@@ -304,7 +310,7 @@ mod tests {
         let consent = |aside: Option<&Path>| [to_delete(&a), old_directory(&b, aside)];
 
         for at in [b.join("ts db"), b.join("ts db/deep")] {
-            for aside in [None, Some(&*aside)] {
+            for aside in [DELETE, Some(&*aside)] {
                 let Some(done) = clear_after_mounting(&mount(&at), &host(&[&a, &b]), &consent(aside)) else {
                     // This machine cannot create a mount namespace.
                     return;
@@ -319,7 +325,7 @@ mod tests {
 
         // A mount point in another directory is no obstacle, even if the store's name begins with its name.
         let unrelated = create_store(&dir, "b");
-        clear_after_mounting(&mount(&unrelated), &host(&[&a, &b]), &consent(None)).unwrap().unwrap();
+        clear_after_mounting(&mount(&unrelated), &host(&[&a, &b]), &consent(DELETE)).unwrap().unwrap();
         assert_eq!(entry_count(&a), 0);
         assert_eq!(entry_count(&b), 0);
     }
@@ -336,7 +342,7 @@ mod tests {
         let a = create_store(&dir, "a");
         let b = create_store(&dir, "b c");
         let bind = format!("mount --bind '{0}' '{0}'", b.display());
-        let move_b = [to_delete(&a), old_directory(&b, Some(&aside))];
+        let move_b = [to_delete(&a), to_move(&b, &aside)];
 
         let Some(moved) = clear_after_mounting(&bind, &host(&[&a, &b]), &move_b) else {
             // This machine cannot create a mount namespace.
@@ -360,7 +366,7 @@ mod tests {
 
         // Each consent lists the files that the store holds now, so it lacks precious.doc.
         let delete = [to_delete(&a)];
-        let move_aside = [old_directory(&a, Some(&dir.join("a.aside")))];
+        let move_aside = [to_move(&a, &dir.join("a.aside"))];
 
         for consent in [delete, move_aside] {
             fs::write(a.join("precious.doc"), "x").unwrap();
@@ -379,9 +385,9 @@ mod tests {
         let a = create_store(&dir, "a");
         let b = create_store(&dir, "b");
 
-        for aside in [None, Some(dir.join("a.aside"))] {
+        for aside in [DELETE, Some(&*dir.join("a.aside"))] {
             // The consent lists what the stores hold now, so it does not cover the file that is added next.
-            let consent = [old_directory(&a, aside.as_deref()), old_directory(&b, aside.as_deref())];
+            let consent = [old_directory(&a, aside), old_directory(&b, aside)];
             fs::write(b.join("new"), "x").unwrap();
 
             assert!(clear(&host(&[&a, &b]), &consent).is_err());

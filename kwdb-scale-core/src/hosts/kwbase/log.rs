@@ -97,7 +97,11 @@ mod tests {
     #[test]
     fn excerpt_keeps_the_error_of_a_unit_that_restarts() {
         // The last three lines are always kept. The error comes before them.
-        let log = "Error: unknown flag: --cach\nFailed running\nMain process exited\nvm.max_map_count = 1\n";
+        let log = "Error: unknown flag: --cach
+Failed running
+Main process exited
+vm.max_map_count = 1
+";
         assert_eq!(excerpt(log)[0], "Error: unknown flag: --cach");
     }
 }

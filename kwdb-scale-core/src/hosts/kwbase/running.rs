@@ -188,7 +188,25 @@ mod tests {
 
     /// The item which says that the host has a table of listening sockets. Each socket is a further item.
     const SOCKETS_READABLE: &str = "T";
-    const NODE_PROCESS: &str = "Knodes ==> /proc/17/cmdline <==\n/k/kwbase\nstart\n--store\npath=/d/5/";
+    /// The item of a process with the node's store. It has one argument a line.
+    const NODE_PROCESS: &str = "Knodes ==> /proc/17/cmdline <==
+/k/kwbase
+start
+--store
+path=/d/5/";
+    /// The item of a socket that listens at 10.0.0.5:26257, in the hexadecimal form of /proc/net/tcp.
+    const NODE_SOCKET: &str = "L0500000A:6691";
+    /// The main pid of a unit that does not run.
+    const NO_PID: u32 = 0;
+
+    /// Returns the item (`O`) with systemd's answer about the unit.
+    fn unit_with_pid(pid: u32) -> String {
+        format!(
+            "Okwdb-scale pid {pid}
+kwdb-scale command x
+kwdb-scale end"
+        )
+    }
 
     /// The node is at 10.0.0.5:26257 with the store /d/5. `NODE_PROCESS` is a process with that store.
     #[test]
@@ -205,11 +223,10 @@ mod tests {
             Some(false)
         );
 
-        // `L` is a listening socket, in the hexadecimal form of /proc/net/tcp.
-        let own_socket = "L0500000A:6691"; // 10.0.0.5:26257
+        // A socket counts only if it has the node's address and port.
         let other_address = "L0600000A:6691"; // 10.0.0.6:26257
         let other_port = "L0500000A:1F90"; // 10.0.0.5:8080
-        assert_eq!(is_running(&host, &[SOCKETS_READABLE, own_socket]), Some(true));
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, NODE_SOCKET]), Some(true));
         assert_eq!(is_running(&host, &[SOCKETS_READABLE, other_address, other_port]), Some(false));
     }
 
@@ -247,19 +264,18 @@ mod tests {
         let asks_for_sudo = |host: &KwbaseHost| hidden(host, &[]).unwrap_err().to_string().contains("(sudo)");
         assert!(asks_for_sudo(&host));
 
-        // The node's process, or its socket at 10.0.0.5:26257, proves that it runs.
+        // The node's process or its socket proves that it runs.
         assert_eq!(hidden(&host, &[NODE_PROCESS]).unwrap(), Some(true));
-        assert_eq!(hidden(&host, &["L0500000A:6691"]).unwrap(), Some(true));
+        assert_eq!(hidden(&host, &[NODE_SOCKET]).unwrap(), Some(true));
 
         // A node in a container needs evidence too.
         host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
         assert!(asks_for_sudo(&host));
 
-        // systemd's answer (`O`) proves a stop even if `/proc` hides processes. Without it, the error stays.
+        // systemd's answer proves a stop even if `/proc` hides processes. Without it, the error stays.
         host.exec_prefix.clear();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
-        let unit_is_down = "Okwdb-scale pid 0\nkwdb-scale command x\nkwdb-scale end";
-        assert_eq!(hidden(&host, &[unit_is_down]).unwrap(), Some(false));
+        assert_eq!(hidden(&host, &[&unit_with_pid(NO_PID)]).unwrap(), Some(false));
         assert!(asks_for_sudo(&host));
     }
 
@@ -267,12 +283,12 @@ mod tests {
     fn the_pid_of_the_unit_shows_if_the_node_runs() {
         let mut host = host();
         host.owner = Owner::Systemd { unit: "kaiwudb".into() };
-        // `O` is the unit's answer. No reply here has a listening socket.
-        let unit_with_pid = |pid| format!("Okwdb-scale pid {pid}\nkwdb-scale command x\nkwdb-scale end");
-        let no_such_unit = "Okwdb-scale absent x\nkwdb-scale end";
+        let no_such_unit = "Okwdb-scale absent x
+kwdb-scale end";
 
+        // No reply here has a listening socket.
         assert_eq!(is_running(&host, &[SOCKETS_READABLE, &unit_with_pid(17)]), Some(true));
-        assert_eq!(is_running(&host, &[SOCKETS_READABLE, &unit_with_pid(0)]), Some(false));
+        assert_eq!(is_running(&host, &[SOCKETS_READABLE, &unit_with_pid(NO_PID)]), Some(false));
         assert_eq!(is_running(&host, &[SOCKETS_READABLE, no_such_unit]), Some(false));
         assert_eq!(is_running(&host, &[SOCKETS_READABLE, "O"]), None, "systemd gave no answer");
     }
@@ -288,8 +304,8 @@ mod tests {
             |flag: &str| is_running(&host, &[&format!("{NODE_PROCESS}\n{flag}"), SOCKETS_READABLE]);
         assert_eq!(runs_with_flag("--advertise-addr=10.0.0.5"), Some(true));
         assert_eq!(runs_with_flag("--listen-addr=0.0.0.0:26257"), Some(true));
-        // This is another container's node. The result is inconclusive, so the caller tries the port.
-        assert_eq!(runs_with_flag("--advertise-addr=10.0.0.6:26257"), None, "the port decides");
+        // This is another container's node. The caller has to try the port.
+        assert_eq!(runs_with_flag("--advertise-addr=10.0.0.6:26257"), None, "inconclusive");
     }
 
     #[test]

@@ -132,6 +132,10 @@ mod tests {
     use crate::ports::CommandEnd;
     use crate::testing::shellcheck;
 
+    fn any_command_line(_: &[&str]) -> bool {
+        true
+    }
+
     fn matching_pids(groups: &WordGroups) -> Vec<u32> {
         let host = KwbaseHost::new("n5", Security::Insecure);
         let line = command(&host, groups);
@@ -143,7 +147,7 @@ mod tests {
             stderr: text(&output.stderr),
             truncated: false,
         };
-        read_pids(&host, &output, |_| true).unwrap()
+        read_pids(&host, &output, any_command_line).unwrap()
     }
 
     fn spawn_with_arguments(arguments: &[&str]) -> Child {
@@ -172,12 +176,11 @@ mod tests {
         assert_eq!(matching_pids(&groups), [child.id()]);
 
         child.kill().unwrap();
-        // A zombie does not match either.
         let ended = (0..100).any(|_| {
             std::thread::sleep(std::time::Duration::from_millis(10));
             matching_pids(&groups).is_empty()
         });
-        assert!(ended);
+        assert!(ended, "a killed process must not match, even while it is a zombie");
 
         child.wait().unwrap();
         for mut other in near_misses {
@@ -205,12 +208,12 @@ mod tests {
             ("the script failed", "E\0", 1),
             ("/proc is unusable", "U\0E\0", 0),
         ] {
-            assert!(read_pids(&host, &output(stdout, exit_code), |_| true).is_err(), "{case}");
+            assert!(read_pids(&host, &output(stdout, exit_code), any_command_line).is_err(), "{case}");
         }
 
         // A complete reply is filtered by the command line, which follows the pid: process 4 runs `sh`.
         let two_processes = output("P17\0P4\nsh\0E\0", 0);
-        assert_eq!(read_pids(&host, &two_processes, |_| true).unwrap(), [17, 4]);
+        assert_eq!(read_pids(&host, &two_processes, any_command_line).unwrap(), [17, 4]);
         assert_eq!(read_pids(&host, &two_processes, |words| words == ["sh"]).unwrap(), [4]);
     }
 

@@ -300,7 +300,8 @@ mod tests {
         let launch = if command.starts_with('"') {
             Launch::of_container(command)
         } else {
-            Launch::of_unit(command, Err(String::new()))
+            let unknown_environment = Err(String::new());
+            Launch::of_unit(command, unknown_environment)
         };
         let line = StartLine::from_command(&launch.words);
         check_start_line(host, &StartMode::MultiReplica, line.as_ref(), &Setup::default())
@@ -310,7 +311,7 @@ mod tests {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
         let is_locked = || std::fs::File::open(file).unwrap().try_lock().is_err();
         while !is_locked() {
-            assert!(std::time::Instant::now() < deadline);
+            assert!(std::time::Instant::now() < deadline, "nothing has locked {file:?}");
         }
     }
 
@@ -331,7 +332,7 @@ mod tests {
         host.owner = Owner::Pid;
         host.stores = vec![StoreSpec::new(format!("{}/", store.display()))];
 
-        // Returns the pid of the node, or "0" if there is none.
+        let no_node = "0";
         let find_pid = || {
             let argv = script_argv(&[COMMON, "pid"], owner_arguments(&host));
             let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
@@ -354,7 +355,7 @@ mod tests {
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        assert_eq!(find_pid(), "0");
+        assert_eq!(find_pid(), no_node);
         end(named);
 
         let node = spawn_lock_holder(&["start"]);
@@ -365,7 +366,7 @@ mod tests {
         // This process holds the lock too, but `start` is not its first argument.
         let other_holder = spawn_lock_holder(&["-x", "start"]);
         wait_until_locked(&store.join("LOCK"));
-        assert_eq!(find_pid(), "0");
+        assert_eq!(find_pid(), no_node);
         end(other_holder);
     }
 
@@ -378,18 +379,27 @@ mod tests {
         }
 
         // With their last line, replies are accepted.
-        assert!(!read_stop(&host(), &unit(), "kwdb-scale stopped\nkwdb-scale end\n").unwrap().was_down);
+        let text = "kwdb-scale stopped
+kwdb-scale end
+";
+        assert!(!read_stop(&host(), &unit(), text).unwrap().was_down);
 
         // The node was down already, and its container has kept the restart policy `always`.
-        let text = "kwdb-scale kept always\nkwdb-scale down\nkwdb-scale end\n";
+        let text = "kwdb-scale kept always
+kwdb-scale down
+kwdb-scale end
+";
         let report = read_stop(&host(), &unit(), text).unwrap();
-        assert_eq!((report.was_down, report.kept.as_deref()), (true, Some("always")));
+        assert!(report.was_down);
+        assert_eq!(report.kept.as_deref(), Some("always"));
     }
 
     #[test]
     fn a_refused_stop_is_reported_as_having_changed_nothing() {
         // Each line of the stop script has the prefix `kwdb-scale` and a keyword. `end` completes the reply.
-        let text = "kwdb-scale refused node 4 holds 7 replicas\nkwdb-scale end\n";
+        let text = "kwdb-scale refused node 4 holds 7 replicas
+kwdb-scale end
+";
         let error = read_stop(&host(), &unit(), text).unwrap_err();
         assert!(!error.kind().may_have_been_done());
         assert!(error.to_string().contains("nothing was stopped: node 4 holds 7 replicas"), "{error}");
@@ -417,16 +427,16 @@ mod tests {
             check(exec).unwrap_or_else(|e| panic!("{exec}: {e}"));
         }
 
-        let mut placed = host.clone();
-        placed.locality = Some("region=a,zone=b".into());
-        let check_placed = |flags: &str| {
+        let mut with_locality = host.clone();
+        with_locality.locality = Some("region=a,zone=b".into());
+        let check_with_locality = |flags: &str| {
             let command = format!("kwbase start --insecure --store=/d -j a:1 {flags}");
-            check_command(&placed, &command)
+            check_command(&with_locality, &command)
         };
 
         // An unexpanded variable may contain the flag.
         for flags in ["--locality=region=a,zone=b", "--locality region=a,zone=b", "$MORE", "${MORE}"] {
-            check_placed(flags).unwrap_or_else(|e| panic!("{flags}: {e}"));
+            check_with_locality(flags).unwrap_or_else(|e| panic!("{flags}: {e}"));
         }
 
         for (flags, words) in [
@@ -438,7 +448,7 @@ mod tests {
             // A variable does not excuse a wrong flag. The message goes on as in the case above.
             ("$MORE --locality=region=a", "has --locality=region=a,"),
         ] {
-            let error = check_placed(flags).unwrap_err();
+            let error = check_with_locality(flags).unwrap_err();
             assert!(error.to_string().contains(words), "{error}");
         }
 
