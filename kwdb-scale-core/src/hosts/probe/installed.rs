@@ -176,18 +176,30 @@ pub(crate) fn peers(text: &str) -> Result<Peers, InfoError> {
 mod tests {
     use super::*;
 
-    const MODE: &str = "bare\nmulti-replication\n/usr/local/kaiwudb\n/var/lib/kaiwudb\n26257\n8080\nkaiwudb\n\
-                        insecure\nfalse\n10.0.0.4\n";
+    const MODE: &str = "bare
+multi-replication
+/usr/local/kaiwudb
+/var/lib/kaiwudb
+26257
+8080
+kaiwudb
+insecure
+false
+10.0.0.4
+";
 
     /// `MODE` records an insecure, unencrypted, multi-replica installation on bare metal, at 10.0.0.4:26257.
     #[test]
     fn the_mode_file_of_a_bare_installation_is_parsed() {
         let mode = mode(MODE).unwrap();
         assert_eq!((mode.method, mode.start_mode.clone()), (InstallMethod::Bare, StartMode::MultiReplica));
-        assert_eq!((mode.security, mode.encrypted_store), (InstallSecurity::Insecure, Some(false)));
+        assert_eq!(mode.security, InstallSecurity::Insecure);
+        assert_eq!(mode.encrypted_store, Some(false));
         assert_eq!(mode.address(), Address::new("10.0.0.4:26257"));
+
         let installed = Installed::from(mode);
-        assert_eq!((installed.address.as_str(), installed.secure()), ("10.0.0.4", false));
+        assert_eq!(installed.address.as_str(), "10.0.0.4");
+        assert!(!installed.secure());
     }
 
     #[test]
@@ -224,12 +236,16 @@ mod tests {
         }
 
         assert!(mode("").unwrap_err().to_string().contains("nine lines"));
-        assert!(mode("bare\nmulti-replication\n").is_err());
+        assert!(mode("bare\nmulti-replication\n").is_err(), "two lines are too few");
     }
 
     #[test]
     fn the_node_file_is_parsed() {
-        let found = peers("10.0.0.2 10.0.0.3\n22\nroot\n").unwrap();
+        let text = "10.0.0.2 10.0.0.3
+22
+root
+";
+        let found = peers(text).unwrap();
         assert_eq!(found.addresses, ["10.0.0.2", "10.0.0.3"]);
         assert_eq!((found.ssh_port, found.ssh_user.as_deref()), (Some(22), Some("root")));
         assert_eq!(peers("\n").unwrap().addresses, Vec::<String>::new());

@@ -77,6 +77,8 @@ mod tests {
 
     /// A value of `through`: no wrapper such as `unshare` runs the shell.
     const DIRECTLY: &[&str] = &[];
+    /// A value of `prefix`: the directories are on this machine, not in a container.
+    const NO_PREFIX: &[String] = &[];
 
     /// Runs `users` in each shell behind `through`, and returns their common result. `None` if `through`
     /// cannot run, which fails in CI.
@@ -95,12 +97,13 @@ mod tests {
             answers.push(read(String::from_utf8_lossy(&output.stdout).lines()));
         }
         answers.dedup();
-        assert_eq!(answers.len(), 1, "{answers:?}");
+        assert_eq!(answers.len(), 1, "the shells disagree: {answers:?}");
         answers.pop()
     }
 
+    /// Returns the processes that use the directories.
     fn users_of(through: &[&str], directories: &[&Path]) -> Option<Fact<Vec<DirectoryUser>>> {
-        run_users_script(through, &places(&[], directories.iter().map(|d| d.to_str().unwrap())))
+        run_users_script(through, &places(NO_PREFIX, directories.iter().map(|d| d.to_str().unwrap())))
     }
 
     /// Asserts that this process is the only user, and returns its kind of use.
@@ -153,7 +156,7 @@ mod tests {
         assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
 
         // In another mount namespace, the directory has another path.
-        let bind = format!("mount --bind \"$0\" {}; \"$@\"", quote::quote(series.to_str().unwrap()));
+        let bind = format!(r#"mount --bind "$0" {}; "$@""#, quote::quote(series.to_str().unwrap()));
         let through = ["unshare", "-rm", "sh", "-ec", &bind, store.to_str().unwrap()];
         if let Some(found) = users_of(&through, &[&series]) {
             assert_eq!(expect_only_own_hold(&found), DirectoryHold::Lock);
@@ -216,7 +219,11 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
-        assert_eq!(users_of(&nobody, &[scratch.path()]).unwrap(), Fact::Known(Vec::new()), "it is empty");
+        assert_eq!(
+            users_of(&nobody, &[scratch.path()]).unwrap(),
+            Fact::Known(Vec::new()),
+            "an empty directory is unused"
+        );
 
         // This test runs as root, whose open files `nobody` cannot see.
         let _rows = open(&scratch.path().join("rows"));
@@ -269,9 +276,14 @@ mod tests {
 
         // Mounts an overlay at `all`, with `old` in its lower layer and `new` in its upper one. Then opens
         // the file `$1`, and runs the other arguments.
-        let mount = "mount -t tmpfs none \"$0/upper\"; mkdir \"$0/upper/u\" \"$0/upper/w\"\n\
-                     mount -t overlay none -o \"lowerdir=$0/lower,upperdir=$0/upper/u,workdir=$0/upper/w\" \"$0/all\"\n\
-                     : > \"$0/all/new\"; exec 9< \"$0/all/$1\"; shift; \"$@\"";
+        let mount = r#"
+            mount -t tmpfs none "$0/upper"
+            mkdir "$0/upper/u" "$0/upper/w"
+            mount -t overlay none -o "lowerdir=$0/lower,upperdir=$0/upper/u,workdir=$0/upper/w" "$0/all"
+            : > "$0/all/new"
+            exec 9< "$0/all/$1"
+            shift
+            "$@""#;
         let script = format!("{SEES_ALL}{USERS}users \"$1\"");
         let all = at("all").display().to_string();
 
@@ -279,7 +291,7 @@ mod tests {
         let search_while_open = |file: &str| {
             let mut shell = Command::new("unshare");
             shell.args(["-m", "sh", "-ec", mount]).arg(scratch.path()).arg(file);
-            shell.args(["sh", "-c", &script, "sh"]).arg(places(&[], [&*all]));
+            shell.args(["sh", "-c", &script, "sh"]).arg(places(NO_PREFIX, [&*all]));
             shell.stdin(Stdio::null()).output().ok().filter(|output| output.status.success())
         };
 
@@ -296,7 +308,6 @@ mod tests {
         }
     }
 
-    /// The users of a directory are the processes that use it, not accounts.
     #[test]
     #[ignore = "needs root"]
     fn users_are_unknown_if_locks_may_be_invisible_or_the_reply_is_malformed() {

@@ -8,8 +8,7 @@ use crate::testing::property;
 #[test]
 fn a_process_is_reported_with_its_unit_or_container() {
     let id = "0123456789abcdef".repeat(4);
-    let node =
-        |pid: u32, store: &str| format!("==> /proc/{pid}/cmdline <==\nkwbase\nstart\n--store={store}\n");
+    let node = |pid: u32, store: &str| node_cmdline(pid, &[&format!("--store={store}")]) + "\n";
     // Process 7 belongs to a unit, 8 to a container, and 9 to neither. `|` stands for the NUL after an item.
     // The probe also reads /dev/null, so that file names are printed even if there is only one node.
     let nodes = [node(7, "/a"), node(8, "/b"), node(9, "/c"), "==> /dev/null <==".to_owned()].join("\n");
@@ -24,22 +23,37 @@ fn a_process_is_reported_with_its_unit_or_container() {
         .map(|p| (p.pid, p.stores.concat(), p.unit.as_deref(), p.container.as_deref()))
         .collect();
     let store = |path: &str| path.to_owned();
+    let no_unit = None;
+    let no_container = None;
     let expected = [
-        (7, store("/a"), Some("kw.service"), None),
-        (8, store("/b"), None, Some(id.as_str())),
-        (9, store("/c"), None, None),
+        (7, store("/a"), Some("kw.service"), no_container),
+        (8, store("/b"), no_unit, Some(id.as_str())),
+        (9, store("/c"), no_unit, no_container),
     ];
     assert_eq!(processes, expected);
 }
 
 /// The reply of a host that KWDB's installer has set up, with `|` for NUL.
-pub(super) const SAMPLE_REPLY: &str = "Kclock 100.25|Kos-ID debian|Kos-VERSION_ID 12|Kkernel 6.1|Karch x86_64|Kuser ops|Ksudo no|\
-    Kmode-state there|Kmode bare|Kmode multi-replication|Kmode /usr/local/kaiwudb|Kmode /data|Kmode 26257|Kmode 8080|Kmode kaiwudb|\
-    Kmode tls|Kmode false|Kmode 10.0.0.4|Knode-state there|Knode 10.0.0.1 10.0.0.2|Knode 22|Knode root|Kdeploy-looked yes|\
-    Kunit-state denied|Kcontainer-absent none|Kmaps 65530|Kleft-looked yes|Sabsent|Kversion-state 0|\
-    Kversion KaiwuDB Version: V3.2.1|T|L0100007F:6691|L00000000000000000000000001000000:1F90|\
-    L0000000000000000FFFF00000400000A:6A79|Kspace /dev/a b 1000 10 500 2% /data x|Kwrite yes /data|Ksession-files 1024 unlimited|\
-    Ksession-memory 65536 x|Kproc-looked yes|E|Kclock 100.75|Z0|";
+pub(super) const SAMPLE_REPLY: &str = "\
+    Kclock 100.25|\
+    Kos-ID debian|Kos-VERSION_ID 12|Kkernel 6.1|Karch x86_64|\
+    Kuser ops|Ksudo no|\
+    Kmode-state there|Kmode bare|Kmode multi-replication|Kmode /usr/local/kaiwudb|Kmode /data|\
+    Kmode 26257|Kmode 8080|Kmode kaiwudb|Kmode tls|Kmode false|Kmode 10.0.0.4|\
+    Knode-state there|Knode 10.0.0.1 10.0.0.2|Knode 22|Knode root|\
+    Kdeploy-looked yes|\
+    Kunit-state denied|\
+    Kcontainer-absent none|\
+    Kmaps 65530|\
+    Kleft-looked yes|\
+    Sabsent|\
+    Kversion-state 0|Kversion KaiwuDB Version: V3.2.1|\
+    T|L0100007F:6691|L00000000000000000000000001000000:1F90|L0000000000000000FFFF00000400000A:6A79|\
+    Kspace /dev/a b 1000 10 500 2% /data x|\
+    Kwrite yes /data|\
+    Ksession-files 1024 unlimited|Ksession-memory 65536 x|\
+    Kproc-looked yes|\
+    E|Kclock 100.75|Z0|";
 
 pub(super) fn question() -> Question {
     Question {
@@ -75,16 +89,18 @@ fn a_complete_reply_is_parsed() {
     let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
     let trip = RoundTrip { sent: second(90), answered: second(92) };
 
-    let machine_in = |reply: &str| read(&question(), &reply.replace('|', "\0"), "", Some(trip)).machine;
+    let machine_in =
+        |reply: &str| read(&question(), &reply.replace('|', "\0"), NO_STDERR, Some(trip)).machine;
 
     let machine = machine_in(SAMPLE_REPLY);
 
     assert_eq!(machine.system.known().unwrap().to_string(), "debian 12 x86_64 kernel 6.1");
     assert_eq!(machine.installed.known().unwrap().as_ref().unwrap().start_mode, StartMode::MultiReplica);
-    assert_eq!(machine.peers.known().unwrap().as_ref().unwrap().addresses.len(), 2);
+    assert_eq!(machine.peers.known().unwrap().as_ref().unwrap().addresses.len(), 2, "10.0.0.1 and 10.0.0.2");
     // In the sample, systemctl was denied.
     assert!(machine.unit.why_unknown().is_some());
 
+    // The sample's `L` items have these sockets in hexadecimal.
     let ports: Vec<String> =
         machine.ports.known().unwrap().iter().map(|l| format!("{} {}", l.ip, l.port)).collect();
     assert_eq!(ports, ["10.0.0.4 27257", "127.0.0.1 26257", "::1 8080"]);
@@ -180,13 +196,13 @@ proptest! {
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
         items in mangled(),
         secure in any::<bool>(),
-        ends in any::<bool>(),
+        is_complete in any::<bool>(),
     ) {
         let mut question = question();
         question.certs_dir = secure.then(|| "/certs".to_owned());
         let trip = RoundTrip { sent: jiff::Timestamp::MIN, answered: jiff::Timestamp::MAX };
         // The reply ends either as a complete one does, or with a failure of the probe's inner part.
-        let end = if ends { "E\0Kclock 5.5\0Z0\0" } else { "Z1\0" };
+        let end = if is_complete { "E\0Kclock 5.5\0Z0\0" } else { "Z1\0" };
 
         for text in [String::from_utf8_lossy(&bytes).into_owned(), items.clone(), format!("{items}{end}")] {
             let found = read(&question, &text, &text, Some(trip));
@@ -211,7 +227,7 @@ fn mutated_replies_cause_no_panic() {
         Kunit ExecStart={ argv[]=/k/kwbase start $A ; pid=7 }|Kunit LimitNOFILE=1024|\
         Kenvironment-file A=-s d";
     let container = r#"Kcontainer docker running kwdb "sh" ["-c","kwbase start $A"] ["A=-s d"]"#;
-    let process = "Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n--store=d\n|Kdirectory 7 /a";
+    let process = format!("Knodes {}\n|Kdirectory 7 /a", node_cmdline(7, &["--store=d"]));
     let running = SAMPLE_REPLY
         .replace("Kunit-state denied", unit)
         .replace("Kcontainer-absent none", container)

@@ -15,20 +15,20 @@ fn certificates_are_read_and_keys_are_not() {
     let secret = "KEYMATERIAL";
     scratch.file("certs/node.key", secret, 0o640);
 
-    let mut question = scratch.question(&["store"]);
+    let mut question = scratch.question_with_stores(&["store"]);
     question.certs_dir = Some(scratch.path("certs"));
 
     for shell in shells() {
-        let (stdout, _) = probe_output(&shell, &question, &scratch.0);
+        let (stdout, _) = probe_output(&shell, &question, scratch.home());
         assert!(!stdout.contains(secret), "{shell:?}");
 
-        let found = probe(&shell, &question, &scratch.0);
+        let found = probe(&shell, &question, scratch.home());
         assert_eq!(found.can_authenticate, Fact::Known(false), "client.root.key is missing");
         let dir = found.machine.certificates.known().unwrap().clone().unwrap();
-        assert_eq!(dir.files.len(), 6, "{shell:?}: {dir:?}");
+        assert_eq!(dir.files.len(), 6, "{shell:?}: three good certificates, two bad ones, a key: {dir:?}");
         let key = dir.file("node.key").unwrap();
-        // The key's size is the length of `secret`.
-        assert_eq!((key.mode, key.size, &key.certificate), (0o640, 11, &None));
+        assert_eq!((key.mode, key.size), (0o640, secret.len() as u64));
+        assert_eq!(key.certificate, None);
 
         let ca = dir.certificate("ca.crt");
         let node = dir.certificate("node.crt");
@@ -39,29 +39,29 @@ fn certificates_are_read_and_keys_are_not() {
     }
 
     give_root_a_key(&scratch);
-    let found = probe(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, scratch.home());
     assert_eq!(found.can_authenticate, Fact::Known(true), "{:?}", found.machine.certificates);
 
-    let has_openssl = key_pair(&scratch, "certs/client.root", "alice");
+    let has_openssl = create_key_pair(&scratch, "certs/client.root", "alice");
     if has_openssl {
-        let found = probe(&["sh"], &question, &scratch.0);
+        let found = probe(&["sh"], &question, scratch.home());
         assert_eq!(found.can_authenticate, Fact::Known(false), "the certificate of another user");
         let damage = found.machine.certificates.known().unwrap().clone().unwrap().damage(&["client.root"]);
         assert!(damage.iter().any(|line| line.contains("is for 'alice', not for 'root'")), "{damage:?}");
     }
 
     scratch.file("certs/client.root.crt", "garbage", 0o644);
-    assert_eq!(probe(&["sh"], &question, &scratch.0).can_authenticate, Fact::Known(false));
+    assert_eq!(probe(&["sh"], &question, scratch.home()).can_authenticate, Fact::Known(false));
 
     question.certs_dir = Some(scratch.path("none"));
-    let found = probe(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, scratch.home());
     assert_eq!(found.machine.certificates, Fact::Known(None));
     assert_eq!(found.can_authenticate, Fact::Known(false));
 }
 
 /// Puts a key for root into `certs`, which the probe accepts as that of root's certificate.
 fn give_root_a_key(scratch: &Scratch) {
-    if key_pair(scratch, "made", "root") {
+    if create_key_pair(scratch, "made", "root") {
         for extension in ["crt", "key"] {
             let made = scratch.path(&format!("made.{extension}"));
             fs::rename(made, scratch.path(&format!("certs/client.root.{extension}"))).unwrap();
@@ -75,7 +75,7 @@ fn give_root_a_key(scratch: &Scratch) {
 
 /// Generates a key and its certificate with openssl, so that none is kept in the source. Returns `false` if
 /// that fails.
-fn key_pair(scratch: &Scratch, name: &str, user: &str) -> bool {
+fn create_key_pair(scratch: &Scratch, name: &str, user: &str) -> bool {
     let key = scratch.path(&format!("{name}.key"));
     let crt = scratch.path(&format!("{name}.crt"));
     let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 9 -subj";
@@ -89,18 +89,18 @@ fn key_pair(scratch: &Scratch, name: &str, user: &str) -> bool {
 fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
     let scratch = Scratch::new("damage");
     scratch.dir("certs");
-    if !key_pair(&scratch, "certs/node", "node") || !key_pair(&scratch, "certs/ca", "the CA") {
+    if !create_key_pair(&scratch, "certs/node", "node") || !create_key_pair(&scratch, "certs/ca", "the CA") {
         assert!(std::env::var_os("CI").is_none(), "CI needs openssl");
         println!("not run: there is no openssl");
         return;
     }
 
-    let mut question = scratch.question(&["store"]);
+    let mut question = scratch.question_with_stores(&["store"]);
     question.certs_dir = Some(scratch.path("certs"));
     question.authority_key = Some(scratch.path("certs/ca.key"));
     // Returns the facts of the certificate directory, and those of the CA's key.
     let inspect = |shell: &[&str], question: &Question| {
-        let machine = probe(shell, question, &scratch.0).machine;
+        let machine = probe(shell, question, scratch.home()).machine;
         (machine.certificates.known().unwrap().clone().unwrap(), machine.authority_key.unwrap())
     };
 
@@ -154,7 +154,7 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
 #[test]
 fn temporary_files_of_certificates_are_leftovers() {
     let scratch = Scratch::new("cut-off");
-    let mut question = scratch.question(&["store"]);
+    let mut question = scratch.question_with_stores(&["store"]);
     question.certs_dir = Some(scratch.dir("etc/certs"));
     let tag = "20260102T030405Z-0a1b2c3d-1";
 
@@ -162,7 +162,7 @@ fn temporary_files_of_certificates_are_leftovers() {
     let leftovers = |question: &Question, shell: &[&str]| {
         let temp = format!("TMPDIR={}", scratch.dir("temp"));
         let wrapped: Vec<&str> = ["env", &temp].into_iter().chain(shell.iter().copied()).collect();
-        let machine = probe(&wrapped, question, &scratch.0).machine;
+        let machine = probe(&wrapped, question, scratch.home()).machine;
         let root = scratch.0.to_str().unwrap();
         let relative = |path: &str| path[root.len() + "/".len()..].to_owned();
         let in_scratch = machine.leftovers.known().unwrap().iter().filter(|l| l.path.starts_with(root));
@@ -207,7 +207,7 @@ fn temporary_files_of_certificates_are_leftovers() {
 
     // Both outside.sh and inside.sh list leftovers. If inside.sh fails, those of outside.sh are still
     // reported. If that has found none, the result is unknown rather than empty.
-    let (stdout, _) = probe_output(&["sh"], &question, &scratch.0);
+    let (stdout, _) = probe_output(&["sh"], &question, scratch.home());
     // Cut the reply at `Sabsent`, the first item of inside.sh. `Z1` says that inside.sh has failed.
     let outer = stdout.split_once("Sabsent").unwrap().0;
     let leftovers_with = |more: &str| parse_reply(&question, &format!("{outer}{more}Z1\0")).machine.leftovers;

@@ -21,8 +21,22 @@ mod answers;
 mod certificates;
 mod processes;
 
-const FAKE_KWBASE: &str =
-    "#!/bin/sh\nif [ \"$1\" = version ]; then echo 'KaiwuDB Version:  V3.2.1'; else exit 1; fi\n";
+const FAKE_KWBASE: &str = r#"#!/bin/sh
+if [ "$1" = version ]; then echo 'KaiwuDB Version:  V3.2.1'; else exit 1; fi
+"#;
+
+const NO_STDERR: &str = "";
+const NO_ROUND_TRIP: Option<RoundTrip> = None;
+
+fn shell_script(body: &str) -> String {
+    format!("#!/bin/sh\n{body}\n")
+}
+
+/// Returns the command line of `kwbase start` as the probe prints it: a heading, then one argument a line.
+fn node_cmdline(pid: u32, flags: &[&str]) -> String {
+    let heading = format!("==> /proc/{pid}/cmdline <==");
+    [&heading, "kwbase", "start", &flags.join("\n")].join("\n")
+}
 
 /// A temporary directory that is removed on drop.
 struct Scratch(PathBuf);
@@ -32,6 +46,11 @@ impl Scratch {
         let dir = std::env::temp_dir().join(format!("kwdb-host-facts-{}-{name}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         Self(dir)
+    }
+
+    /// Returns the directory itself, to serve as the probe's `HOME`.
+    fn home(&self) -> &Path {
+        &self.0
     }
 
     fn path(&self, name: &str) -> String {
@@ -53,7 +72,7 @@ impl Scratch {
 
     /// Writes a fake kwbase V3.2.1, and returns the probe's input for it, with these stores in the scratch
     /// directory.
-    fn question(&self, stores: &[&str]) -> Question {
+    fn question_with_stores(&self, stores: &[&str]) -> Question {
         Question {
             program: self.file("kw/bin/kwbase", FAKE_KWBASE, 0o755),
             directories: stores.iter().map(|s| (self.path(s), DirectoryUse::Store)).collect(),
@@ -62,7 +81,7 @@ impl Scratch {
     }
 
     /// Lists all paths below the directory, to detect files that the probe leaves.
-    fn all(&self) -> Vec<PathBuf> {
+    fn all_paths(&self) -> Vec<PathBuf> {
         let mut found = Vec::new();
         let mut next = vec![self.0.clone()];
         while let Some(dir) = next.pop() {
@@ -133,7 +152,7 @@ fn probe(shell: &[&str], question: &Question, home: &Path) -> Report {
 
 /// Parses a reply that comes without errors, and without a clock to compare with.
 fn parse_reply(question: &Question, stdout: &str) -> Report {
-    read(question, stdout, "", None)
+    read(question, stdout, NO_STDERR, NO_ROUND_TRIP)
 }
 
 fn assert_addresses_are_those_of_this_machine(machine: &Machine, shell: &[&str]) {
@@ -161,16 +180,16 @@ fn assert_addresses_are_those_of_this_machine(machine: &Machine, shell: &[&str])
 #[test]
 fn the_probe_reports_the_basic_facts_of_this_machine() {
     let scratch = Scratch::new("plain");
-    let question = scratch.question(&["no/such", "empty"]);
+    let question = scratch.question_with_stores(&["no/such", "empty"]);
     scratch.dir("empty");
     // Only names of the form `STORE.node-ID` count as old data that was moved aside.
     scratch.dir("empty.node-4");
     scratch.dir("empty.other");
     symlink("nowhere", scratch.path("empty.node-5")).unwrap();
-    let before = scratch.all();
+    let before = scratch.all_paths();
 
     for shell in shells() {
-        let found = probe(&shell, &question, &scratch.0);
+        let found = probe(&shell, &question, scratch.home());
 
         assert_eq!(found.build, Fact::Known("V3.2.1".into()), "{shell:?}");
         let content: Vec<_> = found.stores.iter().map(|s| s.content.known().unwrap()).collect();
@@ -210,7 +229,7 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
         }
     }
 
-    assert_eq!(scratch.all(), before, "the probe leaves no file behind");
+    assert_eq!(scratch.all_paths(), before, "the probe leaves no file behind");
 }
 
 #[test]
@@ -225,11 +244,11 @@ fn the_contents_of_stores_are_listed_in_every_shell() {
         scratch.file(&format!("used/{name}"), "", 0o644);
     }
 
-    let question = scratch.question(&["empty dir", "used", "no/such", "file"]);
-    let before = scratch.all();
+    let question = scratch.question_with_stores(&["empty dir", "used", "no/such", "file"]);
+    let before = scratch.all_paths();
 
     for shell in shells() {
-        let stores = probe(&shell, &question, &scratch.0).stores;
+        let stores = probe(&shell, &question, scratch.home()).stores;
 
         // `lost+found` does not count as content.
         assert_eq!(stores[0].content, Fact::Known(StoreContent::Empty), "{shell:?}");
@@ -243,7 +262,7 @@ fn the_contents_of_stores_are_listed_in_every_shell() {
         assert!(stores[3].content.why_unknown().unwrap().contains("not a directory"));
     }
 
-    assert_eq!(scratch.all(), before, "nothing is made in a store in use");
+    assert_eq!(scratch.all_paths(), before, "nothing is made in a store in use");
 }
 
 /// Probes the stores in a new mount namespace. The script `prepare` sets that up from `args`, then runs the
@@ -261,7 +280,7 @@ fn stores_among_mounts(
     words.splice(inner..=inner, shell.iter().copied());
 
     let mut command = Command::new("unshare");
-    command.args(["-rm", "sh", "-ec", prepare, "sh"]).args(args).args(words).env("HOME", &scratch.0);
+    command.args(["-rm", "sh", "-ec", prepare, "sh"]).args(args).args(words).env("HOME", scratch.home());
     let output = command.stdin(Stdio::null()).output();
 
     let Some(output) = output.ok().filter(|o| o.status.success()) else {
@@ -272,7 +291,7 @@ fn stores_among_mounts(
         println!("not run: no mount namespace can be made");
         return None;
     };
-    Some(read(question, &String::from_utf8_lossy(&output.stdout), "", None).stores)
+    Some(parse_reply(question, &String::from_utf8_lossy(&output.stdout)).stores)
 }
 
 #[test]
@@ -286,12 +305,18 @@ fn mount_points_in_stores_are_found_in_every_shell() {
 
     // The kernel lists mount points by their resolved paths.
     std::os::unix::fs::symlink(scratch.path("used"), scratch.path("link")).unwrap();
-    let question = scratch.question(&["whole", "used", "link", "plain", "no/such"]);
+    let question = scratch.question_with_stores(&["whole", "used", "link", "plain", "no/such"]);
 
     for shell in shells() {
         // Mounts a tmpfs at each argument before `--`, and runs the rest.
-        let mount =
-            "for at do [ \"$at\" = -- ] && break; shift; mount -t tmpfs none \"$at\"; done; shift; \"$@\"";
+        let mount = r#"
+            for at do
+                [ "$at" = -- ] && break
+                shift
+                mount -t tmpfs none "$at"
+            done
+            shift
+            "$@""#;
         let mounts =
             ["whole", "used/tsdb/deep", &format!("used/{odd}"), "used2/y"].map(|at| scratch.path(at));
         let args = [&mounts[..], &["--".to_owned()]].concat();
@@ -314,14 +339,16 @@ fn mount_points_in_stores_are_found_in_every_shell() {
         assert_eq!(found, wanted, "{shell:?}");
 
         let link_targets: Vec<Option<&str>> = stores.iter().map(|s| s.leads_to.as_deref()).collect();
-        assert_eq!(link_targets, [None, None, Some(scratch.path("used").as_str()), None, None], "{shell:?}");
+        let target = scratch.path("used");
+        let only_that_of_link = [None, None, Some(target.as_str()), None, None];
+        assert_eq!(link_targets, only_that_of_link, "{shell:?}");
 
         let whole = &stores[0];
         let used = &stores[1];
         assert!(whole.is_mounted());
         assert!(whole.mounted_below().next().is_none());
         assert!(!used.is_mounted());
-        assert_eq!(used.mounted_below().count(), 2);
+        assert_eq!(used.mounted_below().count(), 2, "tsdb/deep and the odd name");
     }
 }
 
@@ -332,14 +359,19 @@ fn a_store_whose_parent_may_not_be_written_cannot_be_moved() {
     for name in ["open/store/CURRENT", "closed/store/CURRENT"] {
         scratch.file(name, "", 0o644);
     }
-    let question = scratch.question(&["open/store", "closed/store", "closed/absent"]);
+    let question = scratch.question_with_stores(&["open/store", "closed/store", "closed/absent"]);
 
     // busybox reports every directory as writable for root, even on a read-only file system.
     for shell in shells().into_iter().filter(|shell| !shell.contains(&"busybox")) {
         // Mounts a read-only file system with a used store at `closed`, and then runs the probe.
-        let mount_read_only =
-            "at=$1; shift; mount -t tmpfs none \"$at\"; mkdir \"$at/store\"; : >\"$at/store/CURRENT\"
-            mount -o remount,ro \"$at\"; \"$@\"";
+        let mount_read_only = r#"
+            at=$1
+            shift
+            mount -t tmpfs none "$at"
+            mkdir "$at/store"
+            : >"$at/store/CURRENT"
+            mount -o remount,ro "$at"
+            "$@""#;
         let args = [scratch.path("closed")];
 
         let Some(stores) = stores_among_mounts(&shell, &question, &scratch, mount_read_only, &args) else {
@@ -357,11 +389,11 @@ fn a_store_whose_parent_may_not_be_written_cannot_be_moved() {
 fn a_directory_that_may_not_be_read_is_unknown() {
     let scratch = Scratch::new("denied");
     let locked = scratch.dir("locked");
-    let question = scratch.question(&["locked", "locked/below"]);
+    let question = scratch.question_with_stores(&["locked", "locked/below"]);
 
     fs::set_permissions(&locked, Permissions::from_mode(0o000)).unwrap();
     let is_root = fs::read_dir(&locked).is_ok();
-    let found = probe(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, scratch.home());
     // Unlock it before an assertion can fail, so that the scratch directory can be deleted.
     fs::set_permissions(&locked, Permissions::from_mode(0o700)).unwrap();
 
@@ -379,25 +411,24 @@ fn a_directory_that_may_not_be_read_is_unknown() {
 #[test]
 fn a_missing_or_failing_program_has_an_unknown_build() {
     let scratch = Scratch::new("program");
-    let mut question = scratch.question(&["store"]);
+    let mut question = scratch.question_with_stores(&["store"]);
+
+    let lacks_a_library = shell_script("echo 'libkwdbts2.so: cannot open shared object file' >&2; exit 127");
+    let prints_no_version = shell_script("echo hello");
 
     for (program, mode, reason) in [
         (FAKE_KWBASE, 0o644, "not an executable file"),
-        (
-            "#!/bin/sh\necho 'libkwdbts2.so: cannot open shared object file' >&2; exit 127\n",
-            0o755,
-            "libkwdbts2.so",
-        ),
+        (&lacks_a_library, 0o755, "libkwdbts2.so"),
         // The reason names the line that this output lacks.
-        ("#!/bin/sh\necho hello\n", 0o755, "KaiwuDB Version"),
+        (&prints_no_version, 0o755, "KaiwuDB Version"),
     ] {
         question.program = scratch.file("kwbase", program, mode);
-        let found = probe(&["sh"], &question, &scratch.0);
+        let found = probe(&["sh"], &question, scratch.home());
         assert!(found.build.why_unknown().unwrap().contains(reason), "{:?}", found.build);
     }
 
     question.program = scratch.path("nowhere");
-    let found = probe(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, scratch.home());
     assert!(found.build.why_unknown().unwrap().contains("the program is not there"), "{:?}", found.build);
 }
 
@@ -405,32 +436,38 @@ fn a_missing_or_failing_program_has_an_unknown_build() {
 #[ignore = "slow"]
 fn a_program_that_loads_slowly_has_a_known_build() {
     let scratch = Scratch::new("slow-program");
-    let mut question = scratch.question(&["store"]);
+    let mut question = scratch.question_with_stores(&["store"]);
     // Most commands of the probe get only 5 seconds.
     question.program = scratch.file("kwbase", &format!("{FAKE_KWBASE}sleep 6\n"), 0o755);
 
-    assert_eq!(probe(&["sh"], &question, &scratch.0).build, Fact::Known("V3.2.1".to_owned()));
+    assert_eq!(probe(&["sh"], &question, scratch.home()).build, Fact::Known("V3.2.1".to_owned()));
 }
 
 #[test]
 fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     let scratch = Scratch::new("managed");
-    let question = scratch.question(&["store"]);
+    let question = scratch.question_with_stores(&["store"]);
     let home = scratch.dir("home");
     scratch.file("home/kaiwudb_install/deploy.sh", "#!/bin/bash\n# KaiwuDB\n", 0o755);
     scratch.file("home/other/deploy.sh", "#!/bin/bash\n", 0o755);
     scratch.file("home/kaiwudb_install/kaiwudb_certs.tar.gz", "x", 0o640);
-    let fake_systemctl =
-        |text: &str| scratch.file("home/bin/systemctl", &format!("#!/bin/sh\n{text}\n"), 0o755);
-    let fake_docker = |text: &str| scratch.file("home/bin/docker", &format!("#!/bin/sh\n{text}\n"), 0o755);
+    let systemctl_prints = |properties: &[&str]| {
+        let script = shell_script(&format!("echo '{}'", properties.join("\n")));
+        scratch.file("home/bin/systemctl", &script, 0o755)
+    };
+    let fake_docker = |text: &str| scratch.file("home/bin/docker", &shell_script(text), 0o755);
     let inspect = |question: &Question| probe(&["sh"], question, Path::new(&home)).machine;
 
     // The unit and the container both run.
-    fake_systemctl(
-        "printf 'MainPID=4711\\nLoadState=loaded\\nActiveState=active\\nUnitFileState=enabled\\nUser=kaiwudb\\n'\n\
-         echo 'ExecStart={ path=/k ; argv[]=/k/kwbase start --join=a:1,b ; pid=0 }'",
-    );
-    fake_docker("echo 'running kwdb/kwdb:3.2.1 \"/k\" [\"start\",\"--join=c:2\"]'");
+    systemctl_prints(&[
+        "MainPID=4711",
+        "LoadState=loaded",
+        "ActiveState=active",
+        "UnitFileState=enabled",
+        "User=kaiwudb",
+        "ExecStart={ path=/k ; argv[]=/k/kwbase start --join=a:1,b ; pid=0 }",
+    ]);
+    fake_docker(r#"echo 'running kwdb/kwdb:3.2.1 "/k" ["start","--join=c:2"]'"#);
     let machine = inspect(&question);
     let starts = |join: &[&str]| {
         let join = join.iter().copied().map(Address::new).collect();
@@ -446,7 +483,8 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     assert!(active.is_up());
     assert_eq!(machine.unit, Fact::Known(Some(active)));
     let container = machine.container.known().unwrap().clone().unwrap();
-    assert_eq!((container.image.as_str(), container.is_up()), ("kwdb/kwdb:3.2.1", true));
+    assert_eq!(container.image, "kwdb/kwdb:3.2.1");
+    assert!(container.is_up());
     assert_eq!(container.starts, starts(&["c:2"]));
 
     // The other deploy.sh does not mention KaiwuDB.
@@ -455,16 +493,14 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     let archive = format!("{home}/kaiwudb_install/kaiwudb_certs.tar.gz");
     assert!(left.iter().any(|l| l.path == archive && l.mode == 0o640), "{left:?}");
 
-    // Neither exists.
-    fake_systemctl("printf 'MainPID=0\\nLoadState=not-found\\nActiveState=inactive\\nUnitFileState=\\n'");
+    // Neither the unit nor the container exists.
+    systemctl_prints(&["MainPID=0", "LoadState=not-found", "ActiveState=inactive", "UnitFileState="]);
     fake_docker("echo 'Error: No such container: kaiwudb-container' >&2; exit 1");
     let machine = inspect(&question);
     assert_eq!((machine.unit, machine.container), (Fact::Known(None), Fact::Known(None)));
 
     // The unit is stopped, and docker denies access.
-    fake_systemctl(
-        "printf 'MainPID=0\\nLoadState=loaded\\nActiveState=inactive\\nUnitFileState=disabled\\n'",
-    );
+    systemctl_prints(&["MainPID=0", "LoadState=loaded", "ActiveState=inactive", "UnitFileState=disabled"]);
     fake_docker("echo 'permission denied while trying to connect' >&2; exit 1");
     let machine = inspect(&question);
     assert!(!machine.unit.known().unwrap().as_ref().unwrap().is_up());
@@ -475,9 +511,12 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
     let owner = |engine: &str| Owner::Container { engine: engine.to_owned(), name: "kw7".to_owned() };
     // This docker reports kw7 as exited, after a warning that must be ignored, and with the label of a unit.
     fake_docker(
-        "case \"$*\" in *Status*' kw7') echo 'WARN[0000] words' >&2; echo 'exited kwdb:1' ;; *Labels*) echo kw.service ;; esac",
+        r#"case "$*" in
+            *Status*' kw7') echo 'WARN[0000] words' >&2; echo 'exited kwdb:1' ;;
+            *Labels*) echo kw.service ;;
+        esac"#,
     );
-    let mut question = scratch.question(&["store"]);
+    let mut question = scratch.question_with_stores(&["store"]);
     question.owner = owner("docker");
     let machine = inspect(&question);
     assert_eq!(machine.container_name(), "kw7");
@@ -490,7 +529,7 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
         "{container:?}"
     );
 
-    fake_systemctl("printf 'LoadState=not-found\\n'");
+    systemctl_prints(&["LoadState=not-found"]);
     let machine = inspect(&question);
     assert_eq!(
         machine.container.known().unwrap().as_ref().unwrap().returns,
@@ -514,14 +553,19 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
 fn every_restart_policy_that_can_start_a_container_is_reported() {
     let scratch = Scratch::new("policy");
     let home = scratch.dir("home");
-    let mut question = scratch.question(&["store"]);
+    let mut question = scratch.question_with_stores(&["store"]);
     question.owner = Owner::Container { engine: "docker".to_owned(), name: "kw7".to_owned() };
 
     for policy in ["no", "always", "on-failure", "unless-stopped"] {
         // The fake docker has an exited container with this policy, and its `update` knows `--restart`.
-        let answers =
-            format!("*Status*) echo exited kwdb:1 ;; *Policy*) echo {policy} ;; update*) echo --restart ;;");
-        scratch.file("home/bin/docker", &format!("#!/bin/sh\ncase \"$*\" in {answers} esac\n"), 0o755);
+        let fake_docker = format!(
+            r#"case "$*" in
+                *Status*) echo exited kwdb:1 ;;
+                *Policy*) echo {policy} ;;
+                update*) echo --restart ;;
+            esac"#
+        );
+        scratch.file("home/bin/docker", &shell_script(&fake_docker), 0o755);
 
         let setup = probe(&["sh"], &question, Path::new(&home)).setup;
         assert_eq!(setup.has_restart_policy, policy != "no", "{policy}");
@@ -532,7 +576,7 @@ fn every_restart_policy_that_can_start_a_container_is_reported() {
 #[test]
 fn a_running_node_is_reported_with_its_flags_and_limits() {
     let scratch = Scratch::new("running");
-    let question = scratch.question(&["store"]);
+    let question = scratch.question_with_stores(&["store"]);
     let store = scratch.path("store");
 
     // A fake node: a shell called kwbase that runs the file `start`.
@@ -547,7 +591,7 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
         .unwrap();
 
     for shell in shells() {
-        let found = probe(&shell, &question, &scratch.0);
+        let found = probe(&shell, &question, scratch.home());
         let all = found.machine.processes.known().unwrap();
         let reported: Vec<_> = all.iter().filter(|p| p.pid == child.id()).collect();
         assert_eq!(reported.len(), 1, "{shell:?}: {all:?}");
@@ -613,20 +657,20 @@ fn a_reply_with_hidden_processes_is_unknown_unless_it_shows_a_node() {
         parse_reply(&question(), &answer).machine.processes
     };
     assert!(processes_in("Kproc-looked hidden|").why_unknown().unwrap().contains("hides"));
-    let one = processes_in("Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n\n|Kproc-looked hidden|");
-    assert_eq!(one.known().unwrap().len(), 1, "what is seen runs");
+    let one = processes_in(&format!("Knodes {}\n|Kproc-looked hidden|", node_cmdline(7, &[])));
+    assert_eq!(one.known().unwrap().len(), 1, "a visible node is reported, even if others may be hidden");
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn a_listening_port_is_reported() {
     let scratch = Scratch::new("ports");
-    let question = scratch.question(&["store"]);
+    let question = scratch.question_with_stores(&["store"]);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();
 
     for shell in shells() {
-        let found = probe(&shell, &question, &scratch.0);
+        let found = probe(&shell, &question, scratch.home());
         let ports = found.machine.ports.known().unwrap();
         assert!(ports.contains(&Listener { ip: at.ip(), port: at.port() }), "{shell:?}: {at} in {ports:?}");
     }
@@ -637,10 +681,10 @@ fn a_listening_port_is_reported() {
 #[test]
 fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     let scratch = Scratch::new("prefix");
-    let mut question = scratch.question(&["store"]);
+    let mut question = scratch.question_with_stores(&["store"]);
     question.prefix = vec!["env".into(), "THROUGH=it".into()];
 
-    let found = probe(&["sh"], &question, &scratch.0);
+    let found = probe(&["sh"], &question, scratch.home());
     assert!(found.machine.inside && found.build.known().is_some());
 
     // If the prefix fails, the facts about the machine itself are still known.
@@ -649,7 +693,7 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
     let output = Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let found = read(&question, &stdout, &stderr, None);
+    let found = read(&question, &stdout, &stderr, NO_ROUND_TRIP);
 
     let why = found.stores[0].content.why_unknown().unwrap();
     assert_eq!(why, "'sh' ended with exit code 7: no such container");
@@ -660,15 +704,16 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
 #[test]
 fn a_missing_or_unwritable_output_directory_is_a_fault() {
     let scratch = Scratch::new("output");
-    let mut question = scratch.question(&["empty"]);
-    let here = scratch.dir("log");
+    let mut question = scratch.question_with_stores(&["empty"]);
+    let existing = scratch.dir("log");
     let missing = scratch.path("no/such");
     let file = scratch.file("file", "", 0o644);
+    let no_fault = None;
 
     for shell in shells() {
-        for (dir, faulty_dir) in [(&here, None), (&missing, Some(&missing)), (&file, Some(&file))] {
+        for (dir, faulty_dir) in [(&existing, no_fault), (&missing, Some(&missing)), (&file, Some(&file))] {
             question.output_dir = Some(dir.clone());
-            let fault = probe(&shell, &question, &scratch.0).machine.output_fault;
+            let fault = probe(&shell, &question, scratch.home()).machine.output_fault;
             assert_eq!(fault, faulty_dir.map(|dir| format!("the directory {dir} is not there")), "{shell:?}");
         }
     }
@@ -694,18 +739,25 @@ fn a_missing_or_unwritable_output_directory_is_a_fault() {
 fn an_extra_script_runs_in_the_probe_without_affecting_it() {
     let scratch = Scratch::new("also");
     scratch.file("d/CURRENT", "", 0o644);
-    let plain = scratch.question(&["d"]);
+    let plain = scratch.question_with_stores(&["d"]);
 
     // The script reports its two arguments, and the probe's `may_root`, which is yes or no. It then tries to
     // disturb the probe: it prints the end mark `E`, overwrites names, reads standard input, and exits.
-    let script = "emit \"A$1\"\nemit \"B$2 $may_root\"\nemit E\nline() { :; }\nname=x\ncat\nexit 3\n";
+    let script = r#"emit "A$1"
+emit "B$2 $may_root"
+emit E
+line() { :; }
+name=x
+cat
+exit 3
+"#;
     let also =
         ExtraScript { script: script.to_owned(), arguments: ["a  b", "$(id)"].map(str::to_owned).into() };
     let question = Question { also: Some(also.clone()), ..plain.clone() };
 
     for shell in shells() {
-        let found = probe(&shell, &question, &scratch.0);
-        let without_script = probe(&shell, &plain, &scratch.0);
+        let found = probe(&shell, &question, scratch.home());
+        let without_script = probe(&shell, &plain, scratch.home());
 
         let items = found.also.known().unwrap();
         assert_eq!(items[0], "Aa  b");
@@ -736,7 +788,7 @@ fn finds_mount_points_of_fstab_that_are_not_mounted() {
     let scratch = Scratch::new("fstab");
     let data = fs::canonicalize(scratch.dir("my data")).unwrap().to_str().unwrap().to_owned();
     symlink(&data, scratch.path("link")).unwrap();
-    // Runs the shell function `unmounted` for a store and an fstab. `DATA` stands for the directory above, on
+    // Runs the shell function `unmounted` for a store and an fstab. `DATA` stands for the path `data`, on
     // which nothing is mounted. fstab spells a space as `\040`.
     let unmounted = |line: &str, store: &str| {
         let fstab = scratch.file("fstab", &line.replace("DATA", &data.replace(' ', "\\040")), 0o644);
@@ -748,7 +800,8 @@ fn finds_mount_points_of_fstab_that_are_not_mounted() {
     // The store is below the mount point, is the mount point, or is reached through a link.
     let store = format!("{data}/kwdb/store");
     for store in [&store, &data, &scratch.path("link/kwdb")] {
-        let table = "/dev/a / ext4 defaults 0 1\nLABEL=data DATA/ xfs defaults,nofail 0 2";
+        let table = "/dev/a / ext4 defaults 0 1
+LABEL=data DATA/ xfs defaults,nofail 0 2";
         assert_eq!(unmounted(table, store), format!("Kunmounted {data}\0"));
     }
 

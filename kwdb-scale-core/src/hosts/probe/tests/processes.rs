@@ -18,8 +18,15 @@ fn control_groups_name_the_unit_or_the_container() {
     let scratch = Scratch::new("groups");
     let id = "0123456789abcdef".repeat(4);
     let in_docker_scope = format!("0::/system.slice/docker-{id}.scope\n");
-    let in_docker_directory =
-        format!("5:cpu:/\n4:memory:/docker/{id}\n0::/system.slice/containerd.service\n");
+    let in_docker_directory = format!(
+        "5:cpu:/
+4:memory:/docker/{id}
+0::/system.slice/containerd.service
+"
+    );
+    let in_user_service = "3:pids:/user.slice/user@1000.service
+0::/user.slice/user@1000.service/app.slice/db.service
+";
     let groups_by_pid = [
         (1, "0::/system.slice/kaiwudb.service\n"),
         // Processes 2 and 3 were started from a login, so they get no owner.
@@ -28,7 +35,7 @@ fn control_groups_name_the_unit_or_the_container() {
         (4, in_docker_scope.as_str()),
         (5, in_docker_directory.as_str()),
         (6, "0::/system.slice/supervisor.service\n"),
-        (7, "3:pids:/user.slice/user@1000.service\n0::/user.slice/user@1000.service/app.slice/db.service\n"),
+        (7, in_user_service),
     ];
 
     let mut nodes = Vec::new();
@@ -39,11 +46,8 @@ fn control_groups_name_the_unit_or_the_container() {
     // This process has ended, and has no files.
     nodes.push(scratch.path("ended/cmdline"));
 
-    scratch.file(
-        "bin/systemctl",
-        "#!/bin/sh\ncase $* in *kaiwudb*) echo MainPID=1 ;; *) echo MainPID=99 ;; esac\n",
-        0o755,
-    );
+    let fake_systemctl = shell_script("case $* in *kaiwudb*) echo MainPID=1 ;; *) echo MainPID=99 ;; esac");
+    scratch.file("bin/systemctl", &fake_systemctl, 0o755);
 
     for shell in shells() {
         let reply = process_details(&shell, &scratch.path("bin"), &nodes);
@@ -64,14 +68,13 @@ fn control_groups_name_the_unit_or_the_container() {
 
 #[test]
 fn stores_are_relative_to_the_working_directory() {
-    // Process 7 works in /srv/kwdb, and has one argument a line. The default store is `kwbase-data`, and a
-    // store in memory has no path.
+    // Process 7 works in /srv/kwdb. The default store is `kwbase-data`, and a store in memory has no path.
     for (flags, expected) in [
-        ("", &["/srv/kwdb/kwbase-data"][..]),
-        ("--store=./a\n-s\n../b/\n--store=/c", &["/srv/kwdb/a", "/srv/b", "/c"]),
-        ("--store=type=mem,size=1GiB", &[]),
+        (&[][..], &["/srv/kwdb/kwbase-data"][..]),
+        (&["--store=./a", "-s", "../b/", "--store=/c"], &["/srv/kwdb/a", "/srv/b", "/c"]),
+        (&["--store=type=mem,size=1GiB"], &[]),
     ] {
-        let node = format!("Knodes ==> /proc/7/cmdline <==\nkwbase\nstart\n{flags}");
+        let node = format!("Knodes {}", node_cmdline(7, flags));
         let (found, _) = crate::hosts::probe::processes::processes(&[&node, "Kdirectory 7 /srv/kwdb"]);
         assert_eq!(found[0].stores, expected);
     }
