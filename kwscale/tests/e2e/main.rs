@@ -86,6 +86,11 @@ const fn sim_only(name: &'static str, run: fn(&Case), why: &'static str) -> Entr
     Entry { name, not_real: Some(why), run }
 }
 
+/// Declares a case of [`REAL_ONLY`].
+const fn real_only(name: &'static str, run: fn(&Case)) -> Entry {
+    Entry { name, not_real: None, run }
+}
+
 const REAL_FILES: &str = "a real node leaves logs and sockets of its own behind";
 const SIMULATED_GUIDE: &str = "the guide's lab has simulated nodes";
 const OWN_PROGRAM: &str = "its image holds the simulator's program alone";
@@ -94,16 +99,8 @@ const NO_CLUSTER: &str = "no cluster has a part in it";
 
 /// Cases that need rows, which simulated nodes do not store.
 const REAL_ONLY: &[Entry] = &[
-    Entry {
-        name: "controller_fences_a_node_that_is_cut_off",
-        not_real: None,
-        run: controller::fences_a_node_that_is_cut_off,
-    },
-    Entry {
-        name: "scale_in_keeps_time_series_rows",
-        not_real: None,
-        run: rows::scale_in_keeps_time_series_rows,
-    },
+    real_only("controller_fences_a_node_that_is_cut_off", controller::fences_a_node_that_is_cut_off),
+    real_only("scale_in_keeps_time_series_rows", rows::scale_in_keeps_time_series_rows),
 ];
 
 /// The quick tier: one lab each for scale-out, scale-in and replace, and the cases that need no lab and no
@@ -545,8 +542,8 @@ const SLOW: &[Entry] = &[
         OF_THE_SIMULATOR,
     ),
     sim_only(
-        "lab_start_fails_with_the_errors_of_a_real_kwbase",
-        lab::start_fails_with_the_errors_of_a_real_kwbase,
+        "lab_start_fails_or_waits_as_a_real_kwbase_does",
+        lab::start_fails_or_waits_as_a_real_kwbase_does,
         OF_THE_SIMULATOR,
     ),
     sim_only("lab_down_works_without_a_quorum", lab::down_works_without_a_quorum, OF_THE_SIMULATOR),
@@ -615,9 +612,9 @@ fn main() -> ExitCode {
     // Simulated nodes mostly sleep, so more cases can run at once. Several real labs overload two cores.
     arguments.test_threads.get_or_insert(if real.is_some() { 1 } else { 6 });
 
-    let real_only = if real.is_some() { REAL_ONLY } else { &[] };
+    let real_cases = if real.is_some() { REAL_ONLY } else { &[] };
     let mut trials = Vec::new();
-    for (entries, is_slow) in [(real_only, true), (&slow_cases(), true), (QUICK, false)] {
+    for (entries, is_slow) in [(real_cases, true), (&slow_cases(), true), (QUICK, false)] {
         for &entry in entries {
             if let (Some(why), Some(_)) = (entry.not_real, &real) {
                 eprintln!("left out {}: {why}", entry.name);

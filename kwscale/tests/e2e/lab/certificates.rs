@@ -8,12 +8,14 @@ use std::{fs, thread};
 use super::{Bench, IS_DECOMMISSIONING, column, start_bench};
 use crate::support::Case;
 
+const MEMBERS: usize = 3;
+
 pub(crate) fn secure_cluster_rejects_wrong_certificates(case: &Case) {
     let mut bench = start_bench(|options| {
         options.secure = true;
-        options.nodes = 3;
+        options.nodes = MEMBERS;
     });
-    assert_eq!(bench.status(&[]).len(), 3);
+    assert_eq!(bench.status(&[]).len(), MEMBERS);
     let our_certs = bench.lab.info().certs_dir.clone().unwrap();
 
     client_without_tls_is_rejected(&bench);
@@ -63,7 +65,7 @@ fn foreign_node_starts_but_never_joins(case: &Case, bench: &mut Bench, foreign_c
         fs::read_to_string(&host.output_file).unwrap().contains("INFO: initial startup completed.")
     });
     thread::sleep(Duration::from_millis(500));
-    assert_eq!(bench.status(&[]).len(), 3);
+    assert_eq!(bench.status(&[]).len(), MEMBERS, "the foreign node has joined");
 }
 
 fn foreign_client_that_trusts_our_ca_is_rejected(bench: &Bench, our_certs: &Path, foreign_certs: &Path) {

@@ -15,7 +15,7 @@ use kwdb_scale_sim::lab::{Lab, LabError, LabHost, LabOptions, ScopedLab};
 use crate::support::Case;
 
 pub(crate) use certificates::secure_cluster_rejects_wrong_certificates;
-pub(crate) use start_errors::start_fails_with_the_errors_of_a_real_kwbase;
+pub(crate) use start_errors::start_fails_or_waits_as_a_real_kwbase_does;
 
 /// Simulated seconds per real second.
 const SPEED: f64 = 20.0;
@@ -143,7 +143,7 @@ fn http_get(address: &str, target: &str) -> String {
 }
 
 pub(crate) fn cluster_starts_and_answers_kwbase_commands(_: &Case) {
-    let bench = start_bench(|_| {});
+    let bench = start_bench(|options| options.nodes = 4);
 
     let rows = bench.status(&[]);
     assert_eq!(column(&rows, ID), ["1", "2", "3", "4"]);
@@ -179,7 +179,7 @@ pub(crate) fn cluster_starts_and_answers_kwbase_commands(_: &Case) {
 }
 
 pub(crate) fn node_joins_and_is_decommissioned_with_kwbase(case: &Case) {
-    let mut bench = start_bench(|_| {});
+    let mut bench = start_bench(|options| options.nodes = 4);
     let n5 = bench.lab.add().unwrap();
     assert_eq!(n5.name.as_str(), "n5");
     assert!(!bench.lab.runs("n5").unwrap());
@@ -230,7 +230,7 @@ fn n5_quits(case: &Case, bench: &Bench) {
     assert!(dead.err.contains("connect: connection refused"), "{}", dead.err);
 
     case.until("n5 left the status", 15, || bench.status(&[]).len() == 4);
-    assert_eq!(bench.status(&["--decommission"]).len(), 5);
+    assert_eq!(bench.status(&["--decommission"]).len(), 5, "--decommission must still list n5");
 }
 
 fn n5_is_still_decommissioning_on_its_old_store(case: &Case, bench: &Bench) {
@@ -246,11 +246,11 @@ fn n5_gets_a_new_id_on_an_empty_store(case: &Case, bench: &Bench) {
     fs::remove_dir_all(&host.stores[0]).unwrap();
 
     assert_eq!(bench.start(host), Some(0));
-    case.until("n6 joined", 15, || column(&bench.status(&[]), ID).contains(&"6"));
+    case.until("n5 joined as node 6", 15, || column(&bench.status(&[]), ID).contains(&"6"));
 }
 
 pub(crate) fn killed_node_is_not_live_until_restarted(case: &Case) {
-    let bench = start_bench(|_| {});
+    let bench = start_bench(|options| options.nodes = 4);
     let n4 = bench.host("n4");
     assert!(Path::new("/proc").join(read_pid(n4)).exists());
 
@@ -314,13 +314,13 @@ pub(crate) fn processes_exit_when_the_directory_is_deleted(case: &Case) {
     let lab = Lab::up(options).unwrap();
 
     let node_pid = read_pid(&lab.info().hosts[0]);
-    let twin = fs::read_to_string(dir.join("twin.addr")).unwrap();
-    let lab_pid = twin.split("\"pid\":").nth(1).unwrap().trim_end_matches('}');
-    let pids = [node_pid.as_str(), lab_pid];
+    let simulator_json = fs::read_to_string(dir.join("twin.addr")).unwrap();
+    let simulator_pid = simulator_json.split("\"pid\":").nth(1).unwrap().trim_end_matches('}');
+    let pids = [node_pid.as_str(), simulator_pid];
     assert!(pids.iter().all(|pid| is_running(pid)), "{pids:?}");
 
     fs::remove_dir_all(&dir).unwrap();
-    case.until("lab and node ended", 15, || !pids.iter().any(|pid| is_running(pid)));
+    case.until("the simulator and the node ended", 15, || !pids.iter().any(|pid| is_running(pid)));
 }
 
 /// The lab must still start nodes after its executable is replaced, as cargo and package managers do.
@@ -344,9 +344,12 @@ pub(crate) fn starts_nodes_after_its_executable_is_replaced(case: &Case) {
 }
 
 pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
+    const TABLE_RANGES: u32 = 20;
+    const REPLICAS_PER_RANGE: u32 = 3;
+
     let mut bench = start_bench(|options| {
         options.kwbase = case.real.clone();
-        options.ranges = 20;
+        options.ranges = TABLE_RANGES;
     });
     assert_eq!(bench.lab.info().speed, if case.real.is_some() { 1.0 } else { SPEED });
 
@@ -355,8 +358,8 @@ pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
     for (row, host) in rows.iter().zip(&bench.lab.info().hosts) {
         assert_eq!(row[ADDRESS], host.address.as_str());
     }
-    let ranges: usize = column(&rows, RANGES).iter().map(|n| n.parse::<usize>().unwrap()).sum();
-    assert!(ranges >= 3 * 20, "{rows:?}");
+    let replicas: u32 = column(&rows, RANGES).iter().map(|n| n.parse::<u32>().unwrap()).sum();
+    assert!(replicas >= REPLICAS_PER_RANGE * TABLE_RANGES, "{rows:?}");
 
     let host = bench.lab.add().unwrap();
     assert_eq!(bench.start(&host), Some(0));
@@ -370,22 +373,24 @@ pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
 }
 
 pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
+    let nodes = 3;
+    let stores_per_node = 2;
     let bench = start_bench(|options| {
         options.kwbase = case.real.clone();
         options.ranges = 0;
-        options.nodes = 3;
+        options.nodes = nodes;
         options.secure = true;
-        options.stores_per_node = 2;
+        options.stores_per_node = stores_per_node;
     });
 
-    assert_eq!(bench.status(&[]).len(), 3);
+    assert_eq!(bench.status(&[]).len(), nodes);
     // The simulated `kwbase sql` does not support this query.
     if case.real.is_some() {
         let host = bench.host_flag("n1");
         let stores = "SELECT node_id, store_id FROM kwdb_internal.kv_store_status";
         let text =
             bench.lab.kwbase(&["sql", "--format=csv", &host, "-e", stores], Duration::from_secs(20)).unwrap();
-        assert_eq!(text.lines().skip(1).count(), 3 * 2, "{text}");
+        assert_eq!(text.lines().skip(1).count(), nodes * stores_per_node, "{text}");
     }
 
     // Lose the quorum, so that no node can drain. Dropping the lab must still stop it.

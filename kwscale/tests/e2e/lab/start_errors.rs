@@ -1,24 +1,27 @@
-//! The errors of the simulated `kwbase start`.
+//! The simulated `kwbase start` with arguments that keep its node from joining.
 
 use kwdb_scale_sim::lab::LabHost;
 
 use super::{Bench, http_get, start_bench};
 use crate::support::Case;
 
-pub(crate) fn start_fails_with_the_errors_of_a_real_kwbase(case: &Case) {
-    let mut bench = start_bench(|options| options.nodes = 3);
+pub(crate) fn start_fails_or_waits_as_a_real_kwbase_does(case: &Case) {
+    let members = 3;
+    let mut bench = start_bench(|options| options.nodes = members);
     let host = bench.lab.add().unwrap();
     let alone = bench.lab.add().unwrap();
+    // Every start on `host` fails, so nothing listens at its addresses.
+    let unused_address = host.brpc_address.as_str();
 
     brpc_address_is_required(&bench, &host);
     unknown_flag_is_named(&bench, &host);
     missing_certificates_are_reported(&bench, &host);
     unusable_listen_addresses_are_reported(&bench, &host);
     store_of_a_running_node_is_locked(&bench, &host);
-    node_with_nobody_to_join_keeps_waiting(case, &bench, &alone, host.brpc_address.as_str());
+    node_with_nobody_to_join_keeps_waiting(case, &bench, &alone, unused_address);
     wrong_start_mode_is_detected(&bench, &host);
 
-    assert_eq!(bench.status(&["--all"]).len(), 3);
+    assert_eq!(bench.status(&["--all"]).len(), members, "neither new host may have joined");
 }
 
 fn brpc_address_is_required(bench: &Bench, host: &LabHost) {
@@ -88,7 +91,7 @@ fn node_with_nobody_to_join_keeps_waiting(case: &Case, bench: &Bench, alone: &La
     let args = bench.start_args_replacing(alone, "--join", &format!("--join={unused_address}"));
     assert_eq!(bench.start_with(alone, &args), Some(0));
 
-    case.until("the node is ready to wait", 15, || {
+    case.until("the node reports that it is not ready", 15, || {
         http_get(alone.http_address.as_str(), "/health?ready=1")
             .starts_with("HTTP/1.1 503 Service Unavailable")
     });
