@@ -36,7 +36,8 @@ pub(crate) async fn different_max_offset_is_refused_wherever_it_is_set() {
 }
 
 fn hosts_without_an_offset_are_accepted(bench: &Bench) {
-    assert_verdict(bench, "d3", "", Verdict::Accepted);
+    let no_keys = "";
+    assert_verdict(bench, "d3", no_keys, Verdict::Accepted);
     assert_verdict(bench, "d1", SYSTEMD_KEYS, Verdict::Accepted);
     assert_verdict(bench, "d1", &deploy_sh_keys(bench, "d1"), Verdict::Accepted);
     assert_verdict(bench, "d2", &deploy_sh_keys(bench, "d2"), Verdict::Accepted);

@@ -28,7 +28,7 @@ pub(crate) const MODE: &str = "/etc/kaiwudb/info/MODE";
 pub(crate) const CA_CERT: &str = "/etc/kaiwudb/certs/ca.crt";
 
 /// The number of nodes that the lab starts with.
-const MEMBERS: usize = 3;
+pub(crate) const MEMBERS: usize = 3;
 
 /// A lab of three nodes, and installed hosts `d1`, `d2` … at 127.0.0.11, 127.0.0.12 ….
 pub(crate) struct Bench {
@@ -166,11 +166,12 @@ pub(crate) fn deploy_host(name: &str, standin: &Standin) -> DeployHost {
 
 impl Bench {
     /// Starts an insecure bench with this number of installed hosts.
-    pub(crate) fn new(hosts: usize) -> Self {
+    pub(crate) fn with_hosts(hosts: usize) -> Self {
         Self::adjusted(hosts, |_, _, _| {})
     }
 
-    /// Like [`new`](Self::new), but passes each host and its name to `adjust` before its installation.
+    /// Like [`with_hosts`](Self::with_hosts), but passes each host and its name to `adjust` before its
+    /// installation.
     pub(crate) fn adjusted(hosts: usize, adjust: impl Fn(&str, &mut Standin, &LabInfo)) -> Self {
         set_up(Tls::Off, hosts, adjust)
     }

@@ -19,7 +19,7 @@ use kwdb_scale_local::LocalTransport;
 use kwdb_scale_sim::contract::{self, ControlFixture, LifecycleFixture};
 use kwdb_scale_sim::process::refusing_address;
 
-use super::bench::{Bench, CA_CERT, DEADLINE, MODE, UNIT, deploy_host, kwbase_host};
+use super::bench::{Bench, CA_CERT, DEADLINE, MEMBERS, MODE, UNIT, deploy_host, kwbase_host};
 
 /// Deadline for a node to become empty. A real node is slow on a busy machine.
 const EMPTY_DEADLINE: Duration = Duration::from_secs(400);
@@ -99,14 +99,14 @@ pub(crate) async fn known_pitfalls_of_the_script_are_handled() {
 fn assert_unit_joins_only_the_first_member(bench: &Bench) {
     let unit = bench.read("d1", UNIT);
     assert!(unit.contains(&format!("--join {}", bench.members()[0].address)), "{unit}");
-    assert_eq!(unit.matches("--join").count(), 1, "its own address is out, one member is in: {unit}");
+    assert_eq!(unit.matches("--join").count(), 1, "the member must replace the host's own address: {unit}");
 }
 
 async fn assert_shown_as_running(bench: &Bench) {
     let shown = bench.deploy.show(&"d1".into()).await.unwrap();
     assert_eq!(shown.running, Some(true));
-    assert_eq!(shown.cluster.len(), 5, "{shown:?}");
-    assert_eq!(shown.kw_status.len(), 5, "{shown:?}");
+    assert_eq!(shown.cluster.len(), MEMBERS + 2, "d1 and d2 have joined: {shown:?}");
+    assert_eq!(shown.kw_status.len(), MEMBERS + 2, "d1 and d2 have joined: {shown:?}");
     assert_eq!(shown.progress, None, "{shown:?}");
 }
 
@@ -134,17 +134,17 @@ async fn node_that_shares_its_ip_address_is_not_marked(bench: &Bench) {
 
 /// The script polls in a loop, which a recommission must end.
 async fn mark_ignores_stale_progress_and_does_not_wait_for_the_script(bench: &Bench) {
-    let progress = bench.standins["d1"].install_dir.join("decommission_progress");
-    fs::write(&progress, "0\n").unwrap();
+    let stale_progress = bench.standins["d1"].install_dir.join("decommission_progress");
+    fs::write(&stale_progress, "0\n").unwrap();
 
     let begun = Instant::now();
     let marked = bench.deploy.mark(&bench.via(), &[D1_NODE], DEADLINE).await.unwrap();
     assert!(begun.elapsed() < Duration::from_secs(20), "the loop kept the caller for {:?}", begun.elapsed());
     assert!(marked[0].decommissioning && marked[0].node == D1_NODE, "{marked:?}");
-    assert_eq!(decommissioning_nodes(bench).await, [D1_NODE], "nobody else");
+    assert_eq!(decommissioning_nodes(bench).await, [D1_NODE], "no other node may be marked");
 
     bench.deploy.recommission(&bench.via(), &[D1_NODE], DEADLINE).await.unwrap();
-    assert_eq!(bench.processes("decommission"), Vec::<String>::new(), "taken back, the loop is ended");
+    assert_eq!(bench.processes("decommission"), Vec::<String>::new(), "a recommission must end the loop");
 }
 
 /// Before a stop, the leaving host asks a remaining member whether the node is decommissioning and empty.
@@ -200,11 +200,12 @@ struct Installed {
 }
 
 pub(crate) async fn failed_join_restores_the_hosts_files() {
+    // The port of d1 is taken by the first node of the lab, so that every join fails.
     let bench = Bench::adjusted(1, |_, standin, info| standin.port = info.hosts[0].address.port().unwrap());
     bench.write("d1", CA_CERT, "old");
     let installed = Installed { unit: bench.read("d1", UNIT), mode: bench.read("d1", MODE) };
 
-    for _ in 0..2 {
+    for _attempt in 0..2 {
         join_at_a_taken_port_changes_nothing(&bench, &installed).await;
     }
     join_restores_the_backup_of_an_interrupted_join(&bench, &installed).await;
@@ -287,18 +288,18 @@ pub(crate) async fn join_succeeds_although_an_old_script_returns_early() {
     bench.join("d1").await;
 
     let answer = bench.source.fetch(&bench.via().sql_address, &Query::Nodes).await.unwrap();
-    let Rows::Nodes(rows) = answer.rows else { panic!("nodes") };
+    let Rows::Nodes(rows) = answer.rows else { panic!("expected rows of nodes") };
     assert!(rows.iter().any(|r| r.address == Some(bench.address("d1"))), "{rows:?}");
 
     let shown = bench.deploy.show(&"d1".into()).await.unwrap();
-    assert_eq!(shown.cluster.len(), 4, "{shown:?}");
+    assert_eq!(shown.cluster.len(), MEMBERS + 1, "d1 has joined: {shown:?}");
     assert_eq!(shown.kw_status.len(), 0, "kw-status came with V3.1.0");
     bench.assert_no_leftovers("d1");
 }
 
 /// The kwbase method on a host whose node runs in a systemd unit.
 pub(crate) async fn kwbase_method_checks_a_unit_before_starting_or_stopping_it() {
-    let bench = Bench::new(1);
+    let bench = Bench::with_hosts(1);
     let transport = Arc::new(LocalTransport::new(["d1".into(), bench.members()[0].name.clone()]));
     let kwbase = kwbase_with_store(&bench, &transport, &bench.standins["d1"].data_root());
 
@@ -322,7 +323,7 @@ pub(crate) async fn kwbase_method_checks_a_unit_before_starting_or_stopping_it()
     kwbase.stop(&stop).await.unwrap();
     assert_eq!(kwbase.process(&stop).await.unwrap(), ProcessState::Stopped);
     let repeated = kwbase.stop(&stop).await;
-    assert!(repeated.is_ok(), "a unit that is down is stopped: {repeated:?}");
+    assert!(repeated.is_ok(), "the stop of a unit that is down must succeed: {repeated:?}");
 
     deploy_sh_host_with_another_unit_is_rejected(&bench);
 }
@@ -377,6 +378,6 @@ async fn fail_to_join(bench: &Bench, name: &str) -> String {
 
 async fn decommissioning_nodes(bench: &Bench) -> Vec<NodeId> {
     let answer = bench.source.fetch(&bench.via().sql_address, &Query::Liveness).await.unwrap();
-    let Rows::Liveness(rows) = answer.rows else { panic!("liveness") };
+    let Rows::Liveness(rows) = answer.rows else { panic!("expected rows of liveness") };
     rows.iter().filter(|row| row.decommissioning == Some(true)).map(|row| row.node_id).collect()
 }

@@ -11,8 +11,16 @@ use crate::support::{KWSCALE, Out};
 pub(crate) const SYSTEMD_KEYS: &str = "owner = \"systemd\"\n";
 
 /// Deadlines and intervals for a lab. Simulated nodes run at twenty times real speed.
-const POLICY: &str = "[policy]\npoll = \"200ms\"\nsample_spacing = \"2s\"\nstall_after = \"2m\"\njoin_deadline = \"3m\"\n\
-                      removed_deadline = \"1m\"\nsettled_after = \"3s\"\nstays_down = \"1s\"\nmax_clock_skew = \"8s\"\n";
+const POLICY: &str = r#"[policy]
+poll = "200ms"
+sample_spacing = "2s"
+stall_after = "2m"
+join_deadline = "3m"
+removed_deadline = "1m"
+settled_after = "3s"
+stays_down = "1s"
+max_clock_skew = "8s"
+"#;
 
 /// Writes the bench's `cluster.toml`. Members use the kwbase method, and each other host gets the lines that
 /// `keys` returns. `TERM` is always xterm, so that the scripts' prompts end with escape codes and no newline.
@@ -27,7 +35,12 @@ pub(crate) fn write_cluster_file(bench: &Bench, keys: impl Fn(&str) -> String) -
             let program = info.kwbase.display();
             write!(
                 text,
-                "secure = true\ncerts = \"{dir}\"\n{POLICY}[certificates]\nca_key = \"{dir}/ca.key\"\nprogram = \"{program}\"\n"
+                r#"secure = true
+certs = "{dir}"
+{POLICY}[certificates]
+ca_key = "{dir}/ca.key"
+program = "{program}"
+"#
             )
         }
     };
@@ -35,31 +48,43 @@ pub(crate) fn write_cluster_file(bench: &Bench, keys: impl Fn(&str) -> String) -
     for host in bench.members() {
         let _ = write!(
             text,
-            "[[host]]\nname = \"{}\"\nprogram = \"{}\"\nlisten_addr = \"{}\"\nstores = [\"{}\"]\nhttp_addr = \"{}\"\n\
-             brpc_addr = \"{}\"\n",
-            host.name,
-            info.kwbase.display(),
-            host.address,
-            host.stores[0].display(),
-            host.http_address,
-            host.brpc_address
+            r#"[[host]]
+name = "{name}"
+program = "{program}"
+listen_addr = "{listen_addr}"
+stores = ["{store}"]
+http_addr = "{http_addr}"
+brpc_addr = "{brpc_addr}"
+"#,
+            name = host.name,
+            program = info.kwbase.display(),
+            listen_addr = host.address,
+            store = host.stores[0].display(),
+            http_addr = host.http_address,
+            brpc_addr = host.brpc_address
         );
     }
 
     for (name, standin) in &bench.standins {
         let _ = write!(
             text,
-            "[[host]]\nname = \"{name}\"\nprogram = \"{}\"\nlisten_addr = \"{}\"\nhttp_addr = \"{}:{}\"\n\
-             brpc_addr = \"127.0.0.1:{}\"\nstores = [\"{}\"]\n\
-             env = {{ PATH = \"{}:/usr/sbin:/usr/bin:/sbin:/bin\", TERM = \"xterm\" }}\n{}",
-            program(standin),
-            bench.address(name),
-            standin.address,
-            standin.http_port,
-            standin.brpc_port,
-            standin.data_root().display(),
-            standin.at("/usr/bin").display(),
-            keys(name)
+            r#"[[host]]
+name = "{name}"
+program = "{program}"
+listen_addr = "{listen_addr}"
+http_addr = "{ip}:{http_port}"
+brpc_addr = "127.0.0.1:{brpc_port}"
+stores = ["{store}"]
+env = {{ PATH = "{bin}:/usr/sbin:/usr/bin:/sbin:/bin", TERM = "xterm" }}
+{own_keys}"#,
+            program = program(standin),
+            listen_addr = bench.address(name),
+            ip = standin.address,
+            http_port = standin.http_port,
+            brpc_port = standin.brpc_port,
+            store = standin.data_root().display(),
+            bin = standin.at("/usr/bin").display(),
+            own_keys = keys(name)
         );
     }
 
@@ -71,7 +96,11 @@ pub(crate) fn write_cluster_file(bench: &Bench, keys: impl Fn(&str) -> String) -
 pub(crate) fn deploy_sh_keys(bench: &Bench, name: &str) -> String {
     let standin = &bench.standins[name];
     format!(
-        "method = \"deploy.sh\"\ninstall_dir = \"{}\"\nroot = \"{}\"\nexec_prefix = {:?}\n",
+        r#"method = "deploy.sh"
+install_dir = "{}"
+root = "{}"
+exec_prefix = {:?}
+"#,
         standin.install_dir.display(),
         standin.root.display(),
         exec_prefix(standin)

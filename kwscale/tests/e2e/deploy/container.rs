@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::bench::{Bench, CA_CERT, COMPOSE};
+use super::bench::{Bench, CA_CERT, COMPOSE, MEMBERS};
 use super::command::{assert_prints, deploy_sh_keys, kwscale, plan_and_apply, write_cluster_file};
 use crate::support::{NEEDS_PERSON, Out, REFUSED};
 
@@ -14,13 +14,13 @@ pub(crate) async fn adds_and_removes_a_container_node() {
     let bench = Bench::secure(1, |_, standin, _| standin.container = true);
     let file = write_cluster_file(&bench, |name| deploy_sh_keys(&bench, name) + "all_seeds = true\n");
     bench.write("d1", CA_CERT, "old");
-    let installed = settings(&bench);
+    let installed = files_in_etc(&bench);
     let compose = bench.read("d1", COMPOSE);
 
     compose_file_that_contradicts_the_configuration_is_refused(&bench, &file, &compose);
     failed_join_restores_the_files_and_removes_the_container(&bench, &file, &compose);
     bench.write("d1", COMPOSE, &compose);
-    assert!(settings(&bench) == installed);
+    assert!(files_in_etc(&bench) == installed);
 
     plan_and_apply(&bench, &file, SCALE_OUT).exit(0);
     bench.assert_no_leftovers("d1");
@@ -51,11 +51,11 @@ fn compose_file_that_contradicts_the_configuration_is_refused(bench: &Bench, fil
 /// docker keeps restarting a node that fails.
 fn failed_join_restores_the_files_and_removes_the_container(bench: &Bench, file: &str, compose: &str) {
     bench.write("d1", COMPOSE, &compose.replace("$KAIWUDB_START_ARG", "--no-such-flag=1"));
-    let before = settings(bench);
+    let before = files_in_etc(bench);
 
     let failed = plan_and_apply(bench, file, SCALE_OUT).exit(NEEDS_PERSON);
     assert_prints(&failed, &["its process ended"]);
-    assert!(settings(bench) == before, "the host's settings are as they were");
+    assert!(files_in_etc(bench) == before, "the host's settings are as they were");
     bench.assert_no_process_on("d1");
 
     kwscale(file, &["resume", "--undo", "--yes"]).exit(0);
@@ -79,8 +79,8 @@ async fn assert_joined(bench: &Bench) {
 
     let shown = bench.deploy.show(&"d1".into()).await.unwrap();
     assert_eq!(shown.running, Some(true), "{shown:?}");
-    assert_eq!(shown.cluster.len(), 4, "{shown:?}");
-    assert_eq!(shown.kw_status.len(), 4, "{shown:?}");
+    assert_eq!(shown.cluster.len(), MEMBERS + 1, "{shown:?}");
+    assert_eq!(shown.kw_status.len(), MEMBERS + 1, "{shown:?}");
 }
 
 fn check_scale_out(file: &str) -> Out {
@@ -88,7 +88,7 @@ fn check_scale_out(file: &str) -> Out {
 }
 
 /// Returns the path and content of every file below d1's `/etc`.
-fn settings(bench: &Bench) -> BTreeMap<String, Vec<u8>> {
+fn files_in_etc(bench: &Bench) -> BTreeMap<String, Vec<u8>> {
     fn walk(dir: &Path, found: &mut BTreeMap<String, Vec<u8>>) {
         for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
             if path.is_dir() {

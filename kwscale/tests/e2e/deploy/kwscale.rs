@@ -10,7 +10,7 @@ use super::command::{
 use crate::support::REFUSED;
 
 pub(crate) async fn adds_and_removes_two_nodes() {
-    let bench = Bench::new(2);
+    let bench = Bench::with_hosts(2);
     let file = write_cluster_file(&bench, |name| deploy_sh_keys(&bench, name));
 
     installation_for_another_address_is_refused(&bench, &file);
@@ -31,6 +31,7 @@ pub(crate) async fn adds_and_removes_two_nodes() {
 }
 
 fn installation_for_another_address_is_refused(bench: &Bench, file: &str) {
+    // The address of d2 changes from 127.0.0.12 to 127.0.0.92.
     let installed = bench.read("d2", MODE);
     bench.write("d2", MODE, &installed.replace("127.0.0.1", "127.0.0.9"));
 
@@ -76,8 +77,11 @@ pub(crate) async fn scale_in_is_refused_until_the_nodes_unit_is_configured() {
 
 /// systemd reports no main process for such a unit, and keeps it active after its node has ended.
 pub(crate) async fn scale_in_stops_a_oneshot_unit() {
-    let bench = Bench::new(1);
-    let oneshot = bench.read("d1", UNIT).replace("[Install]", "Type=oneshot\nRemainAfterExit=yes\n[Install]");
+    let bench = Bench::with_hosts(1);
+    let with_keys = r"Type=oneshot
+RemainAfterExit=yes
+[Install]";
+    let oneshot = bench.read("d1", UNIT).replace("[Install]", with_keys);
     let join_itself = format!("--join {}", bench.address("d1"));
     let join_member = format!("--join {}", bench.members()[0].address);
     bench.write("d1", UNIT, &oneshot.replace(&join_itself, &join_member));
@@ -94,7 +98,7 @@ pub(crate) async fn scale_in_stops_a_oneshot_unit() {
 
 /// The host's kwbase reports its version, but cannot query the cluster.
 pub(crate) async fn scale_in_is_refused_if_the_hosts_kwbase_cannot_stop_the_node() {
-    let bench = Bench::new(1);
+    let bench = Bench::with_hosts(1);
     bench.join("d1").await;
     let cluster_file = write_cluster_file(&bench, |_| SYSTEMD_KEYS.to_owned());
     let check_scale_in =
@@ -110,14 +114,18 @@ pub(crate) async fn scale_in_is_refused_if_the_hosts_kwbase_cannot_stop_the_node
 
     let status = both_streams(&kwscale(&cluster_file, &["status", "--format", "json"]).exit(0));
     assert!(!status.contains("leaving"), "the checks marked a node: {status}");
-    assert_eq!(bench.processes("/d1/").len(), 1, "the checks changed the processes of d1: {status}");
+    assert_eq!(bench.processes("/d1/").len(), 1, "d1 must run its node and nothing else: {status}");
 }
 
 fn configure_kwbase_that_only_reports_its_version(bench: &Bench, cluster_file: &str) {
     let real = program(&bench.standins["d1"]);
     let wrapper = bench.tmp.path().join("kwbase");
-    let script =
-        format!("#!/bin/sh\n[ $1 = version ] || {{ echo no route >&2; exit 1; }}\nexec {real} version\n");
+    let script = format!(
+        r"#!/bin/sh
+[ $1 = version ] || {{ echo no route >&2; exit 1; }}
+exec {real} version
+"
+    );
     fs::write(&wrapper, script).unwrap();
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
 
