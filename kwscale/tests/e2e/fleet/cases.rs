@@ -1,6 +1,6 @@
 //! Installation, logout and reboot on hosts with a real systemd.
 
-use super::{Fleet, INSTALL, Layout, SECRET, STATE};
+use super::{Fleet, INSTALL, Layout, NO_MATCH, SECRET, STATE};
 use crate::support::{Case, Out, REFUSED, STOPPED, USAGE};
 
 pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
@@ -16,7 +16,7 @@ pub(crate) fn a_bare_machine_becomes_a_member(case: &Case) {
     ]);
     assert!(!plan.stdout.contains("host-limits"));
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["starts at boot"]);
-    fleet.ops(&format!("grep -r {SECRET} .")).exit(1);
+    fleet.ops(&format!("grep -r {SECRET} .")).exit(NO_MATCH);
 
     assert_db4_is_an_unprivileged_copy(&fleet);
     reboot_db4_and_await_members(&fleet, &[1, 2, 3, 4]);
@@ -133,11 +133,12 @@ pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     fleet.await_members(&[1, 2, 3]);
     fleet.configure_db(4);
+    // The line is appended to the table of db4.
     fleet.ops("echo 'max_sql_memory = \"777MiB\"' >>cluster.toml").exit(0);
     fleet.boot_db5();
     fleet.configure_db(5);
 
-    // Give the model a drop-in and a linked store.
+    // Give db1, which is copied, a drop-in and a linked store.
     fleet.root(
         "db1",
         "mkdir /etc/systemd/system/kaiwudb.service.d; printf '[Service]\\nCPUQuota=150%%\\n' >/etc/systemd/system/kaiwudb.service.d/cpu.conf; systemctl daemon-reload",
@@ -156,9 +157,10 @@ pub(crate) fn a_copy_of_a_copy_equals_the_first(case: &Case) {
     copy_db4_to_db5(&fleet);
     fleet.await_members(&[1, 2, 3, 4, 5]);
 
+    // Undo the one intended difference: the user of db5 was created with another group.
     fleet.root("db5", "chgrp -R kaiwudb /etc/kaiwudb/certs; usermod -g kaiwudb kaiwudb");
     let first = fleet.root("db4", INSTALLED);
-    assert!(first.starts_with("10000000\n"), "{first}");
+    assert!(first.starts_with("10000000\n"), "the unit must set vm.max_map_count: {first}");
     assert_eq!(fleet.root("db5", INSTALLED), first);
 }
 

@@ -1,6 +1,6 @@
 //! Hosts whose unit runs the installer's compose file, with a real Docker.
 
-use super::{Fleet, INSTALL, Layout, SECRET, STATE};
+use super::{Fleet, INSTALL, Layout, NO_MATCH, SECRET, STATE};
 use crate::support::{Case, NEEDS_PERSON, Out, REFUSED, STOPPED};
 
 const COMPOSE: &str = "/etc/kaiwudb/script/docker-compose.yml";
@@ -27,7 +27,7 @@ pub(crate) fn a_host_with_docker_becomes_a_member(case: &Case) {
 
     fleet.plan(&format!("scale-out db4 {INSTALL}")).says(&["host db2 differs in compose settings"]);
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["starts at boot"]);
-    fleet.ops(&format!("grep -r {SECRET} .")).exit(1);
+    fleet.ops(&format!("grep -r {SECRET} .")).exit(NO_MATCH);
     assert_db4_is_a_clean_copy(&fleet);
 
     fleet.reboot("db4");

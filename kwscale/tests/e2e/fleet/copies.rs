@@ -3,7 +3,7 @@
 use kwdb_scale_core::diagnosis::Diagnosis;
 
 use super::{Fleet, Layout};
-use crate::support::{Case, Out};
+use crate::support::{Case, Out, REFUSED};
 
 /// The machine that answers for db4.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -13,7 +13,8 @@ enum Machine {
     Unrelated,
 }
 
-const LOCAL_ENTRY: &str = "transport = \"local\"\nsudo = true";
+const LOCAL_ENTRY: &str = r#"transport = "local"
+sudo = true"#;
 
 /// The ways to reach db4, for an operator on db2.
 const ENTRIES: [(&str, Machine); 4] = [
@@ -42,11 +43,11 @@ impl Fleet<'_> {
         out.unwrap()
     }
 
-    /// Runs a command with each entry. It must exit with 3 for the `refused` machines, and otherwise with 0.
+    /// Runs a command with each entry. It must succeed except for the `refused` machines.
     #[track_caller]
-    fn try_entries(&self, command: &str, refused: &[Machine]) {
+    fn assert_refused_only_for(&self, command: &str, refused: &[Machine]) {
         for (entry, machine) in ENTRIES {
-            let code = if refused.contains(&machine) { 3 } else { 0 };
+            let code = if refused.contains(&machine) { REFUSED } else { 0 };
             let out = self.run_until_host_answers(entry, command).exit(code);
             let text = out.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
 
@@ -65,7 +66,7 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
     fleet.root("db2", "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale");
     fleet.ops("tar c cluster.toml certs | ssh db2 tar x").exit(0);
     fleet.ops("kwscale check scale-out db4 --install --certificates issue --wait-healthy 5m").exit(0);
-    fleet.try_entries("check scale-out db4 --install --certificates issue", &[OfNode2]);
+    fleet.assert_refused_only_for("check scale-out db4 --install --certificates issue", &[OfNode2]);
 
     fleet.install_db4();
     copied_unit_is_judged(&fleet);
@@ -73,21 +74,21 @@ pub(crate) fn wrong_machine_answers(case: &Case) {
     fleet.root("db4", "systemctl start kaiwudb");
     fleet.await_members(&[1, 2, 3, 4]);
     fleet.plan("scale-in db4");
-    fleet.try_entries("check scale-in db4", &[OfNode2, Unrelated]);
+    fleet.assert_refused_only_for("check scale-in db4", &[OfNode2, Unrelated]);
 
     fleet.root("db4", "systemctl kill -s KILL kaiwudb");
     fleet.plan("scale-in db4 --gone");
-    fleet.try_entries("status", &[]);
+    fleet.assert_refused_only_for("status", &[]);
     slow_machine_is_identified(&fleet);
-    fleet.try_entries("check scale-in db4 --gone", &[]);
+    fleet.assert_refused_only_for("check scale-in db4 --gone", &[]);
 
     fleet
         .run_with_entry(LOCAL_ENTRY, "plan scale-in db4 --gone -o plan.json")
         .exit(0)
         .says(&["may still run"]);
     fleet.run_with_entry(LOCAL_ENTRY, "apply plan.json --yes").exit(0);
-    fleet.try_entries("safe-to-wipe db4", &[OfNode2, Unrelated]);
-    fleet.try_entries("check scale-out db4 --wipe-old-data", &[OfNode2, Unrelated]);
+    fleet.assert_refused_only_for("safe-to-wipe db4", &[OfNode2, Unrelated]);
+    fleet.assert_refused_only_for("check scale-out db4 --wipe-old-data", &[OfNode2, Unrelated]);
 
     // Behind NAT, a machine has only its store to show.
     fleet.root("adm", "mkdir /var/lib/kaiwudb.node-4");
@@ -117,16 +118,16 @@ fn copied_unit_is_judged(fleet: &Fleet<'_>) {
     );
 
     for (edit, exit_code, words) in [
-        ("s/advertise-addr=[^ ]*/advertise-addr=db3:26257/", 3, "advertises db3:26257"),
-        ("s/--advertise-addr=[^ ]*//", 3, "advertises 0.0.0.0:26257"),
-        ("s/--listen-addr=.*26257//", 3, "advertises db4:26257"),
+        ("s/advertise-addr=[^ ]*/advertise-addr=db3:26257/", REFUSED, "advertises db3:26257"),
+        ("s/--advertise-addr=[^ ]*//", REFUSED, "advertises 0.0.0.0:26257"),
+        ("s/--listen-addr=.*26257//", REFUSED, "advertises db4:26257"),
         ("s/--join .*/--join=10.77.5.10/", 0, "warning [host-join]"),
-        ("s|^ExecStart=[^ ]*|ExecStart=/opt/old/kwbase|", 3, "has kwbase V3.1.0"),
+        ("s|^ExecStart=[^ ]*|ExecStart=/opt/old/kwbase|", REFUSED, "has kwbase V3.1.0"),
         ("s|^ExecStart=[^ ]*|ExecStart=/opt/old/kwbase.sh|", 0, "its release is unknown"),
         ("s/--join .*/--join=db1/", 0, "scale-out"),
     ] {
         fleet.root("db4", &format!("sed '/^User=/a StateDirectory=kaiwudb' /root/unit >{UNIT}"));
-        fleet.edit_db4(edit);
+        fleet.edit_unit_of_db4(edit);
 
         let out = fleet.ops("kwscale check scale-out db4").exit(exit_code).says(&[words]);
         let warns_of_join = words.contains("host-join");
@@ -136,6 +137,7 @@ fn copied_unit_is_judged(fleet: &Fleet<'_>) {
         }
     }
 
+    // No check has run the start script `kwbase.sh`.
     fleet.root("db4", "[ ! -e /tmp/started ]");
-    fleet.edit_db4("s/--join=.*/--join=10.77.5.11:26257/");
+    fleet.edit_unit_of_db4("s/--join=.*/--join=10.77.5.11:26257/");
 }

@@ -12,6 +12,11 @@ fn printed_lines(out: &Out, start: &str, count: usize) -> String {
     lines.join("\n")
 }
 
+#[track_caller]
+fn printed_line(out: &Out, start: &str) -> String {
+    printed_lines(out, start, 1)
+}
+
 pub(crate) fn first_day(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     let ops = |line: &str| fleet.ops_on("db1", line);
@@ -21,12 +26,14 @@ pub(crate) fn first_day(case: &Case) {
     messages_lead_to_a_working_init(ops);
 
     let unknown = ops("kwscale plan scale-out db4").exit(REFUSED);
-    let table = printed_lines(&unknown, "[[host]]", 5).replace("ADDRESS", "10.77.5.14");
-    ops(&format!("echo '{table}' >>cluster.toml")).exit(0);
+    let header_and_four_keys = 5;
+    let table_of_db4 =
+        printed_lines(&unknown, "[[host]]", header_and_four_keys).replace("ADDRESS", "10.77.5.14");
+    ops(&format!("echo '{table_of_db4}' >>cluster.toml")).exit(0);
 
     let change = |words: &str| {
         let plan = ops(&format!("kwscale plan {words} -o plan.json --wait-healthy 5m")).exit(0);
-        let applied = ops(&format!("{} --yes", printed_lines(&plan, "kwscale apply", 1))).exit(0);
+        let applied = ops(&format!("{} --yes", printed_line(&plan, "kwscale apply"))).exit(0);
         assert!(!applied.stdout.contains("warning"), "{}", applied.stdout);
         plan
     };
@@ -37,12 +44,14 @@ pub(crate) fn first_day(case: &Case) {
 
     change("scale-in db1").says(&["ca_host = \"db2\""]);
     ops("kwscale safe-to-wipe db1").exit(0);
-    ops(r#"awk -v RS= -v ORS='\n\n' '!/name = "db1"/' cluster.toml >new.toml; mv new.toml cluster.toml"#)
-        .exit(0);
+    let delete_table_of_db1 =
+        r#"awk -v RS= -v ORS='\n\n' '!/name = "db1"/' cluster.toml >new.toml; mv new.toml cluster.toml"#;
+    ops(delete_table_of_db1).exit(0);
     ops("kwscale status").exit(0).says(&["3 live members", "ca_host 'db1'"]);
 
     fleet.boot_db5();
-    ops(&format!("echo '{}' >>cluster.toml", table.replace('4', "5"))).exit(0);
+    let table_of_db5 = table_of_db4.replace('4', "5");
+    ops(&format!("echo '{table_of_db5}' >>cluster.toml")).exit(0);
     issuing_needs_a_new_ca_host(ops);
 }
 
@@ -51,8 +60,8 @@ fn messages_lead_to_a_working_init(ops: impl Fn(&str) -> Out) {
     ops("kwscale status").exit(USAGE).says(&["kwscale init --seed"]);
 
     let denied = ops(&format!("{INIT} --certs /etc/kaiwudb/certs")).exit(USAGE);
-    ops(&printed_lines(&denied, "mkdir", 1)).exit(0);
-    assert_eq!(ops("stat -c %a kwdb-certs/*").stdout, "600\n600\n600\n");
+    ops(&printed_line(&denied, "mkdir")).exit(0);
+    assert_eq!(ops("stat -c %a kwdb-certs/*").stdout, "600\n600\n600\n", "each copied file must be private");
 
     ops(&format!("{INIT} --certs ~/kwdb-certs")).exit(0).says(&["delete the file", "--ssh-key"]);
     ops(&format!("rm cluster.toml; {INIT} --certs ~/kwdb-certs --ssh-key ~/.ssh/kwdb"))
@@ -83,5 +92,5 @@ fn local_sudo_keeps_its_password_and_its_deadline(fleet: &Fleet<'_>, ops: impl F
     assert!(!out.stdout.contains(PASSWORD) && !out.stderr.contains(PASSWORD));
 
     assert_ne!(ops("kwscale exec --deadline 5s --command sh -c 'sleep 777 & wait'").code, Some(0));
-    assert_eq!(fleet.root("db1", "pgrep -xf 'sleep 777' || true"), "");
+    assert_eq!(fleet.root("db1", "pgrep -xf 'sleep 777' || true"), "", "a child outlived the deadline");
 }

@@ -20,6 +20,8 @@ use crate::support::{Case, KWSCALE, Out, Running, Status};
 const MEMBERS: [&str; 3] = ["db1", "db2", "db3"];
 /// A value in the members' environment file.
 const SECRET: &str = "not-for-plans-or-journals";
+/// The exit code of `grep` if it finds nothing.
+const NO_MATCH: i32 = 1;
 const INSTALL: &str = "--install --certificates issue --no-await-balance";
 /// Prints a host's accounts, and every file that an installation could change.
 const STATE: &str = "cat /etc/passwd /etc/group /etc/shadow /etc/sudoers /proc/sys/vm/max_map_count; \
@@ -157,7 +159,9 @@ impl<'a> Fleet<'a> {
         let library = pattern.repeat((66 << 20) / pattern.len());
         fs::write(self.shared("library"), library).unwrap();
 
-        let simulated = "#!/bin/sh\nKWDB_SCALE_SIM_PROGRAM=$0 KWDB_SCALE_SIM_ROLE=kwbase KWDB_SCALE_SIM_LAB=/run/kwdb-lab exec /run/kwdb-lab/kwbase \"$@\"\n";
+        let simulated = r#"#!/bin/sh
+KWDB_SCALE_SIM_PROGRAM=$0 KWDB_SCALE_SIM_ROLE=kwbase KWDB_SCALE_SIM_LAB=/run/kwdb-lab exec /run/kwdb-lab/kwbase "$@"
+"#;
         fs::write(self.shared("simulated"), simulated).unwrap();
         install(&self.case.real.clone().unwrap_or_else(|| self.shared("simulated")), "program");
     }
@@ -227,7 +231,9 @@ impl<'a> Fleet<'a> {
     /// Adds the table of host `db<number>` to `cluster.toml`.
     fn configure_db(&self, number: u32) {
         self.append_configuration(&format!(
-            "[[host]]\nname = \"db{number}\"\nadvertise_addr = \"10.77.5.1{number}:26257\""
+            r#"[[host]]
+name = "db{number}"
+advertise_addr = "10.77.5.1{number}:26257""#
         ));
     }
 
@@ -247,7 +253,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Edits the unit of db4 with a script for `sed`.
-    fn edit_db4(&self, script: &str) {
+    fn edit_unit_of_db4(&self, script: &str) {
         self.root(
             "db4",
             &format!("sed -i '{script}' /etc/systemd/system/kaiwudb.service; systemctl daemon-reload"),

@@ -19,8 +19,13 @@ pub(crate) fn name_is_loopback_or_unknown(case: &Case) {
     let Some(fleet) = with_spare_db4(case) else { return };
     let check = format!("kwscale check {ADD}");
 
-    fleet.edit_db4("s/listen-addr=0.0.0.0/listen-addr=db4/; s/advertise-addr=10.77.5.14/advertise-addr=kw4/");
-    fleet.append_configuration("[[host]]\nname = \"db4\"\nadvertise_addr = \"kw4:26257\"");
+    fleet.edit_unit_of_db4(
+        "s/listen-addr=0.0.0.0/listen-addr=db4/; s/advertise-addr=10.77.5.14/advertise-addr=kw4/",
+    );
+    let db4_as_kw4 = r#"[[host]]
+name = "db4"
+advertise_addr = "kw4:26257""#;
+    fleet.append_configuration(db4_as_kw4);
     fleet.announce_kw4(&["adm", "db1", "db2", "db3", "db4"]);
     fleet.plan(ADD);
 
@@ -46,11 +51,13 @@ pub(crate) fn name_is_loopback_or_unknown(case: &Case) {
 }
 
 pub(crate) fn joined_but_unreachable(case: &Case) {
-    const RULE: &str = "INPUT -p tcp --dport 26257 ! -i lo ! -s 10.77.5.10 -j REJECT";
+    const REJECT_MEMBERS: &str = "INPUT -p tcp --dport 26257 ! -i lo ! -s 10.77.5.10 -j REJECT";
     let Some(fleet) = with_spare_db4(case) else { return };
-    fleet.root("db4", &format!("iptables -A {RULE}"));
+    fleet.root("db4", &format!("iptables -A {REJECT_MEMBERS}"));
     fleet.configure_db(4);
-    fleet.append_configuration("[hooks]\njoined = [\"/usr/bin/touch\", \"/home/ops/joined\"]");
+    let hooks = r#"[hooks]
+joined = ["/usr/bin/touch", "/home/ops/joined"]"#;
+    fleet.append_configuration(hooks);
     fleet.plan(ADD);
 
     let mut applying = fleet.start(&["ssh", "adm", "kwscale apply plan.json --yes"]);
@@ -60,7 +67,7 @@ pub(crate) fn joined_but_unreachable(case: &Case) {
     });
     fleet.ops("test -e joined").exit(1);
 
-    fleet.root("db4", &format!("iptables -D {RULE}"));
+    fleet.root("db4", &format!("iptables -D {REJECT_MEMBERS}"));
     applying.end(case).exit(0);
     fleet.ops("test -e joined").exit(0);
 }
@@ -72,8 +79,12 @@ pub(crate) fn listen_address_without_a_host(case: &Case) {
 
     let (name, value) = NO_REPORTS;
     fleet.configure_db(4);
-    fleet.append_configuration("owner = \"quit\"\nsudo = \"kaiwudb\"");
-    fleet.append_configuration("listen_addr = \":26257\"\ncache = \"1GiB\"");
+    let without_a_unit = r#"owner = "quit"
+sudo = "kaiwudb""#;
+    fleet.append_configuration(without_a_unit);
+    let with_only_a_port = r#"listen_addr = ":26257"
+cache = "1GiB""#;
+    fleet.append_configuration(with_only_a_port);
     fleet.append_configuration(&format!("env = {{ {name} = \"{value}\" }}"));
 
     // The default file is beside the store, where only root can write.

@@ -23,8 +23,9 @@ pub(crate) fn recipe_restarts_every_node_in_turn(case: &Case) {
     fs::write(fleet.shared("restart.sh"), recipe).unwrap();
     let out = fleet.ops("sh /run/kwdb-lab/restart.sh").exit(0).says(&["waiting:"]);
 
-    assert_eq!(out.stdout.matches("leaders confirm").count(), 4);
-    assert_eq!(out.stdout.lines().filter(|line| *line == "ok").count(), 3, "each drain succeeds");
+    let confirmations = out.stdout.matches("leaders confirm").count();
+    assert_eq!(confirmations, MEMBERS.len() + 1, "the recipe asks before each restart, and after the last");
+    assert_eq!(out.stdout.lines().filter(|line| *line == "ok").count(), MEMBERS.len(), "each drain succeeds");
     assert!(before.iter().zip(main_pids()).all(|(before, after)| *before != after));
-    assert_eq!(fleet.ops("kwscale status").exit(0).stdout.matches(" member ").count(), 3);
+    assert_eq!(fleet.ops("kwscale status").exit(0).stdout.matches(" member ").count(), MEMBERS.len());
 }

@@ -1,6 +1,6 @@
 //! Leaving nodes whose units were written by hand.
 
-use super::{Fleet, Layout};
+use super::{Fleet, Layout, NO_MATCH};
 use crate::support::{Case, REFUSED};
 
 const WORKING_DIRECTORY: &str = "/usr/local/kaiwudb/bin";
@@ -11,7 +11,7 @@ fn with_own_unit(case: &Case) -> Option<Fleet<'_>> {
     fleet.install_db4();
     fleet.announce_kw4(&["adm", "db1", "db2", "db3", "db4"]);
     fleet.ops("sed -i s/^db4,/db4,kw4,/ .ssh/known_hosts").exit(0);
-    fleet.edit_db4(
+    fleet.edit_unit_of_db4(
         "s/advertise-addr=[^ ]*/advertise-addr=kw4/; s/^ExecStop=.*/Restart=always\\nRestartSec=15/",
     );
     Some(fleet)
@@ -34,6 +34,7 @@ fn init_finds(fleet: &Fleet<'_>, words: &[&str]) {
 }
 
 /// Asserts that the scale-in is refused if the configuration lacks the owner and the stores.
+/// Leaves that configuration in `bare.toml`.
 fn is_refused_without_owner(fleet: &Fleet<'_>) {
     fleet.ops("grep -Ev '^(owner|unit|stores) =' cluster.toml >bare.toml").exit(0);
     fleet
@@ -62,7 +63,7 @@ pub(crate) fn removed_node_returns(case: &Case) {
         "db4",
         "(sed -n '/^ExecStart=/{s///;N;p}' /etc/systemd/system/kaiwudb.service; echo exit) >/opt/start.sh",
     );
-    fleet.edit_db4("/^ExecStart=/{N;s|.*|ExecStart=/bin/sh /opt/start.sh|}");
+    fleet.edit_unit_of_db4("/^ExecStart=/{N;s|.*|ExecStart=/bin/sh /opt/start.sh|}");
     start_as_db(&fleet);
 
     init_finds(&fleet, &["unit = \"db.service\""]);
@@ -88,16 +89,16 @@ fn user_unit_is_found_and_its_cure_runs(fleet: &Fleet<'_>) {
 
 pub(crate) fn unit_with_defaults(case: &Case) {
     let Some(fleet) = with_own_unit(case) else { return };
-    fleet.edit_db4("s/--store=[^ ]*//; s|--certs-dir=|&../../../..|");
+    fleet.edit_unit_of_db4("s/--store=[^ ]*//; s|--certs-dir=|&../../../..|");
     // Without this flag, a simulated node listens only on loopback. A real one then needs a host for brpc.
     if case.real.is_some() {
-        fleet.edit_db4("s/--listen-addr=[^ ]*//; s/brpc-addr=0.0.0.0/brpc-addr=10.77.5.14/");
+        fleet.edit_unit_of_db4("s/--listen-addr=[^ ]*//; s/brpc-addr=0.0.0.0/brpc-addr=10.77.5.14/");
     }
     start_as_db(&fleet);
 
     let store = format!("{WORKING_DIRECTORY}/kwbase-data");
     init_finds(&fleet, &["unit = \"db.service\"", &store]);
-    fleet.ops("grep relative cluster.toml").exit(1);
+    fleet.ops("grep relative cluster.toml").exit(NO_MATCH);
 
     is_refused_without_owner(&fleet);
     fleet.ops("kwscale --cluster bare.toml check scale-in db4").says(&["process-unseen", &store]);
@@ -181,7 +182,9 @@ pub(crate) fn node_started_by_rc_local(case: &Case) {
     fleet.plan("scale-in db4").says(&[CURE]);
 
     // Older releases advised this.
-    fleet.append_configuration("owner = \"systemd\"\nunit = \"rc-local.service\"");
+    let owned_by_rc_local = r#"owner = "systemd"
+unit = "rc-local.service""#;
+    fleet.append_configuration(owned_by_rc_local);
     fleet.plan("scale-in db4");
     fleet.ops("kwscale apply plan.json --yes").exit(0).says(&["will start again", CURE]);
 
