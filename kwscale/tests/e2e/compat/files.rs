@@ -22,7 +22,9 @@ pub(crate) fn plans_keep_every_field_and_their_id(_: &Case) {
         let plan = Plan::from_json(&text).unwrap_or_else(|e| panic!("{path}: {e}"));
         assert_eq!(plan.to_json().unwrap(), text, "{path}");
         assert_eq!(plan.content_id().unwrap(), plan.id, "{path}");
-        assert_eq!(check(&plan, None), [], "{path}");
+
+        let no_observation = None;
+        assert_eq!(check(&plan, no_observation), [], "{path}");
     }
 }
 
@@ -70,7 +72,8 @@ pub(crate) fn old_observations_give_the_same_fingerprint(_: &Case) {
         let plan_file = path.to_string_lossy().replace("observation-", "plan-");
         let plan = Plan::from_json(&fs::read_to_string(&plan_file).unwrap()).unwrap();
         let seen = Observation::from_json(&text).unwrap();
-        assert_eq!(Fingerprint::of(&seen, &[]), plan.fingerprint, "{}", path.display());
+        let no_findings = [];
+        assert_eq!(Fingerprint::of(&seen, &no_findings), plan.fingerprint, "{}", path.display());
     }
 }
 
@@ -168,8 +171,8 @@ pub(crate) fn kwscale_lists_a_journal_directory(case: &Case) {
             history["operations"].as_array().unwrap().iter().map(|o| &o["result"]).collect();
         assert_eq!(results, expected_results, "{lab}");
 
-        let newest = expected_results.len().to_string();
-        case.kwscale(&["history", "--cluster", &cluster, &newest])
+        let number_of_newest = expected_results.len().to_string();
+        case.kwscale(&["history", "--cluster", &cluster, &number_of_newest])
             .exit(0)
             .says(&[newest_state, "kwscale resume"]);
     }

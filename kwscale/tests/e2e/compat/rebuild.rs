@@ -241,7 +241,7 @@ async fn perform(world: &World, plan: &Plan, act: &Act) {
         }
         Act::Drain { node } => ports.lifecycle.drain(&stop_request(node)).await.unwrap(),
         Act::Stop { node } => ports.lifecycle.stop(&stop_request(node)).await.unwrap(),
-        other => panic!("say here what {other:?} does to a cluster"),
+        other => panic!("{other:?} cannot be replayed; add its effect to `perform`"),
     }
 }
 
@@ -261,11 +261,11 @@ fn certify_request(job: &Certification, now: Timestamp) -> CertifyHost {
 
 /// Advances simulated time until `holds` returns `true`, for at most two hours.
 fn advance_until(world: &World, holds: impl Fn(&World) -> bool) {
-    for _ in 0..7200 {
+    for _ in 0..2 * 60 * 60 {
         if holds(world) {
             return;
         }
         world.advance(Duration::from_secs(1));
     }
-    panic!("it never came to that");
+    panic!("the condition does not hold after two simulated hours");
 }

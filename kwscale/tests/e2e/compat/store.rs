@@ -19,7 +19,11 @@ pub(crate) fn old_store_is_shown_and_resumed(case: &Case) {
     let place = case.unstarted_lab();
     let configuration = sample("1b5601f/lab/store/cluster.toml");
     let old_address = configuration.lines().find(|line| line.starts_with("address = ")).unwrap();
-    let address = format!("address = \"{}\"\npassword_file = \"password\"", server.address());
+    let address = format!(
+        r#"address = "{}"
+password_file = "password""#,
+        server.address()
+    );
     let file = place.path("cluster.toml");
     fs::write(&file, configuration.replace(old_address, &address)).unwrap();
     fs::write(place.path("password"), PASSWORD).unwrap();
@@ -28,7 +32,8 @@ pub(crate) fn old_store_is_shown_and_resumed(case: &Case) {
     run(resume_the_pause(&server));
     place.kwscale_with(&file, &["history"]).exit(0).says(&["n5 (node 5)  done"]);
 
-    assert_eq!(server.sql("TABLE kwscale_schema"), "1", "older versions must keep working on these tables");
+    let schema_version = server.sql("TABLE kwscale_schema");
+    assert_eq!(schema_version, "1", "older versions must keep working on these tables");
 }
 
 async fn resume_the_pause(server: &Postgres) {
@@ -44,5 +49,5 @@ async fn resume_the_pause(server: &Postgres) {
     paused.resume().await.unwrap().wait().await.unwrap();
 
     assert!(!cluster.observe().await.unwrap().members().contains(&NodeId(5)));
-    assert_eq!(world.cluster().setting(REBALANCE_THRESHOLD), Some("0.05"));
+    assert_eq!(world.cluster().setting(REBALANCE_THRESHOLD), Some("0.05"), "the default is not restored");
 }

@@ -19,6 +19,9 @@ use kwdb_scale_core::topology::{HostName, NodeId, StartMode};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::{Config, Security, TableSpec};
 
+/// Makes `Operation::advance` return as early as it can.
+const SMALLEST_BUDGET: Duration = Duration::from_nanos(1);
+
 pub(crate) async fn samples(dir: PathBuf) {
     fs::create_dir(&dir).unwrap();
 
@@ -77,7 +80,7 @@ async fn stop_and_undo(dir: &Path) {
     let ports = world.ports();
     let mut operation = begin(&world, ports.clone(), scale_in(&[5]), options).await;
     while operation.ledger().marked.is_empty() {
-        assert!(!matches!(operation.advance(Duration::from_nanos(1)).await, Advance::Ended(_)));
+        assert!(!matches!(operation.advance(SMALLEST_BUDGET).await, Advance::Ended(_)));
     }
 
     operation.canceller().cancel(Cancel::Leave);
@@ -137,7 +140,7 @@ async fn yield_to_another_operation(dir: &Path) {
 
 async fn advance_until(world: &World, operation: &mut Operation, holds: impl Fn(&Ledger) -> bool) {
     while !holds(operation.ledger()) {
-        if let Advance::Waiting { until, .. } = operation.advance(Duration::from_nanos(1)).await {
+        if let Advance::Waiting { until, .. } = operation.advance(SMALLEST_BUDGET).await {
             world.advance_to(until);
         }
     }
