@@ -10,6 +10,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::support::{Case, Out, REFUSED, Running, TestLab, USAGE};
 
 const SPEED: u32 = 40;
+/// The time by which `slow-kwbase` delays a certificate.
+const DELAY_SECS: u64 = 3;
 const FILES: [&str; 5] = ["ca.crt", "client.root.crt", "client.root.key", "node.crt", "node.key"];
 
 /// A secure lab with a `[certificates]` table, and a directory for `kwscale`'s temporary files.
@@ -29,16 +31,19 @@ impl<'a> Scene<'a> {
         // it.
         let slow = lab.path("slow-kwbase");
         let text = format!(
-            "#!/bin/sh\n[ \"$2\" != create-client ] || [ ! -e '{0}' ] || {{ touch '{0}.seen'; sleep 3; }}\nexec '{1}' \"$@\"\n",
-            lab.path("be-slow"),
-            lab.kwbase().display()
+            r#"#!/bin/sh
+[ "$2" != create-client ] || [ ! -e '{be_slow}' ] || {{ touch '{be_slow}.seen'; sleep {DELAY_SECS}; }}
+exec '{kwbase}' "$@"
+"#,
+            be_slow = lab.path("be-slow"),
+            kwbase = lab.kwbase().display()
         );
         kwdb_scale_sim::programs::write_program(&slow, &text, 0o755).unwrap();
         Self { lab, temp, case }
     }
 
     /// Adds a host to `cluster.toml`, and returns its own certificate directory.
-    fn add_host(&self) -> PathBuf {
+    fn add_host_with_certs_dir(&self) -> PathBuf {
         let name = self.lab.lab_command("add", &[]).stdout.trim().to_owned();
         let dir = self.lab.inside(&format!("{name}-certs"));
         self.lab.rewrite(|text| format!("{text}certs_dir = \"{}\"\n", dir.display()));
@@ -48,9 +53,15 @@ impl<'a> Scene<'a> {
     /// Writes a configuration in which n1 issues certificates with `ca_key`. Returns its path.
     fn configure_ca_key(&self, ca_key: &Path) -> String {
         let table = format!(
-            "\n[certificates]\nca_host = \"n1\"\nca_key = \"{}\"\nprogram = \"{}\"\nnames = [\"db.example.com\"]\n",
-            ca_key.display(),
-            self.lab.path("slow-kwbase")
+            r#"
+[certificates]
+ca_host = "n1"
+ca_key = "{ca_key}"
+program = "{program}"
+names = ["db.example.com"]
+"#,
+            ca_key = ca_key.display(),
+            program = self.lab.path("slow-kwbase")
         );
         self.lab.edited("issuing.toml", |text| format!("{text}{table}"))
     }
@@ -145,15 +156,15 @@ fn chmod(path: impl AsRef<Path>, mode: u32) {
 
 pub(crate) fn scale_out_issues_certificates_and_leaves_no_temporary_files(case: &Case) {
     let scene = Scene::new(case);
-    let n4 = scene.add_host();
+    let n4_certs = scene.add_host_with_certs_dir();
     let other_ca = scene.lab.path("other");
 
     missing_or_foreign_ca_is_refused(&scene, &other_ca);
     key_of_another_ca_is_refused(&scene, &other_ca);
     missing_program_is_refused_only_for_issue(&scene);
-    assert!(!n4.exists());
+    assert!(!n4_certs.exists(), "a plan or check has created the directory");
 
-    issue_moves_foreign_files_aside(&scene, &n4, &other_ca);
+    issue_moves_foreign_files_aside(&scene, &n4_certs, &other_ca);
     archive_copies_the_ca_key(&scene);
     killed_issue_is_undone_or_resumed(&scene);
     next_operation_cleans_up_after_a_killed_one(&scene);
@@ -205,20 +216,20 @@ fn missing_program_is_refused_only_for_issue(scene: &Scene<'_>) {
 
 /// `issue` creates the certificates on the host with the CA key. Another CA's files on the new host are
 /// moved aside.
-fn issue_moves_foreign_files_aside(scene: &Scene<'_>, n4: &Path, other_ca: &str) {
+fn issue_moves_foreign_files_aside(scene: &Scene<'_>, n4_certs: &Path, other_ca: &str) {
     scene.configure_issuing();
-    fs::create_dir(n4).unwrap();
-    chmod(n4, 0o700);
-    fs::copy(format!("{other_ca}/ca.crt"), n4.join("ca.crt")).unwrap();
-    fs::copy(format!("{other_ca}/ca.key"), n4.join("ca.key")).unwrap();
-    fs::write(n4.join("notes.txt"), "not a certificate").unwrap();
+    fs::create_dir(n4_certs).unwrap();
+    chmod(n4_certs, 0o700);
+    fs::copy(format!("{other_ca}/ca.crt"), n4_certs.join("ca.crt")).unwrap();
+    fs::copy(format!("{other_ca}/ca.key"), n4_certs.join("ca.key")).unwrap();
+    fs::write(n4_certs.join("notes.txt"), "not a certificate").unwrap();
 
     let plan = scene.plan_scale_out("issue", "n4");
     scene.kwscale(&["show", &plan]).exit(0).says(&["issue certificates for host n4"]);
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["old ones are kept in", ".old-"]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4]);
-    scene.assert_installed(n4);
-    assert!(n4.join("notes.txt").exists());
+    scene.assert_installed(n4_certs);
+    assert!(n4_certs.join("notes.txt").exists());
 
     let moved_aside: Vec<PathBuf> = fs::read_dir(scene.lab.inside(""))
         .unwrap()
@@ -235,7 +246,7 @@ fn issue_moves_foreign_files_aside(scene: &Scene<'_>, n4: &Path, other_ca: &str)
 
 /// `archive` is the method of KWDB's scaling page: it copies the CA key to the new host.
 fn archive_copies_the_ca_key(scene: &Scene<'_>) {
-    let n5 = scene.add_host();
+    let n5_certs = scene.add_host_with_certs_dir();
     scene.configure_issuing();
 
     let planned = scene.kwscale(&["plan", "--certificates", "archive", "scale-out", "n5"]).exit(0);
@@ -244,19 +255,19 @@ fn archive_copies_the_ca_key(scene: &Scene<'_>) {
     let plan = scene.plan_scale_out("archive", "n5");
     scene.kwscale(&["apply", &plan, "--yes"]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
-    scene.assert_installed(&n5);
+    scene.assert_installed(&n5_certs);
 }
 
 fn killed_issue_is_undone_or_resumed(scene: &Scene<'_>) {
-    let n6 = scene.add_host();
+    let n6_certs = scene.add_host_with_certs_dir();
     scene.configure_issuing();
     let plan = scene.plan_scale_out("issue", "n6");
     scene.kill_while_issuing(&plan);
 
     scene.kwscale(&["resume", "--undo", "--yes"]).exit(0);
-    std::thread::sleep(Duration::from_secs(4));
-    scene.assert_nothing_left(&n6);
-    assert!(!n6.join("node.crt").exists());
+    std::thread::sleep(Duration::from_secs(DELAY_SECS + 1));
+    scene.assert_nothing_left(&n6_certs);
+    assert!(!n6_certs.join("node.crt").exists());
 
     scene.configure_issuing_locally();
     let plan = scene.plan_scale_out("issue", "n6");
@@ -264,23 +275,23 @@ fn killed_issue_is_undone_or_resumed(scene: &Scene<'_>) {
 
     scene.kwscale(&["resume", "--yes"]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6]);
-    scene.assert_installed(&n6);
+    scene.assert_installed(&n6_certs);
 }
 
 /// If a killed operation is not resumed, its leftover files are reported, and the next operation removes
 /// them.
 fn next_operation_cleans_up_after_a_killed_one(scene: &Scene<'_>) {
-    let n7 = scene.add_host();
+    let n7_certs = scene.add_host_with_certs_dir();
     configure_slow_kwbase_on_n7(scene);
     let plan = scene.plan_scale_out("archive", "n7");
     scene.kill_while_issuing(&plan);
 
     scene.configure_issuing();
     let killed_journal = scene.lab.journal_files().pop().unwrap().display().to_string();
-    let staging = staging_dir(&n7, &killed_journal);
+    let staging = staging_dir(&n7_certs, &killed_journal);
     // The command that was left running on the host finishes and cleans up by itself.
-    scene.case.until("it has tidied up", 60, || !staging.exists());
-    scene.assert_nothing_left(&n7);
+    scene.case.until("the staging directory is removed", 60, || !staging.exists());
+    scene.assert_nothing_left(&n7_certs);
 
     create_leftovers_of_a_crash(&staging);
     leftovers_are_reported(scene, &staging);
@@ -295,9 +306,9 @@ fn next_operation_cleans_up_after_a_killed_one(scene: &Scene<'_>) {
         &staging.display().to_string(),
     ]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
-    scene.assert_installed(&n7);
+    scene.assert_installed(&n7_certs);
 
-    older_operation_can_be_resumed_but_not_undone(scene, &n7, &killed_journal);
+    older_operation_can_be_resumed_but_not_undone(scene, &n7_certs, &killed_journal);
 }
 
 /// With `archive`, the new host issues its own certificates, so its kwbase must be the slow one.
@@ -351,7 +362,7 @@ fn leftovers_are_reported(scene: &Scene<'_>, staging: &Path) {
 }
 
 /// An undo would revert the newer operation.
-fn older_operation_can_be_resumed_but_not_undone(scene: &Scene<'_>, n7: &Path, killed_journal: &str) {
+fn older_operation_can_be_resumed_but_not_undone(scene: &Scene<'_>, n7_certs: &Path, killed_journal: &str) {
     let out = scene.kwscale(&["resume", "--yes"]).exit(USAGE);
     out.says(&[
         "no operation to resume",
@@ -361,11 +372,11 @@ fn older_operation_can_be_resumed_but_not_undone(scene: &Scene<'_>, n7: &Path, k
     ]);
     let out = scene.kwscale(&["resume", "--undo", "--yes", "--journal", killed_journal]).exit(REFUSED);
     out.says(&["is not undone", "host n7"]);
-    scene.assert_installed(n7);
+    scene.assert_installed(n7_certs);
 
     scene.kwscale(&["resume", "--yes", "--journal", killed_journal]).exit(0);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5, 6, 7]);
-    scene.assert_installed(n7);
+    scene.assert_installed(n7_certs);
 
     let out = scene.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("an older one"), "{}", out.stderr);
@@ -421,7 +432,7 @@ pub(crate) fn scale_out_works_after_the_ca_is_rotated(case: &Case) {
     case.until("the members take the new certificates", 20, || lab.try_status().is_some());
 
     let checked = lab.kwscale(&["check", "scale-out", "n4", "--wait-healthy", "90s"]).exit(0);
-    assert!(!checked.stdout.contains("damaged"), "ca.key is the key of the old authority");
+    assert!(!checked.stdout.contains("damaged"), "the key of the old CA must not count as damaged");
     lab.change(&["scale-out", "n4"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
 }

@@ -15,7 +15,10 @@ use crate::support::{Case, FAILED, Out, REFUSED, Running, USAGE};
 
 /// An upper bound for a command with a deadline of two seconds, including cleanup on a busy machine.
 const SOON: Duration = Duration::from_secs(25);
-const BOTH_HOSTS: &str = "# both\n127.0.0.1 # the first\n127.0.0.2\n";
+const BOTH_HOSTS: &str = r"# both
+127.0.0.1 # the first
+127.0.0.2
+";
 
 /// An sshd, with the hosts files and key files for it.
 struct Fleet<'a> {
@@ -24,9 +27,14 @@ struct Fleet<'a> {
 }
 
 impl<'a> Fleet<'a> {
+    /// Starts an sshd that listens on 127.0.0.1.
+    fn start(case: &'a Case, sshd: &Path) -> Self {
+        Self::start_with(case, sshd, &[], "")
+    }
+
     /// Starts an sshd that listens on 127.0.0.1 and on the loopback `addresses`. The `extra` lines come first
     /// in its configuration.
-    fn start(case: &'a Case, sshd: &Path, addresses: &[String], extra: &str) -> Self {
+    fn start_with(case: &'a Case, sshd: &Path, addresses: &[String], extra: &str) -> Self {
         let listen = addresses.iter().map(|a| format!("ListenAddress {a}\n")).collect::<String>();
         let server = Sshd::start(sshd, &format!("{extra}\n{listen}"));
         let mut known = fs::read_to_string(server.known_hosts()).unwrap();
@@ -95,7 +103,7 @@ fn errors_about<'a>(out: &'a Out, host: &str) -> Vec<&'a str> {
 pub(crate) fn exec_runs_scripts_and_copies_files_on_every_host(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     // `exec` must work with one session per connection.
-    let fleet = Fleet::start(case, &program, &["127.0.0.2".to_owned()], "MaxSessions 1");
+    let fleet = Fleet::start_with(case, &program, &["127.0.0.2".to_owned()], "MaxSessions 1");
 
     rounds_share_one_connection(&fleet);
     json_has_a_line_for_each_host_and_round(&fleet);
@@ -104,25 +112,30 @@ pub(crate) fn exec_runs_scripts_and_copies_files_on_every_host(case: &Case) {
     let pipe = fleet.path("pipe");
     put_replaces_only_regular_files(&fleet, &pipe);
     script_can_come_from_a_pipe(&fleet, pipe);
-    assert!(!fleet.canary().exists());
+    assert!(!fleet.canary().exists(), "the name of a target was executed");
 }
 
 fn rounds_share_one_connection(fleet: &Fleet<'_>) {
-    let script = fleet.write("script", "a='from a script'\necho \"out $a\"\necho err >&2\n");
+    let text = r#"a='from a script'
+echo "out $a"
+echo err >&2
+"#;
+    let script = fleet.write("script", text);
 
-    let out = fleet.exec(BOTH_HOSTS, &["--script", &script, "--rounds", "3"]).exit(0);
+    let rounds = 3;
+    let out = fleet.exec(BOTH_HOSTS, &["--script", &script, "--rounds", &rounds.to_string()]).exit(0);
     for host in ["127.0.0.1", "127.0.0.2"] {
-        assert_eq!(out.stdout.matches(&format!("{host}: out from a script\n")).count(), 3);
-        assert_eq!(out.stderr.matches(&format!("{host}: err\n")).count(), 3);
+        assert_eq!(out.stdout.matches(&format!("{host}: out from a script\n")).count(), rounds);
+        assert_eq!(out.stderr.matches(&format!("{host}: err\n")).count(), rounds);
     }
-    assert_eq!(fleet.server.logins(), 2, "one connection a host");
+    assert_eq!(fleet.server.logins(), 2, "one connection for each host");
 }
 
 fn json_has_a_line_for_each_host_and_round(fleet: &Fleet<'_>) {
     let args = ["--json", "--rounds", "2", "--command", "printf", "%s\\n", "a b", "-x"];
     let lines = json_lines(&fleet.exec(BOTH_HOSTS, &args).exit(0));
 
-    assert_eq!(lines.len(), 4);
+    assert_eq!(lines.len(), 4, "two rounds on two hosts");
     for host in ["127.0.0.1", "127.0.0.2"] {
         let of_host = lines.iter().filter(|line| line["host"] == host);
         let rounds: Vec<_> = of_host.map(|line| line["round"].as_u64()).collect();
@@ -166,7 +179,7 @@ fn put_replaces_only_regular_files(fleet: &Fleet<'_>, pipe: &str) {
         .exec("127.0.0.1\n", &["--put", &local, "--to", pipe])
         .exit(FAILED)
         .says(&["pipe", "not a regular file"]);
-    assert!(!fs::metadata(pipe).unwrap().is_file(), "what is no file stays");
+    assert!(!fs::metadata(pipe).unwrap().is_file(), "the pipe was replaced by a file");
 }
 
 /// The shell's process substitution passes a script this way.
@@ -180,7 +193,7 @@ fn script_can_come_from_a_pipe(fleet: &Fleet<'_>, pipe: String) {
 
 pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
     let Some(program) = sshd::installed() else { return };
-    let fleet = Fleet::start(case, &program, &[], "");
+    let fleet = Fleet::start(case, &program);
     let good = fleet.address();
     // One address refuses connections. The other accepts them but never replies.
     let silent_listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -213,9 +226,9 @@ pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
     missing_and_empty_files_are_named(&fleet, &script);
 }
 
+/// Commands that fail, are killed by a signal, do not exist, or time out.
 fn failed_commands_exit_with_1(fleet: &Fleet<'_>) {
     let good = fleet.address();
-    // Commands that fail, are killed by a signal, do not exist, or time out.
     let assert_fails = |command: &[&str], words: &[&str]| {
         let args = [&["--deadline", "2s", "--command"], command].concat();
         let begun = Instant::now();
@@ -296,14 +309,14 @@ fn missing_and_empty_files_are_named(fleet: &Fleet<'_>, script: &str) {
 
 pub(crate) fn exec_does_not_execute_injected_shell_syntax(case: &Case) {
     let Some(program) = sshd::installed() else { return };
-    let fleet = Fleet::start(case, &program, &[], "");
+    let fleet = Fleet::start(case, &program);
     let canary = fleet.canary().display().to_string();
     let touch = format!("touch {canary}");
     let script = fleet.write("script $(touch canary) 'x'", &touch);
 
     malicious_host_names_are_rejected_before_any_login(&fleet, &touch, &script);
     changed_and_unknown_host_keys_are_refused(&fleet, &script);
-    assert!(!fleet.canary().exists());
+    assert!(!fleet.canary().exists(), "a rejected command was executed");
 
     arguments_and_scripts_arrive_unchanged(&fleet, &touch);
     malformed_programs_and_targets_are_rejected(&fleet, &script);
@@ -379,9 +392,14 @@ fn arguments_and_scripts_arrive_unchanged(fleet: &Fleet<'_>, touch: &str) {
     let expected: String = hostile.iter().map(|arg| format!("{arg}\0")).collect();
     assert_eq!(json_lines(&out)[0]["stdout"], expected);
 
-    let quoted = fleet.write("quoted", format!("printf '%s\\n' '$({touch})' '`{touch}`'; exit 0\n{touch}\n"));
+    let text = format!(
+        r"printf '%s\n' '$({touch})' '`{touch}`'; exit 0
+{touch}
+"
+    );
+    let quoted = fleet.write("quoted", text);
     let out = fleet.exec("127.0.0.1\n", &["--script", &quoted]).exit(0);
-    assert_eq!(out.stdout.lines().count(), 2);
+    assert_eq!(out.stdout.lines().count(), 2, "one line for each quoted word");
 }
 
 fn malformed_programs_and_targets_are_rejected(fleet: &Fleet<'_>, script: &str) {
@@ -396,24 +414,28 @@ pub(crate) fn exec_reaches_all_hosts_although_sshd_drops_connections(case: &Case
     // Together with 127.0.0.1, this is the most addresses that one sshd can listen on.
     let addresses: Vec<String> = (2..=16).map(|n| format!("127.0.0.{n}")).collect();
     // sshd drops new connections while four are logging in. By default it starts dropping at ten.
-    let fleet = Fleet::start(case, &program, &addresses, "MaxStartups 4:100:4");
+    let fleet = Fleet::start_with(case, &program, &addresses, "MaxStartups 4:100:4");
     let hosts = addresses.join("\n");
 
     let out = fleet.exec(&hosts, &["--rounds", "2", "--command", "echo", "here"]).exit(0);
 
     for address in &addresses {
-        assert_eq!(out.stdout.matches(&format!("{address}: here\n")).count(), 2, "{address}");
+        assert_eq!(
+            out.stdout.matches(&format!("{address}: here\n")).count(),
+            2,
+            "{address} runs both rounds"
+        );
     }
     assert_eq!(fleet.server.logins(), addresses.len());
     let log = fleet.server.log();
-    assert!(log.contains("drop connection"), "nobody was turned away: {log}");
+    assert!(log.contains("drop connection"), "sshd dropped no connection: {log}");
 }
 
 pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     // Delay the session that kills the command, as a busy host would.
     let slow = "ForceCommand [ ! -e ~/slow ] || { rm -f ~/slow; sleep 3; }; eval \"$SSH_ORIGINAL_COMMAND\"";
-    let fleet = Fleet::start(case, &program, &["127.0.0.2".to_owned()], slow);
+    let fleet = Fleet::start_with(case, &program, &["127.0.0.2".to_owned()], slow);
     let pids = fleet.path("pids");
     let text = format!("echo $$ >>'{pids}'; exec sleep 300");
     let args = ["--deadline", "300s", "--command", "sh", "-c", &text];
@@ -421,7 +443,9 @@ pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
 
     for (signal, started_so_far) in [(Signal::INT, 2), (Signal::TERM, 4)] {
         let running = fleet.start_exec("127.0.0.1\n127.0.0.2\n", &args);
-        case.until("both run", 60, || started().lines().count() == started_so_far);
+        case.until("both hosts have started one more command", 60, || {
+            started().lines().count() == started_so_far
+        });
 
         fleet.write("slow", "");
         running.signal(signal);
@@ -447,8 +471,14 @@ Host proxied keyless wrong
   IdentityAgent none
 ";
 
-fn host_table(name: &str, port: u16) -> String {
-    format!("[[host]]\nname = \"{name}\"\nlisten_addr = \"127.0.0.1:{port}\"\n")
+/// `exec` contacts no node, so `node_port` only gives each host an address of its own.
+fn host_table(name: &str, node_port: u16) -> String {
+    format!(
+        r#"[[host]]
+name = "{name}"
+listen_addr = "127.0.0.1:{node_port}"
+"#
+    )
 }
 
 /// Returns each host's exit code from the output of `exec --json`.
@@ -461,22 +491,34 @@ fn exit_codes(out: &Out) -> std::collections::BTreeMap<String, i64> {
 
 pub(crate) fn exec_uses_the_hosts_in_cluster_toml(case: &Case) {
     let Some(program) = sshd::installed() else { return };
-    let fleet = Fleet::start(case, &program, &[], "");
+    let fleet = Fleet::start(case, &program);
     let config = format!(
-        "Host far\n  HostName 127.0.0.1\n  Port {}\n  User {}\n  IdentityFile {}\n  IdentitiesOnly yes\n  \
-         UserKnownHostsFile {}\n  GlobalKnownHostsFile /dev/null\n",
-        fleet.server.port,
-        sshd::user(),
-        fleet.path("id"),
-        fleet.path("known"),
+        r"Host far
+  HostName 127.0.0.1
+  Port {port}
+  User {user}
+  IdentityFile {key}
+  IdentitiesOnly yes
+  UserKnownHostsFile {known_hosts}
+  GlobalKnownHostsFile /dev/null
+",
+        port = fleet.server.port,
+        user = sshd::user(),
+        key = fleet.path("id"),
+        known_hosts = fleet.path("known"),
     );
     fleet.write("ssh_config", config);
 
     // The host `near` is local, and `far` is reached over SSH.
     let text = format!(
-        "[ssh]\nconfig = \"ssh_config\"\n[cluster]\nsecure = false\n{}{}transport = \"ssh\"\n",
-        host_table("near", 1),
-        host_table("far", 2)
+        r#"[ssh]
+config = "ssh_config"
+[cluster]
+secure = false
+{near}{far}transport = "ssh"
+"#,
+        near = host_table("near", 1),
+        far = host_table("far", 2)
     );
     let cluster = fleet.write("cluster.toml", text);
     let script = fleet.write("script", "echo \"${SSH_CONNECTION:+over ssh}\"\n");
@@ -516,9 +558,9 @@ fn unusable_hosts_do_not_affect_the_others(case: &Case, two_rounds: &[&str]) {
         .exit(REFUSED)
         .says(&["failed on 3 of 5 hosts", "no further rounds on 3 of 5 hosts"]);
     for line in ["far: over ssh\n", "near: \n"] {
-        assert_eq!(out.stdout.matches(line).count(), 2, "{}", out.stdout);
+        assert_eq!(out.stdout.matches(line).count(), 2, "once in each round: {}", out.stdout);
     }
-    assert_eq!(out.stdout.lines().count(), 4, "{}", out.stdout);
+    assert_eq!(out.stdout.lines().count(), 4, "only near and far may print: {}", out.stdout);
     for (name, why) in [("proxied", "ProxyJump"), ("keyless", "IdentityFile"), ("wrong", "form a cycle")] {
         let errors = errors_about(&out, name);
         assert!(
@@ -533,7 +575,10 @@ fn unusable_hosts_do_not_affect_the_others(case: &Case, two_rounds: &[&str]) {
 }
 
 fn malformed_ssh_config_is_reported_once_and_nothing_runs(fleet: &Fleet<'_>, exec: &[&str]) {
-    fleet.write("ssh_config", format!("Host other\n  NoSuchKeyword x\n{UNUSABLE_ENTRIES}"));
+    let malformed = r"Host other
+  NoSuchKeyword x
+";
+    fleet.write("ssh_config", format!("{malformed}{UNUSABLE_ENTRIES}"));
 
     let out = fleet.case.kwscale(exec).exit(USAGE).says(&["ssh_config: line 2", "configuration option"]);
     assert!(out.stdout.is_empty() && !out.stderr.contains("hosts"), "{} {}", out.stdout, out.stderr);

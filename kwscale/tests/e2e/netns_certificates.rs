@@ -247,7 +247,7 @@ fn issue_certificates_for_n5(scene: &Scene<'_>) {
 
     let stats =
         on(&scene.lab, "n5", &["sh", "-c", "stat -c '%a %U %n' /etc/kaiwudb/certs /etc/kaiwudb/certs/*"]);
-    assert_eq!(stats.len(), 1 + ISSUED_FILES.len());
+    assert_eq!(stats.len(), 1 + ISSUED_FILES.len(), "the directory and its files");
     for line in stats {
         let mode = if line.ends_with(".crt") {
             "644"
@@ -262,20 +262,20 @@ fn issue_certificates_for_n5(scene: &Scene<'_>) {
 }
 
 fn store_with_a_mount_below_it_is_never_cleared(scene: &Scene<'_>) {
-    let series = "/var/lib/kaiwudb/tsdb";
-    let mount = format!("mkdir -p {series} && mount -t tmpfs none {series} && echo done");
+    let ts_dir = "/var/lib/kaiwudb/tsdb";
+    let mount = format!("mkdir -p {ts_dir} && mount -t tmpfs none {ts_dir} && echo done");
     assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &mount]), ["done"]);
 
     for wipe in ["--wipe-old-data", "--wipe-old-data=delete"] {
         let refused = scene
             .kwscale(&["plan", "scale-out", "n5", wipe])
             .exit(REFUSED)
-            .says(&["below it", series, "unmount"]);
+            .says(&["below it", ts_dir, "unmount"]);
         assert!(!refused.stdout.contains("old-data "), "{}", refused.stdout);
     }
     scene.kwscale(&["hosts", "n5"]).exit(0).says(&["mounted there: /var/lib/kaiwudb/tsdb"]);
 
-    assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &format!("umount {series} && echo done")]), ["done"]);
+    assert_eq!(on(&scene.lab, "n5", &["sh", "-c", &format!("umount {ts_dir} && echo done")]), ["done"]);
 }
 
 fn rejoin_n5_after_moving_its_data(scene: &Scene<'_>) {
@@ -295,12 +295,15 @@ fn rejoin_n5_after_moving_its_data(scene: &Scene<'_>) {
     assert!(!scene.added_paths("n5").contains(&MOVED_STORE.to_owned()));
 
     // Kill `kwscale` while it moves the data. The resume needs no new consent.
-    scene.kill_at_record(&["apply", &plan, "--yes", "--consent", token], "{\"act\":{\"clear_data\"");
+    scene.kill_at_record(&["apply", &plan, "--yes", "--consent", token], r#"{"act":{"clear_data""#);
     scene.resume_to_the_end(&[]);
     let status = scene.lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 6], "removed"));
     assert!(on(&scene.lab, "n5", &["ls", MOVED_STORE]).contains(&"CURRENT".to_owned()));
-    assert!(on(&scene.lab, "n5", &["ls", "/var/lib/kaiwudb"]).len() > 3);
+    assert!(
+        on(&scene.lab, "n5", &["ls", "/var/lib/kaiwudb"]).len() > 3,
+        "the new node must fill a new store"
+    );
 }
 
 fn archive_certificates_for_n6(scene: &Scene<'_>) {
@@ -377,7 +380,13 @@ fn key_with_the_operator_is_verified(
     ca_key: &[u8],
 ) {
     let safe = scene.lab.inside("safe");
-    let named = format!("{without_ca_settings}\n[certificates]\nca_key = \"{}/ca.key\"\n", safe.display());
+    let named = format!(
+        r#"{without_ca_settings}
+[certificates]
+ca_key = "{}/ca.key"
+"#,
+        safe.display()
+    );
     fs::write(file, named).unwrap();
     scene.lab.kwscale_with(file, REMOVE_N1).exit(REFUSED).says(&["ca-key-last", "the file does not exist"]);
 
@@ -413,6 +422,8 @@ pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case
     scene.slow_down_kwbase("n1");
     assert_eq!(scene.lab.lab_command("add", &["--without-certs"]).stdout.trim(), "n5");
     scene.slow_down_kwbase("n5");
+
+    // Record the paths anew, so that the wrappers do not count as leftovers.
     scene.before.clear();
     for host in HOSTS {
         scene.record_paths(host);
@@ -441,8 +452,8 @@ fn killed_scale_out_is_undone(scene: &Scene<'_>) {
 
 fn scale_out_resumes_after_a_kill_in_each_phase(scene: &Scene<'_>) {
     scene.kill_while_issuing(&["apply", &scene.plan_to_add_n5("archive"), "--yes"], "n5");
-    scene.kill_at_record(&["resume", "--yes"], "{\"act\":{\"start\"");
-    scene.kill_at_record(&["resume", "--yes"], "{\"joined\"");
+    scene.kill_at_record(&["resume", "--yes"], r#"{"act":{"start""#);
+    scene.kill_at_record(&["resume", "--yes"], r#"{"joined""#);
 
     scene.resume_to_the_end(&[]);
     assert_eq!(scene.lab.status().members(), [1, 2, 3, 4, 5]);
@@ -451,11 +462,11 @@ fn scale_out_resumes_after_a_kill_in_each_phase(scene: &Scene<'_>) {
 
 fn scale_in_resumes_after_a_kill_in_each_phase(scene: &Scene<'_>) {
     let plan = scene.lab.plan(&["scale-in", "n5"]);
-    scene.kill_at_record(&["apply", &plan, "--yes"], "{\"act\":{\"mark\"");
+    scene.kill_at_record(&["apply", &plan, "--yes"], r#"{"act":{"mark""#);
 
     // Kill it while it waits for the replicas to move.
     scene.kill_at_record(&["resume", "--yes"], "marked (confirmed by");
-    scene.kill_at_record(&["resume", "--yes"], "{\"act\":{\"stop\"");
+    scene.kill_at_record(&["resume", "--yes"], r#"{"act":{"stop""#);
 
     // Kill it during the final verification, which is kept waiting by a disconnected member.
     let mut n4_is_cut = false;

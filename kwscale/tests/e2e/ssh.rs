@@ -29,18 +29,30 @@ pub(crate) fn scales_out_and_in_over_ssh(case: &Case) {
 fn configure_ssh(lab: &TestLab<'_>, server: &Sshd) -> String {
     // In this ssh_config, every host name is an alias for this machine.
     let text = format!(
-        "Host n*\n  HostName 127.0.0.1\n  HostKeyAlias lab\n  Port {}\n  User {}\n  IdentityFile {}\n  IdentitiesOnly yes\n  \
-         UserKnownHostsFile {}\n  GlobalKnownHostsFile /dev/null\n",
-        server.port,
-        sshd::user(),
-        server.path("id").display(),
-        lab.inside("known_hosts").display(),
+        r"Host n*
+  HostName 127.0.0.1
+  HostKeyAlias lab
+  Port {port}
+  User {user}
+  IdentityFile {key}
+  IdentitiesOnly yes
+  UserKnownHostsFile {known_hosts}
+  GlobalKnownHostsFile /dev/null
+",
+        port = server.port,
+        user = sshd::user(),
+        key = server.path("id").display(),
+        known_hosts = lab.inside("known_hosts").display(),
     );
     fs::write(lab.inside("ssh_config"), text).unwrap();
 
     lab.edited("ssh.toml", |text| {
         let text = text.replace("transport = \"local\"", "transport = \"ssh\"");
-        format!("[ssh]\nconfig = \"ssh_config\"\n{text}")
+        format!(
+            r#"[ssh]
+config = "ssh_config"
+{text}"#
+        )
     })
 }
 
@@ -95,8 +107,14 @@ fn unusable_entries_affect_only_their_hosts(lab: &TestLab<'_>, file: &str) {
     let text = fs::read_to_string(lab.inside("ssh_config")).unwrap();
     sshd::key(&lab.inside(""), "locked", "ed25519", "secret");
     let locked = lab.inside("locked").display().to_string();
-    let unusable =
-        format!("Host n1\n  ProxyCommand nc %h %p\nHost n2\n  IdentityFile {locked}\n  IdentityAgent none\n");
+    let unusable = format!(
+        r"Host n1
+  ProxyCommand nc %h %p
+Host n2
+  IdentityFile {locked}
+  IdentityAgent none
+"
+    );
     fs::write(lab.inside("ssh_config"), format!("{unusable}{text}")).unwrap();
 
     lab.kwscale_with(file, &["status"]).exit(0);

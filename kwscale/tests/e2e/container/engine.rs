@@ -80,9 +80,14 @@ impl Engine {
         let dir = engine.dir.display();
         let real = real.display();
         let text = format!(
-            "#!/bin/sh\nTMPDIR={dir}/unpacked\nexport TMPDIR\nexec unshare -m sh -c '\numount -R /sys/fs/cgroup 2>/dev/null\n\
-             mount -t cgroup2 none /sys/fs/cgroup || exit 125\nexec \"$@\"' sh {real} --storage-driver vfs \
-             --root {dir}/root --runroot {dir}/run --tmpdir {dir}/tmp \"$@\"\n"
+            r#"#!/bin/sh
+TMPDIR={dir}/unpacked
+export TMPDIR
+exec unshare -m sh -c '
+umount -R /sys/fs/cgroup 2>/dev/null
+mount -t cgroup2 none /sys/fs/cgroup || exit 125
+exec "$@"' sh {real} --storage-driver vfs --root {dir}/root --runroot {dir}/run --tmpdir {dir}/tmp "$@"
+"#
         );
         write_script(&engine.program, &text);
 
@@ -104,9 +109,11 @@ impl Engine {
         let mut engine = Self::new(dir, &real);
 
         let text = format!(
-            "#!/bin/sh\nexec {} --host unix://{}/socket \"$@\"\n",
-            real.display(),
-            engine.dir.display()
+            r#"#!/bin/sh
+exec {docker} --host unix://{dir}/socket "$@"
+"#,
+            docker = real.display(),
+            dir = engine.dir.display()
         );
         write_script(&engine.program, &text);
 

@@ -38,8 +38,13 @@ fn edit_host_table(text: &str, host: &str, without: &[&str], with: &str) -> Stri
 /// Writes a configuration in which n5's node runs in the container `name`.
 fn write_cluster_file(lab: &TestLab<'_>, file: &str, engine: &Path, name: &str, prefix: &str) -> String {
     let with = format!(
-        "program = {PROGRAM:?}\nstores = [{STORE:?}]\nexec_prefix = {prefix}\nowner = \"container\"\nengine = {engine:?}\n\
-         container = {name:?}\n"
+        r#"program = {PROGRAM:?}
+stores = [{STORE:?}]
+exec_prefix = {prefix}
+owner = "container"
+engine = {engine:?}
+container = {name:?}
+"#
     );
     let without = ["program", "stores", "pid_file", "output_file"];
     lab.edited(file, |text| edit_host_table(&text, "n5", &without, &with))
@@ -181,9 +186,10 @@ impl<'a> Scene<'a> {
 
         assert_eq!(facts["stores"][0]["path"], STORE);
         assert!(facts["stores"][0]["content"]["known"]["in_use"].is_array(), "{facts}");
-        assert_eq!(facts["listening"]["known"].as_array().map(Vec::len), Some(3), "{}", facts["listening"]);
+        let ports = facts["listening"]["known"].as_array().map(Vec::len);
+        assert_eq!(ports, Some(3), "the listen, HTTP and brpc ports: {}", facts["listening"]);
         assert_eq!(machine["container"]["known"]["state"], "running");
-        assert_eq!(machine["processes"]["known"][0]["pid"], 1);
+        assert_eq!(machine["processes"]["known"][0]["pid"], 1, "the node is the container's first process");
     }
 
     fn scale_in_needs_the_configured_container(&self) {
@@ -256,7 +262,11 @@ impl<'a> Scene<'a> {
 
     /// Runs `kwscale` with `exec_file`, and with a systemctl that reports `state` for podman-restart.service.
     fn kwscale_with_restart_service(&self, fake_bin: &TempDir, state: &str, args: &[&str]) -> Out {
-        let script = format!("#!/bin/sh\n[ \"$*\" = 'is-enabled podman-restart.service' ] && echo {state}\n");
+        let script = format!(
+            r#"#!/bin/sh
+[ "$*" = 'is-enabled podman-restart.service' ] && echo {state}
+"#
+        );
         write_script(&fake_bin.path().join("systemctl"), &script);
 
         let args = [&["--cluster", &self.exec_file], args].concat();
