@@ -63,7 +63,7 @@ pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrink
 
     let history = lab.kwscale_with(&cluster_files[0], &["history", "--format", "json"]).exit(0).json();
     let results = history["operations"].as_array().unwrap().iter().map(|operation| &operation["result"]);
-    assert_eq!(Vec::from_iter(results), ["done"; 3]);
+    assert_eq!(Vec::from_iter(results), ["done"; 3], "the replacement, the scale-out and the scale-in");
 
     if let Some(clients) = clients {
         println!("{} rows of each kind can be read", clients.stop_and_prove(&lab));
@@ -75,13 +75,16 @@ pub(crate) fn fences_a_frozen_node(case: &Case) {
         if case.real.is_some() {
             netns::on(lab, "n3", &["sh", "-c", "kill -STOP $(cat /run/kwbase.pid)"]);
         } else {
-            Lab::open(&lab.inside("")).unwrap().freeze("n3", true).unwrap();
+            let frozen = true;
+            Lab::open(&lab.inside("")).unwrap().freeze("n3", frozen).unwrap();
         }
     });
 }
 
 pub(crate) fn fences_a_node_that_is_cut_off(case: &Case) {
-    fences_a_running_node(case, |lab| drop(Cut::Isolate("n3".to_owned()).begin(case, lab)));
+    fences_a_running_node(case, |lab| {
+        Cut::Isolate("n3".to_owned()).begin(case, lab);
+    });
 }
 
 fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
@@ -98,6 +101,7 @@ fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
     disable_n3(&lab);
     case.until("the controller asks for a spare", 120, || replica.stderr().contains("no spare is free"));
 
+    // SIGHUP makes the replica read the configuration with the new host.
     lab.lab_command("add", &[]);
     replica.signal(Signal::HUP);
     await_members(case, &lab, &mut replica, &[1, 2, 4]);
@@ -105,7 +109,11 @@ fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
 
     replica.signal(Signal::TERM);
     let log = replica.end(case).exit(0).stderr;
-    assert_eq!((log.matches("alert:").count(), log.matches("cleared:").count()), (1, 1), "{log}");
+    assert_eq!(
+        (log.matches("alert:").count(), log.matches("cleared:").count()),
+        (1, 1),
+        "only the missing spare is alerted, and then cleared: {log}"
+    );
 
     if let Some(clients) = clients {
         println!("all {} rows of each kind are kept", clients.stop_and_prove(&lab));

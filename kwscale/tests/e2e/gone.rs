@@ -21,7 +21,9 @@ fn lab_with_known_stores<'a>(case: &'a Case, more: &[&str]) -> TestLab<'a> {
 fn kill_and_await_death(case: &Case, lab: &TestLab<'_>, host: &str, node: u64) {
     lab.lab_command("kill", &[host]);
     // If the dead node held leases, a real cluster cannot be read until they expire.
-    case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(node) == "dead"));
+    case.until("the node is dead", 60, || {
+        lab.try_status().is_some_and(|status| status.class(node) == "dead")
+    });
 }
 
 /// Replaces one dead node with the configured `control`, then removes another with `control =
@@ -44,7 +46,9 @@ pub(crate) fn replaces_one_dead_node_and_removes_another(case: &Case) {
 fn refusal_suggests_gone(case: &Case, lab: &TestLab<'_>) {
     let refused = lab.kwscale(&["plan", "replace", "n4", "--with", "n5"]).exit(REFUSED);
     refused.says(&["kwscale plan replace n4 --with n5 --gone", "kwscale plan scale-in n4 --gone"]);
-    assert_working_suggestions(case, lab, &["scale-in", "n4"], 2);
+
+    let removal_and_replacement = 2;
+    assert_working_suggestions(case, lab, &["scale-in", "n4"], removal_and_replacement);
 }
 
 fn gone_is_refused_for_a_running_node_and_with_drain(lab: &TestLab<'_>) {
@@ -74,7 +78,7 @@ fn restarted_n4_is_reported_as_empty_but_running(case: &Case, lab: &TestLab<'_>)
     lab.kwscale(&["status"]).exit(0).says(&["node 4 is decommissioned and empty, but still running"]);
 
     lab.lab_command("kill", &["n4"]);
-    case.until("it is gone", 60, || lab.status().class(4) == "removed");
+    case.until("node 4 counts as removed", 60, || lab.status().class(4) == "removed");
 }
 
 fn remove_dead_n5_despite_a_damaged_journal(lab: &TestLab<'_>) {
@@ -106,7 +110,8 @@ pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
     kill_and_await_death(case, &lab, "n4", 4);
 
     // There is no spare host, so no replacement is suggested.
-    assert_working_suggestions(case, &lab, &["scale-in", "n4"], 1);
+    let only_the_removal = 1;
+    assert_working_suggestions(case, &lab, &["scale-in", "n4"], only_the_removal);
 
     let plan = lab.plan(&["scale-in", "4", "--gone"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
@@ -115,7 +120,7 @@ pub(crate) fn removal_resumes_after_a_kill_on_a_secure_cluster(case: &Case) {
         running.stderr().contains("mark node 4, to be removed as dead")
     });
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None);
+    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
 
     lab.kwscale(&["resume", "--yes"]).exit(0).says(&["never start node 4 again"]);
     let status = lab.status();

@@ -72,7 +72,7 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     running.signal(Signal::INT);
     let out = running.end(case).exit(STOPPED).says(&["kwscale resume", "kwscale recommission", "marked"]);
     assert!(out.stdout.contains(&lab.cluster_file()), "the commands can be copied as they are");
-    assert!(lab.status().marked(5), "the mark is left");
+    assert!(lab.status().marked(5), "the node must stay marked");
     lab.kwscale(&["status"]).exit(0).says(&["on request, without an undo", "continue with kwscale resume"]);
 
     // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
@@ -189,7 +189,7 @@ pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
     let running = start_emptying_n5(case, &lab);
 
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None);
+    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
     lab.kwscale(&["resume", "--yes", "--format", "json"]).exit(0);
     assert_scaled_in(&lab);
 
@@ -224,7 +224,7 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
     let running = lab.start(&["apply", &plan, "--yes"]);
     case.until("the mark is begun", 60, || begun.exists());
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None);
+    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
     assert!(!lab.status().marked(4));
 
     let mut undo = lab.start(&["resume", "--undo", "--yes"]);
@@ -246,7 +246,7 @@ pub(crate) fn scale_in_waits_for_a_killed_member_to_return(case: &Case) {
 
     lab.lab_command("kill", &["n2"]);
     // The operation waits, and does not stop the leaving node.
-    running.await_held_up(case, 2);
+    running.await_held_up_by_node(case, 2);
     assert_ne!(lab.status().class(5), "removed");
 
     if case.real.is_some() {

@@ -74,7 +74,7 @@ fn kill_during(case: &Case, lab: &TestLab<'_>, args: &[&str], when: &str) {
         on(lab, "n5", &["ps", "-eo", "args="]).iter().any(|line| line.contains(when))
     });
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None);
+    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
 }
 
 pub(crate) fn scaling_resumes_after_kwscale_is_killed(case: &Case) {
@@ -202,7 +202,11 @@ fn assert_only_n1_has_the_ca_key(lab: &TestLab<'_>) {
     let line = format!("sed -n 2p '{}'", lab.inside(&format!("hosts/n1/root{KEY}")).display());
     let command = format!("grep -rlF --exclude-dir=hosts -e \"$({line})\" '{}'", lab.path(""));
     let found = Command::new("sh").args(["-c", &command]).output().unwrap();
-    assert_eq!((found.status.code(), found.stdout), (Some(1), Vec::new()), "with the operator");
+    assert_eq!(
+        (found.status.code(), found.stdout),
+        (Some(1), Vec::new()),
+        "grep must not find the key on the operator's machine"
+    );
 }
 
 /// Makes a join pause after it has extracted the CA key, and before it issues any certificate.
@@ -236,7 +240,7 @@ fn crash_host_during_join(case: &Case, lab: &TestLab<'_>, plan: &str) {
         all.iter().any(|line| line == "T kwbase")
     });
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None);
+    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
 
     // Stop all processes before killing them, so that none can clean up after another.
     for name in ["STOP", "KILL"] {
@@ -354,6 +358,7 @@ fn failed_joins_keep_the_archive_until_both_are_undone(lab: &TestLab<'_>) {
     fs::write(&environment, good).unwrap();
 }
 
+/// Leaves the file `old.txt` in the certificate directory of n5.
 fn undo_cleans_up_after_a_crash_during_the_join(case: &Case, lab: &TestLab<'_>) {
     on(lab, "n5", &["sh", "-c", "echo old >/etc/kaiwudb/certs/old.txt"]);
     crash_host_during_join(case, lab, &plan_with_archive(lab, "cut.json"));
@@ -438,12 +443,12 @@ fn undo_waits_for_the_scripts_cleanup(case: &Case, lab: &TestLab<'_>) {
     // Freeze the join's runner, so that the node joins but the cleanup does not run.
     let signal_the_runner = |name| signal_on_n5(lab, name, &["kwdb-scale.join.out"]);
     signal_the_runner("STOP");
-    case.until("the node has joined", 60, || lab.status().members().len() == 5);
+    case.until("n5 has joined the four members", 60, || lab.status().members().len() == 5);
 
     let backup = lab.inside("hosts/n5/root/etc/kaiwudb/before-join");
     let mut undo = lab.start(&["resume", "--undo", "--yes"]);
-    case.until("it is waited for", 60, || {
-        assert!(undo.runs() && backup.exists(), "it was not waited for:\n{}", undo.stderr());
+    case.until("the undo waits for the join", 60, || {
+        assert!(undo.runs() && backup.exists(), "the undo did not wait:\n{}", undo.stderr());
         undo.stderr().contains("deploy.sh join on host n5")
     });
 

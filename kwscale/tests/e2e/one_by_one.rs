@@ -11,19 +11,19 @@ const REPLACE_ALL: &[&str] = &["replace", "n1", "n2", "n3", "--with", "n4", "n5"
 /// removed.
 pub(crate) fn replaces_all_three_nodes_despite_a_kill(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "12"]);
-    for _ in 0..3 {
+    for _new_host in ["n4", "n5", "n6"] {
         lab.lab_command("add", &[]);
     }
     mistaken_plans_are_refused(&lab);
 
     let plan = lab.plan(&[REPLACE_ALL, &["--one-by-one"]].concat());
     let mut running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("the second one is marked", 180, || {
+    case.until("node 2 is marked", 180, || {
         running.assert_running();
         lab.status().class(2) == "leaving"
     });
     running.signal(Signal::KILL);
-    assert_eq!(running.end(case).code, None);
+    assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
 
     lab.kwscale(&["resume", "--yes"]).exit(0);
 

@@ -104,7 +104,8 @@ fn start_moving(case: &Case, lab: &TestLab<'_>, args: &[&str]) -> Running {
 }
 
 pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
-    let lab = case.lab(4, 2, &["--ranges", "60"]);
+    let speed = 2;
+    let lab = case.lab(4, speed, &["--ranges", "60"]);
     let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
     let running = start_moving(case, &lab, &["apply", &plan, "--yes"]);
 
@@ -117,17 +118,20 @@ pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
 }
 
 pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
-    let lab = case.lab(4, 2, &["--ranges", "120"]);
+    let speed = 2;
+    let lab = case.lab(4, speed, &["--ranges", "120"]);
     let recovery_rate = || observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
     let rate_before = recovery_rate();
     assert!(rate_before.is_string(), "the rate is not observed");
     let plan = lab.plan(&["scale-in", "4", "--rate", "128MiB", "--pace", "server"]);
 
+    // Ctrl-C only stops the operation.
     let running = start_moving(case, &lab, &["apply", &plan, "--yes", "--until", "4h"]);
     running.signal(Signal::INT);
     running.end(case).exit(STOPPED).says(&["will not happen", "kwscale pause"]);
     assert!(lab.status().marked(4));
 
+    // A terminal that closes sends SIGHUP.
     let running = start_moving(case, &lab, &["resume", "--yes", "--until", "4h"]);
     running.signal(Signal::HUP);
     let out = running.end(case).exit(STOPPED).says(&["paused after"]);
@@ -137,7 +141,8 @@ pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
 }
 
 pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
-    let lab = case.lab(3, 40, &["--ranges", "4"]);
+    let speed = 40;
+    let lab = case.lab(3, speed, &["--ranges", "4"]);
     let fail = lab.inside("fail");
     let block = lab.inside("block");
     let hook = format!(
@@ -147,7 +152,13 @@ pub(crate) fn pause_finds_an_older_operation_that_is_running(case: &Case) {
     );
     lab.lab_command("add", &[]);
     lab.lab_command("add", &[]);
-    lab.rewrite(|text| format!("{text}\n[hooks]\njoined = [\"sh\", \"-c\", \"{hook}\"]\n"));
+    let hooks = format!(
+        r#"
+[hooks]
+joined = ["sh", "-c", "{hook}"]
+"#
+    );
+    lab.rewrite(|text| text + &hooks);
 
     // The failing hook leaves two operations unfinished.
     fs::write(&fail, "").unwrap();

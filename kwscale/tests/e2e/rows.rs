@@ -19,7 +19,8 @@ const NOT_ALL_COMPARED: i32 = 3;
 const SHORT_REPLICA: i32 = 5;
 
 pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
-    let lab = case.lab(4, 1, &[]);
+    let real_time = 1;
+    let lab = case.lab(4, real_time, &[]);
     create_tables(&lab);
     insert_rows(&lab);
 
@@ -51,22 +52,23 @@ pub(crate) fn short_replicas_are_cured_among_four(case: &Case) {
 }
 
 fn short_replicas_are_cured(case: &Case, members: u32) {
-    let lab = case.lab(members, 20, &["--ranges", "4"]);
+    let speed = 20;
+    let lab = case.lab(members, speed, &["--ranges", "4"]);
     lab.lab_command("add", &[]);
     create_tables(&lab);
     if case.real.is_some() {
         insert_rows(&lab);
         await_flush(case, &lab, "n3");
     }
-    case.until("all replicas are equal", 60, || compare_replicas(&lab).0 == ALL_EQUAL);
+    case.until("all replicas are equal", 60, || compare_replicas(&lab).exit == ALL_EQUAL);
 
     lab.lab_command("kill", &["n3"]);
-    assert_eq!(compare_replicas(&lab).0, NOT_ALL_COMPARED);
+    assert_eq!(compare_replicas(&lab).exit, NOT_ALL_COMPARED);
 
     empty_version_files(case, &lab, "n3");
     lab.lab_command("restart", &["n3"]);
-    case.until("n3 is short", 120, || {
-        let (exit, rows) = compare_replicas(&lab);
+    case.until("n3 lacks rows", 120, || {
+        let Comparison { exit, rows } = compare_replicas(&lab);
         exit == SHORT_REPLICA && rows["short"][0]["node"] == 3
     });
 
@@ -80,16 +82,21 @@ fn short_replicas_are_cured(case: &Case, members: u32) {
     case.paste(cure).exit(0).says(&["this change is the cure"]);
     lab.kwscale(&["apply", &plan, "--yes"]).exit(0).says(&["their replicas agree"]);
 
-    assert_eq!(compare_replicas(&lab).0, ALL_EQUAL);
+    assert_eq!(compare_replicas(&lab).exit, ALL_EQUAL);
     if case.real.is_some() {
         assert_every_replica_has_all_rows(case, &lab);
     }
 }
 
-/// Returns the exit code of `status --rows`, and its comparison.
-fn compare_replicas(lab: &TestLab<'_>) -> (i32, Value) {
+/// The result of `status --rows`.
+struct Comparison {
+    exit: i32,
+    rows: Value,
+}
+
+fn compare_replicas(lab: &TestLab<'_>) -> Comparison {
     let out = lab.kwscale(&["status", "--rows", "--format", "json"]);
-    (out.code.unwrap(), out.json()["rows"].take())
+    Comparison { exit: out.code.unwrap(), rows: out.json()["rows"].take() }
 }
 
 /// Once a minute, a real node writes its rows from memory to files.

@@ -77,7 +77,10 @@ fn outcome_without_kwbase(case: &Case, lab_args: &[&str], scale_in: impl FnOnce(
 /// Points every host's `program` at a missing or non-executable file.
 fn make_kwbase_unusable(lab: &TestLab<'_>) {
     let program = lab.inside("not-executable");
-    fs::write(&program, "#!/bin/sh\necho 'KaiwuDB Version:  V3.2.1'\n").unwrap();
+    let script = r"#!/bin/sh
+echo 'KaiwuDB Version:  V3.2.1'
+";
+    fs::write(&program, script).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o644)).unwrap();
 
     let programs =
@@ -135,7 +138,7 @@ fn scale_in_at_full_speed(lab: &TestLab<'_>) {
     ]);
 }
 
-/// Asserts that the command exits with 3 and prints one line that contains `words`.
+/// Asserts that the command is refused and prints one line that contains `words`.
 fn assert_refused(lab: &TestLab<'_>, file: &str, command: &[&str], words: &[&str]) {
     let out = lab.kwscale_with(file, command).exit(REFUSED).says(words);
     assert_eq!(out.stderr.lines().count(), 1, "one clear message: {}", out.stderr);
@@ -212,8 +215,9 @@ fn tls_settings_that_sql_rejects_too(lab: &TestLab<'_>, commands: &[&[&str]]) {
     let wrong_ca = lab.edited("ca.toml", |text| text.replacen("certs = \"certs\"", "certs = \"theirs\"", 1));
     assert_all_refused(&wrong_ca, "not signed by the given CA");
 
-    let wrong_name =
-        lab.edited("name.toml", |text| text.replacen("[sql]", "[sql]\nserver_name = \"kw9.example\"", 1));
+    let sql = r#"[sql]
+server_name = "kw9.example""#;
+    let wrong_name = lab.edited("name.toml", |text| text.replacen("[sql]", sql, 1));
     assert_all_refused(&wrong_name, "for another name");
 
     let plaintext = lab.edited("plaintext.toml", |text| {
@@ -233,8 +237,9 @@ pub(crate) fn scale_in_detects_a_recommission_and_survives_a_dead_gateway(case: 
 
 fn tls_to_an_insecure_node_is_refused(lab: &TestLab<'_>) {
     kwdb_scale_sim::certs::create(&lab.inside("theirs"), &["127.0.0.1"], &["root"]).unwrap();
-    let tls =
-        lab.edited("tls.toml", |t| t.replacen("secure = false", "secure = true\ncerts = \"theirs\"", 1));
+    let secure = r#"secure = true
+certs = "theirs""#;
+    let tls = lab.edited("tls.toml", |t| t.replacen("secure = false", secure, 1));
     assert_refused(lab, &tls, &["plan", "scale-in", "5"], &["TLS"]);
 }
 
@@ -257,7 +262,7 @@ fn scale_in_ends_once_its_dead_gateway_is_back(case: &Case, lab: &TestLab<'_>) {
     let mut running = begin_scale_in(case, lab);
 
     lab.lab_command("kill", &["n1"]);
-    running.await_held_up(case, 1);
+    running.await_held_up_by_node(case, 1);
     assert_ne!(lab.status().class(5), "removed");
 
     lab.lab_command("restart", &["n1"]);
@@ -266,7 +271,8 @@ fn scale_in_ends_once_its_dead_gateway_is_back(case: &Case, lab: &TestLab<'_>) {
 }
 
 pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
-    let lab = case.lab(3, 20, &["--secure", "--ranges", "20"]);
+    let speed = 20;
+    let lab = case.lab(3, speed, &["--secure", "--ranges", "20"]);
     lab.kwscale(&["ok-to-stop", "n2", "--wait", "1m"]).exit(0).says(&["leaders confirm"]);
 
     let restart_n3_with_rate = |rate: &str| {
@@ -275,6 +281,8 @@ pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
         case.until("n3 is dead", 30, || lab.status().class(3) == "dead");
         lab.lab_command("restart", &["n3"]);
     };
+
+    // At this rate, n3 is live long before it has caught up.
     restart_n3_with_rate("1KiB");
     case.until("n3 is live", 30, || lab.status().class(3) == "member");
     lab.kwscale(&["ok-to-stop", "n2", "--wait", "3s"]).exit(REFUSED).says(&["node 3 is catching up on"]);

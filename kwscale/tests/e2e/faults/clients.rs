@@ -14,6 +14,7 @@ use super::{Failure, POLL, running_hosts};
 use crate::support::{TestLab, run};
 
 const SENSOR_TABLES: u32 = 2;
+const FIRST_TURN: usize = 0;
 const PAUSE_BETWEEN_ROWS: Duration = Duration::from_millis(200);
 const LONGEST_OUTAGE: Duration = Duration::from_secs(300);
 /// Counts the ranges of the relational table whose replicas all have the same checksum.
@@ -31,10 +32,11 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn start(lab: &TestLab<'_>) -> Self {
-        let sensors = Sensors::new(SENSOR_TABLES, None);
+        let range_size = None;
+        let sensors = Sensors::new(SENSOR_TABLES, range_size);
         let dir = lab.inside("");
         run(async {
-            let session = connect(&dir, 0).await.unwrap();
+            let session = connect(&dir, FIRST_TURN).await.unwrap();
             let cluster = Cluster::open(lab.cluster_file()).await.unwrap();
             session.run("CREATE TABLE client (k INT PRIMARY KEY)").await.unwrap();
             sensors.load(&session, &cluster, running_hosts(&dir).len()).await.unwrap();
@@ -52,9 +54,10 @@ impl Clients {
         let written = self.writer.join().unwrap();
 
         run(async {
-            let session = connect(&lab.inside(""), 0).await.unwrap();
+            let session = connect(&lab.inside(""), FIRST_TURN).await.unwrap();
             assert_eq!(session.number("SELECT count(*) FROM client").await.unwrap(), written);
-            assert_eq!(session.number(CONSISTENT_RANGES).await.unwrap(), 1);
+            let consistent_ranges = session.number(CONSISTENT_RANGES).await.unwrap();
+            assert_eq!(consistent_ranges, 1, "the replicas of the table's only range must agree");
 
             let cluster = Cluster::open(lab.cluster_file()).await.unwrap();
             self.sensors.prove(&session, &cluster, written).await.unwrap();

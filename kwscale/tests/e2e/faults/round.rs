@@ -102,16 +102,15 @@ impl Round {
         let task =
             Task::Change { change: self.change(), interruption: self.interruption, fault_at: self.fault_at };
         let mut operator = start_operator(case, lab, &task);
-        case.until("the step of the fault", 180, || {
-            !operator.runs() || operator.stderr().contains(FAULT_IS_DUE)
-        });
+        case.until("the fault is due", 180, || !operator.runs() || operator.stderr().contains(FAULT_IS_DUE));
 
         // After a loss the operation may wait for the node, and only a person knows that this is futile.
         let may_finish = self.fault.inject(case, lab, self.kind);
         if !may_finish && operator.runs() {
             operator.signal(Signal::KILL);
         }
-        assert!(matches!(operator.end(case).code, Some(0) | None), "the operator has failed");
+        let succeeded_or_was_killed = matches!(operator.end(case).code, Some(0) | None);
+        assert!(succeeded_or_was_killed, "the operator has failed");
 
         let task = Task::FollowCures { spare: add_host(lab) };
         start_operator(case, lab, &task).end(case).exit(0);
@@ -148,7 +147,8 @@ impl Fault {
     /// Returns `true` if the operator can go on afterwards.
     fn inject(&self, case: &Case, lab: &TestLab<'_>, kind: Kind) -> bool {
         if let Self::Cut { cut, seconds } = self {
-            cut.hold(case, lab, *seconds, kind == Kind::Repair);
+            let has_lost_node = kind == Kind::Repair;
+            cut.hold(case, lab, *seconds, has_lost_node);
             return true;
         }
         let Self::Outage { host, is_frozen, seconds, returns } = self else { return false };

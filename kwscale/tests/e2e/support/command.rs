@@ -86,15 +86,15 @@ impl Running {
         assert!(runs, "`{}` ended too early:\n{}{}", self.line, self.stdout(), self.stderr());
     }
 
-    /// Waits until the scale-in of node 5 is blocked by the killed member `without`. While ranges still
+    /// Waits until the scale-in of node 5 is blocked by the member `killed_node`. While ranges still
     /// shrink, the operation recommissions node 5. Later it only waits, and stops no node.
     #[track_caller]
-    pub(crate) fn await_held_up(&mut self, case: &Case, without: u64) {
-        let later = format!("held up: n{without} (node {without}) is down");
+    pub(crate) fn await_held_up_by_node(&mut self, case: &Case, killed_node: u64) {
+        let later = format!("held up: n{killed_node} (node {killed_node}) is down");
         let withdrawn = "to mark n5 (node 5) again";
-        let cause = format!("(node {without}) is");
+        let cause = format!("(node {killed_node}) is");
 
-        case.until("nothing goes on", 240, || {
+        case.until("the scale-in is held up", 240, || {
             self.assert_running();
             let stderr = self.stderr();
             stderr.contains(&later)
