@@ -2,10 +2,10 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, REFUSED, TestLab, USAGE};
+use crate::support::{Case, REFUSED, STEP_AFTER_MARK, TestLab, USAGE, with_host_line};
 
 const SPEED: u32 = 40;
-const GONE: &str = "127.0.0.1:1";
+const DEAD_SEED: &str = "127.0.0.1:1";
 
 /// Replaces the seeds in a configuration, and converts it to Windows line endings.
 fn with_seeds(text: &str, seeds: &[&str]) -> String {
@@ -16,10 +16,6 @@ fn with_seeds(text: &str, seeds: &[&str]) -> String {
 
 fn without_hosts(text: &str) -> &str {
     text.split("[[host]]").next().unwrap()
-}
-
-fn with_host_line(text: &str, host: &str, line: &str) -> String {
-    text.replace(&format!("name = \"{host}\"\n"), &format!("name = \"{host}\"\n{line}\n"))
 }
 
 /// If no remaining member is a seed, one is found through a leaving seed, a configured host, or the plan in
@@ -35,33 +31,35 @@ pub(crate) fn finds_a_member_although_the_seeds_are_gone(case: &Case) {
 }
 
 fn unusable_seeds_are_named_and_skipped(lab: &TestLab<'_>) {
-    const NAMED: &str = "no member runs at seed 127.0.0.1:1";
+    const WARNING: &str = "no member runs at seed 127.0.0.1:1";
     const BYTE_ORDER_MARK: char = '\u{feff}';
     let leaving = lab.listen_addr("n4");
 
-    let stale = lab.edited("stale.toml", |text| with_seeds(&text, &[GONE, &leaving]));
+    let stale = lab.edited("stale.toml", |text| with_seeds(&text, &[DEAD_SEED, &leaving]));
     for node in ["4", "n4"] {
         lab.kwscale_with(&stale, &["check", "scale-in", node, "--wait-healthy", "90s"])
             .exit(0)
-            .says(&[NAMED]);
+            .says(&[WARNING]);
     }
 
-    let gone = lab.edited("gone.toml", |text| format!("{BYTE_ORDER_MARK}{}", with_seeds(&text, &[GONE])));
-    lab.kwscale_with(&gone, &["status"]).exit(0).says(&[NAMED]);
+    let gone =
+        lab.edited("gone.toml", |text| format!("{BYTE_ORDER_MARK}{}", with_seeds(&text, &[DEAD_SEED])));
+    lab.kwscale_with(&gone, &["status"]).exit(0).says(&[WARNING]);
 
-    let nameless = lab.edited("nameless.toml", |text| with_seeds(&text, &["gone.invalid:26257", &leaving]));
-    lab.kwscale_with(&nameless, &["status"]).exit(0).says(&["cannot resolve seed gone.invalid:26257"]);
+    let unresolvable =
+        lab.edited("nameless.toml", |text| with_seeds(&text, &["gone.invalid:26257", &leaving]));
+    lab.kwscale_with(&unresolvable, &["status"]).exit(0).says(&["cannot resolve seed gone.invalid:26257"]);
 }
 
 fn resume_finds_a_member_in_the_journal(case: &Case, lab: &TestLab<'_>) {
-    let bare = lab.edited("bare.toml", |text| with_seeds(without_hosts(&text), &[GONE]));
+    let bare = lab.edited("bare.toml", |text| with_seeds(without_hosts(&text), &[DEAD_SEED]));
     lab.kwscale_with(&bare, &["status"]).exit(REFUSED).says(&["cannot be read"]);
 
     for (resume, class) in [(&["resume", "--undo", "--yes"][..], "member"), (&["resume", "--yes"], "removed")]
     {
         let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
         let running = lab.start(&["apply", &plan, "--yes"]);
-        case.until("the node is marked", 60, || running.stderr().contains("[2/4]"));
+        case.until("the node is marked", 60, || running.stderr().contains(STEP_AFTER_MARK));
         running.signal(Signal::KILL);
         running.end(case);
 
@@ -131,13 +129,13 @@ fn alias_of_n1_is_refused(lab: &TestLab<'_>) {
             .says(&["refused [host-alias]"]);
         assert!(
             !refused.stdout.contains("stop that program") && !refused.stdout.contains("clear"),
-            "node 1 is a member"
+            "no cure may stop or clear node 1, which is a member"
         );
         refused.says(&words);
     }
 }
 
-/// Another cluster answers at the address of the first host.
+/// Another cluster answers at the address of the only seed.
 pub(crate) fn seed_of_another_cluster_is_skipped(case: &Case) {
     let other = case.lab(3, SPEED, &[]);
     let lab = case.lab(3, SPEED, &[]);

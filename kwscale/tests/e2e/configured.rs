@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{Case, TestLab, USAGE};
+use crate::support::{Case, TestLab, USAGE, with_host_line};
 
 const SPEED: u32 = 20;
+const MEMBERS: u32 = 3;
 const FLAGS: [&str; 8] = [
     "--flag=--sql-addr={sql}",
     "--flag=--cluster-name=orders",
@@ -34,7 +35,7 @@ kill -HUP $(cat ../nodes/*/pid)
 "#;
 
 fn configured_lab(case: &Case) -> TestLab<'_> {
-    let lab = case.lab(3, SPEED, &[&["--secure", "--ranges", "8"], &FLAGS[..]].concat());
+    let lab = case.lab(MEMBERS, SPEED, &[&["--secure", "--ranges", "8"], &FLAGS[..]].concat());
     lab.sql(&[
         "CREATE USER ops",
         "GRANT admin TO ops",
@@ -61,7 +62,7 @@ fn init_detects_the_settings_of_the_lab(lab: &TestLab<'_>) {
         .exit(0);
 
     let found = read(&file);
-    for index in 0..3 {
+    for index in 0..MEMBERS as usize {
         for key in ["sql_addr", "extra_flags", "max_offset", "stores", "ts_store", "locality"] {
             let value = found["host"][index].get(key).or_else(|| found["defaults"].get(key));
             assert_eq!(value, Some(&own["host"][index][key]), "{key}");
@@ -84,8 +85,7 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
     {
         let host = add_host(&lab);
         lab.control(control);
-        let name = format!("name = \"{host}\"\n");
-        lab.rewrite(|text| text.replace(&name, &format!("{name}owner = \"{owner}\"\n")));
+        lab.rewrite(|text| with_host_line(&text, &host, &format!(r#"owner = "{owner}""#)));
 
         lab.change(&["scale-out", &host, "--no-await-balance"]);
         lab.change(&["scale-in", &host]);
@@ -100,11 +100,11 @@ pub(crate) fn every_change_works_with_non_default_configuration(case: &Case) {
     lab.change(&["scale-out", &add_host(&lab), "--no-await-balance"]);
     lab.await_store_gossip(SPEED);
     lab.lab_command("kill", &["n2"]);
-    case.until("it is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
+    case.until("node 2 is dead", 60, || lab.try_status().is_some_and(|status| status.class(2) == "dead"));
 
     lab.change(&["scale-in", "n2", "--gone"]);
     let status = lab.status();
-    assert_eq!(status.members(), [1, 8, 9]);
+    assert_eq!(status.members(), [1, 8, 9], "nodes 4 to 7 came and went, 8 replaced 3, and 9 replaced 2");
     assert!(status.are_ranges_healthy());
 }
 

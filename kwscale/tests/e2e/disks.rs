@@ -2,8 +2,9 @@
 //! `--ts-store`.
 
 use crate::netns::{can_create_hosts, on, up};
-use crate::support::{Case, REFUSED, TestLab};
+use crate::support::{Case, REFUSED, TestLab, with_host_line};
 
+const SPEED: u32 = 40;
 const DEFAULT_DIR: &str = "/var/lib/kaiwudb/tsdb";
 const OTHER_DIR: &str = "/tmp/ts";
 /// The time-series directory of each node that stays.
@@ -39,8 +40,7 @@ fn mount_full_disks(lab: &TestLab<'_>) {
     on(lab, "n2", &["sh", "-ec", &format!("{}; {link}", mount_full_disk(OTHER_DIR))]);
 
     on(lab, "n3", &["sh", "-ec", &mount_full_disk(OTHER_DIR)]);
-    let with_ts_store = format!("name = \"n3\"\nts_store = [\"{OTHER_DIR}\"]\n");
-    lab.rewrite(|text| text.replace("name = \"n3\"\n", &with_ts_store));
+    lab.rewrite(|text| with_host_line(&text, "n3", &format!(r#"ts_store = ["{OTHER_DIR}"]"#)));
 }
 
 fn refusal_names_each_full_disk(lab: &TestLab<'_>) {
@@ -50,7 +50,7 @@ fn refusal_names_each_full_disk(lab: &TestLab<'_>) {
     for (node, directory) in DIRECTORIES {
         let store = &status.node(node).unwrap()["stores"][0];
         let disk = format!("disk of s{store} (host n{node}, {directory})");
-        // The disk is 94 % full, and the limit is 92.5 %. The difference is 15360 bytes.
+        // 940 of 1000 KiB are used, and the limit is 92.5 %. The excess is 15 KiB, or 15360 bytes.
         assert!(
             refused.stdout.lines().any(|line| line.contains(&disk) && line.contains("15360 bytes")),
             "{disk}"
@@ -72,11 +72,11 @@ fn status_diagnoses_the_disk_of_a_dead_node(case: &Case, lab: &TestLab<'_>) {
 }
 
 pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case: &Case) {
-    let lab = case.lab(3, 40, &["--ranges", "4"]);
+    let lab = case.lab(3, SPEED, &["--ranges", "4"]);
     lab.lab_command("add", &[]);
-    let series = lab.path("ts");
-    let line = format!("ts_store = [\"{series}\"]\n");
-    lab.rewrite(|text| text.replace("name = \"n4\"\n", &format!("name = \"n4\"\n{line}")));
+    let ts_store = lab.path("ts");
+    let line = format!("ts_store = [\"{ts_store}\"]\n");
+    lab.rewrite(|text| with_host_line(&text, "n4", line.trim_end()));
     lab.change(&["scale-out", "n4", "--no-await-balance"]);
 
     let check = ["check", "scale-in", "n3", "--wait-healthy", "90s"];
@@ -85,14 +85,13 @@ pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case:
     // The configuration lacks n4's time-series store, or names another.
     for wrong in ["", &line.replace("/ts\"", "/elsewhere\"")] {
         let file = lab.edited("wrong.toml", |text| text.replace(&line, wrong));
-        lab.kwscale_with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={series}")]);
+        lab.kwscale_with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={ts_store}")]);
     }
 
     // It names another store for n1, and a time-series store that n2 does not have.
     let store = lab.inside("nodes/n1/store").display().to_string();
     let file = lab.edited("wrong.toml", |text| {
-        text.replace(&store, "/data/kwdb")
-            .replace("name = \"n2\"\n", "name = \"n2\"\nts_store = [\"/data/ts\"]\n")
+        with_host_line(&text.replace(&store, "/data/kwdb"), "n2", r#"ts_store = ["/data/ts"]"#)
     });
     lab.kwscale_with(&file, &check)
         .exit(0)

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 
 use crate::pasted::AFTER_A_LOSS;
 use crate::printed::{commands, form};
-use crate::support::{Case, REFUSED, STOPPED, TestLab};
+use crate::support::{Case, REFUSED, STOPPED, TestLab, with_host_line};
 
 const SPEED: u32 = 20;
 const RANGES: &str = "20";
@@ -153,9 +153,14 @@ fn network_id(dir: &Path) -> Option<String> {
 /// Runs `lab down`, and asserts that nothing of the lab is left.
 #[track_caller]
 pub(crate) fn down(lab: TestLab<'_>) {
+    const HEX_DIGITS_OF_ID: usize = 8;
+
     let dir = lab.inside("");
     let id = network_id(&dir).unwrap_or_default();
-    assert!(id.len() > 8 && !traces(&id, &dir).is_empty(), "the test looks where something is");
+    assert!(
+        id.len() > HEX_DIGITS_OF_ID && !traces(&id, &dir).is_empty(),
+        "the running lab's network is not found"
+    );
 
     lab.lab_command("down", &[]);
     assert_eq!(traces(&id, &dir), Vec::<String>::new());
@@ -192,13 +197,12 @@ pub(crate) fn scaling_resumes_after_a_kill_in_every_action(case: &Case) {
     assert_only_the_start_log_is_left(case, &lab, &before);
 
     disconnected_node_is_dead_and_returns_with_its_id(case, &lab);
-    removed_when_its_host_says_so(case, &lab);
+    removal_waits_for_proof_from_the_host(case, &lab);
     down(lab);
 }
 
 fn ssh_to_another_nodes_machine_is_refused(lab: &TestLab<'_>) {
-    let other =
-        lab.edited("other.toml", |text| text.replace("name = \"n5\"\n", "name = \"n5\"\nssh = \"n4\"\n"));
+    let other = lab.edited("other.toml", |text| with_host_line(&text, "n5", r#"ssh = "n4""#));
     lab.kwscale_with(&other, &["check", "scale-out", "n5"]).exit(REFUSED).says(&[
         "host-facts",
         "reach another machine, that of node 4",
@@ -244,7 +248,7 @@ fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[
         });
         running.signal(Signal::KILL);
         let killed = running.end(case);
-        assert_eq!(killed.code, None);
+        assert_eq!(killed.code, None, "kwscale exited before the kill");
         last_stderr = killed.stderr;
         next = vec!["resume", "--yes"];
     }
@@ -254,7 +258,7 @@ fn apply_with_kills(case: &Case, lab: &TestLab<'_>, change: &[&str], moments: &[
 
 /// A disconnected leaving node looks removed to the other members, but only its host can prove that it has
 /// stopped. A refused connection is no proof, because another machine may have taken the address.
-fn removed_when_its_host_says_so(case: &Case, lab: &TestLab<'_>) {
+fn removal_waits_for_proof_from_the_host(case: &Case, lab: &TestLab<'_>) {
     lab.rewrite(|text| text.replace("stall_after = \"30s\"", "stall_after = \"5s\""));
     let plan = lab.plan(&["scale-in", "n4"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
@@ -321,9 +325,7 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     let password = format!("{PASSWORD_MARKER} it's \"$(touch {CANARY})\" `touch {CANARY}`; --help");
     make_sudo_ask_for(&lab, &password);
     let locality = format!("region=--x'$(touch${{IFS}}{CANARY})`touch${{IFS}}{CANARY}`;");
-    lab.rewrite(|text| {
-        text.replace("name = \"n5\"\n", &format!("name = \"n5\"\nlocality = \"{locality}\"\n"))
-    });
+    lab.rewrite(|text| with_host_line(&text, "n5", &format!(r#"locality = "{locality}""#)));
 
     let times_password_shown = || case.transcript().matches(PASSWORD_MARKER).count();
     let shown_by_the_test = times_password_shown();
@@ -336,7 +338,7 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     assert_eq!(lab.status().node(5).unwrap()["locality"], locality.as_str());
 
     // Stop the node with a signal this time.
-    lab.rewrite(|text| text.replace("name = \"n5\"\n", "name = \"n5\"\nowner = \"pid\"\n"));
+    lab.rewrite(|text| with_host_line(&text, "n5", r#"owner = "pid""#));
     lab.change(&["scale-in", "n5"]).says(&["(node 5) is removed"]);
     await_processes(case, &lab, "n5", Node::Stopped);
     let status = lab.status();
@@ -363,8 +365,8 @@ fn assert_keys_are_placed_as_installed(lab: &TestLab<'_>) {
 
 fn make_sudo_ask_for(lab: &TestLab<'_>, password: &str) {
     for host in HOSTS {
-        let rule = "printf 'kaiwudb:%s\n' \"$1\" | chpasswd; echo 'kaiwudb ALL=(ALL:ALL) ALL' > /etc/sudoers.d/kwdb-lab";
-        on(lab, host, &["sh", "-ec", rule, "sh", password]);
+        let script = "printf 'kaiwudb:%s\n' \"$1\" | chpasswd; echo 'kaiwudb ALL=(ALL:ALL) ALL' > /etc/sudoers.d/kwdb-lab";
+        on(lab, host, &["sh", "-ec", script, "sh", password]);
     }
 }
 
@@ -388,10 +390,10 @@ fn host_without_sshd_is_refused(lab: &TestLab<'_>) {
 }
 
 fn assert_no_injected_command_ran(lab: &TestLab<'_>) {
-    assert!(!Path::new(CANARY).exists(), "something was run here");
+    assert!(!Path::new(CANARY).exists(), "an injected command ran on this machine");
     for host in HOSTS {
         let seen = on(lab, host, &["find", "/var/tmp", "-path", CANARY]);
-        assert_eq!(seen, Vec::<String>::new(), "something was run on {host}");
+        assert_eq!(seen, Vec::<String>::new(), "an injected command ran on {host}");
     }
 }
 
@@ -412,8 +414,8 @@ fn changed_host_key_is_refused(lab: &TestLab<'_>) {
     let old = key_data(&key());
 
     lab.lab_command("rekey", &["n5"]);
-    let place = format!("{}:5 ", known.display());
-    lab.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", &place]);
+    let line_of_n5 = format!("{}:5 ", known.display());
+    lab.kwscale(&["plan", "scale-out", "n5"]).exit(REFUSED).says(&["n5", &line_of_n5]);
 
     let text = fs::read_to_string(&known).unwrap();
     fs::write(&known, text.replace(&old, &key_data(&key()))).unwrap();
@@ -435,7 +437,7 @@ pub(crate) fn lab_down_cleans_up_after_a_killed_lab_up(case: &Case) {
     running.signal(Signal::KILL);
     let id = network_id(&dir).unwrap();
     running.end(case);
-    assert!(!traces(&id, &dir).is_empty());
+    assert!(!traces(&id, &dir).is_empty(), "the kill left nothing to clean up");
 
     case.kwscale(&["lab", "down", "--dir", &dir_arg]).exit(0);
     assert_eq!(traces(&id, &dir), Vec::<String>::new());

@@ -7,7 +7,9 @@ use std::fs;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::printed::{commands, form, forms};
-use crate::support::{Case, Out, REFUSED, Running, STOPPED, TestLab, USAGE};
+use crate::support::{Case, Out, REFUSED, Running, STEP_AFTER_MARK, STOPPED, TestLab, USAGE};
+
+const SPEED: u32 = 40;
 
 /// The forms of suggested commands that change something or wait. These cases paste each of them, and
 /// `printed.rs` fails if a message suggests any other.
@@ -30,21 +32,20 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
 ];
 /// The form that `netns.rs` pastes, because only there can a machine be lost.
 pub(crate) const AFTER_A_LOSS: &str = "resume --gone";
-/// Printed when the step after the mark begins, so the node is decommissioning.
-const MARKED: &str = "[2/4]";
-/// Printed when the step after the join begins.
-const JOINED: &str = "[2/3]";
+const STEP_AFTER_JOIN: &str = "[2/3]";
 const INIT: &str = "init --seed";
 const INIT_SECURE: &str = "init --certs --seed";
 /// No `--journal` option.
 const DEFAULT_JOURNAL: &[&str] = &[];
 
 pub(crate) fn suggestions_work_on_an_insecure_cluster(case: &Case) {
-    assert_eq!(left_unpasted(case, &[]), [INIT_SECURE]);
+    let never_pasted = run_every_scenario(case, &[]);
+    assert_eq!(never_pasted, [INIT_SECURE]);
 }
 
 pub(crate) fn suggestions_work_on_a_secure_cluster(case: &Case) {
-    assert_eq!(left_unpasted(case, &["--secure"]), [INIT]);
+    let never_pasted = run_every_scenario(case, &["--secure"]);
+    assert_eq!(never_pasted, [INIT]);
 }
 
 pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
@@ -52,7 +53,8 @@ pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
         return;
     }
 
-    let (lab, up) = case.lab_up(3, 20, &["--secure", "--hosts", "netns", "--method", "deploy.sh"]);
+    let speed = 20;
+    let (lab, up) = case.lab_up(3, speed, &["--secure", "--hosts", "netns", "--method", "deploy.sh"]);
     let mut operator = Operator::new(case, lab);
     operator.tries_the_lab(&up);
     assert!(operator.pasted.contains("plan scale-out --certificates -o"));
@@ -60,7 +62,7 @@ pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
 
 /// A scale-in is stopped, and its node becomes empty. The operator then plans the scale-in again.
 pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
-    let mut operator = Operator::new(case, case.lab(4, 40, &[]));
+    let mut operator = Operator::new(case, case.lab(4, SPEED, &[]));
     operator.lab.slow_the_stop();
     let plan = operator.lab.plan(&["scale-in", "n3", "--redistribution", "off-during"]);
 
@@ -72,7 +74,8 @@ pub(crate) fn suggestions_work_while_an_operation_is_stopped(case: &Case) {
 
 fn changed_setting_bars_a_new_plan(operator: &mut Operator<'_>, plan: &str) {
     let running = operator.lab.start(&["apply", plan, "--yes"]);
-    operator.interrupts_when(running, "the node is marked", "[3/");
+    let step_after_setting_and_mark = "[3/";
+    operator.interrupts_when(running, "the node is marked", step_after_setting_and_mark);
 
     let planned = operator.plans_the_stop_of_n3().says(&["cannot begin"]);
     assert_eq!(forms(&planned), ["resume --journal", "resume --journal --undo"], "its setting bars an apply");
@@ -92,7 +95,7 @@ fn new_plan_stops_the_empty_node(operator: &mut Operator<'_>, plan: &str) {
     // The name of this plan file looks like an option.
     let command =
         format!("kwscale plan scale-in 3 --output=-x.json --cluster {}", operator.lab.cluster_file());
-    let planned = operator.runs("", &command);
+    let planned = operator.runs(&command);
     operator.pastes(&planned, "apply");
 
     let stopped_removal = operator.lab.kwscale(&["history", "2"]).exit(0);
@@ -105,10 +108,11 @@ fn superseded_operation_can_only_be_undone(operator: &mut Operator<'_>) {
     let journal = last["journal"].as_str().unwrap();
     let id = last["id"].as_str().unwrap();
     let first_record = fs::read_to_string(journal).unwrap().lines().next().unwrap().to_owned();
-    let older = journal.replace(id, &format!("2020{}", &id["YYYY".len()..]));
+    let earlier_year = "2020";
+    let older = journal.replace(id, &format!("{earlier_year}{}", &id["YYYY".len()..]));
     fs::write(&older, first_record + "\n").unwrap();
 
-    let superseded = operator.lab.kwscale(&["history", "2020"]).exit(0).says(&["has superseded it"]);
+    let superseded = operator.lab.kwscale(&["history", earlier_year]).exit(0).says(&["has superseded it"]);
     assert_eq!(forms(&superseded), ["resume --journal --undo"]);
     operator
         .lab
@@ -128,7 +132,7 @@ fn refusal_does_not_block_on_a_pipe(case: &Case, lab: &TestLab<'_>) {
 
 /// An undo fails and is resumed. Then a scale-out is stopped, and its plan is applied again.
 pub(crate) fn suggestions_work_after_a_failed_undo_or_repeated_apply(case: &Case) {
-    let mut operator = Operator::new(case, case.lab(4, 40, &["--ranges", "10"]));
+    let mut operator = Operator::new(case, case.lab(4, SPEED, &["--ranges", "10"]));
     operator.lab.slow_the_stop();
 
     failed_undo_is_resumed(&mut operator);
@@ -153,7 +157,7 @@ fn repeated_apply_points_to_the_stopped_operation(operator: &mut Operator<'_>) {
     operator.lab.lab_command("add", &[]);
     let plan = operator.lab.plan(&["scale-out", "n5"]);
     let running = operator.lab.start(&["apply", &plan, "--yes"]);
-    operator.interrupts_when(running, "the node has joined", JOINED);
+    operator.interrupts_when(running, "the node has joined", STEP_AFTER_JOIN);
 
     let refused = operator.lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["comes first"]);
     assert!(!refused.stdout.contains("make the plan again"), "the stopped operation comes first");
@@ -162,8 +166,8 @@ fn repeated_apply_points_to_the_stopped_operation(operator: &mut Operator<'_>) {
 
 /// Runs every scenario on a lab with these options. Returns the forms in `CARRIED_OUT` that were never
 /// pasted.
-fn left_unpasted(case: &Case, options: &[&str]) -> Vec<&'static str> {
-    let (lab, up) = case.lab_up(3, 40, options);
+fn run_every_scenario(case: &Case, options: &[&str]) -> Vec<&'static str> {
+    let (lab, up) = case.lab_up(3, SPEED, options);
     let mut operator = Operator::new(case, lab);
 
     operator.describes_the_cluster();
@@ -201,13 +205,18 @@ impl<'a> Operator<'a> {
         let is_wanted = |line: &&str| form(line).starts_with(verb) && line.contains(" --undo") == wants_undo;
 
         let command = commands(out).into_iter().rfind(is_wanted);
-        self.runs("", command.unwrap_or_else(|| panic!("`{}` printed no `{begins}`", out.line)))
+        self.runs(command.unwrap_or_else(|| panic!("`{}` printed no `{begins}`", out.line)))
+    }
+
+    #[track_caller]
+    fn runs(&mut self, command: &str) -> Out {
+        self.runs_after("", command)
     }
 
     /// Runs a command, prefixed with the shell text `before`. Retries `plan` and `check` while the cluster
     /// recovers from the last change.
     #[track_caller]
-    fn runs(&mut self, before: &str, command: &str) -> Out {
+    fn runs_after(&mut self, before: &str, command: &str) -> Out {
         self.pasted.insert(form(command));
         let line = format!("{before}{command}");
         let may_retry = command.starts_with("kwscale plan ") || command.starts_with("kwscale check ");
@@ -261,9 +270,9 @@ impl<'a> Operator<'a> {
         let (_lab_down, others) = suggested.split_last().unwrap();
 
         for command in others {
-            self.runs(&format!("{export}; "), command);
+            self.runs_after(&format!("{export}; "), command);
         }
-        assert_eq!(self.lab.status().members(), [1, 2, 4]);
+        assert_eq!(self.lab.status().members(), [1, 2, 4], "the suggestions add n4 and remove n3");
     }
 
     /// Adds n3 again, undoes its removal with `recommission` and with `resume --undo`, and finally removes
@@ -356,10 +365,10 @@ impl<'a> Operator<'a> {
         let plan = self.lab.path("swap.json");
         let remove = ["plan", "scale-in", "n4", "--drain", "-o", &plan];
 
-        let stranger = self.lab.edited("stranger.toml", |text| text.replace("n3/store", "n1/store"));
-        let refused = self.lab.kwscale_with(&stranger, &remove).exit(REFUSED);
+        let with_store_of_n1 = self.lab.edited("stranger.toml", |text| text.replace("n3/store", "n1/store"));
+        let refused = self.lab.kwscale_with(&with_store_of_n1, &remove).exit(REFUSED);
         assert_eq!(commands(&refused), [""; 0], "no option makes n3 fit");
-        fs::remove_file(stranger).unwrap();
+        fs::remove_file(with_store_of_n1).unwrap();
 
         let refused =
             self.lab.kwscale(&remove).exit(REFUSED).says(&["replace n4 --with n3 --drain --wipe-old-data"]);
@@ -376,7 +385,7 @@ impl<'a> Operator<'a> {
         let planned = self.pastes(&tip, "plan");
         self.pastes(&planned, "apply");
         let members = self.lab.status().members();
-        assert_eq!(members.len(), 4);
+        assert_eq!(members.len(), 4, "n3 must have joined n1, n2 and n4");
         members
     }
 
@@ -388,7 +397,7 @@ impl<'a> Operator<'a> {
     fn stops_a_removal(&mut self, journal: &[&str]) -> Out {
         self.plans_a_removal();
         let running = self.lab.start(&[&["apply", &self.lab.path("plan.json"), "--yes"], journal].concat());
-        self.interrupts_when(running, "the node is marked", MARKED)
+        self.interrupts_when(running, "the node is marked", STEP_AFTER_MARK)
     }
 
     /// Presses Ctrl-C once the command has printed `step`, and asserts that the operation stops.
@@ -404,7 +413,7 @@ impl<'a> Operator<'a> {
         let (pid, log) = pid_and_log.split_once(", and logs to ").unwrap();
         let has_logged = |text: &str| fs::read_to_string(log.trim()).unwrap().contains(text);
 
-        self.case.until("the node is marked", 60, || has_logged(MARKED));
+        self.case.until("the node is marked", 60, || has_logged(STEP_AFTER_MARK));
         kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::TERM).unwrap();
         self.case.until("it has stopped", 60, || has_logged("continue with:"));
     }

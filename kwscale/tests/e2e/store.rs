@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use self::Machine::{A, B};
 use crate::postgres::{PASSWORD, Postgres};
-use crate::support::{Case, Out, REFUSED, Running, STOPPED, TestLab, USAGE};
+use crate::support::{Case, Out, REFUSED, Running, STEP_AFTER_MARK, STOPPED, TestLab, USAGE};
 
 const SOUTH_SPEED: u32 = 20;
 
@@ -33,12 +33,19 @@ struct LabOptions {
     ranges: u32,
 }
 
+/// Returns the configuration `text` with a local `journal` directory, and the store `north` at `address`.
 pub(crate) fn with_store(text: &str, journal: &str, address: &str) -> String {
     let others = Vec::from_iter(text.lines().filter(|line| !line.starts_with("journal = "))).join("\n");
-    others.replacen("[cluster]", &format!("[cluster]\njournal = \"{journal}\""), 1)
-        + &format!(
-            "\n[store]\nname = \"north\"\naddress = \"{address}\"\npassword_file = \"password\"\ntls = false\n"
-        )
+    let store = format!(
+        r#"
+[store]
+name = "north"
+address = "{address}"
+password_file = "password"
+tls = false
+"#
+    );
+    others.replacen("[cluster]", &format!("[cluster]\njournal = \"{journal}\""), 1) + &store
 }
 
 impl<'a> Site<'a> {
@@ -177,7 +184,7 @@ pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) 
     let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
     let slow = site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
     let mut applying = case.start(&["--cluster", &slow, "apply", &plan, "--yes"], &[]);
-    site.wait_for(&mut applying, "[2/4]");
+    site.wait_for(&mut applying, STEP_AFTER_MARK);
 
     site.server.down();
     site.lab.lab_command("kill", &["n2"]);
@@ -205,7 +212,8 @@ fn start_and_kill_a_repair_without_the_store(site: &Site<'_>, ordinary_plan: &st
     assert_ne!(without_journal.code, Some(0));
 
     let mut repairing = site.start(B, &["apply", &repair, "--yes", "--journal", &local_journal]);
-    site.wait_for(&mut repairing, "[2/");
+    let second_step = "[2/";
+    site.wait_for(&mut repairing, second_step);
     repairing.signal(Signal::KILL);
     repairing.end(site.case);
     site.on(B, &["status"]).exit(0).says(&["has not ended", "kwscale resume"]);
@@ -213,7 +221,7 @@ fn start_and_kill_a_repair_without_the_store(site: &Site<'_>, ordinary_plan: &st
 
 fn interrupted_repair_comes_first(site: &Site<'_>, ordinary_plan: &str) {
     site.on(B, &["apply", ordinary_plan, "--yes"]).exit(REFUSED).says(&["only this machine has its journal"]);
-    assert_eq!(site.history_results(B), ["cut_off", "cut_off"]);
+    assert_eq!(site.history_results(B), ["cut_off", "cut_off"], "the repair and the scale-in");
 
     site.on(B, &["resume", "--yes"]).exit(0);
     assert_eq!(site.lab.status().members(), [1, 3, 4, 5]);
@@ -224,6 +232,7 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     let south = case.lab(4, SOUTH_SPEED, &["--ranges", "5"]);
     let south_plan = south.plan(&["scale-in", "4"]);
     fs::write(south.inside("password"), PASSWORD).unwrap();
+    // Only the journal directory is called south. In the store, both clusters have the name north.
     south.rewrite(|text| with_store(&text, "south", &north.server.address()));
 
     // North's operation must outlast everything that south tries.

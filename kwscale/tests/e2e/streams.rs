@@ -2,10 +2,12 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Case, REFUSED, STOPPED, TestLab};
+use crate::support::{Case, REFUSED, STEP_AFTER_MARK, STOPPED, TestLab};
+
+const SPEED: u32 = 20;
 
 pub(crate) fn enabled_stream_blocks_scale_in_unless_ignored(case: &Case) {
-    let lab = case.lab(4, 20, &["--ranges", "12"]);
+    let lab = case.lab(4, SPEED, &["--ranges", "12"]);
     lab.sql(&["CREATE STREAM s INTO ts.dst AS SELECT ts, v, dev FROM ts.src"]);
     checks_refuse_unless_streams_are_ignored(&lab);
 
@@ -26,7 +28,7 @@ fn checks_refuse_unless_streams_are_ignored(lab: &TestLab<'_>) {
 fn enabling_the_stream_stops_a_running_scale_in(case: &Case, lab: &TestLab<'_>) {
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("node 4 is marked", 60, || running.stderr().contains("[2/4]"));
+    case.until("node 4 is marked", 60, || running.stderr().contains(STEP_AFTER_MARK));
 
     running.signal(Signal::STOP);
     lab.sql(&["ALTER STREAM s SET OPTIONS(enable='on', process_history='off')"]);
@@ -37,11 +39,14 @@ fn enabling_the_stream_stops_a_running_scale_in(case: &Case, lab: &TestLab<'_>) 
 }
 
 fn resume_that_ignores_streams_reports_the_gap(lab: &TestLab<'_>) {
+    // The text ends with the first digits of a year.
+    let gap = "rows may be missing from 20";
+
     let resumed = lab.kwscale(&["resume", "--yes", "--streams", "ignore"]);
-    resumed.exit(0).says(&["stream s was enabled during the change: rows may be missing from 20"]);
+    resumed.exit(0).says(&[&format!("stream s was enabled during the change: {gap}")]);
     assert_eq!(lab.status().class(4), "removed");
 
-    lab.kwscale(&["watch"]).exit(0).says(&["rows may be missing from 20"]);
-    lab.kwscale(&["history", "1"]).exit(0).says(&["rows may be missing from 20"]);
+    lab.kwscale(&["watch"]).exit(0).says(&[gap]);
+    lab.kwscale(&["history", "1"]).exit(0).says(&[gap]);
     assert_eq!(lab.kwscale(&["history", "1", "--format", "json"]).json()["stream_gaps"][0]["name"], "s");
 }

@@ -1,13 +1,15 @@
 //! `--take-over` of a decommission that a person began with `kwbase`.
 
 use crate::printed::commands;
-use crate::support::{Case, REFUSED};
+use crate::support::{Case, REFUSED, STEP_AFTER_MARK};
 
 pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Case) {
-    let lab = case.lab(5, 2, &["--ranges", "40"]);
+    let speed = 2;
+    let lab = case.lab(5, speed, &["--ranges", "40"]);
     // Without the RPC, ranges shrink only as fast as KWDB's scanner runs, which leaves time to kill a member.
     lab.control("command-line");
     let host_flag = format!("--host={}", lab.listen_addr("n1"));
+    // This plan is not applied. Making it waits until the cluster is healthy.
     lab.plan(&["scale-in", "n5"]);
     case.run(&lab.kwbase(), &["node", "decommission", "5", "--wait=none", "--insecure", &host_flag]).exit(0);
 
@@ -16,7 +18,7 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
     let mut running = lab.start(&["apply", &plan, "--yes"]);
     case.until("the guard runs", 60, || {
         running.assert_running();
-        running.stderr().contains("[2/4]")
+        running.stderr().contains(STEP_AFTER_MARK)
     });
 
     lab.lab_command("kill", &["n2"]);
@@ -32,7 +34,8 @@ pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Cas
 }
 
 pub(crate) fn is_refused_while_a_member_is_down(case: &Case) {
-    let lab = case.lab(4, 10, &["--ranges", "40"]);
+    let speed = 10;
+    let lab = case.lab(4, speed, &["--ranges", "40"]);
     let host_flag = format!("--host={}", lab.listen_addr("n1"));
     lab.lab_command("kill", &["n2"]);
     case.run(&lab.kwbase(), &["node", "decommission", "4", "--wait=none", "--insecure", &host_flag]).exit(0);

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use crate::support::{Case, REFUSED, TestLab};
+use crate::support::{Case, REFUSED, TestLab, with_host_line};
 
 const SPEED: u32 = 40;
 
@@ -32,7 +32,8 @@ pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
         .exit(REFUSED)
         .says(&[&format!("process {}", pid.as_raw_nonzero())]);
 
-    // A second dead member could cost a range its quorum, and `safe-to-wipe` would then not inspect the host.
+    // Kill this node last. A second dead member could cost a range its quorum, and `safe-to-wipe` would then
+    // not inspect the host.
     refuses_a_store_that_is_mounted_elsewhere(case, &lab, &home);
     kill_node(case, pid);
 }
@@ -52,8 +53,8 @@ fn configure_ts_store(lab: &TestLab<'_>, dir: &Path) -> String {
     fs::create_dir(dir).unwrap();
     fs::write(dir.join("meta"), "").unwrap();
 
-    let keys = format!("ts_store = [\"{}\"]\nname = \"n4\"\n", dir.display());
-    lab.edited("series.toml", |text| text.replacen("name = \"n4\"\n", &keys, 1))
+    let line = format!(r#"ts_store = ["{}"]"#, dir.display());
+    lab.edited("series.toml", |text| with_host_line(&text, "n4", &line))
 }
 
 fn refuses_a_store_that_is_mounted_elsewhere(case: &Case, lab: &TestLab<'_>, home: &Path) {
@@ -105,8 +106,8 @@ pub(crate) fn refuses_to_wipe_a_host_that_holds_exports(case: &Case) {
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0);
 
     // Exports outside the store count if a flag names their directory.
-    let flag = format!("name = \"n4\"\nextra_flags = [\"--external-io-dir={}\"]\n", outside.display());
-    let external = lab.edited("external.toml", |text| text.replace("name = \"n4\"\n", &flag));
+    let flag = format!(r#"extra_flags = ["--external-io-dir={}"]"#, outside.display());
+    let external = lab.edited("external.toml", |text| with_host_line(&text, "n4", &flag));
     lab.kwscale_with(&external, &["safe-to-wipe", "n4"]).exit(REFUSED).says(&[&holds_exports(&outside)]);
 }
 
@@ -118,11 +119,10 @@ pub(crate) fn stops_a_node_started_with_a_relative_store_path(case: &Case) {
     fs::create_dir_all(&home).unwrap();
     let pid = start_node_by_hand(case, &lab, "exec \"$@\" --store store", &home);
 
+    // The node has ports of its own, so configure n4 with its address.
     let address = lab.status().node(4).unwrap()["address"].to_string();
     let configured = format!("\"{}\"", lab.listen_addr("n4"));
-    lab.rewrite(|text| {
-        text.replace(&configured, &address).replace("name = \"n4\"\n", "name = \"n4\"\nowner = \"pid\"\n")
-    });
+    lab.rewrite(|text| with_host_line(&text.replace(&configured, &address), "n4", r#"owner = "pid""#));
 
     let wrong_store = lab.edited("astray.toml", |text| text.replace("/nodes/n4/store", "/nodes/n4/other"));
     lab.kwscale_with(&wrong_store, &["check", "scale-in", "n4"])

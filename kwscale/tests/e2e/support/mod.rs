@@ -35,6 +35,9 @@ pub(crate) const REFUSED: i32 = 3;
 pub(crate) const STOPPED: i32 = 4;
 pub(crate) const NEEDS_PERSON: i32 = 5;
 
+/// The step that a plain scale-in prints once it has marked its node as decommissioning.
+pub(crate) const STEP_AFTER_MARK: &str = "[2/4]";
+
 /// Runs an asynchronous case to its end.
 pub(crate) fn run<T>(case: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(case)
@@ -52,6 +55,12 @@ pub(crate) fn with_kwscale(program: &str) -> Command {
     let mut command = Command::new(program);
     command.env("PATH", search_path()).env_remove(CLUSTER);
     command
+}
+
+/// Returns the configuration `text` with `line` added to the table of `host`.
+pub(crate) fn with_host_line(text: &str, host: &str, line: &str) -> String {
+    let name = format!("name = \"{host}\"\n");
+    text.replace(&name, &format!("{name}{line}\n"))
 }
 
 /// Returns the first node of a lab as a gateway.
