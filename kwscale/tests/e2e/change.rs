@@ -97,9 +97,10 @@ fn rejoin_n5_with_consent(lab: &TestLab<'_>) {
     let token = shown.stdout.split_whitespace().find(|w| w.starts_with("clear-")).unwrap().to_owned();
 
     lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["--consent", &token]);
-    lab.kwscale(&["apply", &plan, "--yes", "--consent", "clear-0123456789abcdef"])
+    let wrong_token = "clear-0123456789abcdef";
+    lab.kwscale(&["apply", &plan, "--yes", "--consent", wrong_token])
         .exit(REFUSED)
-        .says(&["clear-0123456789abcdef is not this plan's", &token]);
+        .says(&[&format!("{wrong_token} is not this plan's"), &token]);
     assert!(!aside.exists());
 
     // The consent does not cover a file that was created after the plan.

@@ -22,6 +22,9 @@ use kwdb_scale_sql::SqlSource;
 
 use crate::support::{Case, first_member};
 
+/// The number of nodes that a multi-replica lab starts with.
+const MEMBERS: usize = 5;
+const EXISTING_RANGE: RangeId = RangeId(20);
 const RPC_DEADLINE: Duration = Duration::from_secs(30);
 
 fn run(suite: impl Future<Output = ()>) {
@@ -66,7 +69,7 @@ struct Bench {
     source: SqlSource,
     clock: SystemClock,
     fresh: LabHost,
-    nobody: Address,
+    unused_address: Address,
     _tmp: tempfile::TempDir,
 }
 
@@ -107,7 +110,7 @@ impl Bench {
         let tmp = tempfile::tempdir().unwrap();
         let single_replica = cluster == Cluster::SingleReplica;
         let options = LabOptions {
-            nodes: if single_replica { 3 } else { 5 },
+            nodes: if single_replica { 3 } else { MEMBERS },
             single_replica,
             secure: cluster == Cluster::Secure,
             speed: 20.0,
@@ -138,7 +141,7 @@ impl Bench {
             .unwrap(),
             clock: SystemClock::new(),
             fresh,
-            nobody: free_addresses(1).unwrap().remove(0),
+            unused_address: free_addresses(1).unwrap().remove(0),
             lab,
             _tmp: tmp,
         }
@@ -172,7 +175,7 @@ impl Bench {
             clock: &self.clock,
             via: self.via(),
             leaving,
-            nobody: self.nobody.clone(),
+            nobody: self.unused_address.clone(),
         }
     }
 }
@@ -183,7 +186,7 @@ async fn kwbase_and_sql_suites(bench: Bench) {
     contract::node_lifecycle(&bench.lifecycle(&bench.kwbase, &bench.kwbase)).await;
 
     let hosts = &bench.lab.info().hosts;
-    let members = &hosts[..5];
+    let members = &hosts[..MEMBERS];
     let kill = |address: &Address| {
         let host = hosts.iter().find(|h| h.sql_address == *address).unwrap();
         bench.lab.kill(host.name.as_str()).unwrap();
@@ -191,7 +194,7 @@ async fn kwbase_and_sql_suites(bench: Bench) {
     let facts = FactsFixture {
         source: &bench.source,
         gateways: members.iter().map(|h| h.sql_address.clone()).collect(),
-        nobody: bench.nobody.clone(),
+        nobody: bench.unused_address.clone(),
         clock: &bench.clock,
         kill: Mutex::new(Some(Box::new(kill))),
     };
@@ -262,19 +265,19 @@ async fn readiness_is_reported(bench: &Bench, rpc: &AdminRpc) {
     let ready = rpc.ready(&bench.via().address, RPC_DEADLINE).await.unwrap();
     assert_eq!(ready, Readiness::Ready);
 
-    let nobody = rpc.ready(&bench.nobody, RPC_DEADLINE).await.unwrap();
+    let nobody = rpc.ready(&bench.unused_address, RPC_DEADLINE).await.unwrap();
     assert!(matches!(nobody, Readiness::Unreachable(_)), "{nobody:?}");
 }
 
 async fn every_node_replies_and_the_leaseholder_processes_the_range(via: &Gateway, rpc: &AdminRpc) {
-    let everywhere = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), RangeId(20)) };
+    let everywhere = EnqueueRange { node: None, ..EnqueueRange::replicate(NodeId(1), EXISTING_RANGE) };
 
     // Repeat, because a lease that moves during the request may be seen by neither node.
     let mut ever_processed = false;
     for _ in 0..5 {
         let replies = rpc.enqueue_range(via, &everywhere, RPC_DEADLINE).await.unwrap();
         let nodes: BTreeSet<_> = replies.iter().filter_map(|s| s.node).collect();
-        assert_eq!(nodes, (1..=5).map(NodeId).collect(), "{replies:?}");
+        assert_eq!(nodes, (1..=MEMBERS as u32).map(NodeId).collect(), "{replies:?}");
 
         for reply in &replies {
             let kind = reply.error.as_ref().map(|e| e.kind);
@@ -287,18 +290,20 @@ async fn every_node_replies_and_the_leaseholder_processes_the_range(via: &Gatewa
 }
 
 async fn unknown_ranges_and_nodes_are_reported(via: &Gateway, rpc: &AdminRpc) {
-    let stale = EnqueueRange::replicate(NodeId(2), RangeId(9_999));
-    let replies = rpc.enqueue_range(via, &stale, RPC_DEADLINE).await.unwrap();
+    let unknown_range = EnqueueRange::replicate(NodeId(2), RangeId(9_999));
+    let replies = rpc.enqueue_range(via, &unknown_range, RPC_DEADLINE).await.unwrap();
     assert_eq!(replies[0].error.as_ref().unwrap().text, "n2 has no replica for r9999");
 
-    let nobody = EnqueueRange::replicate(NodeId(99), RangeId(20));
-    let error = rpc.enqueue_range(via, &nobody, RPC_DEADLINE).await.unwrap_err();
+    let unknown_node = EnqueueRange::replicate(NodeId(99), EXISTING_RANGE);
+    let error = rpc.enqueue_range(via, &unknown_node, RPC_DEADLINE).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::UnknownNode, "{}", error.chain());
 }
 
 async fn median_status_poll(via: &Gateway, rpc: &AdminRpc) -> Duration {
+    const POLLS: usize = 101;
+
     let mut polls = Vec::new();
-    for _ in 0..101 {
+    for _ in 0..POLLS {
         let begun = Instant::now();
         rpc.status(via, &[NodeId(4)], RPC_DEADLINE).await.unwrap();
         polls.push(begun.elapsed());

@@ -39,7 +39,7 @@ fn follow(case: &Case, part: &Part) {
     }
 
     let commands = part.commands();
-    assert!(commands.len() >= part.min_commands, "the guide has its commands: {commands:?}");
+    assert!(commands.len() >= part.min_commands, "too few commands were found: {commands:?}");
 
     let mut reader = Reader::new(case, part);
     for command in commands {
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
         }
 
         let out = self.case.start_command(&mut self.shell(&line), line).end(self.case);
-        assert_eq!(out.code, exit.parse().ok(), "how `{command}` ended");
+        assert_eq!(out.code, exit.parse().ok(), "exit code of `{command}`");
 
         if let Some(token) = consent_token(&format!("{}\n{}", out.stdout, out.stderr)) {
             self.latest_token = Some(token.to_owned());
@@ -124,7 +124,7 @@ impl<'a> Reader<'a> {
         self.case.until("the node is being emptied", 60, || running.stderr().contains("\n[2/4] "));
 
         running.signal(Signal::KILL);
-        assert_eq!(running.end(self.case).code, None, "`{line}` was killed in the middle");
+        assert_eq!(running.end(self.case).code, None, "`{line}` exited before the kill");
     }
 
     fn shell(&self, line: &str) -> Command {

@@ -38,14 +38,24 @@ fn write_script(path: &Path, text: &str) {
 }
 
 pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
-    let lab = case.lab(4, 40, &["--secure"]);
+    let speed = 40;
+    let lab = case.lab(4, speed, &["--secure"]);
+    // `edited` insists on a change, so this copy gets an empty line.
     let without_hooks = lab.edited("plain.toml", |text| text + "\n");
     write_script(&lab.inside("hook"), HOOK);
     malformed_hooks_are_reported(&lab);
 
     // A plan with hooks cannot be applied without them.
     let hook = r#"["./hook", "$(hunter2); *"]"#;
-    lab.rewrite(|text| format!("{text}\n[hooks]\nleaving = {hook}\nremoved = {hook}\ndeadline = \"3s\"\n"));
+    let hooks = format!(
+        r#"
+[hooks]
+leaving = {hook}
+removed = {hook}
+deadline = "3s"
+"#
+    );
+    lab.rewrite(|text| text + &hooks);
     let plan = lab.plan(&["scale-in", "n4"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["run the leaving hook for n4"]);
     assert!(!fs::read_to_string(&plan).unwrap().contains("hook-programs"));
@@ -57,7 +67,8 @@ pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
     hook_succeeds_and_inherits_all_but_the_password(case, &lab);
 
     let line = |hook| format!("{hook} n4 4 {} false $(hunter2); *\n", lab.listen_addr("n4"));
-    assert_eq!(hook_log(&lab), line("leaving").repeat(4) + &line("removed"));
+    let attempts = ["failed", "timed out", "killed", "succeeded"];
+    assert_eq!(hook_log(&lab), line("leaving").repeat(attempts.len()) + &line("removed"));
 }
 
 fn hook_log(lab: &TestLab<'_>) -> String {
@@ -82,7 +93,9 @@ fn hook_blocks_until_its_deadline_and_then_until_a_kill(case: &Case, lab: &TestL
     lab.kwscale(&["resume", "--yes"]).exit(STOPPED).says(&["deadline of 3s"]);
 
     let running = lab.start(&["resume", "--yes"]);
-    case.until("the hook runs", 10, || hook_log(lab).lines().count() == 3);
+    case.until("the hook runs again, after its failure and its timeout", 10, || {
+        hook_log(lab).lines().count() == 3
+    });
     running.signal(Signal::KILL);
     running.end(case);
     assert_eq!(lab.status().node(4).unwrap()["live"], true);
@@ -90,9 +103,11 @@ fn hook_blocks_until_its_deadline_and_then_until_a_kill(case: &Case, lab: &TestL
 
 fn hook_succeeds_and_inherits_all_but_the_password(case: &Case, lab: &TestLab<'_>) {
     fs::write(lab.inside("mode"), "").unwrap();
-    let with_password = lab.edited("password.toml", |text| {
-        text.replace("[sql]\n", "[sql]\nclient_certificate = true\npassword_env = \"DB_PASSWORD\"\n")
-    });
+    let sql = r#"[sql]
+client_certificate = true
+password_env = "DB_PASSWORD"
+"#;
+    let with_password = lab.edited("password.toml", |text| text.replace("[sql]\n", sql));
 
     let variables = ["LC_ALL=C.UTF-8", "KWBASE_OWN=1", "DB_PASSWORD=hunter2"];
     let resume = [KWSCALE, "--cluster", &with_password, "resume", "--yes"];
@@ -102,15 +117,18 @@ fn hook_succeeds_and_inherits_all_but_the_password(case: &Case, lab: &TestLab<'_
 }
 
 fn malformed_hooks_are_reported(lab: &TestLab<'_>) {
-    let empty = lab.edited("empty.toml", |text| text + "[hooks]\nleaving = []\n");
+    let with_leaving_hook =
+        |file, value: &str| lab.edited(file, |text| format!("{text}[hooks]\nleaving = {value}\n"));
+
+    let empty = with_leaving_hook("empty.toml", "[]");
     lab.kwscale_with(&empty, &["status"]).exit(USAGE).says(&["line", "names no program"]);
 
-    let in_one_word = lab.edited("word.toml", |text| text + "[hooks]\nleaving = [\"echo hi\"]\n");
+    let in_one_word = with_leaving_hook("word.toml", r#"["echo hi"]"#);
     lab.kwscale_with(&in_one_word, &["check", "scale-in", "n4", "--wait-healthy", "1m"])
         .exit(0)
         .says(&["hook-programs"]);
 
-    let not_a_list = lab.edited("text.toml", |text| text + "[hooks]\nleaving = \"echo hi\"\n");
+    let not_a_list = with_leaving_hook("text.toml", r#""echo hi""#);
     lab.kwscale_with(&not_a_list, &["status"]).exit(USAGE).says(&["list of quoted words"]);
 }
 
@@ -134,7 +152,8 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
         return;
     }
 
-    let lab = case.lab(3, 10, &[]);
+    let speed = 10;
+    let lab = case.lab(3, speed, &[]);
     lab.lab_command("add", &[]);
     let port = lab.unused_port();
     let socket = lab.path("admin.sock");

@@ -13,12 +13,13 @@ use kwdb_scale::{
 use crate::sshd::{self, Sshd};
 use crate::support::Case;
 
+const SPEED: u32 = 40;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(crate) fn service_needs_no_files(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let server = Sshd::start(&program, "");
-    let lab = case.lab(3, 40, &["--secure", "--ranges", "4"]);
+    let lab = case.lab(3, SPEED, &["--secure", "--ranges", "4"]);
     lab.lab_command("add", &[]);
 
     let mut spec = ClusterSpec::read(lab.cluster_file()).unwrap();
@@ -30,8 +31,8 @@ pub(crate) fn service_needs_no_files(case: &Case) {
         host.ssh = Some(format!("{}@127.0.0.1:{}", sshd::user(), server.port));
         host.certs_dir = Some(lab.inside("certs"));
     }
-    let joining = &mut spec.host[3];
-    joining.certs_dir = Some(lab.inside("n4-certs"));
+    let n4 = &mut spec.host[3];
+    n4.certs_dir = Some(lab.inside("n4-certs"));
 
     // The service is this program again, with an empty home directory and no `ssh` in its path.
     let home = tempfile::tempdir().unwrap();
@@ -51,7 +52,7 @@ pub(crate) fn service_needs_no_files(case: &Case) {
     assert_eq!(lab.status().class(4), "removed");
     assert!(lab.inside("n4-certs/node.key").exists());
     assert!(!lab.inside("n4-certs/ca.key").exists());
-    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0, "the service wrote into its home");
 }
 
 pub(crate) async fn service() {

@@ -81,7 +81,7 @@ pub(crate) fn status_fails_quickly_without_a_quorum(case: &Case) {
     lab.kwscale(&["status"]).exit(0);
 
     let majority = ["n3", "n4", "n5"];
-    let gone = majority.map(|name| lab.listen_addr(name));
+    let dead_addresses = majority.map(|name| lab.listen_addr(name));
     for name in majority {
         lab.lab_command("kill", &[name]);
     }
@@ -93,7 +93,7 @@ pub(crate) fn status_fails_quickly_without_a_quorum(case: &Case) {
         lab.kwscale(&["status"]).exit(REFUSED).says(&["sent nothing", "most of its members see each other"]);
     let took = begun.elapsed();
 
-    assert!(gone.iter().all(|address| out.stderr.contains(address)), "{}", out.stderr);
+    assert!(dead_addresses.iter().all(|address| out.stderr.contains(address)), "{}", out.stderr);
     // 8.5 s on an idle machine.
     assert!(took < Duration::from_secs(14), "{took:?}");
 }
@@ -127,6 +127,7 @@ pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.lab_command("add", &[]);
 
+    // The file ends with the table of n4, so appended keys belong to that host.
     lab.rewrite(|text| text + "extra_flags = [\"--buffer-pool-size 4096\"]\n");
     lab.kwscale(&["check", "scale-out", "n4"]).exit(REFUSED).says(&["[host-extra-flags]", "--name=value"]);
     lab.rewrite(|text| text.replace("-size 4096", "-size=4096"));

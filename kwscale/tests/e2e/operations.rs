@@ -76,7 +76,7 @@ fn closing_the_terminal_stops_the_operation(case: &Case, lab: &TestLab<'_>, plan
     let line = format!("exec '{KWSCALE}' --cluster '{}' watch --events json >'{events}'", lab.cluster_file());
     let watch = case.start_command(Command::new("sh").args(["-c", &line]), line.clone());
     let read_events = || fs::read_to_string(&events).unwrap_or_default();
-    case.until("watch tells what was before it", 20, || read_events().contains("step_started"));
+    case.until("watch replays the earlier events", 20, || read_events().contains("step_started"));
 
     terminal.signal(Signal::KILL);
     watch.end(case).exit(STOPPED);
@@ -98,7 +98,7 @@ fn assert_events_end_with_a_stop(json_lines: &str) {
 
     let last = events.last().unwrap();
     assert_eq!(last["event"], "exit", "{last}");
-    assert_eq!(last["exit"], 4, "{last}");
+    assert_eq!(last["exit"], STOPPED, "{last}");
     assert!(last["seconds"].is_u64() && last["began"].is_string() && last["ended"].is_string(), "{last}");
 }
 
@@ -118,11 +118,11 @@ fn killed_operation_is_shown_as_cut_off(case: &Case, lab: &TestLab<'_>, plan: &s
     assert!(!applying.stderr().contains("stopping: "), "{}", applying.stderr());
 
     let watch = lab.start(&["watch"]);
-    case.until("watch tells what was before it", 20, || watch.stderr().contains("[1/4]"));
+    case.until("watch replays the earlier events", 20, || watch.stderr().contains("[1/4]"));
     applying.signal(Signal::KILL);
     watch.end(case).exit(STOPPED).says(&["cut off", "kwscale resume"]);
 
-    assert!(running_operation().is_null(), "nothing looks alive");
+    assert!(running_operation().is_null(), "the killed operation is shown as running");
     assert_status_begins(lab, &["cut off ", "of 4 steps done", "kwscale resume"]);
     lab.kwscale(&["watch"]).exit(STOPPED).says(&["no operation is running", "cut off"]);
 
@@ -149,13 +149,17 @@ fn history_lists_every_operation(lab: &TestLab<'_>) {
     let history = lab.kwscale(&["history", "--format", "json"]).exit(0).json();
     let results: Vec<&str> =
         history["operations"].as_array().unwrap().iter().map(|o| o["result"].as_str().unwrap()).collect();
-    assert_eq!(results, ["refused", "refused", "done", "undone"]);
+    assert_eq!(results, ["refused", "refused", "done", "undone"], "the newest comes first");
     lab.kwscale(&["history"]).exit(0).says(&["began", "took", "scale-in of ", "undone", "@"]);
 
-    let done = lab.kwscale(&["history", "2", "--format", "json"]).exit(0).json();
+    let second_oldest = "2";
+    let done = lab.kwscale(&["history", second_oldest, "--format", "json"]).exit(0).json();
     let steps = done["begun"].as_array().unwrap();
-    assert!(steps.len() == 4 && steps.iter().all(|step| step["ended"].is_string()), "{done}");
-    lab.kwscale(&["history", "2"]).exit(0).says(&["ended", "ran", "journal: "]);
+    assert!(
+        steps.len() == 4 && steps.iter().all(|step| step["ended"].is_string()),
+        "all four steps of the scale-in must have ended: {done}"
+    );
+    lab.kwscale(&["history", second_oldest]).exit(0).says(&["ended", "ran", "journal: "]);
     lab.kwscale(&["history", done["id"].as_str().unwrap()]).exit(0);
     lab.kwscale(&["history", "nonsense"]).exit(USAGE).says(&["no operation has the id nonsense"]);
 }

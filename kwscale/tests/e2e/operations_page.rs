@@ -28,7 +28,7 @@ pub(crate) fn operations_page_commands_work_as_documented(case: &Case) {
     let count = |is: fn(&Item) -> bool| items.iter().filter(|item| is(item)).count();
     let commands = count(|item| matches!(item, Item::Command(_)));
     let outputs = count(|item| matches!(item, Item::Output(_)));
-    assert!(commands >= 25 && outputs >= 10, "{commands} commands and {outputs} outputs were found");
+    assert!(commands >= 25 && outputs >= 10, "only {commands} commands and {outputs} outputs were found");
 
     let mut reader = Reader::new(case);
     for item in items {
@@ -56,7 +56,7 @@ fn items() -> Vec<Item> {
             (Some(_), Some(_)) => open_block = None,
             (Some("sh"), None) => items.push(Item::Command(line)),
             (Some(""), None) => items.push(Item::Output(line)),
-            (Some(kind), None) => panic!("a block of a kind that no reader knows: {kind}"),
+            (Some(kind), None) => panic!("the page has a code block of an unknown kind: {kind}"),
             (None, None) => {}
         }
     }

@@ -59,7 +59,7 @@ pub(crate) fn plan_and_apply_are_refused_after_a_node_dies(case: &Case) {
     lab.kwscale(&["plan", "scale-in", "5"]).exit(REFUSED).says(&["node 2 at", "is down", "cure"]);
     lab.kwscale(&["plan", "scale-in", "2"]).exit(REFUSED).says(&["node 2", "--gone", "cure"]);
     let unknown = lab.kwscale(&["check", "scale-in", "9", "--format", "json"]).exit(REFUSED).json();
-    assert_eq!(unknown["commands"], serde_json::json!([]), "to remove node 2 does not make node 9 known");
+    assert_eq!(unknown["commands"], serde_json::json!([]), "no command can cure an unknown node");
 
     // The plan was made before node 2 died. `apply` lists the difference and does nothing.
     lab.kwscale(&["apply", &plan, "--yes"]).exit(REFUSED).says(&["node 2", "was member", "is dead"]);
@@ -115,7 +115,7 @@ pub(crate) fn two_clusters_can_share_a_journal_directory(case: &Case) {
 
     other.kwscale(&["resume", "--yes", "--journal", &shared]).exit(USAGE).says(&["no operation to resume"]);
     other.kwscale(&["recommission", "4", "--journal", &shared]).exit(0).says(&["not marked"]);
-    assert!(one.status().marked(4), "the other's operation is none of its business");
+    assert!(one.status().marked(4), "the other cluster's commands have removed the mark");
 
     one.kwscale(&["resume", "--yes", "--journal", &shared]).exit(0);
     assert_eq!((one.status().class(4), other.status().class(4)), ("removed", "member"));
@@ -230,9 +230,10 @@ fn wrong_or_missing_kwbase_is_refused(lab: &TestLab<'_>) {
     let kwbase = lab.kwbase();
     let other = lab.inside("other-kwbase");
     let script = format!(
-        "#!/bin/sh\nif [ \"$1\" = version ]; then '{}' \"$@\" | sed 's/V3.2.1/V3.1.0/'; else exec '{}' \"$@\"; fi\n",
-        kwbase.display(),
-        kwbase.display()
+        r#"#!/bin/sh
+if [ "$1" = version ]; then '{kwbase}' "$@" | sed 's/V3.2.1/V3.1.0/'; else exec '{kwbase}' "$@"; fi
+"#,
+        kwbase = kwbase.display()
     );
     write_program(&other, &script, 0o755).unwrap();
     let file = with_program(lab, &other.display().to_string());
@@ -336,12 +337,15 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
     ]);
     assert_one_line_error(&out);
     let error = lab.kwscale_with(&file, &["status", "--format", "json"]).exit(REFUSED).json();
-    assert_eq!((error["exit"].as_u64(), error["kind"].as_str()), (Some(3), Some("refused")));
+    assert_eq!((error["exit"].as_i64(), error["kind"].as_str()), (Some(REFUSED.into()), Some("refused")));
 
     // The seed accepts connections but never replies.
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = mute.local_addr().unwrap();
-    let short_timeouts = "[sql]\nconnect_timeout = \"1s\"\nstatement_timeout = \"2s\"\ndeadline = \"3s\"";
+    let short_timeouts = r#"[sql]
+connect_timeout = "1s"
+statement_timeout = "2s"
+deadline = "3s""#;
     let file = lab.edited("mute.toml", |text| {
         with_only_seeds(&text, &[&address.to_string()]).replace("[sql]", short_timeouts)
     });
@@ -427,14 +431,21 @@ fn settled_cluster(addresses: &[Address]) -> Cluster {
 /// Writes a `cluster.toml` whose hosts have a kwbase that only prints its version. Returns the file's path.
 fn write_cluster_file(dir: &Path, addresses: &[Address]) -> String {
     let kwbase = dir.join("kwbase");
-    write_program(&kwbase, "#!/bin/sh\necho 'KaiwuDB Version:  V3.2.1'\n", 0o755).unwrap();
+    let script = r"#!/bin/sh
+echo 'KaiwuDB Version:  V3.2.1'
+";
+    write_program(&kwbase, script, 0o755).unwrap();
 
     let mut text = "[cluster]\nsecure = false\n".to_owned();
     for (i, address) in addresses.iter().enumerate() {
         text.push_str(&format!(
-            "[[host]]\nname = \"n{}\"\nlisten_addr = \"{address}\"\nprogram = \"{}\"\n",
-            i + 1,
-            kwbase.display()
+            r#"[[host]]
+name = "n{number}"
+listen_addr = "{address}"
+program = "{program}"
+"#,
+            number = i + 1,
+            program = kwbase.display()
         ));
 
         // With the default store, the process of another case's node would count as this host's.

@@ -7,6 +7,12 @@ use kwdb_scale_core::plan::Plan;
 
 use crate::support::{Case, REFUSED, TestLab, USAGE};
 
+const SPEED: u32 = 40;
+const UNREACHABLE_CLUSTER: &str = r#"[cluster]
+secure = false
+seeds = ["127.0.0.1:1"]
+"#;
+
 /// The directory for the files of the case.
 struct Home(tempfile::TempDir);
 
@@ -29,7 +35,7 @@ pub(crate) fn usage_errors_exit_with_2_and_name_the_cause(case: &Case) {
     a_known_subcommand_is_required(case);
     missing_and_misspelled_configurations_are_named(case, &home);
 
-    let cluster = home.write("c.toml", "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\n");
+    let cluster = home.write("c.toml", UNREACHABLE_CLUSTER);
     missing_and_invalid_plans_are_named(case, &home, &cluster);
     useless_options_are_rejected_before_the_cluster_is_contacted(case, &cluster);
     malformed_locality_is_rejected(case, &home);
@@ -51,8 +57,12 @@ fn missing_and_misspelled_configurations_are_named(case: &Case, home: &Home) {
         .exit(USAGE)
         .says(&["none.toml", "--cluster"]);
 
-    let misspelled =
-        home.write("bad.toml", "[cluster]\nsecure = false\nseeds = [\"127.0.0.1:1\"]\nsedes = 1\n");
+    let text = r#"[cluster]
+secure = false
+seeds = ["127.0.0.1:1"]
+sedes = 1
+"#;
+    let misspelled = home.write("bad.toml", text);
     case.kwscale(&["--cluster", &misspelled, "status"]).exit(USAGE).says(&["line 4", "sedes"]);
 }
 
@@ -64,7 +74,7 @@ fn missing_and_invalid_plans_are_named(case: &Case, home: &Home, cluster: &str) 
         .exit(USAGE)
         .says(&["x.json", "this is not a plan"]);
 
-    let too_new = home.write("y.json", "{\"schema\": \"kwdb-scale.plan/v9\"}");
+    let too_new = home.write("y.json", r#"{"schema": "kwdb-scale.plan/v9"}"#);
     case.kwscale(&["--cluster", cluster, "show", &too_new]).exit(USAGE).says(&["v9"]);
 }
 
@@ -90,8 +100,14 @@ fn useless_options_are_rejected_before_the_cluster_is_contacted(case: &Case, clu
 }
 
 fn malformed_locality_is_rejected(case: &Case, home: &Home) {
-    let host = "[[host]]\nname = \"n1\"\nlisten_addr = \"127.0.0.1:1\"\nlocality = \"region\"\n";
-    let file = home.write("tier.toml", &format!("[cluster]\nsecure = false\n{host}"));
+    let text = r#"[cluster]
+secure = false
+[[host]]
+name = "n1"
+listen_addr = "127.0.0.1:1"
+locality = "region"
+"#;
+    let file = home.write("tier.toml", text);
 
     case.kwscale(&["--cluster", &file, "status"]).exit(USAGE).says(&["each tier is key=value"]);
 }
@@ -134,7 +150,7 @@ fn invalid_lab_arguments_are_rejected(case: &Case, home: &Home) {
 }
 
 fn usage_errors_leave_a_running_lab_unchanged(case: &Case, home: &Home) {
-    let lab = case.lab(3, 40, &[]);
+    let lab = case.lab(3, SPEED, &[]);
     let dir = lab.inside("").display().to_string();
 
     case.kwscale(&["lab", "kill", "--dir", &dir, "n9"]).exit(USAGE).says(&["n9"]);

@@ -2,8 +2,11 @@
 
 use crate::support::Case;
 
+const SPEED: u32 = 20;
+
 pub(crate) fn check_shows_the_node_count_of_each_zone(case: &Case) {
-    let lab = case.lab(4, 20, &["--zones", "3"]);
+    // Hosts take the zones in turn: n1 and n4 are in z1, n2 and n5 in z2, and n3 in z3.
+    let lab = case.lab(4, SPEED, &["--zones", "3"]);
     lab.lab_command("add", &[]);
     lab.kwscale(&["check", "replace", "n3", "--with", "n5", "--wait-healthy", "90s"])
         .exit(0)
