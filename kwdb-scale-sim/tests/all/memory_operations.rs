@@ -375,7 +375,7 @@ async fn scale_in_of_a_three_node_cluster_is_refused() {
     let world = World::started(3);
     let ports = world.ports();
     let refusal = try_plan(&world, &ports, scale_in(&[3])).await.unwrap_err();
-    assert!(refusal.reasons().count() > 0);
+    assert!(refusal.reasons().any(|reason| reason.check == "members-remain"), "{refusal:?}");
 }
 
 #[tokio::test]

@@ -171,6 +171,7 @@ async fn wait_for_balance_expects_each_node_to_get_its_share_of_its_zone() {
 
         let text = format!("{ending:?}");
         assert!(text.contains("balanced"), "{text}");
+        assert!(!text.contains("not balanced"), "{text}");
         assert!(!text.contains("uneven"), "{text}");
     }
 }

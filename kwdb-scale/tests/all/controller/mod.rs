@@ -519,7 +519,7 @@ async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
 }
 
 #[tokio::test]
-async fn what_a_person_has_paused_or_undone_waits_for_its_release() {
+async fn what_a_person_has_stopped_or_undone_waits_for_its_release() {
     for is_undone in [false, true] {
         let mut scene = Scene::four_members_and_two_spares().await;
         // The list asks for the removal of n4. A person begins it, and then stops or undoes it.
