@@ -399,10 +399,18 @@ mod tests {
     }
 
     #[test]
-    fn gives_no_tip_for_unrelated_commands_or_control_characters() {
+    fn suggests_no_scale_in_for_commands_that_only_resemble_one() {
         assert!(!error_with_tips("node drain 4").contains("scale-in"), "a drained node stays a member");
-        assert!(!error_with_tips("lab remove n4").contains("plan"));
+        assert!(!error_with_tips("lab remove n4").contains("plan"), "the hosts of a lab have no plans");
+    }
+
+    #[test]
+    fn gives_no_tip_for_an_unrelated_command() {
         assert!(!error_with_tips("frobnicate").contains("tip"));
+    }
+
+    #[test]
+    fn tip_does_not_repeat_control_characters() {
         assert!(!error_with_tips("scale-in a\u{1b}[31mb").contains('\u{1b}'));
     }
 }

@@ -310,13 +310,14 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn users_are_unknown_if_locks_may_be_invisible_or_the_reply_is_malformed() {
+    fn users_are_unknown_if_locks_may_be_invisible() {
         let scratch = tempfile::tempdir().unwrap();
         let store = scratch.path().join("store");
         fs::create_dir(&store).unwrap();
         let in_pid_namespace = ["unshare", "-rmpf", "--mount-proc"];
 
-        // An empty directory is known to be unused, even from another pid namespace.
+        // An empty directory is known to be unused, even from another pid namespace. `None` means that this
+        // machine cannot create one.
         if let Some(found) = users_of(&in_pid_namespace, &[&store]) {
             assert_eq!(found, Fact::Known(Vec::new()));
         }
@@ -332,12 +333,21 @@ mod tests {
         {
             assert!(found.why_unknown().unwrap().contains("commands run in a container"), "{found:?}");
         }
+    }
 
-        // The command that should enter the node's container, as `docker exec` does, fails.
-        let in_broken_container = places(&["sh".into(), "-c".into(), "exit 1".into()], ["/d"]);
-        let found = run_users_script(DIRECTLY, &in_broken_container).unwrap();
+    #[test]
+    #[ignore = "needs root"]
+    fn users_are_unknown_if_the_container_cannot_be_entered() {
+        let failing_exec_prefix = ["sh", "-c", "exit 1"].map(String::from);
+        let directory_in_container = places(&failing_exec_prefix, ["/d"]);
+
+        let found = run_users_script(DIRECTLY, &directory_in_container).unwrap();
+
         assert!(found.why_unknown().unwrap().contains("cannot be looked at"));
+    }
 
+    #[test]
+    fn users_are_unknown_if_the_reply_is_malformed() {
         for malformed in ["", "node", "node x root kwbase", "no such thing"] {
             assert!(read([malformed]).known().is_none(), "{malformed}");
         }

@@ -198,39 +198,51 @@ fn container_replying(answer: CommandOutput) -> Kwbase<MockHostTransport> {
     Kwbase::new(Arc::new(mock), [inside]).unwrap()
 }
 
-/// An inspection runs partly on the machine, and partly in the container, through an `exec_prefix` such as
-/// `docker exec`. Its output is a list of records, each with a letter for its kind and a NUL at its end.
+/// The default HTTP port of a node.
+const HTTP_PORT: u16 = 8080;
+
+/// Returns the reply of a machine that has the user `ops` and no unit. Its command in the container has
+/// printed `from_container`, and ended with `exit_code`.
+fn machine_reply(from_container: &str, exit_code: i32) -> String {
+    let before = reply(&["Kclock 1.0", "Kuser ops", "Kunit-state absent"]);
+    let after = reply(&["Kclock 1.1", &format!("Z{exit_code}")]);
+    format!("{before}{from_container}{after}")
+}
+
+/// Returns the records of a container that lacks root's key, and listens on [`HTTP_PORT`] and on a port that
+/// is not the node's. The record that ends a complete reply is missing.
+fn container_records() -> String {
+    let unrelated_port = 27259;
+
+    let empty_store = reply(&["Sdir"]);
+    let version = reply(&["Kversion-state 0", &format!("Kversion {VERSION}")]);
+    let credentials = reply(&["C+ca.crt", "C+client.root.crt", "C-client.root.key"]);
+    let no_certificate_details = reply(&["Kcerts absent"]);
+    let listeners = reply(&["T", &listener(unrelated_port), &listener(HTTP_PORT)]);
+    [empty_store, version, credentials, no_certificate_details, listeners].concat()
+}
+
 #[tokio::test]
 async fn inspects_a_container_through_its_exec_prefix() {
-    // The machine prints `outer`, and the container `inner`. `C-` is a missing certificate file, and `Z` the
-    // exit code of the command in the container.
-    let unrelated_port = 27259;
-    let outer = reply(&["Kclock 1.0", "Kuser ops", "Kunit-state absent"]);
-    let inner = reply(&[
-        "Sdir",
-        "Kversion-state 0",
-        &format!("Kversion {VERSION}"),
-        "C+ca.crt",
-        "C+client.root.crt",
-        "C-client.root.key",
-        "Kcerts absent",
-        "T",
-        &listener(unrelated_port),
-        &listener(8080),
-    ]);
+    let end_record = reply(&["E"]);
+    let answer = succeeded(&machine_reply(&(container_records() + &end_record), 0));
 
-    let end = reply(&["E", "Kclock 1.1", "Z0"]);
-    let answer = succeeded(&format!("{outer}{inner}{end}"));
     let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
-    assert_eq!(facts.listening, Fact::Known(vec!["c1:8080".into()]));
+
+    assert_eq!(facts.listening, Fact::Known(vec![format!("c1:{HTTP_PORT}").as_str().into()]));
     assert_eq!(facts.can_authenticate, Fact::Known(false), "root's key is missing");
-    assert!(facts.secure);
+    assert!(facts.secure, "the host is configured with certificates");
     assert!(facts.machine.unwrap().inside);
+}
 
-    // If the container is not running, the machine's facts are known, and those from inside are unknown.
-    let end = reply(&["Kclock 1.1", "Z1"]);
-    let answer = exited(0, &format!("{outer}{end}"), "Error response from daemon: No such container: kw\n");
+#[tokio::test]
+async fn only_the_machines_facts_are_known_if_the_container_is_not_running() {
+    let docker_exit_code = 1;
+    let docker_error = "Error response from daemon: No such container: kw\n";
+    let answer = exited(0, &machine_reply("", docker_exit_code), docker_error);
+
     let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
+
     for why in
         [facts.build.why_unknown(), facts.stores[0].content.why_unknown(), facts.listening.why_unknown()]
     {
@@ -243,11 +255,15 @@ async fn inspects_a_container_through_its_exec_prefix() {
     assert_eq!(machine.user, Fact::Known("ops".into()));
     assert_eq!(machine.unit, Fact::Known(None), "the machine is known to have no unit");
     assert!(machine.processes.known().is_none() && machine.certificates.known().is_none());
+}
 
-    // If the command inside the container is interrupted, its partial output is discarded.
-    let end = reply(&["Kclock 1.1", "Z137"]);
-    let answer = succeeded(&format!("{outer}{inner}{end}"));
+#[tokio::test]
+async fn partial_output_of_a_killed_command_in_a_container_is_discarded() {
+    let exit_code_of_sigkill = 137;
+    let answer = succeeded(&machine_reply(&container_records(), exit_code_of_sigkill));
+
     let facts = container_replying(answer).inspect(&"c1".into()).await.unwrap();
+
     assert!(facts.build.known().is_none() && facts.stores[0].content.known().is_none());
     assert!(facts.listening.known().is_none());
 }

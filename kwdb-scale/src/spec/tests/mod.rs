@@ -57,20 +57,28 @@ fn detects_hosts_that_share_a_certificate_directory() {
 
 /// The file is `/c/cluster.toml`.
 #[test]
-fn local_ca_key_is_resolved_against_the_file_but_not_assumed_to_be_there() {
+fn local_ca_key_is_resolved_against_the_file() {
     let config = parse(&append(SECURE, &["[certificates]", r#"ca_key = "safe/ca.key""#])).unwrap();
-
-    // The authority is the host that has the CA's key. With `authority_elsewhere`, no host is assumed to.
-    let inventory = config.inventory();
-    assert_eq!(inventory.authority, None, "the file has no `ca_host`");
-    assert!(!inventory.authority_elsewhere, "the checks must still look for the key on the hosts");
-
-    let insecure = parse(MINIMAL).unwrap().inventory();
-    assert!(insecure.authority_elsewhere, "an insecure cluster has no key to look for");
 
     let certificates = config.certificates.unwrap();
     assert_eq!(certificates.ca_key, Path::new("/c/safe/ca.key"));
     assert_eq!(certificates.ca_crt, Path::new("/c/safe/ca.crt"));
+}
+
+#[test]
+fn hosts_are_searched_for_the_ca_key_even_if_a_local_one_is_configured() {
+    let config = parse(&append(SECURE, &["[certificates]", r#"ca_key = "safe/ca.key""#])).unwrap();
+
+    let inventory = config.inventory();
+    assert_eq!(inventory.authority, None, "the file has no `ca_host`");
+    assert!(!inventory.authority_elsewhere, "a host may have the only key");
+}
+
+#[test]
+fn hosts_of_an_insecure_cluster_are_not_searched_for_a_ca_key() {
+    let insecure = parse(MINIMAL).unwrap().inventory();
+
+    assert!(insecure.authority_elsewhere, "no host can have a key that is needed");
 }
 
 /// The file is `/c/cluster.toml`, and has only the host n1 at 10.0.0.1:26257.
