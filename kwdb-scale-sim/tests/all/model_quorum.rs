@@ -70,7 +70,7 @@ fn kwdb_removes_live_replicas_if_a_member_dies_while_ranges_shrink() {
 /// Marking node 5 makes ranges shrink from five replicas to three, and node 4 dies meanwhile. On a real
 /// cluster, a recommission ten seconds later made them grow again.
 #[test]
-fn recommission_restores_the_removed_replicas() {
+fn every_shrinking_range_has_three_live_replicas_after_a_recommission() {
     let (mut cluster, five_replica_ranges) = five_nodes();
     cluster.decommission(&address(1), &[NodeId(5)]).unwrap();
     cluster.advance(seconds(1));
@@ -83,8 +83,9 @@ fn recommission_restores_the_removed_replicas() {
 
     let dead = store_of(&cluster, 4);
     assert_eq!(count_below_three_live(&cluster, &five_replica_ranges, &[dead]), 0);
-    // A range may stay at three replicas only if all are live. It cannot return to five on four live nodes,
-    // and four would tolerate no more failures than three.
+
+    // Not every range grows: four live nodes cannot hold five replicas, and four replicas tolerate no more
+    // failures than three. But one that stays at three must not count the dead store among them.
     for range in ranges_with_voters(&cluster, 3) {
         if five_replica_ranges.contains(&range.range_id.0) {
             assert!(!range.replicas.contains(&dead), "{range:?}");

@@ -224,33 +224,34 @@ async fn certificates_from_ssh_config_apply_to_keys_in_the_agent() {
     keygen(&["-s", authority.to_str().unwrap(), "-I", "me", "-n", &user(), &public]);
     std::fs::copy(sshd.path("user-cert.pub"), sshd.path("elsewhere")).unwrap();
 
+    // The identity `uncertified` is the same key, but has no certificate beside it.
+    std::fs::copy(public, sshd.path("uncertified.pub")).unwrap();
+
     let text = format!(
-        "Host *only
+        "Host beside-only named-only
   IdentitiesOnly yes
-Host beside*
+Host beside beside-only
   IdentityFile {id}
-Host named*
-  IdentityFile {dir}/link
-  CertificateFile {dir}/elsewhere
+Host named named-only
+  IdentityFile {sshd_dir}/uncertified
+  CertificateFile {sshd_dir}/elsewhere
 Host bare
-  IdentityFile {dir}/link
+  IdentityFile {sshd_dir}/uncertified
 Host *
   HostName 127.0.0.1
-  Port {}
-  User {}
-  IdentityAgent {}
-  UserKnownHostsFile {}
+  Port {port}
+  User {user}
+  IdentityAgent {socket}
+  UserKnownHostsFile {known_hosts}
   GlobalKnownHostsFile none
 ",
-        sshd.port,
-        user(),
-        agent.socket.display(),
-        sshd.known_hosts().display(),
         id = id.display(),
-        dir = sshd.dir.path().display(),
+        sshd_dir = sshd.dir.path().display(),
+        port = sshd.port,
+        user = user(),
+        socket = agent.socket.display(),
+        known_hosts = sshd.known_hosts().display(),
     );
-    // `link` names the same key, but has no certificate beside it.
-    std::fs::copy(public, sshd.path("link.pub")).unwrap();
     let file = sshd.path("config");
     std::fs::write(&file, text).unwrap();
     let config = SshConfig::in_file(&file);

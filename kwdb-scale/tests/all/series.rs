@@ -163,6 +163,7 @@ async fn no_repair_is_requested_while_it_is_switched_off() {
     }
 }
 
+/// At full pace, an operation sends requests that make KWDB move ranges before its scanner reaches them.
 #[tokio::test]
 async fn requests_speed_up_a_scale_out_unless_redistribution_is_off() {
     let world = SeriesCluster { release: "V3.2.1", members: 3, tables: 40 }.with_empty_host();

@@ -182,7 +182,7 @@ async fn decommissioning_one_of_three_members_gets_recommission_as_its_cure() {
 }
 
 #[tokio::test]
-async fn status_calls_no_decommission_unrecorded_while_the_store_is_down() {
+async fn status_reports_no_decommission_as_unrecorded_while_the_store_is_down() {
     let (world, _) = five_members_with_n5_marked().await;
     let store = MemStore::new(&world);
     let cluster = ClusterBuilder::simulated(&world).store(store.clone()).build().await.unwrap();

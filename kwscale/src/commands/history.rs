@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn history_output_matches_snapshots() {
+    async fn operations_in_history_and_status_match_snapshots() {
         let dir = tempfile::tempdir().unwrap();
         let mut spec = ClusterSpec::insecure("orders", []);
         // Only journals are read, so the seed is never contacted.

@@ -63,7 +63,7 @@ async fn operations_finish_despite_one_fault_in_any_action() {
 /// Returns scenes that make every call between them.
 async fn scenes_covering_every_call() -> [Scene; 3] {
     [
-        Scene::replace_with_setting_and_drain().await,
+        Scene::draining_replace_without_rebalancing().await,
         Scene::rejoin_over_old_data().await,
         Scene::scale_in_during_outage(Duration::from_secs(40)).await,
     ]
@@ -120,7 +120,7 @@ fn two_faults_for(sample: usize) -> [Fault; 2] {
 #[ignore = "slow"]
 async fn replace_survives_a_failed_or_delayed_read() {
     const SAMPLES: u32 = 7;
-    let scene = Scene::replace_with_setting_and_drain().await;
+    let scene = Scene::draining_replace_without_rebalancing().await;
     // A run without faults counts the calls.
     let mut clean = scene.new_trial();
     clean.run(&TestJournal::default()).await.unwrap();

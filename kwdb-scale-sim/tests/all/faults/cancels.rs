@@ -96,13 +96,13 @@ async fn scale_in_of_two_can_be_cancelled_or_undone_at_any_point() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn replace_can_be_cancelled_or_undone_at_any_point() {
-    assert_can_be_cancelled_everywhere(Scene::replace_with_setting_and_drain().await).await;
+    assert_can_be_cancelled_everywhere(Scene::draining_replace_without_rebalancing().await).await;
 }
 
 /// Ctrl-C during an undo stops it, and a resume finishes it.
 #[tokio::test]
 async fn interrupted_undo_is_finished_by_a_resume() {
-    let scene = Scene::replace_with_setting_and_drain().await;
+    let scene = Scene::draining_replace_without_rebalancing().await;
     let mut trial = scene.new_trial();
     let midway_record = 12;
     let undo_request_record = midway_record + 1;

@@ -60,8 +60,8 @@ async fn scale_in_of_two_nodes_resumes_after_any_crash() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn replace_with_setting_and_drain_resumes_after_any_crash() {
-    assert_resumes_after_every_crash(Scene::replace_with_setting_and_drain().await).await;
+async fn draining_replace_without_rebalancing_resumes_after_any_crash() {
+    assert_resumes_after_every_crash(Scene::draining_replace_without_rebalancing().await).await;
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn undo_resumes_after_any_crash() {
     // The undo is requested while some record is written, so the next one holds the request.
     const MIDWAY_RECORD: usize = 12;
     const UNDO_REQUEST: usize = MIDWAY_RECORD + 1;
-    let scene = Scene::replace_with_setting_and_drain().await;
+    let scene = Scene::draining_replace_without_rebalancing().await;
     let cancel = [(Moment::Record(MIDWAY_RECORD), Cancel::Undo)];
 
     let mut trial = scene.new_trial();

@@ -227,7 +227,7 @@ async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
 /// A call that has failed may still have taken effect, so the final report says "may" about it.
 #[tokio::test]
 async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
-    let scene = Scene::replace_with_setting_and_drain().await;
+    let scene = Scene::draining_replace_without_rebalancing().await;
     let setting_in_doubt = "may have been changed from";
     let setting_confirmed = "was changed from";
     let stop_in_doubt = "but may still run";

@@ -154,18 +154,18 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_one_comparison() {
+async fn running_node_is_not_fenced_if_another_lacks_rows() {
     let mut scene = Scene::four_members_and_two_spares().await;
-    // The cluster gets a time-series table, and `source` records each query that counts its rows.
+    // The cluster gets a time-series table, and `spy` records each query that counts its rows.
     create_meters(&scene.world);
-    let source = Source::new(&scene.world);
-    let facts = source.clone();
-    scene.restart_with_ports(move |ports| Ports { facts: facts.clone(), ..ports }).await;
+    let spy = Source::new(&scene.world);
+    let same_spy = spy.clone();
+    scene.restart_with_ports(move |ports| Ports { facts: same_spy.clone(), ..ports }).await;
 
     // No rows are counted before the repair is planned, which is after an hour.
     scene.world.cut_off("n3");
     scene.run_for(UNTIL_LOST - 10 * MINUTE).await;
-    assert_eq!(source.take_counts().len(), 0);
+    assert_eq!(spy.take_counts().len(), 0);
 
     // The replicas on n2 become short of rows, so those on the running n3 may be needed.
     scene.world.cluster().lose_rows(NodeId(2));
@@ -173,9 +173,11 @@ async fn running_node_is_not_fenced_beside_a_short_replica_and_all_spares_share_
     assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
 
     // Planning for both spares has counted rows as often as one comparison does.
-    let for_two_spares = source.take_counts().len();
-    assert!(scene.cluster.compare_rows(ignore_progress).await.unwrap().finding.is_some());
-    assert_eq!(for_two_spares, source.take_counts().len());
+    let queries_for_two_spares = spy.take_counts().len();
+    let comparison = scene.cluster.compare_rows(ignore_progress).await.unwrap();
+    let queries_for_one_comparison = spy.take_counts().len();
+    assert!(comparison.finding.is_some());
+    assert_eq!(queries_for_two_spares, queries_for_one_comparison);
 }
 
 #[tokio::test(start_paused = true)]

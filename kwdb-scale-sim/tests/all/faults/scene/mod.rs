@@ -157,7 +157,7 @@ impl Scene {
 
     /// Host 5 replaces node 4 of four. The plan switches rebalancing off meanwhile, and drains the node
     /// before its stop.
-    pub(crate) async fn replace_with_setting_and_drain() -> Self {
+    pub(crate) async fn draining_replace_without_rebalancing() -> Self {
         let world = cluster_of(4);
         world.add_host(SimHost::numbered(5));
         let options =
