@@ -144,6 +144,12 @@ async fn mark_ignores_stale_progress_and_does_not_wait_for_the_script(bench: &Be
     assert_eq!(decommissioning_nodes(bench).await, [D1_NODE], "no other node may be marked");
 
     bench.deploy.recommission(&bench.via(), &[D1_NODE], DEADLINE).await.unwrap();
+
+    // The loop is only sent a signal, and a subshell that it has just started ends with its command.
+    let deadline = Instant::now() + Duration::from_secs(10);
+    while !bench.processes("decommission").is_empty() && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     assert_eq!(bench.processes("decommission"), Vec::<String>::new(), "a recommission must end the loop");
 }
 
