@@ -36,7 +36,7 @@ pub(crate) fn warn_of_unguarded_decommission(
     status: &Status,
     is_locked: bool,
 ) {
-    let advice = |nodes: &[NodeId]| {
+    let advice_for = |nodes: &[NodeId]| {
         let way = way_to_finish(&overview.survey, status, nodes);
         advice(overview.survey.global, journal, nodes, way)
     };
@@ -44,7 +44,7 @@ pub(crate) fn warn_of_unguarded_decommission(
     if let Some(found) = &status.unwatched {
         let dead = status.nodes.iter().filter(|node| node.class == NodeClass::Dead);
         let dead = Vec::from_iter(dead.map(|node| node.id));
-        ui.say(warning(&found.nodes, found.ranges, &dead) + &advice(&found.nodes));
+        ui.say(warning(&found.nodes, found.ranges, &dead) + &advice_for(&found.nodes));
         return;
     }
 
@@ -54,7 +54,7 @@ pub(crate) fn warn_of_unguarded_decommission(
     {
         ui.say(format_args!(
             "{first} is being decommissioned, but not by an operation recorded here{}",
-            advice(unexplained)
+            advice_for(unexplained)
         ));
     }
 }

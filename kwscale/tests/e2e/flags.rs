@@ -9,7 +9,7 @@ use crate::support::{REFUSED, USAGE};
 /// A value in d1's environment file that must never be shown.
 const PASSWORD: &str = "hunter2";
 
-/// What a check says about the offset of a new node.
+/// The result of checking the offset of a new node.
 #[derive(Clone, Copy)]
 enum Verdict {
     Accepted,

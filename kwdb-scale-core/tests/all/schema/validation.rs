@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 pub(super) const SCHEMA_NAMES: [&str; 4] = ["plan", "observation", "journal", "event"];
 
-/// Whether a validator rejects properties that the schema does not list.
+/// Makes a validator reject properties that the schema does not list.
 const STRICT: bool = true;
 pub(super) const LENIENT: bool = false;
 

@@ -14,7 +14,7 @@ use kwdb_scale_ssh::{SshHost, SshLimits, SshTransport};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What the fake server prints for a command that succeeds.
+/// The fake server's output for a command that succeeds.
 const NORMAL_OUTPUT: &str = "output";
 
 fn n1() -> HostName {

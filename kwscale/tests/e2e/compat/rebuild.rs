@@ -16,7 +16,7 @@ const BOOT: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const FIRST_NODE: NodeId = NodeId(1);
 
-/// Whether the action took place, if the last record of a journal is an intent.
+/// The fate of an action whose intent is the last record of a journal.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum LastIntent {
     Performed,

@@ -92,7 +92,7 @@ struct Scene<'a> {
     plan: String,
 }
 
-/// What an engine can do with the restart policy of an existing container.
+/// An engine's ability to change the restart policy of an existing container.
 #[derive(Clone, Copy, PartialEq)]
 enum RestartPolicy {
     Removable,
