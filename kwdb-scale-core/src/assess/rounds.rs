@@ -68,27 +68,47 @@ mod tests {
         rounds(&request, &change).iter().map(|r| (r.join.len(), r.leave.len())).collect()
     }
 
+    const DEFAULT_BATCH: Option<NonZeroU32> = None;
+
+    fn batch_of(nodes: u32) -> Option<NonZeroU32> {
+        NonZeroU32::new(nodes)
+    }
+
+    fn one_by_one() -> Goal {
+        Goal::ReplaceOneByOne { nodes: Vec::new(), hosts: Vec::new() }
+    }
+
     #[test]
-    fn all_hosts_join_in_the_first_round_unless_replacing_one_by_one() {
+    fn replacement_joins_all_hosts_in_the_first_round() {
         let replace = || Goal::Replace { nodes: Vec::new(), hosts: Vec::new() };
-        let one_by_one = || Goal::ReplaceOneByOne { nodes: Vec::new(), hosts: Vec::new() };
-        // A batch is the nodes that leave together: by default all, or one in a one-by-one replacement.
-        let default_batch = None;
-        let batch_of = NonZeroU32::new;
+        let hosts = ["a", "b", "c"];
+        let nodes = [1, 2, 3];
+
+        // A batch is the nodes that leave together. Each round is a pair: (hosts that join, nodes that
+        // leave).
+        assert_eq!(round_sizes(replace(), DEFAULT_BATCH, &hosts, &nodes), [(3, 3)]);
+        assert_eq!(round_sizes(replace(), batch_of(1), &hosts, &nodes), [(3, 1), (0, 1), (0, 1)]);
+    }
+
+    #[test]
+    fn one_by_one_replacement_joins_one_batch_of_hosts_in_each_round() {
         let hosts = ["a", "b", "c"];
         let nodes = [1, 2, 3];
 
         // Each round is a pair: (hosts that join, nodes that leave).
-        assert_eq!(round_sizes(replace(), default_batch, &hosts, &nodes), [(3, 3)]);
-        assert_eq!(round_sizes(replace(), batch_of(1), &hosts, &nodes), [(3, 1), (0, 1), (0, 1)]);
-
-        assert_eq!(round_sizes(one_by_one(), default_batch, &hosts, &nodes), [(1, 1), (1, 1), (1, 1)]);
+        assert_eq!(round_sizes(one_by_one(), DEFAULT_BATCH, &hosts, &nodes), [(1, 1), (1, 1), (1, 1)]);
         assert_eq!(round_sizes(one_by_one(), batch_of(2), &hosts, &nodes), [(2, 2), (1, 1)]);
+    }
 
-        // If the hosts or the nodes run out, the others still get a round each.
-        assert_eq!(round_sizes(one_by_one(), default_batch, &hosts, &[1]), [(1, 1), (1, 0), (1, 0)]);
-        assert_eq!(round_sizes(one_by_one(), default_batch, &["a"], &nodes), [(1, 1), (0, 1), (0, 1)]);
-        assert_eq!(round_sizes(one_by_one(), default_batch, &hosts, &[]), [(1, 0), (1, 0), (1, 0)]);
-        assert_eq!(round_sizes(one_by_one(), default_batch, &[], &[]), []);
+    #[test]
+    fn one_by_one_replacement_goes_on_when_the_hosts_or_the_nodes_run_out() {
+        let hosts = ["a", "b", "c"];
+        let nodes = [1, 2, 3];
+
+        // Each round is a pair: (hosts that join, nodes that leave).
+        assert_eq!(round_sizes(one_by_one(), DEFAULT_BATCH, &hosts, &[1]), [(1, 1), (1, 0), (1, 0)]);
+        assert_eq!(round_sizes(one_by_one(), DEFAULT_BATCH, &["a"], &nodes), [(1, 1), (0, 1), (0, 1)]);
+        assert_eq!(round_sizes(one_by_one(), DEFAULT_BATCH, &hosts, &[]), [(1, 0), (1, 0), (1, 0)]);
+        assert_eq!(round_sizes(one_by_one(), DEFAULT_BATCH, &[], &[]), []);
     }
 }

@@ -2069,26 +2069,31 @@ mod tests {
         }
     }
 
-    /// A repair is urgent, so no check may block it by accident. Each check that can refuse must choose in
-    /// its `repair` field: it `Refuses` a repair too, only `Warns`, or is `Skipped`. `Same` is for checks
-    /// that never refuse.
+    /// A repair, the replacement of a lost machine, is urgent, so no check may block it by accident. A check
+    /// that can refuse must not simply act the `Same` in a repair as in any other change.
     #[test]
     fn every_check_that_can_refuse_states_whether_it_refuses_a_repair() {
-        for check in CATALOGUE {
-            match check.repair {
-                Same => assert!(!can_refuse(check), "{} must state whether it refuses a repair", check.name),
-                Refuses(_) | Warns => assert!(can_refuse(check), "{} refuses nothing", check.name),
-                Skipped => {}
-            }
+        for check in CATALOGUE.iter().filter(|check| can_refuse(check)) {
+            assert!(!matches!(check.repair, Same), "{} must state whether it refuses a repair", check.name);
         }
     }
 
+    /// `Refuses` keeps a check's refusals in a repair, and `Warns` turns them into warnings.
     #[test]
-    fn resumed_decommission_skips_the_stop_trial_and_custom_checks() {
-        // Before a resumed operation marks nodes, it repeats some checks (`When::Mark`). They must not
-        // include the dry run of stopping the nodes (`StopTrial`), nor the checks that the library's user has
-        // added (`Caller`).
-        assert!(!Input::StopTrial.is_needed(When::Mark));
-        assert!(!Input::Caller.is_needed(When::Mark));
+    fn only_a_check_that_can_refuse_has_a_rule_for_its_refusals_in_a_repair() {
+        for check in CATALOGUE.iter().filter(|check| matches!(check.repair, Refuses(_) | Warns)) {
+            assert!(can_refuse(check), "{} must be able to refuse", check.name);
+        }
+    }
+
+    /// A resumed operation repeats some checks before it marks nodes as decommissioning.
+    #[test]
+    fn checks_after_a_resume_need_no_dry_run_of_the_stop_and_no_custom_findings() {
+        let after_a_resume = When::Mark;
+        let dry_run_of_the_stop = Input::StopTrial;
+        let findings_of_custom_checks = Input::Caller;
+
+        assert!(!dry_run_of_the_stop.is_needed(after_a_resume));
+        assert!(!findings_of_custom_checks.is_needed(after_a_resume));
     }
 }

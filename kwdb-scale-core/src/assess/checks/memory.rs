@@ -79,7 +79,7 @@ mod tests {
 
     /// Describes the unfit sizes of a node with the flags `new` on a machine with 4 GiB. The only member, n1,
     /// has the flags `member`.
-    fn misfits(new: &str, member: &str) -> String {
+    fn size_problems(new: &str, member: &str) -> String {
         let [new, member] = [new, member]
             .map(|flags| MemoryFlags::read(&Arguments::parse(&split(&format!("kwbase start {flags}")))));
         let is_secure = false;
@@ -90,19 +90,36 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_compared_by_value_with_the_members_and_the_machine() {
-        // The flags of the new node come first, then those of the member n1. The new machine has 4 GiB.
-        let of_equal_sizes =
-            misfits("--cache=1GiB --max-sql-memory=25%", "--cache 1024MiB --max-sql-memory=.25");
-        assert_eq!(of_equal_sizes, "");
-        assert_eq!(
-            misfits("--cache=256MiB", "--cache=768MiB"),
-            "start with --cache=256MiB, but n1 runs with --cache=768MiB"
-        );
-        assert_eq!(misfits("", "--cache=2G"), "start with no --cache, but n1 runs with --cache=2G");
+    fn members_sizes_in_another_spelling_are_accepted() {
+        let new_node = "--cache=1GiB --max-sql-memory=25%";
+        let member = "--cache 1024MiB --max-sql-memory=.25";
 
-        // The flags agree, but 3 GiB and half of the machine's 4 GiB add up to 5 GiB.
-        let large = "--cache=3GiB --max-sql-memory=50%";
-        assert_eq!(misfits(large, large), "claim 5.0 GiB for its cache and SQL, but the machine has 4.0 GiB");
+        assert_eq!(size_problems(new_node, member), "");
+    }
+
+    #[test]
+    fn cache_size_that_differs_from_a_members_is_reported() {
+        for (new_node, member_n1, problem) in [
+            (
+                "--cache=256MiB",
+                "--cache=768MiB",
+                "start with --cache=256MiB, but n1 runs with --cache=768MiB",
+            ),
+            ("", "--cache=2G", "start with no --cache, but n1 runs with --cache=2G"),
+        ] {
+            assert_eq!(size_problems(new_node, member_n1), problem);
+        }
+    }
+
+    #[test]
+    fn sizes_that_exceed_the_machines_memory_are_reported() {
+        // The new machine has 4 GiB, so these add up to 5 GiB.
+        let new_node = "--cache=3GiB --max-sql-memory=50%";
+        let member = new_node;
+
+        assert_eq!(
+            size_problems(new_node, member),
+            "claim 5.0 GiB for its cache and SQL, but the machine has 4.0 GiB"
+        );
     }
 }

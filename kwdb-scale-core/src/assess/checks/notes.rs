@@ -183,6 +183,11 @@ pub(super) fn note_how_to_rejoin(_: &Context<'_>) -> Vec<Problem> {
 mod tests {
     use super::expected_moves;
 
+    /// A batch of leaving nodes spreads its replicas over all other nodes, including those that leave later.
+    /// So some replicas move twice.
+    ///
+    /// KWDB V3.2.1 with 657 ranges was close to these estimates. Removing two of six nodes took 616 moves
+    /// together and 717 one at a time, and removing three took 957 and 1205.
     #[test]
     fn smaller_batches_need_more_replica_moves() {
         let members = 6;
@@ -190,21 +195,20 @@ mod tests {
         let together = |replicas: &[u64]| expected_moves(replicas, replicas.len(), members);
         let in_batches_of = |size: usize, replicas: &[u64]| expected_moves(replicas, size, members);
 
-        // Measured on KWDB V3.2.1 with 657 ranges, removing two of six nodes took 616 moves together and 717
-        // one at a time. In the estimate, the first node passes 320 / 5 = 64 replicas to the second, and
-        // those move twice.
+        // One at a time, the first node passes 320 / 5 = 64 replicas to the second.
         assert_eq!(together(&[320, 320]), 640);
         assert_eq!(in_batches_of(1, &[320, 320]), 640 + 64);
 
-        // Three of six took 957 and 1205. The third node gets 64 from the first, and 384 / 4 = 96 from the
-        // second.
+        // A third node gets 64 from the first, and (320 + 64) / 4 = 96 from the second.
         assert_eq!(together(&[320, 320, 320]), 960);
         assert_eq!(in_batches_of(1, &[320, 320, 320]), 960 + 64 + (64 + 96));
 
         // The first batch spreads 600 replicas over four nodes, so the last node has to move 150 more.
         assert_eq!(in_batches_of(2, &[300, 300, 300]), 900 + 150);
+    }
 
-        // Nothing moves if no node leaves.
+    #[test]
+    fn nothing_moves_if_no_node_leaves() {
         let batch_size = 1;
         let members = 3;
         assert_eq!(expected_moves(&[], batch_size, members), 0);
