@@ -137,13 +137,42 @@ fn all_inputs<'a>(sightings: &'a [Sighting], healths: &'a [Health]) -> Vec<Input
     all
 }
 
+/// Feeds an input to the guard and to the model, and asserts that they agree on when to recommission, mark
+/// again, give up and end. Returns the guard's response, and the next state of both.
+fn advance_and_assert_agreement(
+    before: &Phase,
+    danger: Danger,
+    input: Input<'_>,
+) -> (Response, (Phase, Danger)) {
+    // Work out what must happen. The guard gives up once its third recommission has cleared the marks.
+    let must_recommission = matches!(input, Input::RollCall(sighting) if danger.needs_recommission(sighting));
+    let may_mark = matches!(input, Input::Health(health) if allows_mark(health));
+    let must_give_up =
+        before.is_recommissioned() && matches!(input, Input::Health(health) if ends_attempts(health));
+    let next_danger = danger.after(&input);
+    let mut next_phase = before.clone();
+
+    let response = next_phase.advance(input);
+
+    let after = (next_phase.clone(), next_danger);
+    let recommissions = matches!(&response, Response::Recommission { nodes, .. } if *nodes == [LEAVING]);
+    assert_eq!(recommissions, must_recommission, "{before:?} in {danger:?}");
+    assert_eq!(next_phase == Phase::Over, next_danger == Danger::Past, "{before:?} became {after:?}");
+    assert_eq!(response == Response::Recovery(Recovery::GiveUp), must_give_up, "{before:?}");
+    if response == Response::Recovery(Recovery::MarkAgain) {
+        assert!(may_mark, "{before:?}");
+    }
+    (response, after)
+}
+
 /// If a member fails while ranges drop replicas, the guard must recommission the leaving node, and otherwise
-/// it must not. [`Danger`] states that rule a second time, independently. The test feeds every input to the
-/// guard and to `Danger`, compares them, and repeats that from each new pair of states.
+/// it must not. [`Danger`] is an independent model of that rule. The test searches all states that the guard
+/// and the model can reach together, and tries every input in each.
 #[test]
-fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
+fn guard_agrees_with_the_model_in_every_reachable_phase() {
     let sightings = all_sightings();
     let healths = all_healths();
+    // The search starts while the node is being marked as decommissioning, and after that.
     let mut reached = vec![
         (Phase::Marking, Danger::AnyMark { is_recommissioned: false }),
         (Phase::Counting, Danger::Uncounted),
@@ -151,30 +180,13 @@ fn every_phase_recommissions_exactly_when_ranges_are_in_danger() {
     let mut repeated_marks = 0;
 
     let mut next = 0;
-    while let Some((before, danger)) = reached.get(next).cloned() {
+    while let Some((phase, danger)) = reached.get(next).cloned() {
         for input in all_inputs(&sightings, &healths) {
-            // Work out what must happen. The guard gives up once its third recommission has cleared the
-            // marks.
-            let must_recommission =
-                matches!(input, Input::RollCall(sighting) if danger.needs_recommission(sighting));
-            let may_mark = matches!(input, Input::Health(health) if allows_mark(health));
-            let must_give_up =
-                before.is_recommissioned() && matches!(input, Input::Health(health) if ends_attempts(health));
-            let next_danger = danger.after(&input);
-            let mut next_phase = before.clone();
+            let (response, after) = advance_and_assert_agreement(&phase, danger, input);
 
-            let response = next_phase.advance(input);
-            let after = (next_phase.clone(), next_danger);
-            let recommissions =
-                matches!(&response, Response::Recommission { nodes, .. } if *nodes == [LEAVING]);
-            assert_eq!(recommissions, must_recommission, "{before:?} in {danger:?}");
-            assert_eq!(next_phase == Phase::Over, next_danger == Danger::Past, "{before:?} became {after:?}");
-            assert_eq!(response == Response::Recovery(Recovery::GiveUp), must_give_up, "{before:?}");
             if response == Response::Recovery(Recovery::MarkAgain) {
-                assert!(may_mark, "{before:?}");
                 repeated_marks += 1;
             }
-
             if !reached.contains(&after) {
                 reached.push(after);
             }
@@ -197,20 +209,21 @@ fn ends_attempts(health: &Health) -> bool {
     health.retreats.count() == MAX_RETREATS && health.marks == Marks::Cleared
 }
 
-/// After a recommission, the guard marks the node again only when all members have been healthy for 30 s.
-/// They are healthy at 0 s, but then one is in trouble, or they disagree about the mark, or one goes down. So
-/// the 30 s start again with the healthy poll at 30 s, and the mark comes at 60 s.
+/// After a recommission, the guard marks the node as decommissioning again only when all members have been
+/// healthy for `PROBATION_SECS`. Each interruption makes that time start again.
 #[test]
 fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
-    let troubled = Health { has_trouble: true, ..healthy_at(20) };
-    let disputed = Health { marks: Marks::Disputed, ..healthy_at(20) };
-    let emergency = Sighting {
+    let member_in_trouble = Health { has_trouble: true, ..healthy_at(20) };
+    let members_disagree = Health { marks: Marks::Disputed, ..healthy_at(20) };
+    let member_down = Sighting {
         troubles: vec![Trouble { member: MEMBER, is_down: true }],
         leaving: vec![LeavingNode { id: LEAVING, may_be_marked: true, may_be_live: true }],
         is_count_overdue: true,
     };
 
-    for interruption in [Input::Health(&troubled), Input::Health(&disputed), Input::RollCall(&emergency)] {
+    for interruption in
+        [Input::Health(&member_in_trouble), Input::Health(&members_disagree), Input::RollCall(&member_down)]
+    {
         let mut phase = Phase::Recommissioned(Recovering::default());
         phase.advance(Input::Health(&healthy_at(0)));
         phase.advance(interruption);
@@ -218,28 +231,31 @@ fn members_must_stay_healthy_without_a_break_before_the_next_mark() {
         let mut marks_again_at = |second| {
             phase.advance(Input::Health(&healthy_at(second))) == Response::Recovery(Recovery::MarkAgain)
         };
-        let healthy_again = 30;
+        // Without the interruption, the time would be up at this poll.
+        let healthy_again = PROBATION_SECS;
         assert!(!marks_again_at(healthy_again));
         assert!(!marks_again_at(healthy_again + PROBATION_SECS - 1));
         assert!(marks_again_at(healthy_again + PROBATION_SECS));
     }
 }
 
-/// If the guard has recommissioned a node (a "retreat"), the members must stay healthy for a while (the
-/// "probation") before it is marked again. A pause recommissions too, but is no retreat, so the first healthy
-/// poll allows the mark.
+/// A pause recommissions the leaving node. No member has failed, so the guard need not watch their health for
+/// a while before the decommission goes on.
 #[test]
-fn mark_after_a_pause_needs_no_probation() {
-    let no_retreats = Retreats::default();
-    let health = Health { retreats: no_retreats, ..healthy_at(0) };
-    let response = Phase::Recommissioned(Recovering::default()).advance(Input::Health(&health));
+fn first_healthy_poll_after_a_pause_marks_the_node_again() {
+    let mut paused = Phase::Recommissioned(Recovering::default());
+    let no_recommission_for_a_failure = Retreats::default();
+    let first_poll = Health { retreats: no_recommission_for_a_failure, ..healthy_at(0) };
+
+    let response = paused.advance(Input::Health(&first_poll));
+
     assert_eq!(response, Response::Recovery(Recovery::MarkAgain));
 }
 
-/// Each second the guard counts the ranges that still have to drop replicas, and finds 3, 2, 2 and 3. Only
-/// the fall to 2 is progress, so `lowest` keeps that count and its time.
+/// Each second, the guard counts the ranges that still have to drop replicas. Only a new lowest count is
+/// progress.
 #[test]
-fn only_a_lower_count_is_progress() {
+fn guard_keeps_the_lowest_count_and_when_it_was_first_seen() {
     let range =
         ShrinkingRange { range: RangeId(1), kind: RangeKind::Relational, voters: Vec::new(), need: 3 };
     let mut phase = Phase::Counting;
@@ -247,7 +263,10 @@ fn only_a_lower_count_is_progress() {
         let count = Shrinking { concerns_a_zone: true, ranges: vec![range.clone(); left] };
         phase.advance(Input::Count(count, time(second)));
     }
-    assert!(matches!(phase, Phase::Dropping { lowest, .. } if lowest == (2, time(1))));
+
+    let Phase::Dropping { lowest: (lowest_count, first_seen), .. } = phase else { panic!("{phase:?}") };
+    assert_eq!(lowest_count, 2);
+    assert_eq!(first_seen, time(1));
 }
 
 /// Returns a poll after the guard's first recommission.

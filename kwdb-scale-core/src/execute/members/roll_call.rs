@@ -231,17 +231,16 @@ mod tests {
         roll_call(views).with_role(Role::Witness).iter().map(|member| member.0).collect()
     }
 
-    /// Node 5 of five is proven to be the only node down if at least three witnesses see just that, and no
-    /// member sees it live.
+    /// The cluster has five members, and node 5 is the one that may be lost.
     #[test]
-    fn loss_needs_a_majority_of_witnesses_and_no_dissent() {
+    fn node_is_proven_lost_only_if_most_members_see_it_alone_down_and_none_sees_it_live() {
         const ALL_BUT_5: &[u32] = &[1, 2, 3, 4];
         let others = ALL_BUT_5.iter().copied().map(NodeId).collect();
         let is_proven = |views| roll_call(views).proves_sole_loss(NodeId(5), &others);
 
         // Each entry is a member, and the nodes that it sees live.
         assert!(is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5)]), "three of five agree");
-        assert!(is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[])]), "4 is cut off");
+        assert!(is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[])]), "4 is no witness");
         assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5)]), "two of five are no majority");
         assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, &[1, 2, 3])]), "3 also sees 4 down");
         assert!(!is_proven(&[(1, ALL_BUT_5), (2, ALL_BUT_5), (3, ALL_BUT_5), (4, &[5])]), "4 sees 5 live");
@@ -271,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn two_members_that_contradict_each_other_need_a_third() {
+    fn neither_of_two_members_that_contradict_each_other_is_a_witness() {
         // Member 1 sees only itself live, and member 2 sees both. A member is believed only if it and another
         // see each other live, so neither is.
         assert!(witnesses(&[(1, &[1]), (2, &[1, 2])]).is_empty());
