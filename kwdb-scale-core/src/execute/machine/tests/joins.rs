@@ -66,51 +66,60 @@ fn undo_during_join_script(joining: Fact<String>, polls: usize, left: &[&str]) -
     (end, count_restores(&records), seconds)
 }
 
-/// A scale-out is undone while `deploy.sh join` still runs on host h8, whose node is a member already. The
-/// undo must wait for the script before it restores the host's old certificates. The cases differ in how many
-/// polls the script lasts, and in the files that it leaves behind.
-#[test]
-fn undo_waits_for_a_running_join_script_even_if_the_node_has_joined() {
-    let leftovers = ["/etc/kaiwudb/before-join on host h8"];
-    let no_leftovers = [];
-    let a_few_polls = 8;
-    let for_ever = 9999;
-    let joining = || Fact::Known("deploy.sh join on host h8 (process 17)".to_owned());
+const A_FEW_POLLS: usize = 8;
+const FOR_EVER: usize = 9999;
 
-    // The script ends and leaves files, so the certificates are restored. The test's world would panic if
-    // that happened while the script still runs.
-    let (end, restore_count, _) = undo_during_join_script(joining(), a_few_polls, &leftovers);
+fn running_script() -> Fact<String> {
+    Fact::Known("deploy.sh join on host h8 (process 17)".to_owned())
+}
+
+/// A scale-out is undone while `deploy.sh join` still runs on host h8. The script then ends without cleaning
+/// up. The test's world would panic if the old certificates were restored before that.
+#[test]
+fn undo_restores_certificates_once_the_join_script_has_ended() {
+    let leftovers = ["/etc/kaiwudb/before-join on host h8"];
+
+    let (end, restore_count, _) = undo_during_join_script(running_script(), A_FEW_POLLS, &leftovers);
+
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert_eq!(restore_count, 1);
+}
 
-    // The script cleaned up after itself, so nothing has to be restored.
-    let (end, restore_count, seconds) = undo_during_join_script(joining(), a_few_polls, &no_leftovers);
+#[test]
+fn undo_restores_no_certificates_if_the_join_script_cleans_up_after_itself() {
+    let no_leftovers = [];
+
+    let (end, restore_count, seconds) = undo_during_join_script(running_script(), A_FEW_POLLS, &no_leftovers);
+
     assert!(matches!(end, End::Undone(_)), "{end:?}");
     assert_eq!(restore_count, 0);
     assert!(seconds > 0, "the undo must still wait for the script");
+}
 
-    // The script never ends, so the undo stops without restoring anything.
-    let (end, restore_count, _) = undo_during_join_script(joining(), for_ever, &leftovers);
+#[test]
+fn undo_stops_without_restoring_certificates_if_the_join_script_never_ends() {
+    let leftovers = ["/etc/kaiwudb/before-join on host h8"];
+
+    let (end, restore_count, _) = undo_during_join_script(running_script(), FOR_EVER, &leftovers);
+
     let End::Stopped(stopped) = end else { panic!("{end:?}") };
     assert_eq!((stopped.reason, restore_count), (StopReason::Deadline, 0), "{stopped:?}");
     let waited_for = "deploy.sh join on host h8 (process 17) to end";
     assert!(stopped.message.contains(waited_for), "{stopped:?}");
 }
 
-/// A scale-out is undone while host h8 cannot tell whether `deploy.sh join` still runs. Every poll finds a
-/// file that the script has left.
+/// A scale-out is undone while host h8 cannot tell whether `deploy.sh join` still runs. The undo gives the
+/// script 20 s (`JOIN_CLEANUP`) to clean up, and then restores the old certificates itself.
 #[test]
 fn undo_waits_before_restoring_if_the_join_script_cannot_be_checked() {
-    let for_ever = 9999;
-    let leftovers = ["/x on host h8"];
+    let script = Fact::unknown("its /proc is hidden");
+    let permanent_leftovers = ["/x on host h8"];
 
-    let (end, restore_count, seconds) =
-        undo_during_join_script(Fact::unknown("its /proc is hidden"), for_ever, &leftovers);
-    // The undo gives the script 20 s (`JOIN_CLEANUP`) to clean up, and then restores the certificates once.
-    // The file is still there afterwards, so it stops without claiming success.
-    assert!(matches!(end, End::Stopped(_)), "{end:?}");
-    assert_eq!(restore_count, 1);
+    let (end, restore_count, seconds) = undo_during_join_script(script, FOR_EVER, &permanent_leftovers);
+
     assert!(seconds >= 20, "{seconds} s");
+    assert_eq!(restore_count, 1);
+    assert!(matches!(end, End::Stopped(_)), "a file is left, so the undo must not claim success: {end:?}");
 }
 
 /// Appends a failed outcome to a journal that ends with an intent.
@@ -121,41 +130,52 @@ fn record_failure_of_last_action(run: &mut Run) {
     run.store.records.push(Record::Outcome { step, result: failed });
 }
 
-/// The node failed to start, perhaps because of the new certificates. The old ones are restored once the
-/// start is known to have ended. If that cannot be checked, the new ones stay.
+/// Undoes a scale-out that has installed certificates on host h8, and has failed to start its node. Returns
+/// the undo's report, and the journal.
+fn undo_after_failed_start(mut world: World) -> (Vec<String>, Vec<Record>) {
+    let mut run = interrupted_start(&world, Certificates::Issue);
+    record_failure_of_last_action(&mut run);
+    run.resume();
+
+    let installed = CertificateFacts { state: CertificateState::Installed, ..CertificateFacts::default() };
+    world.certificates = vec![installed];
+    run.world = world;
+
+    let (_, end, records) = run.run(&[Mishap::CancelUndo]);
+    let End::Undone(lines) = end else { panic!("{end:?}") };
+    (lines, records)
+}
+
+/// The node on host h8 has failed to start, perhaps because of its new certificates.
 #[test]
 fn undo_restores_certificates_after_a_failed_start() {
-    for hides_running_actions in [false, true] {
-        let mut world = World::new(4);
-        let mut run = interrupted_start(&world, Certificates::Issue);
+    let (lines, records) = undo_after_failed_start(World::new(4));
 
-        // The journal has installed certificates on host h8, and ends with the intent to start its node.
-        record_failure_of_last_action(&mut run);
-        run.resume();
+    assert_eq!(count_restores(&records), 1, "{lines:?}");
+    let restored = "the certificates of host h8 are as they were before";
+    assert!(lines.iter().any(|line| line.contains(restored)), "{lines:?}");
+}
 
-        world.hides_running_actions = hides_running_actions;
-        let installed =
-            CertificateFacts { state: CertificateState::Installed, ..CertificateFacts::default() };
-        world.certificates = vec![installed];
-        run.world = world;
+/// Such files would block the next start on the new host, h8.
+#[test]
+fn undo_reports_that_a_failed_start_may_have_left_files_in_the_stores() {
+    let (lines, _) = undo_after_failed_start(World::new(4));
 
-        // The caller cancels the resumed run, and asks for an undo.
-        let (_, end, records) = run.run(&[Mishap::CancelUndo]);
-        let End::Undone(lines) = end else { panic!("{end:?}") };
+    assert!(lines.iter().any(|line| line.contains("in the stores of host h8 remain")), "{lines:?}");
+}
 
-        let (expected_restores, words) = if hides_running_actions {
-            (0, "made for host h8 stay there")
-        } else {
-            (1, "the certificates of host h8 are as they were before")
-        };
-        assert_eq!(count_restores(&records), expected_restores, "{lines:?}");
-        assert!(lines.iter().any(|line| line.contains(words)), "{lines:?}");
+/// The start on host h8 has reported a failure, but the host cannot tell whether the command has ended.
+#[test]
+fn undo_keeps_the_new_certificates_if_a_failed_start_may_still_run() {
+    let mut world = World::new(4);
+    world.hides_running_actions = true;
 
-        // The undo reports the files that the failed start may have left in the store, because they would
-        // block the next start.
-        let names_leftovers = |line: &String| line.contains("in the stores of host h8 remain");
-        assert_eq!(lines.iter().any(names_leftovers), !hides_running_actions, "{lines:?}");
-    }
+    let (lines, records) = undo_after_failed_start(world);
+
+    assert_eq!(count_restores(&records), 0, "{lines:?}");
+    assert!(lines.iter().any(|line| line.contains("made for host h8 stay there")), "{lines:?}");
+    // The node may yet use its stores, so their files are not reported as leftovers.
+    assert!(!lines.iter().any(|line| line.contains("in the stores of host h8 remain")), "{lines:?}");
 }
 
 /// One host joins, one node leaves, and so on, as with a single spare machine.

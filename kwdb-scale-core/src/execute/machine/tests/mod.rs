@@ -105,15 +105,15 @@ fn assert_world_matches_end(
     }
 }
 
+const ACTIONS_OF_A_SCALE_IN: [ActFilter; 3] = [
+    |act| matches!(act, Act::Mark { .. }),
+    |act| matches!(act, Act::Confirm { .. }),
+    |act| matches!(act, Act::Stop { .. }),
+];
+
 #[test]
 fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
-    let acts: [ActFilter; 3] = [
-        |act| matches!(act, Act::Mark { .. }),
-        |act| matches!(act, Act::Confirm { .. }),
-        |act| matches!(act, Act::Stop { .. }),
-    ];
-
-    for act in acts {
+    for act in ACTIONS_OF_A_SCALE_IN {
         let world = World::new(5);
         let plan = make_plan(&world, scale_in_of(&[4]));
         let mut run = Run::new(world, plan);
@@ -124,15 +124,19 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
 
         assert!(matches!(end, End::Done(_)), "{end:?}");
         assert_world_matches_end(&world, LeavingNodes(&[4]), JoiningHosts(&[]), &end);
+
         let has_failed = |r: &&Record| matches!(r, Record::Outcome { result: ActResult::Failed { .. }, .. });
         let failures = records.iter().filter(has_failed).count();
-        // The pauses between later attempts double from 2 s, so only a few fit into the minute.
+        // Three attempts come at once. Then the pauses double from 2 s, so only a few fit into the minute.
         let immediate_attempts = 3;
         assert!(failures > immediate_attempts, "the retries must go on after {failures} failures");
         assert!(failures <= 10, "the retries must slow down, but {failures} failed in a minute");
+    }
+}
 
-        // If the host stays unreachable, the operation stops within minutes and reports the number of
-        // attempts.
+#[test]
+fn gives_up_an_action_within_minutes_if_the_host_stays_unreachable() {
+    for act in ACTIONS_OF_A_SCALE_IN {
         let world = World::new(5);
         let plan = make_plan(&world, scale_in_of(&[4]));
         let begun = world.now;
@@ -147,25 +151,33 @@ fn retries_actions_while_a_host_is_unreachable_for_a_minute() {
         let End::Stopped(stopped) = end else { panic!("{end:?}") };
         assert_eq!(stopped.reason, StopReason::GateClosed, "{stopped:?}");
         assert!(stopped.message.contains("times in 2m: refused"), "{}", stopped.message);
-        assert!(world.now.duration_since(begun) < jiff::SignedDuration::from_mins(30), "gave up late");
+        assert!(
+            world.now.duration_since(begun) < jiff::SignedDuration::from_mins(30),
+            "it must give up soon"
+        );
     }
 }
 
 #[test]
-fn scale_in_and_scale_out_succeed_without_faults() {
-    // Two nodes leave together.
+fn scale_in_of_two_nodes_succeeds_with_one_decommission_command() {
     let world = World::new(5);
     let nodes = vec![NodeRef::Id(NodeId(4)), NodeRef::Host(host(5))];
     let plan = make_plan(&world, Goal::ScaleIn { nodes });
+
     let (world, end, records) = Run::new(world, plan).run(&[]);
+
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_world_matches_end(&world, LeavingNodes(&[4, 5]), JoiningHosts(&[]), &end);
     let marks = records.iter().filter(|r| matches!(r, Record::Intent { act: Act::Mark { .. }, .. })).count();
     assert_eq!(marks, 1, "all targets are marked in one command");
+}
 
-    // Two hosts join.
+#[test]
+fn scale_out_by_two_hosts_succeeds_without_faults() {
     let plan = make_plan(&World::new(3), Goal::ScaleOut { hosts: vec![host(7), host(8)] });
+
     let (world, end, _) = Run::new(World::new(3), plan).run(&[]);
+
     assert!(matches!(end, End::Done(_)), "{end:?}");
     assert_world_matches_end(&world, LeavingNodes(&[]), JoiningHosts(&[7, 8]), &end);
 }
@@ -231,12 +243,14 @@ fn requests_to_process_ranges_speed_up_a_scale_in() {
         let reported = format!("{asked} requests to process a range");
         assert!(world.details.iter().any(|line| line.contains(&reported)), "{:?}", world.details);
     }
+}
 
-    // The scale-in succeeds whatever the queues reply, and does not flood them. Only an absent queue is never
-    // asked.
+/// At `Pace::Full`, the operation asks KWDB's replicate queues to process ranges. KWDB also moves them
+/// unasked.
+#[test]
+fn scale_in_succeeds_without_flooding_queues_that_ignore_its_requests() {
     let flood_of_requests = 400;
     for queue in [
-        Queue::Absent,
         Queue::Silent,
         Queue::Denies,
         Queue::Says(Enqueued::Processed),
@@ -246,8 +260,16 @@ fn requests_to_process_ranges_speed_up_a_scale_in() {
         let asked = world.asked.len();
         assert!(matches!(end, End::Done(_)), "{queue:?}: {end:?}");
         assert!(asked < flood_of_requests, "{queue:?}: {asked} asked");
-        assert_eq!(asked == 0, queue == Queue::Absent, "{queue:?}: {asked} asked");
+        assert!(asked > 0, "{queue:?}");
     }
+}
+
+#[test]
+fn scale_in_succeeds_without_requests_if_the_replicate_queues_are_unavailable() {
+    let (_, world, end) = scale_in_at(Pace::Full, Queue::Absent);
+
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    assert!(world.asked.is_empty(), "{:?}", world.asked);
 }
 
 #[test]
@@ -345,38 +367,49 @@ fn sends_fewer_requests_while_the_replicate_queues_grow() {
     assert!(is_at_most_half, "{with_growing_queues} of {with_steady_queues}");
 }
 
-/// With a fifth node, ranges with a replication factor of five need two more replicas. Each gets them when
-/// the scanner reaches it, or immediately on request.
+/// Adds a fifth node to a cluster with a replication factor of five, and asserts success. Returns the seconds
+/// that it took, and the number of requests to process a range.
+fn successful_scale_out_at(pace: Pace, queue: Queue) -> (i64, usize) {
+    let mut world = World::new(4);
+    world.factor = 5;
+    let plan = make_plan_at(pace, &world, Goal::ScaleOut { hosts: vec![host(7)] });
+    world.queue = queue;
+    let began = world.now;
+
+    let (world, end, _) = Run::new(world, plan).run(&[]);
+    assert_world_matches_end(&world, LeavingNodes(&[]), JoiningHosts(&[7]), &end);
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    (world.now.duration_since(began).as_secs(), world.asked.len())
+}
+
+/// A fifth node joins, so ranges with a replication factor of five need two more replicas. `Pace::Server`
+/// waits until KWDB gets to each range. The other paces ask its replicate queues to process ranges at once.
 #[test]
 fn requests_to_process_ranges_speed_up_a_scale_out() {
-    // Returns the seconds that the scale-out took, and the number of requests.
-    let scale_out_at = |pace: Pace, queue: Queue| {
-        let mut world = World::new(4);
-        world.factor = 5;
-        let plan = make_plan_at(pace, &world, Goal::ScaleOut { hosts: vec![host(7)] });
-        world.queue = queue;
-        let began = world.now;
-
-        let (world, end, _) = Run::new(world, plan).run(&[]);
-        assert_world_matches_end(&world, LeavingNodes(&[]), JoiningHosts(&[7]), &end);
-        assert!(matches!(end, End::Done(_)), "{end:?}");
-        (world.now.duration_since(began).as_secs(), world.asked.len())
-    };
-
-    // `Pace::Server` leaves all copies to the scanner.
-    let (unaided_secs, unaided_requests) = scale_out_at(Pace::Server, Queue::Works);
+    let (unaided_secs, unaided_requests) = successful_scale_out_at(Pace::Server, Queue::Works);
     assert_eq!(unaided_requests, 0);
 
     for pace in [Pace::Tail, Pace::Full] {
-        let (secs, asked) = scale_out_at(pace, Queue::Works);
+        let (secs, asked) = successful_scale_out_at(pace, Queue::Works);
         assert!(secs < unaided_secs && asked > 0, "{pace:?}: {secs} s of {unaided_secs} s, {asked} asked");
     }
+}
 
-    // The scale-out succeeds whatever the queues reply. Only an absent queue is never asked.
-    for queue in [Queue::Absent, Queue::Silent, Queue::Denies, Queue::Says(Enqueued::Processed)] {
-        let (_, asked) = scale_out_at(Pace::Full, queue.clone());
-        assert_eq!(asked == 0, queue == Queue::Absent, "{queue:?}: {asked} asked");
+/// At `Pace::Full`, the operation asks KWDB's replicate queues to process ranges. KWDB also copies them
+/// unasked.
+#[test]
+fn scale_out_succeeds_if_the_queues_ignore_its_requests() {
+    for queue in [Queue::Silent, Queue::Denies, Queue::Says(Enqueued::Processed)] {
+        let (_, requests) = successful_scale_out_at(Pace::Full, queue.clone());
+        assert!(requests > 0, "{queue:?}");
     }
+}
+
+#[test]
+fn scale_out_succeeds_without_requests_if_the_replicate_queues_are_unavailable() {
+    let (_, requests) = successful_scale_out_at(Pace::Full, Queue::Absent);
+
+    assert_eq!(requests, 0);
 }
 
 #[test]
@@ -512,23 +545,29 @@ fn undo_waits_out_the_deadline_if_running_commands_cannot_be_checked() {
     assert!(!world.nodes[&4].is_marked && world.nodes[&4].up, "node 4 must be unmarked and running");
 }
 
-/// A caller can drive an operation with the public function `step`, in place of the machine that `Run`
-/// drives.
+const NO_DISTURBANCE: fn(&mut World) = |_| {};
+
+/// A caller can drive an operation itself, by calling the public function `step` in a loop.
 #[test]
-fn public_step_writes_the_same_records_and_fails_a_hook() {
+fn step_function_writes_the_same_records_as_the_executor() {
     let world = World::new(4);
-    let goal = scale_in_of(&[4]);
+    let plan = make_plan(&world, scale_in_of(&[4]));
 
-    let plan = make_plan(&world, goal.clone());
-    let (_, _, records) = Run::new(world.clone(), plan.clone()).run(&[]);
-    let no_disturbance: fn(&mut World) = |_| {};
-    let (records_of_step, _) = run_with_step(world.clone(), plan, no_disturbance);
+    let (_, _, records_of_executor) = Run::new(world.clone(), plan.clone()).run(&[]);
+    let (records_of_step, _) = run_with_step(world, plan, NO_DISTURBANCE);
+
     // Only the first record is missing: `step` does not write `Begun`.
-    assert_eq!(records_of_step, records[1..]);
+    assert_eq!(records_of_step, records_of_executor[1..]);
+}
 
-    // `step` has no effect that runs a hook, so a plan with hooks stops at the first one.
-    let plan = make_plan(&world, with_hooks(goal));
-    let (records, _) = run_with_step(world, plan, no_disturbance);
+/// A caller can drive an operation with the public function `step`, but that has no way to run a hook.
+#[test]
+fn step_function_stops_the_operation_at_a_hook() {
+    let world = World::new(4);
+    let plan = make_plan(&world, with_hooks(scale_in_of(&[4])));
+
+    let (records, _) = run_with_step(world, plan, NO_DISTURBANCE);
+
     let Some(Record::Ended { end }) = records.last() else { panic!("{records:?}") };
     assert_eq!(stop_reason(end), Some(StopReason::Hook));
 }

@@ -52,7 +52,7 @@ fn trouble() -> impl Strategy<Value = Trouble> {
 }
 
 /// Returns a scale-in of node 5, during which the guard is needed: ranges go from five replicas to three.
-fn shrinking_run() -> Run {
+fn removal_of_node_5() -> Run {
     let world = World::with_factor_of_five();
     let plan = make_plan(&world, with_hooks(scale_in_of(&[5])));
     Run::new(world, plan)
@@ -76,49 +76,56 @@ fn after_the_mark(mishap: Mishap) -> Vec<Mishap> {
     [vec![Mishap::Nothing; 5], vec![mishap]].concat()
 }
 
-/// The journal or the lock fails in each possible way, at each record of a replacement, an undo and a pause.
-/// [`Run`] asserts that no action begins without its record and the lock. If the failure is temporary, the
-/// run must end as it does without one.
+/// Returns `true` if an operation with a shared store waits for this trouble to pass.
+fn is_temporary(trouble: Trouble) -> bool {
+    !matches!(trouble, Trouble::LockIsTaken | Trouble::JournalFails(PortErrorKind::Other))
+}
+
+/// Repeats a run with each trouble of a shared store at each of its records. [`Run`] asserts that no action
+/// begins without its record and the lock.
+fn assert_safe_whenever_the_store_fails(start: fn() -> Run, mishaps: &[Mishap]) {
+    let (_, undisturbed, records) = start().run(mishaps);
+    assert_ne!(stop_reason(&undisturbed), Some(StopReason::Refused), "a refused run would test nothing");
+
+    let records_after_begun = 1..records.len();
+    for (index, trouble) in records_after_begun.flat_map(|index| TROUBLES.map(|trouble| (index, trouble))) {
+        let mut run = start();
+        run.store.is_shared = true;
+        run.store.trouble_at_record = Some((index, trouble));
+        let (_, end, _) = run.run(mishaps);
+
+        if is_temporary(trouble) {
+            assert_eq!(
+                stop_reason(&end),
+                stop_reason(&undisturbed),
+                "{trouble:?} at {:?}: {end}",
+                records[index]
+            );
+        }
+    }
+}
+
+/// The shared journal or lock fails in each possible way, at each record of a replacement, an undo and a
+/// pause. No action may begin without its record and the lock. If the failure is temporary, the run must end
+/// as it does without one.
 #[test]
 #[ignore = "slow"]
-fn trouble_at_any_record_lets_nothing_begin_and_a_shared_store_is_waited_for() {
-    let no_mishaps = vec![];
+fn failure_of_the_shared_store_is_safe_at_every_record() {
+    let no_mishaps = [];
     let undo = after_the_mark(Mishap::CancelUndo);
     let due_in_seconds = 0;
     let pause = after_the_mark(Mishap::Pause(due_in_seconds));
 
-    for (start, mishaps) in
-        [(replacement_run as fn() -> Run, no_mishaps), (shrinking_run, undo), (shrinking_run, pause)]
-    {
-        let (_, undisturbed, records) = start().run(&mishaps);
-        assert_ne!(stop_reason(&undisturbed), Some(StopReason::Refused), "a refused run would test nothing");
-
-        let records_after_begun = 1..records.len();
-        for (index, trouble) in records_after_begun.flat_map(|index| TROUBLES.map(|trouble| (index, trouble)))
-        {
-            let mut run = start();
-            run.store.is_shared = true;
-            run.store.trouble_at_record = Some((index, trouble));
-            let (_, end, _) = run.run(&mishaps);
-
-            // A stolen lock and a permanent error are not waited for.
-            if !matches!(trouble, Trouble::LockIsTaken | Trouble::JournalFails(PortErrorKind::Other)) {
-                assert_eq!(
-                    stop_reason(&end),
-                    stop_reason(&undisturbed),
-                    "{trouble:?} at {:?}: {end}",
-                    records[index]
-                );
-            }
-        }
-    }
+    assert_safe_whenever_the_store_fails(replacement_run, &no_mishaps);
+    assert_safe_whenever_the_store_fails(removal_of_node_5, &undo);
+    assert_safe_whenever_the_store_fails(removal_of_node_5, &pause);
 }
 
 /// The shared store becomes unreachable just before node 4 would be stopped, or its hook run, so the
 /// operation waits. A pause is requested meanwhile. The operation then pauses instead of going on: the node
 /// stays up, and no hook runs.
 #[test]
-fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
+fn pause_during_a_store_outage_prevents_the_pending_hook_or_stop() {
     let removal = scale_in_of(&[4]);
 
     for goal in [removal.clone(), with_hooks(removal)] {
@@ -145,11 +152,11 @@ fn pause_comes_before_a_hook_or_a_stop_that_an_outage_has_held() {
 /// Node 5 is leaving, and ranges are dropping replicas. The journal and the lock fail, and then a remaining
 /// member dies. KWDB could now drop live replicas, so the guard clears the mark anyway.
 #[test]
-fn guard_recommissions_without_a_record_and_a_lease() {
+fn guard_recommissions_even_without_the_journal_and_the_lock() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
     mishaps.push(Mishap::KillStaying);
 
-    let (world, end, _) = shrinking_run().run(&mishaps);
+    let (world, end, _) = removal_of_node_5().run(&mishaps);
     assert!(end.to_string().contains("were recommissioned"), "{end}");
     assert!(!world.nodes[&5].is_marked, "{end}");
 }
@@ -161,7 +168,7 @@ fn guard_recommissions_without_a_record_and_a_lease() {
 fn operation_that_was_taken_over_during_its_recommission_advises_no_undo() {
     let mut mishaps = after_the_mark(Mishap::Store(Trouble::Outage));
     mishaps.push(Mishap::KillStaying);
-    let mut run = shrinking_run();
+    let mut run = removal_of_node_5();
     run.store.is_shared = true;
     run.is_replaced_in_recommission = true;
 
@@ -183,7 +190,7 @@ fn guard_recommissions_while_an_undo_waits_for_the_store() {
         // One mishap comes at each poll. `CancelUndo` requests the undo.
         mishaps.extend([Mishap::FreezeAllocator, Mishap::CancelUndo, Mishap::Nothing, Mishap::KillStaying]);
 
-        let (world, end, _) = shrinking_run().run(&mishaps);
+        let (world, end, _) = removal_of_node_5().run(&mishaps);
         assert_eq!(stop_reason(&end), Some(StopReason::Journal), "{trouble:?}: {end}");
         assert!(!world.nodes[&5].is_marked, "{trouble:?}: {end}");
     }
@@ -196,13 +203,13 @@ fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
     let mut mishaps = after_the_mark(Mishap::CancelUndo);
     mishaps.push(Mishap::KillStaying);
     // A first run finds the position of the undo's recommission in the journal.
-    let (_, _, records) = shrinking_run().run(&mishaps);
+    let (_, _, records) = removal_of_node_5().run(&mishaps);
     let is_recommission =
         |record: &Record| matches!(record, Record::Intent { act: Act::Recommission { .. }, .. });
     let intent = records.iter().position(is_recommission).unwrap();
 
     // In the second run, the journal fails at that record.
-    let mut run = shrinking_run();
+    let mut run = removal_of_node_5();
     run.store.trouble_at_record = Some((intent, Trouble::JournalFails(PortErrorKind::Other)));
     let (world, end, _) = run.run(&mishaps);
     assert!(world.nodes[&5].is_marked, "{end}");
@@ -212,17 +219,19 @@ fn undo_does_not_recommission_without_its_record_although_a_member_is_down() {
 /// stops part of the way. If a range still has more than three, the scale-in must stall, even if node 5 is
 /// empty.
 #[test]
-fn scale_in_stalls_whenever_the_allocator_stops() {
+fn scale_in_stalls_if_the_allocator_stops_while_a_range_has_surplus_replicas() {
     let mut stalls_with_an_empty_node = 0;
     let ranges = 6;
     let drops_per_range = 2;
 
-    for moves in 0..ranges * drops_per_range {
-        let mut mishaps = after_the_mark(Mishap::Move(moves));
+    for drops_before_the_stop in 0..ranges * drops_per_range {
+        let mut mishaps = after_the_mark(Mishap::Move(drops_before_the_stop));
         mishaps.push(Mishap::FreezeAllocator);
 
-        let (world, end, _) = shrinking_run().run(&mishaps);
-        if world.ranges.iter().any(|replicas| replicas.len() > 3) {
+        let (world, end, _) = removal_of_node_5().run(&mishaps);
+
+        let has_surplus_replicas = world.ranges.iter().any(|replicas| replicas.len() > 3);
+        if has_surplus_replicas {
             assert_eq!(stop_reason(&end), Some(StopReason::Stalled), "{end}");
             let is_node_5_empty = !world.ranges.concat().contains(&5);
             stalls_with_an_empty_node += usize::from(is_node_5_empty);
@@ -283,7 +292,7 @@ proptest! {
         trouble_at_record in (0..24_usize, trouble()),
         is_shared: bool,
     ) {
-        let mut run = shrinking_run();
+        let mut run = removal_of_node_5();
         run.store.is_shared = is_shared;
         run.store.trouble_at_record = Some(trouble_at_record);
         let (world, end, _) = run.run(&mishaps);

@@ -23,11 +23,13 @@ fn outcome(result: ActResult) -> Record {
     Record::Outcome { step: 0, result }
 }
 
-/// `GaveWay` records that an operation is being undone to make way for a repair. After a replay its purpose
-/// is still that, and not a plain undo.
+/// An operation "gives way" when it is undone so that a lost machine can be replaced. A resumed run must not
+/// take that for a plain undo.
 #[test]
-fn undo_for_a_repair_stays_one() {
-    assert_eq!(replay(&[Record::GaveWay]).purpose(), Some(Purpose::GiveWay));
+fn replay_remembers_that_the_operation_gives_way() {
+    let ledger = replay(&[Record::GaveWay]);
+
+    assert_eq!(ledger.purpose(), Some(Purpose::GiveWay));
 }
 
 #[test]
@@ -48,9 +50,9 @@ fn request_for_a_recommission_puts_a_mark_in_doubt() {
     assert!(!ledger.confirmed_marks.contains(&NODE));
 }
 
-/// The server answers a mark with the node's number of replicas. A replay restores that as `held`.
+/// `MarkGone` decommissions the node of a lost machine. The server answers with its number of replicas.
 #[test]
-fn mark_of_a_dead_node_keeps_its_count() {
+fn replay_remembers_how_many_replicas_a_lost_node_held() {
     let replicas = 7;
     let counted = ActResult::Counted([(NODE, replicas)].into());
 
@@ -59,19 +61,24 @@ fn mark_of_a_dead_node_keeps_its_count() {
     assert_eq!(ledger.held, [(NODE, replicas)].into());
 }
 
-/// A change from "first" to "ours" is interrupted and repeated. The value to restore stays "first", unless
-/// the repetition finds that someone else has set a newer one.
-#[test]
-fn repeated_change_of_a_setting_saves_the_last_value_of_others() {
-    let change_to_ours_from = |old: &str| {
-        intent(Act::SetSetting { name: "rate".into(), value: "ours".into(), old: Some(old.into()) })
-    };
+fn change_rate(old: &str, new: &str) -> Record {
+    intent(Act::SetSetting { name: "rate".into(), value: new.into(), old: Some(old.into()) })
+}
 
-    for (found_at_resume, saved) in [("ours", "first"), ("newer", "newer")] {
-        let ledger =
-            replay(&[change_to_ours_from("first"), Record::Resumed, change_to_ours_from(found_at_resume)]);
-        assert_eq!(ledger.saved["rate"].old.as_deref(), Some(saved));
-    }
+/// The resumed run repeats its change of a setting, and finds its own value there.
+#[test]
+fn repeated_change_of_a_setting_keeps_the_original_value_for_restoring() {
+    let ledger = replay(&[change_rate("original", "ours"), Record::Resumed, change_rate("ours", "ours")]);
+
+    assert_eq!(ledger.saved["rate"].old.as_deref(), Some("original"));
+}
+
+/// The resumed run repeats its change of a setting, and finds that someone else has changed it meanwhile.
+#[test]
+fn repeated_change_of_a_setting_saves_someone_elses_value_for_restoring() {
+    let ledger = replay(&[change_rate("original", "ours"), Record::Resumed, change_rate("theirs", "ours")]);
+
+    assert_eq!(ledger.saved["rate"].old.as_deref(), Some("theirs"));
 }
 
 /// A new state has seen no poll, so nothing shows that the leaving node is down.

@@ -14,14 +14,14 @@ fn scale_in(status: Option<BTreeMap<u32, u64>>) -> (World, End, Vec<Record>) {
     Run::new(world, plan).run(&[])
 }
 
-/// Node 4 leaves, and two members are asked for its decommission status. In the first case both report it
-/// empty. In the second the adapter cannot read such a status, and the scale-in finishes without it.
+/// Node 4 leaves, and no range descriptor lists it any more. The operation also asks two members for its
+/// decommission status. It finishes if they report no replicas, or if no such status is available.
 #[test]
 fn asks_two_members_before_a_node_counts_as_empty() {
-    let status_without_replicas = Some(BTreeMap::new());
-    let no_status = None;
+    let no_replicas = Some(BTreeMap::new());
+    let unavailable = None;
 
-    for (status, case) in [(status_without_replicas, "empty"), (no_status, "no status")] {
+    for (status, case) in [(no_replicas, "no replicas"), (unavailable, "unavailable")] {
         let (world, end, records) = scale_in(status);
 
         assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
