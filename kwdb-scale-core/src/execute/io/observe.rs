@@ -701,34 +701,51 @@ fn hosts_of_interest(observation: &Observation, request: &Request) -> HostsOfInt
 mod tests {
     use super::*;
 
-    #[test]
-    fn error_summarizes_the_failure_of_each_gateway() {
-        let error = |failures: &[(&str, PortErrorKind, &str)]| {
-            let tried =
-                failures.iter().map(|(at, kind, text)| (Address::new(*at), *kind, format!("{at}: {text}")));
-            let last = failures.last().map_or("", |(_, _, text)| text);
-            ObserveError { tried: tried.collect(), last: PortError::new(PortErrorKind::Unreachable, last) }
-        };
-        let silent = |at: &'static str| (at, PortErrorKind::Deadline, "said nothing for 8 s (it hangs)");
-        let refused =
-            |at: &'static str| (at, PortErrorKind::Unreachable, "cannot connect: refused (is the node up?)");
-        let all = [silent("a:1"), refused("b:1"), refused("c:1")];
+    /// The address of a gateway, and the kind and the text of its error.
+    type GatewayFailure = (&'static str, PortErrorKind, &'static str);
 
-        // Equal errors are grouped, and lose their hints in parentheses. The timeout adds the advice about a
-        // split, and the refusals add that this machine may be cut off.
+    fn timed_out(at: &'static str) -> GatewayFailure {
+        (at, PortErrorKind::Deadline, "said nothing for 8 s (it hangs)")
+    }
+
+    fn refused(at: &'static str) -> GatewayFailure {
+        (at, PortErrorKind::Unreachable, "cannot connect: refused (is the node up?)")
+    }
+
+    fn error_message(failures: &[GatewayFailure]) -> String {
+        let tried =
+            failures.iter().map(|(at, kind, text)| (Address::new(*at), *kind, format!("{at}: {text}")));
+        let last = failures.last().map_or("", |(_, _, text)| text);
+        ObserveError { tried: tried.collect(), last: PortError::new(PortErrorKind::Unreachable, last) }
+            .chain()
+    }
+
+    #[test]
+    fn error_groups_the_gateways_that_failed_in_the_same_way() {
+        let message = error_message(&[timed_out("a:1"), refused("b:1"), refused("c:1")]);
+
+        // The timeout adds the advice about a split, and the refusals add that this machine may be cut off.
         assert_eq!(
-            error(&all).chain(),
+            message,
             "the cluster cannot be read: a:1: said nothing for 8 s; b:1, c:1: cannot connect: refused; a cluster answers only while \
              most of its members see each other, and not for up to a minute after a death or a split: retry, then check \
              the network between the members, their processes and their disks; if the members run, this machine may be cut off from them"
         );
+    }
 
-        // Without a timeout, nothing suggests a node that runs but lacks a quorum.
-        let all_refused = error(&[refused("b:1"), refused("c:1")]).chain();
-        assert!(!all_refused.contains("split"), "{all_refused}");
+    /// Only a timeout suggests a node that runs but lacks a quorum.
+    #[test]
+    fn refused_connections_do_not_suggest_a_network_split() {
+        let message = error_message(&[refused("b:1"), refused("c:1")]);
 
-        // The error of a single gateway keeps its hint.
-        let alone = error(&[silent("a:1")]).chain();
-        assert!(alone.contains("it hangs"), "{alone}");
+        assert!(!message.contains("split"), "{message}");
+    }
+
+    /// The timeout's own text ends with the hint "(it hangs)", which a summary of several gateways omits.
+    #[test]
+    fn error_of_a_single_gateway_keeps_its_hint() {
+        let message = error_message(&[timed_out("a:1")]);
+
+        assert!(message.contains("it hangs"), "{message}");
     }
 }

@@ -203,37 +203,49 @@ mod tests {
         }
     }
 
+    /// Returns ranges 1 to 10, of which only `copied` has a learner, on store 3.
+    fn ranges_while_copying(copied: RangeId) -> Vec<RangeRow> {
+        let row = |id| {
+            let range = RangeRow { range_id: RangeId(id), ..range_on(&[1, 2, 5]) };
+            if range.range_id == copied { with_learner_on(3, range) } else { range }
+        };
+        (1..=10).map(row).collect()
+    }
+
+    /// Records a learner of `range` at `second`, which is gone a second later without having become a
+    /// replica.
+    fn fail_a_copy(copies: &mut Copies, range: RangeId, second: Timestamp) {
+        let no_range = RangeId(0);
+        copies.update(second, &ranges_while_copying(range));
+        copies.update(at_second(second.as_second() + 1), &ranges_while_copying(no_range));
+    }
+
     /// A copy that fails immediately is rarely seen, and rarely twice for the same range.
     #[test]
     fn failed_copies_of_different_ranges_add_up() {
         let mut copies = Copies::default();
-        let no_range = 0;
-        // Returns ranges 1 to 10, of which only `copied` has a learner, on store 3.
-        let ranges_while_copying = |copied: u64| -> Vec<RangeRow> {
-            let row = |id| {
-                let range = RangeRow { range_id: RangeId(id), ..range_on(&[1, 2, 5]) };
-                if id == copied { with_learner_on(3, range) } else { range }
-            };
-            (1..=10).map(row).collect()
-        };
 
-        // The copies of ranges 1 and 2 end without a new replica. Two failures are tolerated, so the copy at
-        // second 2 still counts as the last progress.
-        for (at, copied) in (0..).zip([1, no_range, 2, no_range]) {
-            copies.update(at_second(at), &ranges_while_copying(copied));
-        }
+        // Two failures are tolerated, so the second copy still counts as progress (`last_good`).
+        fail_a_copy(&mut copies, RangeId(1), at_second(0));
+        fail_a_copy(&mut copies, RangeId(2), at_second(2));
         assert_eq!(copies.last_good(), Some(at_second(2)));
         assert_eq!(copies.failing().count(), 0);
 
         // With the third failure, all three ranges count as failing.
-        for (at, copied) in (4..).zip([3, no_range]) {
-            copies.update(at_second(at), &ranges_while_copying(copied));
-        }
+        fail_a_copy(&mut copies, RangeId(3), at_second(4));
         assert_eq!(copies.last_good(), None);
         assert_eq!(copies.failing().count(), 3);
+    }
 
-        // The first copy of another range still counts as progress.
-        copies.update(at_second(6), &ranges_while_copying(4));
+    #[test]
+    fn first_copy_of_a_range_is_progress_even_after_three_others_have_failed() {
+        let mut copies = Copies::default();
+        fail_a_copy(&mut copies, RangeId(1), at_second(0));
+        fail_a_copy(&mut copies, RangeId(2), at_second(2));
+        fail_a_copy(&mut copies, RangeId(3), at_second(4));
+
+        copies.update(at_second(6), &ranges_while_copying(RangeId(4)));
+
         assert_eq!(copies.last_good(), Some(at_second(6)), "it may be a long copy that will succeed");
     }
 
@@ -247,11 +259,32 @@ mod tests {
         copies.update(at_second(2), [&range_on(&[1, 2, 5, 3, 4])]);
         assert_eq!(copies.last_good(), Some(at_second(1)), "the last poll that saw a learner");
         assert_eq!(copies.failing().count(), 0);
-        // The range is a time-series range without a learner now, so it waits for KWDB's scanner.
-        assert!(copies.are_left_to_scanner());
+    }
 
-        // No range is left to watch.
-        copies.update(at_second(3), []);
+    /// Returns the state after two copies of time-series range 7 have succeeded, by second 2.
+    fn after_finished_copies_of_a_time_series_range() -> Copies {
+        let mut copies = Copies::default();
+        copies.update(at_second(0), [&with_learner_on(3, range_on(&[1, 2, 5]))]);
+        copies.update(at_second(1), [&with_learner_on(4, range_on(&[1, 2, 5, 3]))]);
+        copies.update(at_second(2), [&range_on(&[1, 2, 5, 3, 4])]);
+        copies
+    }
+
+    /// The range still has to move, but has no learner. It waits until KWDB's periodic scan reaches it.
+    #[test]
+    fn time_series_range_that_is_not_being_copied_is_left_to_kwdbs_scanner() {
+        let copies = after_finished_copies_of_a_time_series_range();
+
+        assert!(copies.are_left_to_scanner());
+    }
+
+    #[test]
+    fn copies_are_forgotten_once_no_range_is_left_to_move() {
+        let mut copies = after_finished_copies_of_a_time_series_range();
+
+        let no_ranges = [];
+        copies.update(at_second(3), no_ranges);
+
         assert!(copies.last_good().is_none());
         assert!(!copies.are_left_to_scanner());
     }

@@ -291,6 +291,14 @@ mod tests {
 
         watch.record_count(at_second(60), 5);
         assert_eq!(watch.idle(at_second(60)), SignedDuration::ZERO);
+    }
+
+    #[test]
+    fn rate_and_eta_come_from_the_first_and_the_last_count() {
+        let mut watch = DrainWatch::default();
+        for (second, replicas_left) in [(0, 10), (20, 12), (40, 10), (60, 5)] {
+            watch.record_count(at_second(second), replicas_left);
+        }
 
         // Five replicas moved in a minute, and five are left.
         let (per_minute, eta) = watch.rate_and_eta();
@@ -299,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn detects_when_the_rate_of_moves_halves_or_nothing_moves() {
+    fn moves_count_as_fading_once_their_rate_has_halved() {
         let mut watch = DrainWatch::default();
         let mut left = 100;
 
@@ -318,8 +326,11 @@ mod tests {
             watch.is_fading(at_second(*second))
         });
         assert_eq!(fading_since, Some(moves_stop_at + 6));
+    }
 
-        // If nothing ever moves, that is detected after two such windows.
+    /// The rate of moves is measured over 10 s (`FADING_WINDOW`). Moves that never begin get twice that time.
+    #[test]
+    fn moves_that_never_begin_count_as_fading_after_twenty_seconds() {
         let mut stuck = DrainWatch::default();
         let always_left = 5;
         let stuck_since = (0..60).find(|second| {

@@ -517,17 +517,33 @@ mod tests {
         assert!(unevenness([130, 130, 70]) >= unevenness([100, 100, 40]), "equal growth must not reduce it");
     }
 
-    /// The share is the total in the progress line "68 of 76 ranges on the new nodes". It must not jump
-    /// about.
+    /// In the progress line "68 of 76 ranges on the new nodes", 76 is their share. It must not jump about.
     #[test]
-    fn reported_share_ignores_a_waver_but_follows_a_change() {
-        for (last_reported, computed, ranges_on_new_nodes, expected, case) in [
-            (76, 83, 68, 76, "off by less than an eighth"),
-            (38, 47, 20, 47, "off by more than an eighth"),
-            (76, 83, 78, 83, "the nodes have passed the old share"),
-        ] {
-            let share = super::steady_share(Some(last_reported), computed, ranges_on_new_nodes);
-            assert_eq!(share, expected, "{case}");
-        }
+    fn reported_share_stays_if_the_computed_one_is_within_an_eighth() {
+        let reported = 76;
+        let computed = 83;
+        let ranges_on_new_nodes = 68;
+
+        assert_eq!(super::steady_share(Some(reported), computed, ranges_on_new_nodes), reported);
+    }
+
+    /// In the progress line "20 of 38 ranges on the new nodes", 38 is their share.
+    #[test]
+    fn reported_share_is_updated_if_it_is_off_by_more_than_an_eighth() {
+        let reported = 38;
+        let computed = 47;
+        let ranges_on_new_nodes = 20;
+
+        assert_eq!(super::steady_share(Some(reported), computed, ranges_on_new_nodes), computed);
+    }
+
+    /// The progress line must not read "78 of 76 ranges on the new nodes".
+    #[test]
+    fn reported_share_is_updated_once_the_new_nodes_exceed_it() {
+        let reported = 76;
+        let computed = 83;
+        let ranges_on_new_nodes = 78;
+
+        assert_eq!(super::steady_share(Some(reported), computed, ranges_on_new_nodes), computed);
     }
 }
