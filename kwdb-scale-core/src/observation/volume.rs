@@ -152,9 +152,9 @@ mod tests {
     use crate::topology::Address;
 
     /// Answers of KWDB V3.2.1 for sensor rows with a `VARCHAR`, and for a row that had just been written.
-    const STORED: &str = include_str!("../statement/recorded/blocks.tsv");
+    const RECORDED_BLOCKS: &str = include_str!("../statement/recorded/blocks.tsv");
     const IN_MEMORY: &str = include_str!("../statement/recorded/blocks-in-memory.tsv");
-    /// What the ranges on node 2 reported at the time of `STORED`, and the size of its blocks.
+    /// What the ranges on node 2 reported at the time of `RECORDED_BLOCKS`, and the size of its blocks.
     const LOGICAL_BYTES: f64 = 32_262_000.0;
     const BLOCK_BYTES: u64 = 1_099_049;
 
@@ -171,29 +171,56 @@ mod tests {
         logical.volume(|database| logical.sent_fraction(database, &blocks, &[NodeId(node)]))
     }
 
-    /// KWDB stores time-series rows in compressed blocks, and a move sends those. The estimate of the bytes
-    /// sent must include neither expired rows, which the sizes of ranges still count, nor ranges that have
-    /// moved away, whose blocks are still on disk.
+    /// The node of `RECORDED_BLOCKS` to which `LOGICAL_BYTES` and `BLOCK_BYTES` belong.
+    const RECORDED_NODE: u32 = 2;
+
+    #[track_caller]
+    fn assert_sends_about(volume: Volume, bytes: u64) {
+        let one_percent = bytes / 100;
+        assert!(volume.series.abs_diff(bytes) < one_percent, "{volume:?}");
+        assert!(!volume.is_upper_bound, "{volume:?}");
+    }
+
+    /// The ranges of the recorded node report `LOGICAL_BYTES` of rows, which it stores in `BLOCK_BYTES`.
     #[test]
-    fn only_the_blocks_of_current_rows_are_sent() {
-        // `STORED` was recorded from a cluster whose node 2 has `LOGICAL_BYTES` of rows in `BLOCK_BYTES` of
-        // blocks. Each case has a node, the uncompressed size of its ranges, and the expected estimate.
-        for (case, node, logical, sent) in [
-            ("as recorded", 2, LOGICAL_BYTES, BLOCK_BYTES),
-            ("half of the ranges have left", 2, LOGICAL_BYTES / 2.0, BLOCK_BYTES / 2),
-            ("most rows have expired", 2, LOGICAL_BYTES * 10.0, BLOCK_BYTES),
-            // The recording has no blocks of node 5, so the compression on the other nodes applies.
-            ("the node did not answer", 5, LOGICAL_BYTES, BLOCK_BYTES),
-        ] {
-            let volume = volume_on(node, logical, STORED);
-            let one_percent = sent / 100;
-            assert!(volume.series.abs_diff(sent) < one_percent, "{case}: {volume:?}");
-            assert!(!volume.is_upper_bound, "{case}: {volume:?}");
-        }
+    fn time_series_estimate_is_the_size_of_the_compressed_blocks() {
+        let estimate = volume_on(RECORDED_NODE, LOGICAL_BYTES, RECORDED_BLOCKS);
+
+        assert_sends_about(estimate, BLOCK_BYTES);
+    }
+
+    /// Half of the node's ranges have moved away, but all `BLOCK_BYTES` are still on its disk.
+    #[test]
+    fn estimate_omits_the_blocks_of_ranges_that_have_left() {
+        let size_of_ranges = LOGICAL_BYTES / 2.0;
+
+        let estimate = volume_on(RECORDED_NODE, size_of_ranges, RECORDED_BLOCKS);
+
+        assert_sends_about(estimate, BLOCK_BYTES / 2);
+    }
+
+    /// Nine rows in ten have expired. The ranges still count them, but only `BLOCK_BYTES` are on disk.
+    #[test]
+    fn estimate_omits_expired_rows() {
+        let size_of_ranges = LOGICAL_BYTES * 10.0;
+
+        let estimate = volume_on(RECORDED_NODE, size_of_ranges, RECORDED_BLOCKS);
+
+        assert_sends_about(estimate, BLOCK_BYTES);
+    }
+
+    /// The recorded nodes compress `LOGICAL_BYTES` to about `BLOCK_BYTES`.
+    #[test]
+    fn estimate_for_a_node_that_did_not_answer_uses_the_compression_of_the_others() {
+        let unrecorded_node = 5;
+
+        let estimate = volume_on(unrecorded_node, LOGICAL_BYTES, RECORDED_BLOCKS);
+
+        assert_sends_about(estimate, BLOCK_BYTES);
     }
 
     #[test]
-    fn rows_in_memory_are_not_taken_as_no_data() {
+    fn uncompressed_size_is_the_upper_bound_while_all_rows_are_in_memory() {
         // `IN_MEMORY` is KWDB's answer about a database with no compressed rows on disk yet. The compression
         // is thus unknown, and a move is estimated to send at most the uncompressed size.
         let node = 2;

@@ -279,33 +279,57 @@ fn row_without_nulls(cells: &[&str]) -> Vec<Option<String>> {
     cells.iter().map(|c| Some((*c).to_owned())).collect()
 }
 
-#[test]
-fn parses_the_timestamp_formats_of_every_release() {
+/// Parses a liveness row with these times. Returns the server's time as text, and the row.
+fn parse_liveness(
+    now: &str,
+    expiration: &str,
+    updated: &str,
+) -> Result<(String, LivenessRow), StatementError> {
     let columns = ["server_time", "node_id", "expiration", "updated_at"];
-    let read = |now: &str, expiration: &str, updated: &str| {
-        let node_id = "1";
-        let rows = [row_without_nulls(&[now, node_id, expiration, updated])];
-        parse(&Query::Liveness, &gateway(), &columns, &rows).map(|a| match a.rows {
-            Rows::Liveness(r) => (a.server_time.to_string(), r[0].clone()),
-            other => panic!("{other:?}"),
-        })
-    };
+    let node_id = "1";
+    let rows = [row_without_nulls(&[now, node_id, expiration, updated])];
+    parse(&Query::Liveness, &gateway(), &columns, &rows).map(|a| match a.rows {
+        Rows::Liveness(r) => (a.server_time.to_string(), r[0].clone()),
+        other => panic!("{other:?}"),
+    })
+}
 
+#[test]
+fn parses_each_time_format_of_a_liveness_row() {
+    let now = "2026-11-23 13:44:29.277952469+00:00";
     // The expiration is a Unix time, followed by a logical counter.
-    let (now, row) =
-        read("2026-11-23 13:44:29.277952469+00:00", "1795438488.808905183,0", "2026-11-23 12:54:33.811345")
-            .unwrap();
+    let expiration = "1795438488.808905183,0";
+    let updated_at = "2026-11-23 12:54:33.811345";
+
+    let (now, row) = parse_liveness(now, expiration, updated_at).unwrap();
+
     assert_eq!(now, "2026-11-23T13:44:29.277952469Z");
     assert_eq!(row.expiration.unwrap().to_string(), "2026-11-23T12:54:48.808905183Z");
     assert_eq!(row.updated_at.unwrap().to_string(), "2026-11-23T12:54:33.811345Z");
+}
 
-    // A TIMESTAMP cast to a string has an offset, and now() uses the cluster's time zone.
-    let (now, row) = read("2026-11-23 21:44:29+08:00", "0,0", "2026-11-23 12:54:33.811345+00:00").unwrap();
+/// `now()` uses the cluster's time zone, and a TIMESTAMP that is cast to a string has an offset too.
+#[test]
+fn times_with_an_offset_are_converted_to_utc() {
+    let now = "2026-11-23 21:44:29+08:00";
+    let expiration_at_epoch = "0,0";
+    let updated_at = "2026-11-23 12:54:33.811345+00:00";
+
+    let (now, row) = parse_liveness(now, expiration_at_epoch, updated_at).unwrap();
+
     assert_eq!(now, "2026-11-23T13:44:29Z");
     assert_eq!(row.updated_at.unwrap().to_string(), "2026-11-23T12:54:33.811345Z");
     assert_eq!(row.expiration, Some(Timestamp::UNIX_EPOCH));
+}
 
-    let error = read("2026-11-23 21:44:29+08:00", "soon", "2026-11-23 12:54:33").unwrap_err();
+#[test]
+fn invalid_expiration_is_reported_with_the_expected_format() {
+    let now = "2026-11-23 21:44:29+08:00";
+    let expiration = "soon";
+    let updated_at = "2026-11-23 12:54:33";
+
+    let error = parse_liveness(now, expiration, updated_at).unwrap_err();
+
     assert_eq!(
         error.to_string(),
         "liveness: column 'expiration' holds 'soon', which is not a time of the form seconds.nanoseconds,logical"
@@ -336,17 +360,32 @@ fn null_or_negative_values_are_never_parsed_as_zero() {
     // row is still used.
     let negative = store_2_with(Some("-3".into()));
     assert_eq!((negative.ranges_unavailable, negative.store_id), (None, StoreId(2)));
+}
 
-    // An empty table still yields one row with the server's time, so no row at all is an error.
+#[test]
+fn row_with_only_the_servers_time_means_an_empty_table() {
+    let columns = ["server_time", "present", "node_id", "store_id", "ranges_unavailable"];
+    let now = "2026-11-23 13:44:29+00:00";
     let only_the_time = vec![Some(now.into()), NULL, NULL, NULL, NULL];
     let answer = parse(&Query::Stores, &gateway(), &columns, &[only_the_time]).unwrap();
+
     assert_eq!(answer.rows, Rows::Stores(vec![]));
+}
+
+/// Even an empty table yields one row, with the server's time.
+#[test]
+fn answer_without_any_row_is_an_error() {
+    let columns = ["server_time", "present", "node_id", "store_id", "ranges_unavailable"];
+
     assert_eq!(
         parse(&Query::Stores, &gateway(), &columns, &[]),
         Err(StatementError::NoRows { query: "stores" })
     );
+}
 
-    // A replica count is not optional, so NULL is an error.
+#[test]
+fn null_replica_count_is_an_error() {
+    let now = "2026-11-23 13:44:29+00:00";
     let columns = ["server_time", "store_id", "replicas"];
     let row = vec![Some(now.into()), Some("2".into()), NULL];
     let error = parse(&Query::ReplicaCounts(vec![StoreId(2)]), &gateway(), &columns, &[row]).unwrap_err();

@@ -76,7 +76,7 @@ fn parses_every_recorded_zone() {
 }
 
 #[test]
-fn parses_and_evaluates_recorded_constraints() {
+fn store_must_meet_every_constraint_of_a_group() {
     let set = ZoneSet::build(&observed_zones());
     let unknown_attributes = None;
 
@@ -88,15 +88,36 @@ fn parses_and_evaluates_recorded_constraints() {
     assert_eq!(join(&groups[0].constraints, ","), "+region=NODE1,+zone=x");
     assert_eq!(groups[0].allows(&"region=NODE1,zone=x".into(), unknown_attributes), Some(true));
     assert_eq!(groups[0].allows(&"region=NODE1".into(), unknown_attributes), Some(false));
+}
 
-    // This one constrains all replicas by an attribute of stores, so a locality alone cannot decide.
+#[test]
+fn locality_alone_cannot_decide_a_constraint_on_a_store_attribute() {
+    let set = ZoneSet::build(&observed_zones());
+    let unknown_attributes = None;
+
+    // This partition has `constraints = '[+ssd]'`.
     let attribute = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
     let groups = attribute.constraints.known().unwrap();
     assert_eq!(groups[0].count, None, "a group without a count applies to all replicas");
     assert_eq!(groups[0].allows(&"region=NODE1".into(), unknown_attributes), None);
-    assert_eq!(join(&attribute.lease_preferences.known().unwrap()[0].constraints, ","), "+region=NODE1");
+}
 
-    // This one keeps all replicas away from `zone=x` and from `region=NODE3`.
+#[test]
+fn parses_a_recorded_lease_preference() {
+    let set = ZoneSet::build(&observed_zones());
+
+    // This partition has `lease_preferences = '[[+region=NODE1]]'`.
+    let partition = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
+    let preferences = partition.lease_preferences.known().unwrap();
+    assert_eq!(join(&preferences[0].constraints, ","), "+region=NODE1");
+}
+
+#[test]
+fn constraint_with_a_minus_prohibits_its_locality() {
+    let set = ZoneSet::build(&observed_zones());
+    let unknown_attributes = None;
+
+    // This partition keeps all replicas away from `zone=x` and from `region=NODE3`.
     let prohibited = zone(&set, r#"PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary"#);
     let groups = prohibited.constraints.known().unwrap();
     assert_eq!(join(&groups[0].constraints, ","), "-zone=x,-region=NODE3");
@@ -104,64 +125,98 @@ fn parses_and_evaluates_recorded_constraints() {
     assert_eq!(groups[0].allows(&"region=NODE2".into(), unknown_attributes), Some(true));
 }
 
-/// A cure is a pair of SQL statements. `exclude` removes the constraints that name a locality, and `restore`
-/// sets them again as `observed_zones` has them.
+const ONLY_MATCHING: bool = false;
+const ALL_CONSTRAINTS: bool = true;
+
+/// A cure is a pair of SQL statements: `exclude` removes constraints, and `restore` sets them again.
 #[test]
-fn cure_statements_remove_a_constraint_and_restore_the_original() {
+fn cure_removes_either_the_constraint_on_a_locality_or_all_constraints() {
     let set = ZoneSet::build(&observed_zones());
-    let only_matching = false;
-    let all_constraints = true;
-    let n1 = Locality::from("region=NODE1");
+    // This partition has `constraints = '[-zone=x, -region=NODE3]'`.
+    let partition = zone(&set, r#"PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary"#);
     let n3 = Locality::from("region=NODE3");
 
-    let partition = zone(&set, r#"PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary"#);
-    let cure = partition.constraint_cure(&[&n3], only_matching).unwrap();
+    let cure = partition.constraint_cure(&[&n3], ONLY_MATCHING).unwrap();
+    let cure_of_all = partition.constraint_cure(&[&n3], ALL_CONSTRAINTS).unwrap();
+
     let alter =
         r#"ALTER PARTITION "Pa rt" OF INDEX "My DB".public.pt2@primary CONFIGURE ZONE USING constraints = "#;
     assert_eq!(cure.exclude, format!("{alter}'[-zone=x]';"));
     assert_eq!(cure.restore, format!("{alter}'[-zone=x, -region=NODE3]';"));
-    assert_eq!(partition.constraint_cure(&[&n3], all_constraints).unwrap().exclude, format!("{alter}'[]';"));
-
-    // A group with a number of replicas is removed as a whole.
-    let partition = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
-    let cure = partition.constraint_cure(&[&n1], only_matching).unwrap();
-    let alter = "ALTER PARTITION a OF INDEX app.public.pt@primary CONFIGURE ZONE USING constraints = ";
-    assert_eq!(cure.exclude, format!("{alter}'[]';"));
-    assert_eq!(cure.restore, format!(r"{alter}e'{{\'+region=NODE1,+zone=x\': 1}}';"));
-
-    let partition = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
-    let cure = partition.lease_cure(&[&n1]).unwrap();
-    assert!(cure.exclude.ends_with("lease_preferences = '[]';"), "{cure:?}");
-    assert!(cure.restore.ends_with("lease_preferences = '[[+region=NODE1]]';"), "{cure:?}");
-
-    // This configuration sets no constraints itself, so it needs no cure.
-    assert_eq!(zone(&set, "DATABASE app").constraint_cure(&[&n1], all_constraints), None);
+    assert_eq!(cure_of_all.exclude, format!("{alter}'[]';"));
 }
 
 #[test]
-fn removing_one_counted_constraint_keeps_the_others() {
+fn cure_removes_a_group_with_a_replica_count_as_a_whole() {
+    let set = ZoneSet::build(&observed_zones());
+    // This partition has one group, which wants one replica on `+region=NODE1,+zone=x`.
+    let partition = zone(&set, "PARTITION a OF INDEX app.public.pt@primary");
+    let n1 = Locality::from("region=NODE1");
+
+    let cure = partition.constraint_cure(&[&n1], ONLY_MATCHING).unwrap();
+
+    let alter = "ALTER PARTITION a OF INDEX app.public.pt@primary CONFIGURE ZONE USING constraints = ";
+    assert_eq!(cure.exclude, format!("{alter}'[]';"));
+    assert_eq!(cure.restore, format!(r"{alter}e'{{\'+region=NODE1,+zone=x\': 1}}';"));
+}
+
+#[test]
+fn cure_removes_and_restores_a_lease_preference() {
+    let set = ZoneSet::build(&observed_zones());
+    // This partition has `lease_preferences = '[[+region=NODE1]]'`.
+    let partition = zone(&set, "PARTITION b OF INDEX app.public.pt@primary");
+    let n1 = Locality::from("region=NODE1");
+
+    let cure = partition.lease_cure(&[&n1]).unwrap();
+
+    assert!(cure.exclude.ends_with("lease_preferences = '[]';"), "{cure:?}");
+    assert!(cure.restore.ends_with("lease_preferences = '[[+region=NODE1]]';"), "{cure:?}");
+}
+
+#[test]
+fn zone_without_constraints_of_its_own_needs_no_cure() {
+    let set = ZoneSet::build(&observed_zones());
+    let without_constraints = zone(&set, "DATABASE app");
+    let n1 = Locality::from("region=NODE1");
+
+    assert_eq!(without_constraints.constraint_cure(&[&n1], ALL_CONSTRAINTS), None);
+}
+
+/// Returns the zone of a partition that wants three replicas and has these constraints. Its row lacks
+/// `full_config_sql`.
+fn partition_with_raw_config_only(constraints: &str) -> Zone {
     let row = ZoneRow {
         zone_id: 79,
         subzone_id: 1,
         target: Some("PARTITION a OF TABLE app.public.pt".into()),
         partition: Some("a".into()),
         table: Some("pt".into()),
-        raw_config_sql: Some(
+        raw_config_sql: Some(format!(
             "ALTER PARTITION a OF TABLE app.public.pt CONFIGURE ZONE USING
 \tnum_replicas = 3,
-\tconstraints = '{+region=NODE1: 1, +region=NODE2: 1}'"
-                .into(),
-        ),
+\tconstraints = '{constraints}'"
+        )),
         ..ZoneRow::default()
     };
-    let partition = Zone::from_row(&row);
-    let only_matching = false;
+    Zone::from_row(&row)
+}
 
-    let cure = partition.constraint_cure(&[&"region=NODE2".into()], only_matching).unwrap();
+#[test]
+fn removing_one_counted_constraint_keeps_the_others() {
+    let partition = partition_with_raw_config_only("{+region=NODE1: 1, +region=NODE2: 1}");
+
+    let cure = partition.constraint_cure(&[&"region=NODE2".into()], ONLY_MATCHING).unwrap();
 
     assert!(cure.exclude.ends_with(r#"constraints = '{"+region=NODE1": 1}';"#), "{cure:?}");
-    // The factor is read from the full configuration, which this row lacks, not from `raw_config_sql`.
-    assert!(partition.num_replicas.why_unknown().is_some(), "no full configuration, no factor");
+}
+
+/// KWDB lists a zone's own ("raw") configuration, and the full one with inherited values. The factor is read
+/// only from the full one.
+#[test]
+fn replication_factor_is_unknown_without_the_full_configuration() {
+    let partition = partition_with_raw_config_only("{+region=NODE1: 1, +region=NODE2: 1}");
+
+    assert!(partition.num_replicas.why_unknown().is_some(), "{partition:?}");
 }
 
 /// The ranges and the zone configurations were recorded from a real cluster. The test counts the ranges that
@@ -193,15 +248,11 @@ fn maps_recorded_ranges_to_their_zones() {
     assert_eq!(by_target[r#"TABLE "My DB".public."T 1""#], 1);
 }
 
-#[test]
-fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
-    // In `observed_zones`, table 79 (app.pt) has no zone configuration, so that of its database applies. Its
-    // partitions a and b each have one.
-    let set = ZoneSet::build(&observed_zones());
-    let range = RangeRow {
+fn relational_range_starting_at(start_key: &str) -> RangeRow {
+    RangeRow {
         range_id: RangeId(60),
         kind: RangeKind::Relational,
-        start_key: r#"/Table/79/1/"a""#.into(),
+        start_key: start_key.into(),
         // KWDB reports 0 for a relational range, so only the start key names the table.
         table_id: Some(0),
         database: Some("app".into()),
@@ -209,7 +260,15 @@ fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
         index: Some(String::new()),
         replicas: vec![],
         learners: vec![],
-    };
+    }
+}
+
+#[test]
+fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
+    // In `observed_zones`, table 79 (app.pt) has no zone configuration, so that of its database applies. Its
+    // partitions a and b each have one.
+    let set = ZoneSet::build(&observed_zones());
+    let range = relational_range_starting_at(r#"/Table/79/1/"a""#);
 
     let found = set.candidates(&range);
 
@@ -222,8 +281,13 @@ fn a_range_of_a_partitioned_table_has_several_candidate_zones() {
             "PARTITION b OF INDEX app.public.pt@primary"
         ]
     );
+}
 
-    // Without a valid start key, the table and so its zones are unknown.
-    let nowhere = RangeRow { start_key: "?".into(), ..range };
-    assert!(set.candidates(&nowhere).why_unknown().is_some());
+/// KWDB reports the table id 0 for a relational range, so only the start key identifies its table.
+#[test]
+fn zones_of_a_relational_range_are_unknown_without_a_valid_start_key() {
+    let set = ZoneSet::build(&observed_zones());
+    let range = relational_range_starting_at("?");
+
+    assert!(set.candidates(&range).why_unknown().is_some());
 }
