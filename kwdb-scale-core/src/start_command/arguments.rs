@@ -256,15 +256,23 @@ mod tests {
 
         let renamed_kwbase = parse("sudo --user db /opt/server start");
         assert_eq!(renamed_kwbase.flags, []);
+    }
 
-        let value_like_the_subcommand = parse("kwbase start --cluster-name start");
-        assert_eq!(value_like_the_subcommand.get("cluster-name"), Some("start"));
+    #[test]
+    fn flag_value_start_is_not_taken_for_the_subcommand() {
+        let parsed = parse("kwbase start --cluster-name start");
+        assert_eq!(parsed.get("cluster-name"), Some("start"));
     }
 
     #[test]
     fn an_unknown_switch_does_not_consume_the_next_flag() {
-        let parsed = parse("kwbase start --new-switch --max-offset 1s --insecure=0 --use-raft-store=T");
+        let parsed = parse("kwbase start --new-switch --max-offset 1s");
         assert_eq!(parsed.get("max-offset"), Some("1s"));
+    }
+
+    #[test]
+    fn boolean_values_are_read_as_kwbase_reads_them() {
+        let parsed = parse("kwbase start --insecure=0 --use-raft-store=T");
         assert!(!parsed.is_set("insecure"), "kwbase reads `0` as false");
         assert!(parsed.is_set("use-raft-store"), "kwbase reads `T` as true");
     }

@@ -255,20 +255,20 @@ B=1 2";
     }
 
     #[test]
-    fn a_shell_expands_everywhere_unless_it_runs_other_commands_first() {
-        let file = "\
-A=-x -y
-B=1";
-        let flags = "kwbase ${A} -b=$B,$$B ${A:-z} $(id)";
+    fn a_shell_expands_plain_variables_even_inside_a_word() {
+        let file = "A=-x -y\nB=1";
+        // systemd passes `$$B` to the shell as `$B`.
+        let command = "sh -c exec kwbase ${A} -b=$B,$$B ${A:-z} $(id)";
 
         // `|` separates the resulting words. Default values and command substitutions are not evaluated.
-        // systemd passes `$$` to the shell as `$`.
-        assert_eq!(
-            expanded(file, &format!("sh -c exec {flags}")),
-            "sh|-c|exec|kwbase|-x|-y|-b=1,1|${A:-z}|$(id)"
-        );
+        assert_eq!(expanded(file, command), "sh|-c|exec|kwbase|-x|-y|-b=1,1|${A:-z}|$(id)");
+    }
 
-        // The first command may change the variable, so its value is unknown.
+    #[test]
+    fn variable_is_not_expanded_if_the_shell_runs_another_command_first() {
+        let file = "A=-x -y";
+
+        // `. /etc/db` may change the variable, so its value is unknown. `|` separates the resulting words.
         assert_eq!(expanded(file, "sh -c . /etc/db; kwbase $A"), "sh|-c|.|/etc/db|kwbase|$A");
     }
 }

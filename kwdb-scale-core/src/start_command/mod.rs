@@ -160,25 +160,42 @@ mod tests {
             ("use-raft-store", "true"),
         ];
         assert_eq!(flags, expected);
+    }
+
+    #[test]
+    fn start_mode_comes_from_the_subcommand_after_the_program() {
+        let found = command("kwbase start --insecure --store /a -- --not");
         assert_eq!((found.mode(), found.program()), (Some(StartMode::MultiReplica), Some("kwbase")));
 
         assert_eq!(command("kwbase").mode(), None, "there is no subcommand");
     }
 
     #[test]
-    fn rows_round_trip_and_malformed_rows_are_rejected() {
+    fn commands_round_trip_through_rows() {
         let all = [
             StartCommand::new(NodeId(4), ["k b", "start", r#"--store=/it's "x""#], ["A=1"]),
             command("kwbase start"),
         ];
         assert_eq!(parse(&COLUMNS, &encode(&all)).unwrap(), all);
+    }
 
-        let null = None;
-        // The columns are `node_id`, `args` and `env`.
-        let row_with_args =
-            |args: Option<&str>| vec![vec![Some("1".to_owned()), args.map(str::to_owned), None]];
-        assert!(parse(&COLUMNS, &row_with_args(null)).unwrap()[0].args.is_empty(), "NULL means no arguments");
+    const NULL: Option<&str> = None;
+
+    /// Returns an answer of one row, with the columns `node_id`, `args` and `env`.
+    fn row_with_args(args: Option<&str>) -> Vec<Vec<Option<String>>> {
+        vec![vec![Some("1".to_owned()), args.map(str::to_owned), None]]
+    }
+
+    #[test]
+    fn null_is_read_as_no_arguments() {
+        let commands = parse(&COLUMNS, &row_with_args(NULL)).unwrap();
+
+        assert!(commands[0].args.is_empty());
+    }
+
+    #[test]
+    fn malformed_rows_are_rejected() {
         assert!(parse(&COLUMNS, &row_with_args(Some("{}"))).is_err(), "the arguments are no list");
-        assert!(parse(&["node_id"], &row_with_args(null)).is_err(), "columns are missing");
+        assert!(parse(&["node_id"], &row_with_args(NULL)).is_err(), "columns are missing");
     }
 }

@@ -60,26 +60,40 @@ fn paths_and_ports_are_those_of_the_machine() {
     );
 }
 
-/// docker-compose replaces `$NAME` from the environment of the unit that runs it, and leaves `$$NAME` to the
-/// container's shell. The installer's command begins with `kwbase start $KAIWUDB_START_ARG --certs-dir=…`, so
-/// `--certs-dir` is the first flag if the variable is empty.
+/// Returns the word after `kwbase start` in the expanded command of a Compose file.
+fn first_flag(text: &str, unit_environment: &str, container_file: Option<&str>) -> String {
+    Compose::parse(text).command(&Environment::from_file(unit_environment), container_file)[2].clone()
+}
+
+/// The installer's command begins with `kwbase start $KAIWUDB_START_ARG --certs-dir=…`. docker-compose
+/// replaces that variable from the environment of the systemd unit that runs it.
 #[test]
-fn single_dollar_reads_the_units_environment_and_double_dollar_the_containers() {
-    let first_flag = |text: &str, unit_environment: &str, container_file| {
-        Compose::parse(text).command(&Environment::from_file(unit_environment), container_file)[2].clone()
-    };
+fn single_dollar_reads_the_units_environment() {
     let container_file = Some(r#"KAIWUDB_START_ARG="--cache=1""#);
     let set_in_unit = "KAIWUDB_START_ARG=--cache=2";
     let unset_in_unit = "";
-    let doubled = INSTALLERS.replace(" $KAIWUDB_START_ARG", " $$KAIWUDB_START_ARG");
 
-    assert_eq!(first_flag(INSTALLERS, unset_in_unit, container_file), "--certs-dir=/kaiwudb/certs");
     assert_eq!(first_flag(INSTALLERS, set_in_unit, container_file), "--cache=2");
+    assert_eq!(first_flag(INSTALLERS, unset_in_unit, container_file), "--certs-dir=/kaiwudb/certs");
+}
+
+/// docker-compose leaves `$$NAME` to the container's shell, which has the variables of the container's
+/// environment file.
+#[test]
+fn double_dollar_reads_the_containers_environment() {
+    let doubled = INSTALLERS.replace(" $KAIWUDB_START_ARG", " $$KAIWUDB_START_ARG");
+    let container_file = Some(r#"KAIWUDB_START_ARG="--cache=1""#);
+    let set_in_unit = "KAIWUDB_START_ARG=--cache=2";
 
     assert_eq!(first_flag(&doubled, set_in_unit, container_file), "--cache=1");
+}
 
-    // Without the container's file, the variable cannot be expanded.
+#[test]
+fn double_dollar_stays_a_variable_if_the_containers_environment_is_unknown() {
+    let doubled = INSTALLERS.replace(" $KAIWUDB_START_ARG", " $$KAIWUDB_START_ARG");
+    let unset_in_unit = "";
     let unknown_file = None;
+
     assert_eq!(first_flag(&doubled, unset_in_unit, unknown_file), "$KAIWUDB_START_ARG");
 }
 
@@ -118,9 +132,9 @@ fn ordinary_additions_are_understood_and_copied() {
 /// These edits leave the start command as it is, but forbid copying the file to a new host, where root would
 /// run it.
 #[test]
-fn further_mounts_and_rights_are_understood_but_not_copied() {
+fn file_with_unusual_mounts_rights_or_syntax_may_not_be_copied() {
     // Each case edits the installer's file, and names a part of the refusal, with the number of the line.
-    for (old, new, named) in [
+    for (old, new, part_of_refusal) in [
         ("tty: true", "pid: host", ":31 has the key 'pid'"),
         ("tty: true", "devices: [/dev/sda]", ":31 has the key 'devices'"),
         ("tty: true", "logging: {driver: syslog}", ":31 has an unusual value of logging"),
@@ -145,7 +159,7 @@ fn further_mounts_and_rights_are_understood_but_not_copied() {
     ] {
         assert_eq!(command_on_machine(&edited(old, new)), command_on_machine(INSTALLERS));
         let why = Compose::parse(&edited(old, new)).check_may_be_copied().unwrap_err();
-        assert!(why.contains(named), "{new}: {why}");
+        assert!(why.contains(part_of_refusal), "{new}: {why}");
         assert!(!why.contains("secret"), "the value of `logging` must not be quoted: {why}");
     }
 }
@@ -153,11 +167,11 @@ fn further_mounts_and_rights_are_understood_but_not_copied() {
 /// A Compose file is refused if it has something, such as an `entrypoint`, that may start the node
 /// differently from what its `command` says. The refusal names the line, as in `:31`.
 #[test]
-fn what_can_change_the_start_is_doubted_with_its_line() {
+fn file_that_may_start_the_node_differently_is_refused() {
     let too_deep = format!("tty: {}{}", "[".repeat(100), "]".repeat(100));
     let too_long = format!("# {}", "x".repeat(1 << 20));
     // Each case edits the installer's file, and names a part of the refusal. No refusal may quote a secret.
-    for (old, new, named) in [
+    for (old, new, part_of_refusal) in [
         ("tty: true", "entrypoint: secret", ":31 has the key 'entrypoint'"),
         ("tty: true", "secret text: x", ":31 has the key ''"),
         ("tty: true", "tty: 'secret", "not valid YAML"),
@@ -179,8 +193,8 @@ fn what_can_change_the_start_is_doubted_with_its_line() {
     ] {
         let compose = Compose::parse(&edited(old, new));
         for why in [compose.check_start_is_known().unwrap_err(), compose.check_may_be_copied().unwrap_err()] {
-            assert!(why.contains(named), "{named}: {why}");
-            assert!(!why.contains("secret"), "{named}: {why}");
+            assert!(why.contains(part_of_refusal), "{part_of_refusal}: {why}");
+            assert!(!why.contains("secret"), "{part_of_refusal}: {why}");
         }
     }
 }
@@ -198,23 +212,35 @@ fn a_command_that_would_expand_beyond_the_limit_keeps_its_variables() {
     assert_eq!(command[2], "$A");
 }
 
-/// `edit` replaces one value in the text of a Compose file. It must fail unless parsing the result gives the
-/// intended value.
-#[test]
-fn an_edit_that_would_read_otherwise_is_refused_with_its_line() {
-    // The edit below inserts a comma, which would split the unquoted item of the first list in two. The item
-    // of the second list has an escape, so its text cannot be found in the file.
-    for mount in ["[/data:/kaiwudb/certs]", r#"["/d\x61ta:/kaiwudb/certs"]"#] {
-        // Replace the whole list of volumes, which begins at line 18 and ends with `:/dev`.
-        let (before, rest) = INSTALLERS.split_once("volumes:").unwrap();
-        let (_, after) = rest.split_once(":/dev").unwrap();
-        let compose = Compose::parse(&format!("{before}volumes: {mount}{after}"));
-        let yaml_item = compose.mounts().next().unwrap().node;
+/// Returns the installer's file with `list` in place of its list of volumes, which ends with `:/dev`.
+fn with_volumes_in_line_18(list: &str) -> Compose {
+    let (before, rest) = INSTALLERS.split_once("volumes:").unwrap();
+    let (_, after) = rest.split_once(":/dev").unwrap();
+    Compose::parse(&format!("{before}volumes: {list}{after}"))
+}
 
-        let why = compose.edit(yaml_item, |_| "/dev:/dev,/a:/kaiwudb/certs".to_owned()).unwrap_err();
-        // The message goes on: "in a way that cannot be edited safely".
-        assert!(why.contains(":18 is spelled"), "{why}");
-    }
+/// The beginning of "… is spelled in a way that cannot be edited safely".
+const LINE_18_CANNOT_BE_EDITED: &str = ":18 is spelled";
+
+#[test]
+fn edit_is_refused_if_its_comma_would_split_an_unquoted_list_item() {
+    let compose = with_volumes_in_line_18("[/data:/kaiwudb/certs]");
+    let yaml_item = compose.mounts().next().unwrap().node;
+
+    let why = compose.edit(yaml_item, |_| "/dev:/dev,/a:/kaiwudb/certs".to_owned()).unwrap_err();
+
+    assert!(why.contains(LINE_18_CANNOT_BE_EDITED), "{why}");
+}
+
+/// An edit searches the file for the old value. It cannot find `/data`, which is written `/d\x61ta`.
+#[test]
+fn edit_of_a_value_with_an_escape_is_refused() {
+    let compose = with_volumes_in_line_18(r#"["/d\x61ta:/kaiwudb/certs"]"#);
+    let yaml_item = compose.mounts().next().unwrap().node;
+
+    let why = compose.edit(yaml_item, |_| "/dev:/dev,/a:/kaiwudb/certs".to_owned()).unwrap_err();
+
+    assert!(why.contains(LINE_18_CANNOT_BE_EDITED), "{why}");
 }
 
 /// A way to write the same YAML.
