@@ -325,12 +325,24 @@ mod tests {
         assert!(node.not_after > node.not_before);
         assert!(ca.not_after > node.not_after, "the CA expires last");
         assert_eq!(node.fingerprint.len(), 64, "32 bytes in hexadecimal");
+    }
+
+    #[test]
+    fn reads_whether_a_certificate_is_for_a_server_or_a_client() {
+        let ca = read("ca.crt");
+        let node = read("node.crt");
+        let root = read("client.root.crt");
 
         // A node is both a TLS server and a client, root is only a client, and the CA's usage is not
         // restricted.
         assert!(node.may_serve() && node.may_log_in());
         assert!(!root.may_serve() && root.may_log_in());
         assert!(ca.may_serve() && ca.may_log_in());
+    }
+
+    #[test]
+    fn certificate_round_trips_through_json() {
+        let node = read("node.crt");
 
         assert_eq!(node, serde_json::from_str(&serde_json::to_string(&node).unwrap()).unwrap());
     }
@@ -384,14 +396,17 @@ mod tests {
         let pem = read_pem("ca.crt");
         let half = pem.get(..pem.len() / 2).unwrap();
         let without_content = "\
------BEGIN CERTIFICATE-----
------END CERTIFICATE-----";
+    -----BEGIN CERTIFICATE-----
+    -----END CERTIFICATE-----";
 
         for text in ["", "x", half, without_content, "\u{fffd}"] {
             assert!(Certificate::from_pem(text).is_err(), "{text}");
         }
+    }
 
-        // Surrounding text, a second copy of the certificate and Windows line endings are ignored.
+    #[test]
+    fn ignores_surrounding_text_a_second_copy_and_windows_line_endings() {
+        let pem = read_pem("ca.crt");
         let padded = format!("Bag Attributes\n{pem}{pem}").replace('\n', "\r\n");
         assert_eq!(Certificate::from_pem(&padded).unwrap(), read("ca.crt"));
     }

@@ -217,8 +217,15 @@ mod tests {
     use super::*;
     use crate::rows::RangeKind;
 
-    /// Returns the node, the rows and the expected rows of each short replica.
-    fn short_of(first: [u64; 3], second: [u64; 3]) -> Vec<(u32, u64, u64)> {
+    #[derive(Debug, PartialEq)]
+    struct Shortfall {
+        node: u32,
+        rows: u64,
+        expected: u64,
+    }
+
+    /// Compares two successive counts of a range's rows on nodes 1 to 3.
+    fn short_replicas(first: [u64; 3], second: [u64; 3]) -> Vec<Shortfall> {
         let range = RangeRow {
             range_id: RangeId(80),
             kind: RangeKind::TimeSeries,
@@ -233,28 +240,57 @@ mod tests {
         let [first, second] = [first, second].map(|counts| (1..).map(NodeId).zip(counts).collect());
 
         let short = find_short(&range, &first, &second);
-        short.iter().map(|replica| (replica.node.0, replica.rows, replica.expected)).collect()
+        short
+            .iter()
+            .map(|replica| Shortfall { node: replica.node.0, rows: replica.rows, expected: replica.expected })
+            .collect()
     }
 
-    /// Counts that differ only because rows come or go meanwhile must not be reported. A replica is short
-    /// only if its higher count is below another's lower count. The arrays are the first and the second count
-    /// on nodes 1 to 3.
+    /// The rows on nodes 1 to 3 are counted twice. Node 1 trails, but reaches the 120 that node 3 had at
+    /// first.
     #[test]
-    fn writers_and_expiry_make_no_replica_short() {
-        // Rows are being written. Node 1 reaches the 120 that node 3 had at first.
-        assert_eq!(short_of([100, 110, 120], [120, 140, 150]), []);
-        // Rows are expiring. Node 1 falls to the 130 that node 3 had at first.
-        assert_eq!(short_of([150, 140, 130], [130, 110, 100]), []);
+    fn writes_during_the_count_make_no_replica_short() {
+        let first_count = [100, 110, 120];
+        let second_count = [120, 140, 150];
+
+        assert_eq!(short_replicas(first_count, second_count), []);
     }
 
-    /// Rows are counted twice, because clients may write meanwhile. Node 2, with 99 rows both times, is short
-    /// beside nodes with 100. So is a node that grows from 10 to 40 rows while another has at least 1130.
+    /// The rows on nodes 1 to 3 are counted twice. Node 1 has most, but falls to the 130 that node 3 had at
+    /// first.
     #[test]
-    fn replica_is_short_if_both_its_counts_are_below_both_of_another() {
-        // The arrays are the first and the second count of the rows on nodes 1 to 3. A result has the short
-        // node, its higher count, and the lower count of the fullest node.
-        assert_eq!(short_of([100, 99, 100], [100, 99, 100]), [(2, 99, 100)]);
-        assert_eq!(short_of([10, 20, 1130], [40, 50, 1160]), [(1, 40, 1130), (2, 50, 1130)]);
+    fn rows_that_expire_during_the_count_make_no_replica_short() {
+        let first_count = [150, 140, 130];
+        let second_count = [130, 110, 100];
+
+        assert_eq!(short_replicas(first_count, second_count), []);
+    }
+
+    /// The rows on nodes 1 to 3 are counted twice.
+    #[test]
+    fn replica_that_lacks_one_row_in_both_counts_is_short() {
+        let first_count = [100, 99, 100];
+        let second_count = first_count;
+
+        assert_eq!(
+            short_replicas(first_count, second_count),
+            [Shortfall { node: 2, rows: 99, expected: 100 }]
+        );
+    }
+
+    /// The rows on nodes 1 to 3 are counted twice, while clients write.
+    #[test]
+    fn growing_replica_is_short_if_it_stays_below_the_first_count_of_another() {
+        let first_count = [10, 20, 1130];
+        let second_count = [40, 50, 1160];
+
+        assert_eq!(
+            short_replicas(first_count, second_count),
+            [
+                Shortfall { node: 1, rows: 40, expected: 1130 },
+                Shortfall { node: 2, rows: 50, expected: 1130 }
+            ]
+        );
     }
 
     /// `take_turns` takes one range from each of the groups a, b and c, and then starts again at a. Range 1

@@ -334,7 +334,7 @@ mod tests {
     use super::NodeId;
 
     #[test]
-    fn kind_is_the_cause_in_json() {
+    fn json_field_cause_holds_the_kind_of_each_diagnosis() {
         let replaced = Replaced { by: NodeId(4) };
         for diagnosis in [
             NoMajority,

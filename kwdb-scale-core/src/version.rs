@@ -130,12 +130,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_tags_and_orders_them() {
+    fn parses_release_tags() {
         assert_eq!(Version::parse("V3.2.1"), Ok(Version::new(3, 2, 1)));
         assert_eq!(Version::parse("3.1").unwrap(), Version::new(3, 1, 0));
         assert_eq!(Version::parse("V3.2.1-rc1").unwrap(), Version::new(3, 2, 1));
         assert!(Version::parse("unknown").is_err());
-        // The oldest supported release is V2.2.1.
+    }
+
+    #[test]
+    fn release_2_2_0_is_older_than_the_oldest_supported_one() {
         assert!(Version::new(2, 2, 0) < Version::OLDEST);
     }
 

@@ -147,6 +147,10 @@ mod tests {
             assert_eq!((size(bytes).as_str(), parse_size(text)), (text, Some(bytes)));
         }
         assert_eq!(parse_size("100mb"), Some(100_000_000));
+    }
+
+    #[test]
+    fn size_without_a_valid_number_and_unit_is_rejected() {
         for bad in ["", "128", "fast", "8 miles", "-1 MiB", "1 é", "1.2.3 MiB"] {
             assert_eq!(parse_size(bad), None, "{bad}");
         }
