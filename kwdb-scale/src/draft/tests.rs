@@ -158,11 +158,10 @@ cache = "1GiB"
     assert!(text.contains(defaults), "{text}");
 }
 
-#[test]
-fn values_that_cannot_be_determined_become_comments() {
+/// Drafts three hosts. Node 1 has relative paths and a password, node 4 has the program path of KWDB's image,
+/// and node 6 reports no start command.
+fn draft_with_undetermined_values() -> Draft {
     let nodes = [(1, "10.0.0.1:26257"), (4, "10.0.0.4:26257"), (6, "10.0.0.6:26257")];
-    // Node 1 has relative paths and a password, node 4 has the program path of KWDB's image, and node 6
-    // reports no start command.
     let start = "start --insecure --brpc-addr=:27257";
     let no_environment = [];
     let commands = [
@@ -177,13 +176,19 @@ fn values_that_cannot_be_determined_become_comments() {
         ),
     ];
 
-    let draft = draft(&nodes, &commands, Hosts::Remote);
+    draft(&nodes, &commands, Hosts::Remote)
+}
+
+/// Node 1 was started with relative paths, node 4 runs in a container, and node 6 reports no start command.
+/// So no path on their hosts is known.
+#[test]
+fn values_that_cannot_be_determined_become_comments() {
+    let draft = draft_with_undetermined_values();
 
     let names: Vec<&str> =
         draft.spec.host.iter().filter_map(|host| Some(host.name.as_ref()?.as_str())).collect();
     assert_eq!(names, ["n1", "n4", "n6"]);
     assert!(draft.spec.host.iter().all(|host| host.stores.is_none() && host.program.is_none()));
-    assert_eq!(draft.spec.host[0].extra_flags, ["--vmodule=a=2"]);
 
     let text = draft.to_string();
     for comment in [
@@ -196,7 +201,23 @@ fn values_that_cannot_be_determined_become_comments() {
     ] {
         assert!(text.contains(comment), "{comment}\n{text}");
     }
+}
+
+/// The first node was started with `--import-password=x1y2` and `--vmodule=a=2`.
+#[test]
+fn extra_flags_are_kept_except_for_a_password() {
+    let draft = draft_with_undetermined_values();
+
+    assert_eq!(draft.spec.host[0].extra_flags, ["--vmodule=a=2"]);
+    let text = draft.to_string();
     assert!(!text.contains("x1y2"), "the password is left out: {text}");
+}
+
+/// The node on host n6 reports no start command.
+#[test]
+fn draft_asks_for_the_stores_of_a_node_without_a_start_command() {
+    let draft = draft_with_undetermined_values();
+
     let asks_for_stores_of_n6 = draft
         .open_questions()
         .any(|(host, what)| host.is_some_and(|h| h.as_str() == "n6") && what.contains("stores"));
@@ -249,7 +270,7 @@ fn draft_with_owner(owner: serde_json::Value) -> String {
 
 /// The owner of a node comes from the inspection of its host.
 #[test]
-fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
+fn node_that_runs_in_a_unit_gets_systemd_as_its_owner() {
     let unit = draft_with_owner(json!({"unit": "kw.service"}));
     assert!(unit.contains("\nowner = \"systemd\"\n"), "{unit}");
     assert!(unit.contains("\nunit = \"kw.service\"\n"), "{unit}");
@@ -258,13 +279,21 @@ fn a_unit_is_the_owner_and_a_container_has_paths_of_its_own() {
     let installers = draft_with_owner(json!({"unit": "kaiwudb.service"}));
     assert!(installers.contains("\nowner = \"systemd\"\n"), "{installers}");
     assert!(!installers.contains("unit ="), "{installers}");
+}
 
+/// The node runs with `--store=/data`, which need not be the path on its host.
+#[test]
+fn store_of_a_node_in_a_container_becomes_a_comment() {
     let container = draft_with_owner(json!({"container": "4f1c"}));
     assert!(container.contains("# stores = [\"/data\"]  # inside its container"), "{container}");
+}
 
-    let nothing = draft_with_owner(json!({}));
-    assert!(!nothing.contains("owner"), "{nothing}");
-    assert!(nothing.contains("\nstores = [\"/data\"]\n"), "{nothing}");
+/// The node runs with `--store=/data`, in neither a systemd unit nor a container.
+#[test]
+fn plain_process_is_drafted_with_its_store_and_no_owner() {
+    let text = draft_with_owner(json!({}));
+    assert!(!text.contains("owner"), "{text}");
+    assert!(text.contains("\nstores = [\"/data\"]\n"), "{text}");
 }
 
 #[test]

@@ -181,19 +181,28 @@ mod tests {
         found.iter().map(|f| format!("{} [{}] {}", f.severity, f.check, f.message)).collect()
     }
 
+    /// The tiers of a locality are its keys, here `region` and `zone`.
+    #[tokio::test]
+    async fn locality_with_the_members_tiers_is_accepted() {
+        let members = Members::In("region=a,zone=b");
+        assert_eq!(findings_for_new_host(r#"locality = "region=x,zone=y""#, members).await, NO_FINDINGS);
+    }
+
+    /// KWDB gives a node without a locality one such as `region=NODE1`.
+    #[tokio::test]
+    async fn default_locality_counts_as_the_tier_region() {
+        for keys in ["", r#"locality = "region=NODE4""#] {
+            assert_eq!(
+                findings_for_new_host(keys, Members::WithDefaultLocality).await,
+                NO_FINDINGS,
+                "{keys}"
+            );
+        }
+    }
+
     #[tokio::test]
     async fn warns_if_locality_tiers_or_their_order_differ_from_the_members() {
         let members = Members::In("region=a,zone=b");
-        assert_eq!(findings_for_new_host(r#"locality = "region=x,zone=y""#, members).await, NO_FINDINGS);
-        assert_eq!(
-            findings_for_new_host("", Members::WithDefaultLocality).await,
-            NO_FINDINGS,
-            "KWDB gives the new host the tier `region` too"
-        );
-        assert_eq!(
-            findings_for_new_host(r#"locality = "region=NODE4""#, Members::WithDefaultLocality).await,
-            NO_FINDINGS
-        );
 
         for (keys, has) in [
             (r#"locality = "zone=y,region=x""#, "the locality tiers zone, region"),

@@ -41,9 +41,8 @@ mod tests {
         assert_eq!(path_to_read(base.path(), path), base.path().join(path));
     }
 
-    /// A symbolic link is followed only if `..` comes after it.
     #[test]
-    fn only_a_parent_directory_is_resolved() {
+    fn symbolic_link_is_resolved_only_if_two_dots_follow_it() {
         let scratch = tempfile::tempdir().unwrap();
         let top = scratch.path().canonicalize().unwrap();
         std::fs::create_dir_all(top.join("ops/plans")).unwrap();

@@ -152,7 +152,7 @@ mod tests {
 
     /// `credentials` parses these keys of `[store]`, and resolves their paths against `/site`.
     #[test]
-    fn client_certificate_and_server_name_are_used_or_refused() {
+    fn tls_keys_become_the_credentials() {
         let all = "
             ca = 'ca'
             client_cert = 'cert'
@@ -162,9 +162,15 @@ mod tests {
         let expected =
             Secure::ca_file("/site/ca").client_cert_files("/site/cert", "/site/key").server_name("primary");
         assert_eq!(format!("{:?}", credentials(all).unwrap().unwrap()), format!("{expected:?}"));
+    }
 
+    #[test]
+    fn server_name_without_a_ca_is_refused() {
         assert!(credentials("server_name = 'primary'").unwrap_err().contains("need ca"));
+    }
 
+    #[test]
+    fn client_certificate_without_its_key_is_refused() {
         let without_key = "
             ca = 'ca'
             client_cert = 'cert'

@@ -65,20 +65,23 @@ fn local_ca_key_is_resolved_against_the_file() {
     assert_eq!(certificates.ca_crt, Path::new("/c/safe/ca.crt"));
 }
 
+/// A host that has the only copy of the CA's key must not be removed. The checks search the hosts for the
+/// key, unless `authority_elsewhere` tells them that none has it.
 #[test]
 fn hosts_are_searched_for_the_ca_key_even_if_a_local_one_is_configured() {
     let config = parse(&append(SECURE, &["[certificates]", r#"ca_key = "safe/ca.key""#])).unwrap();
 
     let inventory = config.inventory();
-    assert_eq!(inventory.authority, None, "the file has no `ca_host`");
-    assert!(!inventory.authority_elsewhere, "a host may have the only key");
+    assert!(!inventory.authority_elsewhere);
+    assert_eq!(inventory.authority, None, "the file names no host as the holder of the key");
 }
 
+/// An insecure cluster has no CA. `authority_elsewhere` tells the checks that no host has a CA's key.
 #[test]
 fn hosts_of_an_insecure_cluster_are_not_searched_for_a_ca_key() {
     let insecure = parse(MINIMAL).unwrap().inventory();
 
-    assert!(insecure.authority_elsewhere, "no host can have a key that is needed");
+    assert!(insecure.authority_elsewhere);
 }
 
 /// The file is `/c/cluster.toml`, and has only the host n1 at 10.0.0.1:26257.
@@ -247,24 +250,40 @@ fn resolves_transport_destination_and_sudo_of_each_host() {
     assert_eq!(config.reach[&HostName::new("n3")], ssh("n3", NO_SUDO));
 }
 
-/// The keys are appended to the one `[[host]]` of `MINIMAL`. The default unit is `kaiwudb`, and the default
-/// engine is `docker`.
+/// The keys are appended to the one `[[host]]` of `MINIMAL`.
 #[test]
-fn validates_method_and_owner_of_hosts() {
+fn host_that_uses_deploy_sh_is_owned_by_the_unit_kaiwudb() {
     let with_script = append(MINIMAL, &[r#"method = "deploy.sh""#, r#"install_dir = "/opt/kwdb_install""#]);
+
     let config = parse(&with_script).unwrap();
+
     assert_eq!(config.deploy[0].install_dir, "/opt/kwdb_install");
     assert_eq!(config.hosts[0].owner, Owner::Systemd { unit: "kaiwudb".into() });
+}
 
-    // A host that runs `deploy.sh` for a container needs no `output_file`.
+/// An `exec_prefix` usually requires an `output_file`, but the service of `deploy.sh` has its own log.
+#[test]
+fn host_that_runs_deploy_sh_in_a_container_needs_no_output_file() {
+    let with_script = append(MINIMAL, &[r#"method = "deploy.sh""#, r#"install_dir = "/opt/kwdb_install""#]);
+
     parse(&append(&with_script, &[r#"exec_prefix = ["docker", "exec", "-i", "c"]"#])).unwrap();
+}
 
+#[test]
+fn systemd_unit_defaults_to_kaiwudb() {
     let owned = parse(&append(MINIMAL, &[r#"owner = "systemd""#])).unwrap();
     assert_eq!(owned.hosts[0].owner, Owner::Systemd { unit: "kaiwudb".into() });
+}
 
+#[test]
+fn container_engine_defaults_to_docker() {
     let container = parse(&append(MINIMAL, &[r#"owner = "container""#, r#"container = "kw""#])).unwrap();
     assert_eq!(container.hosts[0].owner, Owner::Container { engine: "docker".into(), name: "kw".into() });
+}
 
+/// The keys are appended to the one `[[host]]` of `MINIMAL`.
+#[test]
+fn invalid_method_or_owner_of_a_host_is_reported_in_one_line() {
     for (keys, part_of_error) in [
         (vec![r#"method = "deploy.sh""#], "without install_dir"),
         (vec![r#"method = "ansible""#], "ansible"),
@@ -293,8 +312,7 @@ fn relative_certs_path_is_resolved_against_the_file() {
     assert_eq!(config.hosts[0].security, Security::Certs { certs_dir: "/c/certs".into() });
 }
 
-#[test]
-fn configuration_round_trips_through_toml_and_json() {
+fn spec_with_many_settings() -> ClusterSpec {
     let mut host = HostSpec::over_ssh("n2", "10.0.0.2:26257", "ops@db2");
     host.sudo = Some(Sudo::User("kaiwudb".to_owned()));
     host.env.insert("A".to_owned(), "b".to_owned());
@@ -303,20 +321,37 @@ fn configuration_round_trips_through_toml_and_json() {
     spec.policy.poll = jiff::SignedDuration::from_millis(250);
     spec.sql.deadline = Some(jiff::SignedDuration::from_secs(7));
     spec.defaults.cache = Some("2GiB".to_owned());
+    spec
+}
+
+#[test]
+fn configuration_round_trips_through_toml_and_json() {
+    let spec = spec_with_many_settings();
 
     let text = toml::to_string(&spec).unwrap();
     assert_eq!(toml::from_str::<ClusterSpec>(&text).unwrap(), spec, "{text}");
 
     let json = serde_json::to_string(&spec).unwrap();
     assert_eq!(serde_json::from_str::<ClusterSpec>(&json).unwrap(), spec, "{json}");
+}
 
-    // JSON and values from code are validated as a file is.
+#[test]
+fn misspelled_key_in_json_is_rejected() {
+    let json = serde_json::to_string(&spec_with_many_settings()).unwrap();
+
     let error = serde_json::from_str::<ClusterSpec>(&json.replace("samples", "smaples")).unwrap_err();
-    assert!(error.to_string().contains("smaples"), "{error}");
 
+    assert!(error.to_string().contains("smaples"), "{error}");
+}
+
+#[test]
+fn invalid_value_that_was_set_in_code_is_rejected() {
+    let mut spec = spec_with_many_settings();
     spec.policy.samples = 0;
+
     let no_file = None;
     let wrong = Resolved::from_spec(&spec, Path::new("/"), no_file).unwrap_err();
+
     assert!(wrong.what.contains("samples"), "{wrong:?}");
 }
 
@@ -358,10 +393,22 @@ env = { B = "2" }
     assert_eq!((n1.cache.as_deref(), n2.cache.as_deref()), (Some("2GiB"), Some("1GiB")));
     assert_eq!((n1.stores[0].path.as_str(), n2.stores[0].path.as_str()), ("/d", "/d"));
     assert_eq!((n2.env["A"].as_str(), n2.env["B"].as_str()), ("1", "2"), "the variables are merged");
+}
 
-    // A name cannot have a default. The error has the line of the table's header.
-    let defaults_with_name = append("[defaults]\n", &[r#"name = "x""#]);
-    let error = parse(&text.replace("[defaults]\n", &defaults_with_name)).unwrap_err();
+#[test]
+fn name_in_defaults_is_reported_at_the_tables_header() {
+    let text = r#"[cluster]
+secure = false
+[defaults]
+name = "x"
+
+[[host]]
+name = "n1"
+listen_addr = "10.0.0.1:26257"
+"#;
+
+    let error = parse(text).unwrap_err();
+
     assert!(error.contains("line 3: [defaults]: name"), "{error}");
 }
 
@@ -392,16 +439,32 @@ fn host_without_a_name_is_reported_with_its_line() {
     assert!(error.contains("line 6: [[host]]: the name is missing"), "{error}");
 }
 
-#[test]
-fn journal_directory_includes_the_label_if_there_is_no_file() {
-    let spec = |label: &str| ClusterSpec::insecure(label, [HostSpec::local("n1", "10.0.0.1:26257")]);
+/// Returns the journal directory of a cluster that is configured in code, or the error.
+fn journal_directory(base: &str, label: &str) -> Result<std::path::PathBuf, String> {
+    let spec = ClusterSpec::insecure(label, [HostSpec::local("n1", "10.0.0.1:26257")]);
     let no_file = None;
-    let journal = |spec: &ClusterSpec| Resolved::from_spec(spec, Path::new("/s"), no_file).map(|r| r.journal);
+    let resolved = Resolved::from_spec(&spec, Path::new(base), no_file).map_err(|error| error.what)?;
+    Ok(resolved.journal)
+}
 
-    assert_eq!(journal(&spec("north")).unwrap(), Path::new("/s/kwscale-journal/north"));
-    // Characters that are unsafe in a path become dashes.
-    assert_eq!(journal(&spec("../x y")).unwrap(), Path::new("/s/kwscale-journal/---x-y"));
-    assert!(journal(&spec("")).unwrap_err().what.contains("give the cluster a label"));
+#[test]
+fn cluster_configured_in_code_names_its_journal_directory_after_its_label() {
+    for (label, expected) in [
+        ("north", "/s/kwscale-journal/north"),
+        // Characters that are unsafe in a path become dashes.
+        ("../x y", "/s/kwscale-journal/---x-y"),
+    ] {
+        assert_eq!(journal_directory("/s", label).unwrap(), Path::new(expected));
+    }
+}
+
+#[test]
+fn cluster_configured_in_code_needs_a_label_for_its_journal_directory() {
+    let no_label = "";
+
+    let error = journal_directory("/s", no_label).unwrap_err();
+
+    assert!(error.contains("give the cluster a label"), "{error}");
 }
 
 #[test]
