@@ -338,7 +338,7 @@ impl Stream for Events {
 mod tests {
     use super::*;
 
-    fn snapshot() -> Snapshot {
+    fn scale_in_at_step_2() -> Snapshot {
         Snapshot {
             id: "20261222T021400.000Z-scale-in-1".to_owned(),
             goal: "scale-in of n5".to_owned(),
@@ -365,29 +365,49 @@ mod tests {
         }
     }
 
-    /// The snapshot is at step 2 of a scale-in that began at the Unix epoch.
-    #[test]
-    fn snapshot_displays_remaining_replicas_and_unusual_waits() {
-        let mut snapshot = snapshot();
-        assert_eq!(snapshot.to_string(), "scale-in of n5: step 2 of 4, wait until n5 holds no data");
+    fn waiting_for(what: &str) -> Progress {
+        Progress::Waiting { waiting_for: what.to_owned(), until: Timestamp::UNIX_EPOCH }
+    }
 
+    /// Returns a scale-in that waits for `left` of `of` replicas to move, with an estimate of two minutes.
+    fn scale_in_with_replicas_left(left: u64, of: u64) -> Snapshot {
+        let mut snapshot = scale_in_at_step_2();
         let at = Timestamp::UNIX_EPOCH;
-        let waits = |what: &str| Progress::Waiting { waiting_for: what.to_owned(), until: at };
         let eta = Some(SignedDuration::from_secs(120));
-        snapshot.apply(at, &Progress::Replicas { left: 31, of: 58, per_minute: 15.0, eta });
-        let reason = WaitReason::Replicas { nodes: Vec::new(), left: 31 };
+        snapshot.apply(at, &Progress::Replicas { left, of, per_minute: 15.0, eta });
+        let reason = WaitReason::Replicas { nodes: Vec::new(), left };
         snapshot.apply(at, &Progress::WaitReason { reason });
-        // A wait with the text of its `WaitReason` is the usual one, and is not shown.
-        snapshot.apply(at, &waits("31 replicas to move"));
+        snapshot
+    }
+
+    #[test]
+    fn snapshot_displays_its_goal_and_its_current_step() {
+        let snapshot = scale_in_at_step_2();
+
+        assert_eq!(snapshot.to_string(), "scale-in of n5: step 2 of 4, wait until n5 holds no data");
+    }
+
+    #[test]
+    fn snapshot_displays_a_wait_only_if_it_is_not_for_the_remaining_replicas() {
+        let mut snapshot = scale_in_with_replicas_left(31, 58);
         let line = "scale-in of n5: step 2 of 4, 31 of 58 replicas left, about 2 min";
+
+        snapshot.apply(snapshot.began, &waiting_for("31 replicas to move"));
         assert_eq!(snapshot.to_string(), line);
 
-        snapshot.apply(at, &waits("n1 is down"));
+        snapshot.apply(snapshot.began, &waiting_for("n1 is down"));
         assert_eq!(snapshot.to_string(), format!("{line}, waiting: n1 is down"));
+    }
+
+    #[test]
+    fn end_replaces_the_progress_with_the_result_and_the_duration() {
+        let mut snapshot = scale_in_with_replicas_left(31, 58);
+        snapshot.apply(snapshot.began, &waiting_for("n1 is down"));
         assert_eq!(snapshot.duration(), None, "it has not ended");
 
         let took = SignedDuration::from_secs(90);
-        snapshot.apply(at + took, &Progress::Ended { end: End::Done(Vec::new()) });
+        snapshot.apply(snapshot.began + took, &Progress::Ended { end: End::Done(Vec::new()) });
+
         assert_eq!(snapshot.to_string(), "scale-in of n5: done");
         assert_eq!(snapshot.duration(), Some(took));
     }
@@ -395,9 +415,15 @@ mod tests {
     #[test]
     fn events_round_trip_through_json() {
         let progress = Progress::StepDone { step: 1, note: "marked".to_owned() };
-        for event in [Event::Snapshot(snapshot()), Event::Progress { at: Timestamp::UNIX_EPOCH, progress }] {
+        for event in
+            [Event::Snapshot(scale_in_at_step_2()), Event::Progress { at: Timestamp::UNIX_EPOCH, progress }]
+        {
             assert_eq!(Event::from_json(event.to_json()).unwrap(), event);
         }
+    }
+
+    #[test]
+    fn progress_event_without_a_time_is_rejected() {
         // An event other than a snapshot needs its time, `at`.
         assert!(Event::from_json(json!({ "event": "note", "text": "no time" })).is_err());
     }

@@ -271,26 +271,43 @@ mod tests {
         assert!(progress_line(dir.path()).unwrap().contains("step 1"));
     }
 
+    /// Writes 2.7 MB in notes of 9 kB, more than twice `LONGEST_LOG`. Returns the largest size that the log
+    /// had.
+    fn overfill_with_notes(writer: &mut Writer, directory: &Path) -> u64 {
+        let long = "x".repeat(9_000);
+        let mut largest_size = 0;
+        for _ in 0..300 {
+            writer.write(&note(&long));
+            largest_size = largest_size.max(fs::metadata(directory.join(FILE_NAME)).unwrap().len());
+        }
+        largest_size
+    }
+
     #[tokio::test]
     async fn event_log_size_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::create(dir.path(), start_of_scale_in()).unwrap();
         writer.write(&step_started(3, "do 3"));
 
-        let long = "x".repeat(9_000);
-        let mut largest_size = 0;
-        // These 2.7 MB are more than twice `LONGEST_LOG`.
-        for _ in 0..300 {
-            writer.write(&note(&long));
-            largest_size = largest_size.max(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len());
-        }
+        let largest_size = overfill_with_notes(&mut writer, dir.path());
 
         // The log is restarted only once it has reached the limit, so its last note goes beyond that.
         let room_for_two_notes = 20_000;
         assert!((LONGEST_LOG..LONGEST_LOG + room_for_two_notes).contains(&largest_size), "{largest_size}");
+    }
 
-        // The step's own event is gone, but readers and followers still learn of it from the snapshot.
+    /// A full log is restarted with a snapshot of the operation, and loses its earlier events.
+    #[tokio::test]
+    async fn current_step_is_still_known_after_the_log_is_restarted() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::create(dir.path(), start_of_scale_in()).unwrap();
+        writer.write(&step_started(3, "do 3"));
+
+        overfill_with_notes(&mut writer, dir.path());
+
         assert!(progress_line(dir.path()).unwrap().contains("step 3 of 4, do 3"));
+
+        // A follower that starts only now learns of the step too.
         let events = follow_log(dir.path());
         writer.write(&event(Progress::Ended { end: End::Done(Vec::new()) }));
         drop(writer);
