@@ -554,23 +554,28 @@ mod tests {
     #[tokio::test]
     async fn rpc_uses_the_given_certificate_of_root_if_the_directory_has_none() {
         let base = tempfile::tempdir().unwrap();
-        let [given, other, missing] = ["given", "other", "missing"].map(|name| base.path().join(name));
-        for directory in [&given, &other] {
+        let [given, existing, missing] = ["given", "existing", "missing"].map(|name| base.path().join(name));
+        for directory in [&given, &existing] {
             std::fs::create_dir(directory).unwrap();
             certs::create(directory, &["127.0.0.1"], &["root", "app"]).unwrap();
         }
 
-        // Each case has the configured directory, the user of the given credentials, and the directory in
-        // which the RPC should look for the certificate of root.
-        for (configured, user, expected) in
-            [(&missing, "root", &given), (&other, "root", &other), (&missing, "app", &missing)]
-        {
+        // Root's certificate differs between the two directories, so its fingerprint shows which one is used.
+        for (configured, given_user, expected, case) in [
+            (&missing, "root", &given, "the given credentials replace a missing directory"),
+            (&existing, "root", &existing, "an existing directory comes first"),
+            (&missing, "app", &missing, "another user's credentials replace nothing"),
+        ] {
             let spec = ClusterSpec::secure("north", configured, [HostSpec::local("n1", "127.0.0.1:1")]);
             let builder = Cluster::builder(spec).directory(base.path());
-            let cluster = builder.credentials(Secure::certs_dir(&given, user)).build().await.unwrap();
+            let cluster = builder.credentials(Secure::certs_dir(&given, given_user)).build().await.unwrap();
 
             let used = cluster.0.access.real().unwrap().rpc_credentials().unwrap();
-            assert_eq!(used.client_fingerprint(), Secure::certs_dir(expected, "root").client_fingerprint());
+            assert_eq!(
+                used.client_fingerprint(),
+                Secure::certs_dir(expected, "root").client_fingerprint(),
+                "{case}"
+            );
         }
     }
 }

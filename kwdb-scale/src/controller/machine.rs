@@ -110,12 +110,15 @@ mod tests {
         }
     }
 
-    /// Each machine has an advertised name, and the address to which that resolves. A lab advertises loopback
-    /// addresses, whereas Debian resolves the name of a real machine to 127.0.1.1.
+    /// A name that only resolves to a loopback address is no sign of a lab, because Debian resolves the name
+    /// of a real machine to 127.0.1.1.
     #[test]
-    fn name_that_resolves_to_loopback_is_a_real_machine() {
-        assert!(machine("127.0.1.1", [127, 0, 1, 1]).is_of_a_lab());
-        assert!(!machine("db1", [127, 0, 1, 1]).is_of_a_lab());
+    fn machine_belongs_to_a_lab_only_if_it_advertises_a_loopback_address() {
+        let resolved_address = [127, 0, 1, 1];
+        let advertising = |name| machine(name, resolved_address);
+
+        assert!(advertising("127.0.1.1").is_of_a_lab());
+        assert!(!advertising("db1").is_of_a_lab());
     }
 
     /// "Ours" is the machine that runs this process. It has 127.0.0.1, but not 203.0.113.9, which is reserved

@@ -372,25 +372,26 @@ mod tests {
     use super::*;
     use crate::sim::World;
 
+    /// Node 1 of three is to stop. A range was listed on stores 1 to 3, so its quorum then needs stores 2 and
+    /// 3. But the replica on store 3 has since moved to store 4.
     #[tokio::test]
-    async fn replica_that_has_moved_away_neither_counts_nor_lags() {
+    async fn range_whose_replica_has_moved_away_is_reported_as_moved_and_not_as_lagging() {
         let observation = Cluster::simulated(&World::started(3)).observe().await.unwrap();
         let stopping = [NodeId(1)];
         let stores = LiveStores::new(&observation, &stopping);
         let range = observation.ranges.known().unwrap().first().unwrap();
 
-        // The range was listed on stores 1 to 3, but its leader reports that it has moved from store 3 to
-        // store 4. All three replicas have caught up.
+        let mut pending = PendingRange { range, target: None, behind: Vec::new() };
+
+        // The leader reports that stores 1, 2 and 4 have reached its commit index.
         let term = 1;
         let commit = 9;
         let matched = [1, 2, 4].map(|store| (StoreId(store), commit));
-        let mut pending = PendingRange { range, target: None, behind: Vec::new() };
         let report = RaftProgress::new(range.range_id, term, commit, matched.into());
         let has_quorum = pending.record(&report, &stores);
-        // A quorum needs two of the listed replicas. Node 1 is to stop and store 3 has none, so only store 2
-        // counts.
-        assert!(!has_quorum);
+        assert!(!has_quorum, "of the listed stores, only store 2 would remain");
 
+        // `Lag` sorts the ranges without a quorum by the cause.
         let mut lag = Lag::default();
         lag.add(pending);
         assert_eq!(lag.moved, 1, "the range counts as moved");
