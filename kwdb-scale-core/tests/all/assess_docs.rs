@@ -129,12 +129,17 @@ fn documented_table_of_checks_matches_the_catalogue() {
 }
 
 #[test]
-fn check_names_are_unique_and_cover_every_note_in_kwdbs_manual() {
+fn check_names_are_unique() {
     let mut names: Vec<&str> = catalogue().iter().map(|c| c.name).collect();
     names.sort_unstable();
     let check_count = names.len();
     names.dedup();
     assert_eq!(names.len(), check_count, "two checks share a name");
+}
+
+#[test]
+fn every_listed_statement_of_kwdbs_manual_has_a_check() {
+    let names: Vec<&str> = catalogue().iter().map(|c| c.name).collect();
 
     for (statement, checks) in CHECKS_BY_MANUAL_STATEMENT {
         assert!(!checks.is_empty(), "{statement}");

@@ -81,7 +81,7 @@ fn ranges_on_ignored_stores_are_checked_only_for_quorum() {
 }
 
 #[test]
-fn missing_facts_never_count_as_healthy() {
+fn range_health_is_unknown_if_a_query_fails_or_finds_no_ranges() {
     let members = 4;
     let no_ignored_stores = BTreeSet::new();
 
@@ -97,8 +97,12 @@ fn missing_facts_never_count_as_healthy() {
     let mut no_ranges = Cluster::new(4);
     no_ranges.ranges.clear();
     assert!(range_health(&no_ranges.observe(), members, &no_ignored_stores).why_unknown().is_some());
+}
 
-    // A range is `unmapped` if the node of one of its replicas, or that node's liveness, is unknown.
+#[test]
+fn a_range_is_unmapped_if_the_node_of_a_replica_or_its_liveness_is_unknown() {
+    let members = 4;
+
     let mut no_stores = Cluster::new(4);
     no_stores.fail_query("Stores", "timed out");
     let found = health_for_members(&no_stores, members);
@@ -125,59 +129,83 @@ fn single_replica_ranges_can_be_unavailable_but_not_under_replicated() {
     assert_eq!(found.unavailable.len(), 3, "node 2 held three of the nine ranges");
 }
 
+/// The age up to which the health query accepts a store's row.
+const MAX_ROW_AGE: SignedDuration = SignedDuration::from_secs(30);
+
 /// `page_health` is the health query from KWDB's manual. It adds up the counts of unavailable and
 /// under-replicated ranges that the stores report.
 #[test]
-fn health_query_sums_only_live_members_and_requires_fresh_rows() {
-    let max_age = SignedDuration::from_secs(30);
+fn health_query_sums_the_counts_of_the_stores() {
     let mut cluster = Cluster::with_stores_per_node(5, 2);
     cluster.store_row(2).ranges_underreplicated = Some(2);
     cluster.store_row(3).ranges_unavailable = Some(1);
-    let sums = *page_health(&cluster.observe(), max_age).known().unwrap();
+    let sums = *page_health(&cluster.observe(), MAX_ROW_AGE).known().unwrap();
     assert_eq!((sums.unavailable, sums.under_replicated), (1, 2));
+}
 
-    // KWDB keeps the last counts of a removed node for ever, so they must be ignored.
+/// KWDB keeps the last counts of a removed node for ever.
+#[test]
+fn health_query_ignores_a_removed_node() {
     let mut removed = Cluster::new(5);
     removed.store_row(5).ranges_underreplicated = Some(40);
     removed.remove(5);
-    assert_eq!(page_health(&removed.observe(), max_age).known().unwrap().under_replicated, 0);
+    assert_eq!(page_health(&removed.observe(), MAX_ROW_AGE).known().unwrap().under_replicated, 0);
+}
 
-    // The result is unknown if a live member's row is too old, is missing or has a NULL.
+/// A store's row may be up to 30 s old.
+#[test]
+fn health_query_has_no_result_if_a_members_row_is_stale_missing_or_null() {
     let mut stale = Cluster::new(5);
-    let old = stale.now - max_age - SignedDuration::from_secs(1);
+    let old = stale.now - MAX_ROW_AGE - SignedDuration::from_secs(1);
     stale.store_row(4).updated_at = Some(old);
-    assert!(page_health(&stale.observe(), max_age).why_unknown().unwrap().contains("31 s old"));
+    assert!(page_health(&stale.observe(), MAX_ROW_AGE).why_unknown().unwrap().contains("31 s old"));
 
     let mut missing = Cluster::new(5);
     missing.stores.retain(|s| s.node_id.0 != 4);
-    assert!(page_health(&missing.observe(), max_age).why_unknown().unwrap().contains("no row"));
+    assert!(page_health(&missing.observe(), MAX_ROW_AGE).why_unknown().unwrap().contains("no row"));
 
     let mut null = Cluster::new(5);
     null.store_row(1).ranges_unavailable = None;
-    assert!(page_health(&null.observe(), max_age).why_unknown().is_some());
+    assert!(page_health(&null.observe(), MAX_ROW_AGE).why_unknown().is_some());
 }
 
+/// The former id of the second store of node 4.
+const LOST_STORE: StoreId = StoreId(141);
+
+/// Returns four members. The second store of node 4 has a new id, but the ranges still name the old one.
+fn cluster_with_a_replaced_disk_on_node_4() -> Cluster {
+    let mut cluster = Cluster::with_stores_per_node(4, 2);
+    let new_disk = StoreId(200);
+    cluster.stores.iter_mut().find(|store| store.store_id == LOST_STORE).unwrap().store_id = new_disk;
+    cluster
+}
+
+/// A new disk has a new store id, but the ranges still name the old one, `LOST_STORE`.
 #[test]
 fn replicas_on_a_replaced_disk_count_as_lost() {
-    let mut cluster = Cluster::with_stores_per_node(4, 2);
-    // The second store of node 4 gets a new id, but the ranges still name the old one.
-    let lost = StoreId(141);
-    let new_disk = StoreId(200);
-    let replicas = cluster.ranges.iter().filter(|range| range.replicas.contains(&lost)).count();
-    cluster.stores.iter_mut().find(|store| store.store_id == lost).unwrap().store_id = new_disk;
+    let cluster = cluster_with_a_replaced_disk_on_node_4();
+    let replicas = cluster.ranges.iter().filter(|range| range.replicas.contains(&LOST_STORE)).count();
 
     let found = health_for_members(&cluster, 4);
     assert!(replicas > 0, "the old disk must have held something");
     assert!(found.unmapped.is_empty(), "its replicas are lost, not of an unknown node: {found:?}");
     assert_eq!(found.under_replicated.len(), replicas);
+}
 
-    let assessment = cluster.assess(scale_in(&[4]));
+/// The old disk was store 141.
+#[test]
+fn refuses_a_scale_in_while_ranges_name_the_store_of_a_replaced_disk() {
+    let assessment = cluster_with_a_replaced_disk_on_node_4().assess(scale_in(&[4]));
+
     let refusal = assessment.refusals().find(|f| f.check == "ranges-replicated").unwrap().to_string();
     assert!(refusal.contains("s141 is lost"), "{refusal}");
     assert!(refusal.contains("server.time_until_store_dead"), "{refusal}");
+}
 
-    // Now the stores of node 1 are unknown. Store 141 may be one of them, so its replicas no longer count as
-    // lost.
+#[test]
+fn a_store_does_not_count_as_lost_while_a_members_stores_are_unknown() {
+    let mut cluster = cluster_with_a_replaced_disk_on_node_4();
+    // Node 1 reports no stores, so the store that has disappeared could be one of its own.
     cluster.stores.retain(|store| store.node_id.0 != 1);
     assert!(health_for_members(&cluster, 4).under_replicated.is_empty());
 }

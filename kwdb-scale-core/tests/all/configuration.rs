@@ -106,19 +106,25 @@ fn a_loopback_address_identifies_a_node_only_on_the_local_machine() {
     assert!(local.contains("which is another name of node 1"));
     let remote = alias_findings(loopback(), Access::Remote).concat();
     assert!(remote.contains("which may be another name of node 1"));
+}
 
-    // The name bastion resolves to a loopback address, so it may be any node that has no other host. That is
-    // refused if it may be the leaving node 1, and is a warning if it may only be node 2.
+/// The name bastion resolves to a loopback address, which does not tell the node of host h. That is refused
+/// if it may be the leaving node, and is a warning if it may only be a remaining one.
+#[test]
+fn a_remote_host_at_a_loopback_address_may_be_any_node_without_a_host() {
     let [leaving_node, remaining_node] = TWO_NODES;
     let findings_with_hosts_at = |other_hosts: &[&str]| {
         let addresses = Addresses { host_h: "bastion:1", nodes: &TWO_NODES, other_hosts };
         alias_findings(addresses, Access::Remote).concat()
     };
+
     let may_be_leaving = findings_with_hosts_at(&[remaining_node]);
     assert!(may_be_leaving.starts_with("refused: "), "{may_be_leaving}");
+
     let may_be_remaining = findings_with_hosts_at(&[leaving_node]);
     let warning = "warning: host h has the address bastion:1, which may be that of a member";
     assert!(may_be_remaining.starts_with(warning));
+
     assert_eq!(findings_with_hosts_at(&[leaving_node, remaining_node]), "", "each node has its host");
 }
 

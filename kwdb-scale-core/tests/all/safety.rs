@@ -259,10 +259,13 @@ fn dead_or_draining_nodes_do_not_count_towards_a_quorum() {
     );
     assert_refused(&ok_to_stop_after(&[5], |c| c.liveness_row(4).draining = None), "would have no quorum");
     assert_refused(&ok_to_stop_after(&[5], |c| c.liveness_row(4).expiration = None), "would have no quorum");
+}
 
-    // Stopping a node that is already down loses nothing.
+#[test]
+fn stop_is_allowed_for_a_node_that_is_already_dead_or_removed() {
     let dead = ok_to_stop_after(&[5], |c| c.kill(5));
     assert!(dead.is_yes() && has_evidence(&dead, "it sends no heartbeats"), "{dead}");
+
     let no_range_has_a_replica_there = "; 0 of them";
     let removed = ok_to_stop_after(&[5], |c| c.remove(5));
     assert!(removed.is_yes() && has_evidence(&removed, no_range_has_a_replica_there), "{removed}");

@@ -351,10 +351,10 @@ fn admin_rpc_with_marks_on_hosts() -> Means {
     Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts: true }
 }
 
-/// The note `means` tells the operator whether the operation will use the admin RPC or `kwbase` commands, and
-/// why.
+/// The observation's `means` has the choice between the admin RPC and `kwbase` commands, and its reason. To
+/// mark a node is to begin its decommission.
 #[test]
-fn reports_how_nodes_are_decommissioned_and_stopped() {
+fn a_note_says_whether_the_admin_rpc_or_commands_are_used() {
     let mut cluster = Cluster::new(4);
     let means_message = |cluster: &Cluster, operation| {
         let findings = cluster.assess(operation).findings;
@@ -364,16 +364,27 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
     // There is no finding until the observation says whether the RPC or commands are used.
     assert_eq!(means_message(&cluster, scale_in(&[4])), None);
 
-    cluster.means = Some(admin_rpc_with_marks_on_hosts());
+    cluster.means = Some(Means::AdminRpc { why: "node 1 takes it".into(), marks_on_hosts: true });
     let text = "nodes are marked and counted by the admin RPC (node 1 takes it; marks by commands on hosts)";
     assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
     let text = "new nodes report their readiness through the admin RPC (node 1 takes it)";
     assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
 
-    // Host h4 has KWDB's script `deploy.sh`, and a service manager runs its node. The note's evidence lists
-    // these two exceptions.
+    cluster.means = Some(Means::CommandLine { why: "as asked".into(), refused: None });
+    let text = "nodes are marked and counted by the command line (as asked)";
+    assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
+    let text = "whether new nodes are ready is judged by SQL (as asked)";
+    assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
+}
+
+#[test]
+fn a_note_names_the_nodes_that_deploy_sh_marks_or_a_service_manager_stops() {
+    let mut cluster = Cluster::new(4);
+    cluster.means = Some(admin_rpc_with_marks_on_hosts());
+    // Host h4 has KWDB's script `deploy.sh`, and a service manager runs its node.
     cluster.host_mut(4).script = usable_deploy_sh_for(&address(4));
     cluster.hosts_run_by_service = [host(4)].into();
+
     let evidence: Vec<String> = cluster
         .assess(scale_in(&[4]))
         .findings
@@ -385,10 +396,4 @@ fn reports_how_nodes_are_decommissioned_and_stopped() {
     let marked = "node 4 is marked by deploy.sh decommission on host h4";
     let stopped = "node 4 is stopped through its service manager on host h4";
     assert_eq!(evidence, [marked, stopped]);
-
-    cluster.means = Some(Means::CommandLine { why: "as asked".into(), refused: None });
-    let text = "whether new nodes are ready is judged by SQL (as asked)";
-    assert_eq!(means_message(&cluster, scale_out(&[5])).as_deref(), Some(text));
-    let text = "nodes are marked and counted by the command line (as asked)";
-    assert_eq!(means_message(&cluster, scale_in(&[4])).as_deref(), Some(text));
 }

@@ -113,16 +113,42 @@ fn a_fulfilled_request_resolves_to_no_change() {
             assessment.findings
         );
     }
+}
 
-    // A request with nothing to do is not refused for a problem that would block a change.
+#[test]
+fn a_dead_member_is_only_a_warning_if_there_is_nothing_to_do() {
+    let mut cluster = Cluster::new(5);
+    cluster.remove(5);
     cluster.kill(2);
+
+    // Node 4 is a member already.
     let assessment = cluster.assess(scale_out(&[4]));
+
     assert_eq!(assessment.change.kind, OperationKind::Nothing);
     assert!(!assessment.refused());
     assert_eq!(checks_with(&assessment, Severity::Warn), ["members-alive"]);
+}
 
-    // A member list is not fulfilled while a listed member is down.
+#[test]
+fn a_request_for_the_current_members_is_refused_if_one_is_dead() {
+    let mut cluster = Cluster::new(5);
+    cluster.remove(5);
+    cluster.kill(2);
+
+    // `reach` asks for exactly the listed members.
     assert_eq!(checks_with(&cluster.assess(reach(&[1, 2, 3, 4])), Severity::Refuse), ["members-alive"]);
+}
+
+fn three_single_replica_nodes() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.edit_all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
+    cluster.spread_replicas();
+    cluster
+}
+
+#[test]
+fn a_single_replica_cluster_may_grow() {
+    assert!(!three_single_replica_nodes().assess(scale_out(&[4])).refused());
 }
 
 #[test]
@@ -132,10 +158,6 @@ fn informational_findings_match_the_snapshot() {
     // This adds the note `ts-dead-rebalance-off`.
     cluster.set("kv.allocator.ts_store_dead_rebalance.enabled", "false");
     let rejoin = cluster.assess(scale_out(&[4, 5]));
-
-    let mut single_replica = Cluster::new(3);
-    single_replica.edit_all_nodes(|node| node.start_mode = Some(StartMode::SingleReplica));
-    single_replica.spread_replicas();
 
     let mut older_release = Cluster::new(5);
     older_release.edit_all_nodes(|node| node.build = Some("V3.1.0".into()));
@@ -148,13 +170,12 @@ fn informational_findings_match_the_snapshot() {
     let sections = [
         ("scale-out of a member and of a removed node's host", rejoin),
         ("scale-in from 5 to 4", Cluster::new(5).assess(scale_in(&[5]))),
-        ("single-replica scale-out", single_replica.assess(scale_out(&[4]))),
+        ("single-replica scale-out", three_single_replica_nodes().assess(scale_out(&[4]))),
         ("replace on V3.1.0", older_release.assess(replace(&[5], &[6]))),
     ];
     let text =
         sections.map(|(title, assessment)| format!("-- {title}\n{}", info_text(&assessment))).join("\n");
 
-    assert!(!single_replica.assess(scale_out(&[4])).refused(), "a single-replica cluster may grow");
     insta::with_settings!({ prepend_module_to_snapshot => false, snapshot_path => "../snapshots/assess", omit_expression => true }, {
         insta::assert_snapshot!("information", text);
     });
