@@ -94,7 +94,7 @@ fn warns_about_a_certificate_that_expires_soon() {
 
 /// The new host's CA is normally compared with a member's. `host-untold` lists what could not be read.
 #[test]
-fn only_reports_that_no_members_ca_can_be_read_for_comparison() {
+fn unreadable_certificates_on_all_members_are_only_a_note() {
     let mut scene = Scene::secure();
     for node in 1..NEW_HOST {
         scene.machine(node).certificates = Fact::unknown("it may not be read");
@@ -138,31 +138,44 @@ fn set_key_match(dir: &mut CertificateDirectory, name: &str, key: KeyMatch) {
     file_named(dir, name).key = Some(Fact::Known(key));
 }
 
+type Damage = fn(&mut CertificateDirectory);
+
+/// Ways to damage a file in a certificate directory, each with the words that report it.
+const DAMAGED_FILES: [(Damage, &str); 4] = [
+    (|dir| make_certificate_empty(dir, "ca.crt"), "/etc/kaiwudb/certs/ca.crt: it is empty"),
+    (|dir| make_certificate_empty(dir, "node.crt"), "/etc/kaiwudb/certs/node.crt: it is empty"),
+    (|dir| set_key_match(dir, "node.crt", KeyMatch::Differs), "node.key is not the key of node.crt"),
+    (|dir| set_key_match(dir, "node.crt", KeyMatch::NoKey), "node.key: this is not a PEM private key"),
+];
+const FILE_IN_PLACE_OF_DIRECTORY: (Damage, &str) =
+    (replace_with_a_file, "/etc/kaiwudb/certs: it is no directory");
+
+fn replace_with_a_file(dir: &mut CertificateDirectory) {
+    dir.fault = Some("it is no directory".into());
+    dir.files.clear();
+}
+
+fn findings_if_certificates_are_issued(scene: &Scene) -> Vec<Finding> {
+    let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
+    request.options.certificates = Certificates::Issue;
+    assess(&scene.cluster.observe(), &request, &Policy::default()).findings
+}
+
 #[test]
-fn damaged_certificates_refuse_a_new_host_and_warn_on_a_member() {
-    type Change = fn(&mut CertificateDirectory);
-    let cases: [(Change, &str); 5] = [
-        (|dir| make_certificate_empty(dir, "ca.crt"), "/etc/kaiwudb/certs/ca.crt: it is empty"),
-        (|dir| make_certificate_empty(dir, "node.crt"), "/etc/kaiwudb/certs/node.crt: it is empty"),
-        (|dir| set_key_match(dir, "node.crt", KeyMatch::Differs), "node.key is not the key of node.crt"),
-        (|dir| set_key_match(dir, "node.crt", KeyMatch::NoKey), "node.key: this is not a PEM private key"),
-        (
-            |dir| {
-                dir.fault = Some("it is no directory".into());
-                dir.files.clear();
-            },
-            "/etc/kaiwudb/certs: it is no directory",
-        ),
-    ];
-
-    for (change, words) in cases {
+fn refuses_a_new_host_with_damaged_certificates() {
+    for (damage, words) in DAMAGED_FILES.into_iter().chain([FILE_IN_PLACE_OF_DIRECTORY]) {
         let mut scene = Scene::secure();
-        change(scene.certs_dir(NEW_HOST));
+        damage(scene.certs_dir(NEW_HOST));
         scene.assert_join_refused("host-certificates", &["h6", words]);
+    }
+}
 
-        // On a member, the damage is a warning: the node keeps running, but could not restart.
+/// The member keeps running, but could not restart.
+#[test]
+fn warns_about_a_member_with_damaged_certificates() {
+    for (damage, words) in DAMAGED_FILES.into_iter().chain([FILE_IN_PLACE_OF_DIRECTORY]) {
         let mut scene = Scene::secure();
-        change(scene.certs_dir(2));
+        damage(scene.certs_dir(2));
         scene.assert_join_warns("certificates-of-members", &["host h2", words]);
         scene.assert_only_finding(
             scale_in(&[5]),
@@ -170,26 +183,35 @@ fn damaged_certificates_refuse_a_new_host_and_warn_on_a_member() {
             "certificates-of-members",
             &["host h2", words],
         );
+    }
+}
 
-        // If new certificates are issued, the damage is only reported as information.
+#[test]
+fn damaged_certificates_are_only_a_note_if_new_ones_are_issued() {
+    for (damage, words) in DAMAGED_FILES {
         let mut scene = Scene::secure();
-        change(scene.certs_dir(NEW_HOST));
-        let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
-        request.options.certificates = Certificates::Issue;
-        let found = assess(&scene.cluster.observe(), &request, &Policy::default()).findings;
-        let is_file_in_place_of_directory = words.ends_with("no directory");
-        if is_file_in_place_of_directory {
-            // That prevents installing the new certificates.
-            assert!(!found.iter().any(|f| f.check == "host-certificates-replaced"), "{found:#?}");
-            let refusal = found.iter().find(|f| f.check == "host-certificates").unwrap();
-            assert!(refusal.severity == Severity::Refuse && refusal.message.contains(words), "{refusal}");
-            continue;
-        }
+        damage(scene.certs_dir(NEW_HOST));
+
+        let found = findings_if_certificates_are_issued(&scene);
+
         let note = found.iter().find(|f| f.check == "host-certificates-replaced").unwrap();
         assert_eq!(note.severity, Severity::Info);
         assert!(note.to_string().contains(words), "{note}");
         assert!(!found.iter().any(|f| f.check == "host-certificates"), "{found:#?}");
     }
+}
+
+#[test]
+fn refuses_to_issue_certificates_if_a_file_is_in_place_of_their_directory() {
+    let (damage, words) = FILE_IN_PLACE_OF_DIRECTORY;
+    let mut scene = Scene::secure();
+    damage(scene.certs_dir(NEW_HOST));
+
+    let found = findings_if_certificates_are_issued(&scene);
+
+    let refusal = found.iter().find(|f| f.check == "host-certificates").unwrap();
+    assert!(refusal.severity == Severity::Refuse && refusal.message.contains(words), "{refusal}");
+    assert!(!found.iter().any(|f| f.check == "host-certificates-replaced"), "{found:#?}");
 }
 
 /// An empty `client.root.crt` is treated like a missing one: kwbase starts, but no command can log in.
@@ -307,6 +329,7 @@ fn a_copy_of_the_ca_key_counts_on_the_control_host_but_not_on_an_uninspected_mac
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
 }
 
+/// Host 5 has the CA's key, and may leave only if the file `ca.key` on host 1 is a copy of it.
 #[test]
 fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
     let mut scene = Scene::secure();
@@ -332,28 +355,50 @@ fn a_different_unreadable_or_empty_file_is_no_copy_of_the_ca_key() {
     file_named(scene.certs_dir(1), "ca.key").size = 0;
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5"]);
     assert!(!scene.assess(scale_in(&[1])).refused(), "host 1 may leave, because its empty file is no key");
+}
 
-    // If the leaving host's key is unreadable, no copy can be verified.
-    *file_named(scene.certs_dir(1), "ca.key") = ca_key();
+/// A copy is recognized by its checksum.
+#[test]
+fn no_copy_counts_if_the_ca_key_of_the_leaving_host_is_unreadable() {
+    let mut scene = Scene::secure();
+    scene.certs_dir(1).files.push(ca_key());
+    scene.certs_dir(5).files.push(ca_key());
     file_named(scene.certs_dir(5), "ca.key").sha256 = Some(Fact::unknown("it may not be read"));
+
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", "it may not be read"]);
 }
 
-#[test]
-fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
+/// Returns a secure scene whose configuration says that host 5 has the CA's key.
+fn scene_with_ca_configured_on_host_5() -> Scene {
     let mut scene = Scene::secure();
-    // The configuration names host 5 as the holder of the CA's key, but its inspection reports no key.
     scene.cluster.inventory.authority = Some(host(5));
-    assert!(!scene.assess(scale_in(&[5])).refused(), "host 5 has no key to lose");
+    scene
+}
 
-    // Now it has a key. A file with the same checksum on a remaining host counts as a copy.
+#[test]
+fn the_configured_ca_host_may_leave_if_its_inspection_reports_no_key() {
+    let mut scene = scene_with_ca_configured_on_host_5();
+    scene.machine(5).authority_key = None;
+
+    scene.assert_allows(scale_in(&[5]));
+}
+
+#[test]
+fn the_configured_ca_host_may_leave_only_once_its_key_has_a_copy() {
+    let mut scene = scene_with_ca_configured_on_host_5();
     scene.machine(5).authority_key = configured_key(Fact::Known(Some(CA_KEY_DIGIT.repeat(SHA256_DIGITS))));
     scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ca-key-last", &["h5", CONFIGURED_KEY]);
 
+    // This file has the same checksum.
     scene.certs_dir(2).files.push(ca_key());
     scene.assert_allows(scale_in(&[5]));
+}
 
-    // An unreadable key cannot be compared with the copy on host 2.
+#[test]
+fn the_configured_ca_host_may_not_leave_if_its_key_cannot_be_compared_with_a_copy() {
+    let mut scene = scene_with_ca_configured_on_host_5();
+    scene.certs_dir(2).files.push(ca_key());
+
     scene.machine(5).authority_key = configured_key(Fact::unknown("it may not be read"));
     scene.assert_only_finding(
         scale_in(&[5]),
@@ -362,13 +407,17 @@ fn refuses_to_remove_the_last_ca_key_at_its_configured_location() {
         &["h5", CONFIGURED_KEY, "it may not be read"],
     );
 
-    // The leaving host has no such file, and host 2 has a key.
-    scene.machine(5).authority_key = configured_key(absent());
-    scene.assert_allows(scale_in(&[5]));
-
-    // If the configured holder cannot be inspected, its key cannot be compared either.
     scene.cluster.hosts.insert(host(5), Fact::unknown("nobody answers"));
     assert!(checks_with(&scene.assess(scale_in(&[5])), Severity::Refuse).iter().any(|c| c == "ca-key-last"));
+}
+
+#[test]
+fn the_configured_ca_host_may_leave_if_the_key_is_on_another_host_instead() {
+    let mut scene = scene_with_ca_configured_on_host_5();
+    scene.machine(5).authority_key = configured_key(absent());
+    scene.certs_dir(2).files.push(ca_key());
+
+    scene.assert_allows(scale_in(&[5]));
 }
 
 /// The configuration says that the CA's key is on h5, but the file is not there. The only copy may be in
@@ -387,8 +436,11 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
 
     scene.certs_dir(2).files.push(ca_key());
     assert!(!scene.assess(scale_in(&[5])).refused(), "host 2 has a key");
+}
 
-    // An inspection of the CA itself may find the key too.
+/// The CA is inspected separately from the hosts, and that inspection may find the key too.
+#[test]
+fn a_host_whose_configured_ca_key_is_missing_may_leave_if_the_ca_is_found_on_another_host() {
     let refusals_if_ca_is = |authority| {
         let mut scene = Scene::secure();
         scene.machine(5).authority_key = configured_key(absent());
@@ -397,8 +449,8 @@ fn refuses_to_remove_a_host_whose_configured_ca_key_is_missing_until_it_is_found
     };
 
     assert_refusal(&refusals_if_ca_is(Fact::unknown("no such file")), Some("no such file"));
-    let elsewhere = inspected_ca();
-    assert_eq!(refusals_if_ca_is(Fact::Known(elsewhere)), Vec::<String>::new(), "it was found on h1");
+    let ca_on_host_1 = inspected_ca();
+    assert_eq!(refusals_if_ca_is(Fact::Known(ca_on_host_1)), Vec::<String>::new());
 }
 
 /// KWDB's installer lists the cluster's machines in the file `NODE`. If only the leaving host has that file,
@@ -427,23 +479,21 @@ fn last_key_finding_if_5_leaves(scene: &Scene) -> Option<(Severity, String)> {
     severity_and_text(scene, scale_in(&[5]), "ca-key-last")
 }
 
+const WHY_UNINSPECTED: &str = "nobody answers";
+
 fn with_host_5_uninspected(mut scene: Scene) -> Scene {
-    scene.cluster.hosts.insert(host(5), Fact::unknown("the host's key is another one"));
+    scene.cluster.hosts.insert(host(5), Fact::unknown(WHY_UNINSPECTED));
     scene
 }
 
-/// No inspected host has the CA's key, so it may be on host 5. The inspection of that host has failed with
-/// "the host's key is another one", which is not about the CA's key.
+/// No inspected host has the CA's key, so it may be on host 5.
 #[test]
 fn refuses_an_uninspected_leaving_host_that_may_hold_the_only_ca_key() {
     let scene = with_host_5_uninspected(Scene::secure());
 
     let (severity, text) = last_key_finding_if_5_leaves(&scene).unwrap();
     assert_eq!(severity, Severity::Refuse);
-    assert_contains_all(
-        &text,
-        &["host h5 leaves", "the host's key is another one", "configure the location"],
-    );
+    assert_contains_all(&text, &["host h5 leaves", WHY_UNINSPECTED, "configure the location"]);
     assert!(severity_and_text(&scene, replace(&[5], &[NEW_HOST]), "ca-key-last").is_some());
     assert_eq!(severity_and_text(&scene, scale_in(&[4]), "ca-key-last"), None, "host 4 was inspected");
 }
@@ -463,38 +513,35 @@ fn an_uninspected_host_may_leave_if_a_remaining_host_has_the_ca_key() {
     assert!(last_key_finding_if_5_leaves(&scene).is_some(), "the key on host 2 is that of another CA");
 }
 
-/// The leaving host 5 cannot be inspected, so it may have the only copy of the CA's key.
+/// The leaving host 5 cannot be inspected, so it could have the only copy of the CA's key. The configuration
+/// says that host 2 has the key, which is believed unless an inspection of host 2 finds none.
 #[test]
-fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_elsewhere() {
+fn an_uninspected_host_may_leave_if_the_ca_key_is_configured_to_be_on_another_host() {
     let mut scene = with_host_5_uninspected(Scene::secure());
-    // Host 5 leaves. The configuration names host 2 as the key's holder, which is believed although the key
-    // there cannot be read.
-    scene.machine(2).authority_key = configured_key(Fact::unknown("it may not be read"));
     scene.cluster.inventory.authority = Some(host(2));
+
+    scene.machine(2).authority_key = configured_key(Fact::unknown("it may not be read"));
     assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 
     scene.machine(2).authority_key = None;
     assert!(last_key_finding_if_5_leaves(&scene).is_some(), "host 2 was inspected, and has no key");
 
-    // If host 2 cannot be inspected either, the configuration is believed.
     scene.cluster.hosts.insert(host(2), Fact::unknown("nobody answers"));
-    assert_eq!(last_key_finding_if_5_leaves(&scene), None);
-
-    let mut scene = with_host_5_uninspected(Scene::secure());
-    // The caller states that none of the hosts has the key.
-    scene.cluster.inventory.authority_elsewhere = true;
     assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 }
 
 #[test]
-fn no_ca_key_is_suspected_if_the_cluster_is_insecure_or_no_inspection_was_attempted() {
-    // This first cluster is insecure, so it has no CA.
-    assert_eq!(last_key_finding_if_5_leaves(&with_host_5_uninspected(Scene::five_members())), None);
-
-    // A host without an entry is one that nobody has tried to inspect.
-    let mut scene = Scene::secure();
-    scene.cluster.hosts.remove(&host(5));
+fn an_uninspected_host_may_leave_if_the_caller_states_that_no_host_has_the_ca_key() {
+    let mut scene = with_host_5_uninspected(Scene::secure());
+    scene.cluster.inventory.authority_elsewhere = true;
     assert_eq!(last_key_finding_if_5_leaves(&scene), None);
+}
+
+/// An insecure cluster has no CA whose key could be lost.
+#[test]
+fn an_uninspected_host_may_leave_a_cluster_that_is_known_to_be_insecure() {
+    let insecure = Scene::five_members();
+    assert_eq!(last_key_finding_if_5_leaves(&with_host_5_uninspected(insecure)), None);
 
     // If no host can be inspected, it is unknown whether the cluster is insecure.
     let mut scene = Scene::five_members();
@@ -502,6 +549,15 @@ fn no_ca_key_is_suspected_if_the_cluster_is_insecure_or_no_inspection_was_attemp
         *facts = Fact::unknown("nobody answers");
     }
     assert!(last_key_finding_if_5_leaves(&scene).is_some());
+}
+
+#[test]
+fn no_ca_key_is_suspected_on_a_host_that_nobody_tried_to_inspect() {
+    let mut scene = Scene::secure();
+    // `hosts` has the result of each inspection, even of one that has failed.
+    scene.cluster.hosts.remove(&host(5));
+
+    assert_eq!(last_key_finding_if_5_leaves(&scene), None);
 }
 
 /// Host 5 cannot be inspected, so it may have the only copy of the CA's key. For a live node, `ca-key-last`
@@ -576,39 +632,47 @@ fn warns_about_a_world_readable_ca_key_on_the_operators_machine() {
     }
 }
 
+/// Returns the refusals about the CA for a scale-out whose certificates are made by `method`.
+fn refusals_to_make_certificates(ca: AuthorityFacts, method: Certificates) -> Vec<String> {
+    let scene = Scene::secure();
+    let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
+    request.options.certificates = method;
+    refusals_with_ca(&scene, Fact::Known(ca), request, "certificates-authority")
+}
+
+/// The CA is on host h1. Each case changes one fact about it, and has the expected refusal, if any.
 #[test]
-fn refuses_if_the_ca_cannot_issue_certificates() {
+fn refuses_to_make_certificates_with_an_unusable_ca_key() {
     type Change = fn(&mut AuthorityFacts);
-    // Each case has a fault of the CA and two expected refusals: if certificates are made on the CA's host
-    // (`Issue`), and if the new host makes them from an archive with the CA's key (`Archive`).
-    let cases: [(Change, [Option<&str>; 2]); 5] = [
-        (|_| {}, [ACCEPTED; 2]),
-        (
-            |f| f.key = Some(Fact::Known(KeyMatch::Differs)),
-            [Some("its key does not match its certificate"); 2],
-        ),
-        (|f| f.key = Some(Fact::Known(KeyMatch::NoKey)), [Some("not a PEM private key"); 2]),
-        (|f| f.can_sign = Fact::Known(false), [Some("cannot be read on host h1"); 2]),
-        // With the archive method, certificates are created on the new host, so the CA's host needs no
-        // kwbase.
-        (
-            |f| f.build = Some(Fact::unknown("kwbase: the program is not there")),
-            [Some("cannot be made on host h1: kwbase"), ACCEPTED],
-        ),
+    let cases: [(Change, Option<&str>); 4] = [
+        (|_| {}, ACCEPTED),
+        (|ca| ca.key = Some(Fact::Known(KeyMatch::Differs)), Some("its key does not match its certificate")),
+        (|ca| ca.key = Some(Fact::Known(KeyMatch::NoKey)), Some("not a PEM private key")),
+        (|ca| ca.can_sign = Fact::Known(false), Some("cannot be read on host h1")),
     ];
 
     for (change, expected) in cases {
-        for (method, words) in [Certificates::Issue, Certificates::Archive].into_iter().zip(expected) {
-            let scene = Scene::secure();
-            let mut facts = inspected_ca();
-            change(&mut facts);
-            let mut request = scene.cluster.request(scale_out(&[NEW_HOST]));
-            request.options.certificates = method;
+        for method in [Certificates::Issue, Certificates::Archive] {
+            let mut ca = inspected_ca();
+            change(&mut ca);
 
-            let found = refusals_with_ca(&scene, Fact::Known(facts), request, "certificates-authority");
-            assert_refusal(&found, words);
+            assert_refusal(&refusals_to_make_certificates(ca, method), expected);
         }
     }
+}
+
+/// With `Issue`, certificates are made on the CA's host h1. With `Archive`, the new host makes them from an
+/// archive with the CA's key.
+#[test]
+fn the_ca_host_needs_kwbase_only_if_certificates_are_made_there() {
+    let mut ca = inspected_ca();
+    ca.build = Some(Fact::unknown("kwbase: the program is not there"));
+
+    let on_ca_host = refusals_to_make_certificates(ca.clone(), Certificates::Issue);
+    assert_refusal(&on_ca_host, Some("cannot be made on host h1: kwbase"));
+
+    let on_new_host = refusals_to_make_certificates(ca, Certificates::Archive);
+    assert_eq!(on_new_host, [""; 0]);
 }
 
 #[test]
@@ -620,48 +684,42 @@ fn refuses_to_issue_certificates_if_no_ca_is_configured() {
     assert!(found.refusals().any(|f| f.to_string().contains("no CA is configured")));
 }
 
-/// A CA normally needs 30 days left. For a repair, two hours are enough.
+/// A CA normally needs 30 days left. For a repair, which replaces a lost machine, two hours are enough.
 #[test]
 fn only_a_repair_may_use_a_ca_that_expires_soon() {
-    enum Replacement {
-        Planned,
-        Repair,
-    }
-
-    for (replacement, hours_left, expected) in [
-        (Replacement::Planned, 10 * 24, Severity::Refuse),
-        (Replacement::Repair, 10 * 24, Severity::Warn),
-        (Replacement::Repair, 1, Severity::Refuse),
-    ] {
-        let mut scene = Scene::secure();
-        let mut facts = inspected_ca();
-        facts.not_after = scene.cluster.now + SignedDuration::from_hours(hours_left);
-
-        let mut request = scene.cluster.request(replace(&[5], &[NEW_HOST]));
+    let severities = |scene: &Scene, goal, time_left: SignedDuration| {
+        let mut ca = inspected_ca();
+        ca.not_after = scene.cluster.now + time_left;
+        let mut request = scene.cluster.request(goal);
         request.options.certificates = Certificates::Issue;
-        if matches!(replacement, Replacement::Repair) {
-            scene.cluster.kill(5);
-            request.operation =
-                Goal::ReplaceGone { nodes: vec![NodeId(5).into()], hosts: vec![host(NEW_HOST)] };
-        }
 
-        let assessment = assess_with_ca(&scene, Fact::Known(facts), &request);
+        let assessment = assess_with_ca(scene, Fact::Known(ca), &request);
         let findings = assessment.findings.iter().filter(|f| f.check == "certificates-authority");
-        assert_eq!(Vec::from_iter(findings.map(|f| f.severity)), [expected], "{hours_left} h");
-    }
+        Vec::from_iter(findings.map(|f| f.severity))
+    };
+    let ten_days = SignedDuration::from_hours(10 * 24);
+    let one_hour = SignedDuration::from_hours(1);
+
+    let mut scene = Scene::secure();
+    assert_eq!(severities(&scene, replace(&[5], &[NEW_HOST]), ten_days), [Severity::Refuse]);
+
+    scene.cluster.kill(5);
+    let repair = Goal::ReplaceGone { nodes: vec![NodeId(5).into()], hosts: vec![host(NEW_HOST)] };
+    assert_eq!(severities(&scene, repair.clone(), ten_days), [Severity::Warn]);
+    assert_eq!(severities(&scene, repair, one_hour), [Severity::Refuse]);
 }
 
 /// Host 5 has or may have the CA's key, and may leave only if there is a copy. A key on the operator's
 /// machine counts if it is readable, matches its certificate, and is of the CA that the cluster trusts. Each
 /// case changes one fact about it, and has the expected refusal, if any.
 #[test]
-fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
+fn a_ca_key_on_the_operators_machine_counts_as_a_copy_only_if_verified() {
     type Change = fn(&mut AuthorityFacts);
     let cases: [(Change, Option<&str>); 7] = [
         (|_| {}, ACCEPTED),
         // A custom issuer, whose key is not in a file.
         (|f| (f.key, f.key_file) = (None, None), ACCEPTED),
-        (|f| f.can_sign = Fact::Known(false), Some("cannot be read on host h1")),
+        (|f| f.can_sign = Fact::Known(false), Some("cannot be read on the operator's machine")),
         (|f| f.key = Some(Fact::Known(KeyMatch::Differs)), Some("its key does not match its certificate")),
         (|f| f.key = Some(Fact::unknown("the host has no openssl")), Some("the host has no openssl")),
         // Another CA than the one that host h1 trusts.
@@ -672,21 +730,20 @@ fn inspected_ca_counts_as_a_copy_of_the_key_only_if_verified() {
         ),
     ];
 
-    for (change, words) in cases {
-        for is_host_5_uninspected in [true, false] {
-            let mut scene = Scene::secure();
-            // These facts describe the cluster's own CA, whose place the messages give as "host h1".
+    let mut has_key = Scene::secure();
+    has_key.certs_dir(5).files.push(ca_key());
+    let may_have_key = with_host_5_uninspected(Scene::secure());
+
+    for mut scene in [has_key, may_have_key] {
+        // The caller's claim that the key is elsewhere must not replace the verification.
+        scene.cluster.inventory.authority_elsewhere = true;
+
+        for (change, words) in cases {
             let mut facts = inspected_ca();
+            facts.place = "the operator's machine".into();
             facts.key_file =
                 Some(AuthorityKeyFile { host: "kwscale".into(), path: "/safe/ca.key".into(), mode: None });
             change(&mut facts);
-            if is_host_5_uninspected {
-                scene.cluster.hosts.insert(host(5), Fact::unknown("nobody answers"));
-            } else {
-                scene.certs_dir(5).files.push(ca_key());
-            }
-            // Once the CA was inspected, the caller's claim that the key is elsewhere is ignored.
-            scene.cluster.inventory.authority_elsewhere = true;
 
             let request = scene.cluster.request(scale_in(&[5]));
             let found = refusals_with_ca(&scene, Fact::Known(facts), request, "ca-key-last");

@@ -76,42 +76,68 @@ fn refuses_if_a_time_series_disk_would_be_too_full() {
     let just_fits = TS_LIMIT_GIB - received;
     ts_disks_of_1000_gib_using([100, 100, 100, just_fits, 100]).assert_allows(scale_in(&[5]));
     assert!(ts_disks_of_1000_gib_using([100, 100, 100, just_fits + 1, 100]).assess(scale_in(&[5])).refused());
+}
 
-    // The node with the full disk may itself leave.
-    scene.assert_allows(scale_in(&[4]));
+#[test]
+fn the_node_with_a_full_time_series_disk_may_itself_leave() {
+    let above_limit = TS_LIMIT_GIB + 15;
+    ts_disks_of_1000_gib_using([100, 100, 100, above_limit, 100]).assert_allows(scale_in(&[4]));
+}
 
-    // A disk that is shared with the store is checked only if the cluster has time-series data.
+#[test]
+fn a_time_series_directory_on_the_stores_disk_is_not_checked_without_time_series_data() {
+    // All ranges of this cluster are relational.
     let mut shared = Scene::five_members();
     let mount_of_store = "/";
     add_ts_disk_using_gib(&mut shared, 4, mount_of_store, TS_LIMIT_GIB + 65);
     shared.assert_allows(scale_in(&[5]));
 }
 
+fn five_members_with_a_time_series_range() -> Scene {
+    let mut scene = Scene::five_members();
+    scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
+    scene
+}
+
+/// Returns the finding that lists the unmeasured time-series disks in a scale-in of node 5.
+fn unmeasured_disks(scene: &Scene) -> Option<String> {
+    scene.finding(scale_in(&[5]), "ts-disk-unknown").map(|f| f.to_string())
+}
+
 #[test]
 fn reports_an_unmeasured_disk_only_if_the_cluster_has_time_series_data() {
     let mut scene = Scene::five_members();
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
-    let unknown_finding =
-        |scene: &Scene| scene.finding(scale_in(&[5]), "ts-disk-unknown").map(|f| f.to_string());
-    assert_eq!(unknown_finding(&scene), None);
+    assert_eq!(unmeasured_disks(&scene), None);
 
     scene.cluster.ranges[0].kind = RangeKind::TimeSeries;
-    assert!(unknown_finding(&scene).unwrap().contains("node 4: host h4: nobody answers"));
+    assert!(unmeasured_disks(&scene).unwrap().contains("node 4: host h4: nobody answers"));
+}
 
-    // Time-series data inside the store is unmeasured if a separate disk is mounted there.
+/// A store keeps its time-series data in `tsdb`. The store's figures do not cover a disk that is mounted
+/// there.
+#[test]
+fn reports_a_disk_mounted_at_tsdb_inside_a_store_as_unmeasured() {
+    let mut scene = five_members_with_a_time_series_range();
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb".into()]);
-    assert!(unknown_finding(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
+    assert!(unmeasured_disks(&scene).unwrap().contains("host h3: /data/n3/tsdb is a separate disk"));
+
     // A deeper mount is no separate disk: V2.2 mounts its compressed segments there.
     scene.cluster.host_mut(3).stores[0].mounts = Fact::Known(vec!["/data/n3/tsdb/78".into()]);
-    assert!(!unknown_finding(&scene).unwrap().contains("host h3"));
+    scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
+    assert!(!unmeasured_disks(&scene).unwrap().contains("host h3"), "only host h4 must be listed");
+}
 
-    // The configured store belongs to another node, as if commands reached the wrong machine.
+#[test]
+fn reports_a_disk_as_unmeasured_if_its_store_belongs_to_another_node() {
+    let mut scene = five_members_with_a_time_series_range();
+    // The store on host 2 has the address of node 1, as if commands reached the wrong machine.
     scene.cluster.host_mut(2).stores[0].advertised = Fact::Known(Some(address(1)));
-    let all = unknown_finding(&scene).unwrap();
-    assert!(
-        all.starts_with("warning") && all.contains("host h2: its configured store is that of node 1"),
-        "{all}"
-    );
+
+    let text = unmeasured_disks(&scene).unwrap();
+
+    assert!(text.starts_with("warning"), "{text}");
+    assert!(text.contains("host h2: its configured store is that of node 1"), "{text}");
 }
 
 /// The leaving node 5 has no separate time-series disk, so it keeps such data in its store. Node 4 has one,
@@ -176,34 +202,43 @@ fn severity_of_check(scene: &Scene, goal: Goal, check: &str) -> Option<Severity>
     scene.assess(goal).verdicts().get(check).copied()
 }
 
+/// The 700 GiB of node 3 would not fit on the disks of nodes 1 and 2. But each of three members already has a
+/// replica of every range, so all of it goes to the new host.
 #[test]
-fn a_time_series_disk_that_receives_nothing_may_be_full() {
-    // The remaining members have every range already.
+fn members_that_have_every_range_need_no_room_in_a_replacement() {
     let three = three_and_a_new_host(UsedGib { per_member: 700, on_new_host: 0 });
     assert_eq!(ts_disk_full_messages(&three, replace(&[3], &[NEW_HOST])), [""; 0]);
+}
 
-    let full_disks_with_replicas = |factor| {
-        let mut scene = Scene::five_members();
-        scene.cluster.spread_with_factor(factor);
-        scene.cluster.ranges[USER_RANGE..].iter_mut().for_each(|range| range.kind = RangeKind::TimeSeries);
-        for node in 1..=5 {
-            add_ts_disk_using_gib(&mut scene, node, "/ts", TS_LIMIT_GIB + 15);
-        }
-        scene
-    };
+/// Returns five members whose time-series disks are above their limit, with `factor` replicas of each range.
+fn five_full_disks_with_replicas(factor: u32) -> Scene {
+    let mut scene = Scene::five_members();
+    scene.cluster.spread_with_factor(factor);
+    scene.cluster.ranges[USER_RANGE..].iter_mut().for_each(|range| range.kind = RangeKind::TimeSeries);
+    for node in 1..=5 {
+        add_ts_disk_using_gib(&mut scene, node, "/ts", TS_LIMIT_GIB + 15);
+    }
+    scene
+}
+
+#[test]
+fn full_time_series_disks_block_a_scale_in_only_if_replicas_move_to_them() {
     // With three replicas, those of node 5 move to the full disks. With five, every other member has one
     // already.
-    assert_ne!(ts_disk_full_messages(&full_disks_with_replicas(3), scale_in(&[5])), [""; 0]);
+    assert_ne!(ts_disk_full_messages(&five_full_disks_with_replicas(3), scale_in(&[5])), [""; 0]);
     assert_eq!(
-        ts_disk_full_messages(&full_disks_with_replicas(5), scale_in(&[5])),
+        ts_disk_full_messages(&five_full_disks_with_replicas(5), scale_in(&[5])),
         [""; 0],
         "the ranges drop replicas"
     );
+}
 
-    // The same holds for a dead node: the disks matter only while it still has replicas.
-    let mut scene = full_disks_with_replicas(3);
+#[test]
+fn full_time_series_disks_block_the_removal_of_a_dead_node_only_while_it_has_replicas() {
+    let mut scene = five_full_disks_with_replicas(3);
     scene.cluster.kill(5);
     assert_eq!(severity_of_check(&scene, scale_in_gone(5), "ts-disk-full"), Some(Severity::Refuse));
+
     scene.cluster.empty(5);
     assert_eq!(ts_disk_full_messages(&scene, scale_in_gone(5)), [""; 0], "its replicas were replaced");
 }
@@ -246,12 +281,14 @@ fn relational_data_must_fit_into_the_stores_that_can_take_it() {
     // above 92.5 GiB, and refuses if the data does not fit below 95 GiB at all.
     let severity_for =
         |used: &[u64]| severity_of_check(&stores_of_100_gib_using(used), scale_in(&[1]), "disk-projected");
-    // Each of the other three receives 20 GiB.
+
+    // With four members and three replicas, only one node lacks a given range and can take it. So each of the
+    // other three must receive 20 GiB, and node 2 grows to 80, 94 or 96 GiB.
     assert_eq!(severity_for(&[60, 60, 60, 60]), None);
     assert_eq!(severity_for(&[60, 74, 60, 60]), Some(Severity::Warn));
-    // With four members, each range can move to only one node, so node 2 must grow to 96 GiB.
     assert_eq!(severity_for(&[60, 76, 10, 10]), Some(Severity::Refuse));
-    // With five, another node can take the share of node 2.
+
+    // With five members, two nodes can take each range, so others can take the share of the full node 2.
     assert_eq!(severity_for(&[60, 90, 10, 10, 10]), Some(Severity::Warn));
     // The other four have room for only 4 × 15 of the 80 GiB.
     assert_eq!(severity_for(&[80, 80, 80, 80, 80]), Some(Severity::Refuse));
@@ -303,10 +340,14 @@ fn a_replacement_host_needs_room_for_all_data_of_the_leaving_node() {
 
     let just_fits = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: TS_LIMIT_GIB - 600 });
     assert_eq!(ts_disk_full_messages(&just_fits, replace(&[3], &[NEW_HOST])), [""; 0]);
+}
 
-    // A time-series disk that cannot be measured gives a warning.
+#[test]
+fn warns_if_the_time_series_disk_of_a_replacement_host_cannot_be_measured() {
     let mut scene = three_and_a_new_host(UsedGib { per_member: 600, on_new_host: 0 });
-    scene.machine(NEW_HOST).file_systems.last_mut().unwrap().space = Fact::unknown("df hangs");
+    let ts_disk = scene.machine(NEW_HOST).file_systems.last_mut().unwrap();
+    ts_disk.space = Fact::unknown("df hangs");
+
     assert_eq!(checks_with(&scene.assess(replace(&[3], &[NEW_HOST])), Severity::Warn), ["ts-disk-unknown"]);
 }
 
@@ -339,18 +380,31 @@ fn a_new_host_needs_room_for_its_rebalanced_share() {
     assert_eq!(ts_disk_full_messages(&scene, scale_out(&[NEW_HOST])), [""; 0]);
 }
 
-/// No node has a separate time-series disk, and at first all ranges are relational. A disk may be filled to
-/// 92.5 %.
-#[test]
-fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
+/// Returns five members without separate time-series disks. Of their stores of 1000 GiB, node 4 uses 940 GiB
+/// and node 5 uses 20 GiB.
+fn scene_with_store_4_above_the_time_series_limit() -> Scene {
     let mut scene = Scene::five_members();
     report_store(&mut scene, 4, StoreGib { capacity: 1000, available: 60, used: 940 });
     report_store(&mut scene, 5, StoreGib { capacity: 1000, available: 980, used: 20 });
+    scene
+}
+
+#[test]
+fn the_time_series_limit_does_not_apply_to_a_store_that_receives_no_such_data() {
+    let mut scene = scene_with_store_4_above_the_time_series_limit();
     assert_eq!(refusals(&scene, scale_in(&[5])), [""; 0], "the cluster has no time-series data");
 
     spread_evenly(&mut scene, RangeKind::TimeSeries);
-    // Node 4 would have its 940 GiB and a quarter of node 5's 20 GiB, which is 20 GiB above the limit of 925
-    // GiB.
+    assert_eq!(refusals(&scene, replace(&[5], &[NEW_HOST])), [""; 0], "the new node takes it");
+}
+
+/// No node has a separate time-series disk. KWDB reports 940 GiB in the store of node 4. With a quarter of
+/// the leaving node's 20 GiB, that is 20 GiB above the limit of 925 GiB.
+#[test]
+fn time_series_data_inside_a_store_is_checked_with_kwdbs_figures() {
+    let mut scene = scene_with_store_4_above_the_time_series_limit();
+    spread_evenly(&mut scene, RangeKind::TimeSeries);
+
     let store = first_store(4);
     let refusal = |place: &str| {
         format!(
@@ -359,29 +413,48 @@ fn time_series_data_inside_a_store_is_checked_with_the_stores_usage() {
         )
     };
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("host h4, /data/n4")]);
-    assert_eq!(refusals(&scene, replace(&[5], &[NEW_HOST])), [""; 0], "the new node takes it");
 
     // If the host cannot be inspected, KWDB's figures still apply, and the message names only the node.
     scene.cluster.hosts.insert(host(4), Fact::unknown("nobody answers"));
     assert_eq!(refusals(&scene, scale_in(&[5])), [refusal("node 4")]);
 }
 
-/// The directory /ts of node 4 is on the same file system as its store /data/n4, but not inside the store.
-#[test]
-fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
+/// Gives node 4 the time-series directory /ts, on the same disk as its store /data/n4. The host reports that
+/// disk as too full, but KWDB's figures for the store show room.
+fn scene_with_ts_directory_on_the_full_disk_of_store_4() -> Scene {
     let mut scene = Scene::five_members();
     spread_evenly(&mut scene, RangeKind::TimeSeries);
     let mount_of_store = "/";
     add_ts_disk_using_gib(&mut scene, 4, mount_of_store, TS_LIMIT_GIB + 15);
-    scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+    scene
+}
 
-    // On a shared file system, the usage does not tell how much of it is time-series data.
+/// The directory /ts of node 4 is on the same file system as its store /data/n4, but not inside the store.
+#[test]
+fn time_series_data_outside_the_store_is_checked_with_the_hosts_usage() {
+    let scene = scene_with_ts_directory_on_the_full_disk_of_store_4();
+
+    scene.assert_only_finding(scale_in(&[5]), Severity::Refuse, "ts-disk-full", &["(host h4, /ts)"]);
+}
+
+/// The usage of the disk does not tell how much of it is time-series data.
+#[test]
+fn the_amount_of_time_series_data_is_unknown_if_it_shares_a_disk_with_the_store() {
+    let scene = scene_with_ts_directory_on_the_full_disk_of_store_4();
+
     let leaves = scene.assess(scale_in(&[4]));
     let unknown = leaves.findings.iter().find(|f| f.check == "ts-disk-unknown").unwrap();
     assert!(unknown.message.starts_with("how much time-series data leaves host h4 is unknown"), "{unknown}");
+}
 
-    // If the directory is inside the store, KWDB's figures include it.
-    scene.machine(4).file_systems.last_mut().unwrap().directory = "/data/n4/ts".into();
+/// Only the host reports the disk as full. KWDB's figures for the store /data/n4 show room, and they include
+/// every directory inside it.
+#[test]
+fn the_hosts_usage_is_ignored_for_a_time_series_directory_inside_the_store() {
+    let mut scene = scene_with_ts_directory_on_the_full_disk_of_store_4();
+    let time_series = scene.machine(4).file_systems.last_mut().unwrap();
+    time_series.directory = "/data/n4/ts".into();
+
     scene.assert_allows(scale_in(&[5]));
     assert!(scene.assess(scale_in(&[4])).findings.iter().all(|f| f.check != "ts-disk-unknown"));
 }
@@ -455,22 +528,28 @@ fn new_host_with_disk(size: u64, free: u64) -> Scene {
 }
 
 #[test]
-fn reports_a_full_small_or_unwritable_disk_on_a_new_host() {
+fn refuses_a_new_host_with_a_full_disk() {
     const MIB: u64 = 1 << 20;
     let size = 1024 * GIB;
     let little_free = 100 * MIB;
-    let much_free = 64 * GIB;
 
     // A store needs 640 MiB of free space.
     let full = new_host_with_disk(size, little_free);
     full.assert_join_refused("host-disk-full", &[STORE, "100.0 MiB free", "/dev/sdb"]);
+}
 
-    // A disk is small if it has less than half the size of the members' disks.
+#[test]
+fn warns_about_a_new_disk_with_less_than_half_the_size_of_the_members_disks() {
+    let much_free = 64 * GIB;
     let members_size = Scene::five_members().cluster.stores[0].capacity.unwrap();
+
     new_host_with_disk(members_size / 2 - 1, much_free)
         .assert_join_warns("host-disk-small", &[STORE, "50 %"]);
     new_host_with_disk(members_size / 2 + 1, much_free).assert_join_has_no_warning();
+}
 
+#[test]
+fn refuses_a_new_host_with_an_unwritable_store() {
     let mut scene = Scene::five_members();
     // The first entry is the store, and the node's user is kaiwudb.
     scene.machine(NEW_HOST).writable[0].writable = Fact::Known(false);
@@ -528,7 +607,7 @@ fn the_data_of_a_leaving_node_goes_to_its_own_zone() {
 /// Host 7 replaces node 6 in zone 0. Node 3, the zone's other member, has no room for half of node 6's data.
 /// That is no reason to refuse, because the data goes to the empty node.
 #[test]
-fn an_empty_new_node_wins_against_the_one_other_member_of_its_zone() {
+fn data_is_expected_to_go_to_an_empty_replacement_rather_than_a_member_of_its_zone() {
     let mut scene = six_members_in(|node| format!("zone={}", node % 3));
     // Replace each time-series disk with a fuller one: 620 + 620 / 2 GiB exceeds the limit of 925 GiB.
     for node in 1..=6 {
@@ -548,10 +627,10 @@ fn new_host_and_five_using_gib(used: u64) -> Scene {
     scene
 }
 
-/// An operation normally asks KWDB to move time-series ranges. It does not if a member that could receive one
-/// uses more than 925 of its 1000 GiB, and the finding `ts-disk-slows` says so.
+/// To save time, an operation asks KWDB to move time-series ranges. It does not if a member that could
+/// receive one uses more than 925 of its 1000 GiB, and the finding `ts-disk-slows` says so.
 #[test]
-fn a_full_time_series_disk_ends_requests_only_if_it_could_receive() {
+fn a_full_time_series_disk_slows_a_scale_out_only_if_it_could_receive_ranges() {
     let slowdown = |scene: Scene| severity_of_check(&scene, scale_out(&[NEW_HOST]), "ts-disk-slows");
 
     assert_eq!(slowdown(new_host_and_five_using_gib(TS_LIMIT_GIB - 5)), None);
@@ -624,33 +703,34 @@ fn warns_about_a_new_store_on_the_root_file_system_if_members_use_data_disks() {
 }
 
 #[test]
-fn scale_out_promises_free_space_only_for_relational_data() {
-    let no_ts_disk = None;
-    let no_measured_rates = None;
-
-    for (kind, separate_ts_disk_gib) in [
-        (RangeKind::Relational, no_ts_disk),
-        (RangeKind::TimeSeries, no_ts_disk),
-        (RangeKind::TimeSeries, Some(800)),
-    ] {
+fn forecast_of_a_scale_out_shows_falling_disk_usage_only_for_relational_data() {
+    let five_members_with = |kind| {
         let mut scene = Scene::five_members();
         spread_evenly(&mut scene, kind);
         for node in 1..NEW_HOST {
             scene.machine(node).file_systems[0].space = root_disk(DiskGib { size: 100, free: 40 });
             report_store(&mut scene, node, StoreGib { capacity: 100, available: 40, used: 60 });
-            if let Some(used) = separate_ts_disk_gib {
-                add_ts_disk_using_gib(&mut scene, node, "/ts", used);
-            }
         }
         add_ts_disk_using_gib(&mut scene, NEW_HOST, "/ts", 0);
-
+        scene
+    };
+    let usage_of_a_member_falls = |scene: &Scene| {
         let observation = scene.cluster.observe();
         let plan =
             plan(&observation, &scene.cluster.request(scale_out(&[NEW_HOST])), &Policy::default()).unwrap();
+        let no_measured_rates = None;
         let disks = forecast(&observation, &plan, no_measured_rates).disks;
 
         let member = disks.iter().find(|disk| disk.role == Role::Stays).unwrap();
-        let usage_falls = member.after < member.now;
-        assert_eq!(usage_falls, kind == RangeKind::Relational, "{kind:?}: {member:?}");
+        member.after < member.now
+    };
+
+    assert!(usage_of_a_member_falls(&five_members_with(RangeKind::Relational)));
+    assert!(!usage_of_a_member_falls(&five_members_with(RangeKind::TimeSeries)));
+
+    let mut with_separate_disks = five_members_with(RangeKind::TimeSeries);
+    for node in 1..NEW_HOST {
+        add_ts_disk_using_gib(&mut with_separate_disks, node, "/ts", 800);
     }
+    assert!(!usage_of_a_member_falls(&with_separate_disks));
 }
