@@ -19,8 +19,14 @@ fn store_last_used_by(address: &str) -> StoreFacts {
     store
 }
 
-/// Judges a machine with this IP address and store, which has answered for the host at `wanted`.
-fn judge(wanted: &str, ip: &str, store: StoreFacts) -> Verdict {
+/// A machine with this IP address and store, which has answered for the host at `wanted`.
+struct Answer {
+    wanted: &'static str,
+    ip: &'static str,
+    store: StoreFacts,
+}
+
+fn judge(Answer { wanted, ip, store }: Answer) -> Verdict {
     let mut machine = machine(STORE);
     let with_nonlocal_bind = [(ip, 32), ("127.0.0.0", 8), ("0.0.0.0", 0)];
     let networks = with_nonlocal_bind.map(|(ip, prefix)| LocalNetwork { ip: ip.parse().unwrap(), prefix });
@@ -36,54 +42,85 @@ fn judge(wanted: &str, ip: &str, store: StoreFacts) -> Verdict {
     }
 }
 
-/// Commands for a host may reach the wrong machine. The machine that answers is accepted as the right one
-/// (`Believed`), recognized as that of another node (`Of`), or found to belong to no node (`Unrelated`).
+const NODE_2: &str = "10.0.0.2:26257";
+const NODE_4: &str = "10.0.0.4:26257";
+const IP_OF_NODE_2: &str = "10.0.0.2";
+const IP_OF_NODE_4: &str = "10.0.0.4";
+const IP_OF_NO_NODE: &str = "192.168.0.9";
+
+fn no_store() -> StoreFacts {
+    StoreFacts::new(STORE, Fact::Known(StoreContent::Absent))
+}
+
+/// Returns a store that was renamed with this suffix, which has the form `node-ID-NUMBER`.
+fn store_moved_aside(suffix: &str) -> StoreFacts {
+    let mut store = no_store();
+    store.asides = vec![format!("{STORE}.{suffix}")];
+    store
+}
+
+/// Commands for a host may reach the wrong machine, so the one that answers is compared with the wanted host.
 #[test]
-fn machine_is_judged_by_its_store_and_its_addresses() {
-    use Verdict::{Believed, Of, Unrelated};
-    const NODE_4: &str = "10.0.0.4:26257";
-    const NODE_2: &str = "10.0.0.2:26257";
-    const PRIVATE: &str = "192.168.0.9";
+fn a_machine_with_the_wanted_ip_is_believed_without_a_store() {
+    assert_eq!(judge(Answer { wanted: NODE_4, ip: IP_OF_NODE_4, store: no_store() }), Verdict::Believed);
+}
 
-    let no_store = || StoreFacts::new(STORE, Fact::Known(StoreContent::Absent));
-    let store_moved_aside = |suffix: &str| {
-        let mut store = no_store();
-        store.asides = vec![format!("{STORE}.node-{suffix}")];
-        store
-    };
+#[test]
+fn a_machine_behind_nat_is_believed_if_it_has_the_wanted_nodes_store() {
+    let second_old_store_of_node_4 = store_moved_aside("node-4-2");
 
-    // We want the host at `wanted`, and a machine with `ip` and `store` answers. The suffix of a store that
-    // was moved aside begins with its node's id. If the facts cannot tell, the machine is believed.
-    for (setup, wanted, ip, store, verdict) in [
-        ("a successor at the address", NODE_4, "10.0.0.4", no_store(), Believed),
-        ("NAT", NODE_4, PRIVATE, store_last_used_by(NODE_4), Believed),
-        ("NAT, with the store moved aside", NODE_4, PRIVATE, store_moved_aside("4-2"), Believed),
-        ("a second node on a machine", "10.0.0.2:26258", "10.0.0.2", no_store(), Believed),
-        ("the same behind NAT", "10.0.0.2:26258", PRIVATE, store_last_used_by(NODE_2), Believed),
-        ("a node at a loopback address", "127.0.0.4:26257", PRIVATE, no_store(), Believed),
-        ("a name that does not resolve", "db4:26257", "10.0.0.2", store_last_used_by(NODE_2), Believed),
-        (
-            "an unreadable store",
-            NODE_4,
-            "10.0.0.2",
-            StoreFacts::new(STORE, Fact::unknown("denied")),
-            Believed,
-        ),
-        ("a member's address", NODE_4, "10.0.0.2", no_store(), Of(NodeId(2))),
-        ("a member's store", NODE_4, PRIVATE, store_last_used_by(NODE_2), Of(NodeId(2))),
-        ("a bare machine", NODE_4, PRIVATE, no_store(), Unrelated),
-        ("another node's old store", NODE_4, PRIVATE, store_moved_aside("3-4"), Unrelated),
-        ("another cluster", NODE_4, PRIVATE, store_last_used_by("10.9.0.1:26257"), Unrelated),
-    ] {
-        assert_eq!(judge(wanted, ip, store), verdict, "{setup}");
+    for store in [store_last_used_by(NODE_4), second_old_store_of_node_4] {
+        assert_eq!(judge(Answer { wanted: NODE_4, ip: IP_OF_NO_NODE, store }), Verdict::Believed);
     }
 }
 
 #[test]
-fn members_with_a_wildcard_or_a_shared_address_are_named() {
+fn a_members_machine_is_believed_for_a_second_node_on_another_port() {
+    let beside_node_2 = "10.0.0.2:26258";
+
+    let direct = Answer { wanted: beside_node_2, ip: IP_OF_NODE_2, store: no_store() };
+    assert_eq!(judge(direct), Verdict::Believed);
+
+    let behind_nat = Answer { wanted: beside_node_2, ip: IP_OF_NO_NODE, store: store_last_used_by(NODE_2) };
+    assert_eq!(judge(behind_nat), Verdict::Believed);
+}
+
+#[test]
+fn a_machine_is_believed_if_the_facts_cannot_show_that_it_is_the_wrong_one() {
+    let loopback = Answer { wanted: "127.0.0.4:26257", ip: IP_OF_NO_NODE, store: no_store() };
+    assert_eq!(judge(loopback), Verdict::Believed);
+
+    let unresolved_name = Answer { wanted: "db4:26257", ip: IP_OF_NODE_2, store: store_last_used_by(NODE_2) };
+    assert_eq!(judge(unresolved_name), Verdict::Believed);
+
+    let unreadable = StoreFacts::new(STORE, Fact::unknown("denied"));
+    assert_eq!(judge(Answer { wanted: NODE_4, ip: IP_OF_NODE_2, store: unreadable }), Verdict::Believed);
+}
+
+#[test]
+fn another_members_machine_is_recognized_by_its_ip_or_its_store() {
+    let by_ip = Answer { wanted: NODE_4, ip: IP_OF_NODE_2, store: no_store() };
+    assert_eq!(judge(by_ip), Verdict::Of(NodeId(2)));
+
+    let by_store = Answer { wanted: NODE_4, ip: IP_OF_NO_NODE, store: store_last_used_by(NODE_2) };
+    assert_eq!(judge(by_store), Verdict::Of(NodeId(2)));
+}
+
+#[test]
+fn a_machine_without_the_ip_or_the_current_store_of_any_member_is_unrelated() {
+    let fourth_old_store_of_node_3 = store_moved_aside("node-3-4");
+    let store_of_another_cluster = store_last_used_by("10.9.0.1:26257");
+
+    for store in [no_store(), fourth_old_store_of_node_3, store_of_another_cluster] {
+        let answer = Answer { wanted: NODE_4, ip: IP_OF_NO_NODE, store: store.clone() };
+        assert_eq!(judge(answer), Verdict::Unrelated, "{store:?}");
+    }
+}
+
+#[test]
+fn reports_a_member_that_advertises_a_wildcard_or_another_members_address() {
     let cluster = Cluster::new(5);
-    // The second address is that of node 2.
-    for (advertised, words) in [("0.0.0.0:26257", "cannot connect"), ("10.0.0.2:26257", "the same address")] {
+    for (advertised, words) in [("0.0.0.0:26257", "cannot connect"), (NODE_2, "the same address")] {
         let mut observation = cluster.observe();
         observation.nodes.get_mut(&NodeId(5)).unwrap().address = Fact::Known(advertised.into());
 

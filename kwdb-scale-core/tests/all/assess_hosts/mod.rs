@@ -218,15 +218,21 @@ fn reports_an_installation_with_another_mode_security_or_method() {
 
     let in_container = new_host_installed_with(|i| i.method = InstallMethod::Container);
     in_container.assert_join_warns("host-installed", &["in a container", "outside"]);
+}
 
-    // The installer's record for another node on the same machine is ignored.
+/// The start mode does not fit the cluster, but the directories are not those of the new host.
+#[test]
+fn ignores_the_installation_of_another_node_on_the_same_machine() {
     let other = new_host_installed_with(|i| {
         i.start_mode = StartMode::SingleNode;
         i.place = "/opt/other".into();
         i.data_root = "/data/other".into();
     });
     other.assert_allows(scale_out(&[NEW_HOST]));
+}
 
+#[test]
+fn refuses_a_new_host_whose_installation_record_is_unreadable() {
     let mut unread = Scene::five_members();
     unread.machine(NEW_HOST).installed = Fact::unknown("it may not be read");
     let found = unread.assess(scale_out(&[NEW_HOST]));
@@ -267,47 +273,67 @@ fn refuses_a_new_host_that_already_runs_kwdb() {
     scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
-#[test]
-fn refuses_a_new_host_whose_container_runs_or_whose_owner_is_missing() {
-    let mut scene = Scene::five_members();
-    let container = Container {
+fn kwdb_container(state: &str) -> Fact<Option<Container>> {
+    Fact::Known(Some(Container {
         engine: "docker".into(),
-        state: "running".into(),
+        state: state.into(),
         image: "kwdb".into(),
         returns: None,
         starts: start_line_joining(&["10.0.0.1:26257"]),
-    };
-    scene.machine(NEW_HOST).container = Fact::Known(Some(container.clone()));
+    }))
+}
+
+/// Returns a scene in which `owner` is configured to start the new node. Commands run inside a container.
+fn new_node_started_by(owner: Owner) -> Scene {
+    let mut scene = Scene::five_members();
+    scene.cluster.host_mut(NEW_HOST).by_service = true;
+
+    let machine = scene.machine(NEW_HOST);
+    machine.inside = true;
+    machine.described = Some(new_host_configuration());
+    machine.installed = absent();
+    machine.container = absent();
+    machine.owner = owner;
+    scene
+}
+
+#[test]
+fn refuses_a_new_host_on_which_a_kwdb_container_runs() {
+    let mut scene = Scene::five_members();
+    scene.machine(NEW_HOST).container = kwdb_container("running");
     scene.assert_join_refused("host-not-running", &["container of kwdb is running"]);
 
-    scene.machine(NEW_HOST).container =
-        Fact::Known(Some(Container { state: "exited".into(), ..container.clone() }));
+    scene.machine(NEW_HOST).container = kwdb_container("exited");
+    scene.assert_allows(scale_out(&[NEW_HOST]));
+}
+
+#[test]
+fn the_container_that_starts_a_new_node_must_exist_but_not_run_yet() {
+    let mut scene = new_node_started_by(Owner::Container { engine: "docker".into(), name: "kw7".into() });
+
+    scene.machine(NEW_HOST).container = kwdb_container("exited");
     scene.assert_allows(scale_out(&[NEW_HOST]));
 
-    // Now the container kw7 is configured as the node's owner, and commands run inside it. It must exist, but
-    // must not run yet.
-    scene.cluster.host_mut(NEW_HOST).by_service = true;
-    scene.machine(NEW_HOST).inside = true;
-    scene.machine(NEW_HOST).described = Some(new_host_configuration());
-    scene.machine(NEW_HOST).installed = absent();
-    let kw7 = Owner::Container { engine: "docker".into(), name: "kw7".into() };
-    scene.machine(NEW_HOST).owner = kw7.clone();
-    scene.assert_allows(scale_out(&[NEW_HOST]));
-
-    scene.machine(NEW_HOST).container = Fact::Known(Some(container));
+    scene.machine(NEW_HOST).container = kwdb_container("running");
     scene.assert_join_refused("host-not-running", &["container kw7 of kwdb is running"]);
 
     scene.machine(NEW_HOST).container = absent();
     scene.assert_join_refused("process-owner", &["has no container kw7"]);
+}
 
-    // A unit that is configured as the owner must exist too.
-    scene.machine(NEW_HOST).owner = Owner::Systemd { unit: "kwbase-2".into() };
+#[test]
+fn the_unit_that_starts_a_new_node_must_exist() {
+    let mut scene = new_node_started_by(Owner::Systemd { unit: "kwbase-2".into() });
     scene.machine(NEW_HOST).unit = absent();
     scene.assert_join_refused("process-owner", &["has no unit kwbase-2"]);
+}
 
-    // So must the container engine.
-    scene.machine(NEW_HOST).owner = kw7;
+#[test]
+fn the_container_engine_that_starts_a_new_node_must_exist() {
+    let mut scene = new_node_started_by(Owner::Container { engine: "docker".into(), name: "kw7".into() });
+    scene.machine(NEW_HOST).unit = absent();
     scene.machine(NEW_HOST).container = Fact::unknown("there is no program docker on the host");
+
     let refused = scene.assess(scale_out(&[NEW_HOST]));
     assert!(
         refused.refusals().any(|f| f.check == "process-owner" && f.message.contains("there is no program"))
@@ -358,15 +384,23 @@ fn refuses_a_listen_address_that_the_machine_does_not_have() {
         "host-listen-address",
         &["h6", "10.0.1.6:8080", "it has 192.0.2.6", "reach the right machine"],
     );
+}
 
-    // A member's listen addresses are not checked, because its node already runs.
-    scene.machine(NEW_HOST).binds.clear();
-    scene.machine(5).binds = vec!["10.0.1.6:8080".into()];
+#[test]
+fn listen_addresses_of_a_running_member_are_not_checked() {
+    let mut scene = Scene::five_members();
+    let not_on_machine = "10.0.1.6:8080";
+    scene.machine(5).binds = vec![not_on_machine.into()];
+
     scene.assert_allows(scale_out(&[NEW_HOST]));
+}
 
-    // If the machine's addresses are unknown, there is only a note, which gives the reason.
+#[test]
+fn a_listen_address_is_accepted_with_a_note_if_the_machines_addresses_are_unknown() {
+    let mut scene = Scene::five_members();
     scene.machine(NEW_HOST).binds = vec!["10.0.1.6:8080".into()];
     scene.machine(NEW_HOST).addresses = Fact::unknown("the host has no /proc/net/fib_trie");
+
     scene.assert_only_finding(
         scale_out(&[NEW_HOST]),
         Severity::Info,
@@ -376,43 +410,62 @@ fn refuses_a_listen_address_that_the_machine_does_not_have() {
     scene.assert_allows(scale_out(&[NEW_HOST]));
 }
 
-#[test]
-fn reports_resource_limits_below_those_of_kwdbs_service() {
+/// kwbase needs 1700 files for each store, and 256 more.
+const REQUIRED_FILES: u64 = 1700 + 256;
+const RECOMMENDED_FILES: u64 = 15_000;
+const MAP_COUNT_OF_LINUX: u64 = 65_530;
+const MAP_COUNT_OF_KWDBS_SERVICE: u64 = 10_000_000;
+
+fn new_host_with_hard_file_limit(hard: u64) -> Scene {
     let mut scene = Scene::five_members();
-    let hard_limit = |hard| Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
+    scene.machine(NEW_HOST).limits.open_files = Fact::Known(Limit { soft: Some(1024), hard: Some(hard) });
+    scene
+}
 
-    // kwbase needs 1700 files for each store, and 256 more.
-    let required_files = 1700 + 256;
-    let recommended_files = 15_000;
-    scene.machine(NEW_HOST).limits.open_files = hard_limit(required_files - 1);
+#[test]
+fn refuses_a_new_host_that_may_open_too_few_files() {
+    let scene = new_host_with_hard_file_limit(REQUIRED_FILES - 1);
+
     scene.assert_join_refused("host-open-files", &["h6 may open 1955 files", "does not start below 1956"]);
+}
 
-    // A service has its own limits, so those of the login do not matter.
+#[test]
+fn limits_of_the_login_do_not_matter_if_a_service_starts_the_node() {
+    let mut scene = new_host_with_hard_file_limit(REQUIRED_FILES - 1);
     scene.cluster.host_mut(NEW_HOST).by_service = true;
     scene.assert_join_has_no_warning();
+}
 
-    // The soft limit does not matter, because kwbase raises it.
-    scene.cluster.host_mut(NEW_HOST).by_service = false;
+/// kwbase raises the soft limit itself. The hard limit here is enough to start, but less than recommended.
+#[test]
+fn only_the_hard_file_limit_counts() {
+    let mut scene = Scene::five_members();
     scene.machine(NEW_HOST).limits.open_files =
-        Fact::Known(Limit { soft: Some(256), hard: Some(required_files) });
+        Fact::Known(Limit { soft: Some(256), hard: Some(REQUIRED_FILES) });
     scene.assert_join_warns("host-limits", &["1956; kwbase recommends 15000"]);
+}
 
-    let map_count_of_linux = 65_530;
-    let map_count_of_kwdbs_service = 10_000_000;
-    scene.machine(NEW_HOST).limits.open_files = hard_limit(recommended_files - 1);
-    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(map_count_of_linux);
+#[test]
+fn warns_about_limits_below_the_recommended_ones() {
+    let mut scene = new_host_with_hard_file_limit(RECOMMENDED_FILES - 1);
+    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(MAP_COUNT_OF_LINUX);
     scene.assert_join_warns("host-limits", &["14999; kwbase recommends 15000", "65530"]);
 
-    // deploy.sh join starts the node with KWDB's service, which sets the limits. Any value of `script`,
-    // even an unknown one, shows that the host uses deploy.sh.
+    let mut scene = new_host_with_hard_file_limit(RECOMMENDED_FILES);
+    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(MAP_COUNT_OF_KWDBS_SERVICE);
+    scene.assert_join_has_no_warning();
+}
+
+/// `deploy.sh join` starts the node with KWDB's service, which sets the limits.
+#[test]
+fn low_limits_cause_no_warning_if_deploy_sh_starts_the_node() {
+    let mut scene = new_host_with_hard_file_limit(RECOMMENDED_FILES - 1);
+    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(MAP_COUNT_OF_LINUX);
+    // Any value of `script`, even an unknown one, shows that the host uses deploy.sh.
     scene.cluster.host_mut(NEW_HOST).script = Some(Fact::Unknown("not told".into()));
+
     let warnings = checks_with(&scene.assess(scale_out(&[NEW_HOST])), Severity::Warn);
     assert!(!warnings.contains(&"host-limits".to_owned()));
-
-    scene.cluster.host_mut(NEW_HOST).script = None;
-    scene.machine(NEW_HOST).limits.open_files = hard_limit(recommended_files);
-    scene.machine(NEW_HOST).limits.max_map_count = Fact::Known(map_count_of_kwdbs_service);
-    scene.assert_join_has_no_warning();
 }
 
 struct Millis {
@@ -428,39 +481,45 @@ fn clock(Millis { ahead, uncertainty }: Millis) -> Fact<ClockOffset> {
 }
 
 #[test]
-fn compares_clocks_with_the_members_allowing_for_uncertainty() {
+fn refuses_a_new_host_whose_clock_is_certainly_too_far_from_the_members() {
     let mut scene = Scene::five_members();
     // The new host is 450 ± 10 ms ahead and the members 5 ± 10 ms, so they differ by at least 425 ms. The
     // limit is 400 ms.
     scene.machine(NEW_HOST).clock = clock(Millis { ahead: 450, uncertainty: 10 });
     scene.assert_join_refused("host-clock-far", &["h6", "from 5 of 5 others", "425 ms from host h1"]);
 
-    // Three members are as far ahead as the new host. A node keeps running if its clock differs from fewer
-    // than half of the members, so this is only a warning.
-    let mut mostly_agreeing = Scene::five_members();
-    mostly_agreeing.machine(NEW_HOST).clock = clock(Millis { ahead: 450, uncertainty: 10 });
-    for node in 1..=3 {
-        mostly_agreeing.machine(node).clock = clock(Millis { ahead: 450, uncertainty: 10 });
-    }
-    mostly_agreeing.assert_join_warns("host-clock", &["h6", "from 2 of 5 others"]);
-
-    // Members with an unknown clock are not compared, but the other two are still a minority of the five.
-    for node in 1..=3 {
-        mostly_agreeing.machine(node).clock = Fact::unknown("no clock");
-    }
-    mostly_agreeing.assert_join_warns("host-clock", &["h6", "from 2 of 2 others"]);
-
     // With an uncertainty of 100 ms, the same offset proves nothing.
     scene.machine(NEW_HOST).clock = clock(Millis { ahead: 450, uncertainty: 100 });
     scene.assert_join_has_no_warning();
+}
 
-    // All hosts differ equally from the operator's clock, which is ignored.
+/// A node keeps running if its clock differs from fewer than half of the members. Here the new host and three
+/// of the five members are ahead by more than the limit of 400 ms.
+#[test]
+fn only_warns_if_the_clock_of_a_new_host_differs_from_a_minority() {
+    let mut scene = Scene::five_members();
+    scene.machine(NEW_HOST).clock = clock(Millis { ahead: 450, uncertainty: 10 });
+    for node in 1..=3 {
+        scene.machine(node).clock = clock(Millis { ahead: 450, uncertainty: 10 });
+    }
+    scene.assert_join_warns("host-clock", &["h6", "from 2 of 5 others"]);
+
+    // Members with an unknown clock are not compared, but the other two are still a minority of the five.
+    for node in 1..=3 {
+        scene.machine(node).clock = Fact::unknown("no clock");
+    }
+    scene.assert_join_warns("host-clock", &["h6", "from 2 of 2 others"]);
+}
+
+#[test]
+fn the_operators_clock_counts_only_if_no_members_clock_is_known() {
+    let mut scene = Scene::five_members();
+    // All hosts are one minute ahead of the operator.
     for node in 1..=NEW_HOST {
         scene.machine(node).clock = clock(Millis { ahead: 60_000, uncertainty: 10 });
     }
     scene.assert_join_has_no_warning();
 
-    // If no member's clock is known, the operator's is used instead.
     for node in 1..NEW_HOST {
         scene.machine(node).clock = Fact::unknown("no clock");
     }
@@ -518,16 +577,19 @@ fn remove_certificates_of_new_host(scene: &mut Scene) {
     scene.machine(NEW_HOST).certificates = absent();
 }
 
-/// Asserts that the archive is refused if it is requested, and does not make up for missing certificates.
 #[track_caller]
-fn assert_archive_is_unusable(mut scene: Scene, reason: &str) {
-    let refusals = refusals_if_archive_is_requested(&scene);
+fn assert_request_for_archive_is_refused(scene: &Scene, reason: &str) {
+    let refusals = refusals_if_archive_is_requested(scene);
     assert_refusal(&refusals, Some(reason));
     assert_contains_all(&refusals[0], &["script-join", "move it away"]);
+}
 
+/// Asserts that the new host's archive does not make up for missing certificates.
+#[track_caller]
+fn assert_join_is_refused_without_certificates(mut scene: Scene) {
     remove_certificates_of_new_host(&mut scene);
     let assessment = scene.assess(scale_out(&[NEW_HOST]));
-    assert!(assessment.refusals().any(|f| f.check == "host-certificates"), "{reason}");
+    assert!(assessment.refusals().any(|f| f.check == "host-certificates"), "{:#?}", assessment.findings);
 }
 
 #[test]
@@ -548,9 +610,11 @@ fn refuses_a_damaged_certificate_archive() {
         scene_with_archive(|s| s.archive_fault = Some("/opt/k/kaiwudb_certs.tar.gz is damaged".into()));
 
     scene.assert_join_refused("script-join", &["h6", "is damaged", "certificates from the CA archive"]);
-    assert_archive_is_unusable(scene, "is damaged");
+    assert_request_for_archive_is_refused(&scene, "is damaged");
+    assert_join_is_refused_without_certificates(scene);
 }
 
+/// The archive is the one from which `deploy.sh join` makes the new host's certificates.
 #[test]
 fn refuses_a_certificate_archive_of_another_ca() {
     let other_fingerprint = "ee".repeat(32);
@@ -563,7 +627,8 @@ fn refuses_a_certificate_archive_of_another_ca() {
         "script-join",
         &["h6", differs_from_a_host.as_str(), "certificates from the CA archive"],
     );
-    assert_archive_is_unusable(scene, &format!("{another_ca} than the cluster's"));
+    assert_request_for_archive_is_refused(&scene, &format!("{another_ca} than the cluster's"));
+    assert_join_is_refused_without_certificates(scene);
 }
 
 /// The new host has the archive from which `deploy.sh join` makes certificates, but the CA in it cannot be
@@ -580,7 +645,9 @@ fn refuses_an_unreadable_certificate_archive_only_if_it_is_needed() {
         "host-untold",
         &["archive of certificates holds: no tar"],
     );
-    assert_archive_is_unusable(scene, "is the cluster's is unknown: no tar");
+
+    assert_request_for_archive_is_refused(&scene, "is the cluster's is unknown: no tar");
+    assert_join_is_refused_without_certificates(scene);
 }
 
 #[test]
@@ -611,15 +678,18 @@ fn certificate_of<'a>(
 
 /// A host configuration that cannot work is refused before anything is changed on the host.
 #[test]
-fn refuses_conflicting_ports_and_an_unwritable_output_file() {
+fn refuses_a_new_host_with_conflicting_ports() {
     let mut scene = Scene::five_members();
     scene.machine(NEW_HOST).clashes = vec!["--listen-addr and --brpc-addr have port 26257".into()];
     scene.assert_join_refused(
         "host-ports-free",
         &["host h6", "--brpc-addr have port 26257", "give each a port of its own"],
     );
+}
 
-    scene.machine(NEW_HOST).clashes.clear();
+#[test]
+fn refuses_a_new_host_with_an_unwritable_output_file() {
+    let mut scene = Scene::five_members();
     scene.machine(NEW_HOST).output_fault = Some("the directory /var/log/kw is not there".into());
     scene.assert_join_refused(
         "host-writable",
@@ -648,32 +718,49 @@ fn warns_about_a_member_whose_store_lacks_the_start_mode_file() {
     assert!(found.iter().all(|f| f.check != "members-startable"), "{found:?}");
 }
 
+/// The directory in which an operation keeps its temporary certificate files.
+const TEMPORARY_DIR: &str = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1";
+
+fn leftover(path: &str, mode: u32) -> Leftover {
+    Leftover { path: path.into(), mode, owner: "root".into() }
+}
+
 #[test]
 fn warns_about_leftover_certificate_files() {
     let mut scene = Scene::five_members();
-    let leftover = |path: &str, mode| Leftover { path: path.into(), mode, owner: "root".into() };
     scene.machine(3).leftovers = Fact::Known(vec![leftover("/tmp/kaiwudb_certs", 0o755)]);
     scene.assert_join_warns("host-leftovers", &["host h3: /tmp/kaiwudb_certs (mode 755, of root)"]);
 
-    // A killed or running operation has its temporary files in `certs.new-*`. The check `ca-key-open` reports
-    // a key among them only if the key's own mode makes it world-readable.
-    let dir = "/etc/kaiwudb/certs.new-20260102T030405Z-0a1b2c3d-1";
-    let key = format!("{dir}/ca.key");
-    scene.machine(3).leftovers = Fact::Known(vec![leftover(dir, 0o700), leftover(&key, 0o600)]);
+    // A running or interrupted operation has files in a temporary directory.
+    let key = format!("{TEMPORARY_DIR}/ca.key");
+    scene.machine(3).leftovers = Fact::Known(vec![leftover(TEMPORARY_DIR, 0o700), leftover(&key, 0o600)]);
     scene.assert_join_warns(
         "host-leftovers",
-        &[dir, "(mode 700, of root", "running or interrupted", "ca.key (mode 600"],
+        &[TEMPORARY_DIR, "(mode 700, of root", "running or interrupted", "ca.key (mode 600"],
     );
-    let found = scene.assess(scale_out(&[NEW_HOST])).findings;
-    assert!(found.iter().all(|f| f.check != "ca-key-open"), "{found:?}");
+}
 
-    // The message continues with the directory's path.
-    let in_private_dir = "(mode 644, protected only by the mode 700 of ";
-    for (dir_mode, words) in [(0o700, in_private_dir), (0o755, "(mode 644)")] {
-        scene.machine(3).leftovers = Fact::Known(vec![leftover(dir, dir_mode), leftover(&key, 0o644)]);
-        let open = scene.finding(scale_out(&[NEW_HOST]), "ca-key-open").unwrap().to_string();
-        assert!(open.contains(&format!("host h3: {key} {words}")), "{open}");
-    }
+#[test]
+fn a_leftover_ca_key_is_reported_as_world_readable_by_its_own_mode() {
+    let key = format!("{TEMPORARY_DIR}/ca.key");
+    let warning_for = |leftovers| {
+        let mut scene = Scene::five_members();
+        scene.machine(3).leftovers = Fact::Known(leftovers);
+        scene.finding(scale_out(&[NEW_HOST]), "ca-key-open").map(|finding| finding.to_string())
+    };
+    let private_dir = || leftover(TEMPORARY_DIR, 0o700);
+    let public_dir = leftover(TEMPORARY_DIR, 0o755);
+
+    assert_eq!(warning_for(vec![private_dir(), leftover(&key, 0o600)]), None);
+
+    let text = warning_for(vec![private_dir(), leftover(&key, 0o644)]).unwrap();
+    assert!(
+        text.contains(&format!("host h3: {key} (mode 644, protected only by the mode 700 of ")),
+        "{text}"
+    );
+
+    let text = warning_for(vec![public_dir, leftover(&key, 0o644)]).unwrap();
+    assert!(text.contains(&format!("host h3: {key} (mode 644)")), "{text}");
 }
 
 /// Returns a scene in which the first connection from a host to `service` has this result.
@@ -688,29 +775,41 @@ fn scene_with_connection_from(from: u32, service: Service, state: Fact<PortState
 /// Each scene changes the result of one connection: from the new host to node 1, or from host 2 to the new
 /// host.
 #[test]
-fn reports_blocked_connections_between_new_hosts_and_members() {
+fn refuses_a_new_host_if_an_rpc_connection_from_or_to_it_is_blocked() {
     let silent = Fact::Known(PortState::NoAnswer);
     let closed = Fact::Known(PortState::Closed);
 
     scene_with_connection_from(NEW_HOST, Service::Rpc, silent.clone())
         .assert_join_refused("host-reach", &["from host h6 to", "no answer"]);
-    scene_with_connection_from(NEW_HOST, Service::Rpc, closed.clone())
+    scene_with_connection_from(NEW_HOST, Service::Rpc, closed)
         .assert_join_refused("host-reach", &["from host h6 to", "refused"]);
-
-    // The refused connection goes to node 1. If that is down, the advice is about the node.
-    let mut died = scene_with_connection_from(NEW_HOST, Service::Rpc, closed.clone());
-    died.cluster.node_row(1).is_live = Some(false);
-    let found = died.finding(scale_out(&[NEW_HOST]), "host-reach");
-    assert!(found.unwrap().cure.unwrap().starts_with("node 1 is missing from gossip"));
-
-    scene_with_connection_from(2, Service::Rpc, silent.clone())
+    scene_with_connection_from(2, Service::Rpc, silent)
         .assert_join_refused("host-reach", &["from host h2 to", "(RPC): no answer"]);
-    // On the brpc port, a refused connection is only a warning, but silence is still a refusal.
+}
+
+#[test]
+fn the_cure_for_a_refused_connection_names_the_member_if_that_is_down() {
+    // The connection goes to node 1.
+    let mut scene = scene_with_connection_from(NEW_HOST, Service::Rpc, Fact::Known(PortState::Closed));
+    scene.cluster.node_row(1).is_live = Some(false);
+
+    let found = scene.finding(scale_out(&[NEW_HOST]), "host-reach");
+    assert!(found.unwrap().cure.unwrap().starts_with("node 1 is missing from gossip"));
+}
+
+#[test]
+fn a_closed_brpc_port_is_a_warning_but_a_silent_one_is_a_refusal() {
+    let closed = Fact::Known(PortState::Closed);
+    let silent = Fact::Known(PortState::NoAnswer);
+
     scene_with_connection_from(NEW_HOST, Service::Brpc, closed)
         .assert_join_warns("host-reach-brpc", &["(brpc): refused"]);
     scene_with_connection_from(2, Service::Brpc, silent)
         .assert_join_refused("host-reach-brpc", &["from host h2"]);
+}
 
+#[test]
+fn a_connection_with_an_unknown_result_is_only_a_note() {
     let unknown = scene_with_connection_from(2, Service::Rpc, Fact::unknown("no way to run anything there"));
     unknown.assert_only_finding(
         scale_out(&[NEW_HOST]),
@@ -822,30 +921,36 @@ fn install_before_v3_is_refused_unless_the_unit_runs_as_root() {
     }
 }
 
-#[test]
-fn install_is_refused_for_another_architecture_but_not_another_os_version() {
-    let same_as_members = None;
-    for (architecture, refusal_mentions) in [(same_as_members, ACCEPTED), (Some("riscv64"), Some("riscv64"))]
-    {
-        let mut scene = scene_of_release("V3.0.0");
-        for node in 1..=NEW_HOST {
-            run_by_systemd(scene.machine(node));
-        }
-
-        // The new host has no unit yet, and another version of the operating system.
-        scene.machine(NEW_HOST).unit = absent();
-        let Fact::Known(system) = &mut scene.machine(NEW_HOST).system else {
-            panic!("the system is unknown")
-        };
-        system.version = Some("99".into());
-        if let Some(architecture) = architecture {
-            system.architecture = architecture.into();
-        }
-
-        let assessment = scene.assess(scale_out_with_install());
-
-        assert_install_refusal(&assessment, refusal_mentions);
+/// Assesses a scale-out that installs KWDB on a host whose system differs from the members' by `change`.
+fn assess_install_on(change: impl FnOnce(&mut System)) -> Assessment {
+    let mut scene = scene_of_release("V3.0.0");
+    for node in 1..=NEW_HOST {
+        run_by_systemd(scene.machine(node));
     }
+
+    // The new host has no unit yet.
+    scene.machine(NEW_HOST).unit = absent();
+    let Fact::Known(system) = &mut scene.machine(NEW_HOST).system else { panic!("the system is unknown") };
+    change(system);
+
+    scene.assess(scale_out_with_install())
+}
+
+#[test]
+fn install_is_accepted_for_another_os_version() {
+    let assessment = assess_install_on(|system| system.version = Some("99".into()));
+
+    assert_install_refusal(&assessment, ACCEPTED);
+}
+
+#[test]
+fn install_is_refused_for_another_architecture() {
+    let assessment = assess_install_on(|system| {
+        system.version = Some("99".into());
+        system.architecture = "riscv64".into();
+    });
+
+    assert_install_refusal(&assessment, Some("riscv64"));
 }
 
 /// Before V3.0.0, a node without sudo could lose time-series data. Without such data, it is only a warning.

@@ -48,7 +48,7 @@ fn store_objections(scene: &Scene, node: u32, old_data: OldData) -> String {
 /// Host 5 joins again, and still has the store `/data/n5` of its removed node. `store_objections` returns the
 /// findings of the check `host-store-empty`. It is empty if the store can be cleared in the given way.
 #[test]
-fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
+fn an_old_store_that_is_a_mount_point_can_be_emptied_but_not_moved() {
     let mut scene = scene_with_node_5_removed();
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::MoveAside), "");
 
@@ -56,10 +56,14 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
     let text = store_objections(&scene, OLD_HOST, OldData::MoveAside);
     assert_contains_all(&text, &["/data/n5 of host h5 is a mount point", "delete", "clear it yourself"]);
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
+}
 
-    // A store that the user may not rename cannot be moved aside either.
-    mount_old_store_at(&mut scene, "/");
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node.
+#[test]
+fn an_old_store_that_the_user_may_not_rename_can_be_emptied_but_not_moved() {
+    let mut scene = scene_with_node_5_removed();
     old_store(&mut scene).unmovable = true;
+
     let text = store_objections(&scene, OLD_HOST, OldData::MoveAside);
     assert_contains_all(
         &text,
@@ -75,11 +79,15 @@ fn mounts_links_and_permissions_restrict_how_old_data_is_cleared() {
         store_objections(&scene, OLD_HOST, OldData::Refuse).contains("delete its files"),
         "deleting is suggested, because moving would be refused"
     );
-    old_store(&mut scene).unmovable = false;
+}
 
-    // The target of a symbolic link is left for the operator to clear.
+/// Host 5 joins again, and still has the store `/data/n5` of its removed node.
+#[test]
+fn an_old_store_that_is_a_symbolic_link_is_left_for_the_operator_to_clear() {
+    let mut scene = scene_with_node_5_removed();
     free_ports_of_host_5(&mut scene);
     old_store(&mut scene).leads_to = Some("/big/n5".into());
+
     for old_data in [OldData::MoveAside, OldData::Delete] {
         let text = store_objections(&scene, OLD_HOST, old_data);
         assert_contains_all(&text, &["/data/n5 of host h5 leads to /big/n5", "empty /big/n5 yourself"]);
@@ -177,13 +185,12 @@ fn mounts_on_or_below_a_store_restrict_how_it_is_cleared() {
     assert!(text.contains("mounted below it: /data/n5/tsdb"), "{text}");
 }
 
-/// A joining host's store is not empty. `CURRENT` is a file of KWDB, and `precious` is someone else's.
-/// `store_objections` returns the findings of the check `host-store-empty` as text.
+/// The new host's store has the file `precious`, which is not KWDB's.
 #[test]
-fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
+fn no_option_clears_a_store_that_has_only_foreign_files() {
     let mut scene = Scene::five_members();
-    // The files are not a node's, so no option clears them.
     fill_store(&mut scene, NEW_HOST, &["precious"]);
+
     for old_data in [OldData::Refuse, OldData::MoveAside, OldData::Delete] {
         let text = store_objections(&scene, NEW_HOST, old_data);
         assert_contains_all(
@@ -194,9 +201,14 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
         let finding_count = text.lines().filter(|line| line.contains("host-store-empty")).count();
         assert_eq!(finding_count, 1, "{text}");
     }
+}
 
-    // It is unknown which node wrote this data, so clearing it would be refused and is not suggested.
+/// `CURRENT` is a file of KWDB, but no node of this cluster has run on the new host.
+#[test]
+fn clearing_the_store_of_an_unknown_node_is_neither_suggested_nor_allowed() {
+    let mut scene = Scene::five_members();
     fill_store(&mut scene, NEW_HOST, &["CURRENT", "precious"]);
+
     let text = store_objections(&scene, NEW_HOST, OldData::Refuse);
     assert_contains_all(
         &text,
@@ -204,8 +216,12 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     );
     assert!(!suggests_clearing(&text), "{text}");
     assert!(store_objections(&scene, NEW_HOST, OldData::MoveAside).contains("their owner is unknown"));
+}
 
-    // For a removed node's data, the method that would succeed is suggested.
+/// Host 5 joins again with its old store. `CURRENT` is a file of KWDB, and `precious` is someone else's.
+/// `OldData::Refuse` means that the operator has not chosen how to clear the store.
+#[test]
+fn suggests_only_a_way_to_clear_a_removed_nodes_store_that_would_succeed() {
     let mut scene = scene_with_node_5_removed();
     fill_store(&mut scene, OLD_HOST, &["CURRENT", "precious"]);
     let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
@@ -223,6 +239,7 @@ fn suggests_clearing_a_store_only_if_it_holds_a_removed_nodes_files() {
     assert!(text.contains("delete its files"), "{text}");
     assert_eq!(store_objections(&scene, OLD_HOST, OldData::Delete), "");
 
+    // Without a file of KWDB, the directory is not a node's store.
     fill_store(&mut scene, OLD_HOST, &["precious"]);
     let text = store_objections(&scene, OLD_HOST, OldData::Refuse);
     assert!(text.contains("not KWDB's") && !suggests_clearing(&text), "{text}");
@@ -251,7 +268,7 @@ fn cures(findings: &[Finding]) -> String {
 /// `old-data` announces how a store will be cleared, and `host-store-empty` refuses the store. Only one of
 /// them may appear.
 #[test]
-fn findings_about_old_data_do_not_contradict_each_other() {
+fn clearing_an_old_store_is_either_announced_or_refused() {
     let mut scene = scene_with_node_5_removed();
     let found = old_data_findings(&scene, OldData::Delete);
     assert_eq!(check_names(&found), ["old-data"]);
@@ -264,8 +281,12 @@ fn findings_about_old_data_do_not_contradict_each_other() {
     assert_eq!(check_names(&found), ["host-store-empty"]);
     assert!(cures(&found).ends_with("or move the directory aside"), "{found:?}");
     assert_eq!(check_names(&old_data_findings(&scene, OldData::MoveAside)), ["old-data"]);
+}
 
-    // A refusal to delete must not suggest moving aside, or the reverse, if that would be refused too.
+/// The old store of host 5 has a file that is not KWDB's, so it may not be deleted. Each obstacle also
+/// prevents moving it aside.
+#[test]
+fn no_way_to_clear_a_store_is_suggested_if_both_would_be_refused() {
     let is_mount_point = |scene: &mut Scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5".into()]);
     let has_mount_inside =
         |scene: &mut Scene| old_store(scene).mounts = Fact::Known(vec!["/data/n5/tsdb".into()]);
@@ -273,8 +294,10 @@ fn findings_about_old_data_do_not_contradict_each_other() {
     let removal_unconfirmed = |scene: &mut Scene| scene.cluster.other_gateways.clear();
     let obstacles: [fn(&mut Scene); 4] =
         [is_mount_point, has_mount_inside, has_odd_file_name, removal_unconfirmed];
+
     for add_obstacle in obstacles {
-        let mut scene = Scene { cluster: scene.cluster.clone(), reach: scene.reach.clone() };
+        let mut scene = scene_with_node_5_removed();
+        fill_store(&mut scene, OLD_HOST, &["CURRENT", "precious"]);
         add_obstacle(&mut scene);
 
         for old_data in [OldData::MoveAside, OldData::Delete] {

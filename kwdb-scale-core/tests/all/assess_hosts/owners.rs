@@ -44,11 +44,14 @@ fn refuses_a_unit_unless_its_join_list_may_have_a_member() {
     assert_command_refused(&mut scene, only_itself, &["where no member is alive", new_host]);
 }
 
-/// The cluster is multi-replica. The new host is configured as insecure, with `STORE` as its only store.
+/// Returns a start command that fits the cluster and the new host's configuration.
+fn valid_command() -> StartLine {
+    start_line_joining(&["10.0.0.1:26257"]).unwrap()
+}
+
 #[test]
-fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
+fn refuses_a_unit_that_does_not_report_its_command() {
     let mut scene = scene_with_unit_on_new_host();
-    let good = || start_line_joining(&["10.0.0.1:26257"]).unwrap();
 
     let unreported = None;
     assert_command_refused(
@@ -56,49 +59,70 @@ fn refuses_a_unit_whose_command_does_not_match_the_cluster_or_configuration() {
         unreported,
         &["unit kwbase-6 of host h6 does not report its command line"],
     );
+}
+
+/// The cluster is multi-replica, so its nodes run `kwbase start`.
+#[test]
+fn refuses_a_unit_without_the_clusters_start_mode() {
+    let mut scene = scene_with_unit_on_new_host();
 
     let single =
         StartLine { start_mode: Some(StartMode::SingleReplica), ..start_line_joining(&["a:1"]).unwrap() };
     assert_command_refused(&mut scene, Some(single), &["does not run kwbase start, as the cluster does"]);
 
-    let extra_store = StartLine { stores: vec![STORE.into(), "/data/old".into()], ..good() };
+    let no_start = StartLine { start_mode: None, ..start_line_joining(&["a:1"]).unwrap() };
+    assert_command_refused(&mut scene, Some(no_start), &["does not run kwbase start"]);
+}
+
+/// The new host is configured as insecure, with `STORE` as its only store.
+#[test]
+fn refuses_a_unit_whose_flags_contradict_the_configuration() {
+    let mut scene = scene_with_unit_on_new_host();
+
+    let extra_store = StartLine { stores: vec![STORE.into(), "/data/old".into()], ..valid_command() };
     assert_command_refused(&mut scene, Some(extra_store), &["has --store=/data/old", STORE]);
-    let no_store = StartLine { stores: Vec::new(), ..good() };
+    let no_store = StartLine { stores: Vec::new(), ..valid_command() };
     assert_command_refused(&mut scene, Some(no_store), &["has no --store", STORE]);
 
-    let secure = StartLine { insecure: false, ..good() };
+    let secure = StartLine { insecure: false, ..valid_command() };
     assert_command_refused(&mut scene, Some(secure), &["without --insecure", "configured as insecure"]);
 
     for wrong in ["10.0.0.99:26257", "0.0.0.0:26999"] {
-        let line = StartLine { address: Some(wrong.into()), ..good() };
+        let line = StartLine { address: Some(wrong.into()), ..valid_command() };
         assert_command_refused(&mut scene, Some(line), &["advertises", wrong, address(NEW_HOST).as_str()]);
     }
+}
 
+#[test]
+fn refuses_a_unit_without_the_configured_locality() {
+    let mut scene = scene_with_unit_on_new_host();
     scene.machine(NEW_HOST).described =
         Some(Described { locality: Some("region=a".into()), ..new_host_configuration() });
-    assert_command_refused(&mut scene, Some(good()), &["has no --locality", "region=a"]);
-    let line = StartLine { locality: Some("region=zzz".into()), ..good() };
+
+    assert_command_refused(&mut scene, Some(valid_command()), &["has no --locality", "region=a"]);
+    let line = StartLine { locality: Some("region=zzz".into()), ..valid_command() };
     assert_command_refused(
         &mut scene,
         Some(line),
         &["has --locality=region=zzz", "configured with region=a"],
     );
+}
 
-    let no_start = StartLine { start_mode: None, ..start_line_joining(&["a:1"]).unwrap() };
-    assert_command_refused(&mut scene, Some(no_start), &["does not run kwbase start"]);
-
-    // The inspection has not recorded the configuration with which to compare the unit.
+#[test]
+fn refuses_a_unit_if_the_inspection_lacks_the_configuration_to_compare_it_with() {
+    let mut scene = scene_with_unit_on_new_host();
+    set_unit_command(&mut scene, Some(valid_command()));
     scene.machine(NEW_HOST).described = None;
+
     scene.assert_join_refused(
         "process-owner",
         &["was not compared with the host's configuration", "inspect the host again"],
     );
 }
 
-/// A new node is not started if the command in its unit contradicts the host's configuration. Planning must
-/// already refuse such a unit. The configured store is `/data/n6`.
-#[test]
-fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
+/// Returns a secure scene in which a unit starts the new node. Its host is configured with a certificate
+/// directory, a listen address and a time-series directory.
+fn secure_scene_with_unit_on_new_host() -> Scene {
     let mut scene = Scene::secure();
     scene.cluster.host_mut(NEW_HOST).by_service = true;
     scene.machine(NEW_HOST).owner = Owner::Systemd { unit: "kwbase-6".into() };
@@ -107,28 +131,60 @@ fn refuses_at_planning_a_unit_that_the_start_would_refuse() {
         listen_addr: Some("192.168.0.6:26257".into()),
         ..new_host_configuration()
     });
-    // The time-series directory is inspected like a store, but must not appear as a `--store`.
+
+    // The time-series directory is inspected like a store.
     let series = StoreFacts::new("/data/ts", Fact::Known(StoreContent::Empty));
     scene.cluster.host_mut(NEW_HOST).stores.push(series);
-    let good = || StartLine { insecure: false, ..start_line_joining(&["10.0.0.1:26257"]).unwrap() };
+    scene
+}
 
-    // A trailing slash is no contradiction.
-    set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/etc/kaiwudb/certs/".into()), ..good() }));
+fn secure_command() -> StartLine {
+    StartLine { insecure: false, ..valid_command() }
+}
+
+/// The configured directory is `/etc/kaiwudb/certs`.
+#[test]
+fn a_units_certificate_directory_may_differ_by_a_trailing_slash() {
+    let mut scene = secure_scene_with_unit_on_new_host();
+    set_unit_command(
+        &mut scene,
+        Some(StartLine { certs_dir: Some("/etc/kaiwudb/certs/".into()), ..secure_command() }),
+    );
+
     scene.assert_allows(scale_out(&[NEW_HOST]));
+}
 
-    set_unit_command(&mut scene, Some(StartLine { stores: vec![STORE.into(), "/data/ts".into()], ..good() }));
+/// The host is configured with the store `/data/n6` and the time-series directory `/data/ts`.
+#[test]
+fn refuses_a_unit_that_uses_the_time_series_directory_as_a_store() {
+    let mut scene = secure_scene_with_unit_on_new_host();
+    set_unit_command(
+        &mut scene,
+        Some(StartLine { stores: vec![STORE.into(), "/data/ts".into()], ..secure_command() }),
+    );
+
     scene.assert_join_refused(
         "process-owner",
         &["has --store=/data/ts, but the host is configured with /data/n6"],
     );
+}
 
-    // The join list has only the host's own listen address.
-    set_unit_command(&mut scene, Some(StartLine { join: vec!["192.168.0.6".into()], ..good() }));
+/// The host is configured to listen on 192.168.0.6.
+#[test]
+fn refuses_a_unit_that_joins_only_its_own_listen_address() {
+    let mut scene = secure_scene_with_unit_on_new_host();
+    set_unit_command(&mut scene, Some(StartLine { join: vec!["192.168.0.6".into()], ..secure_command() }));
+
     scene.assert_join_refused("process-owner", &["has --join=192.168.0.6, where no member is alive"]);
+}
 
-    // The certificate directory must match the configuration even if the certificates do not exist yet.
+/// The configured directory is `/etc/kaiwudb/certs`.
+#[test]
+fn refuses_a_unit_with_another_certificate_directory_even_before_certificates_exist() {
+    let mut scene = secure_scene_with_unit_on_new_host();
     scene.machine(NEW_HOST).certificates = absent();
-    set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/certs".into()), ..good() }));
+    set_unit_command(&mut scene, Some(StartLine { certs_dir: Some("/certs".into()), ..secure_command() }));
+
     let found = scene.assess(scale_out(&[NEW_HOST])).findings;
     let owner_findings: Vec<_> =
         found.iter().filter(|f| f.check == "process-owner").map(ToString::to_string).collect();
@@ -182,43 +238,55 @@ fn owner_refusal(scene: &Scene) -> Option<String> {
     refusals.first().map(|f| f.message.clone())
 }
 
-#[test]
-fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
-    let mut scene = Scene::five_members();
+/// Returns a scene in which the configured unit is active and runs the leaving node, so it can stop it.
+fn leaving_node_run_by_unit(name: &str) -> Scene {
+    let mut scene = leaving_node_with(|machine, process| {
+        machine.owner = Owner::Systemd { unit: name.into() };
+        machine.unit = Fact::Known(Some(active_unit(process.pid)));
+    });
     scene.cluster.host_mut(LEAVING).by_service = true;
-    let machine = scene.machine(LEAVING);
-    machine.owner = Owner::Systemd { unit: "kwbase-5".into() };
-    // At first the configured unit is active and runs the leaving node, so it can stop it.
-    let leaving_process = process("/data/n5");
-    let unit = active_unit(leaving_process.pid);
-    machine.unit = Fact::Known(Some(unit.clone()));
-    machine.processes = Fact::Known(vec![leaving_process.clone()]);
-    assert_eq!(owner_refusal(&scene), None);
+    scene
+}
 
-    scene.machine(LEAVING).unit =
-        Fact::Known(Some(Unit { active: "inactive".into(), main_pid: None, ..unit.clone() }));
+#[test]
+fn a_node_may_leave_if_its_configured_unit_runs_it() {
+    assert_eq!(owner_refusal(&leaving_node_run_by_unit("kwbase-5")), None);
+}
+
+#[test]
+fn refuses_a_leaving_node_whose_unit_is_inactive() {
+    let mut scene = leaving_node_run_by_unit("kwbase-5");
+    scene.machine(LEAVING).unit = Fact::Known(Some(inactive_unit()));
+
     let inactive = "unit kwbase-5 of host h5 is inactive";
     assert!(owner_refusal(&scene).unwrap().contains(inactive));
 
-    // The same applies if deploy.sh marks the node.
+    // The same applies if KWDB's script deploy.sh decommissions the node.
     scene.cluster.host_mut(LEAVING).script = deploy_script_with(|_| {});
     assert!(owner_refusal(&scene).unwrap().contains(inactive));
-    scene.cluster.host_mut(LEAVING).script = None;
+}
 
-    // The configured unit runs another node on the same machine.
+#[test]
+fn refuses_a_leaving_node_whose_unit_runs_another_node() {
+    let mut scene = leaving_node_run_by_unit("kwbase-5");
+    let leaving_process = process("/data/n5");
     let other_process = NodeProcess { pid: 99, ..process("/data/other") };
-    let unit_of_other_node = Fact::Known(Some(Unit { main_pid: Some(other_process.pid), ..unit }));
-    scene.machine(LEAVING).unit = unit_of_other_node;
+    scene.machine(LEAVING).unit = Fact::Known(Some(active_unit(other_process.pid)));
     scene.machine(LEAVING).processes = Fact::Known(vec![leaving_process, other_process.clone()]);
     assert!(owner_refusal(&scene).unwrap().contains("runs another node, that of --store=/data/other"));
 
     // No refusal if no process has the configured store, because its path may just be spelled differently.
     scene.machine(LEAVING).processes = Fact::Known(vec![other_process]);
     assert_eq!(owner_refusal(&scene), None);
+}
 
-    // The node runs in a container. `returns` names what would start that again after its stop: here a unit.
+#[test]
+fn refuses_a_leaving_node_whose_container_would_be_restarted() {
+    let mut scene = Scene::five_members();
+    scene.cluster.host_mut(LEAVING).by_service = true;
     let machine = scene.machine(LEAVING);
     machine.owner = Owner::Container { engine: "docker".into(), name: "kw5".into() };
+    // `returns` says why the container would start again after its stop.
     let returns = Some("unit kw5.service owns it; name that unit".into());
     let container = Container {
         engine: "docker".into(),
@@ -228,6 +296,7 @@ fn refuses_a_leaving_node_whose_service_is_wrong_or_would_be_restarted() {
         starts: None,
     };
     machine.container = Fact::Known(Some(container));
+
     assert!(owner_refusal(&scene).unwrap().contains("again after its stop: unit kw5.service owns it"));
 }
 
