@@ -110,12 +110,17 @@ async fn inspects_a_deploy_sh_host_with_one_command() {
     assert_eq!(script.unfit, [""; 0]);
     assert_eq!(script.archive, Some(true), "the archive is where deploy.sh expects it");
     assert!(script.archive_fault.unwrap().contains("/opt/k/kaiwudb_certs.tar.gz is not an archive"));
+}
 
-    // On an insecure cluster, deploy.sh needs no certificate archive, so none is searched for.
+/// The reply describes a secure installation, which does not fit that configuration.
+#[tokio::test]
+async fn no_certificate_archive_is_inspected_on_a_host_that_is_configured_as_insecure() {
     let archive_fields = "XA- ca.crt\n2|XC|";
     let without_archive = INSTALLATION_REPLY.replace(archive_fields, "");
+
     let facts =
         inspect(Security::Insecure, Ok(format!("Kclock 5.1|{without_archive}{HOST_REPLY}"))).await.unwrap();
+
     let script = facts.script.unwrap().known().unwrap().clone();
     assert!(script.unfit[0].contains("installed secure"), "{script:?}");
     assert_eq!((script.archive, script.archive_fault, script.archive_authority), (None, None, None));
@@ -135,7 +140,10 @@ async fn installation_is_unknown_if_the_inspection_is_cut_off_or_fails() {
         let script = inspect(certs(), answer).await.unwrap().script.unwrap();
         assert!(script.why_unknown().unwrap().contains(words), "{words}: {script:?}");
     }
+}
 
+#[tokio::test]
+async fn inspecting_an_unreachable_host_fails() {
     let unreachable = inspect(certs(), Err(PortError::new(PortErrorKind::Unreachable, "no route"))).await;
     assert_eq!(unreachable.unwrap_err().kind(), PortErrorKind::Unreachable);
 }

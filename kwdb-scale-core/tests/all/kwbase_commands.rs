@@ -77,8 +77,7 @@ fn builds_the_commands_that_the_scaling_page_omits() {
     insta::assert_snapshot!(snapshot(&lines));
 }
 
-#[test]
-fn builds_a_start_command_with_every_option() {
+fn host_with_every_option() -> KwbaseHost {
     let text = r#"{
         "name": "box", "program": "/kaiwudb/bin/kwbase", "exec_prefix": ["docker", "exec", "-i", "kw"],
         "security": {"certs": {"certs_dir": "/kaiwudb/certs"}},
@@ -92,28 +91,59 @@ fn builds_a_start_command_with_every_option() {
     }"#;
     let host: KwbaseHost = serde_json::from_str(text).unwrap();
     host.validate().unwrap();
+    host
+}
+
+#[test]
+fn builds_a_start_command_with_every_option() {
+    let host = host_with_every_option();
+
+    let line = host.start(&StartMode::MultiReplica, &join_list(), UNKNOWN_VERSION).unwrap();
+
+    insta::assert_snapshot!(snapshot(&[line]));
+}
+
+/// The host advertises `kw4.example`. It listens on 26257 for RPC, on 26300 for SQL and on 27300 for brpc.
+#[test]
+fn addresses_of_a_host_combine_its_advertised_name_with_its_ports() {
+    let host = host_with_every_option();
 
     assert_eq!(host.rpc_address(), Some(Address::new("kw4.example:26257")));
     assert_eq!(host.sql_address(), Some(Address::new("kw4.example:26300")));
-    let entry = host.inventory_entry().unwrap().1;
+
+    let (_, entry) = host.inventory_entry().unwrap();
     let addresses = [Some(entry.address), entry.sql_address, entry.brpc_address];
     assert_eq!(
         addresses,
         ["26257", "26300", "27300"].map(|p| Some(Address::new(format!("kw4.example:{p}"))))
     );
-    assert_eq!(host.data_directories(), ["/data/a", "/data/b c", "/data/d=e", "/ts", "/ts2", "/ts3"]);
+}
 
-    // Each of the three stores needs a time-series directory of its own.
-    let fewer = KwbaseHost { ts_store: vec!["/ts".into()], ..host.clone() };
+#[test]
+fn data_directories_are_the_stores_followed_by_the_time_series_directories() {
+    let host = host_with_every_option();
+
+    let stores = ["/data/a", "/data/b c", "/data/d=e"];
+    let time_series = ["/ts", "/ts2", "/ts3"];
+    assert_eq!(host.data_directories(), [stores, time_series].concat());
+}
+
+#[test]
+fn rejects_a_start_with_fewer_time_series_directories_than_stores() {
+    let with_three_stores = host_with_every_option();
+    let fewer = KwbaseHost { ts_store: vec!["/ts".into()], ..with_three_stores };
+
     let refused =
         fewer.start(&StartMode::MultiReplica, &join_list(), UNKNOWN_VERSION).unwrap_err().to_string();
     assert!(
         refused.contains("1 directories for time-series data") && refused.contains("3 stores"),
         "{refused}"
     );
+}
 
-    let line = host.start(&StartMode::MultiReplica, &join_list(), UNKNOWN_VERSION).unwrap();
-    insta::assert_snapshot!(snapshot(&[line]));
+#[test]
+fn a_host_round_trips_through_json() {
+    let host = host_with_every_option();
 
     let again: KwbaseHost = serde_json::from_str(&serde_json::to_string(&host).unwrap()).unwrap();
     assert_eq!(again, host);

@@ -146,66 +146,112 @@ fn assert_does_not_parse(file: &str, verb: &str, text: &str) {
     assert!(parsed.is_err(), "{file} is listed as unparsable, but parses: {parsed:?}");
 }
 
-/// A recording is a file with a command of the real `kwbase` and its output.
-#[test]
-fn every_recording_parses_or_is_a_listed_exception() {
-    // The exceptions are failed commands, and formats that only people read. Each is removed from its list
-    // when its file is found.
-    let mut failing = failures();
-    let mut for_people: BTreeSet<&str> = HUMAN_READABLE.iter().copied().collect();
-    let mut status_count = 0;
-    let mut progress_count = 0;
-
+/// Returns each recording that must parse, with the name of its file. These are all but the listed
+/// exceptions.
+fn parsable_recordings() -> Vec<(String, Recording)> {
+    let failing = failures();
+    let mut recordings = Vec::new();
     for file in all_files() {
+        let name = file.as_str();
+        let is_exception = failing.contains_key(name) || HUMAN_READABLE.contains(&name);
         // Other tests read the starts and the SQL results, and the simulator's tests read the help texts.
-        if STARTS.contains(&file.as_str()) || file.ends_with(".csv") || file.starts_with("help/") {
-            continue;
-        }
-        let recorded = recording(&file);
-        if recorded.command.starts_with("kwbase sql") && recorded.output.end.success() {
-            continue;
-        }
-        let verb = verb_of(&recorded.command);
-        let text = &recorded.output.stdout;
-
-        if let Some(kind) = failing.remove(file.as_str()) {
-            assert!(!recorded.output.end.success());
-            let error = classify(&HostName::new("n1"), verb, &recorded.output);
-            assert_eq!(error.kind(), kind, "{file}: {}", error.chain());
+        let is_read_elsewhere = STARTS.contains(&name) || name.ends_with(".csv") || name.starts_with("help/");
+        if is_exception || is_read_elsewhere {
             continue;
         }
 
-        // Exit code 124 means that the recorder's timeout ended the command. Its partial output must still
-        // parse.
-        assert!(matches!(recorded.output.end, CommandEnd::Exit(0 | 124)), "{file} fails and is not listed");
-        if for_people.remove(file.as_str()) {
-            assert_does_not_parse(&file, verb, text);
-            continue;
-        }
-
-        match verb {
-            "status" => {
-                assert_status_parses(&file, &recorded);
-                status_count += 1;
-            }
-            "ls" => assert_eq!(parse::node_ls(text).unwrap(), [1, 2, 3].map(NodeId), "{file}"),
-            "decommission" | "recommission" => {
-                assert_progress_tables_parse(&file, verb, text);
-                progress_count += 1;
-            }
-            "drain" | "quit" => {
-                assert_eq!(text, "ok\n", "{file}");
-            }
-            "version" => assert_eq!(output::version(text).unwrap().build, "V3.2.1"),
-            "init" => assert_eq!(text, "Cluster successfully initialized\n"),
-            other => panic!("{file}: nothing reads '{other}'"),
+        let recorded = recording(name);
+        let is_sql_result = recorded.command.starts_with("kwbase sql") && recorded.output.end.success();
+        if !is_sql_result {
+            recordings.push((file, recorded));
         }
     }
+    recordings
+}
 
-    assert!(failing.is_empty(), "listed, but not recorded: {failing:?}");
-    assert!(for_people.is_empty(), "listed, but not recorded: {for_people:?}");
-    assert_eq!(status_count, 97, "recordings of `node status` were skipped or added");
-    assert_eq!(progress_count, 15, "recordings of `decommission` or `recommission` were skipped or added");
+/// Returns the parsable recordings of these subcommands.
+fn recordings_of(verbs: &[&str]) -> Vec<(String, Recording)> {
+    let mut recordings = parsable_recordings();
+    recordings.retain(|(_, recorded)| verbs.contains(&verb_of(&recorded.command)));
+    recordings
+}
+
+/// Returns `true` unless the command succeeded, or the recorder's timeout ended it with exit code 124.
+fn has_failed(recorded: &Recording) -> bool {
+    !matches!(recorded.output.end, CommandEnd::Exit(0 | 124))
+}
+
+/// A recording is a file with a command of the real `kwbase` and its output.
+#[test]
+fn every_recorded_failure_is_classified_as_listed() {
+    for (file, kind) in failures() {
+        let recorded = recording(file);
+        assert!(!recorded.output.end.success(), "{file}");
+
+        let error = classify(&HostName::new("n1"), verb_of(&recorded.command), &recorded.output);
+
+        assert_eq!(error.kind(), kind, "{file}: {}", error.chain());
+    }
+}
+
+/// The library always requests CSV, so it need not read formats such as HTML.
+#[test]
+fn human_readable_formats_do_not_parse() {
+    for file in HUMAN_READABLE {
+        let recorded = recording(file);
+
+        assert!(!has_failed(&recorded), "{file}");
+        assert_does_not_parse(file, verb_of(&recorded.command), &recorded.output.stdout);
+    }
+}
+
+#[test]
+fn every_recorded_node_status_parses() {
+    let recordings = recordings_of(&["status"]);
+
+    for (file, recorded) in &recordings {
+        assert_status_parses(file, recorded);
+    }
+    assert_eq!(recordings.len(), 97, "recordings were skipped or added");
+}
+
+#[test]
+fn every_recorded_decommission_or_recommission_parses() {
+    let recordings = recordings_of(&["decommission", "recommission"]);
+
+    for (file, recorded) in &recordings {
+        assert_progress_tables_parse(file, verb_of(&recorded.command), &recorded.output.stdout);
+    }
+    assert_eq!(recordings.len(), 15, "recordings were skipped or added");
+}
+
+/// The release is V3.2.1, and `node ls` was recorded on a cluster of three nodes.
+#[test]
+fn recordings_of_simple_commands_have_the_expected_output() {
+    for (file, recorded) in recordings_of(&["ls"]) {
+        assert_eq!(parse::node_ls(&recorded.output.stdout).unwrap(), [1, 2, 3].map(NodeId), "{file}");
+    }
+    for (file, recorded) in recordings_of(&["drain", "quit"]) {
+        assert_eq!(recorded.output.stdout, "ok\n", "{file}");
+    }
+    for (file, recorded) in recordings_of(&["version"]) {
+        assert_eq!(output::version(&recorded.output.stdout).unwrap().build, "V3.2.1", "{file}");
+    }
+    for (file, recorded) in recordings_of(&["init"]) {
+        assert_eq!(recorded.output.stdout, "Cluster successfully initialized\n", "{file}");
+    }
+}
+
+/// A new recording must be of a subcommand that the tests above read, or be listed as an exception.
+#[test]
+fn no_recording_is_left_untested() {
+    let tested_verbs = ["status", "decommission", "recommission", "ls", "drain", "quit", "version", "init"];
+
+    for (file, recorded) in parsable_recordings() {
+        let verb = verb_of(&recorded.command);
+        assert!(tested_verbs.contains(&verb), "{file}: nothing reads '{verb}'");
+        assert!(!has_failed(&recorded), "{file} fails and is not listed");
+    }
 }
 
 /// The expected values are those of node 2 in the recording.
@@ -227,13 +273,20 @@ fn parses_every_column_of_node_status() {
         (row.gossiped_replicas, row.is_decommissioning, row.is_draining),
         (Some(57), Some(false), Some(false))
     );
+}
 
-    // In a conversion to the rows of SQL queries, a field without an exact counterpart stays unknown.
+/// In the recording, node 2 is live, has 57 ranges, and is neither decommissioning nor draining.
+#[test]
+fn a_status_row_converts_to_sql_rows_with_only_the_fields_that_match_exactly() {
+    let rows = parse::node_status(&recorded_stdout("20-status-3/--all.csv.txt")).unwrap();
+    let row = &rows[1];
+
     let node = NodeRow::from(row);
     assert_eq!(
         (node.node_id, node.is_live, node.ranges, node.leases),
         (NodeId(2), Some(true), Some(57), None)
     );
+
     let liveness = LivenessRow::from(row);
     assert_eq!((liveness.decommissioning, liveness.draining), (Some(false), Some(false)));
     assert_eq!((liveness.expiration, liveness.epoch, liveness.upgrading), (None, None, None));
@@ -258,15 +311,20 @@ fn a_removed_node_stays_in_the_decommission_view() {
     assert_eq!((row.is_decommissioning, row.is_draining), (Some(true), Some(true)));
 }
 
+/// The recording has a table for each count from four replicas down to none, and then says "No more data".
 #[test]
-fn parses_decommission_progress_tables_and_the_final_message() {
+fn parses_every_progress_table_of_a_finished_decommission() {
     let finished =
         parse::decommission(&recorded_stdout("43-decommission-finish/01-decommission-4-wait-all-csv.txt"))
             .unwrap();
     let replicas: Vec<u64> = finished.tables.iter().map(|t| t[0].replicas).collect();
     assert_eq!(replicas, [4, 3, 2, 1, 0]);
     assert!(finished.no_more_data);
+}
 
+/// In the recording, node 4 still has 54 replicas.
+#[test]
+fn parses_the_single_table_of_a_decommission_that_does_not_wait() {
     let marked =
         parse::decommission(&recorded_stdout("40-decommission-none/01-decommission-4-wait-none.txt"))
             .unwrap();
@@ -279,13 +337,21 @@ fn parses_decommission_progress_tables_and_the_final_message() {
     };
     assert_eq!(marked.tables, [vec![expected]]);
     assert!(!marked.no_more_data);
+}
 
+/// The recording ends when nodes 4 and 5 have no replicas.
+#[test]
+fn parses_a_row_for_each_decommissioned_node() {
     let two_nodes =
         parse::decommission(&recorded_stdout("62-five-nodes/09-decommission-4-and-5-wait-all-via-node5.txt"))
             .unwrap();
     assert_eq!(two_nodes.last().iter().map(|s| (s.node.0, s.replicas)).collect::<Vec<_>>(), [(4, 0), (5, 0)]);
+}
 
-    // In a cluster of three nodes, the replicas have nowhere to go, so the count never changes.
+/// In a cluster of three nodes, the replicas have nowhere to go. The count never changes, so the recording
+/// has only one table.
+#[test]
+fn parses_a_hanging_decommission_as_unfinished() {
     let hanging =
         parse::decommission(&recorded_stdout("44-three-nodes/01-decommission-3-wait-all.txt")).unwrap();
     assert_eq!(hanging.tables.len(), 1);

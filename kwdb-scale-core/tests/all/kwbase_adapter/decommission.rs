@@ -60,8 +60,13 @@ async fn parses_recorded_decommission_and_recommission_output() {
         kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap(),
         [unmarked_with_replicas(NodeId(4), 48)]
     );
-    // This adapter has no separate status call.
-    assert_eq!(kwbase.status(&via, &[NodeId(4)], DEADLINE).await.unwrap(), None);
+}
+
+/// The mock expects no call, so any command would fail the test.
+#[tokio::test]
+async fn decommission_status_is_not_available_through_kwbase() {
+    let kwbase = kwbase(MockHostTransport::new());
+    assert_eq!(kwbase.status(&gateway_on("n1"), &[NodeId(4)], DEADLINE).await.unwrap(), None);
 }
 
 /// The mock expects no call, so any command would fail the test.
@@ -101,7 +106,7 @@ async fn classifies_recorded_failures() {
 }
 
 #[tokio::test]
-async fn classifies_error_texts_and_exit_codes_without_recordings() {
+async fn classifies_a_failure_by_its_error_text() {
     for (stderr, kind) in [
         ("ERROR: can not run node decommission when cluster has node UPGRADING", PortErrorKind::Upgrading),
         (
@@ -170,7 +175,10 @@ EOF",
         let error = kwbase(mock).recommission(&gateway_on("n1"), &[NodeId(4)], DEADLINE).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{stderr}: {}", error.chain());
     }
+}
 
+#[tokio::test]
+async fn classifies_a_failure_without_output_by_its_exit_status() {
     // A shell exits with 127 if the program is missing, and with 126 if it is not executable.
     for (end, kind) in [
         (CommandEnd::Exit(127), PortErrorKind::NotFound),

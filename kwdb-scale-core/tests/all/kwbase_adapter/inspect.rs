@@ -109,6 +109,7 @@ async fn inspection_of_a_used_host_lists_its_files_and_listeners() {
 
 #[tokio::test]
 async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
+    // A complete reply would end with the field `Z0`.
     let without_end_marker = succeeded(&reply(&["Sabsent", "E"]));
     let garbled = succeeded("something else\n");
     for answer in [failed("boom"), without_end_marker, garbled] {
@@ -120,10 +121,10 @@ async fn a_failed_or_garbled_inspection_gives_unknown_facts() {
         let facts = kwbase(mock).inspect(&"n4".into()).await.unwrap();
         assert!(facts.stores[0].content.known().is_none());
         assert!(facts.build.known().is_none() && facts.listening.known().is_none());
-        assert!(
-            facts.machine.unwrap().unknowns().len() > 15,
-            "the many facts of the machine are unknown too"
-        );
+
+        // The facts of the machine, such as its user and its clock, are unknown too.
+        let many = 15;
+        assert!(facts.machine.unwrap().unknowns().len() > many);
     }
 }
 
@@ -222,6 +223,8 @@ fn container_records() -> String {
     [empty_store, version, credentials, no_certificate_details, listeners].concat()
 }
 
+/// Host c1 is configured with certificates and the prefix `docker exec -i kw`, which the mock expects in the
+/// command. The container replies that it listens on the HTTP port, and lacks `client.root.key`.
 #[tokio::test]
 async fn inspects_a_container_through_its_exec_prefix() {
     let end_record = reply(&["E"]);

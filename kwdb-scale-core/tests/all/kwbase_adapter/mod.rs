@@ -105,18 +105,21 @@ fn expect_run(mock: &mut MockHostTransport, on: &'static str, line: &'static str
 }
 
 #[test]
-fn constructor_validates_hosts_and_accepts_a_dyn_transport() {
+fn constructor_rejects_a_duplicate_or_invalid_host() {
     let twice = Kwbase::new(Arc::new(MockHostTransport::new()), ["n1", "n1"].map(host)).unwrap_err();
     assert_eq!(twice.to_string(), "host n1: name: appears twice; give each host a name of its own");
 
     let mut broken = host("n1");
     broken.stores.clear();
     assert!(Kwbase::new(Arc::new(MockHostTransport::new()), [broken]).is_err());
+}
 
+#[test]
+fn adapter_accepts_a_dyn_transport() {
     let dynamic: Arc<dyn HostTransport> = Arc::new(MockHostTransport::new());
     let kwbase = Kwbase::new(dynamic, [host("n1")]).unwrap();
     assert!(kwbase.host(&"n1".into()).is_some());
-    // This compiles only if the adapter can serve as both ports.
+    // This compiles only if the adapter can serve as both trait objects.
     let ports: (Arc<dyn DecommissionControl>, Arc<dyn NodeLifecycle>) =
         (Arc::new(kwbase.clone()), Arc::new(kwbase));
     drop(ports);

@@ -25,13 +25,22 @@ fn stop_request() -> StopNode {
     }
 }
 
-/// Node 4 on host n4 is stopped through node 1 on host n1. The drain gets 45 s of the request's deadline of
+/// Node 4 on host n4 is drained through node 1 on host n1. The drain gets 45 s of the request's deadline of
 /// 60 s.
 #[tokio::test]
-async fn drain_and_stop_run_on_a_remaining_host() {
+async fn drain_runs_on_a_remaining_host() {
     let mut mock = MockHostTransport::new();
     let drain = "kwbase node drain --drain-wait=45000ms --format=csv --host=n4:26257 --insecure";
     expect_run(&mut mock, "n1", drain, recorded_output("27-http-drain/02-drain-5.txt"));
+
+    kwbase(mock).drain(&stop_request()).await.unwrap();
+}
+
+/// Node 4 on host n4 is stopped through node 1 on host n1. Its drain gets 45 s of the request's deadline of
+/// 60 s.
+#[tokio::test]
+async fn stop_runs_on_a_remaining_host() {
+    let mut mock = MockHostTransport::new();
     // The stop is one script, which checks the node's status and its replica count before it runs `quit`.
     mock.expect_run()
         .withf(|host, command| {
@@ -54,9 +63,7 @@ async fn drain_and_stop_run_on_a_remaining_host() {
         .times(1)
         .return_once(|_, _| Ok(recorded_output("27-http-drain/05-quit-drained-decommissioned-5.txt")));
 
-    let kwbase = kwbase(mock);
-    kwbase.drain(&stop_request()).await.unwrap();
-    kwbase.stop(&stop_request()).await.unwrap();
+    kwbase(mock).stop(&stop_request()).await.unwrap();
 }
 
 /// Writes a script that replies from the files `.status` and `.count` beside it, and logs to `.quit`.
@@ -181,10 +188,14 @@ async fn stop_given(
     kwbase(mock).stop(&stop_request()).await
 }
 
+/// Returns the output of `kwbase quit` for a node that is down.
+fn connection_refused() -> CommandOutput {
+    recorded_output("27-http-drain/06-quit-again-5-down.txt")
+}
+
+/// `stop_given` stops node 4, given the output of `kwbase quit` and the result of inspecting the node's host.
 #[tokio::test]
 async fn node_counts_as_already_stopped_only_if_refusing_connections_and_not_listening() {
-    let connection_refused = || recorded_output("27-http-drain/06-quit-again-5-down.txt");
-
     stop_given(connection_refused(), Ok(host_listening_on(OTHER_PORT))).await.unwrap();
 
     // A timeout proves nothing.
@@ -207,13 +218,17 @@ Failed running "quit"
         let words = "node 4 was not stopped, and host n4 does not say that its process has ended: let n4:26257 be reached";
         assert!(error.to_string().contains(words), "{error}");
     }
+}
 
-    // A drain needs a running node.
+#[tokio::test]
+async fn drain_fails_if_the_node_refuses_connections() {
     let mut mock = MockHostTransport::new();
     mock.expect_run().return_once(move |_, _| Ok(connection_refused()));
     assert_eq!(kwbase(mock).drain(&stop_request()).await.unwrap_err().kind(), PortErrorKind::Unreachable);
+}
 
-    // If the node has no host to inspect, the refused connection is enough.
+#[tokio::test]
+async fn node_without_a_host_counts_as_already_stopped_if_it_refuses_connections() {
     let mut mock = MockHostTransport::new();
     mock.expect_run().times(1).return_once(move |_, _| Ok(connection_refused()));
     kwbase(mock).stop(&StopNode { host: None, ..stop_request() }).await.unwrap();
@@ -229,11 +244,17 @@ async fn reads_the_process_state_from_the_nodes_own_host() {
     ] {
         let mut mock = MockHostTransport::new();
         mock.expect_run().withf(|host, _| host.as_str() == "n4").times(1).return_once(move |_, _| answer);
-        let kwbase = kwbase(mock);
-        assert!(kwbase.looks_on(&"n4".into()), "the node's own host can be inspected");
-        assert!(!kwbase.looks_on(&"n9".into()), "a host that is not configured cannot");
-        assert_eq!(kwbase.process(&stop_request()).await.unwrap(), state);
+        assert_eq!(kwbase(mock).process(&stop_request()).await.unwrap(), state);
     }
+}
+
+#[test]
+fn looks_for_a_process_only_on_a_configured_host() {
+    // Only n1 and n4 are configured.
+    let kwbase = kwbase(MockHostTransport::new());
+
+    assert!(kwbase.looks_on(&"n4".into()));
+    assert!(!kwbase.looks_on(&"n9".into()));
 }
 
 #[tokio::test]
