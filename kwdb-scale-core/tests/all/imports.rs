@@ -103,11 +103,14 @@ fn modules_have_no_import_cycles() {
     for name in ["kwdb-scale-core", "kwdb-scale", "kwscale"] {
         assert_no_cycle(name);
     }
+}
 
+#[test]
+fn no_module_of_core_imports_the_module_hosts() {
     let importers_of_hosts = imports(&modules_of("kwdb-scale-core"), CRATE_ROOT)
         .into_iter()
         .filter(|(_, to)| to.contains("hosts"));
-    assert_eq!(importers_of_hosts.count(), 0, "no other module imports hosts");
+    assert_eq!(importers_of_hosts.count(), 0);
 }
 
 #[test]

@@ -76,10 +76,15 @@ fn the_same_input_gives_byte_identical_plans() {
 }
 
 #[test]
-fn plan_json_round_trips_and_edits_are_detected() {
+fn a_plan_round_trips_through_json() {
     let plan = plan_for(&Cluster::new(5), scale_in(&[5]), Options::default());
     let json = plan.to_json().unwrap();
     assert_eq!(Plan::from_json(&json).unwrap(), plan);
+}
+
+#[test]
+fn plan_json_is_rejected_if_edited_or_of_a_newer_version() {
+    let json = plan_for(&Cluster::new(5), scale_in(&[5]), Options::default()).to_json().unwrap();
 
     let edited = json.replace(r#""members_after":4"#, r#""members_after":3"#);
     assert_ne!(edited, json, "the edit must have found its field");

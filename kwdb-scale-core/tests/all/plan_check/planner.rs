@@ -374,6 +374,7 @@ fn host_at_the_sql_address_of_a_dead_member_is_refused() {
         options: Options::default(),
     };
 
+    // This plans the recipe once. The key of the result is the plan's kind, or "refused".
     let cluster_count = 1;
     let seen = assert_plans_valid_and_count_kinds(Just(recipe), cluster_count);
 

@@ -132,9 +132,9 @@ fn valid_plans_break_no_rule() {
 }
 
 /// Each `world` is a valid plan with its observation. `constrain` adds a table partition with these zone
-/// constraints and a replica on each leaving node. A plan's `fingerprint` has the facts that it depends on.
+/// constraints and a replica on each leaving node.
 #[test]
-fn harmless_variations_of_a_plan_break_no_rule() {
+fn constraints_that_need_no_leaving_node_break_no_rule() {
     let mut world = scale_in();
     // Nodes 5 and 6 leave, and excluding them is what KWDB's manual advises. Node 9 is already removed.
     constrain(&mut world, "'[-region=NODE5, -region=NODE6]'");
@@ -146,9 +146,12 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     let mut world = replace();
     constrain(&mut world, "'[-region=NODE2, -region=NODE3]'");
     assert_breaks_no_rule(&world);
+}
 
-    // The partition has no replica to move. The range on the leaving node belongs to another table with a
-    // similar id.
+/// A partition of table 60 demands the region of the leaving node 5, but has its replicas on nodes 1 to 3.
+/// The range on node 5 belongs to table 600, whose key only begins alike.
+#[test]
+fn a_constraint_on_a_partition_without_a_replica_to_move_breaks_no_rule() {
     let mut world = scale_in();
     zones(&mut world).push(partition_row("'[+region=NODE5]'"));
     if let Fact::Known(ranges) = &mut world.observation.ranges {
@@ -156,8 +159,12 @@ fn harmless_variations_of_a_plan_break_no_rule() {
         ranges.push(range_row(61, "/Table/600/1", &[1, 2, 5]));
     }
     assert_breaks_no_rule(&world);
+}
 
-    // Only one of three members is live in gossip, so a single gateway is accepted.
+/// The valid plan is a scale-out of three members. Its gateways are the members through which it reaches the
+/// cluster.
+#[test]
+fn a_single_gateway_breaks_no_rule_if_only_one_member_is_live() {
     let mut world = single_replica_out();
     for n in [2, 3] {
         node(&mut world, n).is_live = Fact::Known(false);
@@ -166,8 +173,12 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     join_mut(&mut world, single_replica_out::JOIN).join.truncate(1);
     world.recompute_id();
     assert_breaks_no_rule(&world);
+}
 
-    // The removed node was left drained instead: marked, empty, still running.
+/// The valid plan's cluster has a removed node. Here that node is decommissioning and empty, but still runs.
+/// It is changed both in the observation and in the `fingerprint`, the plan's copy of the facts.
+#[test]
+fn a_node_that_was_left_drained_earlier_breaks_no_rule() {
     let mut world = scale_in();
     node(&mut world, REMOVED_NODE).class = NodeClass::Leaving;
     node(&mut world, REMOVED_NODE).replicas = Fact::Known(0);
@@ -176,15 +187,21 @@ fn harmless_variations_of_a_plan_break_no_rule() {
     world.plan.fingerprint.nodes.insert(NodeId(REMOVED_NODE), fingerprint);
     world.recompute_id();
     assert_breaks_no_rule(&world);
+}
 
-    // A setting that is already off needs no step.
+/// The valid plan has a step that turns rebalancing off. Its `fingerprint` has the facts that it depends on.
+#[test]
+fn a_setting_that_is_already_off_needs_no_step() {
     let mut world = single_replica_out();
     world.plan.steps.remove(single_replica_out::SET_SETTING);
     world.plan.fingerprint.settings.insert(REBALANCE_SETTING.into(), Fact::Known("false".into()));
     world.recompute_id();
     assert_breaks_no_rule(&world);
+}
 
-    // A dead member does not prevent a scale-out, and stores that were not inspected violate no rule.
+/// Node 4 is made dead both in the observation and in the `fingerprint`, the plan's copy of the facts.
+#[test]
+fn a_scale_out_with_a_dead_member_and_uninspected_hosts_breaks_no_rule() {
     let mut world = scale_out();
     let observed = node(&mut world, 4);
     observed.class = NodeClass::Dead;
