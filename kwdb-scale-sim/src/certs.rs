@@ -340,6 +340,12 @@ mod tests {
         create(&dir, &hosts, &users).unwrap();
         create_client(&dir, "alice").unwrap();
 
+        assert_common_names_and_key_files(&dir);
+        assert_certificates_identify_the_ca_key(&dir);
+        assert_second_creation_is_refused(&dir);
+    }
+
+    fn assert_common_names_and_key_files(dir: &Path) {
         for (file, name) in
             [("ca", "KWDB CA"), ("node", "node"), ("client.root", "root"), ("client.alice", "alice")]
         {
@@ -349,17 +355,19 @@ mod tests {
             assert!(fs::read_to_string(&key).unwrap().starts_with("-----BEGIN RSA PRIVATE KEY-----\n"));
             assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
         }
+    }
 
-        // Like those of the real kwbase, the certificates contain the identifier of the CA's key.
+    fn assert_certificates_identify_the_ca_key(dir: &Path) {
         let ca = CertificateDer::from_pem_file(dir.join("ca.crt")).unwrap();
         let id = subject_key_id(&ca).unwrap();
         for file in ["node.crt", "client.root.crt", "client.alice.crt"] {
             let cert = CertificateDer::from_pem_file(dir.join(file)).unwrap();
             assert!(cert.windows(id.len()).any(|window| window == id), "{file}");
         }
+    }
 
-        // A second call overwrites nothing.
-        assert_eq!(create(&dir, &["127.0.0.1"], &[]).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+    fn assert_second_creation_is_refused(dir: &Path) {
+        assert_eq!(create(dir, &["127.0.0.1"], &[]).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 
     #[test]

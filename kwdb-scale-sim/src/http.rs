@@ -153,13 +153,16 @@ mod tests {
         let answer = get("/health", Readiness::Not("node is waiting")).await;
         assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"));
 
-        let answer = get("/health?ready=1", Readiness::Ready).await;
-        let empty_json_body = "\r\n\r\n{\n\n}";
-        assert!(answer.ends_with(empty_json_body));
-
         let answer = get("/health?ready=1", Readiness::Not("node is shutting down")).await;
         assert!(answer.starts_with("HTTP/1.1 503 Service Unavailable\r\n"));
         assert!(answer.contains(r#""message": "node is shutting down""#));
+    }
+
+    #[tokio::test]
+    async fn ready_node_answers_the_readiness_probe_with_empty_json() {
+        let answer = get("/health?ready=1", Readiness::Ready).await;
+        let empty_json_body = "\r\n\r\n{\n\n}";
+        assert!(answer.ends_with(empty_json_body));
     }
 
     #[tokio::test]

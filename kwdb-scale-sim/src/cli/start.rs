@@ -373,7 +373,11 @@ mod tests {
     fn extracts_paths_from_store_specs() {
         let args = parse("start --brpc-addr=:1 --store=path=/d/1,attrs=ssd --store=/d/2/").unwrap();
         assert_eq!(args.stores, ["/d/1", "/d/2"]);
-        // Without `--insecure` or `--certs-dir`, the default directory is used.
+    }
+
+    #[test]
+    fn uses_the_default_certs_dir_without_a_security_flag() {
+        let args = parse("start --brpc-addr=:1 --store=/d/1").unwrap();
         assert_eq!(args.certs_dir.as_deref(), Some("~/.kwbase-certs"));
     }
 }

@@ -127,19 +127,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn port_block_fits_21_nodes_and_is_reserved_until_dropped() {
-        let nodes = 6;
-        let held = find_block(nodes).unwrap();
-        let block = held.first;
+    fn port_block_fits_21_nodes() {
+        let block = LOWEST_PORT;
 
         // A block has 64 ports: the first for the lab, and then three for each node.
-        assert!(block >= LOWEST_PORT && (block - LOWEST_PORT).is_multiple_of(BLOCK_SIZE));
         assert_eq!(of_node(block, 0).unwrap(), [block + 1, block + 2, block + 3]);
         let last_node_index = 20;
         assert_eq!(of_node(block, last_node_index).unwrap().last(), Some(&(block + 63)));
         assert_eq!(of_node(block, last_node_index + 1), None);
         let too_many_nodes = 22;
         assert!(find_block(too_many_nodes).is_err());
+    }
+
+    #[test]
+    fn found_block_is_reserved_until_dropped() {
+        let nodes = 6;
+        let held = find_block(nodes).unwrap();
+        let block = held.first;
+        assert!(block >= LOWEST_PORT && (block - LOWEST_PORT).is_multiple_of(BLOCK_SIZE));
 
         let needed_ports = 1;
         // Nothing listens yet, so only the lock file reserves the block.

@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signal_spares_a_later_process_with_the_pid_and_a_zombie_has_ended() {
+    fn stale_handle_does_not_kill_a_later_process_with_the_same_pid() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         let process = Process::open(child.id()).unwrap();
 
@@ -152,6 +152,15 @@ mod tests {
         earlier.signal(Signal::KILL);
         assert!(earlier.ends_within(Duration::ZERO));
         assert!(!process.ends_within(Duration::from_millis(100)));
+
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn killed_process_counts_as_ended_while_it_is_a_zombie() {
+        let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+        let process = Process::open(child.id()).unwrap();
 
         // The killed child is a zombie until it is waited for.
         process.signal(Signal::KILL);

@@ -425,6 +425,7 @@ mod tests {
 
         let runs = run_to_end(&mut cluster, &via, &job);
 
+        // Only the leaseholder was asked, so there is one run. `ended` holds its error message.
         let error = runs[0].ended.clone().unwrap();
         let text_before_descriptor_details =
             format!("change replicas of r{0} failed: descriptor changed: [expected] r{0}:", job.range);

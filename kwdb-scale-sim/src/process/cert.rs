@@ -506,17 +506,20 @@ mod tests {
         let root = tmp.path().join("simulated").display().to_string();
         assert_replay_matches_recording(&root, run_command);
         assert_created_files(&root);
-
-        // The replay has left certificates in `c`. A single key that the group can read makes `list` fail.
-        fs::set_permissions(format!("{root}/c/node.key"), fs::Permissions::from_mode(0o640)).unwrap();
-        let refused = run_command(&args_in(&root, "list --certs-dir=c"));
-        assert!(refused.stderr.contains("node.key has permissions -rw-r-----, exceeds -rwx------"));
+        assert_list_refuses_a_key_that_the_group_can_read(&root);
 
         if let Some(kwbase) = std::env::var_os("KWDB_SCALE_KWBASE") {
             let root = tmp.path().join("real").display().to_string();
             assert_replay_matches_recording(&root, |args| run_real(Path::new(&kwbase), args));
             assert_created_files(&root);
         }
+    }
+
+    /// Uses the certificates that the replay has left in `c`.
+    fn assert_list_refuses_a_key_that_the_group_can_read(root: &str) {
+        fs::set_permissions(format!("{root}/c/node.key"), fs::Permissions::from_mode(0o640)).unwrap();
+        let refused = run_command(&args_in(root, "list --certs-dir=c"));
+        assert!(refused.stderr.contains("node.key has permissions -rw-r-----, exceeds -rwx------"));
     }
 
     /// Splits a command line, and puts its directories `c`, `d` and `none` under `root`.
@@ -587,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_to_sign_beyond_the_ca_lifetime_or_with_the_wrong_ca_key() {
+    fn refuses_to_sign_beyond_the_ca_lifetime() {
         let tmp = tempfile::tempdir().unwrap();
         let root = tmp.path().display().to_string();
         let run = |line: &str| run_command(&args_in(&root, line));
@@ -600,6 +603,14 @@ mod tests {
         assert!(outlives_ca.stderr.contains("CA lifetime is 99.99"), "{}", outlives_ca.stderr);
         assert!(outlives_ca.stderr.contains("--lifetime=99h"), "{}", outlives_ca.stderr);
         assert_eq!(run("create-node --certs-dir=c --ca-key=c/ca.key --lifetime=99h a").code, 0);
+    }
+
+    #[test]
+    fn refuses_to_sign_with_the_key_of_another_ca() {
+        let tmp = tempfile::tempdir().unwrap();
+        let root = tmp.path().display().to_string();
+        let run = |line: &str| run_command(&args_in(&root, line));
+        assert_eq!(run("create-ca --certs-dir=c --ca-key=c/ca.key --lifetime=100h").code, 0);
 
         // The key of a second CA, in `d`, does not fit the certificate of the first, in `c`.
         assert_eq!(run("create-ca --certs-dir=d --ca-key=d/ca.key").code, 0);

@@ -167,19 +167,37 @@ mod tests {
     use super::*;
 
     #[test]
+    fn open_store_cannot_be_opened_again() {
+        let tmp = tempfile::tempdir().unwrap();
+        let path = tmp.path().join("n1");
+        let _open_store = Store::open(&path).unwrap();
+
+        assert!(Store::open(&path).unwrap_err().contains("Resource temporarily unavailable"));
+    }
+
+    #[test]
+    fn join_writes_the_start_mode_into_the_store() {
+        let tmp = tempfile::tempdir().unwrap();
+        let path = tmp.path().join("n1");
+        let mut store = Store::open(&path).unwrap();
+
+        let start_mode = Some("start");
+        store.record_join("cluster-id", start_mode).unwrap();
+        drop(store);
+
+        assert_eq!(fs::read_to_string(path.join(START_MODE)).unwrap(), "start");
+    }
+
+    #[test]
     fn store_keeps_its_identity_until_it_is_wiped() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("n1");
         let mut store = Store::open(&path).unwrap();
-        // An open store is locked.
-        assert!(Store::open(&path).unwrap_err().contains("Resource temporarily unavailable"));
-
         let start_mode = Some("start");
         store.record_join("cluster-id", start_mode).unwrap();
         // The name is the path and an id, which differs for each new store there.
         let name = store.name();
         drop(store);
-        assert_eq!(fs::read_to_string(path.join(START_MODE)).unwrap(), "start");
 
         let store = Store::open(&path).unwrap();
         assert_eq!(store.name(), name);

@@ -281,6 +281,11 @@ fn overlaps(subnet: [u8; 3], other: u32, other_mask: u32) -> bool {
 mod tests {
     use super::*;
 
+    /// Returns the random number from which `free_subnet` takes these as the second and third octet.
+    fn proposing(octets: [u8; 2]) -> u64 {
+        u64::from(u16::from_le_bytes(octets))
+    }
+
     #[test]
     fn chosen_subnet_avoids_existing_addresses_and_routes() {
         let addresses_and_routes = r"2: eth0    inet 192.0.2.2/24 brd 192.0.2.255 scope global eth0
@@ -288,33 +293,48 @@ default via 192.0.2.1 dev eth0
 10.0.0.0/9 via 192.0.2.1 dev eth0
 10.200.7.0/24 dev x";
         let taken = parse_prefixes(addresses_and_routes);
-        // The random number that proposes these as the second and third octet of a subnet.
-        let proposing = |octets: [u8; 2]| u64::from(u16::from_le_bytes(octets));
 
-        // 10.1.1 and 10.127.255 lie in 10.0.0.0/9, and 10.200.7 has a route of its own.
+        // A subnet is 10.x.y, with a random x and y. Of these proposals, 10.1.1 and 10.127.255 lie in
+        // 10.0.0.0/9, and 10.200.7 has a route of its own.
         let mut proposals = [[1, 1], [127, 255], [200, 7], [200, 8]].into_iter();
         let draw = || proposals.next().map_or(0, proposing);
         assert_eq!(free_subnet(&taken, draw), Some([10, 200, 8]));
-
-        let eight_bit_mask = 0xff00_0000;
-        let all_of_ten = (u32::from(Ipv4Addr::new(10, 0, 0, 0)), eight_bit_mask);
-        // The next private range is 172.16.0.0/12, whose second octet begins at 16.
-        assert_eq!(free_subnet(&[all_of_ten], || proposing([7, 5])), Some([172, 16 + 7, 5]));
-
-        // An empty mask matches every address.
-        let everything = (0, 0);
-        assert_eq!(free_subnet(&[everything], || proposing([1, 0])), None);
     }
 
     #[test]
-    fn derives_host_addresses_and_namespace_names() {
-        let net =
-            LabNet { id: "kw01234567".to_owned(), subnet: [10, 1, 2], login: Login::Root, deploy: false };
-        assert!(net.id.len() <= 15, "Linux limits the name of an interface");
-        // Addresses begin at .11, and a lab has at most 200 hosts.
+    fn subnet_comes_from_the_next_private_range_if_the_first_is_taken() {
+        let taken = parse_prefixes("10.0.0.0/8");
+        let random_octets = || proposing([7, 5]);
+
+        // The next private range is 172.16.0.0/12, whose second octet begins at 16.
+        assert_eq!(free_subnet(&taken, random_octets), Some([172, 16 + 7, 5]));
+    }
+
+    #[test]
+    fn no_subnet_is_chosen_if_every_address_is_taken() {
+        let mask_that_matches_all = 0;
+        let taken = [(u32::from(Ipv4Addr::UNSPECIFIED), mask_that_matches_all)];
+        let random_octets = || proposing([1, 0]);
+
+        assert_eq!(free_subnet(&taken, random_octets), None);
+    }
+
+    fn lab_net(id: &str, subnet: [u8; 3]) -> LabNet {
+        assert!(id.len() <= 15, "Linux limits the name of an interface");
+        LabNet { id: id.to_owned(), subnet, login: Login::Root, deploy: false }
+    }
+
+    #[test]
+    fn subnet_has_200_host_addresses_that_begin_at_11() {
+        let net = lab_net("kw01234567", [10, 1, 2]);
         assert_eq!(net.host_address(0), Some(Ipv4Addr::new(10, 1, 2, 11)));
         assert!(net.host_address(199).is_some());
         assert_eq!(net.host_address(200), None);
+    }
+
+    #[test]
+    fn namespace_is_named_after_the_lab_and_the_host() {
+        let net = lab_net("kw01234567", [10, 1, 2]);
         assert_eq!(net.namespace("n3"), "kw01234567-n3");
     }
 }
