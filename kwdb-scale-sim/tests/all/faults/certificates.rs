@@ -17,7 +17,7 @@ use kwdb_scale_sim::memory::{Call, Fault, Which, World};
 use super::calls::{assert_survives_fault, every_fault};
 use super::cancels::assert_can_be_cancelled_everywhere;
 use super::crashes::assert_resumes_after_every_crash;
-use super::scene::{CERTIFICATE_CALLS, Moment, OldCertificates, Scene, TestJournal};
+use super::scene::{CERTIFICATE_CALLS, Moment, OldCertificates, Scene, TestJournal, Trial};
 
 /// The first four records are: begun, admitted, the intent to install certificates, and its outcome.
 const AFTER_INSTALLATION: Moment = Moment::Record(4);
@@ -54,23 +54,31 @@ async fn scale_out_survives_one_fault_in_any_certificate_call() {
     }
 }
 
-/// The installation of certificates on a new host breaks off halfway. It is finished if the operation
-/// continues, and rolled back if that is undone.
 #[tokio::test]
-async fn interrupted_installation_is_finished_or_rolled_back() {
+async fn interrupted_installation_is_finished_if_the_operation_continues() {
     for old in [OldCertificates::None, OldCertificates::RootOnly] {
         let scene = Scene::scale_out_issuing_certificates(old).await;
         let mut trial = scene.new_trial();
         interrupt_next_installation(&trial.world);
         let journal = TestJournal::default();
+
         let end = trial.run(&journal).await.unwrap();
+        // The operation may either carry on by itself or need a resume.
         let end = if matches!(end, End::Stopped(_)) { trial.resume(&journal).await } else { end };
         trial.assert_done(&end, "interrupted");
+    }
+}
 
+#[tokio::test]
+async fn interrupted_installation_is_rolled_back_by_an_undo() {
+    for old in [OldCertificates::None, OldCertificates::RootOnly] {
+        let scene = Scene::scale_out_issuing_certificates(old).await;
         let mut trial = scene.new_trial();
         interrupt_next_installation(&trial.world);
         let journal = TestJournal::cancelling_at(&[(AFTER_INSTALLATION, Cancel::Undo)]);
+
         let end = trial.run(&journal).await.unwrap();
+
         trial.assert_undone(&end, "interrupted, then undone");
         let is_restore =
             |r: &Record| matches!(r, Record::Intent { act: Act::RestoreCertificates { .. }, .. });
@@ -78,44 +86,55 @@ async fn interrupted_installation_is_finished_or_rolled_back() {
     }
 }
 
-/// The report says that certificates may have been replaced only if that is really unknown.
-#[tokio::test]
-async fn failure_report_says_whether_certificates_may_have_been_replaced() {
-    const UNCHANGED: &str = "the certificates of host n5 are unchanged";
-    const MAYBE_REPLACED: &str = "the certificates of host n5 may have been replaced; an undo restores them";
-    #[derive(PartialEq)]
-    enum FirstAttempt {
-        Fails,
-        StopsHalfway,
-    }
-    let fail = |kind| (Call::InstallCertificates, Which::All, Fault::Fail(kind));
+const UNCHANGED: &str = "the certificates of host n5 are unchanged";
+const MAYBE_REPLACED: &str = "the certificates of host n5 may have been replaced; an undo restores them";
 
+/// Runs the scale-out until it stops because the `failing` attempts to install certificates return an error.
+async fn run_with_failing_installation(mut trial: Trial, failing: Which, kind: PortErrorKind) -> Stopped {
+    let fault = (Call::InstallCertificates, failing, Fault::Fail(kind));
+    let end = trial.run_with_faults(&TestJournal::default(), &[fault]).await.unwrap();
+    let End::Stopped(stopped) = end else { panic!("{kind:?}: {end:?}") };
+    stopped
+}
+
+fn reports(stopped: &Stopped, line: &str) -> bool {
+    stopped.evidence.iter().any(|evidence| evidence == line)
+}
+
+#[tokio::test]
+async fn failed_installation_reports_whether_certificates_may_have_been_replaced() {
     for old in [OldCertificates::None, OldCertificates::RootOnly] {
         let scene = Scene::scale_out_issuing_certificates(old).await;
-        let failing_retries =
-            (Call::InstallCertificates, Which::From(2), Fault::Fail(PortErrorKind::Malformed));
-        // Only a lost connection or an interrupted first attempt leaves the result unknown.
-        for (rule, first_attempt, expected, unexpected) in [
-            (fail(PortErrorKind::Malformed), FirstAttempt::Fails, UNCHANGED, MAYBE_REPLACED),
-            (fail(PortErrorKind::Unreachable), FirstAttempt::Fails, UNCHANGED, MAYBE_REPLACED),
-            (fail(PortErrorKind::ConnectionLost), FirstAttempt::Fails, MAYBE_REPLACED, UNCHANGED),
-            (failing_retries, FirstAttempt::StopsHalfway, MAYBE_REPLACED, UNCHANGED),
+
+        // Only a lost connection leaves the result unknown.
+        for (kind, expected, unexpected) in [
+            (PortErrorKind::Malformed, UNCHANGED, MAYBE_REPLACED),
+            (PortErrorKind::Unreachable, UNCHANGED, MAYBE_REPLACED),
+            (PortErrorKind::ConnectionLost, MAYBE_REPLACED, UNCHANGED),
         ] {
-            let mut trial = scene.new_trial();
-            let is_interrupted = first_attempt == FirstAttempt::StopsHalfway;
-            if is_interrupted {
-                interrupt_next_installation(&trial.world);
-            }
+            let stopped = run_with_failing_installation(scene.new_trial(), Which::All, kind).await;
 
-            let what = format!("{rule:?}");
-            let end = trial.run_with_faults(&TestJournal::default(), &[rule]).await.unwrap();
-
-            let End::Stopped(stopped) = end else { panic!("{what}: {end:?}") };
-            let has = |line: &str| stopped.evidence.iter().any(|l| l == line);
-            assert!(has(expected), "{what}: {stopped:?}");
-            assert!(!has(unexpected), "{what}: {stopped:?}");
-            assert_eq!(lists_temporary_files(&stopped), is_interrupted, "{what}: {stopped:?}");
+            assert!(reports(&stopped, expected), "{kind:?}: {stopped:?}");
+            assert!(!reports(&stopped, unexpected), "{kind:?}: {stopped:?}");
+            assert!(!lists_temporary_files(&stopped), "{kind:?}: {stopped:?}");
         }
+    }
+}
+
+/// The first attempt stops halfway and leaves temporary files. Every retry fails.
+#[tokio::test]
+async fn interrupted_installation_reports_that_certificates_may_have_been_replaced() {
+    for old in [OldCertificates::None, OldCertificates::RootOnly] {
+        let scene = Scene::scale_out_issuing_certificates(old).await;
+        let trial = scene.new_trial();
+        interrupt_next_installation(&trial.world);
+        let retries = Which::From(2);
+
+        let stopped = run_with_failing_installation(trial, retries, PortErrorKind::Malformed).await;
+
+        assert!(reports(&stopped, MAYBE_REPLACED), "{stopped:?}");
+        assert!(!reports(&stopped, UNCHANGED), "{stopped:?}");
+        assert!(lists_temporary_files(&stopped), "{stopped:?}");
     }
 }
 
@@ -309,55 +328,94 @@ impl AbandonedHost {
     }
 }
 
-/// An operation has put certificates on host n5, and no longer runs. `clean_certificates` removes its
-/// temporary files there, and only reports anything else. `AbandonedHost` is a fake of that host.
-#[tokio::test]
-async fn cleanup_removes_temporary_files_and_reports_other_leftovers() {
+async fn ledger_before_installation() -> Ledger {
     let scene = Scene::scale_out_issuing_certificates(OldCertificates::RootOnly).await;
+    Ledger::new(scene.new_trial().plan.clone())
+}
+
+/// Cleans up after an operation that has put certificates on n5, and no longer runs. `host` is a fake of n5.
+async fn clean_up_after_installation(host: &AbandonedHost) -> Remains {
     let n5 = HostName::new("n5");
-    let mut ledger = Ledger::new(scene.new_trial().plan.clone());
-    let now = Timestamp::UNIX_EPOCH;
-    // An operation that installed no certificates has nothing to clean.
-    assert!(clean_certificates(&ledger, &AbandonedHost::default(), now).await.is_empty());
-
+    let mut ledger = ledger_before_installation().await;
     ledger.certified.insert(n5.clone(), certification_of(&n5, INSTALLATION_TAG));
-    let clean =
-        async |host: &AbandonedHost| clean_certificates(&ledger, host, now).await.remove(&n5).unwrap();
 
+    clean_certificates(&ledger, host, Timestamp::UNIX_EPOCH).await.remove(&n5).unwrap()
+}
+
+fn temporary_file() -> String {
+    format!("/etc/kaiwudb/certs.new-{INSTALLATION_TAG} on host n5")
+}
+
+fn host_with_temporary_file() -> AbandonedHost {
+    AbandonedHost::with(&CertificateFacts {
+        leftovers: vec![temporary_file()],
+        ..CertificateFacts::default()
+    })
+}
+
+#[tokio::test]
+async fn cleanup_reports_nothing_if_no_certificates_were_installed() {
+    let ledger = ledger_before_installation().await;
+    let now = Timestamp::UNIX_EPOCH;
+
+    assert!(clean_certificates(&ledger, &AbandonedHost::default(), now).await.is_empty());
+}
+
+#[tokio::test]
+async fn cleanup_leaves_a_host_without_temporary_files_alone() {
     let tidy = AbandonedHost::default();
-    assert_eq!(clean(&tidy).await, Remains::Nothing);
+    assert_eq!(clean_up_after_installation(&tidy).await, Remains::Nothing);
     assert_eq!(tidy.successful_cleans(), 0);
+}
 
-    let path = format!("/etc/kaiwudb/certs.new-{INSTALLATION_TAG} on host n5");
-    let temporary = CertificateFacts { leftovers: vec![path.clone()], ..CertificateFacts::default() };
-    let untidy = AbandonedHost::with(&temporary);
-    assert_eq!(clean(&untidy).await, Remains::Removed(vec![path.clone()]));
+#[tokio::test]
+async fn cleanup_removes_a_temporary_file() {
+    let untidy = host_with_temporary_file();
+    assert_eq!(clean_up_after_installation(&untidy).await, Remains::Removed(vec![temporary_file()]));
     assert_eq!(untidy.successful_cleans(), 1);
+}
 
-    // A resume or an undo still needs the files of an interrupted installation.
-    let half_installed =
-        AbandonedHost::with(&CertificateFacts { state: CertificateState::Half, ..temporary.clone() });
-    assert_left(&clean(&half_installed).await, &[&path], "being installed");
+/// A resume or an undo still needs these files.
+#[tokio::test]
+async fn cleanup_keeps_the_files_of_an_interrupted_installation() {
+    let mut half_installed = host_with_temporary_file();
+    half_installed.facts.state = CertificateState::Half;
+
+    assert_left(&clean_up_after_installation(&half_installed).await, &[&temporary_file()], "being installed");
     assert_eq!(half_installed.successful_cleans(), 0);
+}
 
-    // The archive is kept for the host's join.
+#[tokio::test]
+async fn cleanup_keeps_the_archive_that_the_host_needs_to_join() {
     let present = vec!["kaiwudb_certs.tar.gz".to_owned()];
     let with_archive = AbandonedHost::with(&CertificateFacts { present, ..CertificateFacts::default() });
-    assert_left(&clean(&with_archive).await, &["kaiwudb_certs.tar.gz on host n5"], "join");
+    assert_left(
+        &clean_up_after_installation(&with_archive).await,
+        &["kaiwudb_certs.tar.gz on host n5"],
+        "join",
+    );
     assert_eq!(with_archive.successful_cleans(), 0);
+}
 
+#[tokio::test]
+async fn cleanup_reports_a_host_that_it_cannot_inspect() {
     let unreachable =
-        AbandonedHost { look_error: Some(PortErrorKind::Unreachable), ..AbandonedHost::with(&temporary) };
-    assert_left(&clean(&unreachable).await, &[], "could not be inspected: ");
+        AbandonedHost { look_error: Some(PortErrorKind::Unreachable), ..host_with_temporary_file() };
+    assert_left(&clean_up_after_installation(&unreachable).await, &[], "could not be inspected: ");
     assert_eq!(unreachable.successful_cleans(), 0);
+}
 
-    let denying =
-        AbandonedHost { clean_error: Some(PortErrorKind::Denied), ..AbandonedHost::with(&temporary) };
-    assert_left(&clean(&denying).await, &[&path], "could not be removed: ");
+#[tokio::test]
+async fn cleanup_reports_a_file_that_it_may_not_remove() {
+    let denying = AbandonedHost { clean_error: Some(PortErrorKind::Denied), ..host_with_temporary_file() };
+    assert_left(&clean_up_after_installation(&denying).await, &[&temporary_file()], "could not be removed: ");
     assert_eq!(denying.successful_cleans(), 0);
+}
 
+#[tokio::test]
+async fn cleanup_reports_a_file_that_outlives_its_removal() {
     // The removal reports success, but a second look still finds the file.
-    let file_stays = AbandonedHost { keeps_leftovers: true, ..AbandonedHost::with(&temporary) };
-    assert_left(&clean(&file_stays).await, &[&path], "still exists");
+    let file_stays = AbandonedHost { keeps_leftovers: true, ..host_with_temporary_file() };
+    assert_left(&clean_up_after_installation(&file_stays).await, &[&temporary_file()], "still exists");
     assert_eq!(file_stays.successful_cleans(), 1);
 }
