@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kwdb_scale_core::execute::{Cancel, End, StopReason};
 
-use super::scene::{Crash, Moment, Scene, TestJournal};
+use super::scene::{Crash, Moment, Scene, TestJournal, Trial};
 
 /// Counts the records of an undisturbed run. Then crashes before and after each, and asserts that a resume
 /// finishes.
@@ -70,40 +70,60 @@ async fn scale_in_that_leaves_the_node_drained_resumes_after_any_crash() {
     assert_resumes_after_every_crash(Scene::leave_drained().await).await;
 }
 
-/// After a crash at any record of an undo, a resume continues the undo.
+/// The user asks for an undo while this record is written.
+const MIDWAY_RECORD: usize = 12;
+/// The record that holds that request.
+const UNDO_REQUEST: usize = MIDWAY_RECORD + 1;
+
+fn journal_with_undo_midway() -> TestJournal {
+    TestJournal::cancelling_at(&[(Moment::Record(MIDWAY_RECORD), Cancel::Undo)])
+}
+
+/// Runs until the crash of `journal`, which is simulated by a write that fails.
+pub(crate) async fn run_to_crash(trial: &mut Trial, journal: &TestJournal, case: &str) {
+    let end = trial.run(journal).await.unwrap();
+    let End::Stopped(stopped) = end else { panic!("{case}: {end:?}") };
+    assert_eq!(stopped.reason, StopReason::Journal, "{case}");
+}
+
+/// Returns every point of a crash, from just after the record `first` to just after `last`.
+pub(crate) fn crash_points_after(first: usize, last: usize) -> impl Iterator<Item = (usize, Crash)> {
+    (first..=last).flat_map(|n| [(n, Crash::Before), (n, Crash::After)]).skip(1)
+}
+
+/// Once the journal has the request for an undo, a resume continues the undo.
 #[tokio::test]
 async fn undo_resumes_after_any_crash() {
-    // The undo is requested while some record is written, so the next one holds the request.
-    const MIDWAY_RECORD: usize = 12;
-    const UNDO_REQUEST: usize = MIDWAY_RECORD + 1;
     let scene = Scene::draining_replace_without_rebalancing().await;
-    let cancel = [(Moment::Record(MIDWAY_RECORD), Cancel::Undo)];
 
+    // A run without a crash counts the records.
     let mut trial = scene.new_trial();
-    let journal = TestJournal::cancelling_at(&cancel);
+    let journal = journal_with_undo_midway();
     let end = trial.run(&journal).await.unwrap();
     trial.assert_undone(&end, "without a crash");
     let records = journal.all_records().await.len();
     // The undo must write several records of its own, or the loop would test nothing.
     assert!(records > UNDO_REQUEST + 2, "{:#?}", journal.all_records().await);
 
-    for n in UNDO_REQUEST..=records {
-        for how in [Crash::Before, Crash::After] {
-            let case = format!("crash {how:?} record {n} of {records}");
-            let mut trial = scene.new_trial();
-            let journal = TestJournal::cancelling_at(&cancel).and_crashing(n, how);
-            let end = trial.run(&journal).await.unwrap();
-            let End::Stopped(stopped) = end else { panic!("{case}: {end:?}") };
-            // A crash is simulated by a journal that fails.
-            assert_eq!(stopped.reason, StopReason::Journal, "{case}");
+    for (n, how) in crash_points_after(UNDO_REQUEST, records) {
+        let case = format!("crash {how:?} record {n} of {records}");
+        let mut trial = scene.new_trial();
+        let journal = journal_with_undo_midway().and_crashing(n, how);
+        run_to_crash(&mut trial, &journal, &case).await;
 
-            let end = trial.resume(&journal).await;
-            if n == UNDO_REQUEST && how == Crash::Before {
-                // The crash came before the undo request was journalled, so the operation continues forwards.
-                trial.assert_done(&end, &case);
-            } else {
-                trial.assert_undone(&end, &case);
-            }
-        }
+        let end = trial.resume(&journal).await;
+        trial.assert_undone(&end, &case);
     }
+}
+
+#[tokio::test]
+async fn resume_continues_forwards_if_a_crash_loses_the_undo_request() {
+    let case = "crash before the undo request is recorded";
+    let scene = Scene::draining_replace_without_rebalancing().await;
+    let mut trial = scene.new_trial();
+    let journal = journal_with_undo_midway().and_crashing(UNDO_REQUEST, Crash::Before);
+    run_to_crash(&mut trial, &journal, case).await;
+
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, case);
 }

@@ -65,27 +65,40 @@ fn is_shrinking(trial: &Trial) -> bool {
     is_marked(&cluster, NodeId(5)) && ranges.iter().any(|range| range.replicas.len() == 5)
 }
 
-/// A member stays down, so the guard must recommission the leaving node, but every such call fails. It gives
-/// up after the policy's `stall_after`, or at once if repeating a login could lock the user out.
+/// The waits between attempts grow, so there are few of them.
+#[track_caller]
+fn assert_few_attempts(trial: &Trial) {
+    let attempt_limit = 15;
+    assert!(trial.calls[&Call::Recommission] < CALLS_PER_ATTEMPT * attempt_limit, "too many attempts");
+}
+
+/// A member stays down, so the guard must recommission the leaving node, or KWDB may drop live replicas.
+/// Every such call fails, and the guard gives up after `STALL_MINUTES`, the policy's `stall_after`.
 #[tokio::test]
-async fn guard_tries_until_the_stall_time_unless_its_credentials_are_rejected() {
-    for (kind, reason, expected_minutes) in [
-        // Only an error that is not transient counts as a failed action.
-        (Unreachable, StopReason::GateClosed, STALL_MINUTES),
-        (Denied, StopReason::ActFailed, STALL_MINUTES),
-        (Authentication, StopReason::ActFailed, 0),
-    ] {
+async fn guard_retries_a_failing_recommission_until_the_stall_time() {
+    // `Unreachable` is transient, so it does not count as a failed action.
+    for (kind, reason) in [(Unreachable, StopReason::GateClosed), (Denied, StopReason::ActFailed)] {
         let mut trial = scale_in_with_member_down(FOR_GOOD).await;
         let (stopped, minutes_taken) =
             run_to_stop(&mut trial, &TestJournal::default(), &[every_recommission_fails(kind)]).await;
 
-        assert_eq!((stopped.reason, minutes_taken), (reason, expected_minutes), "{stopped:?}");
+        assert_eq!((stopped.reason, minutes_taken), (reason, STALL_MINUTES), "{stopped:?}");
         assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
-
-        // The waits between attempts grow, so there are few of them.
-        let attempt_limit = 15;
-        assert!(trial.calls[&Call::Recommission] < CALLS_PER_ATTEMPT * attempt_limit, "too many attempts");
+        assert_few_attempts(&trial);
     }
+}
+
+/// A member stays down, so the guard must recommission the leaving node, or KWDB may drop live replicas. But
+/// repeating a rejected login could lock the user out.
+#[tokio::test]
+async fn guard_gives_up_at_once_if_its_credentials_are_rejected() {
+    let mut trial = scale_in_with_member_down(FOR_GOOD).await;
+    let (stopped, minutes_taken) =
+        run_to_stop(&mut trial, &TestJournal::default(), &[every_recommission_fails(Authentication)]).await;
+
+    assert_eq!((stopped.reason, minutes_taken), (StopReason::ActFailed, 0), "{stopped:?}");
+    assert!(warns_of_dropped_replicas(&stopped), "{stopped:?}");
+    assert_few_attempts(&trial);
 }
 
 /// One attempt of the guard to recommission calls each remaining member in turn. It gives up after an attempt
@@ -106,31 +119,37 @@ async fn only_members_that_answer_decide_whether_the_credentials_are_rejected() 
     }
 }
 
-/// While a member is down, the leaving node must be recommissioned, or KWDB may drop live replicas. So the
-/// guard and an undo retry even after `Denied`, an error that a retry does not usually cure.
-#[tokio::test]
-async fn guard_and_undo_outlast_an_error_that_is_not_transient() {
+fn first_recommissions_are_denied() -> Vec<(Call, Which, Fault)> {
     // Each remaining member is tried at least twice in vain.
     let denied_calls = 2 * CALLS_PER_ATTEMPT + 1;
-    let faults = Vec::from_iter(
-        (1..=denied_calls).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))),
-    );
+    (1..=denied_calls).map(|call| (Call::Recommission, Which::Nth(call), Fault::Fail(Denied))).collect()
+}
 
+/// While a member is down, the leaving node must be recommissioned, or KWDB may drop live replicas. So the
+/// guard retries even after `Denied`, an error that a retry does not usually cure.
+#[tokio::test]
+async fn guard_retries_a_denied_recommission() {
     // The member returns after 90 s, so the scale-in can finish.
     let mut trial = scale_in_with_member_down(Duration::from_secs(90)).await;
-    let end = trial.run_with_faults(&TestJournal::default(), &faults).await.unwrap();
+    let end =
+        trial.run_with_faults(&TestJournal::default(), &first_recommissions_are_denied()).await.unwrap();
     trial.assert_done(&end, "the guard");
+}
 
+/// While a member is down, the leaving node must be recommissioned, or KWDB may drop live replicas. So an
+/// undo retries even after `Denied`, an error that a retry does not usually cure.
+#[tokio::test]
+async fn undo_retries_a_denied_recommission() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     let journal = TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Undo)]);
-    let end = trial.run_with_faults(&journal, &faults).await.unwrap();
+    let end = trial.run_with_faults(&journal, &first_recommissions_are_denied()).await.unwrap();
     trial.assert_undone(&end, "the undo");
 }
 
 /// A member stays down, and the guard's attempts to recommission the leaving node all fail. After Ctrl-C, it
 /// keeps trying only for two minutes, and not until `stall_after`.
 #[tokio::test]
-async fn pending_stop_bounds_the_attempts_to_two_minutes() {
+async fn cancel_limits_the_guards_attempts_to_two_minutes() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     let journal = TestJournal::cancelling_at(&[(AFTER_FIRST_RECOMMISSION, Cancel::Leave)]);
     let (stopped, minutes_taken) =
@@ -155,15 +174,15 @@ async fn stop_waits_for_the_ranges_if_the_member_returns_after_a_failed_recommis
 }
 
 /// When one of five nodes leaves, system ranges shrink from five replicas to three. If a member fails
-/// meanwhile, KWDB may drop live ones. So a first Ctrl-C (`Cancel::Leave`) keeps the guard running until they
+/// meanwhile, KWDB may drop live ones. So a first cancel (`Cancel::Leave`) keeps the guard running until they
 /// have shrunk. A second one exits at once, and must warn of that risk.
 #[tokio::test]
-async fn second_stop_names_the_danger() {
+async fn second_cancel_warns_that_live_replicas_may_be_dropped() {
     let mut trial = Scene::remove_one_of_five().await.new_trial();
     // Cancel at the two records after the intent to mark, when ranges have just begun to drop replicas.
-    let first_stop = (Moment::Record(MARK_INTENT + 1), Cancel::Leave);
-    let second_stop = (Moment::Record(MARK_INTENT + 2), Cancel::Leave);
-    let journal = TestJournal::cancelling_at(&[first_stop, second_stop]);
+    let first_cancel = (Moment::Record(MARK_INTENT + 1), Cancel::Leave);
+    let second_cancel = (Moment::Record(MARK_INTENT + 2), Cancel::Leave);
+    let journal = TestJournal::cancelling_at(&[first_cancel, second_cancel]);
     let no_faults = [];
     let (stopped, _) = run_to_stop(&mut trial, &journal, &no_faults).await;
 
@@ -182,9 +201,9 @@ async fn rejected_mark_is_no_danger() {
 }
 
 /// Node 3 is down, so the guard recommissions the leaving node. That takes effect, but the call times out.
-/// The other members show that the mark is cleared, so the ending reports the recommission and no danger.
+/// The other members show that the mark is cleared, so the report names the recommission and no danger.
 #[tokio::test]
-async fn witnesses_confirm_a_recommission_whose_answer_was_lost() {
+async fn members_confirm_a_recommission_whose_answer_was_lost() {
     let mut trial = scale_in_with_member_down(FOR_GOOD).await;
     let fault = (Call::Recommission, Which::All, Fault::LoseAnswer(Deadline));
     // The dead member never returns, so cancel to get the report.
@@ -207,6 +226,8 @@ async fn mark_that_fails_after_its_effect_is_taken_back_before_the_stop() {
     assert!(!is_marked(&trial.world.cluster(), NodeId(5)), "{stopped:?}");
 }
 
+/// A resumed operation repeats its checks, and no guard watches the ranges meanwhile. So it must not leave a
+/// node marked while they drop replicas.
 #[tokio::test]
 async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
     let mut trial = Scene::new(&cluster_of(5), scale_in(&[4, 5]), Options::default()).await.new_trial();
@@ -226,7 +247,8 @@ async fn half_marked_batch_is_recommissioned_before_the_checks_run_again() {
 
 /// A call that has failed may still have taken effect, so the final report says "may" about it.
 #[tokio::test]
-async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
+async fn report_distinguishes_uncertain_actions_from_confirmed_ones() {
+    // This replacement changes a cluster setting, marks the old node, and later stops it.
     let scene = Scene::draining_replace_without_rebalancing().await;
     let setting_in_doubt = "may have been changed from";
     let setting_confirmed = "was changed from";
@@ -245,25 +267,39 @@ async fn ending_tells_a_failed_setting_or_stop_from_a_confirmed_one() {
     }
 }
 
-/// Node 3 stays down, so the guard recommissions the leaving node 5, which then dies too. The ending advises
-/// a repair of node 5, unless someone else has marked it meanwhile.
-#[tokio::test]
-async fn recommissioned_node_that_dies_is_named_unless_a_repair_has_marked_it() {
-    for is_repaired in [false, true] {
-        let mut trial = scale_in_with_member_down(FOR_GOOD).await;
-        let time_to_recommission = Duration::from_secs(60);
-        let died = trial.world.now() + time_to_recommission;
-        trial.world.at(died, |cluster| assert!(cluster.kill_node(&SimHost::numbered(5).address)));
-        if is_repaired {
-            // This mark stands for another user's repair.
-            trial.world.at(died + Duration::from_secs(30), |cluster| {
-                cluster.decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
-            });
-        }
+const TIME_TO_RECOMMISSION: Duration = Duration::from_secs(60);
 
-        let end = trial.run(&TestJournal::default()).await.unwrap();
-        let End::Stopped(stopped) = end else { panic!("{end:?}") };
-        let advises_repair = stopped.next.iter().any(|line| line.contains("scale-in of it with --gone"));
-        assert_eq!(advises_repair, !is_repaired, "{stopped:?}");
-    }
+fn kill_node_5_after(trial: &Trial, delay: Duration) {
+    let died = trial.world.now() + delay;
+    trial.world.at(died, |cluster| assert!(cluster.kill_node(&SimHost::numbered(5).address)));
+}
+
+fn advises_removal_as_gone(stopped: &Stopped) -> bool {
+    stopped.next.iter().any(|line| line.contains("scale-in of it with --gone"))
+}
+
+/// Node 3 stays down, so the guard recommissions the leaving node 5, which then dies too.
+#[tokio::test]
+async fn report_advises_removing_a_recommissioned_node_that_has_died() {
+    let mut trial = scale_in_with_member_down(FOR_GOOD).await;
+    kill_node_5_after(&trial, TIME_TO_RECOMMISSION);
+
+    let end = trial.run(&TestJournal::default()).await.unwrap();
+    let End::Stopped(stopped) = end else { panic!("{end:?}") };
+    assert!(advises_removal_as_gone(&stopped), "{stopped:?}");
+}
+
+/// Node 3 stays down, so the guard recommissions the leaving node 5, which then dies too. Another user begins
+/// to remove it 30 s later.
+#[tokio::test]
+async fn report_does_not_advise_removing_a_dead_node_that_another_user_has_marked() {
+    let mut trial = scale_in_with_member_down(FOR_GOOD).await;
+    kill_node_5_after(&trial, TIME_TO_RECOMMISSION);
+    trial.world.at(trial.world.now() + TIME_TO_RECOMMISSION + Duration::from_secs(30), |cluster| {
+        cluster.decommission(&SimHost::numbered(1).address, &[NodeId(5)]).unwrap();
+    });
+
+    let end = trial.run(&TestJournal::default()).await.unwrap();
+    let End::Stopped(stopped) = end else { panic!("{end:?}") };
+    assert!(!advises_removal_as_gone(&stopped), "{stopped:?}");
 }

@@ -14,6 +14,7 @@ use kwdb_scale_core::topology::{Address, NodeId, RangeId};
 use kwdb_scale_sim::memory::{SimHost, World};
 use kwdb_scale_sim::model::Cluster;
 
+use super::crashes::{crash_points_after, run_to_crash};
 use super::scene::{Crash, Scene, TestJournal, Trial, cluster_of, is_marked, scale_in};
 use crate::model_support::MIN_FIVE_REPLICA_RANGES;
 
@@ -158,18 +159,20 @@ async fn assert_ranges_survive_any_death(queue: Queue, step: usize) {
 }
 
 /// Removing one of five nodes shrinks the system ranges from five replicas to three. Each case kills one
-/// remaining member meanwhile, and every second is tried. `Queue::Available` lets the operation nudge ranges.
+/// remaining member meanwhile. With `Queue::Available`, the operation asks KWDB to handle each range at once,
+/// so they shrink quickly and every second can be tried.
 #[tokio::test]
 async fn ranges_keep_three_live_replicas_if_a_member_dies_while_they_shrink() {
     let seconds_between_cases = 1;
     assert_ranges_survive_any_death(Queue::Available, seconds_between_cases).await;
 }
 
-/// One of five nodes leaves, and each case kills another member at some time while ranges shrink from five
-/// replicas to three. Without nudges (`Queue::Missing`) that takes long, so only every ninth second is tried.
+/// Removing one of five nodes shrinks the system ranges from five replicas to three. Each case kills one
+/// remaining member meanwhile. With `Queue::Missing`, the operation cannot hurry KWDB, so that takes long and
+/// only every ninth second is tried.
 #[tokio::test]
 #[ignore = "slow"]
-async fn ranges_keep_three_live_replicas_if_a_member_dies_at_the_scanners_pace() {
+async fn ranges_keep_three_live_replicas_if_a_member_dies_while_they_shrink_slowly() {
     let seconds_between_cases = 9;
     assert_ranges_survive_any_death(Queue::Missing, seconds_between_cases).await;
 }
@@ -198,55 +201,59 @@ async fn restart_causes_no_recommission_if_ranges_keep_their_replica_count() {
     }
 }
 
+const OUTAGE: Duration = Duration::from_secs(70);
+
+fn trial_with_outage_of_node_4(scene: &Scene, mark_time: Timestamp) -> Trial {
+    let trial = scene.new_trial();
+    let restart_node_4 = trial.restart_event(4);
+    trial.world.at(mark_time + Duration::from_millis(300), |cluster| kill(cluster, 4));
+    trial.world.at(mark_time + OUTAGE, restart_node_4);
+    trial
+}
+
+/// Runs without a crash, in which the guard must recommission. Returns the number of records.
+async fn count_records_without_a_crash(mut trial: Trial) -> usize {
+    let journal = TestJournal::default();
+    let end = trial.run(&journal).await.unwrap();
+    trial.assert_done(&end, "without a crash");
+    let records = timed_records(&journal).await;
+    assert!(has_recommission(&records), "{records:#?}");
+    records.len()
+}
+
+/// Half of the cases resume soon, and the others only when the outage is over.
+fn time_until_resume(how: Crash) -> Duration {
+    match how {
+        Crash::After => Duration::from_secs(5),
+        Crash::Before => OUTAGE + Duration::from_secs(20),
+    }
+}
+
 /// Node 5 of five leaves, and node 4 is down for a while. So the guard recommissions node 5, and later marks
 /// it again. Wherever the operator's process crashes in this, a resume must finish with three live replicas
 /// in each range that had five.
 #[tokio::test]
 #[ignore = "slow"]
 async fn quorum_guard_resumes_after_a_crash_at_any_record() {
+    // This record announces the mark. Before it, there is nothing to guard.
     const MARK_INTENT: usize = 3;
     let scene = Scene::remove_one_of_five().await;
     let (mark_time, _) = time_undisturbed_run(&scene, Queue::Available).await;
-    let outage_seconds = 70;
-    let trial_with_outage = || {
-        let trial = scene.new_trial();
-        let restart_node_4 = trial.restart_event(4);
-        trial.world.at(mark_time + Duration::from_millis(300), |cluster| kill(cluster, 4));
-        trial.world.at(mark_time + Duration::from_secs(outage_seconds), restart_node_4);
-        trial
-    };
+    let records = count_records_without_a_crash(trial_with_outage_of_node_4(&scene, mark_time)).await;
 
-    let journal = TestJournal::default();
-    let mut trial = trial_with_outage();
-    let end = trial.run(&journal).await.unwrap();
-    trial.assert_done(&end, "without a crash");
-    let records = timed_records(&journal).await;
-    assert!(has_recommission(&records), "{records:#?}");
+    for (n, how) in crash_points_after(MARK_INTENT, records) {
+        let case = format!("crash {how:?} record {n} of {records}");
+        let mut trial = trial_with_outage_of_node_4(&scene, mark_time);
+        let had_five = ranges_with_five_replicas(&trial.world);
+        let journal = TestJournal::crashing_at(n, how);
+        run_to_crash(&mut trial, &journal, &case).await;
 
-    // Record `MARK_INTENT` announces the mark. Skip earlier crashes: there is nothing to guard yet, and the
-    // plan would be out of date.
-    for n in MARK_INTENT..=records.len() {
-        for how in [Crash::Before, Crash::After] {
-            if n == MARK_INTENT && how == Crash::Before {
-                continue;
-            }
+        trial.world.advance(time_until_resume(how));
+        let end = trial.resume(&journal).await;
 
-            let case = format!("crash {how:?} record {n} of {}", records.len());
-            let mut trial = trial_with_outage();
-            let had_five = ranges_with_five_replicas(&trial.world);
-            let journal = TestJournal::crashing_at(n, how);
-            let end = trial.run(&journal).await.unwrap();
-            // A crash is simulated by a journal that fails.
-            assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Journal), "{case}: {end:?}");
-
-            // Half of the cases resume soon, and the others only when the outage is over.
-            let seconds_until_resume = if how == Crash::After { 5 } else { outage_seconds + 20 };
-            trial.world.advance(Duration::from_secs(seconds_until_resume));
-            let end = trial.resume(&journal).await;
-            trial.assert_done(&end, &case);
-            let voters = live_and_total_voters(&trial.world);
-            assert!(had_five.iter().all(|r| voters.get(r).is_some_and(|(live, _)| *live >= 3)), "{case}");
-        }
+        trial.assert_done(&end, &case);
+        let voters = live_and_total_voters(&trial.world);
+        assert!(had_five.iter().all(|r| voters.get(r).is_some_and(|(live, _)| *live >= 3)), "{case}");
     }
 }
 
@@ -327,25 +334,39 @@ fn count_ranges_above_three_replicas(world: &World) -> usize {
     live_and_total_voters(world).values().filter(|(_, all)| *all > 3).count()
 }
 
-/// When one of five nodes leaves, system ranges shrink from five replicas to three, and need the guard
-/// meanwhile. So a first Ctrl-C waits until they have shrunk. A second one exits immediately.
+/// When one of five nodes leaves, system ranges shrink from five replicas to three. KWDB may drop live ones
+/// if a member fails meanwhile, so the operation must keep guarding them.
 #[tokio::test]
-async fn first_cancel_waits_for_shrinking_ranges_and_second_exits_immediately() {
+async fn first_cancel_waits_until_the_ranges_have_shrunk() {
     let scene = Scene::remove_one_of_five().await;
-    // With nudges (`Queue::Available`), the ranges shrink before a second cancel could arrive.
-    for (queue, cancels) in [(Queue::Available, 1), (Queue::Missing, 1), (Queue::Missing, 2)] {
-        let case = format!("queue {queue:?}, cancelled {cancels} times");
+    let cancels = 1;
+
+    // The ranges shrink quickly if the operation can use KWDB's replicate queue, and slowly otherwise.
+    for queue in [Queue::Available, Queue::Missing] {
+        let case = format!("queue {queue:?}");
         let (mut trial, journal, end) = cancel_after_mark(&scene, queue, cancels).await;
 
         assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{case}: {end:?}");
         let shrinking = count_ranges_above_three_replicas(&trial.world);
-        if cancels == 1 {
-            assert_eq!(shrinking, 0, "{case}: it must wait for all ranges");
-        } else {
-            assert!(shrinking > 0, "{case}: it must not wait");
-        }
+        assert_eq!(shrinking, 0, "{case}: it must wait for all ranges");
 
         let end = trial.resume(&journal).await;
         trial.assert_done(&end, &case);
     }
+}
+
+/// When one of five nodes leaves, system ranges shrink from five replicas to three. With `Queue::Missing`,
+/// the operation cannot hurry that, so there is time for a second cancel.
+#[tokio::test]
+async fn second_cancel_exits_while_ranges_still_shrink() {
+    let scene = Scene::remove_one_of_five().await;
+    let cancels = 2;
+
+    let (mut trial, journal, end) = cancel_after_mark(&scene, Queue::Missing, cancels).await;
+
+    assert!(matches!(&end, End::Stopped(s) if s.reason == StopReason::Cancelled), "{end:?}");
+    assert!(count_ranges_above_three_replicas(&trial.world) > 0, "it must not wait");
+
+    let end = trial.resume(&journal).await;
+    trial.assert_done(&end, "cancelled twice");
 }
