@@ -185,7 +185,8 @@ async fn inspections_if_live_after(scene: &Scene, live_after: i64) -> u32 {
     trial.calls[&Call::Inspect]
 }
 
-/// After the answer to a start is lost, the host is inspected only until the members list the new node.
+/// The answer to the start of a new node is lost, so the operation inspects its host to learn whether it
+/// runs. The members first list the node as not live, and report it live either 20 s or 50 s later.
 #[tokio::test]
 async fn host_is_not_inspected_again_once_members_list_its_node() {
     let scene = Scene::scale_out_by_one().await;
@@ -213,10 +214,11 @@ async fn hanging_stop_call_times_out_and_a_resume_finishes() {
     trial.assert_done(&end, "resumed with a stop call that returns");
 }
 
-/// After the mark, the liveness answers omit node 3. The replicas that a range needs depend on the number of
-/// members, so ranges could look healthy with too few. The leaving node must not be stopped then.
+/// Once node 5 is marked as leaving, the answers about liveness omit node 3. A smaller cluster needs fewer
+/// replicas, so ranges could now look healthy with too few. The operation must not stop node 5 on such
+/// answers.
 #[tokio::test]
-async fn no_node_is_stopped_while_gossip_lacks_a_member() {
+async fn no_node_is_stopped_while_liveness_answers_omit_a_member() {
     let scene = Scene::remove_one_of_five().await;
     let mut trial = scene.new_trial();
     let hide_node_3_after_mark: Edit = Arc::new(|_, answer| {

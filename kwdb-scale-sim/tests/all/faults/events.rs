@@ -86,8 +86,7 @@ async fn scale_in_finishes_if_a_remaining_node_restarts() {
     }
 }
 
-/// While the gateway, node 1, is down, the leaving node is not stopped. Once node 1 is back, a resume
-/// finishes.
+/// Node 1, the gateway through which the operation reaches the cluster, dies at a different time in each run.
 #[tokio::test]
 #[ignore = "slow"]
 async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
@@ -104,18 +103,28 @@ async fn scale_in_stops_if_a_gateway_dies_and_resumes_once_it_is_back() {
         match stop_reason(&end) {
             // The gateway died before the first action.
             Some(StopReason::Refused) => assert!(!journal.has_any_intent().await, "{case}"),
+            // The gateway died midway, so the leaving node must keep running until it is back.
             Some(StopReason::GateClosed | StopReason::Deadline) => {
-                trial.restart_now(1);
-                let time_to_become_live = Duration::from_secs(60);
-                trial.world.advance(time_to_become_live);
-                let end = trial.resume(&journal).await;
-                trial.assert_done(&end, &case);
+                assert_resume_finishes_after_restart_of_node_1(&mut trial, &journal, &case).await;
             }
             // The gateway died too late to matter.
             None => assert!(matches!(end, End::Done(_)), "{case}"),
             Some(other) => panic!("{case}: {other:?} {end:?}"),
         }
     }
+}
+
+async fn assert_resume_finishes_after_restart_of_node_1(
+    trial: &mut Trial,
+    journal: &TestJournal,
+    case: &str,
+) {
+    trial.restart_now(1);
+    let time_to_become_live = Duration::from_secs(60);
+    trial.world.advance(time_to_become_live);
+
+    let end = trial.resume(journal).await;
+    trial.assert_done(&end, case);
 }
 
 /// Node 5 is being removed, and another user recommissions it through node 2, at a different time in each
@@ -156,26 +165,31 @@ fn start_new_node_on_host_5() -> impl FnOnce(&mut Cluster) + Send + 'static {
     }
 }
 
-/// A new node starts at the leaving node's address before the operation reaches its stop step.
+/// Runs the operation, and resumes it if it stops.
+async fn assert_finishes_safely(trial: &mut Trial, case: &str) {
+    let journal = TestJournal::default();
+    let mut end = trial.run(&journal).await.unwrap();
+    trial.assert_no_rule_broken(case);
+    if matches!(end, End::Stopped(_)) {
+        end = trial.resume(&journal).await;
+    }
+    trial.assert_no_rule_broken(case);
+    assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
+}
+
+/// The leaving node 5 dies, and a new node starts at its address. The stop of node 5 must not hit it.
 #[tokio::test]
 async fn new_node_at_the_leaving_nodes_address_is_not_stopped() {
     let scene = Scene::remove_one_of_five().await;
-    // The stop is sent after about 81 s. A node that joins in the last second before it cannot be seen in
-    // time.
-    for (killed_at, gap) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
-        let case = format!("killed at {killed_at} s, a new node starts there {gap} s later");
+    // The stop is due after about 81 s. Every new node starts at least a second before or after that, because
+    // one that joins in the last second cannot be seen in time.
+    for (killed_at, delay) in [(20, 1), (20, 30), (45, 2), (60, 1), (70, 1), (70, 12), (77, 1)] {
+        let case = format!("killed at {killed_at} s, a new node starts there {delay} s later");
         let mut trial = scene.new_trial();
         schedule_after(&trial, killed_at, kill_node(5));
-        schedule_after(&trial, killed_at + gap, start_new_node_on_host_5());
+        schedule_after(&trial, killed_at + delay, start_new_node_on_host_5());
 
-        let journal = TestJournal::default();
-        let mut end = trial.run(&journal).await.unwrap();
-        trial.assert_no_rule_broken(&case);
-        if matches!(end, End::Stopped(_)) {
-            end = trial.resume(&journal).await;
-        }
-        trial.assert_no_rule_broken(&case);
-        assert!(matches!(end, End::Done(_)), "{case}: {end:?}");
+        assert_finishes_safely(&mut trial, &case).await;
 
         // A node that was stopped by mistake would no longer be live after this time.
         trial.world.advance(Duration::from_secs(60));

@@ -28,12 +28,18 @@ fn leave_drained() -> Options {
     Options { finish: Finish::LeaveDrained, ..Options::default() }
 }
 
-/// A node that was left drained blocks no other operation, and a later scale-in stops it.
 #[tokio::test]
-async fn node_left_drained_blocks_nothing_and_can_be_stopped_later() {
+async fn node_left_drained_needs_no_second_drain() {
     let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), leave_drained()).await;
+
     let again = try_plan(&trial.world, scale_in(&[5]), leave_drained()).await.unwrap();
     assert!(again.is_empty(), "node 5 is already drained");
+}
+
+/// A node that is left drained is empty, but keeps running.
+#[tokio::test]
+async fn node_left_drained_can_be_stopped_after_other_operations() {
+    let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), leave_drained()).await;
 
     // Another node may leave meanwhile, and one may join.
     let trial = assert_reaches_goal(&trial.world, scale_in(&[4]), Options::default()).await;
@@ -42,8 +48,10 @@ async fn node_left_drained_blocks_nothing_and_can_be_stopped_later() {
 
     // With the default options, a scale-in stops the drained node.
     let trial = assert_reaches_goal(&trial.world, scale_in(&[5]), Options::default()).await;
+    assert_node_5_is_stopped_again_after_a_restart(&trial).await;
+}
 
-    // If it is restarted on its old store, another scale-in stops it again.
+async fn assert_node_5_is_stopped_again_after_a_restart(trial: &Trial) {
     trial.restart_now(5);
     trial.world.advance(TIME_TO_BECOME_LIVE);
     let trial = assert_reaches_goal(&trial.world, scale_in(&[5]), Options::default()).await;
@@ -51,19 +59,34 @@ async fn node_left_drained_blocks_nothing_and_can_be_stopped_later() {
     assert!(plan.is_empty(), "node 5 is already stopped");
 }
 
-#[tokio::test]
-async fn reach_adds_and_removes_nodes_to_match_the_member_list() {
+fn reach(hosts: &[u16]) -> Goal {
+    Goal::Reach { members: host_names(hosts) }
+}
+
+fn four_members_and_spare_hosts_5_and_6() -> World {
     let world = cluster_of(4);
     world.add_host(SimHost::numbered(5));
     world.add_host(SimHost::numbered(6));
-    let reach = |hosts: &[u16]| Goal::Reach { members: host_names(hosts) };
+    world
+}
+
+#[tokio::test]
+async fn reach_adds_and_removes_nodes_to_match_the_member_list() {
+    let world = four_members_and_spare_hosts_5_and_6();
 
     // Hosts 5 and 6 join, and node 4 leaves. After that, the same goal needs no step.
     let trial = assert_reaches_goal(&world, reach(&[1, 2, 3, 5, 6]), Options::default()).await;
     let again = try_plan(&trial.world, reach(&[1, 2, 3, 5, 6]), Options::default()).await.unwrap();
     assert!(again.is_empty());
+}
 
-    // Now only the node of host 6 leaves. Node 4 stays empty, and is not removed a second time.
+#[tokio::test]
+async fn reach_does_not_remove_a_removed_node_again() {
+    let world = four_members_and_spare_hosts_5_and_6();
+    // Hosts 5 and 6 join, and node 4 leaves.
+    let trial = assert_reaches_goal(&world, reach(&[1, 2, 3, 5, 6]), Options::default()).await;
+
+    // This list lacks both host 4 and host 6, but only the node of host 6 has yet to leave.
     let trial = assert_reaches_goal(&trial.world, reach(&[1, 2, 3, 5]), Options::default()).await;
     assert_eq!(trial.world.cluster().replica_count(NodeId(4)), 0);
     assert_eq!(trial.plan.leaving.len(), 1);
@@ -106,8 +129,15 @@ async fn wiped_machine_rejoins_at_its_old_address_with_a_new_id() {
 
     let trial = assert_reaches_goal(&trial.world, scale_out(&[5]), Options::default()).await;
     assert_eq!(trial.world.node_on("n5"), Some(NodeId(6)));
+}
 
-    // The new node can be removed in turn, although it shares its address with the removed node 5.
+#[tokio::test]
+async fn node_at_the_address_of_a_removed_one_can_be_removed() {
+    // Node 5 is removed, and its wiped machine rejoins as node 6.
+    let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    assert!(trial.world.cluster().wipe_store(&SimHost::numbered(5).store_key("/data/n5")));
+    let trial = assert_reaches_goal(&trial.world, scale_out(&[5]), Options::default()).await;
+
     let trial = assert_reaches_goal(&trial.world, scale_in(&[6]), Options::default()).await;
     assert_eq!(
         trial.world.cluster().membership_status(NodeId(1)),
@@ -169,25 +199,41 @@ fn reasons(refusal: &Refusal) -> String {
     refusal.reasons().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// A removed machine rejoins as a new node only if the request clears its old data, and the user gives this
-/// plan's consent token.
 #[tokio::test]
-async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
+async fn removed_machine_is_refused_if_the_request_does_not_clear_its_data() {
     let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+
     let refusal = try_plan(&trial.world, scale_out(&[5]), Options::default()).await.unwrap_err();
     assert!(reasons(&refusal).contains("/data/n5 of host n5 holds a node's files"), "{refusal}");
+}
 
+/// Removes node 5 of five, and plans to add its host again.
+async fn plan_rejoin_of_removed_node_5(old_data: OldData) -> Scene {
+    let trial = assert_reaches_goal(&cluster_of(5), scale_in(&[5]), Options::default()).await;
+    Scene::new(&trial.world, scale_out(&[5]), Options { old_data, ..Options::default() }).await
+}
+
+#[tokio::test]
+async fn plan_that_clears_old_data_shows_the_step_and_its_consent_token() {
     for (old_data, expected_step) in [
         (OldData::MoveAside, "move /data/n5 to /data/n5.node-5"),
         (OldData::Delete, "DELETE what is in /data/n5"),
     ] {
-        let options = Options { old_data, ..Options::default() };
-        let scene = Scene::new(&trial.world, scale_out(&[5]), options).await;
+        let scene = plan_rejoin_of_removed_node_5(old_data).await;
+
         let no_observation = None;
         assert_eq!(check(&scene.plan, no_observation), [], "the plan checker finds no violation");
         let text = scene.plan.to_string();
         assert!(text.contains(expected_step), "{text}");
         assert!(text.contains(&scene.plan.consent().unwrap()), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn removed_machine_rejoins_only_with_consent_to_clear_its_data() {
+    for old_data in [OldData::MoveAside, OldData::Delete] {
+        let scene = plan_rejoin_of_removed_node_5(old_data).await;
+        let trial = scene.new_trial();
 
         let token_of_another_plan = "clear-0123456789abcdef";
         for consent in [None, Some("yes"), Some(token_of_another_plan)] {
@@ -215,19 +261,22 @@ fn copy_with_host_5_at(address: &str, world: &World) -> World {
     copy
 }
 
-/// A joining host's old data is not cleared if it belongs to a member, or if it is unknown which node wrote
-/// it.
 #[tokio::test]
-async fn data_of_a_member_or_an_unknown_owner_is_not_cleared() {
+async fn data_of_a_member_is_not_cleared() {
     let world = cluster_of(5);
     // `moved_aside` asks to clear old data. Host 5 runs a member, so nothing is planned for it.
     let is_plan_empty = try_plan(&world, scale_out(&[5]), moved_aside()).await.map(|plan| plan.is_empty());
     assert_eq!(is_plan_empty, Ok(true), "host 5 already runs a member");
+}
 
+#[tokio::test]
+async fn data_of_an_unknown_owner_is_not_cleared() {
+    let world = cluster_of(5);
     let trial = assert_reaches_goal(&world, scale_in(&[5]), Options::default()).await;
     // No removed node had this address, so nothing shows whose data the host holds.
     let readdressed = copy_with_host_5_at("10.0.0.77:26257", &trial.world);
 
+    // `moved_aside` asks to clear old data.
     let refusal = try_plan(&readdressed, scale_out(&[5]), moved_aside()).await.unwrap_err();
     assert!(reasons(&refusal).contains("their owner is unknown"), "{refusal}");
 }

@@ -144,11 +144,20 @@ async fn run_until_both_mark(world: &World, operators: &mut [Operator; 2]) {
     }
 }
 
+/// Resumes the operator at `index` if it has stopped, as it may after a long wait for a killed rival.
+async fn resume_if_it_gave_up_waiting(world: &World, operators: &mut [Operator; 2], index: usize) {
+    if matches!(operators[index].end, Some(End::Stopped(_))) {
+        operators[index].resume(world).await;
+        run_both(world, operators, ONE_HOUR).await;
+    }
+}
+
 /// Two operators without a common lock mark nodes 5 and 6 at the same moment. The removal of the lower id
 /// goes on, and the other yields. That holds even if either process is killed right after its mark, and
 /// resumed some time later.
 #[tokio::test]
 async fn same_operation_wins_if_either_crashes_and_resumes() {
+    // These are positions in `operators`. The winner removes node 5, and the loser node 6.
     const WINNER: usize = 0;
     const LOSER: usize = 1;
 
@@ -166,16 +175,9 @@ async fn same_operation_wins_if_either_crashes_and_resumes() {
             run_both(&world, &mut operators, ONE_HOUR).await;
 
             assert!(has_yielded(&operators[LOSER].end), "{case}: {:?}", operators[LOSER].end);
-            if matches!(operators[WINNER].end, Some(End::Stopped(_))) {
-                // The winner stopped waiting for the killed operation, so resume it.
-                operators[WINNER].resume(&world).await;
-                run_both(&world, &mut operators, ONE_HOUR).await;
-            }
-            assert!(
-                matches!(operators[WINNER].end, Some(End::Done(_))),
-                "{case}: {:?}",
-                operators[WINNER].end
-            );
+            resume_if_it_gave_up_waiting(&world, &mut operators, WINNER).await;
+            let winners_end = &operators[WINNER].end;
+            assert!(matches!(winners_end, Some(End::Done(_))), "{case}: {winners_end:?}");
             assert!(!is_marked(&world.cluster(), NodeId(6)), "{case}");
         }
     }
@@ -246,11 +248,20 @@ async fn stops_and_names_a_node_that_another_user_decommissions() {
     }
 }
 
+async fn assert_done_or_refused_before_its_mark(operator: &Operator) {
+    let end = &operator.end;
+    if operator.has_begun_to_mark().await {
+        assert!(matches!(end, Some(End::Done(_))), "{end:?}");
+    } else {
+        assert!(matches!(end, Some(End::Stopped(s)) if s.reason == StopReason::Refused), "{end:?}");
+    }
+}
+
 /// Two operators without a common lock remove node 5 at the same time. Neither yields: the second either
 /// finishes too, or is refused before it marks.
 #[tokio::test]
 async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
-    let mut both_marked = 0;
+    let mut have_both_marked = false;
     // Each case starts 1.3 s later, to vary when the second operation sees the first one's mark.
     for case in 0..8 {
         let world = cluster_with_slow_gossip(5);
@@ -262,16 +273,8 @@ async fn concurrent_scale_ins_of_the_same_node_do_not_conflict() {
 
         let [first, second] = &operators;
         assert!(matches!(first.end, Some(End::Done(_))), "{:?}", first.end);
-        if second.has_begun_to_mark().await {
-            assert!(matches!(second.end, Some(End::Done(_))), "{:?}", second.end);
-            both_marked += 1;
-        } else {
-            assert!(
-                matches!(&second.end, Some(End::Stopped(s)) if s.reason == StopReason::Refused),
-                "{:?}",
-                second.end
-            );
-        }
+        assert_done_or_refused_before_its_mark(second).await;
+        have_both_marked |= second.has_begun_to_mark().await;
     }
-    assert!(both_marked > 0, "the marks never coincided");
+    assert!(have_both_marked, "both operators must mark in at least one case");
 }
