@@ -9,6 +9,7 @@
 )]
 
 mod contract;
+mod crashing;
 mod faults;
 mod listeners;
 mod measured;

@@ -9,13 +9,14 @@ use kwdb_scale_core::execute::{Act, Cancel, End, JournalRecord, Operation, Ports
 use kwdb_scale_core::kwbase::Kwbase;
 use kwdb_scale_core::plan::{Plan, Refusal, check};
 use kwdb_scale_core::policy::Policy;
-use kwdb_scale_core::ports::{Journal, PortError, PortErrorKind, async_trait};
+use kwdb_scale_core::ports::{Journal as _, PortErrorKind};
 use kwdb_scale_core::request::{Goal, NodeRef, Options, Request};
 use kwdb_scale_core::rows::{Query, RangeKind, Rows};
 use kwdb_scale_core::topology::{Address, HostName, NodeId, RangeId, StartMode, StoreId};
-use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, MemLock, SimHost, Which, World};
+use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, SimHost, Which, World};
 use kwdb_scale_sim::model::{Cluster, Config, MembershipStatus, Security, TableSpec, ZoneTarget};
 
+use crate::crashing::run_until_crash;
 use crate::model_support::{fail_time_series_copies_to, set_replication_factor, table_with_ranges};
 use crate::planning::plan;
 
@@ -226,24 +227,36 @@ async fn removes_and_replaces_a_dead_node_with_kwbase_secure_and_insecure() {
     }
 }
 
-/// The new machine has the name and the address of the dead one, and an empty disk.
-#[tokio::test]
-async fn a_new_machine_takes_the_address_of_the_dead_one() {
-    let world = cluster_of(Nodes { total: 3, dead: 1 });
+/// Replaces node 3 with a machine that has the same name and address, and an empty disk. Returns the report.
+async fn replace_node_3_at_its_own_address(world: &World) -> String {
     let key = SimHost::numbered(3).store_key("/data/n3");
     assert!(world.cluster().wipe_store(&key));
 
     let goal = Goal::ReplaceGone { nodes: refs(&[3]), hosts: vec![HostName::new("n3")] };
-    let report = expect_done(plan_and_run(&world, world.ports(), goal).await);
+    expect_done(plan_and_run(world, world.ports(), goal).await)
+}
+
+#[tokio::test]
+async fn a_new_machine_takes_the_address_of_the_dead_one() {
+    let world = cluster_of(Nodes { total: 3, dead: 1 });
+
+    let report = replace_node_3_at_its_own_address(&world).await;
 
     assert_repaired(&world, 3);
     assert_eq!(world.node_on("n3"), Some(NodeId(4)), "the new machine gets the next free id");
     // The report usually advises taking the dead node's address out of the `--join` lists.
     assert!(!report.contains("--join"), "its address is in use: {report}");
+}
 
-    // The members still listed the dead node at that address, so KWDB did not write the start mode file.
+/// A node needs the file `kwbase.start_mode` to restart. KWDB does not write it if the members still list a
+/// dead node at the same address, so the operation must.
+#[tokio::test]
+async fn new_node_at_the_address_of_the_dead_one_can_be_restarted() {
+    let world = cluster_of(Nodes { total: 3, dead: 1 });
+
+    let report = replace_node_3_at_its_own_address(&world).await;
+
     assert!(report.contains("kwbase.start_mode, which KWDB had left out, is written"), "{report}");
-    // With that file, the node can be restarted.
     let host = SimHost::numbered(3);
     world.cluster().kill_node(&host.address);
     world.cluster().start_node(host.node_start(StartMode::MultiReplica, vec![address(1)])).unwrap();
@@ -268,25 +281,38 @@ async fn removes_two_dead_nodes_together_if_every_range_has_a_quorum() {
 }
 
 #[tokio::test]
-async fn unsafe_dead_node_requests_are_refused_with_a_reason() {
-    // The request names only one of the two dead nodes.
+async fn removal_of_only_one_of_two_dead_nodes_is_refused() {
+    // Nodes 5 and 6 are dead.
     let world = cluster_of(Nodes { total: 6, dead: 2 });
     let text = refusal_text(&world, scale_in_gone(&[6])).await;
     assert!(text.contains("node 5 at"), "{text}");
     assert!(text.contains("replace nodes 5, 6 with new hosts, or scale them in"), "{text}");
+}
 
-    // Fewer than three nodes would remain. The cure is to replace the node, and to state that it is gone.
+/// Three members must remain, so the cure is to replace the dead node 3.
+#[tokio::test]
+async fn removal_of_a_dead_node_from_a_cluster_of_three_is_refused() {
     let start_of_cure = "replace node 3 with a new host and state";
     let world = cluster_of(Nodes { total: 3, dead: 1 });
     let text = refusal_text(&world, scale_in_gone(&[3])).await;
     assert!(text.contains(start_of_cure), "{text}");
+}
 
-    // Without the statement that its machine is gone, a dead node is refused and the remedy is shown.
+/// The request does not state that the machine of the dead node 3 is gone. The only cure is a replacement,
+/// because three members must remain.
+#[tokio::test]
+async fn ordinary_scale_in_of_a_dead_node_is_refused() {
+    let start_of_cure = "replace node 3 with a new host and state";
+    let world = cluster_of(Nodes { total: 3, dead: 1 });
     let text = refusal_text(&world, Goal::ScaleIn { nodes: refs(&[3]) }).await;
     assert!(text.contains(start_of_cure), "{text}");
     assert!(!text.contains("or scale it in"), "{text}");
+}
 
-    // The node to replace is still running.
+#[tokio::test]
+async fn running_node_cannot_be_replaced_as_gone() {
+    // Node 3 is dead, but the request names node 2.
+    let world = cluster_of(Nodes { total: 3, dead: 1 });
     let text = refusal_text(&world, replace_with_new_host(&world, NodeId(2), HostNumber(4))).await;
     assert!(
         text.contains(
@@ -314,9 +340,10 @@ async fn removal_is_refused_if_ranges_have_lost_two_of_three_replicas() {
     assert!(names_the_table, "{lost}");
 }
 
-/// The repair must switch the setting on, and off again afterwards.
+/// KWDB moves time-series replicas off a dead node only while a cluster setting allows it. That is off here,
+/// so the repair of the dead node 4 must switch it on, and off again afterwards.
 #[tokio::test]
-async fn repairs_time_series_ranges_and_restores_the_setting() {
+async fn repair_temporarily_lets_time_series_replicas_leave_dead_nodes() {
     let world = cluster_of(Nodes { total: 4, dead: 1 });
     // Disable rebalancing too, so that it cannot move time-series replicas either.
     for setting in [MOVE_TIME_SERIES_OFF_DEAD_NODES, "kv.allocator.ts_consider_rebalance.enabled"] {
@@ -434,15 +461,21 @@ async fn dead_node_that_returns_before_the_mark_is_not_decommissioned() {
     restart_of_node(4)(&mut world.cluster());
     let time_to_become_live = Duration::from_secs(10);
     world.advance(time_to_become_live);
-    let stop = expect_stopped(operation.run().await);
-    assert!(operation.ledger().marked.is_empty(), "{stop:?}");
 
-    // This time it returns while the new host is joining.
+    let stop = expect_stopped(operation.run().await);
+
+    assert!(operation.ledger().marked.is_empty(), "{stop:?}");
+}
+
+#[tokio::test]
+async fn dead_node_that_returns_while_its_replacement_joins_is_not_decommissioned() {
     let world = cluster_of(Nodes { total: 4, dead: 1 });
     let goal = replace_with_new_host(&world, NodeId(4), HostNumber(5));
     world.when(|cluster| cluster.listening(&address(5)), restart_of_node(4));
     let mut operation = plan_and_begin(&world, world.ports(), goal).await;
+
     let stop = expect_stopped(operation.run().await);
+
     assert!(operation.ledger().marked.is_empty(), "{stop:?}");
     assert!(stop.message.contains("was stated to be gone, but still runs"), "{stop:?}");
 }
@@ -497,7 +530,6 @@ async fn mark_is_not_repeated_after_its_answer_is_lost() {
     }
 }
 
-/// An undo recommissions the dead node, unless it is already removed.
 #[tokio::test]
 async fn undo_recommissions_the_dead_node_and_reports_it() {
     let world = cluster_of(Nodes { total: 5, dead: 1 });
@@ -519,37 +551,9 @@ async fn undo_recommissions_the_dead_node_and_reports_it() {
     assert_eq!(world.cluster().setting(MOVE_TIME_SERIES_OFF_DEAD_NODES), Some("false"));
 }
 
-/// A journal that fails after a number of records, as if its disk had gone.
-#[derive(Debug)]
-struct FailingJournal {
-    inner: MemJournal,
-    after: usize,
-}
-
-#[async_trait]
-impl Journal for FailingJournal {
-    async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
-        if self.inner.records().await?.len() >= self.after {
-            return Err(PortError::new(PortErrorKind::Other, "the disk is gone"));
-        }
-        self.inner.append(record).await
-    }
-
-    async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
-        self.inner.records().await
-    }
-}
-
-/// Runs the plan as far as its failing journal allows. Even the beginning may fail.
-async fn run_until_crash(plan: Plan, ports: Ports) {
-    if let Ok(mut operation) = Operation::begin(plan, ports).await {
-        let _ = operation.run().await;
-    }
-}
-
 #[tokio::test]
 #[ignore = "slow"]
-async fn resume_after_a_crash_at_any_record() {
+async fn repair_resumes_after_a_crash_at_any_record() {
     let initial_world = cluster_of(Nodes { total: 4, dead: 1 });
     // With this setting off, the repair must also change and restore it.
     initial_world.cluster().set_setting(MOVE_TIME_SERIES_OFF_DEAD_NODES, "false").unwrap();
@@ -570,16 +574,11 @@ async fn resume_after_a_crash_at_any_record() {
 
         for written in 1..records {
             let world = initial_world.fork();
-            let journal = MemJournal::default();
-            // The journal fails after `written` records, which ends the first run as a crash would.
-            let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: written });
-            let ports =
-                Ports { journal: failing_journal, lock: Arc::new(MemLock::default()), ..world.ports() };
             let goal = prepare_goal(&world);
-            let plan = try_plan(&world, &ports, goal).await.unwrap();
-            run_until_crash(plan, ports).await;
+            let plan = try_plan(&world, &world.ports(), goal).await.unwrap();
+            let journal = run_until_crash(&world, plan, written).await;
 
-            let ports = Ports { journal: Arc::new(journal.cut(written)), ..world.ports() };
+            let ports = Ports { journal: Arc::new(journal), ..world.ports() };
             let end = Operation::resume(ports).await.unwrap().run().await;
             assert!(matches!(end, End::Done(_)), "after record {written} of {records}: {end:?}");
             assert_repaired(&world, 4);

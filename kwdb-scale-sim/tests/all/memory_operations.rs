@@ -22,9 +22,10 @@ use kwdb_scale_core::request::{Goal, NodeRef, OldData, Options, Pace, Request};
 use kwdb_scale_core::rows::{Answer, Query, RangeKind, Rows};
 use kwdb_scale_core::safety::safe_to_wipe_with;
 use kwdb_scale_core::topology::{Address, HostName, NodeId, StartMode};
-use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, MemLock, SimHost, Which, World};
+use kwdb_scale_sim::memory::{Call, Fault, Faulty, MemJournal, SimHost, Which, World};
 use kwdb_scale_sim::model::{Config, TableSpec, ZoneTarget};
 
+use crate::crashing::run_until_crash;
 use crate::model_support::{
     allow_time_series_copies_to, fail_time_series_copies_to, freeze, set_replication_factor,
     table_with_ranges,
@@ -95,15 +96,20 @@ fn scale_out(hosts: &[&str]) -> Goal {
     Goal::ScaleOut { hosts: hosts.iter().map(|h| HostName::new(*h)).collect() }
 }
 
+fn four_nodes_with_node_4_down() -> World {
+    let world = settled_cluster(4);
+    world.cluster().kill_node(&address(4));
+    let time_to_lose_liveness = Duration::from_secs(30);
+    world.advance(time_to_lose_liveness);
+    world
+}
+
 /// KWDB's scaling page requires all nodes to be live only for a scale-in. KWDB repairs a down node's ranges
 /// after half an hour, long after the new node has joined.
 #[tokio::test]
 async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
-    let world = settled_cluster(4);
+    let world = four_nodes_with_node_4_down();
     world.add_host(SimHost::numbered(5));
-    world.cluster().kill_node(&address(4));
-    let time_to_lose_liveness = Duration::from_secs(30);
-    world.advance(time_to_lose_liveness);
 
     let began = world.now();
     let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
@@ -113,12 +119,19 @@ async fn scale_out_does_not_wait_for_the_repair_of_a_down_member() {
     assert!(report.contains("node 4"), "{report}");
     assert!(report.contains("is down; repair its network"), "{report}");
     assert!(world.cluster().under_replicated() > 0, "the scale-out must end before the repair");
+}
 
-    // Once the ranges are repaired, the report no longer mentions the dead node.
+#[tokio::test]
+async fn scale_out_does_not_report_a_down_member_whose_ranges_are_repaired() {
+    let world = four_nodes_with_node_4_down();
+    world.add_host(SimHost::numbered(5));
+    run_to_done(&world, scale_out(&["n5"])).await;
     world.add_host(SimHost::numbered(6));
     let time_to_repair = Duration::from_secs(3600);
     world.advance(time_to_repair);
+
     let report = run_to_done(&world, scale_out(&["n6"])).await.join("\n");
+
     assert!(!report.contains("is down"), "{report}");
 }
 
@@ -144,23 +157,37 @@ async fn adds_and_removes_the_same_host_twice() {
     assert!(took.as_secs() < 3600, "the four operations must end within an hour: {took:?}");
 }
 
-/// Gossip forgets a stopped node's address after two hours, but the last status that the node wrote still has
-/// it. So the plan can tell that the old data on n4 belongs to the removed node 4, and can move it aside.
-#[tokio::test]
-async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
+async fn three_hours_after_the_removal_of_node_4() -> World {
     let world = settled_cluster(4);
     run_to_done(&world, scale_in(&[4])).await;
     world.advance(Duration::from_secs(3 * 3600));
+    world
+}
+
+/// Gossip forgets a stopped node's address after two hours, but the last status that the node wrote still has
+/// it.
+#[tokio::test]
+async fn removed_node_is_safe_to_wipe_after_gossip_has_forgotten_it() {
+    let world = three_hours_after_the_removal_of_node_4().await;
 
     let ports = world.ports();
     let options = ObserveOptions::default();
     let no_host_access = None;
     let observation = observe(&*ports.facts, no_host_access, &options).await.unwrap();
+
     let node = &observation.nodes[&NodeId(4)];
     // The SQL address comes from gossip, whereas `address` is also in the status row.
     assert!(node.sql_address.known().is_none(), "gossip must have forgotten the node");
     assert_eq!(node.address.known(), Some(&address(4)));
     assert!(safe_to_wipe_with(&observation, &Details::default(), &[NodeId(4)]).is_yes());
+}
+
+/// Gossip forgets a stopped node's address after two hours, but the last status that the node wrote still has
+/// it. So the plan can tell that the old data on n4 belongs to the removed node 4, and can move it aside.
+#[tokio::test]
+async fn removed_machine_rejoins_after_gossip_has_forgotten_it() {
+    let world = three_hours_after_the_removal_of_node_4().await;
+    let ports = world.ports();
 
     let options = Options { old_data: OldData::MoveAside, ..Options::default() };
     let plan = try_plan_with(&world, &ports, scale_out(&["n4"]), options).await.unwrap();
@@ -314,33 +341,37 @@ fn number_after(report: &str, words: &str) -> u32 {
     rest.split([',', '\n']).next().unwrap().parse().unwrap()
 }
 
-/// A new node can reach its share of replicas with relational ranges alone. So the report says how many
-/// time-series ranges it has, and warns when it has none.
+fn four_nodes_with_time_series_ranges(table_ranges: u32) -> World {
+    let world = settled_cluster(4);
+    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", table_ranges) };
+    world.cluster().create_table(table).unwrap();
+    world.advance(Duration::from_secs(3600));
+    world
+}
+
 #[tokio::test]
 async fn scale_out_reports_the_new_nodes_time_series_ranges() {
-    for is_rebalancing_on in [true, false] {
-        let world = settled_cluster(4);
-        let table_ranges = 20;
-        let table =
-            TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "readings", table_ranges) };
-        world.cluster().create_table(table).unwrap();
-        world.advance(Duration::from_secs(3600));
-        world.cluster().set_setting(TS_REBALANCE, &is_rebalancing_on.to_string()).unwrap();
-        world.add_host(SimHost::numbered(5));
+    let world = four_nodes_with_time_series_ranges(20);
+    world.cluster().set_setting(TS_REBALANCE, "true").unwrap();
+    world.add_host(SimHost::numbered(5));
 
-        let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
+    let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
 
-        let ranges_on_new_node =
-            number_after(&report, &format!("of {table_ranges} time-series ranges n5 (node 5) has "));
-        let warns = report.contains("time-series data is not balanced");
-        if is_rebalancing_on {
-            assert!(ranges_on_new_node > 0, "{report}");
-            assert!(!warns, "{report}");
-        } else {
-            assert_eq!(ranges_on_new_node, 0, "{report}");
-            assert!(warns, "{report}");
-        }
-    }
+    assert!(number_after(&report, "of 20 time-series ranges n5 (node 5) has ") > 0, "{report}");
+    assert!(!report.contains("time-series data is not balanced"), "{report}");
+}
+
+/// With time-series rebalancing off, the new node reaches its share of replicas with relational ranges alone.
+#[tokio::test]
+async fn scale_out_warns_if_the_new_node_has_no_time_series_ranges() {
+    let world = four_nodes_with_time_series_ranges(20);
+    world.cluster().set_setting(TS_REBALANCE, "false").unwrap();
+    world.add_host(SimHost::numbered(5));
+
+    let report = run_to_done(&world, scale_out(&["n5"])).await.join("\n");
+
+    assert_eq!(number_after(&report, "of 20 time-series ranges n5 (node 5) has "), 0, "{report}");
+    assert!(report.contains("time-series data is not balanced"), "{report}");
 }
 
 /// The table is configured for five replicas, but has only three until the fifth node joins. Copying the
@@ -595,43 +626,48 @@ impl DecommissionControl for RecordingControl {
     }
 }
 
-#[tokio::test]
-#[ignore = "slow"]
-async fn two_members_must_report_the_node_empty_and_it_is_marked_only_once() {
-    // The operation asks nodes 1 and 2. At most one of them reports one replica too many.
-    for miscounting_gateway in [None, Some(NodeId(1)), Some(NodeId(2))] {
-        let world = settled_cluster(4);
-        let ports = world.ports();
-        let control = Arc::new(RecordingControl {
-            inner: ports.control.clone(),
-            miscounting_gateway,
-            marks: AtomicUsize::new(0),
-            asked: Mutex::default(),
-        });
+/// Runs a scale-in of node 4. Asserts that it marks once, asks nodes 1 and 2, and empties the node.
+async fn empty_node_4_asking_nodes_1_and_2(world: &World, miscounting_gateway: Option<NodeId>) -> End {
+    let ports = world.ports();
+    let control = Arc::new(RecordingControl {
+        inner: ports.control.clone(),
+        miscounting_gateway,
+        marks: AtomicUsize::new(0),
+        asked: Mutex::default(),
+    });
 
-        let end = plan_and_run(&world, Ports { control: control.clone(), ..ports }, scale_in(&[4])).await;
+    let end = plan_and_run(world, Ports { control: control.clone(), ..ports }, scale_in(&[4])).await;
 
-        assert_eq!(control.marks.load(Ordering::SeqCst), 1);
-        assert_eq!(*control.asked.lock().unwrap(), BTreeSet::from([NodeId(1), NodeId(2)]));
-        assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
-        let is_stopped = !world.cluster().listening(&address(4));
-        let both_report_empty = miscounting_gateway.is_none();
-        assert_eq!(is_stopped, both_report_empty, "{end:?}");
-        match (end, miscounting_gateway) {
-            (End::Done(_), None) => {}
-            (End::Stopped(stopped), Some(node)) => {
-                let expected_text = format!("{} reports 1", address(u16::try_from(node.0).unwrap()));
-                assert!(stopped.message.contains(&expected_text), "{stopped:?}");
-            }
-            (end, _) => panic!("{miscounting_gateway:?}: {end:?}"),
-        }
-    }
+    assert_eq!(control.marks.load(Ordering::SeqCst), 1);
+    assert_eq!(*control.asked.lock().unwrap(), BTreeSet::from([NodeId(1), NodeId(2)]));
+    assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
+    end
 }
 
-/// Runs the plan as far as its failing journal allows. Even the beginning may fail.
-async fn run_until_crash(plan: Plan, ports: Ports) {
-    if let Ok(mut operation) = Operation::begin(plan, ports).await {
-        let _ = operation.run().await;
+#[tokio::test]
+#[ignore = "slow"]
+async fn node_is_stopped_once_two_members_report_it_empty() {
+    let world = settled_cluster(4);
+    let miscounting_gateway = None;
+
+    let end = empty_node_4_asking_nodes_1_and_2(&world, miscounting_gateway).await;
+
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+    assert!(!world.cluster().listening(&address(4)));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn empty_node_is_not_stopped_if_one_of_two_members_reports_a_replica() {
+    for member in [1, 2] {
+        let world = settled_cluster(4);
+        // This member reports one replica too many.
+        let miscounting_gateway = Some(NodeId(u32::from(member)));
+
+        let stopped = expect_stopped(empty_node_4_asking_nodes_1_and_2(&world, miscounting_gateway).await);
+
+        assert!(world.cluster().listening(&address(4)), "{stopped:?}");
+        assert!(stopped.message.contains(&format!("{} reports 1", address(member))), "{stopped:?}");
     }
 }
 
@@ -649,39 +685,14 @@ async fn resume_after_a_crash_at_any_record() {
 
     for written in 1..records {
         let world = initial_world.fork();
-        let journal = MemJournal::default();
-        // The journal fails after `written` records, which ends the first run as a crash would.
-        let failing_journal = Arc::new(FailingJournal { inner: journal.clone(), after: written });
-        let ports = Ports { journal: failing_journal, lock: Arc::new(MemLock::default()), ..world.ports() };
-        let plan = try_plan(&world, &ports, scale_in(&[4])).await.unwrap();
-        run_until_crash(plan, ports).await;
+        let plan = try_plan(&world, &world.ports(), scale_in(&[4])).await.unwrap();
+        let journal = run_until_crash(&world, plan, written).await;
 
-        let ports = Ports { journal: Arc::new(journal.cut(written)), ..world.ports() };
+        let ports = Ports { journal: Arc::new(journal), ..world.ports() };
         let end = Operation::resume(ports).await.unwrap().run().await;
         assert!(matches!(end, End::Done(_)), "after record {written} of {records}: {end:?}");
         assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
         assert!(!world.cluster().listening(&address(4)));
-    }
-}
-
-/// A journal that fails after a number of records, as if its disk had gone.
-#[derive(Debug)]
-struct FailingJournal {
-    inner: MemJournal,
-    after: usize,
-}
-
-#[async_trait::async_trait]
-impl kwdb_scale_core::ports::Journal for FailingJournal {
-    async fn append(&self, record: &JournalRecord) -> Result<(), PortError> {
-        if self.inner.records().await?.len() >= self.after {
-            return Err(PortError::new(PortErrorKind::Other, "the disk is gone"));
-        }
-        self.inner.append(record).await
-    }
-
-    async fn records(&self) -> Result<Vec<JournalRecord>, PortError> {
-        self.inner.records().await
     }
 }
 
