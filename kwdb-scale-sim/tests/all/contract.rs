@@ -128,7 +128,10 @@ async fn in_memory_facts_and_settings_meet_their_contracts() {
 async fn in_memory_decommission_control_meets_its_contract() {
     let world = World::started(5);
     assert_meets_control_contract(&world, &*world.ports().control).await;
+}
 
+#[tokio::test]
+async fn decommission_control_without_the_status_call_meets_its_contract() {
     let world = World::started(5);
     // The status call is optional. A port without it answers `None`, and must still meet the contract.
     let without_status = world.control().without_status();
@@ -137,7 +140,10 @@ async fn in_memory_decommission_control_meets_its_contract() {
         None
     );
     assert_meets_control_contract(&world, &without_status).await;
+}
 
+#[tokio::test]
+async fn in_memory_decommission_control_meets_the_single_replica_contract() {
     let world = World::started_with(Config::default(), StartMode::SingleReplica, 3);
     assert_meets_single_replica_contract(&world, &*world.ports().control).await;
 }
@@ -172,19 +178,28 @@ async fn kwbase_lifecycle_meets_its_contract() {
 }
 
 #[tokio::test]
-async fn journal_lock_and_clocks_meet_their_contracts() {
+async fn in_memory_journal_meets_its_contract() {
     let journal = MemJournal::default();
     contract::journal(&journal).await;
     let reopened = journal.clone();
     contract::journal_reopened(&reopened).await;
+}
 
+#[tokio::test]
+async fn in_memory_lock_meets_its_contract() {
     let lock = MemLock::default();
     let rival = lock.clone();
     contract::operation_lock(&lock, &rival).await;
+}
 
+#[tokio::test]
+async fn in_memory_shared_store_meets_its_contract() {
     let store = MemStore::new(&World::started(1));
     contract::shared_store(&store, &store.connect()).await;
+}
 
+#[tokio::test]
+async fn virtual_and_wall_clocks_meet_their_contract() {
     contract::clock(&World::started(1).clock()).await;
     contract::clock(&contract::WallClock::default()).await;
 }

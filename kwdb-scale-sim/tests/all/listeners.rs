@@ -116,23 +116,41 @@ async fn core_queries_over_sql_return_the_models_rows() {
 }
 
 #[tokio::test]
-async fn answers_simple_statements_and_rejects_unsupported_ones() {
+async fn answers_several_statements_in_one_query() {
     let nodes = three_insecure_nodes().await;
     let client = connect(&nodes.addresses[0]).await.unwrap();
 
     let rows = select(&client, "SET statement_timeout = '5s'; SELECT 1; SELECT version()").await;
     assert_eq!(rows[0], [Some("1".to_owned())]);
     assert!(rows[1][0].as_deref().unwrap().starts_with("KaiwuDB V3.2.1 "));
+}
+
+#[tokio::test]
+async fn documented_health_query_counts_no_bad_ranges_in_a_healthy_cluster() {
+    let nodes = three_insecure_nodes().await;
+    let client = connect(&nodes.addresses[0]).await.unwrap();
 
     // The query from KWDB's page on scaling.
     let health_query = "SELECT sum((metrics->>'ranges.unavailable')::DECIMAL)::INT AS ranges_unavailable,
        sum((metrics->>'ranges.underreplicated')::DECIMAL)::INT AS ranges_underreplicated
     FROM kwdb_internal.kv_store_status;";
     assert_eq!(select(&client, health_query).await, [[Some("0".to_owned()), Some("0".to_owned())]]);
+}
+
+#[tokio::test]
+async fn changed_setting_is_shown_in_its_normalized_form() {
+    let nodes = three_insecure_nodes().await;
+    let client = connect(&nodes.addresses[0]).await.unwrap();
 
     client.simple_query("SET CLUSTER SETTING server.time_until_store_dead = '75s'").await.unwrap();
     let shown = client.simple_query("SHOW CLUSTER SETTING server.time_until_store_dead").await.unwrap();
     assert_eq!(cells(&shown), [[Some("1m15s".to_owned())]]);
+}
+
+#[tokio::test]
+async fn unsupported_queries_fail_without_ending_the_session() {
+    let nodes = three_insecure_nodes().await;
+    let client = connect(&nodes.addresses[0]).await.unwrap();
 
     let syntax_error = "42601";
     let error = client.simple_query("SELECT * FROM nosuch").await.unwrap_err();
@@ -140,10 +158,12 @@ async fn answers_simple_statements_and_rejects_unsupported_ones() {
         code_and_message(&error),
         (syntax_error.into(), "the simulator does not know this statement: SELECT * FROM nosuch".into())
     );
+
     // `query` uses the extended protocol, which is not supported.
     let error = client.query("SELECT 1", &[]).await.unwrap_err();
     let feature_not_supported = "0A000";
     assert_eq!(code_and_message(&error).0, feature_not_supported);
+
     // The session is still usable after both errors.
     client.simple_query("SELECT 1").await.unwrap();
 }
@@ -175,14 +195,19 @@ async fn old_release_rejects_newer_queries_as_recorded() {
     }
 }
 
-#[tokio::test]
-async fn non_admin_user_cannot_read_the_topology() {
-    let nodes = three_insecure_nodes().await;
+async fn connect_as_non_admin(nodes: &ListeningNodes) -> Client {
     let is_admin = false;
     nodes.listeners.set_user("bob", "Bob_123456", is_admin);
     let config = format!("host=127.0.0.1 port={} user=bob", nodes.addresses[0].port().unwrap());
     let (client, connection) = tokio_postgres::connect(&config, NoTls).await.unwrap();
     tokio::spawn(connection);
+    client
+}
+
+#[tokio::test]
+async fn non_admin_user_cannot_read_the_topology() {
+    let nodes = three_insecure_nodes().await;
+    let client = connect_as_non_admin(&nodes).await;
 
     let insufficient_privilege = "42501";
     let error = client.simple_query(&statement::sql(&Query::Nodes)).await.unwrap_err();
@@ -193,56 +218,76 @@ async fn non_admin_user_cannot_read_the_topology() {
             "only users with the admin role are allowed to read kwdb_internal.gossip_nodes".into()
         )
     );
-
-    let fetch = async |query: Query| {
-        let rows = select(&client, &statement::sql(&query)).await;
-        statement::parse(&query, &nodes.addresses[0], statement::columns(&query), &rows)
-    };
-    // The query about the cluster works for every user, and shows that the role is missing.
-    let answer = fetch(Query::Cluster).await.unwrap();
-    let Rows::Cluster(row) = answer.rows else { panic!() };
-    assert_eq!(row.is_admin, Some(false));
-
-    assert!(fetch(Query::Zones).await.is_err(), "without the role, the reply about zones is unusable");
 }
 
 #[tokio::test]
-async fn drained_node_refuses_clients_and_killed_node_closes_its_port() {
+async fn cluster_query_shows_that_the_user_is_no_admin() {
+    let nodes = three_insecure_nodes().await;
+    let client = connect_as_non_admin(&nodes).await;
+    let query = Query::Cluster;
+
+    let rows = select(&client, &statement::sql(&query)).await;
+
+    let answer = statement::parse(&query, &nodes.addresses[0], statement::columns(&query), &rows).unwrap();
+    let Rows::Cluster(row) = answer.rows else { panic!() };
+    assert_eq!(row.is_admin, Some(false));
+}
+
+#[tokio::test]
+async fn non_admin_user_gets_an_unusable_reply_about_zones() {
+    let nodes = three_insecure_nodes().await;
+    let client = connect_as_non_admin(&nodes).await;
+    let query = Query::Zones;
+
+    let rows = select(&client, &statement::sql(&query)).await;
+
+    assert!(statement::parse(&query, &nodes.addresses[0], statement::columns(&query), &rows).is_err());
+}
+
+#[tokio::test]
+async fn drained_node_refuses_clients_until_it_is_restarted() {
     let mut nodes = three_insecure_nodes().await;
     let address = nodes.addresses[2].clone();
-    let idle = connect(&address).await.unwrap();
-    let transaction = connect(&address).await.unwrap();
-    transaction.simple_query("BEGIN; SELECT 1").await.unwrap();
 
-    // The first phase of a drain closes idle sessions, and waits for the open transaction.
-    nodes.model().refuse_clients(&address).unwrap();
-    assert!(nodes.model().drain_waits_until(&address).is_some());
-    wait_until_closed(&idle).await;
-    // The busy session still works, and opens another transaction for the second phase.
-    transaction.simple_query("SELECT 1; ROLLBACK; BEGIN").await.unwrap();
-    let admin_shutdown = "57P01";
-    let error = connect(&address).await.unwrap_err();
-    assert_eq!(code_and_message(&error), (admin_shutdown.into(), "server is not accepting clients".into()));
+    assert_drain_shuts_out_clients(&nodes, &address).await;
+    kill_and_wait_until_port_closes(&nodes, &address).await;
 
-    // The second phase also cuts off the transaction. New clients are still refused.
-    nodes.model().drain(&address).unwrap();
-    wait_until_closed(&transaction).await;
-    let error = connect(&address).await.unwrap_err();
-    assert_eq!(code_and_message(&error).0, admin_shutdown);
-
-    nodes.model().kill_node(&address);
-    // The port is closed a moment after the connections.
-    while tokio::net::TcpStream::connect(address.as_str()).await.is_ok() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-
-    // After a restart, the node accepts clients again.
     let restart = NodeStart::new(address.clone(), nodes.addresses.clone());
     nodes.model().start_node(restart).unwrap();
     nodes.listeners.open(&address).await.unwrap();
     let time_to_start = Duration::from_secs(5);
     nodes.model().advance(time_to_start);
     connect(&address).await.unwrap();
+}
+
+async fn assert_drain_shuts_out_clients(nodes: &ListeningNodes, address: &Address) {
+    let idle = connect(address).await.unwrap();
+    let transaction = connect(address).await.unwrap();
+    transaction.simple_query("BEGIN; SELECT 1").await.unwrap();
+
+    // The first phase of a drain closes idle sessions, and waits for the open transaction.
+    nodes.model().refuse_clients(address).unwrap();
+    assert!(nodes.model().drain_waits_until(address).is_some());
+    wait_until_closed(&idle).await;
+    // The busy session still works, and opens another transaction for the second phase.
+    transaction.simple_query("SELECT 1; ROLLBACK; BEGIN").await.unwrap();
+    let admin_shutdown = "57P01";
+    let error = connect(address).await.unwrap_err();
+    assert_eq!(code_and_message(&error), (admin_shutdown.into(), "server is not accepting clients".into()));
+
+    // The second phase also cuts off the transaction. New clients are still refused.
+    nodes.model().drain(address).unwrap();
+    wait_until_closed(&transaction).await;
+    let error = connect(address).await.unwrap_err();
+    assert_eq!(code_and_message(&error).0, admin_shutdown);
+}
+
+async fn kill_and_wait_until_port_closes(nodes: &ListeningNodes, address: &Address) {
+    nodes.model().kill_node(address);
+    // The port is closed a moment after the connections.
+    while tokio::net::TcpStream::connect(address.as_str()).await.is_ok() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 #[tokio::test]
@@ -310,39 +355,57 @@ async fn secure_node_requires_a_certificate_or_a_password() {
     nodes.listeners.set_user("alice", "Alice_12345", is_admin);
 
     let port = nodes.addresses[0].port().unwrap();
-    let over_tls = |login: &str| format!("host=127.0.0.1 port={port} sslmode=require {login}");
+    assert_root_certificate_authenticates_only_root(port, &cluster_certs).await;
+    assert_password_decides_without_a_certificate(port, &cluster_certs).await;
+    assert_both_sides_reject_another_ca(port, &cluster_certs, &other_ca_certs).await;
+    assert_plaintext_connection_needs_a_password(port).await;
+}
 
-    let with_root_certificate = || connector_trusting(&cluster_certs, ClientCert::RootFrom(&cluster_certs));
-    let without_certificate = || connector_trusting(&cluster_certs, ClientCert::Missing);
+fn over_tls(port: u16, login: &str) -> String {
+    format!("host=127.0.0.1 port={port} sslmode=require {login}")
+}
 
-    // Root's certificate authenticates root and no other user.
+async fn assert_root_certificate_authenticates_only_root(port: u16, cluster_certs: &Path) {
+    let with_root_certificate = || connector_trusting(cluster_certs, ClientCert::RootFrom(cluster_certs));
+
     let (client, connection) =
-        tokio_postgres::connect(&over_tls("user=root"), with_root_certificate()).await.unwrap();
+        tokio_postgres::connect(&over_tls(port, "user=root"), with_root_certificate()).await.unwrap();
     tokio::spawn(connection);
     client.simple_query("SELECT 1").await.unwrap();
-    let Err(error) = tokio_postgres::connect(&over_tls("user=alice"), with_root_certificate()).await else {
+
+    let Err(error) = tokio_postgres::connect(&over_tls(port, "user=alice"), with_root_certificate()).await
+    else {
         panic!("root's certificate authenticated alice")
     };
     let (code, _) = code_and_message(&error);
     assert_eq!(code, "XXUUU", "the code of errors without a category");
+}
 
-    // Without a certificate, the password decides.
-    let alice = over_tls("user=alice password=Alice_12345");
+async fn assert_password_decides_without_a_certificate(port: u16, cluster_certs: &Path) {
+    let without_certificate = || connector_trusting(cluster_certs, ClientCert::Missing);
+
+    let alice = over_tls(port, "user=alice password=Alice_12345");
     assert!(tokio_postgres::connect(&alice, without_certificate()).await.is_ok());
+
     let Err(error) =
-        tokio_postgres::connect(&over_tls("user=alice password=no"), without_certificate()).await
+        tokio_postgres::connect(&over_tls(port, "user=alice password=no"), without_certificate()).await
     else {
         panic!("a wrong password was accepted")
     };
     let (_, message) = code_and_message(&error);
     assert_eq!(message, "password authentication failed for user alice");
+}
 
-    let trusting_other_ca = connector_trusting(&other_ca_certs, ClientCert::Missing);
+async fn assert_both_sides_reject_another_ca(port: u16, cluster_certs: &Path, other_ca_certs: &Path) {
+    let alice = over_tls(port, "user=alice password=Alice_12345");
+    let trusting_other_ca = connector_trusting(other_ca_certs, ClientCert::Missing);
     assert!(tokio_postgres::connect(&alice, trusting_other_ca).await.is_err());
-    let signed_by_other_ca = connector_trusting(&cluster_certs, ClientCert::RootFrom(&other_ca_certs));
-    assert!(tokio_postgres::connect(&over_tls("user=root"), signed_by_other_ca).await.is_err());
 
-    // A plaintext connection is accepted, but needs a password.
+    let signed_by_other_ca = connector_trusting(cluster_certs, ClientCert::RootFrom(other_ca_certs));
+    assert!(tokio_postgres::connect(&over_tls(port, "user=root"), signed_by_other_ca).await.is_err());
+}
+
+async fn assert_plaintext_connection_needs_a_password(port: u16) {
     let plain = format!("host=127.0.0.1 port={port} sslmode=disable user=alice password=Alice_12345");
     assert!(tokio_postgres::connect(&plain, NoTls).await.is_ok());
     let root = format!("host=127.0.0.1 port={port} sslmode=disable user=root");

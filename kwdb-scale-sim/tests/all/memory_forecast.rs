@@ -146,19 +146,22 @@ async fn forecast_uses_the_speed_of_an_earlier_removal() {
     let second = forecast(&observation, &plan, Some(&Measured::by(vec![former.clone()])));
     // The basis names the earlier removal by its date, whose year begins with "20".
     assert!(second.basis.starts_with("the removal of 20"), "{}", second.basis);
-
-    // An earlier removal is ignored if it moved far fewer replicas or used another pace.
-    let forecast_with_edited = |edit: &dyn Fn(&mut Former)| {
-        let mut other = former.clone();
-        edit(&mut other);
-        forecast(&observation, &plan, Some(&Measured::by(vec![other])))
-    };
-    let without_history = forecast(&observation, &plan, NO_MEASUREMENTS);
-    assert_eq!(forecast_with_edited(&|former| former.replicas = 3), without_history);
-    assert_eq!(forecast_with_edited(&|former| former.pace = Pace::Full), without_history);
+    assert_dissimilar_removals_are_ignored(&observation, &plan, &former);
 
     let (took, _) = run_and_measure(&world, plan).await;
     assert_within_factor_of_two(forecast_seconds(&second), took, "the second removal");
+}
+
+/// An earlier removal is ignored if it moved far fewer replicas or used another pace.
+fn assert_dissimilar_removals_are_ignored(observation: &Observation, plan: &Plan, former: &Former) {
+    let forecast_with_edited = |edit: &dyn Fn(&mut Former)| {
+        let mut other = former.clone();
+        edit(&mut other);
+        forecast(observation, plan, Some(&Measured::by(vec![other])))
+    };
+    let without_history = forecast(observation, plan, NO_MEASUREMENTS);
+    assert_eq!(forecast_with_edited(&|former| former.replicas = 3), without_history);
+    assert_eq!(forecast_with_edited(&|former| former.pace = Pace::Full), without_history);
 }
 
 /// Each row is a removal that was timed on a real V3.2.1 with little data (see docs/performance.md). The
@@ -202,9 +205,10 @@ async fn removal_that_copied_all_replicas_predicts_one_that_drops_some() {
     let world = settled_world(Config::default(), Size { nodes: 6, ranges: 40, bytes_per_range: 1000 });
     let (_, first_plan) = plan_scale_in(&world, &[6], Pace::Tail).await;
     let (_, mut first_removal) = run_and_measure(&world, first_plan).await;
-    // Give the first removal the real duration. `samples` is the part of it that confirmed the empty node.
+    // Replace the simulated times with the real ones.
     first_removal.took = SignedDuration::from_secs(34);
-    first_removal.samples = SignedDuration::from_secs(4);
+    let time_to_confirm_empty_node = SignedDuration::from_secs(4);
+    first_removal.samples = time_to_confirm_empty_node;
     world.advance(Duration::from_secs(3600));
 
     let (observation, plan) = plan_scale_in(&world, &[5], Pace::Tail).await;
@@ -250,20 +254,37 @@ fn edit_stores(observation: &mut Observation, node: NodeId, edit: impl Fn(&mut S
     }
 }
 
-#[tokio::test]
-async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
+/// Plans to remove one of four nodes, whose data is all relational.
+async fn plan_removal_of_node_4() -> (Observation, Plan) {
     let world = settled_world(Config::default(), Size { nodes: 4, ranges: 200, bytes_per_range: 64 * MIB });
-    let (mut observation, plan) = plan_scale_in(&world, &[4], Pace::Tail).await;
+    plan_scale_in(&world, &[4], Pace::Tail).await
+}
 
-    let ordinary = forecast(&observation, &plan, NO_MEASUREMENTS);
-    let used_on_n4 = observation.nodes[&NodeId(4)].stores.values().next().unwrap().status.used.unwrap();
+fn bytes_used_on(observation: &Observation, node: NodeId) -> u64 {
+    observation.nodes[&node].stores.values().next().unwrap().status.used.unwrap()
+}
+
+#[tokio::test]
+async fn without_time_series_tables_all_bytes_of_the_leaving_node_count_as_relational() {
+    let (observation, plan) = plan_removal_of_node_4().await;
+
+    let estimate = forecast(&observation, &plan, NO_MEASUREMENTS);
+
+    let used_on_n4 = bytes_used_on(&observation, NodeId(4));
     assert_eq!(
-        (&ordinary.bytes, &ordinary.relational_bytes),
+        (&estimate.bytes, &estimate.relational_bytes),
         (&Fact::Known(used_on_n4), &Fact::Known(used_on_n4))
     );
-    assert_eq!(ordinary.time_series_bytes, Fact::Known(0));
+    assert_eq!(estimate.time_series_bytes, Fact::Known(0));
+}
 
-    let text = ordinary.to_string();
+#[tokio::test]
+async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
+    let (observation, plan) = plan_removal_of_node_4().await;
+    let used_on_n4 = bytes_used_on(&observation, NodeId(4));
+
+    let text = forecast(&observation, &plan, NO_MEASUREMENTS).to_string();
+
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 2, "{text}");
     let max_columns = 100;
@@ -272,31 +293,55 @@ async fn forecast_shows_bytes_duration_and_fullest_disk_in_two_lines() {
     assert!(lines[0].starts_with(&format!("moves {size} of relational data; ")), "{text}");
     assert!(lines[0].ends_with(" % full"), "{text}");
     assert!(lines[1].starts_with("takes about "), "{text}");
+}
 
-    let json = serde_json::to_string(&ordinary).unwrap();
-    assert_eq!(serde_json::from_str::<Forecast>(&json).unwrap(), ordinary);
+#[tokio::test]
+async fn forecast_survives_a_json_round_trip() {
+    let (observation, plan) = plan_removal_of_node_4().await;
+    let estimate = forecast(&observation, &plan, NO_MEASUREMENTS);
 
-    // A member whose disk is nearly full of other files.
+    let json = serde_json::to_string(&estimate).unwrap();
+    assert_eq!(serde_json::from_str::<Forecast>(&json).unwrap(), estimate);
+}
+
+#[tokio::test]
+async fn forecast_names_the_member_with_the_fullest_disk() {
+    let (mut observation, plan) = plan_removal_of_node_4().await;
+    let used_on_n4 = bytes_used_on(&observation, NodeId(4));
     edit_stores(&mut observation, NodeId(2), |row| {
-        // It is 79.5 % full, and so large that the moved data hardly counts.
+        // The disk is 79.5 % full, and so large that the moved data hardly counts.
         row.capacity = Some(1000 * used_on_n4);
         row.available = Some((1000 - 795) * used_on_n4);
     });
+
     let full = forecast(&observation, &plan, NO_MEASUREMENTS);
+
     let fullest = full.fullest.known().unwrap();
     assert_eq!((fullest.node, fullest.percent), (NodeId(2), 80), "{full}");
+}
 
-    // A value that the servers do not report is unknown, never zero.
+#[tokio::test]
+async fn size_is_unknown_if_the_leaving_node_reports_zero_bytes() {
+    let (mut observation, plan) = plan_removal_of_node_4().await;
     edit_stores(&mut observation, NodeId(4), |row| row.used = Some(0));
+
     let with_zero_bytes = forecast(&observation, &plan, NO_MEASUREMENTS);
+
     assert_eq!(
         with_zero_bytes.bytes.why_unknown(),
         Some("n4 reports 0 bytes, as it does if its store is a symbolic link")
     );
+}
 
-    // Node 4 now seems to have started at the moment of its last report.
+#[tokio::test]
+async fn forecast_is_unknown_if_the_leaving_node_has_just_started() {
+    let (mut observation, plan) = plan_removal_of_node_4().await;
+    // Node 4 has started at the moment of its last report, which has no size yet.
+    edit_stores(&mut observation, NodeId(4), |row| row.used = Some(0));
     edit_stores(&mut observation, NodeId(4), |row| row.started_at = row.updated_at);
+
     let just_started = forecast(&observation, &plan, NO_MEASUREMENTS);
+
     for why in [
         just_started.bytes.why_unknown(),
         just_started.duration.why_unknown(),
@@ -360,13 +405,14 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
     world.add_host(SimHost::numbered(5));
     world.advance(TIME_TO_SETTLE);
 
+    // KWDB reports the size of a store's replicas as its logical bytes. The forecast gets them in `measured`.
     let mut measured = Measured::default();
     let Rows::Sizes(sizes) = world.cluster().rows(&SimHost::numbered(1).address, &Query::Sizes).unwrap().rows
     else {
         panic!()
     };
     let sizes_of_node_4 = &sizes[3];
-    let logical = sizes_of_node_4.logical_bytes.unwrap();
+    let replica_bytes = sizes_of_node_4.logical_bytes.unwrap();
     measured.sizes = sizes;
 
     let nodes = vec![NodeRef::Id(NodeId(4))];
@@ -377,12 +423,12 @@ async fn forecast_counts_replica_bytes_rather_than_disk_usage() {
         let mut observation = world.ports().observe(&request).await.unwrap();
         // The stores also hold files that are not copied.
         for store in observation.nodes.values_mut().flat_map(|node| node.stores.values_mut()) {
-            store.status.used = Some(3 * logical);
+            store.status.used = Some(3 * replica_bytes);
         }
 
         let plan = plan(&world.ports(), &observation, &request, &Policy::default()).await.unwrap();
         let bytes = *forecast(&observation, &plan, Some(&measured)).bytes.known().unwrap();
-        // A forecast from the disk usage would be three times the logical bytes.
-        assert!((logical..=logical * 3 / 2).contains(&bytes), "{bytes} of {logical}");
+        // A forecast from the disk usage would be three times as large.
+        assert!((replica_bytes..=replica_bytes * 3 / 2).contains(&bytes), "{bytes} of {replica_bytes}");
     }
 }

@@ -123,30 +123,42 @@ fn kwbase_with_extra_flag(world: &World, flag: &str) -> Kwbase<SimTransport> {
 }
 
 #[tokio::test]
-async fn commands_pass_the_configured_or_discovered_cluster_name() {
-    for is_name_configured in [true, false] {
-        let world = four_nodes_started_with("--cluster-name=prod");
+async fn command_without_the_cluster_name_is_rejected() {
+    let world = four_nodes_started_with("--cluster-name=prod");
+    let via = gateway(&world, 1);
 
-        // An adapter that does not know the name is rejected.
-        let via = gateway(&world, 1);
-        let error = kwbase(&world).mark(&via, &[NodeId(4)], DEADLINE).await.unwrap_err();
-        assert!(error.chain().contains("expects cluster name"), "{}", error.chain());
+    let error = kwbase(&world).mark(&via, &[NodeId(4)], DEADLINE).await.unwrap_err();
 
-        let kwbase = if is_name_configured {
-            kwbase_with_extra_flag(&world, "--cluster-name=prod")
-        } else {
-            // With a source of facts, the adapter learns the name from the cluster.
-            kwbase(&world).with_facts(world.ports().facts)
-        };
+    assert!(error.chain().contains("expects cluster name"), "{}", error.chain());
+}
 
-        // Each kind of command needs the name: a mark, a recommission, and those of a whole scale-in.
-        let marked = kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
-        assert!(marked[0].decommissioning);
-        let recommissioned = kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
-        assert!(!recommissioned[0].decommissioning);
-        world.advance(TIME_TO_SETTLE);
-        assert_removes_node_4(&world, kwbase).await;
-    }
+/// Runs a mark, a recommission, and the commands of a whole scale-in.
+async fn assert_every_kind_of_command_succeeds(world: &World, kwbase: Kwbase<SimTransport>) {
+    let via = gateway(world, 1);
+    let marked = kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
+    assert!(marked[0].decommissioning);
+    let recommissioned = kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
+    assert!(!recommissioned[0].decommissioning);
+
+    world.advance(TIME_TO_SETTLE);
+    assert_removes_node_4(world, kwbase).await;
+}
+
+#[tokio::test]
+async fn commands_pass_the_configured_cluster_name() {
+    let world = four_nodes_started_with("--cluster-name=prod");
+    let kwbase = kwbase_with_extra_flag(&world, "--cluster-name=prod");
+
+    assert_every_kind_of_command_succeeds(&world, kwbase).await;
+}
+
+#[tokio::test]
+async fn commands_pass_the_discovered_cluster_name() {
+    let world = four_nodes_started_with("--cluster-name=prod");
+    // With a source of facts, the adapter learns the name from the cluster.
+    let kwbase = kwbase(&world).with_facts(world.ports().facts);
+
+    assert_every_kind_of_command_succeeds(&world, kwbase).await;
 }
 
 #[tokio::test]
@@ -168,40 +180,67 @@ async fn inspection_reports_build_store_content_and_open_ports() {
 }
 
 #[tokio::test]
-async fn command_errors_map_to_the_right_error_kinds() {
+async fn mark_of_an_unknown_node_fails_with_its_own_error_kind() {
     let world = World::started(4);
     let kwbase = kwbase(&world);
     let via = gateway(&world, 1);
-    // There is no node 99. KWDB marks node 4 before it fails, so that mark is taken back.
+
     let unknown = kwbase.mark(&via, &[NodeId(4), NodeId(99)], DEADLINE).await.unwrap_err();
     assert_eq!(unknown.kind(), PortErrorKind::UnknownNode, "{}", unknown.chain());
+
+    // KWDB has marked node 4 before it failed at node 99. That mark can be taken back.
     let back = kwbase.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
     assert!(!back[0].decommissioning, "the recommission must clear the mark");
+}
 
-    // A start in the wrong mode fails.
-    let mode = StartMode::SingleReplica;
+#[tokio::test]
+async fn start_in_the_wrong_mode_fails_with_kwdbs_message() {
+    // The cluster is multi-replica.
+    let world = World::started(4);
     world.add_host(SimHost::numbered(5));
-    // An adapter knows only the hosts that existed when it was made.
-    let kwbase = self::kwbase(&world);
-    let join = vec![via.address.clone()];
+    let kwbase = kwbase(&world);
+    let mode = StartMode::SingleReplica;
+    let join = vec![gateway(&world, 1).address];
     let start = StartNode { host: HostName::new("n5"), mode, join, deadline: DEADLINE };
+
     let StartOutcome::Failed(text) = kwbase.start(&start).await.unwrap() else { panic!() };
     assert!(text.contains("start-single-replica"), "{text}");
+}
 
-    // A stop is denied until the node is marked and empty.
+#[tokio::test]
+async fn stop_is_denied_until_the_node_is_marked_and_empty() {
+    let world = World::started(4);
+    let kwbase = kwbase(&world);
     let stop = stop_request(&world, 4);
+
     let refused = kwbase.stop(&stop).await.unwrap_err();
     assert_eq!(refused.kind(), PortErrorKind::Denied, "{}", refused.chain());
-    // Repeating the mark returns the number of replicas that are left.
-    while kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap()[0].replicas > 0 {
-        world.advance(Duration::from_secs(60));
-    }
+
+    mark_node_4_and_wait_until_empty(&world, &kwbase).await;
+    kwbase.drain(&stop).await.unwrap();
+    kwbase.stop(&stop).await.unwrap();
+    assert_eq!(kwbase.process(&stop).await.unwrap(), ProcessState::Stopped);
+}
+
+#[tokio::test]
+async fn stop_of_a_stopped_node_succeeds() {
+    let world = World::started(4);
+    let kwbase = kwbase(&world);
+    let stop = stop_request(&world, 4);
+    mark_node_4_and_wait_until_empty(&world, &kwbase).await;
     kwbase.drain(&stop).await.unwrap();
     kwbase.stop(&stop).await.unwrap();
     assert_eq!(kwbase.process(&stop).await.unwrap(), ProcessState::Stopped);
 
-    // Stopping a node that is already down succeeds.
     kwbase.stop(&stop).await.unwrap();
+}
+
+async fn mark_node_4_and_wait_until_empty(world: &World, kwbase: &Kwbase<SimTransport>) {
+    let via = gateway(world, 1);
+    // Repeating the mark returns the number of replicas that are left.
+    while kwbase.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap()[0].replicas > 0 {
+        world.advance(Duration::from_secs(60));
+    }
 }
 
 #[tokio::test]
@@ -318,24 +357,38 @@ async fn scale_out_behind_firewall(port: &str, results: &[Fact<PortState>]) -> E
     Operation::begin(plan, ports).await.unwrap().run().await
 }
 
-/// A member probes the TCP ports of the new node. Once a probe has found one blocked, only a probe that finds
-/// it open lets the scale-out finish.
+/// A member probes the TCP ports of the new node. The first probe finds one blocked, and the later ones have
+/// no result.
 #[tokio::test]
-async fn scale_out_stops_unless_a_blocked_port_of_the_new_node_is_seen_open() {
-    let untested = Fact::unknown("the host does not answer");
+async fn scale_out_stops_if_a_port_of_the_new_node_was_last_seen_blocked() {
+    let no_result = Fact::unknown("the host does not answer");
 
     for (port, state) in [
         (NEW_NODE_BRPC, PortState::NoAnswer),
         (NEW_NODE_RPC, PortState::NoAnswer),
         (NEW_NODE_RPC, PortState::Closed),
     ] {
-        let probe_results = [Fact::Known(state), untested.clone()];
+        let probe_results = [Fact::Known(state), no_result.clone()];
         let end = scale_out_behind_firewall(port, &probe_results).await;
         assert!(matches!(&end, End::Stopped(stopped) if stopped.message.contains(port)), "{end:?}");
     }
+}
 
-    // The scale-out finishes if the port opens in the end, or was never seen blocked.
-    let opened = [Fact::Known(PortState::Closed), untested.clone(), Fact::Known(PortState::Open)];
-    assert!(matches!(scale_out_behind_firewall(NEW_NODE_RPC, &opened).await, End::Done(_)));
-    assert!(matches!(scale_out_behind_firewall(NEW_NODE_RPC, &[untested]).await, End::Done(_)));
+#[tokio::test]
+async fn scale_out_finishes_once_a_blocked_port_of_the_new_node_is_seen_open() {
+    let no_result = Fact::unknown("the host does not answer");
+    let probe_results = [Fact::Known(PortState::Closed), no_result, Fact::Known(PortState::Open)];
+
+    let end = scale_out_behind_firewall(NEW_NODE_RPC, &probe_results).await;
+
+    assert!(matches!(end, End::Done(_)), "{end:?}");
+}
+
+#[tokio::test]
+async fn scale_out_finishes_if_a_port_of_the_new_node_cannot_be_probed() {
+    let probe_results = [Fact::unknown("the host does not answer")];
+
+    let end = scale_out_behind_firewall(NEW_NODE_RPC, &probe_results).await;
+
+    assert!(matches!(end, End::Done(_)), "{end:?}");
 }
