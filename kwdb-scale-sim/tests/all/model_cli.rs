@@ -23,14 +23,19 @@ fn kwbase(cluster: &mut Cluster, line: &str) -> CliReply {
 }
 
 #[test]
-fn older_releases_print_time_zones_and_reject_the_brpc_flag() {
+fn release_3_1_0_prints_time_zones_in_the_node_status() {
     let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     let status = kwbase(&mut cluster, "node status --insecure --host=127.0.0.1:26257 --format=csv");
     let row = status.stdout.lines().nth(1).unwrap();
     // Both timestamps of the row have a zone. Its fourth column is the build.
     assert_eq!(row.matches("+00:00").count(), 2, "{row}");
     assert_eq!(row.split(',').nth(3), Some("V3.1.0"));
+}
 
+/// The `kwbase` program itself rejects the flag, so its release counts and not that of the cluster.
+#[test]
+fn release_2_2_2_rejects_the_brpc_flag() {
+    let mut cluster = settled_cluster_with(Config::release("V3.1.0"), StartMode::MultiReplica, 3);
     let old = ClientEnv { build: Some("V2.2.2".to_owned()), ..ClientEnv::default() };
     let start = kwbase_as(&mut cluster, &old, "start --insecure --brpc-addr=:1 --join=127.0.0.1:26257");
     assert!(start.stderr.contains("unknown flag: --brpc-addr"), "{start:?}");
@@ -107,30 +112,32 @@ fn init_waits_for_the_node_to_listen() {
     }
 }
 
-#[test]
-fn wrong_or_missing_certificates_give_kwbase_errors() {
-    let lab = Config { security: Security::Ca("lab".to_owned()), ..Config::default() };
-    let mut cluster = Cluster::new(lab);
-    cluster
-        .start_node(NodeStart { security: Security::Ca("lab".to_owned()), ..start_joining(1, &[1]) })
-        .unwrap();
+fn root_certs_of(ca: &str) -> Certs {
+    Certs { ca: Some(ca.to_owned()), clients: vec!["root".to_owned()] }
+}
+
+fn client_with_certs_dir(dir: &str, certs: Certs) -> ClientEnv {
+    ClientEnv { certs: BTreeMap::from([(dir.to_owned(), certs)]), ..ClientEnv::default() }
+}
+
+/// Starts one secure node, and initialises it with root's certificate from the same CA.
+fn secure_cluster_with_ca(ca: &str) -> Cluster {
+    let security = Security::Ca(ca.to_owned());
+    let mut cluster = Cluster::new(Config { security: security.clone(), ..Config::default() });
+    cluster.start_node(NodeStart { security, ..start_joining(1, &[1]) }).unwrap();
     cluster.advance(seconds(STARTUP_SECONDS));
 
-    let root_certs_of = |ca: &str| Certs { ca: Some(ca.to_owned()), clients: vec!["root".to_owned()] };
-    // These are the client's certificate directories. `/ca` lacks root's certificate, and `/none` does not
-    // exist.
-    let env = ClientEnv {
-        certs: BTreeMap::from([
-            ("/right".to_owned(), root_certs_of("lab")),
-            ("/other".to_owned(), root_certs_of("other")),
-            ("/ca".to_owned(), Certs { clients: Vec::new(), ..root_certs_of("lab") }),
-        ]),
-        ..ClientEnv::default()
-    };
-
+    let env = client_with_certs_dir("/right", root_certs_of(ca));
     let ok = kwbase_as(&mut cluster, &env, "init --certs-dir=/right --host=127.0.0.1:26257");
     assert_eq!(ok.exit, Some(0), "{ok:?}");
     cluster.advance(seconds(STARTUP_SECONDS));
+    cluster
+}
+
+#[test]
+fn wrong_or_missing_certificates_give_kwbase_errors() {
+    let mut cluster = secure_cluster_with_ca("lab");
+    let env = client_with_certs_dir("/other", root_certs_of("other"));
 
     for (flags, expected_error) in [
         ("--certs-dir=/other", "SSL authentication error while connecting."),
@@ -142,6 +149,12 @@ fn wrong_or_missing_certificates_give_kwbase_errors() {
             assert_eq!(refused.exit, Some(1), "{command}: {refused:?}");
         }
     }
+}
+
+#[test]
+fn command_fails_if_the_certs_dir_lacks_roots_certificate() {
+    let mut cluster = secure_cluster_with_ca("lab");
+    let env = client_with_certs_dir("/ca", Certs { clients: Vec::new(), ..root_certs_of("lab") });
 
     let without_client_cert =
         kwbase_as(&mut cluster, &env, "node recommission 1 --certs-dir=/ca --host=127.0.0.1:26257");
@@ -149,8 +162,13 @@ fn wrong_or_missing_certificates_give_kwbase_errors() {
         without_client_cert.stderr.contains("problem with client cert for user root"),
         "{without_client_cert:?}"
     );
+}
 
+#[test]
+fn secure_client_cannot_connect_to_an_insecure_cluster() {
     let mut insecure = settled_cluster(3);
+    let env = client_with_certs_dir("/right", root_certs_of("lab"));
+
     let refused = kwbase_as(&mut insecure, &env, "node status --certs-dir=/right --host=127.0.0.1:26257");
     assert!(refused.stderr.contains("cannot establish secure connection to insecure server."), "{refused:?}");
 }
@@ -169,11 +187,16 @@ fn start_with_the_wrong_mode_fails_with_a_message_on_stdout() {
         "ERROR: Check start mode failed! Node start mode is start-single-replica, should be start\n"
     );
     assert!(matches!(cluster.process(&address(4)).unwrap().phase, Phase::Exited { code: 1, .. }));
+}
 
-    // If the port is in use, the error names the flag to change, as the real one does.
-    let on_port_of_node_1 = line.replace("26260", "26257");
-    let in_right_mode = on_port_of_node_1.replace("-single-replica", "");
-    let port_in_use = kwbase(&mut cluster, &in_right_mode);
+#[test]
+fn start_on_a_port_in_use_names_the_flag_to_change() {
+    // Node 1 listens on port 26257.
+    let mut cluster = settled_cluster(3);
+    let line = "start --insecure --store=/data/n4 --listen-addr=127.0.0.1:26257 \
+                --brpc-addr=:27260 --http-addr=:8083 --join=127.0.0.1:26257 --background";
+
+    let port_in_use = kwbase(&mut cluster, line);
     assert!(port_in_use.stderr.contains("--listen-addr"), "{port_in_use:?}");
     assert_eq!(port_in_use.exit, Some(1), "{port_in_use:?}");
 }

@@ -89,18 +89,22 @@ fn both_sides_of_a_split_answer_like_real_ones() {
     assert_eq!(replies_compared, 25, "one for each line with a known query that passes the filter");
 }
 
-/// When the disk of a real node stalled, the node either kept gossiping or fell as silent as a frozen
-/// process. Each CSV file has the cluster's replies in one of these cases, and the model must give the same.
+/// The disk of a real node 3 stalled, and the node kept gossiping. The CSV file has the cluster's replies,
+/// and the model must give the same.
 #[test]
-fn node_with_a_stalled_disk_gossips_on_or_seems_frozen() {
-    // For the node that keeps gossiping, compare only which nodes are live in the gossip of node 2.
+fn node_with_a_stalled_disk_keeps_gossiping_like_a_real_one() {
+    // Compare only which nodes are live in the gossip of node 2.
     let is_gossip_of_n2 = |_, gateway, query: &Query| (gateway, query) == (2, &Query::Nodes);
     let stall = |cluster: &mut Cluster| assert!(cluster.stall_disk(&address(3)));
     let replies_compared =
         assert_replies_as_recorded(include_str!("../data/stalled-disk-gossips.csv"), stall, is_gossip_of_n2);
     assert_eq!(replies_compared, 3, "one for each line with a known query that passes the filter");
+}
 
-    // The silent node is modelled as a frozen one.
+/// The disk of a real node 3 stalled, and the node fell silent. The CSV file has the cluster's replies, and
+/// the model must give the same if that node is frozen.
+#[test]
+fn frozen_node_looks_like_a_real_one_silenced_by_a_stalled_disk() {
     let every_reply = |_, _, _: &Query| true;
     let silence = |cluster: &mut Cluster| assert!(freeze(cluster, &address(3)));
     let replies_compared =

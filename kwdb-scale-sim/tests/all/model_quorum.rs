@@ -84,8 +84,7 @@ fn every_shrinking_range_has_three_live_replicas_after_a_recommission() {
     let dead = store_of(&cluster, 4);
     assert_eq!(count_below_three_live(&cluster, &five_replica_ranges, &[dead]), 0);
 
-    // Not every range grows: four live nodes cannot hold five replicas, and four replicas tolerate no more
-    // failures than three. But one that stays at three must not count the dead store among them.
+    // Some ranges stay at three replicas. None of those replicas may be on the dead store.
     for range in ranges_with_voters(&cluster, 3) {
         if five_replica_ranges.contains(&range.range_id.0) {
             assert!(!range.replicas.contains(&dead), "{range:?}");
@@ -154,26 +153,38 @@ fn nodes_restarted_after_a_death_remove_live_replicas_instead_of_dead_ones() {
     assert_eq!(replicas_on(&cluster, 4), 0, "the restarted nodes now consider the store dead too");
 }
 
-/// As on real servers: while `kv.allocator.ts_store_dead_rebalance.enabled` is off, time-series replicas stay
-/// on a dead node, even if it is marked. They do leave a marked node that is running.
-#[test]
-fn time_series_replicas_stay_on_a_dead_node_while_repair_is_disabled() {
+/// Returns four nodes with a time-series table, of which node 4 has some replicas.
+fn four_nodes_with_time_series_repair_disabled() -> Cluster {
     let mut cluster = settled_cluster(4);
     cluster.set_setting("kv.allocator.ts_store_dead_rebalance.enabled", "false").unwrap();
-    // The store will count as dead within the 120 s between the death and the mark.
     cluster.set_setting("server.time_until_store_dead", "75s").unwrap();
     cluster
         .create_table(TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 12) })
         .unwrap();
     cluster.advance(seconds(600));
     assert!(time_series_replicas_on(&cluster, 4) > 0);
+    cluster
+}
 
-    let mut alive = cluster.clone();
-    alive.decommission(&address(1), &[NodeId(4)]).unwrap();
-    assert!(empties_within(&mut alive, NodeId(4), seconds(600)));
+/// As on real servers, `kv.allocator.ts_store_dead_rebalance.enabled` concerns only dead nodes.
+#[test]
+fn time_series_replicas_leave_a_running_node_while_repair_is_disabled() {
+    let mut cluster = four_nodes_with_time_series_repair_disabled();
 
+    cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
+
+    assert!(empties_within(&mut cluster, NodeId(4), seconds(600)));
+}
+
+/// As on real servers: while `kv.allocator.ts_store_dead_rebalance.enabled` is off, time-series replicas stay
+/// on a dead node, even if it is marked.
+#[test]
+fn time_series_replicas_stay_on_a_dead_node_while_repair_is_disabled() {
+    let mut cluster = four_nodes_with_time_series_repair_disabled();
     cluster.kill_node(&address(4));
-    cluster.advance(seconds(120));
+    let time_to_count_as_dead = seconds(120);
+    cluster.advance(time_to_count_as_dead);
+
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     cluster.advance(seconds(1200));
     assert!(time_series_replicas_on(&cluster, 4) > 0);

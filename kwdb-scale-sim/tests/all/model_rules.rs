@@ -119,30 +119,42 @@ fn recommissioned_node_keeps_its_replicas() {
     assert!(replicas_on(&cluster, 4) >= left);
 }
 
+/// Left alone, KWDB moves replicas off a node only when it has been dead for 30 minutes.
 #[test]
-fn dead_node_is_emptied_immediately_if_marked_and_otherwise_after_30_minutes() {
+fn marked_dead_node_is_emptied_before_30_minutes_have_passed() {
     let mut cluster = settled_cluster(4);
     cluster.kill_node(&address(4));
     let seconds_dead = 25 * 60;
     cluster.advance(seconds(seconds_dead));
     assert!(replicas_on(&cluster, 4) > 0);
-    let mut unmarked = cluster.clone();
 
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     assert!(empties_within(&mut cluster, NodeId(4), seconds(300)));
+}
 
-    let waited = advance_until(&mut unmarked, seconds(1200), |cluster| replicas_on(cluster, 4) == 0).unwrap();
+#[test]
+fn unmarked_dead_node_is_emptied_after_30_minutes() {
+    let mut cluster = settled_cluster(4);
+    cluster.kill_node(&address(4));
+    let seconds_dead = 25 * 60;
+    cluster.advance(seconds(seconds_dead));
+    assert!(replicas_on(&cluster, 4) > 0);
+
+    let waited = advance_until(&mut cluster, seconds(1200), |cluster| replicas_on(cluster, 4) == 0).unwrap();
     let minutes_since_death = (seconds_dead + waited) / 60;
     assert!(
         (30..40).contains(&minutes_since_death),
         "it must be empty soon after 30 minutes, not {minutes_since_death}"
     );
+}
 
-    // The 30 minutes are a setting.
-    let mut with_short_wait = settled_cluster(4);
-    with_short_wait.set_setting("server.time_until_store_dead", "75s").unwrap();
-    with_short_wait.kill_node(&address(4));
-    assert!(empties_within(&mut with_short_wait, NodeId(4), seconds(400)));
+/// By default, KWDB waits 30 minutes before it moves replicas off a dead node.
+#[test]
+fn setting_shortens_the_wait_until_a_dead_node_is_emptied() {
+    let mut cluster = settled_cluster(4);
+    cluster.set_setting("server.time_until_store_dead", "75s").unwrap();
+    cluster.kill_node(&address(4));
+    assert!(empties_within(&mut cluster, NodeId(4), seconds(400)));
 }
 
 /// System ranges want five replicas, but KWDB gives them only three on fewer than five nodes.
@@ -161,6 +173,23 @@ fn five_replicas_shrink_to_three_when_the_fifth_node_leaves() {
     assert_eq!(cluster.under_replicated(), 0);
 }
 
+/// KWDB accepts such a constraint only on a partition.
+#[test]
+fn constraint_on_a_whole_table_is_rejected() {
+    let mut cluster = settled_cluster(4);
+    let table_ranges = 3;
+    let spec = TableSpec { partitions: vec!["a".to_owned()], ..TableSpec::new("app", "pt", table_ranges) };
+    cluster.create_table(spec).unwrap();
+    let table = ZoneTarget::Table { database: "app".to_owned(), table: "pt".to_owned() };
+    let not_on_node_3 = Some("[-region=NODE3]");
+    let same_replica_count = None;
+
+    let refused = cluster.configure_zone(table, same_replica_count, not_on_node_3).unwrap_err();
+
+    let feature_not_supported = "0A000";
+    assert_eq!(refused.code, feature_not_supported);
+}
+
 #[test]
 fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded() {
     let mut cluster = settled_cluster(4);
@@ -176,12 +205,6 @@ fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded(
     // By default, node 3 has the locality `region=NODE3`.
     let not_on_node_3 = Some("[-region=NODE3]");
     let same_replica_count = None;
-
-    // KWDB does not accept the constraint on the table, only on its partition.
-    let table = ZoneTarget::Table { database: "app".to_owned(), table: "pt".to_owned() };
-    let refused = cluster.configure_zone(table, same_replica_count, not_on_node_3).unwrap_err();
-    let feature_not_supported = "0A000";
-    assert_eq!(refused.code, feature_not_supported);
     cluster.configure_zone(partition.clone(), same_replica_count, not_on_node_3).unwrap();
 
     // Replicas leave node 3, so that 1, 2 and 4 have one each.
@@ -200,40 +223,70 @@ fn constraint_that_excludes_the_only_target_blocks_decommission_until_discarded(
     assert!(empties_within(&mut cluster, NodeId(4), seconds(30)));
 }
 
+fn three_single_replica_nodes() -> Cluster {
+    settled_cluster_with(Config::default(), StartMode::SingleReplica, 3)
+}
+
 #[test]
-fn single_replica_cluster_neither_rebalances_nor_decommissions() {
-    let mut cluster = settled_cluster_with(Config::default(), StartMode::SingleReplica, 3);
-    // All system ranges stay on node 1.
-    let held: Vec<u64> = (1..=3).map(|n| replicas_on(&cluster, n)).collect();
-    assert_eq!(held[1..], [0, 0]);
+fn single_replica_cluster_keeps_its_system_ranges_on_node_1() {
+    let cluster = three_single_replica_nodes();
+    assert_eq!((replicas_on(&cluster, 2), replicas_on(&cluster, 3)), (0, 0));
+}
+
+#[test]
+fn single_replica_cluster_spreads_a_new_time_series_table() {
+    let mut cluster = three_single_replica_nodes();
 
     let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 6) };
     cluster.create_table(table).unwrap();
+
     assert_eq!(
         (replicas_on(&cluster, 2), replicas_on(&cluster, 3)),
         (2, 2),
         "the six new ranges are spread over the three nodes"
     );
+}
+
+#[test]
+fn single_replica_cluster_rejects_decommission_and_recommission() {
+    let mut cluster = three_single_replica_nodes();
 
     assert_eq!(cluster.decommission(&address(1), &[NodeId(3)]), Err(RpcError::SingleReplica));
     // The mode is checked first, so the unknown id makes no difference.
     assert_eq!(cluster.recommission(&address(1), &[NodeId(99)]), Err(RpcError::SingleReplica));
+}
+
+#[test]
+fn single_replica_cluster_moves_nothing_to_a_new_node() {
+    let mut cluster = three_single_replica_nodes();
+    let table = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("tsdb", "t", 6) };
+    cluster.create_table(table).unwrap();
 
     let mode = StartMode::SingleReplica;
     join_node(&mut cluster, NodeStart { mode, ..start_joining(4, &[1]) });
     cluster.advance(seconds(600));
+
     assert_eq!(replicas_on(&cluster, 4), 0);
-    // The mode leaves this setting at its default.
-    assert_eq!(cluster.setting("server.time_until_store_dead"), Some("30m0s"));
 }
 
 #[test]
-fn two_stores_of_a_node_never_hold_the_same_range() {
+fn single_replica_cluster_keeps_the_default_time_until_a_store_is_dead() {
+    let cluster = three_single_replica_nodes();
+    assert_eq!(cluster.setting("server.time_until_store_dead"), Some("30m0s"));
+}
+
+fn four_nodes_with_two_stores_on_node_4() -> Cluster {
     let mut cluster = settled_cluster(3);
     let directories = vec!["a".to_owned(), "b".to_owned()];
     join_node(&mut cluster, NodeStart { stores: directories, ..start_joining(4, &[1]) });
     cluster.create_table(table_with_ranges(40)).unwrap();
     cluster.advance(seconds(900));
+    cluster
+}
+
+#[test]
+fn two_stores_of_a_node_never_hold_the_same_range() {
+    let cluster = four_nodes_with_two_stores_on_node_4();
 
     let stores_of_4: Vec<_> =
         stores_via(&cluster, 1).into_iter().filter(|s| s.node_id == NodeId(4)).collect();
@@ -244,6 +297,11 @@ fn two_stores_of_a_node_never_hold_the_same_range() {
         let holders = stores_of_4.iter().filter(|store| range.replicas.contains(&store.store_id));
         assert!(holders.count() < 2, "{range:?}");
     }
+}
+
+#[test]
+fn decommission_empties_both_stores_of_a_node() {
+    let mut cluster = four_nodes_with_two_stores_on_node_4();
 
     cluster.decommission(&address(1), &[NodeId(4)]).unwrap();
     assert!(empties_within(&mut cluster, NodeId(4), seconds(900)));
@@ -267,9 +325,14 @@ fn wrong_start_mode_fails_first_but_joins_on_the_second_attempt() {
 
     // KWDB does not compare the mode with the cluster's on a second attempt in the same directory.
     assert_eq!(join_node(&mut cluster, in_wrong_mode()), NodeId(4));
+}
 
-    // A member that restarts in another mode than its `kwbase.start_mode` names is refused at once.
+#[test]
+fn member_that_restarts_in_another_mode_is_refused_at_once() {
+    // The cluster is multi-replica.
+    let mut cluster = settled_cluster(3);
     cluster.kill_node(&address(3));
+
     let refused = cluster.start_node(NodeStart { mode: StartMode::SingleReplica, ..start_joining(3, &[1]) });
     assert!(matches!(refused, Err(StartError::StartMode { .. })), "{refused:?}");
 }
@@ -331,58 +394,86 @@ fn node_with_wrong_or_no_certificates_never_joins() {
 }
 
 #[test]
-fn old_store_keeps_the_node_id_and_fresh_store_gets_a_new_one() {
-    let mut cluster = cluster_with_node_4_removed();
+fn removed_node_keeps_its_status_row_and_an_expired_liveness_record() {
+    let cluster = cluster_with_node_4_removed();
+
     let stopped = liveness_of(&cluster, 4);
     assert!(stopped.expiration.unwrap() < cluster.now());
     assert_eq!(stopped.draining, Some(true));
     // Its last status row is never deleted.
     assert!(stores_via(&cluster, 1).iter().any(|s| s.node_id == NodeId(4)));
+}
 
-    // On its old store, the node comes back with its id and its mark.
+#[test]
+fn removed_node_returns_with_its_id_and_mark_on_its_old_store() {
+    let mut cluster = cluster_with_node_4_removed();
+
     assert_eq!(join_node(&mut cluster, start_joining(4, &[1])), NodeId(4));
     let restarted = liveness_of(&cluster, 4);
     assert_eq!(restarted.decommissioning, Some(true));
     assert_eq!(restarted.draining, Some(false));
     assert!(restarted.epoch.unwrap() > 1, "a restart raises the epoch, which begins at 1");
+
     cluster.advance(seconds(600));
     assert_eq!(replicas_on(&cluster, 4), 0, "it gets nothing until it is recommissioned");
+}
 
+#[test]
+fn fresh_store_at_the_address_of_a_removed_node_gets_a_new_id() {
+    let mut cluster = cluster_with_node_4_removed();
+    // Node 4 runs again on its old store until just before the new start.
+    join_node(&mut cluster, start_joining(4, &[1]));
+    cluster.advance(seconds(600));
     cluster.kill_node(&address(4));
     let fresh = NodeStart { stores: vec!["fresh".to_owned()], ..start_joining(4, &[1]) };
+
     assert_eq!(join_node(&mut cluster, fresh), NodeId(5));
     let rows_at_address = nodes_via(&cluster, 1).iter().filter(|n| n.address == Some(address(4))).count();
     assert_eq!(rows_at_address, 2, "gossip lists both node 4 and node 5 there");
 }
 
+/// Kills node 4 of four, and returns the seconds until `condition` holds.
+fn seconds_from_death_of_node_4_until(condition: impl Fn(&Cluster) -> bool) -> u64 {
+    let mut cluster = settled_cluster(4);
+    cluster.kill_node(&address(4));
+    advance_until(&mut cluster, seconds(200), condition).unwrap()
+}
+
 #[test]
-fn gossip_and_liveness_of_a_dead_node_expire_as_on_real_kwdb() {
+fn gossip_stops_calling_a_dead_node_live_after_about_four_seconds() {
+    let not_live_at =
+        seconds_from_death_of_node_4_until(|cluster| gossip_of(cluster, 4).unwrap().is_live == Some(false));
+
+    // Gossip calls a node live for 4 s after its last refresh.
+    assert!((3..=5).contains(&not_live_at), "{not_live_at}");
+}
+
+#[test]
+fn liveness_record_of_a_dead_node_expires_within_about_15_seconds() {
+    let expired_at = seconds_from_death_of_node_4_until(|cluster| {
+        liveness_of(cluster, 4).expiration.unwrap() <= cluster.now()
+    });
+
+    // The record lasts 15 s after a heartbeat, and there is one every 7.5 s.
+    assert!((7..=16).contains(&expired_at), "{expired_at}");
+}
+
+#[test]
+fn gossip_forgets_the_range_count_of_a_dead_node_after_one_or_two_minutes() {
+    let no_ranges_at =
+        seconds_from_death_of_node_4_until(|cluster| gossip_of(cluster, 4).unwrap().ranges == Some(0));
+
+    // A store's counts last 120 s, and it gossips them at least once a minute.
+    assert!((50..=121).contains(&no_ranges_at), "{no_ranges_at}");
+}
+
+#[test]
+fn gossip_forgets_the_address_of_a_dead_node_after_two_hours() {
     let mut cluster = settled_cluster(4);
     cluster.kill_node(&address(4));
 
-    // All times are seconds since the death.
-    let not_live_at = advance_until(&mut cluster, seconds(60), |cluster| {
-        gossip_of(cluster, 4).unwrap().is_live == Some(false)
-    })
-    .unwrap();
-    // Gossip calls a node live for 4 s after its last refresh.
-    assert!((3..=5).contains(&not_live_at), "{not_live_at}");
-
-    let waited = advance_until(&mut cluster, seconds(60), |cluster| {
-        liveness_of(cluster, 4).expiration.unwrap() <= cluster.now()
-    });
-    let expired_at = not_live_at + waited.unwrap();
-    // The record lasts 15 s after a heartbeat, and there is one every 7.5 s.
-    assert!((7..=16).contains(&expired_at), "{expired_at}");
-
-    let waited =
-        advance_until(&mut cluster, seconds(200), |cluster| gossip_of(cluster, 4).unwrap().ranges == Some(0));
-    let no_ranges_at = expired_at + waited.unwrap();
-    // A store's counts last 120 s, and it gossips them at least once a minute.
-    assert!((50..=121).contains(&no_ranges_at), "{no_ranges_at}");
-
-    // Gossip keeps an address for two hours.
     cluster.advance(seconds(2 * 3600 + 100));
+
     assert_eq!(gossip_of(&cluster, 4), None, "the address is forgotten");
     assert_eq!(liveness_via(&cluster, 1).len(), 4, "the liveness record is kept");
 }
@@ -412,39 +503,62 @@ fn full_restart_drops_a_removed_node_from_gossip_but_keeps_its_status() {
     assert_eq!(row.node_address, Some(address(4)));
 }
 
-#[test]
-fn queries_and_shutdown_hang_until_the_quorum_is_restored() {
+/// Returns three nodes, of which two have been dead for a minute, so that there is no quorum.
+fn three_nodes_with_2_and_3_dead() -> Cluster {
     let mut cluster = settled_cluster(3);
-    // With two of three nodes dead, there is no quorum.
     cluster.kill_node(&address(2));
     cluster.kill_node(&address(3));
     cluster.advance(seconds(60));
+    cluster
+}
+
+#[test]
+fn without_a_quorum_requests_to_a_running_node_hang() {
+    let mut cluster = three_nodes_with_2_and_3_dead();
 
     assert_eq!(cluster.gateway(&address(1)), Err(QueryError::Hang));
     assert_eq!(cluster.decommission(&address(1), &[NodeId(3)]), Err(RpcError::Hang));
+    // A dead node, in contrast, fails at once.
+    assert_eq!(cluster.gateway(&address(2)), Err(QueryError::Unreachable));
+}
+
+#[test]
+fn graceful_stop_hangs_until_the_quorum_is_restored() {
+    let mut cluster = three_nodes_with_2_and_3_dead();
 
     cluster.stop_node(&address(1));
     cluster.advance(seconds(600));
     assert!(cluster.listening(&address(1)), "a graceful stop hangs");
 
-    let mut healed = cluster.clone();
-    healed.start_node(start_joining(2, &[1])).unwrap();
-    // In this copy node 2 restores the quorum, so the pending stop of node 1 ends.
-    assert!(advance_until(&mut healed, seconds(60), |cluster| !cluster.listening(&address(1))).is_some());
-    // In the original cluster, node 2 is still down.
-    assert_eq!(cluster.gateway(&address(2)), Err(QueryError::Unreachable));
+    // Node 2 restores the quorum, so the pending stop of node 1 ends.
+    cluster.start_node(start_joining(2, &[1])).unwrap();
+    assert!(advance_until(&mut cluster, seconds(60), |cluster| !cluster.listening(&address(1))).is_some());
 }
 
 #[test]
-fn drained_nodes_refuse_clients_and_stay_members() {
+fn second_drain_has_nothing_left_to_do() {
     let mut cluster = settled_cluster(4);
 
-    // A drain returns the amount of work that it did, so a second one returns zero.
+    // A drain returns the amount of work that it did.
     assert!(cluster.drain(&address(4)).unwrap() > 0);
     assert_eq!(cluster.drain(&address(4)), Ok(0));
+}
+
+#[test]
+fn drained_node_refuses_clients() {
+    let mut cluster = settled_cluster(4);
+
+    cluster.drain(&address(4)).unwrap();
+
     assert_eq!(cluster.gateway(&address(4)), Err(QueryError::NotAccepting));
     assert_eq!(readiness_probe(&cluster, 4), Some(Health::NotReady("node is shutting down")));
+}
 
+#[test]
+fn drained_node_stays_live_without_leases_until_it_is_shut_down() {
+    let mut cluster = settled_cluster(4);
+
+    cluster.drain(&address(4)).unwrap();
     cluster.advance(seconds(300));
     let row = liveness_of(&cluster, 4);
     assert_eq!(row.draining, Some(true));
@@ -517,9 +631,14 @@ fn replicas_spread_over_localities() {
 }
 
 #[test]
-fn init_on_a_joining_node_keeps_it_out_of_the_cluster() {
+fn init_on_a_member_is_rejected() {
     let mut cluster = settled_cluster(3);
     assert_eq!(cluster.init(&address(1)), Err(RpcError::AlreadyInitialised));
+}
+
+#[test]
+fn init_on_a_joining_node_keeps_it_out_of_the_cluster() {
+    let mut cluster = settled_cluster(3);
 
     // Host 4 tries to join through host 9, where no node runs yet. Meanwhile, someone runs `init` on it. Host
     // 9 then joins the cluster.

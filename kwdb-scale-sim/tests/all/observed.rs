@@ -17,10 +17,10 @@ use observed_support::{INDEX, Replay, covered, uncovered};
 /// Number of recordings that the simulator does not support. Lower it when the list gets shorter.
 const UNCOVERED: usize = 110;
 
-/// `INDEX` names every recorded command of a real KWDB. Those that the simulator does not support are
-/// "uncovered", and `UNCOVERED` is their expected number.
+/// `INDEX` names every recorded command of a real KWDB. A recording is covered if the simulator supports its
+/// command. The others are listed with a reason, and `UNCOVERED` is their expected number.
 #[test]
-fn every_recording_is_reproduced_or_listed_as_unsupported() {
+fn every_recording_is_covered_or_listed_as_uncovered() {
     let uncovered = uncovered();
     assert!(uncovered.iter().all(|(_, reason)| reason.len() > 5), "each needs a reason");
     let any_prefix = "";
@@ -31,6 +31,13 @@ fn every_recording_is_reproduced_or_listed_as_unsupported() {
         "a name is listed twice, or is no recording"
     );
     assert_eq!(uncovered.len(), UNCOVERED, "the list changed: it may only shrink");
+}
+
+/// A recording of a real KWDB is covered if the simulator supports its command.
+#[test]
+fn every_covered_recording_is_reproduced() {
+    let any_prefix = "";
+    let covered: BTreeSet<String> = covered(any_prefix).into_iter().map(str::to_owned).collect();
 
     // Each replay returns the names of the recordings that it has checked.
     let mut reproduced = assert_replays_insecure_cluster();

@@ -190,12 +190,12 @@ fn cluster_before(run: &Removal, seed: u64) -> Cluster {
     restarted_copy(&settled_cluster(seed, Timings::default(), run.nodes, run.table), run.nodes)
 }
 
-/// One of four real nodes was decommissioned without nudges, and its remaining replicas were counted at fixed
-/// times. The model must match those counts, the moves and the duration. It is random, so the test takes the
-/// mean of `RUNS` runs.
+/// One of four real nodes was decommissioned at KWDB's own pace, and its remaining replicas were counted at
+/// fixed times. The model must match those counts, the moves and the duration. It is random, so the test
+/// takes the mean of `RUNS` runs.
 #[test]
 #[ignore = "slow"]
-fn removal_at_the_scanners_pace_matches_measurements() {
+fn removal_at_kwdbs_own_pace_matches_measurements() {
     let run = &ONE_OF_FOUR;
     // This removal has only one step, which lists the node that leaves.
     let leaving = run.steps[0];
@@ -262,8 +262,9 @@ fn stores_of(cluster: &Cluster, nodes: &[u32]) -> Vec<StoreId> {
     stores.iter().filter(|s| nodes.contains(&s.node_id.0)).map(|s| s.store_id).collect()
 }
 
-/// One of four real nodes was marked, and then all its ranges were nudged, three at a time. The model must
-/// empty the node in a similar time. It is random, so the test takes the mean of `RUNS` runs.
+/// One of four real nodes was marked. All its ranges were then enqueued, three at a time, which makes KWDB
+/// move them at once. The model must empty the node in a similar time. It is random, so the test takes the
+/// mean of `RUNS` runs.
 #[test]
 #[ignore = "slow"]
 fn removal_with_enqueued_ranges_matches_measurements() {
@@ -277,7 +278,7 @@ fn removal_with_enqueued_ranges_matches_measurements() {
 
         let began = cluster.now();
         mark(&mut cluster, leaving);
-        // The real run took this long to send its first nudge.
+        // The real run took this long to enqueue its first range.
         cluster.advance(Duration::from_secs_f64(SECONDS_TO_FIRST_ENQUEUE));
         while replicas_on(&cluster, leaving) > 0 {
             enqueue_three_at_a_time(&mut cluster, &stores);
@@ -286,7 +287,7 @@ fn removal_with_enqueued_ranges_matches_measurements() {
         mean_seconds += seconds_since(began, &cluster) / RUNS;
     }
 
-    assert_near("all ranges sent, seconds", mean_seconds, SECONDS_TO_EMPTY_IF_ENQUEUED);
+    assert_near("all ranges enqueued, seconds", mean_seconds, SECONDS_TO_EMPTY_IF_ENQUEUED);
 }
 
 /// Returns `true` if no node's replica count differs from the mean by more than the fraction `tolerance`.
@@ -311,7 +312,7 @@ fn rebalancing_onto_a_new_node_matches_measurements() {
         let table_ranges = 600;
         let mut cluster = settled_cluster(seed, Timings::default(), nodes, table_ranges);
         let began = cluster.now();
-        // The setup has added and removed a node 5.
+        // Id 5 is used up: `settled_cluster` removes an extra node to even out the stores.
         let new_node = 6;
         cluster.start_node(start(new_node)).unwrap();
         advance_until(&mut cluster, |cluster| replicas_on(cluster, &[new_node]) > 0);
