@@ -32,21 +32,31 @@ async fn wait_for_lapses(guard: &dyn LockGuard, holds: impl Fn(Result<u32, PortE
     tokio::time::timeout(Duration::from_secs(120), wait).await.unwrap();
 }
 
+/// The contract suite holds the tests that every shared store must pass.
 #[tokio::test]
 #[ignore = "starts PostgreSQL"]
-async fn store_passes_the_contract_suites() {
+async fn two_clusters_in_one_database_pass_the_contract_suite() {
     let Some(server) = Postgres::start() else { return };
 
     // Two clusters create the tables at the same time, and do not see each other's rows.
     let suite = async |name| contract::shared_store(&server.store(name), &server.store(name)).await;
     tokio::join!(suite("north"), suite("it's 南"));
 
+    // These steps use the journals and events that the suite has written.
+    assert_unfinished_journal_counts_as_recent_however_old(&server).await;
+    assert_old_events_were_deleted(&server);
+}
+
+async fn assert_unfinished_journal_counts_as_recent_however_old(server: &Postgres) {
     // The suite leaves only finished journals. In the order of their ids, `1-B` is the first, and `12` and
-    // `2` are the last two. An unfinished one counts as recent, however old it is.
+    // `2` are the last two.
     assert_eq!(server.store("north").recent(2).await.unwrap().len(), 2);
+
     server.sql("UPDATE kwscale_operations SET is_final = false WHERE id = '1-B'");
     assert_eq!(server.store("north").recent(2).await.unwrap(), ["1-B", "12", "2"]);
+}
 
+fn assert_old_events_were_deleted(server: &Postgres) {
     // The suite appends 2400 events for each cluster. The store keeps 1000, and the last batch of 400.
     let most_per_cluster = 1000 + 400;
     let events: u32 = server.sql("SELECT count(*) FROM kwscale_events").parse().unwrap();
@@ -71,10 +81,15 @@ async fn only_a_repair_takes_the_lock_of_a_holder_that_died_during_an_action() {
     assert!(error.to_string().contains("only a repair"), "{error}");
     successor.acquire_for_repair("repair").await.unwrap().release().await.unwrap();
 
-    // The former holder can neither write nor extend its lease.
-    let journal = dead_holder.open("1").await.unwrap();
+    assert_former_holder_is_locked_out(&dead_holder, &*held).await;
+}
+
+async fn assert_former_holder_is_locked_out(store: &PostgresStore, held: &dyn LockGuard) {
+    let journal = store.open("1").await.unwrap();
     assert_eq!(journal.append(&record(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
-    wait_for_lapses(&*held, |lapses| lapses == Err(PortErrorKind::Denied)).await;
+
+    // `LockGuard::lapses` fails with `Denied` once the guard notices that another process took the lock.
+    wait_for_lapses(held, |lapses| lapses == Err(PortErrorKind::Denied)).await;
     assert_eq!(held.extend(Duration::from_secs(1)).await.unwrap_err().kind(), PortErrorKind::Denied);
 }
 
@@ -88,18 +103,30 @@ async fn append_and_lease_outlast_an_outage() {
 
     server.down();
     assert!(store.list().await.unwrap_err().kind().is_transient());
-    // `lapses` counts how often the lock's lease has expired. While it is expired, that is a transient error
-    // instead.
-    wait_for_lapses(&*held, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;
+    wait_until_lease_is_expired(&*held).await;
 
     let appending = tokio::spawn(async move { journal.append(&record(1)).await });
     server.up();
-    appending.await.unwrap().unwrap();
-    // The lease has expired once, and is renewed again.
-    wait_for_lapses(&*held, |lapses| lapses == Ok(1)).await;
 
-    // A failover to an asynchronous standby has lost record 1, so record 2 would leave a gap.
+    appending.await.unwrap().unwrap();
+    wait_until_lease_is_renewed_after_one_expiry(&*held).await;
+
+    // An outage can also end in a failover to a standby that lacks the latest record.
+    assert_append_is_refused_once_record_1_is_lost(&server, &store).await;
+}
+
+async fn wait_until_lease_is_expired(guard: &dyn LockGuard) {
+    wait_for_lapses(guard, |lapses| lapses.is_err_and(PortErrorKind::is_transient)).await;
+}
+
+async fn wait_until_lease_is_renewed_after_one_expiry(guard: &dyn LockGuard) {
+    wait_for_lapses(guard, |lapses| lapses == Ok(1)).await;
+}
+
+async fn assert_append_is_refused_once_record_1_is_lost(server: &Postgres, store: &PostgresStore) {
     server.sql("DELETE FROM kwscale_records");
+
+    // Record 2 would leave a gap.
     let error = store.open("1").await.unwrap().append(&record(2)).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
 }
@@ -119,10 +146,22 @@ async fn assert_refused(builder: PostgresStoreBuilder, words: &str) {
 #[ignore = "starts PostgreSQL"]
 async fn unsafe_or_misconfigured_servers_are_refused() {
     let Some(server) = Postgres::start() else { return };
+
+    // Each step leaves its changes on the server, so the order matters.
+    assert_server_without_tls_is_refused_by_default(&server).await;
+    assert_wrong_password_or_database_is_refused(&server).await;
+    assert_tls_needs_the_right_ca_and_server_name(&server).await;
+    assert_tables_of_a_newer_release_are_refused(&server).await;
+    assert_standby_is_refused(&server).await;
+}
+
+async fn assert_server_without_tls_is_refused_by_default(server: &Postgres) {
+    assert_refused(server.builder("north"), "switch TLS off").await;
+}
+
+async fn assert_wrong_password_or_database_is_refused(server: &Postgres) {
     let without_tls = || server.builder("north").without_tls();
 
-    // TLS is the default, and the server has none yet.
-    assert_refused(server.builder("north"), "switch TLS off").await;
     assert_refused(without_tls().password(Secret::new("wrong")), "check the role, its password").await;
     // Unlike `server.builder`, this builder has no password.
     assert_refused(PostgresStore::builder("north", server.address()).without_tls(), "none is configured")
@@ -130,14 +169,16 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
     assert_refused(without_tls().database("missing"), "create it").await;
     let owned_by_another_role = "postgres";
     assert_refused(without_tls().database(owned_by_another_role), "owner of the database").await;
+}
 
+async fn assert_tls_needs_the_right_ca_and_server_name(server: &Postgres) {
     // Restart the server with TLS.
     let certificate = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     let server_identity = certificate("127.0.0.1");
     server.put("server.crt", &server_identity.cert.pem());
     server.put("server.key", &server_identity.signing_key.serialize_pem());
     server.configure("ssl = on");
-    restart(&server);
+    restart(server);
 
     let trusting = |secure: Secure| server.builder("north").tls(secure);
     trusting(Secure::ca_pem(server_identity.cert.pem())).build().unwrap().list().await.unwrap();
@@ -146,16 +187,20 @@ async fn unsafe_or_misconfigured_servers_are_refused() {
     assert_refused(trusting(wrong_ca), "configure the server's CA").await;
     let wrong_name = Secure::ca_pem(server_identity.cert.pem()).server_name("other");
     assert_refused(trusting(wrong_name), "not valid for name").await;
+}
 
+async fn assert_tables_of_a_newer_release_are_refused(server: &Postgres) {
     // This release knows only version 1 of the tables.
     server.sql("UPDATE kwscale_schema SET version = 2");
-    assert_refused(without_tls(), "use a newer release").await;
+    assert_refused(server.builder("north").without_tls(), "use a newer release").await;
+}
 
+async fn assert_standby_is_refused(server: &Postgres) {
     server.down();
     // This file makes PostgreSQL start as a standby.
     server.put("standby.signal", "");
     server.up();
-    assert_refused(without_tls(), "standby").await;
+    assert_refused(server.builder("north").without_tls(), "standby").await;
 }
 
 #[test]
@@ -198,36 +243,43 @@ async fn signs_of_a_failover_are_transient_only_for_the_holder_of_the_lock() {
     let Some(server) = Postgres::start() else { return };
     let holder = server.store("north");
     let held = holder.acquire("scale-in").await.unwrap();
-
-    let restart_and_assert_advice = async |advice: &str| {
-        restart(&server);
-
-        let error = server.store("north").acquire("another").await.unwrap_err();
-        assert_eq!(error.kind(), PortErrorKind::Config, "{error:?}");
-        assert!(error.to_string().contains(advice), "{error:?}");
-
-        let error = holder.append_events(&[]).await.unwrap_err();
-        assert!(error.kind().is_transient(), "{error:?}");
-        assert!(error.to_string().contains(advice), "{error:?}");
-    };
-
-    // The second case needs this setting, which takes effect with the first restart.
+    // From its next restart, the server allows a prepared transaction.
     server.configure("max_prepared_transactions = 1");
-    server.sql("ALTER ROLE kwscale SET default_transaction_read_only = on");
-    restart_and_assert_advice("default_transaction_read_only off").await;
 
+    // Sessions are read-only.
+    server.sql("ALTER ROLE kwscale SET default_transaction_read_only = on");
+    restart(&server);
+    let advice = "default_transaction_read_only off";
+    assert_failure_is_transient_only_for(&holder, &server, advice).await;
+
+    // A table is locked. A prepared transaction keeps that lock across the restart.
     server.sql("ALTER ROLE kwscale RESET ALL; ALTER ROLE kwscale SET lock_timeout = 50");
-    // A prepared transaction keeps its table lock across the restart.
     server.sql("BEGIN; LOCK kwscale_lock; PREPARE TRANSACTION 'maintenance'");
-    restart_and_assert_advice("lock_timeout = 0").await;
+    restart(&server);
+    let advice = "lock_timeout = 0";
+    assert_failure_is_transient_only_for(&holder, &server, advice).await;
 
     // This file makes PostgreSQL start as a standby.
     server.put("standby.signal", "");
-    restart_and_assert_advice("address of the primary").await;
+    restart(&server);
+    let advice = "address of the primary";
+    assert_failure_is_transient_only_for(&holder, &server, advice).await;
 
     // Without the lock, the same failure is no longer transient.
     drop(held);
     assert_eq!(holder.list().await.unwrap_err().kind(), PortErrorKind::Config);
+}
+
+/// Asserts that a write fails with `advice`: as a configuration error for a new store, and as a transient one
+/// for `holder`.
+async fn assert_failure_is_transient_only_for(holder: &PostgresStore, server: &Postgres, advice: &str) {
+    let error = server.store("north").acquire("another").await.unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Config, "{error:?}");
+    assert!(error.to_string().contains(advice), "{error:?}");
+
+    let error = holder.append_events(&[]).await.unwrap_err();
+    assert!(error.kind().is_transient(), "{error:?}");
+    assert!(error.to_string().contains(advice), "{error:?}");
 }
 
 async fn refuse_one_login(pooler: &TcpListener, message: &str) -> std::io::Result<usize> {
