@@ -70,27 +70,55 @@ async fn node_that_notes_login_parameters() -> Fake {
 }
 
 #[tokio::test]
-async fn consecutive_queries_reuse_one_connection() {
-    let node = node_that_notes_login_parameters().await;
+async fn an_answer_has_the_rows_the_address_and_the_time_of_its_node() {
+    let node = healthy_node().await;
     let source = source(&node.address);
 
     let answer = source.fetch(&node.address, &Query::Cluster).await.unwrap();
+
     assert_eq!(answer.gateway, node.address);
     // The fake node puts this fixed time into its answers.
     assert_eq!(answer.server_time.to_string(), "2026-11-23T13:44:29.277952469Z");
     assert_eq!(answer.rows, canned_rows(&Query::Cluster));
+}
 
+#[tokio::test]
+async fn consecutive_queries_reuse_one_connection() {
+    let node = healthy_node().await;
+    let source = source(&node.address);
+
+    source.fetch(&node.address, &Query::Cluster).await.unwrap();
     let counts = Query::ReplicaCounts(vec![StoreId(4), StoreId(5)]);
     assert_eq!(source.fetch(&node.address, &counts).await.unwrap().rows, canned_rows(&counts));
     assert_eq!(source.fetch(&node.address, &Query::Zones).await.unwrap().rows, Rows::Zones(vec![]));
-    assert_eq!(source.seeds(), std::slice::from_ref(&node.address));
+
     assert_eq!(node.connections(), 1);
-    // These are the default user, database, application name and timeout. `Q` marks a query.
-    assert!(node.heard().contains(&"root system kwdb-scale".to_owned()), "{:?}", node.heard());
-    assert!(node.heard().contains(&"Q SET statement_timeout = 15000".to_owned()), "{:?}", node.heard());
+    assert_eq!(source.seeds(), std::slice::from_ref(&node.address), "queries leave the seeds unchanged");
+}
+
+#[tokio::test]
+async fn a_session_has_the_default_user_database_application_name_and_timeout() {
+    let node = node_that_notes_login_parameters().await;
+    let source = source(&node.address);
+
+    source.fetch(&node.address, &Query::Cluster).await.unwrap();
+
+    let heard = node.heard();
+    let user_database_and_application = "root system kwdb-scale".to_owned();
+    assert!(heard.contains(&user_database_and_application), "{heard:?}");
+    // `Q` marks a query. The timeout is in milliseconds.
+    assert!(heard.contains(&"Q SET statement_timeout = 15000".to_owned()), "{heard:?}");
+}
+
+#[tokio::test]
+async fn dropping_the_source_ends_its_session() {
+    let node = healthy_node().await;
+    let source = source(&node.address);
+    source.fetch(&node.address, &Query::Cluster).await.unwrap();
+
+    drop(source);
 
     // `X` is the message with which a client ends its session.
-    drop(source);
     node.wait_for("X ").await;
 }
 
@@ -288,35 +316,42 @@ async fn silent_node() -> Fake {
     .await
 }
 
+fn source_with_startup_timeout(seeds: Vec<Address>, timeout: Duration) -> SqlSource {
+    let builder = SqlSource::builder(seeds).connect_timeout(Duration::from_secs(1));
+    builder.startup_timeout(timeout).build().unwrap()
+}
+
 /// While it waits for one seed, the source connects to the others.
 #[tokio::test]
 async fn timeouts_of_unresponsive_seeds_do_not_add_up() {
     let one = silent_node().await;
     let two = silent_node().await;
     let three = silent_node().await;
-    let good = healthy_node().await;
     let seeds = [&one, &two, &three].map(|node| node.address.clone());
-    let source_with_startup_timeout = |seeds: Vec<Address>, timeout: Duration| {
-        let builder = SqlSource::builder(seeds).connect_timeout(Duration::from_secs(1));
-        builder.startup_timeout(timeout).build().unwrap()
-    };
 
     let begun = Instant::now();
     let error = source_with_startup_timeout(seeds.to_vec(), Duration::from_secs(2))
         .fetch_any(&seeds, &Query::Cluster)
         .await
         .unwrap_err();
+
     assert_eq!(error.kind(), PortErrorKind::Deadline);
     // Each seed gets 1 s to connect and 2 s to start up, so one after another they would take 9 s.
     assert!(begun.elapsed() < Duration::from_secs(6), "three of them took {:?}", begun.elapsed());
+}
 
-    // If another seed responds, the source does not wait out the timeout of the unresponsive one.
-    let seeds = [seeds[0].clone(), good.address.clone()];
+#[tokio::test]
+async fn a_healthy_seed_answers_before_an_unresponsive_one_times_out() {
+    let silent = silent_node().await;
+    let good = healthy_node().await;
+    let seeds = [silent.address.clone(), good.address.clone()];
+
     let begun = Instant::now();
     let answer = source_with_startup_timeout(seeds.to_vec(), Duration::from_secs(30))
         .fetch_any(&seeds, &Query::Cluster)
         .await
         .unwrap();
+
     assert_eq!(answer.gateway, good.address);
     assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
 }
@@ -538,34 +573,69 @@ async fn invalid_addresses_are_rejected_before_connecting() {
     assert!(error.to_string().contains("'h' is not an SQL address"), "{error}");
 }
 
+async fn draining_node() -> Fake {
+    node_that_rejects_logins("57P01", "server is not accepting clients").await
+}
+
+async fn node_that_rejects_the_password() -> Fake {
+    node_that_rejects_logins("XXUUU", "password authentication failed for user root").await
+}
+
 #[tokio::test]
-async fn the_next_gateway_is_tried_only_after_a_transient_error() {
+async fn gateways_that_are_down_or_draining_are_skipped() {
     let dead = closed_port().await;
+    let draining = draining_node().await;
     let alive = healthy_node().await;
-    let draining = node_that_rejects_logins("57P01", "server is not accepting clients").await;
-    let refusing = node_that_rejects_logins("XXUUU", "password authentication failed for user root").await;
+    let refusing = node_that_rejects_the_password().await;
+    let source = source(&dead);
+    let gateways = [dead.clone(), draining.address.clone(), alive.address.clone(), refusing.address.clone()];
+
+    let answer = source.fetch_any(&gateways, &Query::Cluster).await.unwrap();
+
+    assert_eq!(answer.gateway, alive.address, "the first answer ends the search");
+}
+
+#[tokio::test]
+async fn the_next_gateway_is_not_tried_after_a_rejected_password() {
+    let refusing = node_that_rejects_the_password().await;
+    let alive = healthy_node().await;
+    let gateways = [refusing.address.clone(), alive.address.clone()];
+
+    let e = source(&refusing.address).fetch_any(&gateways, &Query::Cluster).await.unwrap_err();
+
+    assert_eq!(e.kind(), PortErrorKind::Authentication);
+}
+
+#[tokio::test]
+async fn the_error_names_each_gateway_if_all_fail() {
+    let dead = closed_port().await;
+    let draining = draining_node().await;
     let source = source(&dead);
 
-    let gateways = [dead.clone(), draining.address.clone(), alive.address.clone(), refusing.address.clone()];
-    let answer = source.fetch_any(&gateways, &Query::Cluster).await.unwrap();
-    assert_eq!(answer.gateway, alive.address);
-
-    // A rejected login is not transient, so the healthy gateway is not tried.
-    let gateways = [refusing.address.clone(), alive.address.clone()];
-    let e = source.fetch_any(&gateways, &Query::Cluster).await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Authentication);
-
-    // If all gateways fail, the error names each of them, and has the kind of the first that was reached.
     let e = source.fetch_any(&[dead.clone(), draining.address.clone()], &Query::Cluster).await.unwrap_err();
+
+    // The kind is that of the first gateway that accepted a connection.
     assert_eq!(e.kind(), PortErrorKind::ShuttingDown);
     let message = e.to_string();
     assert!(message.contains("none of 2"));
     assert!(message.contains(dead.as_str()));
     assert!(message.contains(draining.address.as_str()));
+}
 
-    // A single gateway gives its own error, and an empty list is a mistake of the caller.
+#[tokio::test]
+async fn the_error_of_a_single_gateway_keeps_its_kind() {
+    let dead = closed_port().await;
+    let source = source(&dead);
+
     let e = source.fetch_any(&[dead], &Query::Cluster).await.unwrap_err();
+
     assert_eq!(e.kind(), PortErrorKind::Unreachable);
+}
+
+#[tokio::test]
+async fn an_empty_list_of_gateways_is_a_configuration_error() {
+    let source = source(&closed_port().await);
+
     assert_eq!(source.fetch_any(&[], &Query::Cluster).await.unwrap_err().kind(), PortErrorKind::Config);
 }
 
@@ -591,8 +661,8 @@ async fn node_with_settings() -> Fake {
 }
 
 #[tokio::test]
-async fn settings_are_read_and_set() {
-    // The node has the two values that are read below, and rejects settings named `unknown.*`.
+async fn a_setting_is_read_whatever_the_case_of_its_name() {
+    // On this node, `server.time_until_store_dead` is 30m0s.
     let node = node_with_settings().await;
     let source = source(&node.address);
     let gateway = &node.address;
@@ -600,21 +670,64 @@ async fn settings_are_read_and_set() {
 
     assert_eq!(source.get(gateway, name).await.unwrap().as_deref(), Some("30m0s"));
     assert_eq!(source.get(gateway, "SERVER.time_until_store_dead").await.unwrap().as_deref(), Some("30m0s"));
-    assert_eq!(source.get(gateway, "unknown.x").await.unwrap(), None);
+
+    // `Q` marks a query.
+    let expected_query = statement::sql(&Query::Settings(vec![name.to_owned()]));
+    assert!(node.heard().contains(&format!("Q {expected_query}")));
+}
+
+/// The setting `version` is read with a statement of its own.
+#[tokio::test]
+async fn the_version_setting_is_read() {
+    // On this node, `version` is 20.1-3.
+    let node = node_with_settings().await;
+    let source = source(&node.address);
+    let gateway = &node.address;
+
     assert_eq!(source.get(gateway, "version").await.unwrap().as_deref(), Some("20.1-3"));
+}
 
-    // A quote in the value is escaped. `Q` marks a query.
-    source.set(gateway, name, "it's").await.unwrap();
-    assert!(node.heard().contains(&format!("Q SET CLUSTER SETTING {name} = 'it''s'")), "{:?}", node.heard());
+#[tokio::test]
+async fn an_unknown_setting_is_read_as_none() {
+    let node = node_with_settings().await;
+    let source = source(&node.address);
+    let gateway = &node.address;
+
+    assert_eq!(source.get(gateway, "unknown.x").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn changing_an_unknown_setting_is_unsupported() {
+    let node = node_with_settings().await;
+    let source = source(&node.address);
+    let gateway = &node.address;
+
     let e = source.set(gateway, "unknown.x", "1").await.unwrap_err();
+
     assert_eq!(e.kind(), PortErrorKind::Unsupported);
+}
 
-    // An invalid name is never sent to the node.
-    let before = node.heard().len();
+#[tokio::test]
+async fn a_quote_in_the_value_of_a_setting_is_escaped() {
+    let node = node_with_settings().await;
+    let source = source(&node.address);
+    let gateway = &node.address;
+    let name = "server.time_until_store_dead";
+
+    source.set(gateway, name, "it's").await.unwrap();
+
+    // `Q` marks a query.
+    assert!(node.heard().contains(&format!("Q SET CLUSTER SETTING {name} = 'it''s'")), "{:?}", node.heard());
+}
+
+#[tokio::test]
+async fn an_invalid_setting_name_is_never_sent() {
+    let node = node_with_settings().await;
+    let source = source(&node.address);
+    let gateway = &node.address;
+
     let e = source.set(gateway, "a = 1; DROP DATABASE app; --", "1").await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Config);
-    assert_eq!(node.heard().len(), before);
 
-    let query_of_first_read = statement::sql(&Query::Settings(vec![name.to_owned()]));
-    assert!(node.heard().contains(&format!("Q {query_of_first_read}")));
+    assert_eq!(e.kind(), PortErrorKind::Config);
+    assert!(node.heard().is_empty(), "{:?}", node.heard());
 }

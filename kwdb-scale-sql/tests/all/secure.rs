@@ -216,16 +216,25 @@ async fn a_wrong_ca_is_reported_and_no_password_is_sent() {
 }
 
 #[tokio::test]
-async fn a_server_name_mismatch_is_reported_and_the_name_can_be_overridden() {
+async fn a_certificate_for_another_name_is_refused() {
+    let ca = Ca::new();
+    // The certificate is for `n1.example`, but the client connects to an IP address.
+    let node = tls_node(&ca, &["n1.example"]).await;
+    let secure = Secure::ca_pem(ca.pem()).password(Secret::new(RIGHT_PASSWORD));
+
+    let e = query_as_alice(&node.address, secure).await.unwrap_err();
+
+    assert_eq!(e.kind(), PortErrorKind::Tls);
+    let line = e.to_string();
+    assert!(line.contains("for another name") && line.contains("n1.example"), "{line}");
+}
+
+#[tokio::test]
+async fn the_expected_server_name_can_be_overridden() {
     let ca = Ca::new();
     // The certificate is for `n1.example`, but the client connects to an IP address.
     let node = tls_node(&ca, &["n1.example"]).await;
     let secure = || Secure::ca_pem(ca.pem()).password(Secret::new(RIGHT_PASSWORD));
-
-    let e = query_as_alice(&node.address, secure()).await.unwrap_err();
-    assert_eq!(e.kind(), PortErrorKind::Tls);
-    let line = e.to_string();
-    assert!(line.contains("for another name") && line.contains("n1.example"), "{line}");
 
     query_as_alice(&node.address, secure().server_name("n1.example")).await.unwrap();
 
