@@ -230,28 +230,46 @@ mod tests {
         assert_spawnable(async move { ssh.probe(&host, &Address::from("h:1"), wait).await });
     }
 
-    #[tokio::test]
-    async fn control_characters_in_terminal_input_are_rejected_before_connecting() {
-        let run = async |privilege: Privilege, answer: &str| {
-            // A harmless answer comes first, because each answer must be checked.
-            let answers = ["yes", answer].map(|text| Answer::new("Password:", Secret::new(text)));
-            let ssh = unreachable_transport(privilege).unwrap();
-            ssh.run_on_terminal(&"n1".into(), &Command::new(["true"]), answers.into()).await.unwrap_err()
-        };
+    /// Returns the error of a command on a terminal of an unreachable host.
+    async fn error_on_terminal(privilege: Privilege, answer: &str) -> PortError {
+        // A harmless answer comes first, because each answer must be checked.
+        let answers = ["yes", answer].map(|text| Answer::new("Password:", Secret::new(text)));
+        let ssh = unreachable_transport(privilege).unwrap();
+        ssh.run_on_terminal(&"n1".into(), &Command::new(["true"]), answers.into()).await.unwrap_err()
+    }
 
-        // `Unreachable` shows that the input was accepted, and that a connection was tried.
-        assert_eq!(run(Privilege::AsIs, "hunter2").await.kind(), PortErrorKind::Unreachable);
-        let error = run(Privilege::AsIs, "hunter2\nyes").await;
+    fn sudo_password(text: &str) -> Privilege {
+        Privilege::SudoPassword { user: None, password: Secret::new(text) }
+    }
+
+    #[tokio::test]
+    async fn a_terminal_answer_with_a_line_break_is_rejected_before_connecting() {
+        let error = error_on_terminal(Privilege::AsIs, "hunter2\nyes").await;
         assert_eq!(error.kind(), PortErrorKind::Config);
         assert!(error.to_string().contains("'Password:' contains a line break"), "{error}");
 
-        // sudo accepts a control character such as Ctrl-C (U+0003) in a password, but a terminal does not.
-        let password = |text: &str| Privilege::SudoPassword { user: None, password: Secret::new(text) };
-        assert_eq!(run(password("hunter2"), "x").await.kind(), PortErrorKind::Unreachable);
-        assert_eq!(run(password("hunter\u{3}"), "x").await.kind(), PortErrorKind::Config);
+        // With a valid answer, the call goes on to connect to the host, which is unreachable.
+        let error = error_on_terminal(Privilege::AsIs, "hunter2").await;
+        assert_eq!(error.kind(), PortErrorKind::Unreachable);
+    }
 
-        // A line break is never valid in sudo's password, so the transport cannot even be built.
-        let error = unreachable_transport(password("hunter2\n")).unwrap_err().chain();
+    /// sudo accepts a control character such as Ctrl-C (U+0003) in a password, but a terminal does not.
+    #[tokio::test]
+    async fn a_sudo_password_that_cannot_be_typed_on_a_terminal_is_rejected_before_connecting() {
+        let answer = "x";
+
+        let error = error_on_terminal(sudo_password("hunter\u{3}"), answer).await;
+        assert_eq!(error.kind(), PortErrorKind::Config);
+
+        // With a valid password, the call goes on to connect to the host, which is unreachable.
+        let error = error_on_terminal(sudo_password("hunter2"), answer).await;
+        assert_eq!(error.kind(), PortErrorKind::Unreachable);
+    }
+
+    #[test]
+    fn a_transport_cannot_be_built_with_a_line_break_in_the_sudo_password() {
+        let error = unreachable_transport(sudo_password("hunter2\n")).unwrap_err().chain();
+
         assert!(error.starts_with("host 'n1' cannot be used"), "{error}");
         assert!(error.contains("a line break"), "{error}");
     }

@@ -571,56 +571,79 @@ mod tests {
         assert!(!explain(nothing_printed).contains("password"));
     }
 
-    #[test]
-    fn a_sudo_error_is_reduced_to_one_line_without_password_or_command() {
-        // sudo's prompt is `mark-password:`, and the password is `hunter2`.
-        let explain =
-            |noise: &str| explanation_line(noise.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")));
-        let line = |text: &str| Some(text.to_owned());
+    /// Returns the line of `output` that an error quotes. sudo's prompt is `mark-password:`, and the password
+    /// is `hunter2`.
+    fn quoted_line(output: &str) -> Option<String> {
+        explanation_line(output.as_bytes(), "mark-password:", Some(&Secret::new("hunter2")))
+    }
 
-        // The first line from sudo itself is chosen.
+    #[test]
+    fn an_error_quotes_the_first_line_that_comes_from_sudo() {
         let two_errors = "\
 sudo: unknown user: nobody2
 sudo: error
 ";
-        assert_eq!(explain(two_errors), line("sudo: unknown user: nobody2"));
+        assert_eq!(quoted_line(two_errors).unwrap(), "sudo: unknown user: nobody2");
+
         let after_another_program = "\
 stty: no terminal\r
 sudo: a password is required\r
 ";
-        assert_eq!(explain(after_another_program), line("sudo: a password is required"));
+        assert_eq!(quoted_line(after_another_program).unwrap(), "sudo: a password is required");
+    }
 
-        // Only the text after the prompt counts.
+    #[test]
+    fn an_error_quotes_the_line_after_the_password_prompt() {
+        // `mark-password:` is sudo's prompt.
         let lecture = "\
 We trust you have received the lecture.
 
 mark-password:ops is not in the sudoers file.
 It was told.
 ";
-        assert_eq!(explain(lecture), line("ops is not in the sudoers file."));
+        assert_eq!(quoted_line(lecture).unwrap(), "ops is not in the sudoers file.");
+    }
 
+    #[test]
+    fn a_quoted_line_is_cut_before_the_command_because_it_may_hold_secrets() {
         let quotes_the_command = "\
 Sorry, user ops is not allowed to execute '/usr/bin/sh -c n=$1 secret
 sudo -n true' as root on db1.
 ";
-        assert_eq!(explain(quotes_the_command), line("Sorry, user ops is not allowed to execute"));
+        assert_eq!(quoted_line(quotes_the_command).unwrap(), "Sorry, user ops is not allowed to execute");
+    }
 
-        // A warning about the host's name counts only if there is nothing else.
-        let host = "sudo: unable to resolve host db1: Name or service not known\n";
-        assert_eq!(explain(&format!("{host}sudo: unknown user: x\n")), line("sudo: unknown user: x"));
-        assert_eq!(explain(host), line(host.trim_end()));
+    #[test]
+    fn a_warning_about_the_host_name_is_quoted_only_if_there_is_nothing_else() {
+        let warning = "sudo: unable to resolve host db1: Name or service not known\n";
+        let warning_and_error = format!("{warning}sudo: unknown user: x\n");
 
-        // Control characters are dropped, but not the rest of a colour code.
-        assert_eq!(
-            explain("\u{1b}[31mThis account\u{7} is not available.\n"),
-            line("[31mThis account is not available.")
-        );
-        let max_quoted_chars = 200;
-        assert_eq!(explain(&"é".repeat(max_quoted_chars + 100)).unwrap().chars().count(), max_quoted_chars);
+        assert_eq!(quoted_line(&warning_and_error).unwrap(), "sudo: unknown user: x");
+        assert_eq!(quoted_line(warning).unwrap(), warning.trim_end());
+    }
 
-        // Blank text, the prompt, a line with the password and the command itself are never quoted.
-        for nothing in ["", "\n \r\n", "mark-password:", "sudo: hunter2 is wrong\n", "sh -c x"] {
-            assert_eq!(explain(nothing), None, "{nothing}");
+    #[test]
+    fn control_characters_are_dropped_from_a_quoted_line() {
+        let with_escape_and_bell = "\u{1b}[31mThis account\u{7} is not available.\n";
+
+        assert_eq!(quoted_line(with_escape_and_bell).unwrap(), "[31mThis account is not available.");
+    }
+
+    #[test]
+    fn a_quoted_line_is_cut_to_200_characters() {
+        let long_line = "é".repeat(300);
+
+        assert_eq!(quoted_line(&long_line).unwrap().chars().count(), 200);
+    }
+
+    #[test]
+    fn blank_or_confidential_output_is_never_quoted() {
+        let only_the_prompt = "mark-password:";
+        let shows_the_password = "sudo: hunter2 is wrong\n";
+        let only_the_command = "sh -c x";
+
+        for output in ["", "\n \r\n", only_the_prompt, shows_the_password, only_the_command] {
+            assert_eq!(quoted_line(output), None, "{output}");
         }
     }
 }

@@ -1,4 +1,8 @@
 //! Runs the wrapper scripts on this machine's shells, without SSH.
+//!
+//! A *wrapper* starts each command on a host. It prints the *start line* `<mark> start <pid> <group>`, and
+//! then becomes the command. The mark is a random token, for which most tests use "MARK". A *watcher* is a
+//! background job of the wrapper that terminates the command at its deadline.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -70,10 +74,10 @@ fn split_output(output: &Output) -> (WrapperStatus, String, String) {
 #[test]
 fn the_command_becomes_the_process_of_the_login_shell() {
     for shell in shells() {
+        // The command prints its process id, and kills itself with signal 9.
         let kills_itself = wrapped_line(&["sh", "-c", "echo $$; kill -9 $$"]);
 
-        // What the login prints first must not count as the command's output.
-        let output = run_in_login_shell(shell, &format!("echo noise; echo noise >&2; {kills_itself}"));
+        let output = run_in_login_shell(shell, &kills_itself);
 
         // The login shell dies of the signal only if it is the same process as the command.
         assert_eq!(output.status.signal(), Some(9), "{shell}: {output:?}");
@@ -84,41 +88,67 @@ fn the_command_becomes_the_process_of_the_login_shell() {
     }
 }
 
-/// Every command is started by a shell script, the wrapper. To save starting a second shell, the wrapper runs
-/// the script of `sh -c SCRIPT` itself. That script must see no difference.
 #[test]
-fn an_inlined_sh_script_behaves_as_in_a_separate_shell() {
-    let watched = |argv: &[&str]| {
-        let backstop = Backstop::Watcher(Duration::from_secs(30));
-        run("MARK", &Privilege::AsIs, &words(argv), &BTreeMap::new(), Input::Empty, backstop).unwrap()
-    };
+fn output_of_the_login_is_separated_from_that_of_the_command() {
+    for shell in shells() {
+        let prints_its_pid = wrapped_line(&["sh", "-c", "echo $$"]);
+
+        let output = run_in_login_shell(shell, &format!("echo noise; echo noise >&2; {prints_its_pid}"));
+
+        let (status, out, err) = split_output(&output);
+        let pid = out.trim().parse().expect("the output must be only the process id");
+        assert_eq!(status, WrapperStatus::Start(Process { pid, group: pid }), "{shell}");
+        assert_eq!(err, "", "{shell}");
+    }
+}
+
+/// Returns the line that runs `argv` in the wrapper script, with a watcher but without sudo or input.
+fn watched_line(argv: &[&str], env: &BTreeMap<String, String>, deadline: Duration) -> String {
+    let backstop = Backstop::Watcher(deadline);
+    let (line, watcher_awaits_eof) =
+        run("MARK", &Privilege::AsIs, &words(argv), env, Input::Empty, backstop).unwrap();
+    assert!(watcher_awaits_eof, "without input, the watcher counts only once the session's input closes");
+    line
+}
+
+const DISTANT_DEADLINE: Duration = Duration::from_secs(30);
+
+const NO_VARIABLES: &BTreeMap<String, String> = &BTreeMap::new();
+
+/// To save starting a second shell, the wrapper runs the script of `sh -c SCRIPT` itself, or *inlines* it.
+#[test]
+fn an_inlined_script_sees_its_own_arguments_and_nothing_of_the_wrapper() {
+    // `wait` would block on a background job of the wrapper. The wrapper's variables are named `_kwdb_…`.
+    let script = r#"wait
+        echo "name=$0 count=$# first=$1 second=$2"
+        echo "variables=${_kwdb_d-}${_kwdb_g-}${_kwdb_p-}${_kwdb_v-} input=$(cat)"
+        exit 7"#;
+    let line = watched_line(&["sh", "-c", script, "name", "a b", "-n"], NO_VARIABLES, DISTANT_DEADLINE);
 
     for shell in shells() {
-        // The script sees its own arguments, but no background job or input of the wrapper.
-        let script =
-            r#"wait; echo "$0 $# $1 $2:${_kwdb_d-}${_kwdb_g-}${_kwdb_p-}${_kwdb_v-}:$(cat)"; exit 7"#;
-        let (line, watcher_waits_for_eof) = watched(&["sh", "-c", script, "name", "a b", "-n"]);
-        assert!(watcher_waits_for_eof);
         let output = run_in_login_shell(shell, &line);
+
         assert_eq!(output.status.code(), Some(7), "{shell}");
         let (_, out, err) = split_output(&output);
-        // The output is `$0`, the number of arguments and both arguments. The wrapper's variables and the
-        // input are empty.
-        assert_eq!((out.as_str(), err.as_str()), ("name 2 a b -n::\n", ""), "{shell}");
+        assert_eq!(out, "name=name count=2 first=a b second=-n\nvariables= input=\n", "{shell}");
+        assert_eq!(err, "", "{shell}");
+    }
+}
 
-        // `set -e` ends the script.
-        let (line, _) = watched(&["sh", "-c", "set -e; false; echo no"]);
-        let output = run_in_login_shell(shell, &line);
-        assert_eq!(output.status.code(), Some(1), "{shell}");
-        let (_, out, _) = split_output(&output);
-        assert_eq!(out, "", "{shell}");
+/// The wrapper runs the script of `sh -c SCRIPT` itself, without a second shell.
+#[test]
+fn a_failing_script_exits_as_it_would_in_a_separate_shell() {
+    let ended_by_set_e: &[&str] = &["sh", "-c", "set -e; false; echo no"];
+    let syntax_error: &[&str] = &["sh", "-c", "echo (", "name"];
 
-        // A syntax error gives the shell's usual exit code.
-        let (line, _) = watched(&["sh", "-c", "echo (", "name"]);
-        let output = run_in_login_shell(shell, &line);
-        assert_eq!(output.status.code(), Some(2), "{shell}");
-        let (_, out, _) = split_output(&output);
-        assert_eq!(out, "", "{shell}");
+    for shell in shells() {
+        for (argv, usual_exit_code) in [(ended_by_set_e, 1), (syntax_error, 2)] {
+            let output = run_in_login_shell(shell, &watched_line(argv, NO_VARIABLES, DISTANT_DEADLINE));
+
+            assert_eq!(output.status.code(), Some(usual_exit_code), "{shell}: {argv:?}");
+            let (_, out, _) = split_output(&output);
+            assert_eq!(out, "", "{shell}: {argv:?}");
+        }
     }
 }
 
@@ -159,32 +189,31 @@ fn assert_gone_or_zombie(pid: u32, shell: &str) {
 }
 
 #[test]
-fn the_process_group_is_reported_and_terminated_on_every_shell() {
+fn terminating_a_command_also_ends_its_background_job() {
+    // The script starts a background job, prints its process id, confirms that it lives, and waits for it.
+    let script = "sleep 50 & echo $!; kill -0 $! && echo lives; wait";
+    let deadline = Duration::from_secs(60);
+    let line = watched_line(&["sh", "-c", script], NO_VARIABLES, deadline);
+
     // `select_sh` is a prefix for the line that makes `shell` the `sh` on the `PATH`.
     on_each_sh(|shell, select_sh| {
-        let backstop = Backstop::Watcher(Duration::from_secs(60));
-        let argv = words(&["sh", "-c", "sleep 50 & echo $!; kill -0 $! && echo lives; wait"]);
-        let (text, watcher_awaits_eof) =
-            run("MARK", &Privilege::AsIs, &argv, &BTreeMap::new(), Input::Empty, backstop).unwrap();
-        assert!(watcher_awaits_eof);
-
-        let mut child = spawn_login_shell(&format!("{select_sh}{text}"));
+        let mut child = spawn_login_shell(&format!("{select_sh}{line}"));
         let mut out = BufReader::new(child.stdout.take().unwrap());
 
-        // The output is the wrapper's start line, the id of the background `sleep`, and "lives".
-        let Some((WrapperStatus::Start(process), _)) = find_status(next_line(&mut out).as_bytes(), "MARK")
-        else {
+        let start_line = next_line(&mut out);
+        let Some((WrapperStatus::Start(process), _)) = find_status(start_line.as_bytes(), "MARK") else {
             panic!("{shell}: {}", stderr_of(&mut child))
         };
         assert_eq!((process.pid, process.group), (child.id(), child.id()), "{shell}");
-        let sleeper: u32 = next_line(&mut out).trim().parse().unwrap();
+        let background_job: u32 = next_line(&mut out).trim().parse().unwrap();
         assert_eq!(next_line(&mut out), "lives\n", "{shell}");
 
         let terminate_group = end("MARK", &Privilege::AsIs, process).unwrap();
         let ended = run_in_login_shell("sh", &format!("{select_sh}{terminate_group}"));
+
         assert!(ended.status.success() || ended.status.signal().is_some(), "{shell}: {ended:?}");
         assert!(child.wait().unwrap().signal().is_some(), "{shell}");
-        assert_gone_or_zombie(sleeper, shell);
+        assert_gone_or_zombie(background_job, shell);
     });
 }
 
@@ -244,7 +273,7 @@ fn missing_programs_and_invalid_program_names_are_reported() {
 }
 
 #[test]
-fn variables_are_exported_and_reserved_names_are_rejected() {
+fn the_variables_of_the_caller_are_exported() {
     let env: BTreeMap<_, _> =
         [("A".to_owned(), "it's\n$x".to_owned()), ("KWBASE_B".to_owned(), "b".to_owned())].into();
     for shell in shells() {
@@ -255,10 +284,24 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
         for expected in ["A=it's", "$x", "KWBASE_B=b", "LC_ALL=C"] {
             assert!(out.lines().any(|line| line == expected), "{shell}: {out}");
         }
-        // `run_in_login_shell` sets this variable. The command must not inherit it.
+    }
+}
+
+#[test]
+fn a_kwbase_variable_of_the_login_is_not_inherited() {
+    let env = [("KWBASE_B".to_owned(), "b".to_owned())].into();
+    let line = try_wrap(&Privilege::AsIs, &words(&["env"]), &env).unwrap();
+
+    for shell in shells() {
+        // `run_in_login_shell` sets `KWBASE_LEFT_OVER`.
+        let (_, out, _) = split_output(&run_in_login_shell(shell, &line));
+
         assert!(!out.contains("KWBASE_LEFT_OVER"), "{shell}: {out}");
     }
+}
 
+#[test]
+fn invalid_or_reserved_variable_names_are_rejected() {
     // These names are invalid, or belong to the shell or the wrapper.
     for name in ["A B", "UID", "PPID", "OPTIND", "_", "BASH_VERSINFO", "_kwdb_g"] {
         let env = [(name.to_owned(), "5".to_owned())].into();
@@ -269,92 +312,139 @@ fn variables_are_exported_and_reserved_names_are_rejected() {
     }
 }
 
-/// Runs a line in a login that has set all `names` to "the login's". The command must start, and print no
-/// error. Returns its output, or the `log` of a detached command.
-fn expect_output_in_login(shell: &str, line: &str, names: &[&str], log: &Path) -> String {
+/// Names that a shell script might use for variables of its own.
+const ONE_LETTER_NAMES: [&str; 14] = ["a", "c", "d", "g", "h", "l", "n", "o", "p", "t", "v", "w", "x", "z"];
+
+/// Runs a line in a login that has set all `ONE_LETTER_NAMES` to "the login's", and returns the command's
+/// output. The command must start, and print no error.
+fn expect_output_in_login(shell: &str, line: &str) -> String {
     let mut login = Command::new("bash");
-    login.args(["-c", line]).envs(names.iter().map(|name| (name, "the login's")));
+    login.args(["-c", line]).envs(ONE_LETTER_NAMES.map(|name| (name, "the login's")));
     let output = login.stdin(Stdio::null()).process_group(0).output().unwrap();
 
     let (begun, out, err) = split_output(&output);
     assert!(matches!(begun, WrapperStatus::Start(_)), "{shell}: {begun:?}");
     assert_eq!(err, "", "{shell}");
 
-    let written = std::fs::read_to_string(log).unwrap_or_default();
-    let _ = std::fs::remove_file(log);
-    out + &written
+    out
 }
 
-/// Each command is started by a shell script, the wrapper. The command's variables must not affect that
-/// script, and the script's (`_kwdb_…`) must not leak into the command.
+/// Runs `argv` with the variables `env`, and returns its output.
+fn output_of_command(shell: &str, select_sh: &str, argv: &[&str], env: &BTreeMap<String, String>) -> String {
+    let line = watched_line(argv, env, DISTANT_DEADLINE);
+    expect_output_in_login(shell, &format!("{select_sh}{line}"))
+}
+
+/// Runs `argv` as a detached command with the variables `env`, and returns its output.
+fn output_of_detached(shell: &str, select_sh: &str, argv: &[&str], env: &BTreeMap<String, String>) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("out");
+    let line = spawn("MARK", &Privilege::AsIs, &words(argv), env, log.to_str().unwrap()).unwrap();
+
+    let out = expect_output_in_login(shell, &format!("{select_sh}{line}"));
+    out + &std::fs::read_to_string(log).unwrap()
+}
+
+#[track_caller]
+fn assert_has_variable(shell: &str, out: &str, name: &str, value: &str) {
+    let wanted = format!("{name}={value}");
+    assert!(out.lines().any(|line| line == wanted), "{shell}: {wanted} in {out}");
+}
+
 #[test]
-fn the_command_sees_only_the_variables_of_the_login_and_the_caller() {
-    // A shell script might use such short names for variables of its own.
-    let names = ["a", "c", "d", "g", "h", "l", "n", "o", "p", "t", "v", "w", "x", "z"];
-    let watched = Backstop::Watcher(Duration::from_secs(30));
+fn the_command_sees_the_variables_of_the_login_but_not_those_of_the_wrapper() {
     on_each_sh(|shell, select_sh| {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("out");
-        let log = file.to_str().unwrap();
-
-        let run_line = |argv: &[&str], env: &BTreeMap<String, String>| {
-            run("MARK", &Privilege::AsIs, &words(argv), env, Input::Empty, watched).unwrap().0
-        };
-        let spawn_line = |argv: &[&str], env: &BTreeMap<String, String>| {
-            spawn("MARK", &Privilege::AsIs, &words(argv), env, log).unwrap()
-        };
-        let output_of =
-            |line: &str| expect_output_in_login(shell, &format!("{select_sh}{line}"), &names, &file);
-        let assert_has_variable = |out: &str, name: &str, value: &str| {
-            let wanted = format!("{name}={value}");
-            assert!(out.lines().any(|line| line == wanted), "{shell}: {wanted} in {out}");
-        };
-
-        // The login sets all `names` to "the login's". They arrive unchanged, and none of the wrapper's.
-        let none = BTreeMap::new();
-        let lines =
-            [run_line(&["env"], &none), run_line(&["sh", "-c", "env"], &none), spawn_line(&["env"], &none)];
-        for line in lines {
-            let out = output_of(&line);
-            names.iter().for_each(|name| assert_has_variable(&out, name, "the login's"));
-            assert!(!out.contains("_kwdb_"), "{shell}: {out}");
-        }
-
-        // The caller's variables override them. Those that a shell would act on arrive unchanged too.
-        let callers_value = "5";
-        let mut env: BTreeMap<_, _> = names.map(|name| (name.to_owned(), callers_value.to_owned())).into();
-        for (name, value) in [("PS4", "$(exit 3)"), ("ENV", "/x"), ("LD_X", "/x"), ("BASH_ENV", "/x")] {
-            env.insert(name.to_owned(), value.to_owned());
-        }
-
-        // `IFS`, `PWD` and `PATH` must affect only the command, not the wrapper.
-        let mut with_shell_variables = env.clone();
-        let only_dir_on_path = tempfile::tempdir().unwrap();
-        with_shell_variables.insert("IFS".to_owned(), "MARK 0123456789".to_owned());
-        with_shell_variables.insert("PWD".to_owned(), "/nowhere".to_owned());
-        with_shell_variables.insert("PATH".to_owned(), only_dir_on_path.path().display().to_string());
-
-        let env_program = "/usr/bin/env";
-        let cases = [
-            (&env, run_line(&["env"], &env)),
-            (&env, run_line(&["sh", "-c", "env"], &env)),
-            (&env, spawn_line(&["env"], &env)),
-            (&with_shell_variables, run_line(&[env_program], &with_shell_variables)),
-            (&with_shell_variables, spawn_line(&[env_program], &with_shell_variables)),
+        // The login sets each of `ONE_LETTER_NAMES`, which a careless wrapper might overwrite.
+        let outputs = [
+            output_of_command(shell, select_sh, &["env"], NO_VARIABLES),
+            output_of_command(shell, select_sh, &["sh", "-c", "env"], NO_VARIABLES),
+            output_of_detached(shell, select_sh, &["env"], NO_VARIABLES),
         ];
-        for (env, line) in cases {
-            let out = output_of(&line);
-            env.iter().for_each(|(name, value)| assert_has_variable(&out, name, value));
+
+        for out in outputs {
+            for name in ONE_LETTER_NAMES {
+                assert_has_variable(shell, &out, name, "the login's");
+            }
+            assert!(!out.contains(WRAPPER_PREFIX), "{shell}: {out}");
+        }
+    });
+}
+
+/// Returns variables that the login sets too, and some on which a shell would act.
+fn variables_of_a_caller() -> BTreeMap<String, String> {
+    let mut env = BTreeMap::from(ONE_LETTER_NAMES.map(|name| (name.to_owned(), "5".to_owned())));
+    for (name, value) in [("PS4", "$(exit 3)"), ("ENV", "/x"), ("LD_X", "/x"), ("BASH_ENV", "/x")] {
+        env.insert(name.to_owned(), value.to_owned());
+    }
+    env
+}
+
+#[test]
+fn the_variables_of_the_caller_override_those_of_the_login() {
+    // The login sets most of these too. A shell would act on the others, such as `PS4` and `BASH_ENV`.
+    let env = variables_of_a_caller();
+
+    on_each_sh(|shell, select_sh| {
+        let outputs = [
+            output_of_command(shell, select_sh, &["env"], &env),
+            output_of_command(shell, select_sh, &["sh", "-c", "env"], &env),
+            output_of_detached(shell, select_sh, &["env"], &env),
+        ];
+
+        for out in outputs {
+            for (name, value) in &env {
+                assert_has_variable(shell, &out, name, value);
+            }
+        }
+    });
+}
+
+/// Returns a caller's variables with `dir` as the whole `PATH`, a `PWD` that does not exist, and an `IFS`
+/// that would split the start line.
+fn variables_with_path(dir: &Path) -> BTreeMap<String, String> {
+    let mut env = variables_of_a_caller();
+    env.insert("IFS".to_owned(), "MARK 0123456789".to_owned());
+    env.insert("PWD".to_owned(), "/nowhere".to_owned());
+    env.insert("PATH".to_owned(), dir.display().to_string());
+    env
+}
+
+#[test]
+fn ifs_pwd_and_path_reach_the_command_without_breaking_the_wrapper() {
+    let empty_dir = tempfile::tempdir().unwrap();
+    // These also have a `PWD` that does not exist, and an `IFS` that would split the start line.
+    let env = variables_with_path(empty_dir.path());
+
+    on_each_sh(|shell, select_sh| {
+        let outputs = [
+            output_of_command(shell, select_sh, &["/usr/bin/env"], &env),
+            output_of_detached(shell, select_sh, &["/usr/bin/env"], &env),
+        ];
+
+        for out in outputs {
+            for (name, value) in &env {
+                assert_has_variable(shell, &out, name, value);
+            }
+        }
+    });
+}
+
+#[test]
+fn the_program_is_looked_up_only_on_the_path_of_the_caller() {
+    let dir = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink("/usr/bin/env", dir.path().join("renamed-env")).unwrap();
+    let env = variables_with_path(dir.path());
+
+    on_each_sh(|shell, select_sh| {
+        let out = output_of_command(shell, select_sh, &["renamed-env"], &env);
+        for (name, value) in &env {
+            assert_has_variable(shell, &out, name, value);
         }
 
-        // The program is looked up on the command's `PATH`.
-        std::os::unix::fs::symlink(env_program, only_dir_on_path.path().join("only-there")).unwrap();
-        let out = output_of(&run_line(&["only-there"], &with_shell_variables));
-        assert_has_variable(&out, "n", callers_value);
         // `env` and `sh` are not on that `PATH`.
         for argv in [&["env"][..], &["sh", "-c", ":"]] {
-            let output =
-                run_in_login_shell("sh", &format!("{select_sh}{}", run_line(argv, &with_shell_variables)));
+            let line = watched_line(argv, &env, DISTANT_DEADLINE);
+            let output = run_in_login_shell("sh", &format!("{select_sh}{line}"));
             assert_eq!(split_output(&output).0, WrapperStatus::NoProgram, "{shell}");
         }
     });
@@ -400,18 +490,25 @@ fn output_markers_are_unique_and_need_no_quoting() {
     assert_eq!(quote::quote(&a), a);
 }
 
-/// Before a command runs, our script on the host prints the start line `<mark> start <pid> <group>`, where
-/// `mark` is a random token.
+/// Every mark is the fixed prefix `MARK`, followed by random digits.
 #[test]
-fn a_truncated_start_line_is_distinguished_from_other_output() {
+fn a_start_line_is_recognized_wherever_it_is_cut_after_the_prefix() {
     let mark = mark();
-    // The line is recognized wherever it is cut after `MARK`, the fixed prefix of all such tokens.
     let long_pid = 4_194_304;
     let start = format!("{mark} start {long_pid} {long_pid}");
+
     for length in MARK.len()..=start.len() {
         let cut = &start[..length];
         assert!(ends_in_partial_start_line(format!("motd\nno newline {cut}").as_bytes(), &mark), "{cut}");
     }
+}
+
+#[test]
+fn similar_output_is_not_taken_for_a_truncated_start_line() {
+    // A mark is `kwdb-scale-`, followed by random digits.
+    let mark = mark();
+    let long_pid = 4_194_304;
+    let start = format!("{mark} start {long_pid} {long_pid}");
 
     let echoed_command = format!("unknown command: exec sh -c 'x' kwdb-scale {mark} \"$$\" 0 id");
     let password_prompt = prompt(&mark);
@@ -429,14 +526,16 @@ fn a_truncated_start_line_is_distinguished_from_other_output() {
     for output in other_outputs {
         assert!(!ends_in_partial_start_line(output.as_bytes(), &mark), "{output}");
     }
+}
 
-    // Another command's mark does not count. Ours is random, so changing its last digit to 1 may leave it the
-    // same.
-    let other_mark = format!("{}1", &mark[..mark.len() - 1]);
-    assert!(
-        mark == other_mark || !ends_in_partial_start_line(other_mark.as_bytes(), &mark),
-        "the mark of another command was taken for ours"
-    );
+#[test]
+fn the_mark_of_another_command_is_not_taken_for_a_truncated_start_line() {
+    let mut common_part = mark();
+    common_part.pop();
+    let our_mark = format!("{common_part}0");
+    let other_mark = format!("{common_part}1");
+
+    assert!(!ends_in_partial_start_line(other_mark.as_bytes(), &our_mark));
 }
 
 /// Before a command starts, our script on the host prints `<token> start <pid> <process group>`. Here the
@@ -454,18 +553,27 @@ fn an_invalid_start_line_yields_no_process_id() {
     ] {
         assert_eq!(find_status(line.as_bytes(), "MARK").unwrap().0, WrapperStatus::Invalid, "{line}");
     }
-    assert_eq!(find_status(b"noise MARK start 5 5", "MARK"), None, "the line break is still missing");
+}
 
-    // sudo's password prompt contains the token too, and must be skipped.
-    let after_prompt = format!("{}\r\nMARK start 5 5\r\nrest", prompt("MARK"));
-    let (status, rest_at) = find_status(after_prompt.as_bytes(), "MARK").unwrap();
-    assert_eq!(
-        (status, &after_prompt[rest_at..]),
-        (WrapperStatus::Start(Process { pid: 5, group: 5 }), "rest")
-    );
+#[test]
+fn a_start_line_does_not_count_before_its_line_break() {
+    assert_eq!(find_status(b"noise MARK start 5 5", "MARK"), None);
+}
+
+/// sudo's password prompt contains the mark too.
+#[test]
+fn the_password_prompt_is_not_taken_for_the_start_line() {
     assert_eq!(find_status(prompt("MARK").as_bytes(), "MARK"), None);
 
-    // Group 0 is valid: it means that the command has no group of its own.
+    let after_prompt = format!("{}\r\nMARK start 5 5\r\nrest", prompt("MARK"));
+    let (status, rest_at) = find_status(after_prompt.as_bytes(), "MARK").unwrap();
+    assert_eq!(status, WrapperStatus::Start(Process { pid: 5, group: 5 }));
+    assert_eq!(&after_prompt[rest_at..], "rest");
+}
+
+/// Group 0 means that the command has no process group of its own.
+#[test]
+fn a_start_line_with_group_0_is_valid() {
     let rest_at = "noise MARK start 5 0\n".len();
     assert_eq!(
         find_status(b"noise MARK start 5 0\nrest", "MARK"),
