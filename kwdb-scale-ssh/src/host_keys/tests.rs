@@ -35,8 +35,9 @@ fn strict_policy_with_file(content: &str) -> (tempfile::NamedTempFile, HostKeyPo
     (file, policy)
 }
 
+/// `node_verifier` checks the host `node.example.com` on port 2222.
 #[test]
-fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
+fn strict_policy_accepts_only_the_listed_key() {
     let key = random_key();
     let other = random_key();
     let known = format!(
@@ -49,18 +50,28 @@ fn strict_policy_accepts_known_keys_and_names_the_conflicting_line() {
     let (file, policy) = strict_policy_with_file(&known);
 
     node_verifier(&policy).check(&bare_key(&key)).unwrap();
+
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication);
-    let place = format!("{}:2", file.path().display());
+    let conflicting_line = format!("{}:2", file.path().display());
     let fingerprint = other.fingerprint(HashAlg::Sha256).to_string();
-    assert!(error.to_string().contains(&place), "{error}");
+    assert!(error.to_string().contains(&conflicting_line), "{error}");
     assert!(error.to_string().contains(&fingerprint), "{error}");
+}
 
-    // As in OpenSSH, an entry without the port is trusted, but does not make another key count as changed.
+/// `node_verifier` checks the host `node.example.com` on port 2222. As in OpenSSH, an entry without the port
+/// is trusted there too.
+#[test]
+fn an_entry_without_the_port_does_not_make_another_key_count_as_changed() {
+    let key = random_key();
+    let other = random_key();
     let (file, policy) = strict_policy_with_file(&format!("node.example.com {}\n", public_text(&key)));
     node_verifier(&policy).check(&bare_key(&key)).unwrap();
+
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
-    // The error for an unknown key lists every file. The policy also names a missing one.
+
+    // The key counts as unknown. That error names the host and all files of the policy, to which
+    // `strict_policy_with_file` adds a missing one.
     let named = ["'[node.example.com]:2222'", file.path().to_str().unwrap(), "/nonexistent/known_hosts"];
     assert!(named.iter().all(|n| error.to_string().contains(n)), "{error}");
 }
@@ -124,20 +135,29 @@ fn revoked_keys_are_never_accepted() {
         assert_eq!(error.kind(), PortErrorKind::Authentication);
         assert!(error.to_string().contains(&format!("{}:2 revokes", file.path().display())), "{error}");
     }
+}
 
-    // A list that is missing or cannot be parsed is an error. `SSHKRL` begins OpenSSH's binary format, which
-    // is not supported.
-    let list = format!(
-        "\
-{}
-SSHKRL
-",
-        public_text(&other)
-    );
-    let error = load_with_revoked(&policy, &list).unwrap_err();
+#[test]
+fn an_unparsable_file_of_revoked_keys_is_an_error() {
+    let (_known, policy) = strict_policy_with_file("");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    // `SSHKRL` begins OpenSSH's binary format, which is not supported.
+    std::fs::write(file.path(), format!("{}\nSSHKRL\n", public_text(&random_key()))).unwrap();
+    let host = SshHost::new("h", "root", policy).revoked_keys(file.path());
+
+    let error = HostCheck::load(&host).unwrap_err();
+
     assert!(error.to_string().starts_with("line 2 of the file of revoked host keys"), "{error}");
-    let gone = SshHost::new("h", "root", policy).revoked_keys("/nonexistent/revoked");
-    assert!(HostCheck::load(&gone).unwrap_err().to_string().contains("/nonexistent/revoked"));
+}
+
+#[test]
+fn a_missing_file_of_revoked_keys_is_an_error() {
+    let (_known, policy) = strict_policy_with_file("");
+    let host = SshHost::new("h", "root", policy).revoked_keys("/nonexistent/revoked");
+
+    let error = HostCheck::load(&host).unwrap_err();
+
+    assert!(error.to_string().contains("/nonexistent/revoked"), "{error}");
 }
 
 #[test]
@@ -197,12 +217,21 @@ fn accept_new_records_the_first_key_and_rejects_a_changed_one() {
     let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
     let conflicting_line = format!("{}:1", file.display());
     assert!(error.to_string().contains(&conflicting_line), "{error}");
+}
 
-    // Appending works if the last line has no line break, and a revoked key is never added.
-    std::fs::write(&file, format!("@revoked * {}", public_text(&other))).unwrap();
+#[test]
+fn accept_new_keeps_a_last_line_that_has_no_line_break() {
+    let key = random_key();
+    let revoked = random_key();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("known_hosts");
+    let policy = HostKeyPolicy::AcceptNew { file: file.clone(), also: vec![], hashed: false };
+    std::fs::write(&file, format!("@revoked * {}", public_text(&revoked))).unwrap();
+
     node_verifier(&policy).check(&bare_key(&key)).unwrap();
+
     assert_eq!(std::fs::read_to_string(&file).unwrap().lines().count(), 2, "the revocation and the new key");
-    let error = node_verifier(&policy).check(&bare_key(&other)).unwrap_err();
+    let error = node_verifier(&policy).check(&bare_key(&revoked)).unwrap_err();
     assert!(error.to_string().contains("revokes"), "{error}");
 }
 
@@ -392,21 +421,27 @@ fn a_certificate_from_a_known_ca_is_accepted_only_if_valid() {
 }
 
 #[test]
-fn certificates_from_unknown_or_revoked_cas_are_not_trusted() {
+fn a_certificate_from_an_unknown_ca_is_accepted_only_if_its_key_is_listed() {
     let authority = random_key();
     let unknown_authority = random_key();
     let key = random_key();
     let certificate = Cert::default().sign(&unknown_authority, &key);
+
     let known = format!("@cert-authority * {}\n", public_text(&authority));
     let (_file, policy) = strict_policy_with_file(&known);
     assert!(node_verifier(&policy).check(&certificate).is_err());
 
-    // The certificate is accepted if its key is itself known.
     let (_file, policy) =
         strict_policy_with_file(&format!("{known}[node.example.com]:2222 {}\n", public_text(&key)));
     node_verifier(&policy).check(&certificate).unwrap();
+}
 
-    // A revoked CA or a revoked key is rejected.
+#[test]
+fn a_certificate_is_rejected_if_its_ca_or_its_key_is_revoked() {
+    let authority = random_key();
+    let key = random_key();
+    let known = format!("@cert-authority * {}\n", public_text(&authority));
+
     for revoked in [&authority, &key] {
         let (_file, policy) =
             strict_policy_with_file(&format!("{known}@revoked * {}\n", public_text(revoked)));

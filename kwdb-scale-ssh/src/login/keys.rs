@@ -220,23 +220,50 @@ mod tests {
         assert!(Arc::ptr_eq(&opened, &cached));
         assert_eq!(opened.public_key().key_data(), first.public_key().key_data());
 
-        // The passphrase is part of the cache key, so a wrong one still fails.
-        let wrong = keys.open(&KeyFile::new(&path).passphrase(Secret::new("other"))).await.unwrap_err();
-        assert!(wrong.to_string().contains("passphrase is wrong"), "{wrong}");
-        assert_eq!(SshFault::of(&wrong), Some(SshFault::Passphrase));
-        let error = keys.open(&KeyFile::new(&path)).await.unwrap_err();
-        assert_eq!(SshFault::of(&error), Some(SshFault::Passphrase), "{error}");
-
-        // A file that is no key gives no passphrase fault, even if it is named "passphrase".
-        let not_a_key = dir.path().join("passphrase");
-        std::fs::write(&not_a_key, "passphrase\n").unwrap();
-        let error = keys.open(&KeyFile::new(&not_a_key)).await.unwrap_err();
-        assert_eq!((SshFault::of(&error), error.kind()), (None, PortErrorKind::Config), "{error}");
-
         // The file is replaced.
         let second = write_encrypted_key(&path, "secret");
         let (reopened, _) = keys.open(&file).await.unwrap();
         assert_eq!(reopened.public_key().key_data(), second.public_key().key_data());
-        assert!(!format!("{keys:?}").contains("OPENSSH"), "debug output must not show a key file");
+    }
+
+    #[tokio::test]
+    async fn a_cached_key_still_needs_its_passphrase() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("id");
+        write_encrypted_key(&path, "secret");
+        let keys = KeyCache::default();
+        let _cached = keys.open(&KeyFile::new(&path).passphrase(Secret::new("secret"))).await.unwrap();
+
+        let wrong = keys.open(&KeyFile::new(&path).passphrase(Secret::new("other"))).await.unwrap_err();
+        assert!(wrong.to_string().contains("passphrase is wrong"), "{wrong}");
+        assert_eq!(SshFault::of(&wrong), Some(SshFault::Passphrase));
+
+        let missing = keys.open(&KeyFile::new(&path)).await.unwrap_err();
+        assert_eq!(SshFault::of(&missing), Some(SshFault::Passphrase), "{missing}");
+    }
+
+    #[tokio::test]
+    async fn a_file_that_is_no_key_is_not_blamed_on_the_passphrase() {
+        let dir = tempfile::tempdir().unwrap();
+        // The word "passphrase" in the file's name and content must not decide the fault.
+        let not_a_key = dir.path().join("passphrase");
+        std::fs::write(&not_a_key, "passphrase\n").unwrap();
+
+        let error = KeyCache::default().open(&KeyFile::new(&not_a_key)).await.unwrap_err();
+
+        assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
+        assert_eq!(SshFault::of(&error), None, "{error}");
+    }
+
+    #[tokio::test]
+    async fn debug_output_hides_a_cached_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("id");
+        write_encrypted_key(&path, "secret");
+        let keys = KeyCache::default();
+        let _cached = keys.open(&KeyFile::new(&path).passphrase(Secret::new("secret"))).await.unwrap();
+
+        // A key file begins with "-----BEGIN OPENSSH PRIVATE KEY-----".
+        assert!(!format!("{keys:?}").contains("OPENSSH"));
     }
 }

@@ -594,8 +594,11 @@ mod tests {
         }
     }
 
-    #[test]
-    fn tilde_tokens_and_variables_in_paths_are_expanded() {
+    const NO_ALIAS: Option<&str> = None;
+
+    /// Expands `path` for the user "r" on the host with the name "N" and the address "h". The home directory
+    /// is `/home/u%`.
+    fn expanded(path: &str, alias: Option<&str>) -> Result<String, PortError> {
         // `ssh -G` reports the values of `%C %i %L %l %n %p %u` in `controlpath`, in that order and separated
         // by U+001F. This `ssh` does not know `%l`.
         let values = ["/", "c0", "1000", "box", "%l", "N", "22", "me"].join("\u{1f}");
@@ -604,25 +607,47 @@ mod tests {
 hostname h
 controlpath {values}"
         );
-        let expand = |path: &str, alias| {
-            // The address (`%h`) is "h", and the user (`%r`) is "r". Without an alias, `%k` is the same as
-            // `%n`.
-            let tokens = Settings::parse(&printed).tokens("h", "r", alias);
-            expand(path, Some(Path::new("/home/u%")), &tokens).map(|p| p.display().to_string())
-        };
-        let no_alias = None;
-        let expanded = |path| expand(path, no_alias).unwrap();
+        let tokens = Settings::parse(&printed).tokens("h", "r", alias);
+        expand(path, Some(Path::new("/home/u%")), &tokens).map(|p| p.display().to_string())
+    }
 
-        // The `%` in the home directory's name must not be taken for a token.
-        assert_eq!(expanded("~/.ssh/id"), "/home/u%/.ssh/id");
-        assert_eq!(expanded("%d/%h-%r%%"), "/home/u%/h-r%");
-        assert_eq!(expanded("/%C %i %L %n %p %u %k"), "/c0 1000 box N 22 me N");
-        assert_eq!(expand("%k", Some("alias")).unwrap(), "alias");
-        // Only `${NAME}` is a variable. A bare `$x` and a stray `}` stay as they are.
-        assert_eq!(expanded("/$x ${CARGO_PKG_NAME}}"), "/$x kwdb-scale-ssh}");
+    #[test]
+    fn a_tilde_expands_to_the_home_directory() {
+        // The home directory is `/home/u%`. Its `%` must not be taken for a token.
+        assert_eq!(expanded("~/.ssh/id", NO_ALIAS).unwrap(), "/home/u%/.ssh/id");
+    }
 
+    #[test]
+    fn percent_tokens_expand_to_their_values() {
+        // The home directory (`%d`) is `/home/u%`, the address (`%h`) is "h", and the user (`%r`) is "r".
+        assert_eq!(expanded("%d/%h-%r%%", NO_ALIAS).unwrap(), "/home/u%/h-r%");
+
+        // The values of these tokens come from `ssh -G`, whose output `expanded` fakes.
+        assert_eq!(
+            expanded("/hash=%C uid=%i machine=%L name=%n port=%p user=%u", NO_ALIAS).unwrap(),
+            "/hash=c0 uid=1000 machine=box name=N port=22 user=me"
+        );
+    }
+
+    #[test]
+    fn the_token_k_is_the_host_key_alias_or_else_the_name_of_the_host() {
+        let name_of_the_host = "N";
+
+        assert_eq!(expanded("%k", Some("alias")).unwrap(), "alias");
+        assert_eq!(expanded("%k", NO_ALIAS).unwrap(), name_of_the_host);
+    }
+
+    #[test]
+    fn only_a_variable_in_braces_is_expanded() {
+        // A bare `$x` and a stray `}` stay as they are.
+        assert_eq!(expanded("/$x ${CARGO_PKG_NAME}}", NO_ALIAS).unwrap(), "/$x kwdb-scale-ssh}");
+    }
+
+    #[test]
+    fn a_path_that_cannot_be_expanded_is_quoted_in_the_error() {
+        // `%l` is a valid token, but the `ssh` that `expanded` fakes does not know it.
         for bad in ["~other/x", "%T", "%l", "${NO_SUCH_VARIABLE}/id", "${}", "${=}", "${X", "%", "%ä"] {
-            let error = expand(bad, no_alias).unwrap_err().to_string();
+            let error = expanded(bad, NO_ALIAS).unwrap_err().to_string();
             assert!(error.contains(&format!("'{bad}'")), "{error}");
         }
     }

@@ -103,18 +103,23 @@ h {OTHER_KEY}
     assert_eq!(listed.verdict_on(&key(KEY)), KeyStatus::Revoked(at_line(1)));
 }
 
-/// As in OpenSSH, a certificate on a `@cert-authority` line makes its key a CA. On a plain line it matches no
-/// key.
+/// OpenSSH does the same.
 #[test]
-fn a_listed_certificate_can_name_a_ca_but_never_matches_a_host_key() {
+fn a_certificate_on_a_cert_authority_line_makes_its_key_a_ca() {
     let text = format!("@cert-authority h {CERT_OF_KEY}\n");
-    assert!(entries_for(&text, "h").is_authority(&key(KEY)));
-    assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Unknown);
 
+    assert!(entries_for(&text, "h").is_authority(&key(KEY)));
+    assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Unknown, "a CA's key is not a host key");
+}
+
+/// OpenSSH does the same.
+#[test]
+fn a_certificate_on_a_plain_line_does_not_match_its_own_key() {
     let text = format!("h {CERT_OF_KEY}\n");
-    // The host now has an entry that does not match, so its key counts as changed. The entry names no key
-    // type to ask for.
+
+    // The host has an entry that does not match, so its key counts as changed.
     assert_eq!(verdict_on(&text, "h", KEY), KeyStatus::Changed(at_line(1)));
+    // The client prefers the key types of a host's entries, but this entry adds none.
     assert_eq!(entries_for(&text, "h").algorithms().count(), 0);
 }
 
