@@ -59,22 +59,31 @@ async fn a_command_is_not_resent_after_a_lost_connection() {
 }
 
 #[tokio::test]
-async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
+async fn a_stalled_command_ends_at_its_deadline() {
     // This server accepts the command and never reports its process, so there is nothing to terminate.
     let stalled = Server::start(Host::new(Behaviour::Stall)).await;
+
     let text = assert_prog_fails(&stalled.transport(), PortErrorKind::Deadline).await;
+
     assert!(text.contains("could not be terminated"), "{text}");
+}
 
-    let login = Server::start(Host::new(Behaviour::StallLogin)).await;
-    assert_prog_fails(&login.transport(), PortErrorKind::Unreachable).await;
+#[tokio::test]
+async fn a_host_that_never_answers_the_login_is_unreachable() {
+    let server = Server::start(Host::new(Behaviour::StallLogin)).await;
 
-    // A stalled probe does not hold up other probes on the same connection.
+    assert_prog_fails(&server.transport(), PortErrorKind::Unreachable).await;
+}
+
+#[tokio::test]
+async fn a_stalled_probe_does_not_hold_up_other_probes_on_its_connection() {
     // This server never answers a probe of the host `silent`.
     let probing_server = Server::start(Host::new(Behaviour::StallForward)).await;
     let ssh = probing_server.transport();
     let host = n1();
     let silent_address = "silent:1".into();
     let mut silent = std::pin::pin!(ssh.probe(&host, &silent_address, Duration::from_secs(600)));
+
     let others = async {
         let other_probes = 3;
         for _ in 0..other_probes {
@@ -86,6 +95,7 @@ async fn stalled_commands_logins_and_probes_end_at_the_deadline() {
         () = others => {}
     }
 
+    // A second stalled probe ends at its own deadline, while the first still waits.
     let short_deadline = Duration::from_millis(300);
     let state = ssh.probe(&n1(), &"silent:1".into(), short_deadline).await.unwrap();
     assert_eq!(state, PortState::NoAnswer);
@@ -152,36 +162,37 @@ async fn a_stalled_upload_does_not_block_other_commands() {
     assert!(error.to_string().contains("the transfer of '/tmp/file'"), "{error}");
 }
 
+fn transport_with_frequent_keepalives(server: &Server) -> SshTransport {
+    let mut limits = SshLimits::default();
+    limits.keepalive = Duration::from_millis(200);
+    SshTransport::with_limits([(n1(), server.host())], limits).unwrap()
+}
+
 /// Unanswered keepalives reveal a server that has stopped reading. The loss must also be noticed when so much
 /// input is queued that no keepalive can be sent.
 #[tokio::test]
 async fn a_silent_connection_is_reported_as_lost_before_the_deadline() {
-    let mut limits = SshLimits::default();
-    limits.keepalive = Duration::from_millis(200);
-
     let assert_loss_is_noticed = async |size| {
         let server = Server::start(Host::new(Behaviour::StopReading)).await;
-        let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
+        let ssh = transport_with_frequent_keepalives(&server);
         let distant_deadline = 2 * PATIENCE;
         let error = assert_fails_with_input(&ssh, input_of_size(size), distant_deadline).await;
         assert_eq!(error.kind(), PortErrorKind::ConnectionLost, "{size}: {}", error.chain());
         assert_eq!(run_prog(&ssh).await.unwrap(), NORMAL_OUTPUT, "the next call connects anew");
     };
 
-    // A server that answers keepalives counts as connected, even if the command is silent.
-    let assert_silent_command_is_no_loss = async {
-        let server = Server::start(Host::new(Behaviour::Stall)).await;
-        let ssh = SshTransport::with_limits([(n1(), server.host())], limits).unwrap();
-        assert_prog_fails(&ssh, PortErrorKind::Deadline).await;
-    };
-
     let tiny_input = 1;
     let large_input = 32 * MIB;
-    tokio::join!(
-        assert_loss_is_noticed(tiny_input),
-        assert_loss_is_noticed(large_input),
-        assert_silent_command_is_no_loss
-    );
+    tokio::join!(assert_loss_is_noticed(tiny_input), assert_loss_is_noticed(large_input));
+}
+
+#[tokio::test]
+async fn a_silent_command_runs_until_its_deadline_if_keepalives_are_answered() {
+    // This server answers keepalives, but sends nothing for the command.
+    let server = Server::start(Host::new(Behaviour::Stall)).await;
+    let ssh = transport_with_frequent_keepalives(&server);
+
+    assert_prog_fails(&ssh, PortErrorKind::Deadline).await;
 }
 
 #[tokio::test]
@@ -192,17 +203,22 @@ async fn a_probe_that_fails_without_a_reason_does_not_report_a_closed_port() {
     assert_eq!(state, PortState::NoAnswer);
 }
 
-/// Before a command runs, our script on the host prints a start line with its process id and process group.
 #[tokio::test]
-async fn refused_commands_and_invalid_start_output_give_the_right_error_kind() {
-    // A shell that exits without the start line has not run the command, which counts as a refusal too.
+async fn a_command_that_the_server_refuses_is_denied() {
+    // Our script on the host prints a start line before each command. A shell that exits without that line
+    // has not run the command, which counts as a refusal too.
     for behaviour in [Behaviour::RefuseExec, Behaviour::RefuseSessions, Behaviour::FloodWithoutStartLine] {
         let server = Server::start(Host::new(behaviour)).await;
         assert_prog_fails(&server.transport(), PortErrorKind::Denied).await;
     }
+}
 
-    // A start line that names process and group 1 is invalid: signalling that group would hit every process.
+/// Before a command runs, our script on the host prints a start line with its process id and process group. A
+/// signal to group 1 would hit every process.
+#[tokio::test]
+async fn a_start_line_that_names_process_1_is_malformed() {
     let server = Server::start(Host::new(Behaviour::ReportProcessOne)).await;
+
     assert_prog_fails(&server.transport(), PortErrorKind::Malformed).await;
 }
 

@@ -77,82 +77,147 @@ fn interactive_login(answers: [(&str, &str); 2]) -> Login {
     )
 }
 
-/// The server accepts the password `hunter2`. In a dialogue, it then asks for the code `123456`.
-#[tokio::test]
-async fn password_and_keyboard_interactive_logins_need_the_right_answers() {
+/// Starts a server that accepts the password `hunter2`, but no key. In a keyboard-interactive login, it then
+/// asks for the code `123456`.
+async fn server_that_asks_for_passwords() -> Server {
     let mut host = Host::new(Behaviour::Normal);
     host.methods = vec![MethodKind::Password, MethodKind::KeyboardInteractive];
-    let server = Server::start(host).await;
-    let connect_with = |login: Login| transport(server.bare_host().login(login));
-    let password = |text: &str| Login::Password(Secret::new(text));
-    let password_and_code = |code: &str| interactive_login([("Password for me", "hunter2"), ("Code:", code)]);
+    Server::start(host).await
+}
 
-    assert_eq!(run_prog(&connect_with(password("hunter2"))).await.unwrap(), NORMAL_OUTPUT);
-    assert_eq!(run_prog(&connect_with(password_and_code("123456"))).await.unwrap(), NORMAL_OUTPUT);
+fn transport_with(server: &Server, login: Login) -> SshTransport {
+    transport(server.bare_host().login(login))
+}
 
-    // A wrong secret is rejected, and is not offered a second time. Each contains `hunter2`, which
-    // `assert_prog_fails` looks for to detect a leak.
-    let wrong_logins = [password("wrong hunter2"), password_and_code("hunter2 1")];
+fn password_login(password: &str) -> Login {
+    Login::Password(Secret::new(password))
+}
+
+/// Returns a keyboard-interactive login that answers with the right password, and then with `code`.
+fn interactive_login_with_code(code: &str) -> Login {
+    interactive_login([("Password for me", "hunter2"), ("Code:", code)])
+}
+
+/// The server accepts the password `hunter2`. In a keyboard-interactive login, it then asks for the code
+/// `123456`.
+#[tokio::test]
+async fn login_works_with_the_right_password_or_the_right_answers() {
+    let server = server_that_asks_for_passwords().await;
+
+    for login in [password_login("hunter2"), interactive_login_with_code("123456")] {
+        assert_eq!(run_prog(&transport_with(&server, login)).await.unwrap(), NORMAL_OUTPUT);
+    }
+}
+
+/// Repeating a wrong secret could lock the account.
+#[tokio::test]
+async fn a_rejected_password_or_code_is_not_sent_again() {
+    let server = server_that_asks_for_passwords().await;
+
+    // Each secret contains `hunter2`, which `assert_prog_fails` looks for to detect a leak.
+    let wrong_logins = [password_login("wrong hunter2"), interactive_login_with_code("hunter2 1")];
     for wrong in &wrong_logins {
-        assert_prog_fails(&connect_with(wrong.clone()), PortErrorKind::Authentication).await;
+        assert_prog_fails(&transport_with(&server, wrong.clone()), PortErrorKind::Authentication).await;
     }
     for rejected in wrong_logins {
-        let text = assert_prog_fails(&connect_with(rejected), PortErrorKind::Authentication).await;
+        let text = assert_prog_fails(&transport_with(&server, rejected), PortErrorKind::Authentication).await;
         assert!(text.contains("held back"), "{text}");
     }
 
+    // The right answers still work after the password that is held back.
+    let host = server
+        .bare_host()
+        .login(password_login("wrong hunter2"))
+        .login(interactive_login_with_code("123456"));
+    assert_eq!(run_prog(&transport(host)).await.unwrap(), NORMAL_OUTPUT);
+}
+
+#[tokio::test]
+async fn a_login_error_quotes_the_prompt_that_has_no_answer() {
+    // The server's first prompt is "Password for me:".
+    let server = server_that_asks_for_passwords().await;
     let for_another_prompt =
         Login::KeyboardInteractive(vec![Answer::new("Passcode", Secret::new("hunter2"))]);
-    let text = assert_prog_fails(&connect_with(for_another_prompt), PortErrorKind::Authentication).await;
-    assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");
 
-    // The error lists the follow-up prompts, both answered and unanswered.
+    let text =
+        assert_prog_fails(&transport_with(&server, for_another_prompt), PortErrorKind::Authentication).await;
+
+    assert!(text.contains("(none is given to 'Password for me:')"), "it tells what was asked: {text}");
+}
+
+#[tokio::test]
+async fn a_login_error_also_lists_the_prompts_that_were_answered() {
+    let server = server_that_asks_for_passwords().await;
     // The server takes "hunter2 old" for an expired password, and asks for the current one.
-    let unanswered = interactive_login([("Password for me", "hunter2 old"), ("no such", "hunter2 now")]);
-    let text = assert_prog_fails(&connect_with(unanswered), PortErrorKind::Authentication).await;
+    let login = interactive_login([("Password for me", "hunter2 old"), ("no such", "hunter2 now")]);
+
+    let text = assert_prog_fails(&transport_with(&server, login), PortErrorKind::Authentication).await;
+
     assert!(
         text.contains("the answers to 'Password for me:' (none is given to 'Current password:')"),
         "{text}"
     );
+}
 
-    // Its next prompt is `NEW_PASSWORD`, which the error shows without control characters and cut to 60
-    // characters.
-    let answered = interactive_login([("Password for me", "hunter2 old"), ("Current", "hunter2 now")]);
-    let text = assert_prog_fails(&connect_with(answered), PortErrorKind::Authentication).await;
+#[tokio::test]
+async fn a_prompt_in_a_login_error_is_cut_to_60_printable_characters() {
+    let server = server_that_asks_for_passwords().await;
+    // After these two answers, the server asks "New <ESC>[2Jpassword:", followed by about 100 spaces.
+    let login = interactive_login([("Password for me", "hunter2 old"), ("Current", "hunter2 now")]);
+
+    let text = assert_prog_fails(&transport_with(&server, login), PortErrorKind::Authentication).await;
+
     let answered_prompts = "'Password for me:', 'Current password:'";
     let cut_prompt = format!("{:<60}…", "New [2Jpassword:");
     assert!(text.contains(&format!("to {answered_prompts} (none is given to '{cut_prompt}')")), "{text}");
+}
 
-    // Methods are tried in order, and one that the server does not offer is skipped.
-    let all = server
-        .bare_host()
-        .login(KeyFile::new(server.path("id")))
-        .login(password("wrong hunter2"))
-        .login(password_and_code("123456"));
-    assert_eq!(run_prog(&transport(all)).await.unwrap(), NORMAL_OUTPUT);
+#[tokio::test]
+async fn login_methods_are_tried_in_order_until_one_works() {
+    let server = server_that_asks_for_passwords().await;
+    let not_offered_by_the_server = KeyFile::new(server.path("id"));
+    let rejected = password_login("wrong hunter2");
+    let accepted = interactive_login_with_code("123456");
+
+    let host = server.bare_host().login(not_offered_by_the_server).login(rejected).login(accepted);
+
+    assert_eq!(run_prog(&transport(host)).await.unwrap(), NORMAL_OUTPUT);
 }
 
 #[tokio::test]
 async fn login_works_when_the_server_requires_a_key_and_then_a_password() {
     let server = Server::start(Host::new(Behaviour::RequireKeyThenPassword)).await;
     let key = KeyFile::new(server.path("id"));
-    let password = Login::Password(Secret::new("hunter2"));
+    let password = password_login("hunter2");
 
-    for first in [key.clone().into(), password.clone()] {
-        // A password that is configured before the key is tried again once the server offers that method.
-        let host = server.bare_host().login(first).login(password.clone()).login(key.clone());
-        assert_eq!(run_prog(&transport(host)).await.unwrap(), NORMAL_OUTPUT);
-    }
+    let key_first = server.bare_host().login(key.clone()).login(password.clone()).login(key.clone());
+    assert_eq!(run_prog(&transport(key_first)).await.unwrap(), NORMAL_OUTPUT);
+
+    // Passwords that are configured before the key are tried again once the server offers that method.
+    let key_last = server.bare_host().login(password.clone()).login(password).login(key);
+    assert_eq!(run_prog(&transport(key_last)).await.unwrap(), NORMAL_OUTPUT);
+}
+
+#[tokio::test]
+async fn a_key_alone_fails_if_the_server_also_requires_a_password() {
+    let server = Server::start(Host::new(Behaviour::RequireKeyThenPassword)).await;
 
     // This transport has only the key.
     let text = assert_prog_fails(&server.transport(), PortErrorKind::Authentication).await;
+
     let only_password_remains = "it offers password; ";
     assert!(text.contains("it accepted the key"), "{text}");
     assert!(text.contains(only_password_remains), "{text}");
+}
 
+#[tokio::test]
+async fn login_gives_up_if_the_server_keeps_requiring_another_password() {
+    let server = Server::start(Host::new(Behaviour::RequireKeyThenPassword)).await;
     // The server answers this special password by asking for yet another login, every time.
     let host = server.host().login(Login::Password(Secret::new("hunter2 and more")));
+
     let text = assert_prog_fails(&transport(host), PortErrorKind::Authentication).await;
+
     let accepted_after_the_key = ", then the password, then the password";
     assert!(text.contains(accepted_after_the_key), "{text}");
 }
