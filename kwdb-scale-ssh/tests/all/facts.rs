@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use jiff::SignedDuration;
 use kwdb_scale_core::fact::Fact;
-use kwdb_scale_core::host_facts::ClockOffset;
+use kwdb_scale_core::host_facts::{ClockOffset, HostFacts};
 use kwdb_scale_core::kwbase::{Kwbase, KwbaseHost, Security, StoreSpec};
 use kwdb_scale_core::ports::{Clock, NodeLifecycle, PortErrorKind, PortState, StoreContent, async_trait};
 use kwdb_scale_core::topology::Address;
+use kwdb_scale_ssh::SshTransport;
 use sshd::{Sshd, installed, n1, until, user};
 
 /// A clock for the operator that runs behind the system clock by the given duration.
@@ -37,10 +38,27 @@ echo "KaiwuDB Version:  V3.2.1${KWBASE_LEFT_OVER}"
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn inspecting_a_host_takes_one_ssh_session() {
+async fn a_host_is_inspected_over_ssh() {
     let Some(program) = installed() else { return };
     // At this level sshd logs every session.
     let sshd = Sshd::start(&program, "LogLevel VERBOSE");
+    let hosts = install_fake_node(&sshd);
+
+    let facts = hosts.inspect(&n1()).await.unwrap();
+
+    assert_sessions_on_one_connection(&sshd, 1).await;
+    assert_facts_describe_the_fake_node(facts);
+
+    // Each inspection takes only one session.
+    hosts.inspect(&n1()).await.unwrap();
+    assert_sessions_on_one_connection(&sshd, 2).await;
+
+    assert_host_tells_open_ports_from_closed_ones(&sshd, &hosts).await;
+    assert_no_temporary_file_is_left(&sshd);
+}
+
+/// Writes a fake `kwbase` and certificates for 127.0.0.1, and returns an adapter that knows the host as n1.
+fn install_fake_node(sshd: &Sshd) -> Kwbase<SshTransport> {
     let kwbase = sshd.path("bin/kwbase");
     write_fake_kwbase(&kwbase);
     let certs = sshd.path("certs");
@@ -52,14 +70,17 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     // This directory does not exist, and its name needs quoting.
     host.stores = vec![StoreSpec::new(sshd.path("it's a $(store)").to_str().unwrap())];
     let accurate_clock = Arc::new(LaggingClock::default());
-    let hosts = Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(accurate_clock);
+    Kwbase::new(Arc::new(sshd.transport()), [host]).unwrap().with_clock(accurate_clock)
+}
 
-    let facts = hosts.inspect(&n1()).await.unwrap();
+async fn assert_sessions_on_one_connection(sshd: &Sshd, expected: usize) {
     let sessions = || sshd.log().matches("Starting session: ").count();
-    until("sshd has logged the session", async || (sessions() > 0).then_some(())).await;
-    assert_eq!(sessions(), 1, "{}", sshd.log());
+    until("sshd has logged the session", async || (sessions() >= expected).then_some(())).await;
+    assert_eq!(sessions(), expected, "{}", sshd.log());
     assert_eq!(sshd.log().matches("Accepted publickey").count(), 1, "{}", sshd.log());
+}
 
+fn assert_facts_describe_the_fake_node(facts: HostFacts) {
     assert_eq!(facts.build, Fact::Known("V3.2.1".into()), "what the fake kwbase prints");
     assert_eq!(facts.stores[0].content, Fact::Known(StoreContent::Absent));
     assert_eq!(facts.can_authenticate, Fact::Known(true));
@@ -80,17 +101,16 @@ async fn inspecting_a_host_takes_one_ssh_session() {
     // Both sides use the same clock, so the measured offset must be within the round-trip uncertainty.
     let clock = machine.clock.known().unwrap();
     assert!(clock.offset.abs() <= clock.uncertainty, "{clock:?}");
+}
 
-    // A second inspection takes exactly one more session.
-    hosts.inspect(&n1()).await.unwrap();
-    until("sshd has logged a second session", async || (sessions() == 2).then_some(())).await;
-
+async fn assert_host_tells_open_ports_from_closed_ones(sshd: &Sshd, hosts: &Kwbase<SshTransport>) {
     // The host reaches the port of its own sshd, and finds port 1 closed.
     let to = [Address::new(format!("127.0.0.1:{}", sshd.port)), Address::new("127.0.0.1:1")];
     let reached = hosts.reach(&n1(), &to, Duration::from_secs(10)).await.unwrap();
     assert_eq!(reached, [Fact::Known(PortState::Open), Fact::Known(PortState::Closed)]);
+}
 
-    // The inspections have left no temporary file.
+fn assert_no_temporary_file_is_left(sshd: &Sshd) {
     let left: Vec<_> = std::fs::read_dir(sshd.dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert!(left.iter().all(|name| !name.to_str().unwrap().starts_with(".kwdb-scale")), "{left:?}");
 }

@@ -63,10 +63,20 @@ async fn many_commands_share_one_connection() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
+async fn a_lost_connection_is_reopened_by_the_next_command() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
+
+    assert_cutting_the_connection_fails_a_running_command(&sshd, &ssh).await;
+    assert_eq!(ssh.run(&n1(), &command("echo back")).await.unwrap().stdout, "back\n");
+
+    // This time the connection is cut while it is idle.
+    sshd.cut();
+    assert_eq!(ssh.run(&n1(), &command("echo again")).await.unwrap().stdout, "again\n");
+}
+
+async fn assert_cutting_the_connection_fails_a_running_command(sshd: &Sshd, ssh: &SshTransport) {
     let file = sshd.path("pid");
     let text = format!("echo $$ >'{}'; exec sleep 300", file.display());
     let running = command(&text).deadline(Duration::from_secs(3));
@@ -86,13 +96,6 @@ async fn a_connection_lost_during_a_command_is_reported_and_reopened() {
     // The client can no longer terminate the command. A process that was started with it on the host, the
     // watcher, does so at the deadline.
     until("the watcher ends it", async || (!is_alive(pid)).then_some(())).await;
-
-    // The next call reconnects without an error.
-    assert_eq!(ssh.run(&n1, &command("echo back")).await.unwrap().stdout, "back\n");
-
-    // So does a call after an idle connection was lost.
-    sshd.cut();
-    assert_eq!(ssh.run(&n1, &command("echo again")).await.unwrap().stdout, "again\n");
 }
 
 #[tokio::test]

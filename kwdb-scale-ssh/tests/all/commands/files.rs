@@ -79,10 +79,11 @@ fn group_of_watched_upload(path: &str) -> Option<String> {
     processes.contains(&(group, "sleep 1")).then(|| (*group).to_owned())
 }
 
-/// Simulates a connection that dies without sshd noticing, by suspending its sshd process.
+/// A process on the host, the watcher, sends SIGTERM to an upload at its deadline. That is five minutes away,
+/// so the test only checks that the watcher runs, and sends the signal itself.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
+async fn a_hung_upload_removes_its_temporary_file_when_it_is_terminated() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
@@ -94,16 +95,15 @@ async fn a_watchdog_process_guards_an_upload_whose_connection_hangs() {
     let path = dir.join("file").to_str().unwrap().to_owned();
     let content = large_content();
 
-    // Freeze the connection in the middle of the upload. A process on the host, the watcher, would end the
-    // upload at its deadline. That is five minutes away, so only check that the watcher runs, and send its
-    // SIGTERM by hand. The upload must then remove its temporary file.
     let freeze_and_terminate = async {
         until("the temporary file exists", async || (count_files(&dir) > 0).then_some(())).await;
+        // Suspending its sshd process makes the connection hang.
         send_signal("-STOP", connection_pid.trim());
+
         let group = until("the watcher runs", async || group_of_watched_upload(&path)).await;
         let whole_group = format!("-{group}");
         send_signal("-TERM", &whole_group);
-        until("the host has tidied up", async || (count_files(&dir) == 0).then_some(())).await;
+        until("the temporary file is gone", async || (count_files(&dir) == 0).then_some(())).await;
 
         // The client still waits on the frozen connection.
         sshd.cut();

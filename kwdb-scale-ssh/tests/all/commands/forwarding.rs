@@ -12,31 +12,41 @@ use crate::sshd::{PATIENCE, Sshd, installed, n1, sh, transport, user};
 const CLOSED_PORT: u16 = 1;
 const CLOSED_ADDRESS: &str = "127.0.0.1:1";
 
+/// A probe checks from a host whether a port is open. It normally uses TCP forwarding, as a jump host does.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn without_tcp_forwarding_probes_use_bash_and_jumps_fail() {
+async fn only_probes_have_a_fallback_if_tcp_forwarding_is_forbidden() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "AllowTcpForwarding no");
-    let ssh = sshd.transport();
-    let probe = async |address: String| ssh.probe(&n1(), &address.into(), PATIENCE).await;
-
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    // The probe falls back to the host's bash.
-    assert_eq!(probe(address).await.unwrap(), PortState::Open);
-    let (_taken, address) = refusing_address().unwrap();
-    assert_eq!(probe(address.to_string()).await.unwrap(), PortState::Closed);
-
-    // With neither forwarding nor bash on the `PATH`, the host cannot probe at all.
     let without_bash = Sshd::start(
         &program,
         r#"AllowTcpForwarding no
 ForceCommand PATH=/nonexistent; eval "$SSH_ORIGINAL_COMMAND""#,
     );
+
+    assert_probes_fall_back_to_bash(&sshd).await;
+    assert_probe_fails(&without_bash).await;
+    assert_jump_is_unsupported(&sshd, &without_bash).await;
+}
+
+async fn assert_probes_fall_back_to_bash(sshd: &Sshd) {
+    let ssh = sshd.transport();
+    let probe = async |address: String| ssh.probe(&n1(), &address.into(), PATIENCE).await;
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    assert_eq!(probe(address).await.unwrap(), PortState::Open);
+
+    let (_taken, address) = refusing_address().unwrap();
+    assert_eq!(probe(address.to_string()).await.unwrap(), PortState::Closed);
+}
+
+async fn assert_probe_fails(without_bash: &Sshd) {
     let error = without_bash.transport().probe(&n1(), &CLOSED_ADDRESS.into(), PATIENCE).await.unwrap_err();
     assert!(!error.to_string().is_empty(), "the error has a message");
+}
 
-    // A jump has no such fallback.
+async fn assert_jump_is_unsupported(sshd: &Sshd, without_bash: &Sshd) {
     let error = transport(sshd.host().port(CLOSED_PORT).via(without_bash.host()))
         .run(&n1(), &command("true"))
         .await
@@ -66,22 +76,24 @@ async fn concurrent_probes_each_get_their_own_result() {
             (address, state.map_err(|e| e.to_string()))
         });
     }
+    let results = at_once.join_all().await;
 
-    for (address, state) in at_once.join_all().await {
-        if address.as_str() == open {
-            assert_eq!(state, Ok(PortState::Open));
-        } else if address.as_str() == CLOSED_ADDRESS {
-            assert_eq!(state, Ok(PortState::Closed));
-        } else {
-            assert!(state.unwrap_err().contains("no-such-host.invalid"));
-        }
+    let results_for = |wanted| results.iter().filter(move |(address, _)| address.as_str() == wanted);
+    for (_, state) in results_for(open.as_str()) {
+        assert_eq!(*state, Ok(PortState::Open));
+    }
+    for (_, state) in results_for(CLOSED_ADDRESS) {
+        assert_eq!(*state, Ok(PortState::Closed));
+    }
+    for (_, state) in results_for(unresolvable) {
+        assert!(state.as_ref().unwrap_err().contains("no-such-host.invalid"));
     }
     assert_eq!(sshd.logins(), 1, "all probes share one connection");
 }
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_jump_host_is_shared_verified_and_reconnected() {
+async fn hosts_are_reached_through_a_jump_host() {
     let Some(program) = installed() else { return };
     let bastion = Sshd::start(&program, DEFAULT_CONFIG);
     let first = Sshd::start(&program, DEFAULT_CONFIG);
@@ -95,25 +107,36 @@ async fn a_jump_host_is_shared_verified_and_reconnected() {
     ssh.run(&"n2".into(), &command("true")).await.unwrap();
     assert_eq!((bastion.logins(), first.logins(), second.logins()), (1, 1, 1), "the jump host is shared");
 
-    // Probes work through the tunnel too.
+    assert_probes_work_through_the_jump_host(&ssh).await;
+    assert_jump_host_with_an_unknown_key_is_rejected(&bastion, &first).await;
+    assert_closed_port_behind_the_jump_host_is_unreachable(&bastion, &first).await;
+    assert_lost_connection_to_the_jump_host_is_reopened(&bastion, &ssh).await;
+}
+
+async fn assert_probes_work_through_the_jump_host(ssh: &SshTransport) {
     let closed = ssh.probe(&n1(), &CLOSED_ADDRESS.into(), PATIENCE).await.unwrap();
     assert_eq!(closed, PortState::Closed);
+}
 
-    // The jump host's key is verified too. This file lists only the key of `first`.
+async fn assert_jump_host_with_an_unknown_key_is_rejected(bastion: &Sshd, first: &Sshd) {
+    // This file lists only the key of `first`.
     let known = first.known_hosts();
     let unknown_bastion = SshHost::new("127.0.0.1", user(), HostKeyPolicy::Strict { files: vec![known] })
         .port(bastion.port)
         .login(KeyFile::new(bastion.path("id")));
     let error = transport(first.host().via(unknown_bastion)).run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
+}
 
-    // Here the jump host works, but nothing listens on the target's port.
+async fn assert_closed_port_behind_the_jump_host_is_unreachable(bastion: &Sshd, first: &Sshd) {
     let nowhere = first.host().port(CLOSED_PORT).via(bastion.host());
     let error = transport(nowhere).run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{}", error.chain());
     assert!(error.to_string().contains("refused"), "{error}");
+}
 
+async fn assert_lost_connection_to_the_jump_host_is_reopened(bastion: &Sshd, ssh: &SshTransport) {
     // Losing the jump host's connection also ends the tunnelled one. Both are reopened.
     bastion.cut();
-    sh(&ssh, "true").await;
+    sh(ssh, "true").await;
 }

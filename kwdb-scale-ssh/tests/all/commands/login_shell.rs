@@ -1,10 +1,11 @@
 //! Tests login scripts, restricted logins and prompts on a terminal.
 
+use std::path::Path;
 use std::time::Duration;
 
 use kwdb_scale_core::ports::{CommandEnd, HostTransport, PortErrorKind};
 use kwdb_scale_core::secret::Secret;
-use kwdb_scale_ssh::Answer;
+use kwdb_scale_ssh::{Answer, SshTransport};
 
 use super::{NO_ANSWERS, command};
 use crate::DEFAULT_CONFIG;
@@ -41,13 +42,21 @@ async fn a_login_that_may_not_run_commands_is_reported_as_denied() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn prompts_on_a_terminal_are_answered_without_echo() {
+async fn a_command_on_a_terminal_gets_input_only_from_answers_to_its_prompts() {
     let Some(program) = installed() else { return };
     if !has_terminals() {
         return;
     }
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let ssh = sshd.transport();
+
+    assert_prompts_are_answered_without_echo(&ssh).await;
+    assert_unused_answer_is_no_error(&ssh).await;
+    assert_command_without_an_answer_ends_at_the_deadline(&ssh).await;
+    assert_standard_input_is_rejected(&ssh).await;
+}
+
+async fn assert_prompts_are_answered_without_echo(ssh: &SshTransport) {
     let asks = r#"test -t 0 && test -t 1 && echo on a terminal
         printf 'Password: '; read -r one; printf 'again: '; read -r two
         [ "$one" = 'hunter 2' ] && [ "$two" = "it's" ] && echo right"#;
@@ -57,18 +66,21 @@ async fn prompts_on_a_terminal_are_answered_without_echo() {
     let output = ssh.run_on_terminal(&n1(), &command(asks), answers).await.unwrap();
     assert_eq!(output.end, CommandEnd::Exit(0));
     assert_eq!(output.stdout, "on a terminal\nPassword: again: right\n", "no echo, no carriage return");
+}
 
-    // An expected prompt that never appears is not an error. The command's exit status is returned.
+async fn assert_unused_answer_is_no_error(ssh: &SshTransport) {
     let never_asked_for = vec![Answer::new("Passphrase", Secret::new("hunter2"))];
     let output = ssh.run_on_terminal(&n1(), &command("exit 3"), never_asked_for).await.unwrap();
     assert_eq!(output.end, CommandEnd::Exit(3));
+}
 
-    // A command whose prompt gets no answer ends at the deadline.
+async fn assert_command_without_an_answer_ends_at_the_deadline(ssh: &SshTransport) {
     let asks = command("read -r x").deadline(Duration::from_secs(2));
     let error = ssh.run_on_terminal(&n1(), &asks, NO_ANSWERS).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline);
+}
 
-    // A command on a terminal cannot also have input.
+async fn assert_standard_input_is_rejected(ssh: &SshTransport) {
     let mut with_input = command("true");
     with_input.stdin = Some(vec![]);
     assert_eq!(
@@ -79,26 +91,34 @@ async fn prompts_on_a_terminal_are_answered_without_echo() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn an_expired_password_or_a_login_prompt_on_a_terminal_is_reported() {
+async fn a_prompt_of_the_login_on_a_terminal_is_reported() {
     let Some(program) = installed() else { return };
     if !has_terminals() {
         return;
     }
+
+    assert_expired_password_is_reported_at_once(&program).await;
+    assert_other_prompt_is_quoted_at_the_deadline(&program).await;
+}
+
+async fn assert_expired_password_is_reported_at_once(program: &Path) {
     // This is what sshd prints for an expired password.
     let expired = "ForceCommand echo 'WARNING: Your password has expired.'; \
                    echo 'You must change your password now and login again!'; \
                    printf 'Current password: '; read -r x";
-    let sshd = Sshd::start(&program, expired);
+    let sshd = Sshd::start(program, expired);
     let started = std::time::Instant::now();
 
     let error = sshd.transport().run_on_terminal(&n1(), &command("true"), NO_ANSWERS).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(error.to_string().contains("password of the login has expired"), "{error}");
     assert!(started.elapsed() < Duration::from_secs(20), "the call must not wait for its deadline");
+}
 
-    // After any other prompt the command may still start, so the call waits until the deadline.
+/// After any other prompt the command may still start, so the call waits.
+async fn assert_other_prompt_is_quoted_at_the_deadline(program: &Path) {
     let asks = r#"ForceCommand echo Welcome; printf 'Which site? '; read -r x; eval "$SSH_ORIGINAL_COMMAND""#;
-    let sshd = Sshd::start(&program, asks);
+    let sshd = Sshd::start(program, asks);
     let waits = command("true").deadline(Duration::from_secs(3));
     let error = sshd.transport().run_on_terminal(&n1(), &waits, NO_ANSWERS).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{}", error.chain());

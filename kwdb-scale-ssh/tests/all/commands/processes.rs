@@ -116,20 +116,25 @@ async fn a_detached_command_outlives_the_connection() {
 
     let spawned = ssh.spawn(&n1(), &detached(&text, &log, Duration::from_millis(100))).await.unwrap();
     let Spawned::Running(pid) = spawned else { panic!("{spawned:?}") };
-
     let said = until("it is up", async || read_if_complete(&log).filter(|l| l.contains("up\n"))).await;
-    let lines: Vec<&str> = said.lines().map(str::trim).collect();
-    let ids: Vec<&str> = lines[0].split_whitespace().collect();
-    assert_eq!(ids, [pid.to_string(), pid.to_string()], "it leads a session of its own: {said}");
-    let log_path = log.to_str().unwrap();
-    assert_eq!(lines[1..4], ["/dev/null", log_path, log_path], "stdin, stdout and stderr: {said}");
+    assert_has_its_own_session_and_streams(&said, pid, &log);
 
-    // It survives the end of the connection.
     sshd.cut();
     drop(ssh);
+
     assert!(is_alive(pid));
     std::fs::write(&stop, "").unwrap();
     until("it ends by itself", async || read_if_complete(&log).filter(|l| l.ends_with("finished\n"))).await;
+}
+
+/// `said` has a line with the ids of the process and its session, and then one for each standard stream.
+fn assert_has_its_own_session_and_streams(said: &str, pid: u32, log: &std::path::Path) {
+    let lines: Vec<&str> = said.lines().map(str::trim).collect();
+    let ids: Vec<&str> = lines[0].split_whitespace().collect();
+    assert_eq!(ids, [pid.to_string(), pid.to_string()], "it leads a session of its own: {said}");
+
+    let log_path = log.to_str().unwrap();
+    assert_eq!(lines[1..4], ["/dev/null", log_path, log_path], "stdin, stdout and stderr: {said}");
 }
 
 #[tokio::test]

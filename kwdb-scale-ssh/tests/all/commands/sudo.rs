@@ -106,39 +106,51 @@ async fn commands_and_transfers_run_through_sudo_with_or_without_a_password() {
     }
 }
 
-/// The fake sudo accepts the password `hunter2`, and appends wrong ones to `sudo.failures`.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn failures_under_sudo_are_reported_without_the_password() {
+async fn failures_under_sudo_are_explained_without_showing_secrets() {
     let Some(program) = installed() else { return };
     let sshd = sshd_with_fake_sudo(&program);
 
+    assert_failed_upload_gives_its_cause(&sshd).await;
+    assert_wrong_password_is_sent_only_once(&sshd).await;
+    assert_wrong_password_does_no_harm_if_sudo_needs_none(&sshd).await;
+    assert_refusal_by_sudo_hides_the_arguments(&sshd).await;
+}
+
+async fn assert_failed_upload_gives_its_cause(sshd: &Sshd) {
     // No file can be created in `/proc`. The error must give that cause, and not just the script's exit
     // status.
-    let error = through_sudo(&sshd, sudo(AS_ROOT))
+    let error = through_sudo(sshd, sudo(AS_ROOT))
         .put(&n1(), "/proc/kwdb-scale-file", b"content", 0o600)
         .await
         .unwrap_err();
     assert!(error.to_string().contains("/proc/"), "{error}");
     assert!(!error.to_string().contains("the script ended"), "{error}");
+}
 
-    // A wrong password is offered only once.
-    let ssh = through_sudo(&sshd, sudo_with_password(AS_ROOT, "wrong hunter2"));
+/// The fake sudo accepts the password `hunter2`, and appends wrong ones to `sudo.failures`.
+async fn assert_wrong_password_is_sent_only_once(sshd: &Sshd) {
+    let ssh = through_sudo(sshd, sudo_with_password(AS_ROOT, "wrong hunter2"));
     let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
     let error = ssh.run_on_terminal(&n1(), &command("true"), NO_ANSWERS).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     assert_eq!(std::fs::read_to_string(sshd.path("sudo.failures")).unwrap(), "wrong hunter2\n");
+}
 
+async fn assert_wrong_password_does_no_harm_if_sudo_needs_none(sshd: &Sshd) {
     // The fake sudo needs no password for the user `trusted`, so this call still works.
-    through_sudo(&sshd, sudo_with_password(Some("trusted"), "wrong hunter2"))
+    through_sudo(sshd, sudo_with_password(Some("trusted"), "wrong hunter2"))
         .run(&n1(), &command("true"))
         .await
         .unwrap();
+}
 
+async fn assert_refusal_by_sudo_hides_the_arguments(sshd: &Sshd) {
     // The fake sudo refuses this user and quotes the command, whose secret argument must not be shown.
-    let ssh = through_sudo(&sshd, sudo(Some("forbidden")));
+    let ssh = through_sudo(sshd, sudo(Some("forbidden")));
     let error = ssh.run(&n1(), &command(": hunter2")).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
     assert!(!error.chain().contains("hunter2"), "{}", error.chain());
@@ -150,7 +162,7 @@ async fn failures_under_sudo_are_reported_without_the_password() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn commands_run_and_are_terminated_through_the_real_sudo() {
+async fn commands_work_through_the_real_sudo() {
     let Some(program) = installed() else { return };
     let has_sudo =
         std::process::Command::new("sudo").args(["-n", "true"]).output().is_ok_and(|o| o.status.success());
@@ -158,28 +170,40 @@ async fn commands_run_and_are_terminated_through_the_real_sudo() {
         return;
     }
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
+    let ssh = transport(sshd.host().privilege(sudo(AS_ROOT)));
 
-    // The error quotes sudo's own message.
+    assert_error_for_an_unknown_user_quotes_sudo(&sshd).await;
+    assert_command_runs_as_root_in_a_clean_environment(&ssh).await;
+    assert_death_by_a_signal_is_reported(&ssh).await;
+    assert_command_is_terminated_at_its_deadline(&sshd, &ssh).await;
+}
+
+async fn assert_error_for_an_unknown_user_quotes_sudo(sshd: &Sshd) {
     for privilege in [sudo(Some("no-such-user")), sudo_with_password(Some("no-such-user"), "hunter2")] {
         let ssh = transport(sshd.host().privilege(privilege));
         let error = ssh.run(&n1(), &command("true")).await.unwrap_err();
         assert_eq!(error.kind(), PortErrorKind::Denied, "{}", error.chain());
         let on_terminal = ssh.run_on_terminal(&n1(), &command("true"), NO_ANSWERS).await.unwrap_err();
-        // Whether a colon follows "unknown user" depends on the release of sudo.
+        // Only some releases of sudo print a colon after "unknown user".
         for said in [error.chain(), on_terminal.chain()] {
             assert!(said.contains("(exit code 1): sudo: unknown user"), "{said}");
             assert!(said.contains("no-such-user"), "{said}");
         }
     }
+}
 
+async fn assert_command_runs_as_root_in_a_clean_environment(ssh: &SshTransport) {
     // The test server sets `KWBASE_LEFT_OVER`, which the command must not inherit.
-    let ssh = transport(sshd.host().privilege(sudo(AS_ROOT)));
-    let printed = sh(&ssh, "id -u; echo $LC_ALL; env | grep -c ^KWBASE_LEFT || true").await;
+    let printed = sh(ssh, "id -u; echo $LC_ALL; env | grep -c ^KWBASE_LEFT || true").await;
     assert_eq!(printed, "0\nC\n0\n", "the id of root, the C locale, and no such variable");
+}
+
+async fn assert_death_by_a_signal_is_reported(ssh: &SshTransport) {
     let output = ssh.run(&n1(), &command("kill -9 $$")).await.unwrap();
     assert_eq!(output.end, CommandEnd::Signal(9));
+}
 
-    // A command of root is terminated at its deadline.
+async fn assert_command_is_terminated_at_its_deadline(sshd: &Sshd, ssh: &SshTransport) {
     let file = sshd.path("pid");
     let text = format!("echo $$ >'{}'; exec sleep 300", file.display());
     let error = ssh.run(&n1(), &command(&text).deadline(Duration::from_secs(2))).await.unwrap_err();
