@@ -36,7 +36,7 @@ fn authorize(sshd: &Sshd, keys: &[&Path]) {
 
 fn host_accepting_new_keys(sshd: &Sshd, file: &Path) -> SshHost {
     let policy = HostKeyPolicy::AcceptNew { file: file.into(), also: vec![], hashed: false };
-    SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(sshd.path("id")))
+    host_with_policy(sshd, policy)
 }
 
 #[tokio::test]
@@ -103,53 +103,69 @@ async fn login_works_with_a_short_ecdsa_key_whether_encrypted_or_not() {
 /// The server authorizes only the key in the file `id`.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn rejected_or_unusable_keys_are_reported_and_the_next_is_tried() {
+async fn a_failed_login_with_a_key_file_gives_its_cause() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
-
     let stranger = key(sshd.dir.path(), "stranger", "ed25519", NO_PASSPHRASE);
-    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(&stranger))).await;
+    let locked = key(sshd.dir.path(), "locked", "ed25519", "hunter2");
+
+    assert_rejection_names_the_key_the_user_and_the_method(&sshd, &stranger).await;
+    assert_missing_or_wrong_passphrase_is_reported(&sshd, &locked).await;
+    assert_disconnect_after_too_many_attempts_is_reported(&program, &stranger).await;
+    assert_missing_or_invalid_key_file_is_named(&sshd).await;
+    assert_next_key_is_tried_after_a_rejected_or_unusable_one(&sshd, &stranger, &locked).await;
+}
+
+async fn assert_rejection_names_the_key_the_user_and_the_method(sshd: &Sshd, stranger: &Path) {
+    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(stranger))).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     let text = error.to_string();
     assert!(text.contains("stranger"), "the key is named: {text}");
     assert!(text.contains(&user()), "the user is named: {text}");
     assert!(text.contains("publickey"), "the server's method is named: {text}");
+}
 
-    // After a rejected key, the next one is tried on the same connection.
-    log_in(sshd.bare_host().login(KeyFile::new(&stranger)).login(KeyFile::new(sshd.path("id"))))
-        .await
-        .unwrap();
-
-    // An encrypted key with no passphrase, and with a wrong one.
-    let locked = key(sshd.dir.path(), "locked", "ed25519", "hunter2");
-    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(&locked))).await;
+async fn assert_missing_or_wrong_passphrase_is_reported(sshd: &Sshd, locked: &Path) {
+    let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(locked))).await;
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
     assert!(error.to_string().contains("passphrase"), "{error}");
-    let wrong = KeyFile::new(&locked).passphrase(Secret::new("hunter22"));
+    let wrong = KeyFile::new(locked).passphrase(Secret::new("hunter22"));
     let error = assert_login_fails(sshd.bare_host().login(wrong)).await;
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
     assert!(error.to_string().contains("passphrase"), "{error}");
+}
 
+async fn assert_disconnect_after_too_many_attempts_is_reported(program: &Path, stranger: &Path) {
     // This server disconnects at the first rejection. The error quotes its reason.
-    let one_try_only = Sshd::start(&program, "MaxAuthTries 1");
-    let error = assert_login_fails(one_try_only.bare_host().login(KeyFile::new(&stranger))).await;
+    let one_try_only = Sshd::start(program, "MaxAuthTries 1");
+    let error = assert_login_fails(one_try_only.bare_host().login(KeyFile::new(stranger))).await;
     let text = error.to_string();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{text}");
     assert!(text.contains("stranger"), "{text}");
     assert!(text.contains("MaxAuthTries"), "{text}");
     assert!(text.contains("'Too many authentication failures'"), "{text}");
+}
 
-    // A missing file, and a file that is no key.
+async fn assert_missing_or_invalid_key_file_is_named(sshd: &Sshd) {
     let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(sshd.path("absent")))).await;
     assert_eq!(error.kind(), PortErrorKind::NotFound, "{error}");
     assert!(error.to_string().contains("absent"), "{error}");
+
     let not_a_key = sshd.path("sshd_config");
     let error = assert_login_fails(sshd.bare_host().login(KeyFile::new(not_a_key))).await;
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
     assert!(error.to_string().contains("sshd_config"), "{error}");
+}
 
-    // A key that cannot be used does not keep the next from being tried.
-    log_in(sshd.bare_host().login(KeyFile::new(&locked)).login(KeyFile::new(sshd.path("id")))).await.unwrap();
+async fn assert_next_key_is_tried_after_a_rejected_or_unusable_one(
+    sshd: &Sshd,
+    stranger: &Path,
+    locked: &Path,
+) {
+    log_in(sshd.bare_host().login(KeyFile::new(stranger)).login(KeyFile::new(sshd.path("id"))))
+        .await
+        .unwrap();
+    log_in(sshd.bare_host().login(KeyFile::new(locked)).login(KeyFile::new(sshd.path("id")))).await.unwrap();
 }
 
 #[tokio::test]
@@ -173,7 +189,7 @@ fn certify(authority: &Path, id: &Path) {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn login_uses_a_user_certificate_and_falls_back_to_the_key() {
+async fn login_works_with_a_user_certificate() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let authority = key(sshd.dir.path(), "authority", "ed25519", NO_PASSPHRASE);
@@ -195,29 +211,33 @@ async fn login_uses_a_user_certificate_and_falls_back_to_the_key() {
         assert!(mismatch.to_string().contains("belongs to another key"));
     }
 
-    // If the certificate is rejected or unusable, the key is tried without it.
+    assert_key_is_tried_alone_if_its_certificate_fails(&sshd).await;
+}
+
+/// Uses the keys `user-rsa` and `user-ecdsa`, and their certificates.
+async fn assert_key_is_tried_alone_if_its_certificate_fails(sshd: &Sshd) {
+    // The server now trusts the key itself, and no longer the CA.
     let id = sshd.path("user-rsa");
-    authorize(&sshd, &[&id]);
+    authorize(sshd, &[&id]);
     std::fs::write(sshd.path("unreadable"), "x").unwrap();
-    for certificate in ["user-rsa-cert.pub", "user-ecdsa-cert.pub", "unreadable", "absent"] {
+    let from_an_untrusted_ca = "user-rsa-cert.pub";
+    let of_another_key = "user-ecdsa-cert.pub";
+
+    for certificate in [from_an_untrusted_ca, of_another_key, "unreadable", "absent"] {
         let file = KeyFile::new(&id).certificate(sshd.path(certificate));
         log_in(sshd.bare_host().login(file)).await.unwrap_or_else(|e| panic!("{certificate}: {}", e.chain()));
     }
 }
 
+/// `Agent::only` selects the key of an agent that may be offered.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn login_works_with_the_selected_keys_of_an_agent() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, DEFAULT_CONFIG);
     let agent = SshAgent::start(sshd.dir.path());
+    assert_empty_agent_is_reported(&sshd, &agent).await;
 
-    // The agent is still empty.
-    let error = assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket))).await;
-    assert_eq!(error.kind(), PortErrorKind::Authentication, "{error}");
-    assert!(error.to_string().contains("no matching key"), "{error}");
-
-    // Each type of key works, whether it is selected or not.
     let keys: Vec<PathBuf> = ["ed25519", "ecdsa", "rsa"]
         .iter()
         .map(|kind| key(sshd.dir.path(), kind, kind, NO_PASSPHRASE))
@@ -225,30 +245,54 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
     for key in &keys {
         agent.add(key);
     }
-    for key in &keys {
-        authorize(&sshd, &[key]);
+
+    assert_each_key_works_whether_selected_or_not(&sshd, &agent, &keys).await;
+    assert_only_the_selected_key_is_offered(&sshd, &agent, &keys).await;
+    assert_missing_agent_is_reported(&sshd).await;
+    assert_private_key_file_selects_its_key(&sshd, &agent, &keys).await;
+    assert_selecting_a_file_that_is_no_key_fails(&sshd, &agent).await;
+    assert_certificate_in_the_agent_works(&sshd, &agent).await;
+}
+
+async fn assert_empty_agent_is_reported(sshd: &Sshd, agent: &SshAgent) {
+    let error = assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket))).await;
+    assert_eq!(error.kind(), PortErrorKind::Authentication, "{error}");
+    assert!(error.to_string().contains("no matching key"), "{error}");
+}
+
+async fn assert_each_key_works_whether_selected_or_not(sshd: &Sshd, agent: &SshAgent, keys: &[PathBuf]) {
+    for key in keys {
+        authorize(sshd, &[key]);
         log_in(sshd.bare_host().login(Agent::at(&agent.socket))).await.unwrap();
         let only = Agent::at(&agent.socket).only(key.with_extension("pub"));
         log_in(sshd.bare_host().login(only)).await.unwrap();
     }
+}
 
-    // Only the last key is still authorized, so selecting the first one fails.
+async fn assert_only_the_selected_key_is_offered(sshd: &Sshd, agent: &SshAgent, keys: &[PathBuf]) {
+    authorize(sshd, &[&keys[2]]);
+
     let other = Agent::at(&agent.socket).only(keys[0].with_extension("pub"));
     assert_eq!(assert_login_fails(sshd.bare_host().login(other)).await.kind(), PortErrorKind::Authentication);
+}
 
-    // No agent listens at this path.
+async fn assert_missing_agent_is_reported(sshd: &Sshd) {
     let error = assert_login_fails(sshd.bare_host().login(Agent::at(sshd.path("absent")))).await;
     assert!(error.to_string().contains("absent"), "{error}");
+}
 
-    // A private key file also selects its key in the agent.
-    authorize(&sshd, &[&keys[1]]);
+async fn assert_private_key_file_selects_its_key(sshd: &Sshd, agent: &SshAgent, keys: &[PathBuf]) {
+    authorize(sshd, &[&keys[1]]);
     log_in(sshd.bare_host().login(Agent::at(&agent.socket).only(&keys[1]))).await.unwrap();
+}
 
+async fn assert_selecting_a_file_that_is_no_key_fails(sshd: &Sshd, agent: &SshAgent) {
     let not_a_key = sshd.path("sshd_config");
     let error = assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket).only(not_a_key))).await;
     assert!(error.to_string().contains("not an OpenSSH public key"), "{error}");
+}
 
-    // The agent holds a certificate, here for an RSA key.
+async fn assert_certificate_in_the_agent_works(sshd: &Sshd, agent: &SshAgent) {
     let authority = key(sshd.dir.path(), "authority", "ed25519", NO_PASSPHRASE);
     std::fs::write(sshd.path("authorized_keys"), format!("cert-authority {}", public(&authority))).unwrap();
     let id = key(sshd.dir.path(), "user", "rsa", NO_PASSPHRASE);
@@ -258,8 +302,7 @@ async fn login_works_with_the_selected_keys_of_an_agent() {
     log_in(sshd.bare_host().login(only)).await.unwrap();
 }
 
-/// The agent holds only the key. The server allows three attempts, so the certificate must be offered only
-/// once, before the key.
+/// The agent holds only the key. The server trusts the CA, and allows three attempts.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_certificate_file_can_be_used_with_a_key_in_the_agent() {
@@ -286,32 +329,64 @@ TrustedUserCAKeys {}",
         certify(&authority, &id);
         let certificate = sshd.path(&format!("user-{kind}-cert.pub"));
 
-        // A missing certificate file is skipped.
-        let login = Agent::at(&agent.socket).certificate("/nonexistent").certificate(&certificate);
-        log_in(sshd.bare_host().login(login.clone()))
-            .await
-            .unwrap_or_else(|e| panic!("{kind}: {}", e.chain()));
-        log_in(sshd.bare_host().login(login.clone().only(&id))).await.unwrap();
-
-        // Without the certificate file, only the bare key is offered, which is not authorized.
-        let text =
-            assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket).only(&id))).await.to_string();
-        assert!(!text.contains("certificate"), "{text}");
-
-        let untrusted_authority = sshd.path("id");
-        certify(&untrusted_authority, &id);
-        let file = KeyFile::new(&id).certificate(&certificate);
-        let text =
-            assert_login_fails(sshd.bare_host().login(login.clone().only(&id)).login(file)).await.to_string();
-        // The agent offers the key with and without the certificate. The key file repeats neither.
-        assert_eq!(text.matches("with its certificate").count(), 1, "{text}");
-        let offers_by_the_agent = text.matches("the agent's").count();
-        assert_eq!(offers_by_the_agent, 2, "{text}");
-
-        // Once the bare key is authorized, it works after the rejected certificate.
-        authorize(&sshd, &[&id]);
-        log_in(sshd.bare_host().login(login)).await.unwrap();
+        assert_login_works_only_with_the_certificate(&sshd, &agent, &id, &certificate).await;
+        assert_untrusted_certificate_is_offered_only_once(&sshd, &agent, &id, &certificate).await;
+        assert_authorized_key_works_after_its_untrusted_certificate(&sshd, &agent, &id, &certificate).await;
     }
+}
+
+/// Returns a login through the agent with `certificate`. A missing file comes first, and must be skipped.
+fn agent_with_certificate(agent: &SshAgent, certificate: &Path) -> Agent {
+    Agent::at(&agent.socket).certificate("/nonexistent").certificate(certificate)
+}
+
+async fn assert_login_works_only_with_the_certificate(
+    sshd: &Sshd,
+    agent: &SshAgent,
+    id: &Path,
+    certificate: &Path,
+) {
+    let login = agent_with_certificate(agent, certificate);
+    log_in(sshd.bare_host().login(login.clone()))
+        .await
+        .unwrap_or_else(|e| panic!("{}: {}", id.display(), e.chain()));
+    log_in(sshd.bare_host().login(login.only(id))).await.unwrap();
+
+    // Without the certificate file, only the bare key is offered, which is not authorized.
+    let text =
+        assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket).only(id))).await.to_string();
+    assert!(!text.contains("certificate"), "{text}");
+}
+
+/// Replaces the certificate with one from a CA that the server does not trust.
+async fn assert_untrusted_certificate_is_offered_only_once(
+    sshd: &Sshd,
+    agent: &SshAgent,
+    id: &Path,
+    certificate: &Path,
+) {
+    let untrusted_authority = sshd.path("id");
+    certify(&untrusted_authority, id);
+    let file = KeyFile::new(id).certificate(certificate);
+    let login = agent_with_certificate(agent, certificate);
+
+    let text = assert_login_fails(sshd.bare_host().login(login.only(id)).login(file)).await.to_string();
+
+    // The agent offers the key with and without the certificate. The key file repeats neither.
+    assert_eq!(text.matches("with its certificate").count(), 1, "{text}");
+    let offers_by_the_agent = text.matches("the agent's").count();
+    assert_eq!(offers_by_the_agent, 2, "{text}");
+}
+
+async fn assert_authorized_key_works_after_its_untrusted_certificate(
+    sshd: &Sshd,
+    agent: &SshAgent,
+    id: &Path,
+    certificate: &Path,
+) {
+    authorize(sshd, &[id]);
+
+    log_in(sshd.bare_host().login(agent_with_certificate(agent, certificate))).await.unwrap();
 }
 
 fn fingerprint_of(key_file: &Path) -> String {
@@ -334,16 +409,38 @@ async fn host_keys_are_verified_under_each_policy() {
     let sshd = Sshd::start_in(dir, &program, &format!("HostKey {}", rsa.display()));
     let file = sshd.path("recorded");
 
+    assert_accept_new_records_the_key_once(&sshd, &file).await;
+    assert_accept_new_rejects_a_changed_key(&sshd, &file).await;
+    assert_strict_asks_for_the_listed_type_of_key(&sshd, &file, &rsa).await;
+    assert_strict_finds_a_key_under_an_alias(&sshd, &file, &rsa).await;
+    assert_pinned_accepts_only_its_fingerprint(&sshd).await;
+
+    // The first step logs in twice, the second never, and the other three once each.
+    let logins_with_an_accepted_host_key = 5;
+    assert_eq!(
+        sshd.logins(),
+        logins_with_an_accepted_host_key,
+        "no login follows a rejected host key: {}",
+        sshd.log()
+    );
+}
+
+fn host_with_policy(sshd: &Sshd, policy: HostKeyPolicy) -> SshHost {
+    SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(sshd.path("id")))
+}
+
+async fn assert_accept_new_records_the_key_once(sshd: &Sshd, file: &Path) {
     // The key is recorded on the first connection and verified on the second.
     for _ in 0..2 {
-        log_in(host_accepting_new_keys(&sshd, &file)).await.unwrap();
+        log_in(host_accepting_new_keys(sshd, file)).await.unwrap();
     }
-    let recorded = std::fs::read_to_string(&file).unwrap();
+    let recorded = std::fs::read_to_string(file).unwrap();
     assert_eq!(recorded.lines().count(), 1, "{recorded}");
     let known = format!("[127.0.0.1]:{} ssh-ed25519 ", sshd.port);
     assert!(recorded.starts_with(&known), "{recorded}");
+}
 
-    // A different key for that name is rejected, and the error gives the file and line.
+async fn assert_accept_new_rejects_a_changed_key(sshd: &Sshd, file: &Path) {
     let other = key(sshd.dir.path(), "other", "ed25519", NO_PASSPHRASE);
     let other_key_on_line_2 = format!(
         "\
@@ -352,39 +449,37 @@ async fn host_keys_are_verified_under_each_policy() {
         sshd.port,
         public(&other)
     );
-    std::fs::write(&file, other_key_on_line_2).unwrap();
-    let error = assert_login_fails(host_accepting_new_keys(&sshd, &file)).await;
+    std::fs::write(file, other_key_on_line_2).unwrap();
+    let error = assert_login_fails(host_accepting_new_keys(sshd, file)).await;
     assert_eq!(error.kind(), PortErrorKind::Authentication);
     assert!(error.to_string().contains(&format!("{}:2", file.display())), "{error}");
+}
 
-    // A host known by its RSA key only is asked for that one.
-    let policy = HostKeyPolicy::Strict { files: vec![file.clone()] };
-    let host = SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id));
-    std::fs::write(&file, format!("[127.0.0.1]:{} {}", sshd.port, public(&rsa))).unwrap();
-    log_in(host.clone()).await.unwrap();
+async fn assert_strict_asks_for_the_listed_type_of_key(sshd: &Sshd, file: &Path, rsa: &Path) {
+    let host = host_with_policy(sshd, HostKeyPolicy::Strict { files: vec![file.into()] });
+    std::fs::write(file, format!("[127.0.0.1]:{} {}", sshd.port, public(rsa))).unwrap();
+
+    log_in(host).await.unwrap();
+}
+
+async fn assert_strict_finds_a_key_under_an_alias(sshd: &Sshd, file: &Path, rsa: &Path) {
+    let host = host_with_policy(sshd, HostKeyPolicy::Strict { files: vec![file.into()] });
 
     // A key that is listed under an alias counts only with `known_as`, which ignores case.
-    std::fs::write(&file, format!("alias {}", public(&rsa))).unwrap();
+    std::fs::write(file, format!("alias {}", public(rsa))).unwrap();
     assert!(assert_login_fails(host.clone()).await.to_string().contains(file.to_str().unwrap()));
     log_in(host.known_as("Alias")).await.unwrap();
+}
 
-    // A pinned fingerprint must match. Otherwise the error shows the server's own.
+async fn assert_pinned_accepts_only_its_fingerprint(sshd: &Sshd) {
     let fingerprint = fingerprint_of(&sshd.path("host"));
-    let pinned = |fingerprint: String| {
-        let policy = HostKeyPolicy::Pinned { fingerprints: vec![fingerprint] };
-        SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id))
-    };
+    let pinned =
+        |fingerprint| host_with_policy(sshd, HostKeyPolicy::Pinned { fingerprints: vec![fingerprint] });
     log_in(pinned(fingerprint.clone())).await.unwrap();
+
+    // The error shows the server's own fingerprint.
     let error = assert_login_fails(pinned("SHA256:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA".into())).await;
     assert!(error.to_string().contains(&fingerprint), "{error}");
-
-    let successful_logins_above = 5;
-    assert_eq!(
-        sshd.logins(),
-        successful_logins_above,
-        "no login follows a rejected host key: {}",
-        sshd.log()
-    );
 }
 
 #[tokio::test]
@@ -419,10 +514,28 @@ MACs hmac-sha1";
 }
 
 /// Signs `host_key` for the comma-separated `principals`.
-fn certify_host(authority: &Path, host_key: &Path, identity: &str, principals: &str) {
+fn certify_host(authority: &Path, host_key: &Path, principals: &str) {
     let authority = authority.to_str().unwrap();
     let public_key = host_key.with_extension("pub");
-    keygen(&["-s", authority, "-I", identity, "-h", "-n", principals, public_key.to_str().unwrap()]);
+    keygen(&["-s", authority, "-I", "host", "-h", "-n", principals, public_key.to_str().unwrap()]);
+}
+
+/// Starts an sshd whose host key `authority` has certified for the comma-separated `principals`.
+fn sshd_with_host_certificate(program: &Path, authority: &Path, principals: &str) -> Sshd {
+    let dir = tempfile::tempdir().unwrap();
+    let host_key = key(dir.path(), "host", "ed25519", NO_PASSPHRASE);
+    let id = key(dir.path(), "id", "ed25519", NO_PASSPHRASE);
+    std::fs::write(dir.path().join("authorized_keys"), public(&id)).unwrap();
+    certify_host(authority, &host_key, principals);
+    let certificate = dir.path().join("host-cert.pub");
+    Sshd::start_in(dir, program, &format!("HostCertificate {}", certificate.display()))
+}
+
+/// Returns a host whose known_hosts file, named `authorities`, lists only the CA.
+fn host_trusting(sshd: &Sshd, authority: &Path) -> SshHost {
+    let file = sshd.path("authorities");
+    std::fs::write(&file, format!("@cert-authority [127.0.0.*]:* {}", public(authority))).unwrap();
+    host_with_policy(sshd, HostKeyPolicy::Strict { files: vec![file] })
 }
 
 #[tokio::test]
@@ -433,37 +546,30 @@ async fn a_host_certificate_must_name_the_host_and_not_be_revoked() {
     let authority = key(dir.path(), "authority", "ed25519", NO_PASSPHRASE);
 
     // The host is reached as 127.0.0.1. A principal must be exactly that: a pattern does not count.
-    let naming_the_host = "node1,127.0.0.1";
-    for (identity, principal) in [("right", naming_the_host), ("wrong", "node2"), ("pattern", "127.0.0.*")] {
-        let dir = tempfile::tempdir().unwrap();
-        let host_key = key(dir.path(), "host", "ed25519", NO_PASSPHRASE);
-        let id = key(dir.path(), "id", "ed25519", NO_PASSPHRASE);
-        std::fs::write(dir.path().join("authorized_keys"), public(&id)).unwrap();
-        certify_host(&authority, &host_key, identity, principal);
-        let certificate = dir.path().join("host-cert.pub");
-        let sshd = Sshd::start_in(dir, &program, &format!("HostCertificate {}", certificate.display()));
+    for principal in ["node2", "127.0.0.*"] {
+        let sshd = sshd_with_host_certificate(&program, &authority, principal);
+        let error = assert_login_fails(host_trusting(&sshd, &authority)).await;
+        assert!(error.to_string().contains(principal), "{error}");
+    }
 
-        let file = sshd.path("authorities");
-        std::fs::write(&file, format!("@cert-authority [127.0.0.*]:* {}", public(&authority))).unwrap();
-        let policy = HostKeyPolicy::Strict { files: vec![file.clone()] };
-        let host = SshHost::new("127.0.0.1", user(), policy).port(sshd.port).login(KeyFile::new(&id));
+    let sshd = sshd_with_host_certificate(&program, &authority, "node1,127.0.0.1");
+    log_in(host_trusting(&sshd, &authority)).await.unwrap();
 
-        if principal != naming_the_host {
-            let error = assert_login_fails(host).await;
-            assert!(error.to_string().contains(principal), "{error}");
-            continue;
-        }
-        log_in(host.clone()).await.unwrap();
+    assert_revoking_the_certificate_rejects_the_host(&sshd, &authority).await;
+}
 
-        // Revoking the certificate rejects both it and its bare key.
-        let certificate = std::fs::read_to_string(sshd.path("host-cert.pub")).unwrap();
-        for known in [format!("@cert-authority * {}", public(&authority)), format!("* {}", public(&host_key))]
-        {
-            std::fs::write(&file, format!("{known}@revoked [127.0.0.1]:* {certificate}")).unwrap();
-            let error = assert_login_fails(host.clone()).await;
-            let file_and_line = "authorities:2";
-            assert!(error.to_string().contains(&format!("{file_and_line} revokes")), "{error}");
-        }
+async fn assert_revoking_the_certificate_rejects_the_host(sshd: &Sshd, authority: &Path) {
+    let host = host_trusting(sshd, authority);
+    let file = sshd.path("authorities");
+    let certificate = std::fs::read_to_string(sshd.path("host-cert.pub")).unwrap();
+    let known_by_its_ca = format!("@cert-authority * {}", public(authority));
+    let known_by_its_key = format!("* {}", public(&sshd.path("host")));
+
+    for known in [known_by_its_ca, known_by_its_key] {
+        std::fs::write(&file, format!("{known}@revoked [127.0.0.1]:* {certificate}")).unwrap();
+        let error = assert_login_fails(host.clone()).await;
+        let file_and_line = "authorities:2";
+        assert!(error.to_string().contains(&format!("{file_and_line} revokes")), "{error}");
     }
 }
 
@@ -480,29 +586,41 @@ async fn a_closed_port_is_reported_as_unreachable() {
     assert!(error.to_string().contains(&format!("127.0.0.1:{closed_port}")), "{error}");
 }
 
-/// The server allows only two attempts. It authorizes only the key `id`. `Agent::first` names a preferred
-/// key, and ignores a missing file.
+/// The server allows only two attempts. It authorizes only the key `id`.
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn preferred_keys_are_offered_first_and_no_key_twice() {
+async fn login_attempts_are_not_wasted_on_the_wrong_keys_of_an_agent() {
     let Some(program) = installed() else { return };
     let sshd = Sshd::start(&program, "MaxAuthTries 2");
     let agent = SshAgent::start(sshd.dir.path());
-    let strangers: Vec<PathBuf> =
-        ["a", "b", "c"].iter().map(|name| key(sshd.dir.path(), name, "ed25519", NO_PASSPHRASE)).collect();
+
+    assert_key_rejected_from_the_agent_is_not_offered_again_from_its_file(&sshd, &agent).await;
+    assert_preferred_key_is_offered_first(&sshd, &agent).await;
+}
+
+async fn assert_key_rejected_from_the_agent_is_not_offered_again_from_its_file(
+    sshd: &Sshd,
+    agent: &SshAgent,
+) {
+    let stranger = key(sshd.dir.path(), "a", "ed25519", NO_PASSPHRASE);
+    agent.add(&stranger);
     let id = sshd.path("id");
-    agent.add(&strangers[0]);
 
-    // The server rejects this key from the agent, so it must not be offered again from its file.
     let host = sshd.bare_host().login(Agent::at(&agent.socket));
-    log_in(host.login(KeyFile::new(&strangers[0])).login(KeyFile::new(&id))).await.unwrap();
+    log_in(host.login(KeyFile::new(&stranger)).login(KeyFile::new(&id))).await.unwrap();
+}
 
-    // The right key is the agent's fourth, so it works only if it is preferred.
-    for key in strangers.iter().skip(1).chain([&id]) {
-        agent.add(key);
+async fn assert_preferred_key_is_offered_first(sshd: &Sshd, agent: &SshAgent) {
+    // The wrong keys come first in the agent, and use up all attempts.
+    for name in ["b", "c"] {
+        agent.add(&key(sshd.dir.path(), name, "ed25519", NO_PASSPHRASE));
     }
+    let id = sshd.path("id");
+    agent.add(&id);
     let error = assert_login_fails(sshd.bare_host().login(Agent::at(&agent.socket))).await;
     assert!(error.to_string().contains("too many attempts"), "{error}");
+
+    // `Agent::first` names a preferred key, and ignores a missing file.
     for first in [id.clone(), id.with_extension("pub")] {
         let agent = Agent::at(&agent.socket).first("/nonexistent").first(first);
         log_in(sshd.bare_host().login(agent)).await.unwrap();
@@ -614,15 +732,20 @@ async fn an_unresponsive_agent_times_out_and_the_next_method_is_tried() {
     }
 }
 
-/// The server requires a key and then a second login.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn a_server_can_require_two_logins_in_sequence() {
     let Some(program) = installed() else { return };
+
+    assert_key_is_not_enough_if_a_password_must_follow(&program).await;
+    assert_login_works_if_two_keys_are_required(&program).await;
+}
+
+async fn assert_key_is_not_enough_if_a_password_must_follow(program: &Path) {
     let key_then_password = "\
 PasswordAuthentication yes
 AuthenticationMethods publickey,password";
-    let sshd = Sshd::start(&program, key_then_password);
+    let sshd = Sshd::start(program, key_then_password);
 
     // `sshd.host()` has only the authorized key `id`.
     let error = assert_login_fails(sshd.host()).await;
@@ -643,12 +766,14 @@ AuthenticationMethods publickey,password";
         assert!(text.contains(&key_is_not_enough), "{text}");
         assert!(text.contains("did not accept the password"), "{text}");
     }
+}
 
+async fn assert_login_works_if_two_keys_are_required(program: &Path) {
     // Two keys are required. Offering one twice would exceed `MaxAuthTries`.
     let two_keys = "\
 MaxAuthTries 2
 AuthenticationMethods publickey,publickey";
-    let sshd = Sshd::start(&program, two_keys);
+    let sshd = Sshd::start(program, two_keys);
     let other = key(sshd.dir.path(), "other", "ecdsa", NO_PASSPHRASE);
     authorize(&sshd, &[&sshd.path("id"), &other]);
     let agent = SshAgent::start(sshd.dir.path());

@@ -2,6 +2,8 @@
 
 use crate::{DEFAULT_CONFIG, NO_PASSPHRASE, sshd};
 
+use std::path::Path;
+
 use kwdb_scale_core::ports::{Command, HostTransport as _, PortError, PortErrorKind};
 use kwdb_scale_ssh::{SshConfig, SshFault};
 use sshd::{SshAgent, Sshd, installed, key, keygen, n1, public, sh, transport, user};
@@ -14,7 +16,7 @@ async fn log_in(config: &SshConfig, name: &str) -> Result<(), PortError> {
 }
 
 /// Writes an ssh_config that leads to `node` in several ways. The key of `bastion` is recorded in `new`.
-fn config_with_bastion(node: &Sshd, bastion: &Sshd, new: &std::path::Path) -> SshConfig {
+fn config_with_bastion(node: &Sshd, bastion: &Sshd, new: &Path) -> SshConfig {
     let file = node.path("config");
     let user = user();
     let text = format!(
@@ -69,20 +71,37 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
     let bastion = Sshd::start(&program, DEFAULT_CONFIG);
     let node = Sshd::start(&program, DEFAULT_CONFIG);
     let new_known_hosts = node.path("new");
+    // This ssh_config has a `Host` section for each case below.
     let config = config_with_bastion(&node, &bastion, &new_known_hosts);
 
+    assert_only_a_host_with_proxy_jump_uses_the_bastion(&config, &node, &bastion).await;
+    assert_accept_new_has_recorded_a_hashed_name(&new_known_hosts);
+    assert_unsupported_or_invalid_hosts_are_rejected(&config).await;
+    assert_revoked_host_key_is_rejected(&config).await;
+}
+
+async fn assert_only_a_host_with_proxy_jump_uses_the_bastion(
+    config: &SshConfig,
+    node: &Sshd,
+    bastion: &Sshd,
+) {
     // `direct` and `node` name the same server, but `node` has the bastion as its ProxyJump.
     sh(&transport(config.host("direct").await.unwrap()), "true").await;
     assert_eq!((bastion.logins(), node.logins()), (0, 1));
 
     sh(&transport(config.host("node").await.unwrap()), "true").await;
     assert_eq!((bastion.logins(), node.logins()), (1, 2), "through the jump host");
+}
+
+fn assert_accept_new_has_recorded_a_hashed_name(new_known_hosts: &Path) {
     // The bastion has `accept-new` and `HashKnownHosts yes`, so its key is recorded under a hash, which
     // begins with `|1|`.
-    let recorded = std::fs::read_to_string(&new_known_hosts).unwrap();
+    let recorded = std::fs::read_to_string(new_known_hosts).unwrap();
     assert_eq!(recorded.lines().count(), 1, "only the bastion's key is new");
     assert!(recorded.starts_with("|1|"), "the name is hashed: {recorded}");
+}
 
+async fn assert_unsupported_or_invalid_hosts_are_rejected(config: &SshConfig) {
     for (name, kind) in [
         // This host has a ProxyCommand, and the next is its own jump host.
         ("commanded", PortErrorKind::Unsupported),
@@ -96,9 +115,11 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
         assert_eq!(error.kind(), kind, "{name}: {}", error.chain());
         assert_eq!(SshFault::of(&error), None, "the error concerns only this host: {}", error.chain());
     }
+}
 
+async fn assert_revoked_host_key_is_rejected(config: &SshConfig) {
     // This host's RevokedHostKeys lists the server's key.
-    let error = log_in(&config, "revoked").await.unwrap_err();
+    let error = log_in(config, "revoked").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Authentication, "{}", error.chain());
     let file_and_line = "revoked:1";
     assert!(error.to_string().contains(&format!("{file_and_line} revokes")), "{error}");
@@ -106,12 +127,17 @@ async fn hosts_are_reached_or_rejected_as_the_ssh_config_specifies() {
 
 #[tokio::test]
 #[ignore = "needs sshd"]
-async fn a_timeout_an_invalid_ssh_config_and_a_missing_ssh_are_reported() {
+async fn failures_with_an_ssh_config_give_their_cause() {
     let Some(program) = installed() else { return };
     let node = Sshd::start(&program, DEFAULT_CONFIG);
     let file = node.path("config");
-    let config = SshConfig::in_file(&file);
 
+    assert_connect_timeout_is_reported(&node, &file).await;
+    assert_unknown_keyword_is_reported_with_its_line(&file).await;
+    assert_missing_ssh_program_is_reported(&file).await;
+}
+
+async fn assert_connect_timeout_is_reported(node: &Sshd, file: &Path) {
     // A listener that never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let text = format!(
@@ -126,19 +152,25 @@ Host *
         silent.local_addr().unwrap().port(),
         node.path("id").display()
     );
-    std::fs::write(&file, text).unwrap();
-    let error = log_in(&config, "x").await.unwrap_err();
+    std::fs::write(file, text).unwrap();
+
+    let error = log_in(&SshConfig::in_file(file), "x").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
     assert!(error.to_string().ends_with("within 1s"), "{error}");
+}
 
-    std::fs::write(&file, "NoSuchKeyword x\n").unwrap();
-    let error = config.host("x").await.unwrap_err();
+async fn assert_unknown_keyword_is_reported_with_its_line(file: &Path) {
+    std::fs::write(file, "NoSuchKeyword x\n").unwrap();
+
+    let error = SshConfig::in_file(file).host("x").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config, "{error}");
     assert!(error.to_string().contains("line 1"), "{error}");
     assert_eq!(SshFault::of(&error), Some(SshFault::SshConfig));
     assert_eq!(error.chain(), error.to_string(), "no source repeats the reason");
+}
 
-    let error = SshConfig::in_file(&file).program("/nonexistent/ssh").host("x").await.unwrap_err();
+async fn assert_missing_ssh_program_is_reported(file: &Path) {
+    let error = SshConfig::in_file(file).program("/nonexistent/ssh").host("x").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::NotFound, "{error}");
     assert!(error.to_string().contains("install OpenSSH"), "{error}");
     assert_eq!(SshFault::of(&error), Some(SshFault::SshConfig));
@@ -161,18 +193,19 @@ async fn identity_file_selects_the_matching_key_in_the_agent() {
     // Encrypt the key and move its .pub file away. Only the agent can now sign, and only the key file
     // identifies the key.
     keygen(&["-p", "-P", "", "-N", "hunter2", "-f", id.to_str().unwrap()]);
-    std::fs::rename(id.with_extension("pub"), sshd.path("token.pub")).unwrap();
+    std::fs::rename(id.with_extension("pub"), sshd.path("moved.pub")).unwrap();
 
+    // A host's name says how its IdentityFile names the key. The suffix `-only` adds IdentitiesOnly.
     let text = format!(
         "Host *only
   IdentitiesOnly yes
-Host locked*
+Host private*
   IdentityFile {encrypted_key}
-Host token*
+Host public*
   IdentityFile {public_key}
-Host stem*
+Host no-extension*
   IdentityFile {public_key_without_extension}
-Host bare*
+Host no-agent*
   IdentityAgent none
   IdentityFile {public_key}
 Host *
@@ -188,20 +221,20 @@ Host *
         agent.socket.display(),
         sshd.known_hosts().display(),
         encrypted_key = id.display(),
-        public_key = sshd.path("token.pub").display(),
-        public_key_without_extension = sshd.path("token").display(),
+        public_key = sshd.path("moved.pub").display(),
+        public_key_without_extension = sshd.path("moved").display(),
     );
     let file = sshd.path("config");
     std::fs::write(&file, text).unwrap();
     let config = SshConfig::in_file(&file);
 
-    for name in ["locked", "locked-only", "token", "token-only", "stem", "stem-only"] {
+    for name in ["private", "private-only", "public", "public-only", "no-extension", "no-extension-only"] {
         log_in(&config, name).await.unwrap_or_else(|error| panic!("{name}: {}", error.chain()));
     }
 
     // Without the agent, a public key cannot log in.
-    let error = log_in(&config, "bare").await.unwrap_err();
-    assert!(error.to_string().contains("token.pub"), "{error}");
+    let error = log_in(&config, "no-agent").await.unwrap_err();
+    assert!(error.to_string().contains("moved.pub"), "{error}");
     assert!(error.to_string().contains("public key"), "{error}");
 }
 
@@ -267,7 +300,7 @@ fn output_of(program: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-fn assert_openssh_logs_in(config: &std::path::Path, host: &str) {
+fn assert_openssh_logs_in(config: &Path, host: &str) {
     let output = std::process::Command::new("ssh")
         .arg("-F")
         .arg(config)
@@ -277,7 +310,6 @@ fn assert_openssh_logs_in(config: &std::path::Path, host: &str) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Paths with tokens and spaces must resolve to the same files as in `ssh`.
 #[tokio::test]
 #[ignore = "needs sshd"]
 async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
@@ -324,9 +356,15 @@ async fn paths_with_tokens_and_spaces_resolve_as_in_ssh() {
     let host = SshConfig::in_file(&file).host("Node").await.unwrap();
     sh(&transport(host), "true").await;
 
-    // The same configuration is refused once it has a KnownHostsCommand.
-    std::fs::write(&file, format!("{text}  KnownHostsCommand /bin/cat secret\n")).unwrap();
-    let error = SshConfig::in_file(&file).host("Node").await.unwrap_err();
+    assert_adding_a_known_hosts_command_is_unsupported(&file).await;
+}
+
+/// Such a command could supply keys that are in no file.
+async fn assert_adding_a_known_hosts_command_is_unsupported(file: &Path) {
+    let text = std::fs::read_to_string(file).unwrap();
+    std::fs::write(file, format!("{text}  KnownHostsCommand /bin/cat secret\n")).unwrap();
+
+    let error = SshConfig::in_file(file).host("Node").await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Unsupported);
     assert!(error.to_string().contains("KnownHostsCommand"), "{error}");
 }
