@@ -48,7 +48,7 @@ fn recommissioned(node: NodeId) -> DecommissionStatus {
     DecommissionStatus { decommissioning: false, ..still_marked(node) }
 }
 
-async fn a_lost_connection_is_tried_again() -> Result<(), String> {
+async fn recommission_is_retried_after_a_lost_connection() -> Result<(), String> {
     let mut control = MockDecommissionControl::new();
     let mut calls = 0;
     control
@@ -66,7 +66,7 @@ async fn a_lost_connection_is_tried_again() -> Result<(), String> {
     recommission_with_retry(&control, &gateway(), NodeId(4)).await.map_err(|e| e.to_string())
 }
 
-async fn an_unknown_node_is_not_tried_again() -> Result<(), String> {
+async fn recommission_is_not_retried_for_an_unknown_node() -> Result<(), String> {
     let mut control = MockDecommissionControl::new();
     control.expect_recommission().times(1).returning(|_, _, _| {
         Err(PortError::new(PortErrorKind::UnknownNode, "node not in the liveness table"))
@@ -77,7 +77,7 @@ async fn an_unknown_node_is_not_tried_again() -> Result<(), String> {
     }
 }
 
-async fn success_is_not_taken_at_its_word() -> Result<(), String> {
+async fn recommission_fails_if_the_node_is_still_decommissioning() -> Result<(), String> {
     let mut control = MockDecommissionControl::new();
     control.expect_recommission().times(1).returning(|_, _, _| Ok(vec![still_marked(NodeId(4))]));
     match recommission_with_retry(&control, &gateway(), NodeId(4)).await {
@@ -89,9 +89,9 @@ async fn success_is_not_taken_at_its_word() -> Result<(), String> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let results = [
-        ("a lost connection is tried again", a_lost_connection_is_tried_again().await),
-        ("an unknown node is not tried again", an_unknown_node_is_not_tried_again().await),
-        ("success is not taken at its word", success_is_not_taken_at_its_word().await),
+        ("a lost connection is tried again", recommission_is_retried_after_a_lost_connection().await),
+        ("an unknown node is not tried again", recommission_is_not_retried_for_an_unknown_node().await),
+        ("success is not taken at its word", recommission_fails_if_the_node_is_still_decommissioning().await),
     ];
 
     let mut exit = ExitCode::SUCCESS;
@@ -113,20 +113,20 @@ mod tests {
     /// function of their own, so that `main` can run them too.
     #[tokio::test]
     async fn recommission_is_retried_after_a_lost_connection() {
-        super::a_lost_connection_is_tried_again().await.unwrap();
+        super::recommission_is_retried_after_a_lost_connection().await.unwrap();
     }
 
     /// The mock answers `UnknownNode`, and panics at a second call. The assertions are in a function of their
     /// own, so that `main` can run them too.
     #[tokio::test]
     async fn recommission_is_not_retried_for_an_unknown_node() {
-        super::an_unknown_node_is_not_tried_again().await.unwrap();
+        super::recommission_is_not_retried_for_an_unknown_node().await.unwrap();
     }
 
-    /// The mock answers `Ok` with a node that is still marked, which must become an error. The assertions are
-    /// in a function of their own, so that `main` can run them too.
+    /// The mock answers `Ok` with a node that is still decommissioning. The assertions are in a function of
+    /// their own, so that `main` can run them too.
     #[tokio::test]
     async fn recommission_fails_if_the_node_is_still_decommissioning() {
-        super::success_is_not_taken_at_its_word().await.unwrap();
+        super::recommission_fails_if_the_node_is_still_decommissioning().await.unwrap();
     }
 }

@@ -36,9 +36,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Runs the simulator's tests for any `NodeLifecycle` against this example's adapter.
+/// The contract suite is a set of tests that every implementation of `NodeLifecycle` must pass.
 #[tokio::test]
-async fn port_meets_the_contract() {
+async fn agent_lifecycle_passes_the_contract_suite() {
     use kwdb_scale::NodeId;
     use kwdb_scale::core::ports::Gateway;
     use kwdb_scale_sim::contract::{LifecycleFixture, node_lifecycle};
@@ -46,12 +46,11 @@ async fn port_meets_the_contract() {
     let world = World::started(3);
     let member = SimHost::numbered(1);
     let fresh = SimHost::numbered(4);
-    let with_taken_port = SimHost { address: member.address.clone(), ..SimHost::numbered(5) };
+    let with_taken_address = SimHost { address: member.address.clone(), ..SimHost::numbered(5) };
     world.add_host(fresh.clone());
-    world.add_host(with_taken_port.clone());
+    world.add_host(with_taken_address.clone());
 
-    // This panics if the adapter misbehaves. A node must start on host 4 (`fresh`), and fail to start on host
-    // 5 (`broken`), whose address is taken.
+    // The suite panics unless a node starts on host 4 (`fresh`), and fails to start on host 5 (`broken`).
     node_lifecycle(&LifecycleFixture {
         lifecycle: &AgentLifecycle(AgentClient::simulated(&world)),
         facts: &world.facts(),
@@ -64,7 +63,7 @@ async fn port_meets_the_contract() {
             host: Some(member.name),
         },
         fresh: (fresh.name, fresh.address),
-        broken: Some(with_taken_port.name),
+        broken: Some(with_taken_address.name),
         control: None,
     })
     .await;
