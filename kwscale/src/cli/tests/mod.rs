@@ -12,7 +12,7 @@ fn clap_definition_is_valid() {
 }
 
 #[test]
-fn accepts_options_before_or_after_the_subcommand() {
+fn accepts_options_after_the_subcommand() {
     let line =
         "kwscale plan scale-in 4 n2 -o p.json --wait-healthy 30s --format json --cluster c.toml --drain";
     let cli = Cli::try_parse_from(line.split(' ')).unwrap();
@@ -23,30 +23,41 @@ fn accepts_options_before_or_after_the_subcommand() {
     assert!(options.options().await_balance, "an option that is not given keeps its default");
     let Goal::ScaleIn { nodes } = change.operation() else { panic!("not a scale-in") };
     assert_eq!(nodes, [NodeRef::parse("4"), NodeRef::Host("n2".into())]);
+}
 
-    // The value of `--wipe-old-data` is optional, and the host after it is not taken for one.
+#[test]
+fn host_after_wipe_old_data_is_not_taken_for_its_optional_value() {
     let cli = Cli::try_parse_from("kwscale plan scale-out --wipe-old-data n5".split(' ')).unwrap();
     let Command::Plan { options, .. } = cli.command else { panic!("not a plan") };
-    assert_eq!(options.options().old_data, OldData::MoveAside);
+    assert_eq!(
+        options.options().old_data,
+        OldData::MoveAside,
+        "the option without a value moves the data aside"
+    );
+}
 
+#[test]
+fn accepts_a_global_option_before_the_subcommand() {
     let global_option_first = "kwscale --cluster c.toml plan replace 4 --with n5";
     assert!(Cli::try_parse_from(global_option_first.split(' ')).is_ok());
 }
 
+const OPTIONS_FOR_JOINING: [&str; 4] =
+    ["--certificates issue", "--certificates archive", "--wipe-old-data", "--no-await-balance"];
+const OPTIONS_FOR_LEAVING: [&str; 3] = ["--finish leave-drained", "--drain", "--batch 2"];
+
+/// Returns the exit code and the message, if `option` is rejected because it has no effect on `change`.
+fn refusal(change: &str, option: &str) -> Option<(Exit, String)> {
+    let cli = Cli::try_parse_from(format!("kwscale plan {change} {option}").split_whitespace()).unwrap();
+    let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
+    options.reject_ineffective(&change).err().map(|failure| (failure.exit, failure.message))
+}
+
 #[test]
 fn rejects_options_that_have_no_effect_on_the_change() {
-    let refusal = |change: &str, option: &str| {
-        let cli = Cli::try_parse_from(format!("kwscale plan {change} {option}").split_whitespace()).unwrap();
-        let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
-        options.reject_ineffective(&change).err().map(|failure| (failure.exit, failure.message))
-    };
-
-    let joining = ["--certificates issue", "--certificates archive", "--wipe-old-data", "--no-await-balance"];
-    let leaving = ["--finish leave-drained", "--drain", "--batch 2"];
-
     for (change, why, ineffective) in [
-        ("scale-in 4", "scale-in, in which no host joins", &joining[..]),
-        ("scale-out n5", "scale-out, in which no node leaves", &leaving[..]),
+        ("scale-in 4", "scale-in, in which no host joins", &OPTIONS_FOR_JOINING[..]),
+        ("scale-out n5", "scale-out, in which no node leaves", &OPTIONS_FOR_LEAVING[..]),
     ] {
         for option in ineffective {
             let (exit, message) = refusal(change, option).unwrap();
@@ -56,21 +67,30 @@ fn rejects_options_that_have_no_effect_on_the_change() {
             assert!(message.contains(why), "{message}");
         }
     }
+}
 
+#[test]
+fn one_message_names_all_options_that_have_no_effect() {
     let (_, message) = refusal("scale-in 4", "--wipe-old-data --certificates issue").unwrap();
     assert!(message.starts_with("--certificates and --wipe-old-data have no effect"), "{message}");
+}
 
-    // The options are accepted where they have an effect, and their default values everywhere.
-    for option in joining.iter().chain(&leaving) {
+#[test]
+fn accepts_options_that_have_an_effect_on_the_change() {
+    for option in OPTIONS_FOR_JOINING.iter().chain(&OPTIONS_FOR_LEAVING) {
         assert_eq!(refusal("replace 4 --with n5", option), None);
     }
-    for option in joining {
+    for option in OPTIONS_FOR_JOINING {
         assert_eq!(refusal("scale-out n5", option), None);
     }
-    for option in leaving {
+    for option in OPTIONS_FOR_LEAVING {
         assert_eq!(refusal("scale-in 4", option), None);
     }
+}
 
+#[test]
+fn accepts_general_options_and_default_values_in_a_scale_in_or_scale_out() {
+    // The first two options apply to any change. The last two only repeat the defaults.
     let accepted_everywhere = "--redistribution off --pace full --certificates present --finish stop";
     assert_eq!(refusal("scale-in 4", accepted_everywhere), None);
     assert_eq!(refusal("scale-out n5", accepted_everywhere), None);

@@ -13,7 +13,7 @@ use crate::property;
 use crate::when::{clock, date_and_time, until};
 
 /// Returns the values of a duration in each table of `cluster.toml` that has one.
-fn read_from_file(dir: &Path, text: &str) -> [Option<SignedDuration>; 3] {
+fn three_deadlines_read_from_cluster_toml(dir: &Path, text: &str) -> [Option<SignedDuration>; 3] {
     let file = dir.join("cluster.toml");
     let tables = format!(
         "
@@ -41,29 +41,30 @@ fn read_from_file(dir: &Path, text: &str) -> [Option<SignedDuration>; 3] {
 proptest! {
     #![proptest_config(property::config(256))]
 
-    /// Every printed form of a duration is accepted by options and by the file. Rounding may cost a quarter.
-    /// The ranges reach a few minutes, about a day, and about a year.
+    /// The durations are up to a few minutes, about a day, or about a year.
     #[test]
-    fn durations(seconds in prop_oneof![1..200_i64, 200..90_000_i64, 90_000..30_000_000_i64]) {
+    fn printed_duration_is_accepted_by_options_and_by_cluster_toml(
+        seconds in prop_oneof![1..200_i64, 200..90_000_i64, 90_000..30_000_000_i64]
+    ) {
         let dir = tempfile::tempdir().unwrap();
         let duration = SignedDuration::from_secs(seconds);
         let estimate = about(duration).replace("about ", "");
 
         for text in [in_words(duration), estimate, format!("{duration:#}"), duration.to_string()] {
+            // This is the parser of `--wait-healthy`. The text is rounded, so it may be off by a quarter.
             let read = request::wait(&text).unwrap();
             prop_assert!((read - duration).abs() <= duration / 4, "{text} is {read}");
 
-            // The text is tried as a deadline in three tables of `cluster.toml`.
-            prop_assert_eq!(read_from_file(dir.path(), &text), [Some(read); 3]);
+            prop_assert_eq!(three_deadlines_read_from_cluster_toml(dir.path(), &text), [Some(read); 3]);
             prop_assert!(until(&text).is_ok(), "--until takes a duration too");
         }
     }
 
-    /// A printed size is accepted as a size and as a rate. Rounding may cost about 5 %.
+    /// The printed size is rounded, so it may be off by about 5 %.
     #[test]
-    fn sizes(digits in 1024..2048_u64, power in 10..30) {
+    fn printed_size_is_accepted_as_a_size_and_as_a_rate(mantissa in 1024..2048_u64, exponent in 10..30) {
         // This covers the valid rates, from 1 MiB to 1 TiB.
-        let bytes = digits << power;
+        let bytes = mantissa << exponent;
         let text = size(bytes);
         let just_over_5_percent = bytes / 19;
         prop_assert!(parse_size(&text).unwrap().abs_diff(bytes) <= just_over_5_percent);
@@ -74,10 +75,9 @@ proptest! {
         }
     }
 
-    /// Every printed form of a time is accepted by `--until`, and means the same minute. The ranges reach
-    /// a day and about a year.
+    /// The times are up to a day, or about a year, from now. `clock` prints a time without its seconds.
     #[test]
-    fn times(minutes in prop_oneof![5..1_440_i64, 1_440..500_000_i64]) {
+    fn printed_time_is_read_as_the_same_minute(minutes in prop_oneof![5..1_440_i64, 1_440..500_000_i64]) {
         let at = Timestamp::now() + SignedDuration::from_mins(minutes);
         for text in [clock(at), date_and_time(at), at.to_string(), at.strftime("%Y-%m-%d %H:%M:%SZ").to_string()] {
             prop_assert_eq!(clock(until(&text).unwrap()), clock(at));
@@ -85,10 +85,12 @@ proptest! {
     }
 }
 
-/// A list that is printed as `n3, n5` can be pasted, with or without quotes.
 #[test]
-fn lists_of_names() {
-    for names in [&["n3,", "n5"][..], &["n3, n5"]] {
+fn printed_list_of_names_can_be_pasted_with_or_without_quotes() {
+    let unquoted: &[&str] = &["n3,", "n5"];
+    let quoted: &[&str] = &["n3, n5"];
+
+    for names in [unquoted, quoted] {
         let cli = Cli::parse_from([&["kwscale", "plan", "scale-in"], names].concat());
         let Command::Plan { options, change } = cli.command else { panic!("not a plan") };
         assert_eq!(change_line(&options.goal(&change), options.options()), "scale-in n3 n5");
