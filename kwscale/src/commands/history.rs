@@ -107,39 +107,64 @@ mod tests {
         text.split_inclusive([' ', '\n']).map(zeros).collect()
     }
 
-    #[tokio::test]
-    async fn operations_in_history_and_status_match_snapshots() {
-        let dir = tempfile::tempdir().unwrap();
+    const DONE_SCALE_IN: &str = "memory/journal-scale-in.jsonl";
+    const DONE_SCALE_OUT: &str = "lab/journal-scale-out-finished.jsonl";
+    const CRASHED_SCALE_IN: &str = "lab/journal-scale-in-cut-at-empty.jsonl";
+
+    async fn cluster_with_journals(dir: &std::path::Path, oldest_first: &[&str]) -> Cluster {
         let mut spec = ClusterSpec::insecure("orders", []);
         // Only journals are read, so the seed is never contacted.
         spec.cluster.seeds = Some(vec!["127.0.0.1:1".into()]);
-        let cluster = Cluster::builder(spec).directory(dir.path()).build().await.unwrap();
+        let cluster = Cluster::builder(spec).directory(dir).build().await.unwrap();
         let journals = JournalPlace::new(&cluster, NO_JOURNAL_OPTION);
 
         std::fs::create_dir_all(cluster.journal_directory().unwrap()).unwrap();
-        write_one_sample_a_day(
-            &journals,
-            &[
-                "memory/journal-scale-in.jsonl",
-                "lab/journal-scale-out-finished.jsonl",
-                "lab/journal-scale-in-cut-at-empty.jsonl",
-            ],
-        );
+        write_one_sample_a_day(&journals, oldest_first);
+        cluster
+    }
 
+    #[tokio::test]
+    async fn history_of_three_operations_matches_snapshots() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster =
+            cluster_with_journals(dir.path(), &[DONE_SCALE_IN, DONE_SCALE_OUT, CRASHED_SCALE_IN]).await;
         let global = global();
         let overview = Overview::read(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
+
         assert_screen("history", |size| {
             with_zeroed_times(&operations_table(&overview.survey.history, Some(size)))
         });
+    }
+
+    #[tokio::test]
+    async fn details_of_one_operation_match_snapshots() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster =
+            cluster_with_journals(dir.path(), &[DONE_SCALE_IN, DONE_SCALE_OUT, CRASHED_SCALE_IN]).await;
+        let global = global();
+        let overview = Overview::read(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
 
         // The temporary directory differs in each run, so the snapshot has "j" instead.
         let directory = cluster.journal_directory().unwrap().to_str().unwrap();
         let second_oldest = find_operation(&overview, "2").unwrap();
         let details = details_text(&overview, second_oldest).replace(directory, "j");
         assert_screen("history_of_one", |_| with_zeroed_times(&details));
+    }
 
-        // The newest journal is cut off, as by a crash.
+    #[tokio::test]
+    async fn status_after_a_crashed_operation_matches_snapshots() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster =
+            cluster_with_journals(dir.path(), &[DONE_SCALE_IN, DONE_SCALE_OUT, CRASHED_SCALE_IN]).await;
+        let global = global();
+        let overview = Overview::read(&global, NO_JOURNAL_OPTION, &cluster).await.unwrap();
+
         assert_screen("status_after_a_crash", |_| with_zeroed_times(&overview.last_text()));
-        assert_screen("status_while_one_runs", |_| with_zeroed_times(&describe_running(&a_snapshot())));
+    }
+
+    #[test]
+    fn status_of_a_running_operation_matches_snapshots() {
+        let running_scale_in = a_snapshot();
+        assert_screen("status_while_one_runs", |_| with_zeroed_times(&describe_running(&running_scale_in)));
     }
 }

@@ -63,27 +63,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn write_replaces_files_but_keeps_symlinks_and_devices() {
+    fn write_through_a_symlink_replaces_the_file_and_keeps_the_link() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("plan.json");
         let link = dir.path().join("link");
         write_atomically(&file, "one").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
+
         write_atomically(&link, "two").unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "two");
         assert!(link.is_symlink());
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "only `file` and `link` are left");
+    }
 
-        write_atomically(Path::new("/dev/null"), "three").unwrap();
+    #[test]
+    fn write_to_a_device_does_not_replace_it_with_a_file() {
+        write_atomically(Path::new("/dev/null"), "text").unwrap();
         assert!(!std::fs::metadata("/dev/null").unwrap().is_file());
+    }
 
-        // A directory and a dangling link are refused.
-        assert!(write_atomically(dir.path(), "four").is_err());
+    #[test]
+    fn write_to_a_directory_or_a_dangling_link_fails_and_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(write_atomically(dir.path(), "text").is_err());
+
         let dangling = dir.path().join("astray");
         std::os::unix::fs::symlink(dir.path().join("nowhere"), &dangling).unwrap();
-        assert!(write_atomically(&dangling, "five").is_err());
+        assert!(write_atomically(&dangling, "text").is_err());
         assert!(dangling.is_symlink());
 
-        std::fs::remove_file(&dangling).unwrap();
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "only `file` and `link` are left");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only the link is left");
     }
 }

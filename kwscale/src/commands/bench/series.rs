@@ -231,12 +231,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proof_fails_if_the_counter_of_any_replica_is_wrong() {
-        let total_rows = 5 + 7;
-        let passes = |rows_on_each_replica: [u64; 3]| {
+    fn replicas_must_agree_on_row_counts_that_add_up_to_the_written_rows() {
+        // Five rows were written to the first range, and seven to the second.
+        let written_rows = 5 + 7;
+        let passes = |counts_of_second_range: [u64; 3]| {
+            // A range is given as its id, and the row count of each of its three replicas.
             let first_range = (1, vec![5, 5, 5]);
-            let second_range = (2, rows_on_each_replica.into());
-            check_counts(&[first_range, second_range], total_rows).is_ok()
+            let second_range = (2, counts_of_second_range.into());
+            check_counts(&[first_range, second_range], written_rows).is_ok()
         };
 
         assert!(passes([7, 7, 7]));

@@ -162,17 +162,28 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_the_script_may_be_read_from_a_pipe() {
-        let dir = tempfile::tempdir().unwrap();
-        let pipe = dir.path().join("pipe");
+    fn create_pipe_in(dir: &Path) -> std::path::PathBuf {
+        let pipe = dir.join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        pipe
+    }
+
+    #[test]
+    fn script_may_be_read_from_a_pipe() {
+        let dir = tempfile::tempdir().unwrap();
+        let pipe = create_pipe_in(dir.path());
 
         // More than the pipe's buffer holds.
         let lines = 30_000;
         let writer = write_in_background(pipe.clone(), b"true\n", lines);
         assert!(read_to_limit("the script", &pipe).unwrap() == b"true\n".repeat(lines));
         writer.join().unwrap();
+    }
+
+    #[test]
+    fn files_other_than_the_script_must_not_be_pipes() {
+        let dir = tempfile::tempdir().unwrap();
+        let pipe = create_pipe_in(dir.path());
 
         let failure = read_with_mode("the file", &pipe).unwrap_err().to_string();
         assert!(failure.contains("pipe is not a regular file"), "{failure}");
@@ -181,14 +192,24 @@ mod tests {
             assert_eq!(failure.exit, Exit::Usage);
             assert!(failure.to_string().contains("write it to a file"), "{failure}");
         }
+    }
 
-        // `/dev/null` is no regular file either, but is allowed as an empty one.
+    #[test]
+    fn dev_null_is_accepted_as_an_empty_known_hosts_file() {
         assert!(must_be_readable("the known_hosts file", Path::new("/dev/null")).is_ok());
+    }
 
-        // Even the script must have an end, and must not be a directory.
+    #[test]
+    fn endless_script_is_a_usage_error() {
         let failure = read_to_limit("the script", Path::new("/dev/zero")).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         assert!(failure.to_string().contains("/dev/zero has more than"), "{failure}");
+    }
+
+    #[test]
+    fn directory_is_rejected_as_a_script_or_a_file_to_copy() {
+        let dir = tempfile::tempdir().unwrap();
+
         for read in
             [read_to_limit("the script", dir.path()).err(), read_with_mode("the file", dir.path()).err()]
         {
