@@ -187,6 +187,10 @@ mod tests {
         outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated: false })))
     }
 
+    fn failed_with(kind: PortErrorKind, message: &str) -> HostResult {
+        outcome_of(Err(PortError::new(kind, message)))
+    }
+
     /// `Exit::Failed` is code 1, and `Exit::Refused` is code 3.
     #[test]
     fn exit_code_is_1_for_a_failed_command_and_3_for_a_failed_login() {
@@ -194,51 +198,64 @@ mod tests {
         assert_eq!(ended(CommandEnd::Exit(3)).exit(), Exit::Failed);
         assert_eq!(ended(CommandEnd::Signal(9)).exit(), Exit::Failed);
 
-        let error = |kind| outcome_of(Err(PortError::new(kind, "why")));
-        assert_eq!(error(PortErrorKind::Deadline).exit(), Exit::Failed);
-        assert_eq!(error(PortErrorKind::Authentication).exit(), Exit::Refused);
-
-        // The error's message, here "why", gets a remedy on the same line.
-        let failure = error(PortErrorKind::Unreachable).failure(Place::BelowOutput).unwrap();
-        assert!(failure.starts_with("why; cure: "), "{failure}");
-        assert!(!failure.contains('\n'), "{failure}");
-
-        // These errors already include their remedy.
-        for kind in [PortErrorKind::Authentication, PortErrorKind::Config, PortErrorKind::Unsupported] {
-            assert_eq!(error(kind).failure(Place::BelowOutput).unwrap(), "why");
-        }
+        assert_eq!(failed_with(PortErrorKind::Deadline, "why").exit(), Exit::Failed);
+        assert_eq!(failed_with(PortErrorKind::Authentication, "why").exit(), Exit::Refused);
     }
 
     #[test]
-    fn command_fails_if_its_output_is_too_long_but_not_if_a_child_keeps_the_pipe_open() {
-        const TRUNCATED: bool = true;
-        const COMPLETE: bool = false;
-        let printed = |end, length, truncated| {
-            let stdout = "x".repeat(length);
-            let stderr = String::new();
-            outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
-        };
-        let limit_in_bytes = OUTPUT_MIB << 20;
-        let success = CommandEnd::Exit(0);
+    fn error_of_an_unreachable_host_gets_a_cure_on_the_same_line() {
+        let failure = failed_with(PortErrorKind::Unreachable, "why").failure(Place::BelowOutput).unwrap();
+        assert!(failure.starts_with("why; cure: "), "{failure}");
+        assert!(!failure.contains('\n'), "{failure}");
+    }
+
+    #[test]
+    fn no_cure_is_added_to_kinds_of_error_that_bring_their_own() {
+        for kind in [PortErrorKind::Authentication, PortErrorKind::Config, PortErrorKind::Unsupported] {
+            assert_eq!(failed_with(kind, "why").failure(Place::BelowOutput).unwrap(), "why");
+        }
+    }
+
+    const LIMIT_IN_BYTES: usize = OUTPUT_MIB << 20;
+    const TRUNCATED: bool = true;
+    const COMPLETE: bool = false;
+
+    fn ended_with_output(end: CommandEnd, length: usize, truncated: bool) -> HostResult {
+        let stdout = "x".repeat(length);
+        let stderr = String::new();
+        outcome_of(Ok(Some(CommandOutput { end, stdout, stderr, truncated })))
+    }
+
+    #[test]
+    fn command_fails_if_its_output_is_cut_at_the_limit() {
         let round = 1;
 
-        let too_long = printed(success, limit_in_bytes, TRUNCATED);
+        let too_long = ended_with_output(CommandEnd::Exit(0), LIMIT_IN_BYTES, TRUNCATED);
         assert_eq!(too_long.exit(), Exit::Failed);
         assert_eq!(too_long.json(round)["truncated"], true);
         let failure = too_long.failure(Place::BelowOutput).unwrap();
         assert!(failure.starts_with("its output was cut at 4 MiB; cure: "), "{failure}");
+    }
 
-        // The command's own failure takes precedence over the truncation.
-        let failure =
-            printed(CommandEnd::Exit(7), limit_in_bytes, TRUNCATED).failure(Place::BelowOutput).unwrap();
+    #[test]
+    fn exit_code_of_a_failed_command_takes_precedence_over_truncated_output() {
+        let failure = ended_with_output(CommandEnd::Exit(7), LIMIT_IN_BYTES, TRUNCATED)
+            .failure(Place::BelowOutput)
+            .unwrap();
         assert!(failure.starts_with("exit code 7"), "{failure}");
+    }
 
+    #[test]
+    fn command_succeeds_although_a_child_keeps_its_output_open() {
         // Truncation below the limit means that a child has kept the pipe open.
-        let pipe_kept_open = printed(success, limit_in_bytes - 1, TRUNCATED);
+        let pipe_kept_open = ended_with_output(CommandEnd::Exit(0), LIMIT_IN_BYTES - 1, TRUNCATED);
         assert_eq!(pipe_kept_open.exit(), Exit::Done);
         assert_eq!(pipe_kept_open.failure(Place::BelowOutput), None);
+    }
 
-        let just_fits = printed(success, limit_in_bytes, COMPLETE);
+    #[test]
+    fn command_succeeds_if_its_output_just_fits_the_limit() {
+        let just_fits = ended_with_output(CommandEnd::Exit(0), LIMIT_IN_BYTES, COMPLETE);
         assert_eq!(just_fits.exit(), Exit::Done);
     }
 

@@ -250,8 +250,14 @@ mod tests {
         Names::of_plan(&ledger.plan).add_host_names(&ending.text(evidence))
     }
 
+    /// Returns a stop whose evidence is `details`, followed by the state that `ledger` records.
+    fn stop_of(ledger: &Ledger, reason: StopReason, message: &str, details: Vec<String>) -> End {
+        let evidence = [details, ledger.standing(reason)].concat();
+        End::Stopped(Stopped { reason, message: message.to_owned(), evidence, next: Vec::new() })
+    }
+
     #[test]
-    fn operation_results_match_snapshots() {
+    fn successful_result_matches_snapshots() {
         // `ending` renders a result as if it had taken 3 min 12 s.
         let done = a_ledger("memory/journal-scale-out.jsonl", ALL_RECORDS);
         let success = End::Done(done.notes.clone());
@@ -259,14 +265,18 @@ mod tests {
         let text = ending(&done, &success, ALL_EVIDENCE);
         assert!(text.starts_with("done in 3 min 12 s: "), "{text}");
         assert_eq!(text.lines().count(), 2, "one line for the result, and one for its verification: {text}");
+    }
 
+    #[test]
+    fn stop_on_request_matches_snapshots() {
         let interrupted = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
-        let stopped = |reason, message: &str, why: Vec<String>| {
-            let evidence = [why, interrupted.standing(reason)].concat();
-            End::Stopped(Stopped { reason, message: message.to_owned(), evidence, next: Vec::new() })
-        };
-        let end = stopped(StopReason::Cancelled, "on request, without an undo", Vec::new());
+        let end = stop_of(&interrupted, StopReason::Cancelled, "on request, without an undo", Vec::new());
         assert_screen("stop_on_request", |_| ending(&interrupted, &end, ALL_EVIDENCE));
+    }
+
+    #[test]
+    fn long_evidence_of_a_stall_is_shortened_to_fit_the_terminal() {
+        let interrupted = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
 
         // Thirty lines of evidence are too many for a small terminal.
         let first_range_id = 60;
@@ -274,7 +284,7 @@ mod tests {
             .map(|range| format!("r{range} at /Table/{range} of shop.orders on s1, s2, s6"))
             .collect();
         let message = "30 replicas on node 6 have not moved for 10m; no other store takes them";
-        let end = stopped(StopReason::Stalled, message, ranges);
+        let end = stop_of(&interrupted, StopReason::Stalled, message, ranges);
         assert_screen("stop_stalled", |size| {
             let lines_left_free = 1;
             render_to_fit(Some(size), lines_left_free, |evidence| ending(&interrupted, &end, evidence))

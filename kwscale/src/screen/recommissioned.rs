@@ -51,12 +51,16 @@ mod tests {
 
     #[test]
     fn recommission_output_matches_snapshots() {
+        // The journal is of a scale-in of node 5 that was undone. Its end lists the changes that were taken
+        // back.
         let ledger = a_ledger("memory/journal-undone.jsonl", ALL_RECORDS);
         let Some(kwdb_scale_core::execute::End::Undone(undone)) = &ledger.ended else {
             panic!("{:?}", ledger.ended)
         };
+        let recommissioned = &ledger.plan.change.remove;
+
         assert_screen("recommission", |_| {
-            undo_and_result_texts(undone, &ledger.plan.change.remove).map(Option::unwrap).join("\n")
+            undo_and_result_texts(undone, recommissioned).map(Option::unwrap).join("\n")
         });
     }
 }

@@ -391,9 +391,7 @@ mod tests {
     use super::*;
     use crate::screen::tests::{UNLIMITED_WIDTH, a_plan, sample, status_text};
 
-    #[test]
-    fn status_offers_to_remove_dead_nodes_together_where_every_quorum_and_three_members_remain() {
-        // The sample has five members, of which two die.
+    fn five_members_with_3_and_4_dead() -> Status {
         let mut observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
         let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
         for id in [3, 4] {
@@ -406,24 +404,39 @@ mod tests {
 
         // No command may be offered to stop this node: it would be refused while members are down.
         status.removed_running.push(NodeId(6));
+        status
+    }
 
-        let assert_number_of_offers = |status: &Status, count: usize| {
-            let text = status_text(status, UNLIMITED_WIDTH);
-            assert!(text.contains("n3 (node 3), n4 (node 4) are down"), "{text}");
-            assert_eq!(text.matches("scale-in 3 4 --gone").count(), count, "{text}");
-            assert_eq!(text.matches("kwscale").count(), count, "no other command is offered: {text}");
-        };
+    #[track_caller]
+    fn assert_number_of_offered_removals(status: &Status, count: usize) {
+        let text = status_text(status, UNLIMITED_WIDTH);
+        assert!(text.contains("n3 (node 3), n4 (node 4) are down"), "{text}");
+        assert_eq!(text.matches("scale-in 3 4 --gone").count(), count, "{text}");
+        assert_eq!(text.matches("kwscale").count(), count, "no other command is offered: {text}");
+    }
 
-        // Three members remain, and every range has its quorum.
+    #[test]
+    fn status_offers_one_command_that_removes_both_dead_nodes() {
+        let mut status = five_members_with_3_and_4_dead();
         status.ranges.as_mut().unwrap().unavailable = 0;
-        assert_number_of_offers(&status, 1);
 
-        let mut without_quorum = status.clone();
-        without_quorum.ranges.as_mut().unwrap().unavailable = 1;
-        assert_number_of_offers(&without_quorum, 0);
+        assert_number_of_offered_removals(&status, 1);
+    }
 
-        let mut with_two_members = status;
-        with_two_members.nodes[0].class = NodeClass::Removed;
-        assert_number_of_offers(&with_two_members, 0);
+    #[test]
+    fn status_offers_no_removal_of_dead_nodes_while_a_range_is_unavailable() {
+        let mut status = five_members_with_3_and_4_dead();
+        status.ranges.as_mut().unwrap().unavailable = 1;
+
+        assert_number_of_offered_removals(&status, 0);
+    }
+
+    #[test]
+    fn status_offers_no_removal_of_dead_nodes_if_only_two_members_would_remain() {
+        let mut status = five_members_with_3_and_4_dead();
+        status.ranges.as_mut().unwrap().unavailable = 0;
+        status.nodes[0].class = NodeClass::Removed;
+
+        assert_number_of_offered_removals(&status, 0);
     }
 }

@@ -42,8 +42,9 @@ pub(crate) fn with_options(findings: &[Finding], assessment: &Assessment) -> Vec
 mod tests {
     use super::*;
 
+    /// A `Choice` is something that a cure can propose, such as moving old data aside (`--wipe-old-data`).
     #[test]
-    fn every_choice_in_a_remedy_maps_to_an_option_or_key() {
+    fn every_choice_has_an_option_or_a_key_in_cluster_toml() {
         assert!(Choice::ALL.into_iter().all(|choice| option_for(choice).is_some()));
     }
 }

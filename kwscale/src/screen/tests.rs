@@ -103,14 +103,33 @@ fn plans_match_snapshots() {
             })
         });
     }
+}
 
-    // Verbose output has the general notes too, and so does not point to `--verbose`.
+#[test]
+fn verbose_plan_shows_the_general_notes_instead_of_pointing_to_verbose() {
     let made = a_plan("lab/plan-scale-in.json");
     let verbose = true;
     let no_label = None;
     let text = plan(&made, &cluster_name(no_label), NO_FORECAST, verbose, ALL_EVIDENCE);
     assert!(text.contains("info [note-rejoin]"), "{text}");
     assert!(!text.contains("--verbose"), "{text}");
+}
+
+fn assert_prompt_matches_snapshots(name: &str, plan: &Plan) {
+    let forecast = ["moves 4.2 GiB of data; the fullest disk is then 61 % full", "takes about 12 min"];
+    let forecast = forecast.map(str::to_owned);
+    let verbose = false;
+    assert_screen(name, |size| {
+        let (text, question) = question(
+            plan,
+            Path::new("plan.json"),
+            &cluster_name(Some("orders")),
+            &forecast,
+            verbose,
+            Some(size),
+        );
+        format!("{text}{question} [y/N]")
+    });
 }
 
 #[test]
@@ -121,29 +140,19 @@ fn confirmation_prompts_match_snapshots() {
         ("question_scale_out", "lab/plan-scale-out.json"),
         ("question_replace", "memory/plan-replace.json"),
         ("question_clear_data", "memory/plan-clear-data.json"),
-        ("question_much_to_know", "memory/plan-clear-data.json"),
         ("question_factor_shrinks", "memory/plan-undone.json"),
     ] {
-        let mut made = a_plan(file);
-        if name == "question_much_to_know" {
-            // Repeat the findings, as if many hosts had old data.
-            made.findings = std::iter::repeat_n(made.findings, 5).flatten().collect();
-        }
-        let forecast = ["moves 4.2 GiB of data; the fullest disk is then 61 % full", "takes about 12 min"];
-        let forecast = forecast.map(str::to_owned);
-        let verbose = false;
-        assert_screen(name, |size| {
-            let (text, question) = question(
-                &made,
-                Path::new("plan.json"),
-                &cluster_name(Some("orders")),
-                &forecast,
-                verbose,
-                Some(size),
-            );
-            format!("{text}{question} [y/N]")
-        });
+        assert_prompt_matches_snapshots(name, &a_plan(file));
     }
+}
+
+#[test]
+fn confirmation_prompt_with_many_findings_matches_snapshots() {
+    // Repeat the findings, as if many hosts had old data.
+    let mut plan = a_plan("memory/plan-clear-data.json");
+    plan.findings = std::iter::repeat_n(plan.findings, 5).flatten().collect();
+
+    assert_prompt_matches_snapshots("question_much_to_know", &plan);
 }
 
 /// Uses the findings of removing three of five nodes. They are literals, so that rewording a check does not
@@ -223,18 +232,19 @@ fn refusals_match_snapshots() {
     assert_screen("refusal_for_many_reasons", |size| screen(&many, size));
 }
 
-/// Of five live members, one may stop but not two.
 #[test]
 fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
-    let five_members = Observation::from_json(&sample("lab/observation.json")).unwrap();
+    let five_members = five_live_members();
     let names = Names::from_observation(&five_members, &a_plan("lab/plan-scale-in.json").request.inventory);
     let node_5_removed = Observation::from_json(&sample("memory/observation-clear-data.json")).unwrap();
     let no_details = Default::default();
     let nodes = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
 
     for (name, given) in [
+        // One member may stop. Two may not, because some ranges would lose their quorum.
         ("ok_to_stop_yes", ok_to_stop(&five_members, &nodes(&[4]))),
         ("ok_to_stop_no", ok_to_stop(&five_members, &nodes(&[3, 4]))),
+        // A removed node may be wiped, but a member may not.
         ("safe_to_wipe_yes", safe_to_wipe_with(&node_5_removed, &no_details, &nodes(&[5]))),
         ("safe_to_wipe_no", safe_to_wipe_with(&five_members, &no_details, &nodes(&[4]))),
     ] {
@@ -242,24 +252,51 @@ fn ok_to_stop_and_safe_to_wipe_answers_match_snapshots() {
     }
 }
 
-#[test]
-fn status_matches_snapshots() {
-    let mut observation = Observation::from_json(&sample("lab/observation.json")).unwrap();
-    let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
-    let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
-    assert_screen("status", |size| status_text(&status, Some(size.columns)));
+fn five_live_members() -> Observation {
+    Observation::from_json(&sample("lab/observation.json")).unwrap()
+}
 
-    assert!(status_text(&status, UNLIMITED_WIDTH).contains("locality"), "the last column is shown");
-
-    let node = observation.nodes.get_mut(&NodeId(3)).unwrap();
+fn set_dead(observation: &mut Observation, id: NodeId) {
+    let node = observation.nodes.get_mut(&id).unwrap();
     node.class = NodeClass::Dead;
     node.is_live = Fact::Known(false);
-    let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
-    assert_screen("status_with_a_dead_node", |size| status_text(&status, Some(size.columns)));
+}
 
+fn status_of(observation: &Observation) -> kwdb_scale::Status {
+    let inventory = a_plan("lab/plan-scale-in.json").request.inventory;
+    kwdb_scale::Status::new("orders", &inventory, observation, &Default::default())
+}
+
+#[test]
+fn status_of_a_healthy_cluster_matches_snapshots() {
+    let observation = five_live_members();
+    let status = status_of(&observation);
+    assert_screen("status", |size| status_text(&status, Some(size.columns)));
+}
+
+#[test]
+fn status_shows_the_locality_column_if_the_width_is_unlimited() {
+    let status = status_of(&five_live_members());
+    assert!(status_text(&status, UNLIMITED_WIDTH).contains("locality"));
+}
+
+#[test]
+fn status_with_a_dead_node_matches_snapshots() {
+    let mut observation = five_live_members();
+    set_dead(&mut observation, NodeId(3));
+
+    let status = status_of(&observation);
+    assert_screen("status_with_a_dead_node", |size| status_text(&status, Some(size.columns)));
+}
+
+#[test]
+fn status_with_dead_and_removed_nodes_matches_snapshots() {
+    let mut observation = five_live_members();
+    set_dead(&mut observation, NodeId(3));
     for id in [4, 5] {
         observation.nodes.get_mut(&NodeId(id)).unwrap().class = NodeClass::Removed;
     }
-    let status = kwdb_scale::Status::new("orders", &inventory, &observation, &Default::default());
+
+    let status = status_of(&observation);
     assert_screen("status_with_removed_nodes", |size| status_text(&status, Some(size.columns)));
 }

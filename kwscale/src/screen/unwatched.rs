@@ -171,9 +171,11 @@ mod tests {
         assert!(!text.contains("If a member"), "{text}");
     }
 
-    /// The journal ends while a node is marked. A plan shrinks ranges if it has the finding `factor-shrinks`.
+    /// KWDB removes live replicas if a member fails while ranges drop replicas, for example from five to
+    /// three. A plan records that they will drop some with a finding of the check `factor-shrinks`.
     #[test]
-    fn journal_warns_only_if_its_mark_shrinks_ranges() {
+    fn interrupted_scale_in_gets_a_warning_only_if_ranges_drop_replicas() {
+        // This journal ends while a node is decommissioning.
         let mut ledger = a_ledger("lab/journal-scale-in-cut-at-empty.jsonl", ALL_RECORDS);
         let mut warning_with_finding = |check: &str| {
             for finding in &mut std::sync::Arc::make_mut(&mut ledger.plan).findings {
@@ -183,7 +185,7 @@ mod tests {
         };
 
         assert!(warning_with_finding("factor-shrinks").is_some());
-        assert!(warning_with_finding("another").is_none());
+        assert!(warning_with_finding("another-check").is_none());
     }
 
     #[test]

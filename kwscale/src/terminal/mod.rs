@@ -265,19 +265,27 @@ id  class
         assert_eq!(table(&["id", "class"], &rows), aligned);
     }
 
-    /// `refusedly` is no severity, and gets no colour.
     #[test]
-    fn colours_and_wraps_text_only_for_a_terminal() {
+    fn text_for_a_pipe_is_escaped_but_not_coloured() {
         let text = "refused [x] a\u{1b}[2J b\nrefusedly\n";
         let wants_colour = true;
 
         let pipe = None;
         assert_eq!(for_screen(text, pipe, wants_colour), "refused [x] a\\u001b[2J b\nrefusedly\n");
+    }
 
+    #[test]
+    fn text_for_a_terminal_is_escaped_wrapped_and_coloured() {
+        let text = "refused [x] a\u{1b}[2J b\nrefusedly\n";
+        let wants_colour = true;
         let terminal = Some(Size { columns: 20, lines: 24 });
+
+        // Only the whole word "refused" is a severity, so "refusedly" gets no colour.
+        let red = "\u{1b}[31m";
+        let reset = "\u{1b}[0m";
         assert_eq!(
             for_screen(text, terminal, wants_colour),
-            "\u{1b}[31mrefused\u{1b}[0m [x]\n  a\\u001b[2J b\nrefusedly\n"
+            format!("{red}refused{reset} [x]\n  a\\u001b[2J b\nrefusedly\n")
         );
     }
 

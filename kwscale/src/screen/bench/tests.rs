@@ -56,6 +56,7 @@ fn scale_in_report_has_a_ratio_under_each_time_that_both_methods_have() {
 #[test]
 fn scale_out_report_has_no_ratio_of_times_if_the_data_has_not_spread() {
     let documented = scale_out::Measurement {
+        // The moves ended before the new node had 90 % of its share of the replicas.
         spread_s: None,
         whole_s: 2.0,
         moves: 40,
@@ -81,6 +82,8 @@ fn scale_out_report_has_no_ratio_of_times_if_the_data_has_not_spread() {
 
 #[test]
 fn repair_report_shows_a_lower_bound_if_the_documented_commands_were_given_up() {
+    // `at_risk_s` is the time until every range had three live replicas again. The commands of KWDB's manual
+    // were given up after 900 s without reaching that, so the report must say "over 900.0 s".
     let documented = repair::Measurement { at_risk_s: None, whole_s: 900.0, leases: 20, latency: LATENCY };
     let kwscale =
         repair::Measurement { at_risk_s: Some(90.0), whole_s: 100.0, leases: 21, latency: UNMEASURED };

@@ -62,7 +62,7 @@ const EXPECTED_ACTIONS: [(Option<StopReason>, [&str; 5]); 15] = [
 ];
 
 /// Returns a world in which n5 is marked, and the journal of the operation up to that point.
-async fn scale_in_after_its_mark() -> (World, Vec<Record>) {
+async fn scale_in_that_has_begun_to_decommission_n5() -> (World, Vec<Record>) {
     let world = World::started(5);
     let plan = Cluster::simulated(&world)
         .plan_within(Change::remove(["n5"]), Duration::from_secs(600))
@@ -130,44 +130,52 @@ fn letters(cures: &[Cure]) -> String {
     cures.iter().map(letter).collect()
 }
 
-/// Stops a scale-in for each reason (a row of `EXPECTED_ACTIONS`), and lets each event follow (a column). The
-/// expected actions are letters: `p` to call a person, `r` to resume, `u` to undo, and `g` to replace a node
-/// that is gone.
+/// Checks the actions in the history and, unless the operation has ended for good, in the list of unfinished
+/// operations.
+async fn assert_library_offers(cluster: &Cluster, expected: &str, case: &str) {
+    let history = cluster.history().await.unwrap();
+    let observation = cluster.observe().await.unwrap();
+    let past = history.get(OUR_JOURNAL).unwrap();
+    assert_eq!(letters(&history.outlook(past, Some(&observation)).cures), expected, "{case}");
+
+    let unfinished = cluster.unfinished().await.unwrap();
+    let listed = unfinished.iter().find(|it| it.past().id() == OUR_JOURNAL).map(|it| letters(it.cures()));
+    let is_unfinished = past.why().is_some();
+    assert_eq!(listed.as_deref(), is_unfinished.then_some(expected), "{case}");
+}
+
+/// Checks that a resume and an undo are offered as commands, and the other actions as advice.
+async fn assert_program_offers(cluster: &Cluster, expected: &str, case: &str) {
+    let history = cluster.history().await.unwrap();
+    let past = history.get(OUR_JOURNAL).unwrap();
+
+    let global = global();
+    let place = JournalPlace::new(cluster, Some("j".as_ref()));
+    let actions = Survey::read(&global, cluster, place).await.unwrap().actions(past, NO_JOURNAL_OPTION);
+    assert_eq!(actions.resume.is_some(), expected.contains('r'), "{case}");
+    assert_eq!(actions.undo.is_some(), expected.contains('u'), "{case}");
+    assert_eq!(actions.advice.len(), expected.matches(['p', 'g']).count(), "{case}");
+}
+
+/// A scale-in stops for some reason, and then something else happens. `EXPECTED_ACTIONS` has a row for each
+/// reason and a column for each later event. A cell lists the actions to offer, such as resume and undo.
 #[tokio::test]
 async fn the_library_and_the_program_offer_the_same_actions() {
-    let (original, records) = scale_in_after_its_mark().await;
-    let cases =
+    let (original, records) = scale_in_that_has_begun_to_decommission_n5().await;
+    let later_events =
         [Then::Nothing, Then::Recommissioned, Then::NewerOperation, Then::UndoStarted, Then::MemberDied];
-    for (column, then) in cases.into_iter().enumerate() {
+    for (column, then) in later_events.into_iter().enumerate() {
         let world = original.fork();
         then.happen_in(&world).await;
 
-        for (reason, expected) in EXPECTED_ACTIONS {
+        for (reason, row) in EXPECTED_ACTIONS {
             let journals = journals_after(&records, reason, then);
             let cluster = cluster_with_journals(&world, journals, MemLock::default()).await;
             let case = format!("{reason:?} and {then:?}");
-            let expected = expected[column];
+            let expected = row[column];
 
-            // The library offers them in the history and, unless the operation has ended for good, in the
-            // list of unfinished ones.
-            let history = cluster.history().await.unwrap();
-            let observation = cluster.observe().await.unwrap();
-            let past = history.get(OUR_JOURNAL).unwrap();
-            assert_eq!(letters(&history.outlook(past, Some(&observation)).cures), expected, "{case}");
-            let unfinished = cluster.unfinished().await.unwrap();
-            let listed =
-                unfinished.iter().find(|it| it.past().id() == OUR_JOURNAL).map(|it| letters(it.cures()));
-            let is_unfinished = past.why().is_some();
-            assert_eq!(listed.as_deref(), is_unfinished.then_some(expected), "{case}");
-
-            // The program offers the same as commands and advice.
-            let global = global();
-            let place = JournalPlace::new(&cluster, Some("j".as_ref()));
-            let actions =
-                Survey::read(&global, &cluster, place).await.unwrap().actions(past, NO_JOURNAL_OPTION);
-            assert_eq!(actions.resume.is_some(), expected.contains('r'), "{case}");
-            assert_eq!(actions.undo.is_some(), expected.contains('u'), "{case}");
-            assert_eq!(actions.advice.len(), expected.matches(['p', 'g']).count(), "{case}");
+            assert_library_offers(&cluster, expected, &case).await;
+            assert_program_offers(&cluster, expected, &case).await;
         }
     }
 }
@@ -185,21 +193,23 @@ fn expected_actions_cover_every_stop_reason_in_the_schema() {
 
 #[tokio::test]
 async fn operation_counts_as_running_while_another_process_holds_its_lock() {
-    let (world, records) = scale_in_after_its_mark().await;
+    let (world, records) = scale_in_that_has_begun_to_decommission_n5().await;
     let Record::Begun { plan } = records[0].clone() else { panic!("a journal starts with its plan") };
     let lock = MemLock::default();
     let cluster = cluster_with_journals(&world, vec![records], lock.clone()).await;
 
-    // The journal records no end.
-    let why = async || cluster.history().await.unwrap().get(OUR_JOURNAL).unwrap().why();
+    // The journal records no end, so only the lock tells a running operation from an interrupted one.
+    let state = async || cluster.history().await.unwrap().get(OUR_JOURNAL).unwrap().why();
 
     // The lock's label names the plan, which ties its holder to that journal.
     let held = lock.acquire(&format!("scale-in plan {}", plan.id)).await.unwrap();
-    assert_eq!(why().await, Some(Why::Running));
-    assert!(cluster.unfinished().await.unwrap().is_empty());
+    assert_eq!(state().await, Some(Why::Running));
+    assert!(cluster.unfinished().await.unwrap().is_empty(), "a running operation must not be listed");
+
+    // Another change is told to wait first.
     let before_another_change = cluster.review(Change::remove(["n1"])).await.unwrap().first;
     assert!(matches!(before_another_change, Some(Cure::Wait(_))));
 
     drop(held);
-    assert_eq!(why().await, Some(Why::Interrupted));
+    assert_eq!(state().await, Some(Why::Interrupted));
 }
