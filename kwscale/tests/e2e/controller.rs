@@ -1,4 +1,4 @@
-//! A service with a controller. Each of its replicas is a process, so that it can be killed.
+//! A service with a controller. Each of its instances is a process, so that it can be killed.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -22,38 +22,43 @@ const SPEED: u32 = 5;
 const FENCING_SPEED: u32 = 20;
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
-pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks(case: &Case) {
+pub(crate) fn keeps_the_desired_members_although_one_of_two_instances_is_killed(case: &Case) {
     let Some(server) = Postgres::start() else { return };
     let lab = case.lab(4, SPEED, &["--ranges", "20"]);
-    lab.lab_command("add", &[]);
-    lab.lab_command("add", &[]);
+    for _spare in ["n5", "n6"] {
+        lab.lab_command("add", &[]);
+    }
     let clients = case.real.is_some().then(|| Clients::start(&lab));
     lab.await_store_gossip(SPEED);
 
+    // Two instances of the service share a lock and their journals in PostgreSQL.
     fs::write(lab.inside("password"), PASSWORD).unwrap();
     set_desired_members(&lab, "n1 n2 n3 n4");
     let cluster_files = ["a", "b"]
         .map(|name| lab.edited(&format!("{name}.toml"), |text| with_store(&text, name, &server.address())));
-    let mut replicas = Vec::from(cluster_files.each_ref().map(|file| start_replica(case, file)));
+    let mut instances = Vec::from(cluster_files.each_ref().map(|file| start_instance(case, file)));
 
+    // n3 is lost. The instance that replaces it is killed halfway.
     lab.lab_command("kill", &["n3"]);
     let mut acting = None;
     case.until("a spare has joined", 180, || {
-        replicas.iter_mut().for_each(Running::assert_running);
-        acting = replicas.iter().position(|replica| replica.stderr().contains("joined as node 5"));
+        instances.iter_mut().for_each(Running::assert_running);
+        acting = instances.iter().position(|instance| instance.stderr().contains("joined as node 5"));
         acting.is_some()
     });
-    replicas.remove(acting.unwrap()).signal(Signal::KILL);
+    instances.remove(acting.unwrap()).signal(Signal::KILL);
 
-    let mut survivor = replicas.remove(0);
+    // The other instance finishes the replacement. n3 has been fenced (switched off) only once.
+    let mut survivor = instances.remove(0);
     await_members(case, &lab, &mut survivor, &[1, 2, 4, 5]);
     assert_eq!(fs::read_to_string(lab.inside("fenced")).unwrap(), "n3\n");
     assert!(survivor.stderr().contains("decided: resume"), "{}", survivor.stderr());
 
-    // The spare n5 stands for n3.
+    // Add n6. The list may still name n3, because the controller counts its replacement n5 instead.
     set_desired_members(&lab, "n1 n2 n3 n4 n6");
     await_members(case, &lab, &mut survivor, &[1, 2, 4, 5, 6]);
 
+    // Remove n2.
     set_desired_members(&lab, "n1 n3 n4 n6");
     await_members(case, &lab, &mut survivor, &[1, 4, 5, 6]);
 
@@ -70,8 +75,9 @@ pub(crate) fn replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrink
     }
 }
 
+/// The node still runs, so the controller must fence it (switch it off) before it replaces it.
 pub(crate) fn fences_a_frozen_node(case: &Case) {
-    fences_a_running_node(case, |lab| {
+    assert_n3_is_fenced_and_replaced_after(case, |lab| {
         if case.real.is_some() {
             netns::on(lab, "n3", &["sh", "-c", "kill -STOP $(cat /run/kwbase.pid)"]);
         } else {
@@ -81,13 +87,14 @@ pub(crate) fn fences_a_frozen_node(case: &Case) {
     });
 }
 
+/// The node still runs, so the controller must fence it (switch it off) before it replaces it.
 pub(crate) fn fences_a_node_that_is_cut_off(case: &Case) {
-    fences_a_running_node(case, |lab| {
+    assert_n3_is_fenced_and_replaced_after(case, |lab| {
         Cut::Isolate("n3".to_owned()).begin(case, lab);
     });
 }
 
-fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
+fn assert_n3_is_fenced_and_replaced_after(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
     if !netns::can_create_hosts("controller_fences") {
         return;
     }
@@ -97,18 +104,18 @@ fn fences_a_running_node(case: &Case, disable_n3: impl Fn(&TestLab<'_>)) {
     lab.await_store_gossip(FENCING_SPEED);
 
     set_desired_members(&lab, "n1 n2 n3");
-    let mut replica = start_replica(case, &lab.cluster_file());
+    let mut instance = start_instance(case, &lab.cluster_file());
     disable_n3(&lab);
-    case.until("the controller asks for a spare", 120, || replica.stderr().contains("no spare is free"));
+    case.until("the controller asks for a spare", 120, || instance.stderr().contains("no spare is free"));
 
-    // SIGHUP makes the replica read the configuration with the new host.
+    // SIGHUP makes the instance read the configuration with the new host.
     lab.lab_command("add", &[]);
-    replica.signal(Signal::HUP);
-    await_members(case, &lab, &mut replica, &[1, 2, 4]);
+    instance.signal(Signal::HUP);
+    await_members(case, &lab, &mut instance, &[1, 2, 4]);
     assert_eq!(fs::read_to_string(lab.inside("fenced")).unwrap(), "n3, which ran\n");
 
-    replica.signal(Signal::TERM);
-    let log = replica.end(case).exit(0).stderr;
+    instance.signal(Signal::TERM);
+    let log = instance.end(case).exit(0).stderr;
     assert_eq!(
         (log.matches("alert:").count(), log.matches("cleared:").count()),
         (1, 1),
@@ -125,16 +132,16 @@ fn set_desired_members(lab: &TestLab<'_>, members: &str) {
     fs::rename(lab.inside("members.new"), lab.inside("members")).unwrap();
 }
 
-fn start_replica(case: &Case, file: &str) -> Running {
+fn start_instance(case: &Case, file: &str) -> Running {
     let mut command = Command::new(env::current_exe().unwrap());
     case.start_command(command.args(["--controller", file]), format!("controller {file}"))
 }
 
 #[track_caller]
-fn await_members(case: &Case, lab: &TestLab<'_>, replica: &mut Running, members: &[u64]) {
+fn await_members(case: &Case, lab: &TestLab<'_>, instance: &mut Running, members: &[u64]) {
     case.until("the cluster has the desired members", 400, || {
-        replica.assert_running();
-        let is_idle = replica.stderr().trim_end().ends_with("nothing to do");
+        instance.assert_running();
+        let is_idle = instance.stderr().trim_end().ends_with("nothing to do");
         is_idle
             && lab
                 .try_status()
@@ -142,8 +149,8 @@ fn await_members(case: &Case, lab: &TestLab<'_>, replica: &mut Running, members:
     });
 }
 
-/// The main function of a replica.
-pub(crate) async fn replica(file: &str) {
+/// The main function of an instance.
+pub(crate) async fn instance(file: &str) {
     let lab = LabSite(Path::new(file).parent().unwrap().to_owned());
     let mut limits = Limits::default();
     limits.interval = Duration::from_secs(1);

@@ -193,8 +193,8 @@ const SLOW: &[Entry] = &[
     ),
     both("controller_fences_a_frozen_node", controller::fences_a_frozen_node),
     both(
-        "controller_replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks",
-        controller::replaces_a_lost_node_although_a_replica_dies_then_grows_and_shrinks,
+        "controller_keeps_the_desired_members_although_one_of_two_instances_is_killed",
+        controller::keeps_the_desired_members_although_one_of_two_instances_is_killed,
     ),
     both("faults_lose_no_row_and_leave_nothing_behind", faults::lose_no_row_and_leave_nothing_behind),
     both(
@@ -230,8 +230,8 @@ const SLOW: &[Entry] = &[
     both("no_replica_moves_during_a_pause", pause::no_replica_moves_during_a_pause),
     both("signals_in_quick_succession_count_as_one", pause::signals_in_quick_succession_count_as_one),
     both(
-        "closing_the_terminal_before_until_pauses_at_once",
-        pause::closing_the_terminal_before_until_pauses_at_once,
+        "closing_the_terminal_brings_a_scheduled_pause_forward",
+        pause::closing_the_terminal_brings_a_scheduled_pause_forward,
     ),
     both(
         "pause_finds_an_older_operation_that_is_running",
@@ -433,8 +433,8 @@ const SLOW: &[Entry] = &[
     ),
     both("scale_in_resumes_after_ctrl_c", middle::scale_in_resumes_after_ctrl_c),
     sim_only(
-        "second_ctrl_c_names_the_danger_and_the_resume",
-        middle::second_ctrl_c_names_the_danger_and_the_resume,
+        "second_ctrl_c_exits_with_a_warning_and_the_resume_command",
+        middle::second_ctrl_c_exits_with_a_warning_and_the_resume_command,
         "it puts a slow program in the place of the simulator's",
     ),
     both("scale_in_resumes_after_sigkill", middle::scale_in_resumes_after_sigkill),
@@ -602,7 +602,7 @@ fn main() -> ExitCode {
     if let [_, flag, file] = &env::args().collect::<Vec<_>>()[..]
         && flag == "--controller"
     {
-        run(controller::replica(file));
+        run(controller::instance(file));
         return ExitCode::SUCCESS;
     }
 

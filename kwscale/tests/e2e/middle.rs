@@ -26,14 +26,14 @@ fn start_emptying_n5(case: &Case, lab: &TestLab<'_>) -> Running {
     running
 }
 
-/// The files that show how far a held `kwbase node decommission` has come.
-struct HeldMark {
+/// The files that show how far a blocked `kwbase node decommission` has come.
+struct BlockedDecommission {
     begun: PathBuf,
     over: PathBuf,
 }
 
 /// Wraps kwbase, so that a decommission creates `begun` and waits until that file is removed.
-fn hold_marks(lab: &TestLab<'_>) -> HeldMark {
+fn block_decommission_commands(lab: &TestLab<'_>) -> BlockedDecommission {
     // Use the command line: an RPC ends with its connection, but a command outlives its caller.
     lab.control("command-line");
 
@@ -56,7 +56,7 @@ while [ -e '{begun}' ]; do sleep 0.1; done
         over = over.display()
     );
     kwdb_scale_sim::programs::write_program(&program, &wrapper, 0o755).unwrap();
-    HeldMark { begun, over }
+    BlockedDecommission { begun, over }
 }
 
 fn assert_scaled_in(lab: &TestLab<'_>) {
@@ -75,11 +75,7 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     assert!(lab.status().marked(5), "the node must stay marked");
     lab.kwscale(&["status"]).exit(0).says(&["on request, without an undo", "continue with kwscale resume"]);
 
-    // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
-    let other = lab.kwscale(&["plan", "scale-in", "4"]);
-    let is_empty = other.code == Some(0) && other.stdout.contains("[drained-still-running]");
-    let is_refused = other.code == Some(REFUSED) && other.stdout.contains("[none-leaving]");
-    assert!(is_empty || is_refused, "{}", other.stdout);
+    another_scale_in_is_refused_unless_n5_is_already_empty(&lab);
 
     lab.kwscale(&["resume"]).exit(USAGE).says(&["--yes"]);
     lab.kwscale(&["resume", "--yes"]).exit(0);
@@ -87,15 +83,27 @@ pub(crate) fn scale_in_resumes_after_ctrl_c(case: &Case) {
     lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
 }
 
-/// A second Ctrl-C ends the guard too, so the warning must lead to a resume on this very cluster.
-pub(crate) fn second_ctrl_c_names_the_danger_and_the_resume(case: &Case) {
+fn another_scale_in_is_refused_unless_n5_is_already_empty(lab: &TestLab<'_>) {
+    // Another scale-in is refused while node 5 is leaving. On a busy machine, node 5 may already be empty.
+    let other = lab.kwscale(&["plan", "scale-in", "4"]);
+    let is_empty = other.code == Some(0) && other.stdout.contains("[drained-still-running]");
+    let is_refused = other.code == Some(REFUSED) && other.stdout.contains("[none-leaving]");
+    assert!(is_empty || is_refused, "{}", other.stdout);
+}
+
+/// After a second Ctrl-C, nothing guards the decommission against the failure of a member.
+pub(crate) fn second_ctrl_c_exits_with_a_warning_and_the_resume_command(case: &Case) {
     let lab = case.lab(5, SPEED, RANGES);
-    let mark = hold_marks(&lab);
+
+    // `kwbase node decommission` now creates the file `begun`, and waits until that is removed. Then it marks
+    // the node as decommissioning, and creates the file `over`.
+    let command = block_decommission_commands(&lab);
     let plan = lab.plan(&["scale-in", "5"]);
     let mut running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("the mark is begun", 60, || mark.begun.exists());
+    case.until("the command has begun", 60, || command.begun.exists());
 
-    // The first signal waits for the mark. Signals in quick succession count as one, so keep sending them.
+    // After the first signal, `kwscale` waits for the command. Signals in quick succession count as one, so
+    // keep sending them.
     case.until("kwscale exits", 30, || {
         running.signal(Signal::INT);
         !running.runs()
@@ -105,8 +113,8 @@ pub(crate) fn second_ctrl_c_names_the_danger_and_the_resume(case: &Case) {
     running.end(case).exit(STOPPED).says(&["node 5 may be marked", "removes live replicas", &resume]);
 
     // The warning is true: the command outlives `kwscale`, and sets the mark.
-    fs::remove_file(&mark.begun).unwrap();
-    case.until("node 5 is marked", 60, || mark.over.exists() && lab.status().marked(5));
+    fs::remove_file(&command.begun).unwrap();
+    case.until("node 5 is marked", 60, || command.over.exists() && lab.status().marked(5));
 }
 
 pub(crate) fn recommissioning_the_node_ends_its_scale_in(case: &Case) {
@@ -193,8 +201,12 @@ pub(crate) fn scale_in_resumes_after_sigkill(case: &Case) {
     lab.kwscale(&["resume", "--yes", "--format", "json"]).exit(0);
     assert_scaled_in(&lab);
 
+    older_journal_of_the_finished_plan_changes_nothing(&lab);
+}
+
+fn older_journal_of_the_finished_plan_changes_nothing(lab: &TestLab<'_>) {
     // An older, interrupted journal of the same plan counts as finished once that plan has succeeded.
-    let older = write_older_interrupted_journal(&lab);
+    let older = write_older_interrupted_journal(lab);
     let out = lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["no operation to resume"]);
     assert!(!out.stderr.contains("has not ended"), "{}", out.stderr);
 
@@ -218,11 +230,14 @@ fn write_older_interrupted_journal(lab: &TestLab<'_>) -> String {
 /// command.
 pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case) {
     let lab = case.lab(4, SPEED, RANGES);
-    let HeldMark { begun, over } = hold_marks(&lab);
+
+    // `kwbase node decommission` now creates the file `begun`, and waits until that is removed. Then it marks
+    // the node as decommissioning, and creates the file `over`.
+    let BlockedDecommission { begun, over } = block_decommission_commands(&lab);
 
     let plan = lab.plan(&["scale-in", "4"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
-    case.until("the mark is begun", 60, || begun.exists());
+    case.until("the command has begun", 60, || begun.exists());
     running.signal(Signal::KILL);
     assert_eq!(running.end(case).code, None, "kwscale exited before the kill");
     assert!(!lab.status().marked(4));
@@ -235,7 +250,7 @@ pub(crate) fn undo_waits_for_a_decommission_command_that_still_runs(case: &Case)
 
     fs::remove_file(&begun).unwrap();
     undo.end(case).exit(0);
-    assert!(over.exists(), "undone before the mark was over");
+    assert!(over.exists(), "the command must end before the undo does");
     let status = lab.status();
     assert_eq!((status.class(4), status.marked(4)), ("member", false));
 }

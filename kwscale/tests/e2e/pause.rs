@@ -103,13 +103,16 @@ fn start_moving(case: &Case, lab: &TestLab<'_>, args: &[&str]) -> Running {
     running
 }
 
+/// One signal stops an operation in an orderly way, with advice on how to continue. A second one would make
+/// `kwscale` exit at once.
 pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
     let speed = 2;
     let lab = case.lab(4, speed, &["--ranges", "60"]);
     let plan = lab.plan(&["scale-in", "4", "--pace", "server"]);
     let running = start_moving(case, &lab, &["apply", &plan, "--yes"]);
 
-    // Send two different signals, because the kernel merges pending signals of one kind.
+    // Freeze the process, so that SIGTERM and SIGINT arrive together. They differ because the kernel merges
+    // pending signals of one kind.
     for signal in [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT] {
         running.signal(signal);
     }
@@ -117,21 +120,23 @@ pub(crate) fn signals_in_quick_succession_count_as_one(case: &Case) {
     running.end(case).exit(STOPPED).says(&["continue with"]);
 }
 
-pub(crate) fn closing_the_terminal_before_until_pauses_at_once(case: &Case) {
+/// `--until 4h` schedules a pause. A pause takes back the decommission and restores the rate, whereas a stop
+/// leaves the node marked as decommissioning.
+pub(crate) fn closing_the_terminal_brings_a_scheduled_pause_forward(case: &Case) {
     let speed = 2;
     let lab = case.lab(4, speed, &["--ranges", "120"]);
     let recovery_rate = || observe(&lab)["settings"]["known"]["kv.snapshot_recovery.max_rate"].clone();
     let rate_before = recovery_rate();
-    assert!(rate_before.is_string(), "the rate is not observed");
+    assert!(rate_before.is_string(), "the rate must be known");
     let plan = lab.plan(&["scale-in", "4", "--rate", "128MiB", "--pace", "server"]);
 
-    // Ctrl-C only stops the operation.
+    // Ctrl-C only stops the operation, and warns that the pause will not happen.
     let running = start_moving(case, &lab, &["apply", &plan, "--yes", "--until", "4h"]);
     running.signal(Signal::INT);
     running.end(case).exit(STOPPED).says(&["will not happen", "kwscale pause"]);
     assert!(lab.status().marked(4));
 
-    // A terminal that closes sends SIGHUP.
+    // A terminal that closes sends SIGHUP, which pauses the operation at once.
     let running = start_moving(case, &lab, &["resume", "--yes", "--until", "4h"]);
     running.signal(Signal::HUP);
     let out = running.end(case).exit(STOPPED).says(&["paused after"]);
