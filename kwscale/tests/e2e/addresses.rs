@@ -85,7 +85,13 @@ pub(crate) fn addresses_match_in_any_letter_case_but_aliases_are_refused(case: &
     n4_joins_and_matches_in_another_letter_case(&lab);
     alias_of_n1_is_refused(&lab);
 
+    n4_is_stopped_and_safe_to_wipe_after_its_scale_in(&lab);
+}
+
+fn n4_is_stopped_and_safe_to_wipe_after_its_scale_in(lab: &TestLab<'_>) {
     lab.change(&["scale-in", "n4"]);
+
+    // A node that was stopped in an orderly way has this flag, unlike one that died.
     assert_eq!(lab.status().node(4).unwrap()["draining"], true);
     lab.kwscale(&["safe-to-wipe", "n4"]).exit(0).says(&["no process uses the directories of host n4"]);
 }
@@ -141,11 +147,13 @@ pub(crate) fn seed_of_another_cluster_is_skipped(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     let foreign = other.listen_addr("n1");
 
-    let mixed = lab.edited("mixed.toml", |text| with_seeds(&text, &[&foreign]));
+    // The seed reports another cluster id than the file has, so the configured host n1 is used instead.
+    let with_hosts = lab.edited("mixed.toml", |text| with_seeds(&text, &[&foreign]));
     let via = format!("via {}", lab.listen_addr("n1"));
-    lab.kwscale_with(&mixed, &["status"]).exit(0).says(&[&via, &format!("{foreign} is skipped")]);
-    lab.kwscale_with(&mixed, &["check", "reach", "n1", "n2", "n3", "--wait-healthy", "90s"]).exit(0);
+    lab.kwscale_with(&with_hosts, &["status"]).exit(0).says(&[&via, &format!("{foreign} is skipped")]);
+    lab.kwscale_with(&with_hosts, &["check", "reach", "n1", "n2", "n3", "--wait-healthy", "90s"]).exit(0);
 
-    let only = lab.edited("only.toml", |text| with_seeds(without_hosts(&text), &[&foreign]));
-    lab.kwscale_with(&only, &["status"]).exit(USAGE).says(&["correct the address or the id"]);
+    // Without configured hosts, no other address is left to try.
+    let seed_only = lab.edited("only.toml", |text| with_seeds(without_hosts(&text), &[&foreign]));
+    lab.kwscale_with(&seed_only, &["status"]).exit(USAGE).says(&["correct the address or the id"]);
 }

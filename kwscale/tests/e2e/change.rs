@@ -10,8 +10,7 @@ pub(crate) const REDISTRIBUTION: &str = "kv.allocator.ts_consider_rebalance.enab
 
 pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case) {
     let lab = case.lab(4, SPEED, &["--ranges", "12"]);
-    assert_eq!(lab.status().members(), [1, 2, 3, 4]);
-    lab.kwscale(&["status"]).exit(0).says(&["n1", "member", "replicas", "region=NODE1", "0 unavailable"]);
+    status_shows_four_healthy_members(&lab);
 
     let host = lab.lab_command("add", &[]).stdout;
     assert_eq!(host.trim(), "n5");
@@ -33,7 +32,15 @@ pub(crate) fn removed_host_rejoins_only_after_its_old_data_is_moved(case: &Case)
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4, 6], "removed"));
     assert_eq!(status.node(5).unwrap()["address"], status.node(6).unwrap()["address"]);
 
-    // Scale in by host name, which now resolves to node 6.
+    scale_in_by_host_name_removes_the_new_node_6(&lab);
+}
+
+fn status_shows_four_healthy_members(lab: &TestLab<'_>) {
+    assert_eq!(lab.status().members(), [1, 2, 3, 4]);
+    lab.kwscale(&["status"]).exit(0).says(&["n1", "member", "replicas", "region=NODE1", "0 unavailable"]);
+}
+
+fn scale_in_by_host_name_removes_the_new_node_6(lab: &TestLab<'_>) {
     lab.change(&["scale-in", "n5"]);
     let status = lab.status();
     assert_eq!(status.members(), [1, 2, 3, 4]);
@@ -144,8 +151,8 @@ pub(crate) fn scale_in_removes_two_of_six_nodes_at_once(case: &Case) {
     assert!(status.are_ranges_healthy());
 }
 
-/// With `--batch 1`, the second node is marked only after the first has stopped. The plan mentions the extra
-/// moves.
+/// To mark a node is to begin its decommission. With `--batch 1`, the second node is marked only after the
+/// first has stopped.
 pub(crate) fn batch_of_one_removes_two_nodes_in_turn(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "10"]);
     let plan = lab.plan(&["--batch", "1", "scale-in", "4", "5"]);
@@ -160,6 +167,7 @@ pub(crate) fn batch_of_one_removes_two_nodes_in_turn(case: &Case) {
 
     let outcome = applied.json();
     assert_eq!(outcome["stopped"], serde_json::json!([4, 5]));
+    // `means` says how the nodes were controlled: by "the admin RPC" or "the command line".
     assert!(outcome["means"].as_str().unwrap().starts_with("the "), "{outcome}");
 
     let status = lab.status();
@@ -225,9 +233,21 @@ pub(crate) fn single_replica_cluster_scales_out_but_refuses_scale_in(case: &Case
 
 pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
     let lab = case.lab(4, SPEED, &[]);
+    scale_in_leaves_n4_running_and_restores_redistribution(&lab);
+    recommission_makes_the_empty_n4_a_member_again(&lab);
+    if case.real.is_none() {
+        later_scale_in_stops_a_node_that_was_left_drained(&lab);
+    }
+
+    redistribution_off_stays_in_effect_after_the_scale_in(&lab);
+}
+
+fn scale_in_leaves_n4_running_and_restores_redistribution(lab: &TestLab<'_>) {
     let before = lab.status().0["settings"][REDISTRIBUTION].clone();
     assert_eq!(before, "true");
 
+    // `leave-drained` empties the node but lets it run. `off-during` turns the setting off only until the
+    // end.
     let out = lab.change(&["scale-in", "4", "--finish", "leave-drained", "--redistribution", "off-during"]);
     out.says(&["restore"]);
     let status = lab.status();
@@ -235,17 +255,15 @@ pub(crate) fn scale_in_honours_leave_drained_and_redistribution(case: &Case) {
     assert_eq!(status.node(4).unwrap()["replicas"], 0);
     assert_eq!(status.node(4).unwrap()["live"], true);
     assert_eq!(status.0["settings"][REDISTRIBUTION], "true");
+}
 
-    // Recommissioning makes the empty node a member again.
+fn recommission_makes_the_empty_n4_a_member_again(lab: &TestLab<'_>) {
     lab.kwscale(&["recommission", "4"]).exit(0).says(&["recommissioned: 4"]);
     assert_eq!(lab.status().members(), [1, 2, 3, 4]);
     lab.kwscale(&["recommission", "4"]).exit(0).says(&["not marked"]);
+}
 
-    if case.real.is_none() {
-        later_scale_in_stops_a_node_that_was_left_drained(&lab);
-    }
-
-    // `--redistribution off` stays in effect after the operation.
+fn redistribution_off_stays_in_effect_after_the_scale_in(lab: &TestLab<'_>) {
     lab.change(&["scale-in", "4", "--redistribution", "off", "--drain"]).says(&["drain node 4"]);
     let status = lab.status();
     assert_eq!(status.class(4), "removed");

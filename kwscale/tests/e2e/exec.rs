@@ -194,36 +194,46 @@ fn script_can_come_from_a_pipe(fleet: &Fleet<'_>, pipe: String) {
 pub(crate) fn exec_reports_each_failure_with_its_exit_code(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let fleet = Fleet::start(case, &program);
-    let good = fleet.address();
+
     // One address refuses connections. The other accepts them but never replies.
     let silent_listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (_taken, refusing) = refusing_address().unwrap();
+    let refusing = refusing.to_string();
     let silent = silent_listener.local_addr().unwrap().to_string();
     let script = fleet.write("script", "echo here\n");
 
-    let begun = Instant::now();
-    let hosts = format!("{refusing}\n{silent}\n{good}\n");
-    let out = fleet.exec(&hosts, &["--script", &script, "--deadline", "2s", "--rounds", "2"]).exit(REFUSED);
-    assert!(begun.elapsed() < SOON);
-    assert_eq!(out.stdout, format!("{good}: here\n{good}: here\n"));
-    for host in [refusing.to_string(), silent] {
-        let errors = errors_about(&out, &host);
-        assert!(errors.len() == 1 && errors[0].contains("cure: "), "{errors:?}");
-    }
-
+    unreachable_hosts_exit_with_3(&fleet, &refusing, &silent, &script);
     failed_commands_exit_with_1(&fleet);
     output_over_the_limit_is_a_failure(&fleet);
     output_that_a_background_process_keeps_open_is_no_failure(&fleet);
+    unreachable_host_takes_precedence_over_a_failed_command(&fleet, &refusing);
+    unusable_keys_are_named(&fleet);
+    missing_and_empty_files_are_named(&fleet, &script);
+}
 
-    // Exit code 3 for an unreachable host takes precedence over 1 for a failed command.
+fn unreachable_hosts_exit_with_3(fleet: &Fleet<'_>, refusing: &str, silent: &str, script: &str) {
+    let good = fleet.address();
+
+    // The good host runs both rounds. Each of the others is reported once, and does not hold it up for long.
+    let begun = Instant::now();
+    let hosts = format!("{refusing}\n{silent}\n{good}\n");
+    let out = fleet.exec(&hosts, &["--script", script, "--deadline", "2s", "--rounds", "2"]).exit(REFUSED);
+    assert!(begun.elapsed() < SOON);
+    assert_eq!(out.stdout, format!("{good}: here\n{good}: here\n"));
+    for host in [refusing, silent] {
+        let errors = errors_about(&out, host);
+        assert!(errors.len() == 1 && errors[0].contains("cure: "), "{errors:?}");
+    }
+}
+
+fn unreachable_host_takes_precedence_over_a_failed_command(fleet: &Fleet<'_>, refusing: &str) {
+    let good = fleet.address();
+
     fleet.exec(&format!("{refusing}\n{good}\n"), &["--command", "false"]).exit(REFUSED);
     let out = fleet.exec(&format!("{refusing}\n{good}\n"), &["--json", "--command", "false"]).exit(REFUSED);
     let mut exits: Vec<i64> = json_lines(&out).iter().map(|l| l["exit"].as_i64().unwrap()).collect();
     exits.sort_unstable();
     assert_eq!(exits, [FAILED, REFUSED].map(i64::from));
-
-    unusable_keys_are_named(&fleet);
-    missing_and_empty_files_are_named(&fleet, &script);
 }
 
 /// Commands that fail, are killed by a signal, do not exist, or time out.
@@ -433,18 +443,22 @@ pub(crate) fn exec_reaches_all_hosts_although_sshd_drops_connections(case: &Case
 
 pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
     let Some(program) = sshd::installed() else { return };
-    // Delay the session that kills the command, as a busy host would.
+
+    // `exec` kills a command through a new SSH session. If the file `slow` exists, this sshd delays the next
+    // session by three seconds, as a busy host would.
     let slow = "ForceCommand [ ! -e ~/slow ] || { rm -f ~/slow; sleep 3; }; eval \"$SSH_ORIGINAL_COMMAND\"";
     let fleet = Fleet::start_with(case, &program, &["127.0.0.2".to_owned()], slow);
+
+    // Each command appends its process id to a file, and then sleeps.
     let pids = fleet.path("pids");
-    let text = format!("echo $$ >>'{pids}'; exec sleep 300");
-    let args = ["--deadline", "300s", "--command", "sh", "-c", &text];
-    let started = || fs::read_to_string(&pids).unwrap_or_default();
+    let script = format!("echo $$ >>'{pids}'; exec sleep 300");
+    let args = ["--deadline", "300s", "--command", "sh", "-c", &script];
+    let started_pids = || fs::read_to_string(&pids).unwrap_or_default();
 
     for (signal, started_so_far) in [(Signal::INT, 2), (Signal::TERM, 4)] {
         let running = fleet.start_exec("127.0.0.1\n127.0.0.2\n", &args);
         case.until("both hosts have started one more command", 60, || {
-            started().lines().count() == started_so_far
+            started_pids().lines().count() == started_so_far
         });
 
         fleet.write("slow", "");
@@ -452,7 +466,7 @@ pub(crate) fn interrupted_exec_ends_its_commands_before_it_exits(case: &Case) {
 
         let out = running.end(case).exit(FAILED).says(&["interrupted"]);
         assert!(!out.stderr.contains("may still run"));
-        for pid in started().lines() {
+        for pid in started_pids().lines() {
             assert!(!Path::new("/proc").join(pid).exists(), "process {pid} outlived kwscale");
         }
     }
@@ -529,14 +543,19 @@ secure = false
     let two_rounds = ["--cluster", &cluster, "exec", "--script", &script, "--rounds", "2"];
     add_unusable_hosts(&fleet);
     unusable_hosts_do_not_affect_the_others(case, &two_rounds);
-
-    // The same holds for `kwscale hosts`.
-    let out =
-        case.kwscale(&["--cluster", &cluster, "hosts"]).exit(REFUSED).says(&["ProxyJump", "IdentityFile"]);
-    assert!(out.stderr.contains("could be inspected: keyless, proxied, wrong\n"), "{}", out.stderr);
-
+    hosts_command_names_the_unusable_hosts(case, &cluster);
     malformed_ssh_config_is_reported_once_and_nothing_runs(&fleet, &two_rounds);
-    case.kwscale(&["--cluster", &fleet.path("none.toml"), "exec", "--script", &script])
+    missing_cluster_toml_suggests_a_hosts_file(case, &fleet, &script);
+}
+
+fn hosts_command_names_the_unusable_hosts(case: &Case, cluster: &str) {
+    let out =
+        case.kwscale(&["--cluster", cluster, "hosts"]).exit(REFUSED).says(&["ProxyJump", "IdentityFile"]);
+    assert!(out.stderr.contains("could be inspected: keyless, proxied, wrong\n"), "{}", out.stderr);
+}
+
+fn missing_cluster_toml_suggests_a_hosts_file(case: &Case, fleet: &Fleet<'_>, script: &str) {
+    case.kwscale(&["--cluster", &fleet.path("none.toml"), "exec", "--script", script])
         .exit(USAGE)
         .says(&["none.toml", "--hosts-file"]);
 }

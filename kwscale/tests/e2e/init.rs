@@ -127,18 +127,28 @@ pub(crate) fn cures_of_mistakes_in_the_file_work(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
     lab.lab_command("add", &[]);
 
+    flag_with_a_space_is_refused_then_corrected(&lab);
+    corrected_host_is_accepted_with_an_environment_variable(case, &lab);
+    status_warns_that_the_journal_path_is_not_expanded(&lab);
+}
+
+fn flag_with_a_space_is_refused_then_corrected(lab: &TestLab<'_>) {
     // The file ends with the table of n4, so appended keys belong to that host.
     lab.rewrite(|text| text + "extra_flags = [\"--buffer-pool-size 4096\"]\n");
     lab.kwscale(&["check", "scale-out", "n4"]).exit(REFUSED).says(&["[host-extra-flags]", "--name=value"]);
     lab.rewrite(|text| text.replace("-size 4096", "-size=4096"));
+}
 
+fn corrected_host_is_accepted_with_an_environment_variable(case: &Case, lab: &TestLab<'_>) {
     // The hosts of real nodes have variables already.
     lab.rewrite(|text| match case.real {
         Some(_) => text.replace("env = {", "env = { A = \"100\","),
         None => text + "env = { A = \"100\" }\n",
     });
     lab.plan(&["scale-out", "n4"]);
+}
 
+fn status_warns_that_the_journal_path_is_not_expanded(lab: &TestLab<'_>) {
     lab.rewrite(|text| text.replace("kwscale-journal", "~/j"));
     lab.kwscale(&["status"]).exit(0).says(&["~ is not expanded in journal"]);
     lab.rewrite(|text| text.replace("~/j", "$HOME/j"));

@@ -22,6 +22,13 @@ const SPEED: u32 = 40;
 pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
 
+    scale_in_below_three_members_is_refused(&lab);
+    each_refusal_in_json_has_a_message_and_a_cure(&lab);
+    unknown_nodes_and_hosts_are_refused(&lab);
+    member_is_not_added_again(&lab);
+}
+
+fn scale_in_below_three_members_is_refused(lab: &TestLab<'_>) {
     let refused = lab.kwscale(&["plan", "scale-in", "3"]).exit(REFUSED).says(&["a minimum of 3", "cure"]);
     // Refusals come first, and the notes that always apply are only counted.
     assert!(refused.stdout.starts_with("refused: scale-in of n3 (node 3)\nrefused ["), "{}", refused.stdout);
@@ -31,7 +38,9 @@ pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
         refused.stdout
     );
     lab.kwscale(&["plan", "scale-in", "3", "--verbose"]).exit(REFUSED).says(&["info [note-off-peak]"]);
+}
 
+fn each_refusal_in_json_has_a_message_and_a_cure(lab: &TestLab<'_>) {
     let refused = lab.kwscale(&["check", "scale-in", "3", "--format", "json"]).exit(REFUSED).json();
     let findings = refused["findings"].as_array().unwrap();
     let refusals = Vec::from_iter(findings.iter().filter(|finding| finding["severity"] == "refuse"));
@@ -39,12 +48,16 @@ pub(crate) fn refuses_too_few_members_and_unknown_names(case: &Case) {
     for finding in refusals {
         assert!(finding["message"].is_string() && finding["cure"].is_string(), "{finding}");
     }
+}
 
+fn unknown_nodes_and_hosts_are_refused(lab: &TestLab<'_>) {
     lab.kwscale(&["plan", "scale-in", "99"]).exit(REFUSED).says(&["99", "cure"]);
     lab.kwscale(&["plan", "scale-in", "n9"]).exit(REFUSED).says(&["n9", "cure"]);
     lab.kwscale(&["plan", "scale-out", "n9"]).exit(REFUSED).says(&["n9", "cure"]);
     lab.kwscale(&["recommission", "99"]).exit(REFUSED).says(&["99"]);
+}
 
+fn member_is_not_added_again(lab: &TestLab<'_>) {
     // Adding a host that is already a member is refused or does nothing. It never starts a second node.
     let out = lab.kwscale(&["plan", "scale-out", "n3"]);
     assert!(out.code == Some(REFUSED) || out.stdout.contains("nothing to do"), "{}", out.stdout);
@@ -125,23 +138,33 @@ pub(crate) fn undo_restores_the_settings_of_a_killed_operation(case: &Case) {
     let lab = case.lab(5, SPEED, &["--ranges", "10"]);
 
     kill_scale_in_while_redistribution_is_off(case, &lab);
+
+    // The kill may come before or after node 5 is marked as decommissioning. If after, `recommission` must
+    // undo the operation too. Another scale-in is then killed for the steps below.
     if lab.status().marked(5) {
         lab.kwscale(&["recommission", "5"]).exit(0);
         assert!(!is_redistribution_off(&lab), "the undo puts the setting back");
         kill_scale_in_while_redistribution_is_off(case, &lab);
     }
 
-    // Another operation must not start while the setting is still changed.
-    let other = lab.path("other.json");
-    if lab.kwscale(&["plan", "scale-in", "4", "-o", &other]).code == Some(0) {
-        lab.kwscale(&["apply", &other, "--yes"]).exit(REFUSED).says(&[REDISTRIBUTION, "--undo"]);
-    }
+    no_other_operation_starts_while_the_setting_is_changed(&lab);
 
     lab.kwscale(&["resume", "--undo", "--yes"]).exit(0).says(&["undone"]);
     assert!(!is_redistribution_off(&lab) && lab.status().members() == [1, 2, 3, 4, 5]);
 
-    // A damaged journal does not prevent a recommission.
-    kill_scale_in_while_redistribution_is_off(case, &lab);
+    damaged_journal_prevents_a_resume_but_not_a_recommission(case, &lab);
+}
+
+fn no_other_operation_starts_while_the_setting_is_changed(lab: &TestLab<'_>) {
+    // Depending on the moment of the kill, the plan may be refused already.
+    let other = lab.path("other.json");
+    if lab.kwscale(&["plan", "scale-in", "4", "-o", &other]).code == Some(0) {
+        lab.kwscale(&["apply", &other, "--yes"]).exit(REFUSED).says(&[REDISTRIBUTION, "--undo"]);
+    }
+}
+
+fn damaged_journal_prevents_a_resume_but_not_a_recommission(case: &Case, lab: &TestLab<'_>) {
+    kill_scale_in_while_redistribution_is_off(case, lab);
     let newest = lab.damage_newest_journal();
     lab.kwscale(&["resume", "--yes"]).exit(USAGE).says(&["damaged", &newest.display().to_string()]);
     let out = lab.kwscale(&["recommission", "5"]).exit(0);
@@ -320,6 +343,13 @@ fn assert_one_line_error(out: &Out) {
 
 pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
     let lab = case.lab(3, SPEED, &[]);
+
+    user_without_the_admin_role_is_refused(&lab);
+    seeds_that_refuse_connections_are_named(&lab);
+    silent_seed_is_named_after_the_timeout(&lab);
+}
+
+fn user_without_the_admin_role_is_refused(lab: &TestLab<'_>) {
     lab.sql(&["CREATE USER alice"]);
     let file = lab.edited("alice.toml", |t| t.replace("user = \"root\"", "user = \"alice\""));
 
@@ -327,7 +357,9 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
         let out = lab.kwscale_with(&file, command).exit(REFUSED).says(&["alice", "admin"]);
         assert_one_line_error(&out);
     }
+}
 
+fn seeds_that_refuse_connections_are_named(lab: &TestLab<'_>) {
     // No seed accepts connections, and there are no configured hosts to fall back on.
     let file = lab.edited("dead.toml", |text| with_only_seeds(&text, &["127.0.0.1:1", "127.0.0.1:2"]));
     let out = lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&[
@@ -338,7 +370,9 @@ pub(crate) fn reports_missing_privileges_and_unreachable_seeds(case: &Case) {
     assert_one_line_error(&out);
     let error = lab.kwscale_with(&file, &["status", "--format", "json"]).exit(REFUSED).json();
     assert_eq!((error["exit"].as_i64(), error["kind"].as_str()), (Some(REFUSED.into()), Some("refused")));
+}
 
+fn silent_seed_is_named_after_the_timeout(lab: &TestLab<'_>) {
     // The seed accepts connections but never replies.
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = mute.local_addr().unwrap();
@@ -358,14 +392,21 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     let lab = case.lab(3, SPEED, &["--secure"]);
     lab.kwscale(&["status"]).exit(0);
 
+    ca_of_another_cluster_is_reported(&lab);
+    missing_or_malformed_client_key_is_named(&lab);
+    insecure_configuration_is_told_that_the_cluster_is_secure(&lab);
+}
+
+fn ca_of_another_cluster_is_reported(lab: &TestLab<'_>) {
     // A CA of another cluster, with client certificates to match.
     let other = lab.inside("other-certs");
     kwdb_scale_sim::certs::create(&other, &["127.0.0.1"], &["root"]).unwrap();
     let file = lab.edited("other.toml", |t| t.replacen("certs = \"certs\"", "certs = \"other-certs\"", 1));
     let out = lab.kwscale_with(&file, &["status"]).exit(REFUSED).says(&["not signed by the given CA"]);
     assert_one_line_error(&out);
+}
 
-    // A missing client key, and a malformed one.
+fn missing_or_malformed_client_key_is_named(lab: &TestLab<'_>) {
     let broken = lab.inside("broken-certs");
     fs::create_dir_all(&broken).unwrap();
     for name in ["ca.crt", "client.root.crt"] {
@@ -378,8 +419,9 @@ pub(crate) fn reports_a_wrong_ca_and_bad_client_keys(case: &Case) {
     }
     fs::write(broken.join("client.root.key"), "no key\n").unwrap();
     lab.kwscale_with(&file, &["status"]).exit(USAGE).says(&["client.root.key"]);
+}
 
-    // An insecure configuration for a secure cluster gets an error that says so.
+fn insecure_configuration_is_told_that_the_cluster_is_secure(lab: &TestLab<'_>) {
     let file = lab.edited("insecure.toml", |t| {
         t.replacen("secure = true", "secure = false", 1).replacen("certs = \"certs\"\n", "", 1)
     });

@@ -145,30 +145,56 @@ fn http_get(address: &str, target: &str) -> String {
 pub(crate) fn cluster_starts_and_answers_kwbase_commands(_: &Case) {
     let bench = start_bench(|options| options.nodes = 4);
 
+    node_status_lists_four_live_nodes(&bench);
+    second_init_fails(&bench);
+    version_is_printed(&bench);
+    unknown_command_fails(&bench);
+    missing_certificates_are_reported(&bench);
+    sql_command_runs_statements(&bench);
+    health_endpoint_reports_ready(&bench);
+    psql_connects_if_it_is_installed(&bench);
+}
+
+fn node_status_lists_four_live_nodes(bench: &Bench) {
     let rows = bench.status(&[]);
     assert_eq!(column(&rows, ID), ["1", "2", "3", "4"]);
     assert_eq!(column(&rows, IS_LIVE), ["true"; 4]);
     for (row, host) in rows.iter().zip(&bench.lab.info().hosts) {
         assert_eq!(row[ADDRESS], host.address.as_str());
     }
+}
 
+fn second_init_fails(bench: &Bench) {
     let again = bench.insecure("n1", &["init"]);
     assert_eq!(again.code, Some(1));
     assert!(again.err.contains("cluster has already been initialized"), "{}", again.err);
+}
 
+fn version_is_printed(bench: &Bench) {
     assert!(bench.kwbase(&["version"]).out.starts_with("KaiwuDB Version:  V3.2.1\n"));
+}
+
+fn unknown_command_fails(bench: &Bench) {
     let bogus = bench.kwbase(&["bogus"]);
     assert_eq!(bogus.code, Some(1));
+}
 
+fn missing_certificates_are_reported(bench: &Bench) {
     let secure = bench.kwbase(&["node", "status", "--certs-dir=/nonexistent", "--host=127.0.0.1:1"]);
     assert!(secure.err.starts_with("ERROR: cannot load certificates."), "{}", secure.err);
+}
 
+fn sql_command_runs_statements(bench: &Bench) {
     let sql = bench.insecure("n2", &["sql", "--format=csv", "-e", "SELECT 1; CREATE USER alice"]);
     assert_eq!((sql.out.as_str(), sql.code), ("?column?\n1\nCREATE USER\n", Some(0)));
+}
 
+fn health_endpoint_reports_ready(bench: &Bench) {
     let health = bench.host("n1").http_address.to_string();
     assert!(http_get(&health, "/health?ready=1").starts_with("HTTP/1.1 200 OK"));
+}
 
+fn psql_connects_if_it_is_installed(bench: &Bench) {
     if let Ok(psql) = Command::new("psql")
         .arg(format!("postgresql://root@{}/defaultdb?sslmode=disable", bench.host("n3").sql_address))
         .args(["-At", "-c", "select version()"])
@@ -265,7 +291,10 @@ pub(crate) fn killed_node_is_not_live_until_restarted(case: &Case) {
     assert!(matches!(bench.lab.restart("n4"), Err(LabError::Running(_))));
     case.until("n4 is back", 15, || column(&bench.status(&[]), IS_LIVE) == ["true"; 4]);
 
-    // SIGTERM drains the node before it exits.
+    sigterm_drains_the_restarted_node_before_it_exits(case, &bench, n4);
+}
+
+fn sigterm_drains_the_restarted_node_before_it_exits(case: &Case, bench: &Bench, n4: &LabHost) {
     assert!(Command::new("kill").args(["-TERM", &read_pid(n4)]).status().unwrap().success());
     case.until("n4 ended", 15, || !bench.lab.runs("n4").unwrap());
     let log = fs::read_to_string(n4.stores[0].join("logs/kwbase.log")).unwrap();
@@ -290,14 +319,20 @@ pub(crate) fn down_works_without_a_quorum(case: &Case) {
     let dir = tmp.path().join("lab");
     let options = || LabOptions { speed: SPEED, nodes: 3, ..LabOptions::new(&dir) };
     let lab = Lab::up(options()).unwrap();
-    assert!(matches!(Lab::up(options()), Err(LabError::NotEmpty(_))));
+    assert!(
+        matches!(Lab::up(options()), Err(LabError::NotEmpty(_))),
+        "a second lab must not use the directory"
+    );
 
     // Two of the three nodes die.
     lab.kill("n1").unwrap();
     lab.kill("n2").unwrap();
     let survivor = &lab.info().hosts[2];
     let host = format!("--host={}", survivor.address);
-    assert!(lab.kwbase(&["node", "status", &host], Duration::from_secs(20)).is_err());
+    assert!(
+        lab.kwbase(&["node", "status", &host], Duration::from_secs(20)).is_err(),
+        "the quorum must be lost"
+    );
     let pid = read_pid(survivor);
 
     // Open the lab by its directory alone, as a separate `kwscale` process does.
@@ -331,7 +366,10 @@ pub(crate) fn starts_nodes_after_its_executable_is_replaced(case: &Case) {
     if fs::hard_link(&own, &executable).is_err() {
         fs::copy(&own, &executable).unwrap();
     }
-    let mut bench = start_bench(|options| options.executable = Some(executable.clone()));
+    let mut bench = start_bench(|options| {
+        options.nodes = 4;
+        options.executable = Some(executable.clone());
+    });
 
     fs::remove_file(&executable).unwrap();
     fs::write(&executable, "no program").unwrap();
@@ -340,26 +378,20 @@ pub(crate) fn starts_nodes_after_its_executable_is_replaced(case: &Case) {
     bench.lab.restart("n2").unwrap();
     let host = bench.lab.add().unwrap();
     assert_eq!(bench.start(&host), Some(0));
-    case.until("it joined", 15, || column(&bench.status(&["--insecure"]), ID) == ["1", "2", "3", "4", "5"]);
+    case.until("the new node has joined", 15, || {
+        column(&bench.status(&["--insecure"]), ID) == ["1", "2", "3", "4", "5"]
+    });
 }
 
 pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
     const TABLE_RANGES: u32 = 20;
-    const REPLICAS_PER_RANGE: u32 = 3;
 
     let mut bench = start_bench(|options| {
         options.kwbase = case.real.clone();
+        options.nodes = 4;
         options.ranges = TABLE_RANGES;
     });
-    assert_eq!(bench.lab.info().speed, if case.real.is_some() { 1.0 } else { SPEED });
-
-    let rows = bench.status(&["--ranges", "--decommission"]);
-    assert_eq!(column(&rows, ID), ["1", "2", "3", "4"]);
-    for (row, host) in rows.iter().zip(&bench.lab.info().hosts) {
-        assert_eq!(row[ADDRESS], host.address.as_str());
-    }
-    let replicas: u32 = column(&rows, RANGES).iter().map(|n| n.parse::<u32>().unwrap()).sum();
-    assert!(replicas >= REPLICAS_PER_RANGE * TABLE_RANGES, "{rows:?}");
+    assert_four_nodes_started_as_configured(case, &bench, TABLE_RANGES);
 
     let host = bench.lab.add().unwrap();
     assert_eq!(bench.start(&host), Some(0));
@@ -370,6 +402,24 @@ pub(crate) fn a_node_joins_dies_and_comes_back(case: &Case) {
 
     bench.lab.restart("n5").unwrap();
     case.until("n5 is back", 15, || column(&bench.status(&[]), IS_LIVE) == ["true"; 5]);
+}
+
+fn assert_four_nodes_started_as_configured(case: &Case, bench: &Bench, table_ranges: u32) {
+    const REPLICAS_PER_RANGE: u32 = 3;
+
+    assert_eq!(
+        bench.lab.info().speed,
+        if case.real.is_some() { 1.0 } else { SPEED },
+        "real nodes run in real time"
+    );
+
+    let rows = bench.status(&["--ranges", "--decommission"]);
+    assert_eq!(column(&rows, ID), ["1", "2", "3", "4"]);
+    for (row, host) in rows.iter().zip(&bench.lab.info().hosts) {
+        assert_eq!(row[ADDRESS], host.address.as_str());
+    }
+    let replicas: u32 = column(&rows, RANGES).iter().map(|n| n.parse::<u32>().unwrap()).sum();
+    assert!(replicas >= REPLICAS_PER_RANGE * table_ranges, "{rows:?}");
 }
 
 pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
@@ -393,7 +443,8 @@ pub(crate) fn starts_a_secure_cluster_with_two_stores_per_node(case: &Case) {
         assert_eq!(text.lines().skip(1).count(), nodes * stores_per_node, "{text}");
     }
 
-    // Lose the quorum, so that no node can drain. Dropping the lab must still stop it.
+    // The lab is stopped when `bench` is dropped. Kill two of the three nodes first, to exercise that stop
+    // without a quorum.
     bench.lab.kill("n1").unwrap();
     bench.lab.kill("n2").unwrap();
 }
