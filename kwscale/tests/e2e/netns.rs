@@ -12,7 +12,7 @@ use std::time::Duration;
 use kwdb_scale_sim::lab;
 use rustix::process::Signal;
 
-use crate::pasted::AFTER_A_LOSS;
+use crate::pasted::RESUME_GONE;
 use crate::printed::{commands, form};
 use crate::support::{Case, REFUSED, STOPPED, TestLab, with_host_line};
 
@@ -299,6 +299,8 @@ pub(crate) fn scale_in_ends_once_its_machine_is_stated_to_be_gone(case: &Case) {
     let plan = lab.plan(&["scale-in", "n4", "--pace", "server"]);
     let running = lab.start(&["apply", &plan, "--yes"]);
     case.until("node 4 is marked", 60, || running.stderr().contains("is marked"));
+
+    // The leaving node's machine is lost: it is cut off from the network, and its node dies.
     lab.lab_command("cut", &["n4"]);
     lab.lab_command("kill", &["n4"]);
 
@@ -306,7 +308,8 @@ pub(crate) fn scale_in_ends_once_its_machine_is_stated_to_be_gone(case: &Case) {
     running.signal(Signal::INT);
     let stopped = running.end(case).exit(STOPPED);
 
-    let cure = commands(&stopped).into_iter().find(|command| form(command) == AFTER_A_LOSS).unwrap();
+    // Run the `kwscale resume --gone` command that the output suggests.
+    let cure = commands(&stopped).into_iter().find(|command| form(command) == RESUME_GONE).unwrap();
     case.paste_and_confirm(&lab.path(""), cure).exit(0).says(&["never come back: n4", "done in"]);
     assert_eq!(lab.status().members(), [1, 2, 3]);
     down(lab);
@@ -327,8 +330,10 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     let locality = format!("region=--x'$(touch${{IFS}}{CANARY})`touch${{IFS}}{CANARY}`;");
     lab.rewrite(|text| with_host_line(&text, "n5", &format!(r#"locality = "{locality}""#)));
 
+    // The transcript has every command and its output. The setup above has put the password there, so only
+    // further occurrences count.
     let times_password_shown = || case.transcript().matches(PASSWORD_MARKER).count();
-    let shown_by_the_test = times_password_shown();
+    let shown_by_the_setup = times_password_shown();
     only_the_right_password_is_accepted(&lab, &password);
     host_without_sshd_is_refused(&lab);
     changed_host_key_is_refused(&lab);
@@ -344,7 +349,7 @@ pub(crate) fn secure_scaling_with_sudo_never_prints_the_password(case: &Case) {
     let status = lab.status();
     assert_eq!((status.members(), status.class(5)), (vec![1, 2, 3, 4], "removed"));
 
-    assert_eq!(times_password_shown(), shown_by_the_test, "the password is printed");
+    assert_eq!(times_password_shown(), shown_by_the_setup, "kwscale must not print the password");
     assert_no_injected_command_ran(&lab);
     assert_no_journal_has_the_password(&lab);
 

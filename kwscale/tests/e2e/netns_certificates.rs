@@ -413,17 +413,20 @@ pub(crate) fn kill_in_any_phase_leaves_no_files_after_resume_or_undo(case: &Case
     let mut scene = Scene::new(case);
     let file = scene.lab.cluster_file();
     let text = fs::read_to_string(&file).unwrap();
-    // After an interrupted start, `resume` waits for `start_deadline` before it starts the node again.
-    // Shorten that.
+
+    // Shorten `start_deadline`, for which `resume` waits after an interrupted start. Lengthen `stays_down`,
+    // for which a stopped node is watched, so that the test has time to act in that phase.
     let policy = "[policy]\nstart_deadline = \"5s\"\n";
     let text = text.replace("[policy]\n", policy).replace("stays_down = \"500ms\"", "stays_down = \"3s\"");
     fs::write(&file, text).unwrap();
 
+    // Wrap kwbase in a script that can delay a certificate, so that a kill can hit its creation.
     scene.slow_down_kwbase("n1");
     assert_eq!(scene.lab.lab_command("add", &["--without-certs"]).stdout.trim(), "n5");
     scene.slow_down_kwbase("n5");
 
-    // Record the paths anew, so that the wrappers do not count as leftovers.
+    // Leftovers are found by comparing each host's paths with those from before. Record them anew, so that
+    // they include the wrappers.
     scene.before.clear();
     for host in HOSTS {
         scene.record_paths(host);

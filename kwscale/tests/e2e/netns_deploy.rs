@@ -260,6 +260,8 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
     lab.lab_command("add", &["--without-certs"]);
     use_real_script_if_given(&lab);
     let before = all_files(&lab);
+
+    // Enable the unit, so that the scale-in has to disable it.
     on(&lab, "n5", &["systemctl", "enable", "kaiwudb"]);
     assert_only_n1_has_the_ca_key(&lab);
 
@@ -268,7 +270,8 @@ pub(crate) fn secure_scaling_with_sudo_leaves_no_copy_of_the_ca_key(case: &Case)
     failed_joins_keep_the_archive_until_both_are_undone(&lab);
     undo_cleans_up_after_a_crash_during_the_join(case, &lab);
 
-    // The script deletes certificates that it does not recreate, such as this one. They must be restored.
+    // The last step has left `old.txt` on n5. Turn it into a user's key: `deploy.sh` deletes such keys during
+    // a join, and `kwscale` must restore them.
     on(&lab, "n5", &["sh", "-c", "cd /etc/kaiwudb/certs && mv old.txt client.alice.key"]);
     join_without_sudo_resumes_after_a_crash(case, &lab);
 

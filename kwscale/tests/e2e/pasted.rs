@@ -27,25 +27,29 @@ pub(crate) const CARRIED_OUT: &[&str] = &[
     "resume --undo",
     "watch",
     "watch --journal",
-    INIT,
-    INIT_SECURE,
+    INIT_WITHOUT_CERTS,
+    INIT_WITH_CERTS,
 ];
 /// The form that `netns.rs` pastes, because only there can a machine be lost.
-pub(crate) const AFTER_A_LOSS: &str = "resume --gone";
+pub(crate) const RESUME_GONE: &str = "resume --gone";
 const STEP_AFTER_JOIN: &str = "[2/3]";
-const INIT: &str = "init --seed";
-const INIT_SECURE: &str = "init --certs --seed";
+const INIT_WITHOUT_CERTS: &str = "init --seed";
+const INIT_WITH_CERTS: &str = "init --certs --seed";
 /// No `--journal` option.
 const DEFAULT_JOURNAL: &[&str] = &[];
 
+/// Each pasted command must work. The scenarios must cover every kind of suggestion that changes something or
+/// waits, except the `init` for a secure cluster.
 pub(crate) fn suggestions_work_on_an_insecure_cluster(case: &Case) {
-    let never_pasted = run_every_scenario(case, &[]);
-    assert_eq!(never_pasted, [INIT_SECURE]);
+    let never_pasted = paste_suggestions_in_every_scenario(case, &[]);
+    assert_eq!(never_pasted, [INIT_WITH_CERTS]);
 }
 
+/// Each pasted command must work. The scenarios must cover every kind of suggestion that changes something or
+/// waits, except the `init` for an insecure cluster.
 pub(crate) fn suggestions_work_on_a_secure_cluster(case: &Case) {
-    let never_pasted = run_every_scenario(case, &["--secure"]);
-    assert_eq!(never_pasted, [INIT]);
+    let never_pasted = paste_suggestions_in_every_scenario(case, &["--secure"]);
+    assert_eq!(never_pasted, [INIT_WITHOUT_CERTS]);
 }
 
 pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
@@ -54,9 +58,12 @@ pub(crate) fn suggestions_work_with_deploy_sh(case: &Case) {
     }
 
     let speed = 20;
-    let (lab, up) = case.lab_up(3, speed, &["--secure", "--hosts", "netns", "--method", "deploy.sh"]);
+    let (lab, output) = case.lab_up(3, speed, &["--secure", "--hosts", "netns", "--method", "deploy.sh"]);
     let mut operator = Operator::new(case, lab);
-    operator.tries_the_lab(&up);
+    operator.pastes_the_suggestions_of_lab_up(&output);
+
+    // On this secure lab, the suggested scale-out must have `--certificates`. `pasted` has the commands
+    // without their values.
     assert!(operator.pasted.contains("plan scale-out --certificates -o"));
 }
 
@@ -166,12 +173,12 @@ fn repeated_apply_points_to_the_stopped_operation(operator: &mut Operator<'_>) {
 
 /// Runs every scenario on a lab with these options. Returns the forms in `CARRIED_OUT` that were never
 /// pasted.
-fn run_every_scenario(case: &Case, options: &[&str]) -> Vec<&'static str> {
+fn paste_suggestions_in_every_scenario(case: &Case, options: &[&str]) -> Vec<&'static str> {
     let (lab, up) = case.lab_up(3, SPEED, options);
     let mut operator = Operator::new(case, lab);
 
     operator.describes_the_cluster();
-    operator.tries_the_lab(&up);
+    operator.pastes_the_suggestions_of_lab_up(&up);
 
     operator.lab.slow_the_stop();
     operator.undoes_twice_then_resumes(DEFAULT_JOURNAL);
@@ -264,7 +271,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Runs the commands that `lab up` suggests, except `lab down`.
-    fn tries_the_lab(&mut self, up: &Out) {
+    fn pastes_the_suggestions_of_lab_up(&mut self, up: &Out) {
         let export = up.stderr.lines().find(|line| line.contains("export ")).unwrap();
         let suggested = commands(up);
         let (_lab_down, others) = suggested.split_last().unwrap();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 
-use crate::pasted::{AFTER_A_LOSS, CARRIED_OUT};
+use crate::pasted::{CARRIED_OUT, RESUME_GONE};
 use crate::support::{Case, Out, REFUSED};
 
 const READ_ONLY_VERBS: [&str; 8] =
@@ -102,7 +102,7 @@ pub(crate) fn check_suggestions(case: &Case, out: &Out) {
 
 fn assert_a_case_pastes(command: &str) {
     let form = form(command);
-    let is_pasted = CARRIED_OUT.contains(&form.as_str()) || form == AFTER_A_LOSS;
+    let is_pasted = CARRIED_OUT.contains(&form.as_str()) || form == RESUME_GONE;
     assert!(is_pasted, "a message printed `{command}`, and no case pastes `{form}`: add it to pasted.rs");
 }
 
