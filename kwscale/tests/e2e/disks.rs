@@ -8,7 +8,7 @@ const SPEED: u32 = 40;
 const DEFAULT_DIR: &str = "/var/lib/kaiwudb/tsdb";
 const OTHER_DIR: &str = "/tmp/ts";
 /// The time-series directory of each node that stays.
-const DIRECTORIES: [(u64, &str); 3] = [(1, DEFAULT_DIR), (2, DEFAULT_DIR), (3, OTHER_DIR)];
+const TIME_SERIES_DIRS: [(u64, &str); 3] = [(1, DEFAULT_DIR), (2, DEFAULT_DIR), (3, OTHER_DIR)];
 
 pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
     if !can_create_hosts("scale_in_is_refused_if_time_series_disks_are_full") {
@@ -19,8 +19,8 @@ pub(crate) fn scale_in_is_refused_if_time_series_disks_are_full(case: &Case) {
     mount_full_disks(&lab);
     refusal_names_each_full_disk(&lab);
 
-    // With space on the disks, the scale-in can be planned.
-    for (node, directory) in DIRECTORIES {
+    // The file `rows` fills each disk. Without it, the scale-in can be planned.
+    for (node, directory) in TIME_SERIES_DIRS {
         on(&lab, &format!("n{node}"), &["rm", &format!("{directory}/rows")]);
     }
     lab.plan(&["scale-in", "n4"]);
@@ -47,7 +47,7 @@ fn refusal_names_each_full_disk(lab: &TestLab<'_>) {
     let refused = lab.kwscale(&["check", "scale-in", "n4"]).exit(REFUSED);
 
     let status = lab.status();
-    for (node, directory) in DIRECTORIES {
+    for (node, directory) in TIME_SERIES_DIRS {
         let store = &status.node(node).unwrap()["stores"][0];
         let disk = format!("disk of s{store} (host n{node}, {directory})");
         // 940 of 1000 KiB are used, and the limit is 92.5 %. The excess is 15 KiB, or 15360 bytes.
@@ -74,17 +74,20 @@ fn status_diagnoses_the_disk_of_a_dead_node(case: &Case, lab: &TestLab<'_>) {
 pub(crate) fn check_reports_store_flags_that_differ_from_the_configuration(case: &Case) {
     let lab = case.lab(3, SPEED, &["--ranges", "4"]);
     lab.lab_command("add", &[]);
+
+    // n4 joins with a separate store for time-series data.
     let ts_store = lab.path("ts");
-    let line = format!("ts_store = [\"{ts_store}\"]\n");
-    lab.rewrite(|text| with_host_line(&text, "n4", line.trim_end()));
+    let ts_store_line = format!("ts_store = [\"{ts_store}\"]\n");
+    lab.rewrite(|text| with_host_line(&text, "n4", ts_store_line.trim_end()));
     lab.change(&["scale-out", "n4", "--no-await-balance"]);
 
+    // Nothing is reported while the configuration matches the flags of the running nodes.
     let check = ["check", "scale-in", "n3", "--wait-healthy", "90s"];
     assert!(!lab.kwscale(&check).exit(0).stdout.contains("--ts-store"));
 
     // The configuration lacks n4's time-series store, or names another.
-    for wrong in ["", &line.replace("/ts\"", "/elsewhere\"")] {
-        let file = lab.edited("wrong.toml", |text| text.replace(&line, wrong));
+    for wrong in ["", &ts_store_line.replace("/ts\"", "/elsewhere\"")] {
+        let file = lab.edited("wrong.toml", |text| text.replace(&ts_store_line, wrong));
         lab.kwscale_with(&file, &check).exit(0).says(&[&format!("host n4 runs with --ts-store={ts_store}")]);
     }
 

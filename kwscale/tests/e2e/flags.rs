@@ -22,14 +22,19 @@ pub(crate) async fn different_max_offset_is_refused_wherever_it_is_set() {
     let bench = Bench::adjusted(3, |name, standin, _| standin.container = name == "d2");
     hosts_without_an_offset_are_accepted(&bench);
 
+    // The checks read d1's environment file. Add a password to it, which no output below may show.
     let with_password = format!("PASSWORD={PASSWORD}\nKAIWUDB_START_ARG=");
     bench.replace_in_file("d1", ENVIRONMENT, "KAIWUDB_START_ARG=", &with_password);
+
+    // The places are `cluster.toml`, the environment file, the unit and the compose file.
     assert_verdict_in_each_place(&bench, "100ms", Verdict::Refused { shown_as: "100ms" });
     assert_verdict_in_each_place(&bench, "1s", Verdict::Refused { shown_as: "1000ms" });
     assert_verdict_in_each_place(&bench, "0.5s", Verdict::Accepted);
 
     // `cluster.toml` accepts the offset only as `max_offset`, not in `extra_flags`.
     assert_extra_flag_fails(&bench, "--max-offset", "1s", USAGE);
+
+    // A cluster name that differs from the members' is refused too.
     assert_extra_flag_fails(&bench, "--cluster-name", "other", REFUSED);
 
     host_with_the_members_offset_joins(&bench);

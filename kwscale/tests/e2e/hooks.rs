@@ -45,7 +45,7 @@ pub(crate) fn hooks_run_again_after_failure_timeout_or_kill(case: &Case) {
     write_script(&lab.inside("hook"), HOOK);
     malformed_hooks_are_reported(&lab);
 
-    // A plan with hooks cannot be applied without them.
+    // The hook's argument has shell syntax, which must reach it unchanged.
     let hook = r#"["./hook", "$(hunter2); *"]"#;
     let hooks = format!(
         r#"
@@ -58,7 +58,10 @@ deadline = "3s"
     lab.rewrite(|text| text + &hooks);
     let plan = lab.plan(&["scale-in", "n4"]);
     lab.kwscale(&["show", &plan]).exit(0).says(&["run the leaving hook for n4"]);
-    assert!(!fs::read_to_string(&plan).unwrap().contains("hook-programs"));
+    let missing_program_warning = "hook-programs";
+    assert!(!fs::read_to_string(&plan).unwrap().contains(missing_program_warning));
+
+    // A plan with hooks cannot be applied without them.
     lab.kwscale_with(&without_hooks, &["apply", &plan, "--yes"]).exit(REFUSED).says(&["hooks"]);
 
     failing_hook_stops_the_operation(&lab, &plan);
@@ -66,6 +69,8 @@ deadline = "3s"
     hook_blocks_until_its_deadline_and_then_until_a_kill(case, &lab);
     hook_succeeds_and_inherits_all_but_the_password(case, &lab);
 
+    // Each call has logged the hook's name, the host, the node id, its address, whether it is gone, and the
+    // argument.
     let line = |hook| format!("{hook} n4 4 {} false $(hunter2); *\n", lab.listen_addr("n4"));
     let attempts = ["failed", "timed out", "killed", "succeeded"];
     assert_eq!(hook_log(&lab), line("leaving").repeat(attempts.len()) + &line("removed"));
@@ -168,6 +173,8 @@ pub(crate) fn haproxy_clients_see_no_error_during_a_replace(case: &Case) {
 
     no_statement_fails_while_n4_replaces_n3(case, &lab, port);
 
+    // Both nodes have served clients, and the hooks have put n3 into maintenance. `L7OK` is HAProxy's code
+    // for a passed HTTP health check.
     let show_stats = format!("echo 'show stat' | socat - UNIX-CONNECT:{socket}");
     let stats = case.run(Path::new("sh"), &["-c", &show_stats]).stdout;
     assert_server_was_used(&stats, "n3", "MAINT");

@@ -16,6 +16,8 @@ use crate::support::Case;
 const SPEED: u32 = 40;
 const PATIENCE: Duration = Duration::from_secs(120);
 
+/// The service gets its configuration, certificates and SSH key from environment variables. It adds n4 over
+/// SSH, with newly issued certificates, and removes it again.
 pub(crate) fn service_needs_no_files(case: &Case) {
     let Some(program) = sshd::installed() else { return };
     let server = Sshd::start(&program, "");
@@ -51,7 +53,7 @@ pub(crate) fn service_needs_no_files(case: &Case) {
 
     assert_eq!(lab.status().class(4), "removed");
     assert!(lab.inside("n4-certs/node.key").exists());
-    assert!(!lab.inside("n4-certs/ca.key").exists());
+    assert!(!lab.inside("n4-certs/ca.key").exists(), "the key of the CA must stay on n1");
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0, "the service wrote into its home");
 }
 

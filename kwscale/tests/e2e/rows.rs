@@ -43,15 +43,21 @@ pub(crate) fn scale_in_keeps_time_series_rows(case: &Case) {
     }
 }
 
+/// A short replica has fewer time-series rows than the others of its range. After n3 has lost rows, a
+/// scale-out is refused, and the change that the refusal suggests makes all replicas equal again.
 pub(crate) fn short_replicas_are_cured_among_three(case: &Case) {
-    short_replicas_are_cured(case, 3);
+    let members = 3;
+    lose_rows_on_n3_and_apply_the_suggested_cure(case, members);
 }
 
+/// A short replica has fewer time-series rows than the others of its range. After n3 has lost rows, a
+/// scale-out is refused, and the change that the refusal suggests makes all replicas equal again.
 pub(crate) fn short_replicas_are_cured_among_four(case: &Case) {
-    short_replicas_are_cured(case, 4);
+    let members = 4;
+    lose_rows_on_n3_and_apply_the_suggested_cure(case, members);
 }
 
-fn short_replicas_are_cured(case: &Case, members: u32) {
+fn lose_rows_on_n3_and_apply_the_suggested_cure(case: &Case, members: u32) {
     let speed = 20;
     let lab = case.lab(members, speed, &["--ranges", "4"]);
     lab.lab_command("add", &[]);

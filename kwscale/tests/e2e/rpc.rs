@@ -270,6 +270,7 @@ fn scale_in_ends_once_its_dead_gateway_is_back(case: &Case, lab: &TestLab<'_>) {
     assert_scaled_in(lab);
 }
 
+/// Of three members, n2 may stop only if the ranges' leaders confirm that the other two have caught up.
 pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
     let speed = 20;
     let lab = case.lab(3, speed, &["--secure", "--ranges", "20"]);
@@ -287,9 +288,11 @@ pub(crate) fn ok_to_stop_waits_for_a_restarted_node(case: &Case) {
     case.until("n3 is live", 30, || lab.status().class(3) == "member");
     lab.kwscale(&["ok-to-stop", "n2", "--wait", "3s"]).exit(REFUSED).says(&["node 3 is catching up on"]);
 
+    // Only the admin RPC can ask the leaders. Without it, the answer is yes, with a caveat.
     lab.control("command-line");
     lab.kwscale(&["ok-to-stop", "n2"]).exit(0).says(&["was not tested", "command-line"]);
 
+    // With the RPC and a higher rate, n3 catches up while `ok-to-stop` waits.
     lab.control("auto");
     restart_n3_with_rate("256KiB");
     lab.kwscale(&["ok-to-stop", "n2", "--wait", "4m"]).exit(0).says(&["leaders confirm"]);

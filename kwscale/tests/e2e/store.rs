@@ -150,42 +150,49 @@ fn cluster_is_refused_as_its_own_store(site: &Site<'_>) {
 pub(crate) fn store_lets_another_machine_replace_a_killed_or_frozen_one(case: &Case) {
     let Some(site) = Site::new(case, LabOptions { nodes: 6, speed: 2, ranges: 200 }) else { return };
     let plan = site.lab.plan(&["scale-in", "6", "--pace", "server"]);
-    let mut killed = site.start(A, &["apply", &plan, "--yes"]);
-    site.wait_for(&mut killed, "replicas left");
-    case.until("the lease no longer covers the mark", 30, || {
+    let mut on_a = site.start(A, &["apply", &plan, "--yes"]);
+    site.wait_for(&mut on_a, "replicas left");
+
+    // Machine A has extended its lock for the decommission call. Wait until that extension is over, so that
+    // the lock expires soon after A is killed.
+    case.until("the lock is no longer extended", 30, || {
         site.server.sql("SELECT extended_until <= renewed_until FROM kwscale_lock").trim() == "t"
     });
 
     // A is killed, and B takes over.
-    killed.signal(Signal::KILL);
-    let mut frozen = site.take_over(B);
-    site.wait_for(&mut frozen, "replicas left");
+    on_a.signal(Signal::KILL);
+    let mut on_b = site.take_over(B);
+    site.wait_for(&mut on_b, "replicas left");
 
     // B freezes, and A takes over. B stops when it wakes up.
-    frozen.signal(Signal::STOP);
-    let mut last = site.take_over(A);
-    site.wait_for(&mut last, "replicas left");
-    frozen.signal(Signal::CONT);
-    frozen.end(case).exit(STOPPED).says(&["another process has taken over the lock"]);
+    on_b.signal(Signal::STOP);
+    let mut again_on_a = site.take_over(A);
+    site.wait_for(&mut again_on_a, "replicas left");
+    on_b.signal(Signal::CONT);
+    on_b.end(case).exit(STOPPED).says(&["another process has taken over the lock"]);
 
+    // All three processes have worked on one operation, which can still be paused and undone.
     site.on(B, &["pause"]).exit(0);
-    last.end(case).exit(STOPPED);
+    again_on_a.end(case).exit(STOPPED);
     site.on(B, &["resume", "--undo", "--yes"]).exit(0);
     assert_eq!(site.history_results(A), ["undone"]);
 }
 
+/// If a member fails while five nodes shrink to four, KWDB removes live replicas. The guard of a scale-in
+/// prevents that by recommissioning the leaving node. A repair is the removal of a dead node with `--gone`.
 pub(crate) fn store_outage_prevents_neither_the_guard_nor_a_repair(case: &Case) {
     let speed = 2;
     let Some(site) = Site::new(case, LabOptions { nodes: 5, speed, ranges: 40 }) else { return };
     site.lab.await_store_gossip(speed);
 
-    // Without the admin RPC, ranges take minutes to drop their replicas.
+    // Without the admin RPC, ranges take minutes to drop their replicas, which leaves time to kill a member.
     site.lab.control("command-line");
     let plan = site.lab.plan(&["scale-in", "5", "--pace", "server"]);
     let slow = site.lab.edited("a.toml", |text| with_store(&text, "a", &site.server.address()));
     let mut applying = case.start(&["--cluster", &slow, "apply", &plan, "--yes"], &[]);
     site.wait_for(&mut applying, STEP_AFTER_MARK);
 
+    // The store fails, and then a member. The guard acts although it cannot write to the journal.
     site.server.down();
     site.lab.lab_command("kill", &["n2"]);
     applying.end(case).exit(STOPPED).says(&["could not record", "n5 (node 5) was recommissioned"]);
@@ -227,13 +234,15 @@ fn interrupted_repair_comes_first(site: &Site<'_>, ordinary_plan: &str) {
     assert_eq!(site.lab.status().members(), [1, 3, 4, 5]);
 }
 
+/// Two clusters, north and south, use one store. By mistake, both are configured with the name "north" in it.
 pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     let Some(north) = Site::new(case, LabOptions { nodes: 4, speed: 5, ranges: 20 }) else { return };
     let south = case.lab(4, SOUTH_SPEED, &["--ranges", "5"]);
     let south_plan = south.plan(&["scale-in", "4"]);
     fs::write(south.inside("password"), PASSWORD).unwrap();
-    // Only the journal directory is called south. In the store, both clusters have the name north.
-    south.rewrite(|text| with_store(&text, "south", &north.server.address()));
+
+    let journal_directory = "south";
+    south.rewrite(|text| with_store(&text, journal_directory, &north.server.address()));
 
     // North's operation must outlast everything that south tries.
     north.lab.sql(&["SET CLUSTER SETTING kv.snapshot_recovery.max_rate = '4KiB'"]);
@@ -246,7 +255,7 @@ pub(crate) fn store_of_another_cluster_is_left_alone(case: &Case) {
     norths_members_do_not_stand_in_for_souths(&south);
     assert_eq!(north.history_results(B), ["running"]);
 
-    // The id decides for a configuration that reaches north by another name.
+    // A configuration that spells north's addresses differently may pause it, because the cluster id matches.
     let alias = north.lab.edited("alias.toml", |text| {
         with_store(&text.replace("127.0.0.1", "localhost"), "c", &north.server.address())
     });

@@ -3,6 +3,8 @@
 use crate::printed::commands;
 use crate::support::{Case, REFUSED, STEP_AFTER_MARK};
 
+/// If a member fails while five nodes shrink to four, KWDB removes live replicas. The guard of a scale-in
+/// prevents that by recommissioning the leaving node, and decommissions it again once the member is back.
 pub(crate) fn finishes_a_manual_decommission_despite_a_member_failure(case: &Case) {
     let speed = 2;
     let lab = case.lab(5, speed, &["--ranges", "40"]);

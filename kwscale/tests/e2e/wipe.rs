@@ -24,18 +24,18 @@ pub(crate) fn refuses_to_wipe_a_store_that_a_node_uses(case: &Case) {
 
     // A time-series directory has no lock file, but its use is still detected.
     let with_ts_store = configure_ts_store(&lab, &home.join("ts"));
-    let pid = start_node_by_hand(case, &lab, "exec \"$@\" --store=new --ts-store=ts", &home);
+    let ts_store_user = start_node_by_hand(case, &lab, "exec \"$@\" --store=new --ts-store=ts", &home);
     let refused = lab.kwscale_with(&with_ts_store, &["safe-to-wipe", "n4"]).exit(REFUSED);
     refused.says(&["is in use by", "a node that has data there"]);
     let wipe = ["plan", "scale-out", "n4", "--wipe-old-data=delete"];
     lab.kwscale_with(&with_ts_store, &wipe)
         .exit(REFUSED)
-        .says(&[&format!("process {}", pid.as_raw_nonzero())]);
+        .says(&[&format!("process {}", ts_store_user.as_raw_nonzero())]);
 
-    // Kill this node last. A second dead member could cost a range its quorum, and `safe-to-wipe` would then
-    // not inspect the host.
+    // The node with the time-series directory stays alive during the next step. If it were dead too, a range
+    // could lose its quorum, and `safe-to-wipe` would refuse without inspecting the host.
     refuses_a_store_that_is_mounted_elsewhere(case, &lab, &home);
-    kill_node(case, pid);
+    kill_node(case, ts_store_user);
 }
 
 fn refuses_a_store_with_a_relative_or_linked_path(case: &Case, lab: &TestLab<'_>, home: &Path) {

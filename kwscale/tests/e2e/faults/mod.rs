@@ -64,17 +64,22 @@ enum Failing {
     Network,
 }
 
+/// Nodes are killed or frozen during random changes, or the process that makes the change is killed.
+/// Afterwards, every range must have its replicas, the cluster settings must be restored, and no row may be
+/// missing.
 pub(crate) fn lose_no_row_and_leave_nothing_behind(case: &Case) {
-    run_seeds(case, Failing::Processes);
+    run_random_changes_and_check_the_cluster(case, Failing::Processes);
 }
 
+/// The network is cut during random changes. Afterwards, every range must have its replicas, the cluster
+/// settings must be restored, and no row may be missing.
 pub(crate) fn cuts_lose_no_row_and_leave_nothing_behind(case: &Case) {
     if netns::can_create_hosts("faults_cuts") {
-        run_seeds(case, Failing::Network);
+        run_random_changes_and_check_the_cluster(case, Failing::Network);
     }
 }
 
-fn run_seeds(case: &Case, failing: Failing) {
+fn run_random_changes_and_check_the_cluster(case: &Case, failing: Failing) {
     let list = env::var("KWDB_SCALE_FAULT_SEEDS").unwrap_or_else(|_| "1".to_owned());
     let Ok(seeds) = list.split(',').map(|seed| seed.trim().parse()).collect::<Result<Vec<u64>, _>>() else {
         panic!("KWDB_SCALE_FAULT_SEEDS is {list:?}; write a list of numbers, such as 1,2,3");

@@ -17,14 +17,18 @@ fn printed_line(out: &Out, start: &str) -> String {
     printed_lines(out, start, 1)
 }
 
+/// On a cluster of db1, db2 and db3, a new operator writes `cluster.toml`, adds db4, removes db1, and
+/// prepares to add db5. `ops` runs a line in the operator's shell on db1.
 pub(crate) fn first_day(case: &Case) {
     let Some(fleet) = Fleet::up(case, Layout::Bare) else { return };
     let ops = |line: &str| fleet.ops_on("db1", line);
     fleet.root("db1", "ln -s /run/kwdb-lab/kwbase /usr/bin/kwscale");
-    ops("mv .ssh/id_ed25519 .ssh/kwdb").exit(0);
 
+    // The SSH key has an unusual name, so `init` will need `--ssh-key`.
+    ops("mv .ssh/id_ed25519 .ssh/kwdb").exit(0);
     messages_lead_to_a_working_init(ops);
 
+    // db4 is not configured yet. The refusal prints a table for it, which the operator fills in.
     let unknown = ops("kwscale plan scale-out db4").exit(REFUSED);
     let header_and_four_keys = 5;
     let table_of_db4 =
@@ -42,11 +46,14 @@ pub(crate) fn first_day(case: &Case) {
     ops("kwscale apply plan.json --until '2020-01-01 06:00'").exit(USAGE).says(&["has passed"]);
     local_sudo_keeps_its_password_and_its_deadline(&fleet, ops);
 
+    // db1 is the `ca_host`, which issues certificates, so the plan suggests another one.
     change("scale-in db1").says(&["ca_host = \"db2\""]);
     ops("kwscale safe-to-wipe db1").exit(0);
     let delete_table_of_db1 =
         r#"awk -v RS= -v ORS='\n\n' '!/name = "db1"/' cluster.toml >new.toml; mv new.toml cluster.toml"#;
     ops(delete_table_of_db1).exit(0);
+
+    // `status` points out that `ca_host` still names the deleted host.
     ops("kwscale status").exit(0).says(&["3 live members", "ca_host 'db1'"]);
 
     fleet.boot_db5();
