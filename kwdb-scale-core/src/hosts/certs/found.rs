@@ -154,7 +154,7 @@ c2VjcmV0
     }
 
     #[test]
-    fn an_archive_whose_key_does_not_match_its_certificate_is_unusable() {
+    fn an_archive_is_usable_only_with_the_key_of_its_certificate() {
         let dir = std::env::temp_dir().join(format!("kwdb-archive-keys-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let Some([crt, key]) = create_ca(&dir) else {
@@ -163,25 +163,24 @@ c2VjcmV0
         };
         let [_, key_of_other_ca] = create_ca(&dir).unwrap();
         let file = dir.join("kaiwudb_certs.tar.gz");
-        let no_fault = None;
 
         for shell in shells() {
-            for (key, fault) in [
-                (&key[..], no_fault),
-                (&key_of_other_ca[..], Some("a ca.key that is not the key of its ca.crt")),
-                (b"", Some("a ca.key that is not a private key")),
-                (b"garbage", Some("a ca.key that is not a private key")),
-            ] {
+            let inspect_with_key = |key: &[u8]| {
                 fs::write(&file, packed(&[("./ca.crt", &crt), ("./ca.key", key)])).unwrap();
-                let state = inspect_archive(&shell, file.to_str().unwrap(), REAL_TOOLS);
+                inspect_archive(&shell, file.to_str().unwrap(), REAL_TOOLS)
+            };
 
-                match (state, fault) {
-                    (ArchiveState::Usable(_), None) => {}
-                    (ArchiveState::Unusable(why), Some(words)) => {
-                        assert!(why.contains(words), "{shell:?}: {why}")
-                    }
-                    (other, _) => panic!("{shell:?}: {fault:?}: {other:?}"),
-                }
+            let state = inspect_with_key(&key);
+            assert!(matches!(state, ArchiveState::Usable(_)), "{shell:?}: {state:?}");
+
+            for (bad_key, reason) in [
+                (&key_of_other_ca[..], "a ca.key that is not the key of its ca.crt"),
+                (b"", "a ca.key that is not a private key"),
+                (b"garbage", "a ca.key that is not a private key"),
+            ] {
+                let state = inspect_with_key(bad_key);
+                let ArchiveState::Unusable(why) = state else { panic!("{shell:?}: {reason}: {state:?}") };
+                assert!(why.contains(reason), "{shell:?}: {why}");
             }
         }
 
@@ -247,10 +246,49 @@ bound() { if [ "$1" = tar ]; then (exit 124); else "$@"; fi; }
         let file = dir.join("kaiwudb_certs.tar.gz");
         let path = file.to_str().unwrap();
 
+        for shell in shells() {
+            assert_eq!(inspect_archive(&shell, path, REAL_TOOLS), ArchiveState::Absent, "{shell:?}");
+
+            assert_archives_of_the_two_files_are_usable(&shell, path);
+            assert_other_archives_are_unusable(&shell, path);
+            assert_state_is_unknown_if_a_tool_fails(&shell, path);
+            fs::remove_file(path).unwrap();
+
+            assert_fifo_is_unusable(&shell, path);
+            fs::remove_file(path).unwrap();
+        }
+
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    fn intact_archive() -> Vec<u8> {
+        packed(&[("./ca.key", KEY), ("./ca.crt", &certificate())])
+    }
+
+    fn assert_archives_of_the_two_files_are_usable(shell: &[&str], path: &str) {
         let ca = certificate();
-        let whole = packed(&[("./ca.key", KEY), ("./ca.crt", &ca)]);
         let ca_with_key = [&ca[..], KEY].concat();
-        // The entries of two more bad archives: five large files of scrambled bytes, and 400 empty files.
+
+        for good in [
+            intact_archive(),
+            packed(&[("ca.crt", &ca), ("ca.key", KEY)]),
+            packed(&[("./", b""), ("./ca.crt", &ca), ("./ca.key", KEY)]),
+            // `inspect_archive` asserts that the key is not printed, even if it is inside `ca.crt`.
+            packed(&[("ca.crt", &ca_with_key), ("ca.key", KEY)]),
+        ] {
+            fs::write(path, good).unwrap();
+            let ArchiveState::Usable(found_ca) = inspect_archive(shell, path, REAL_TOOLS) else {
+                panic!("{shell:?}: a good archive must be usable")
+            };
+            assert_eq!(*found_ca, Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(), "{shell:?}");
+        }
+    }
+
+    fn assert_other_archives_are_unusable(shell: &[&str], path: &str) {
+        let ca = certificate();
+        let whole = intact_archive();
+        let truncated_length = whole.len() - 40;
+        // `long` has five large files of scrambled bytes, and `many` has 400 empty files.
         let noise: Vec<u8> =
             (0..60_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
         let long: Vec<(&str, &[u8])> =
@@ -258,76 +296,58 @@ bound() { if [ "$1" = tar ]; then (exit 124); else "$@"; fi; }
         let many: Vec<(String, &[u8])> = (0..400).map(|n| (format!("file-{n}"), &b""[..])).collect();
         let many: Vec<(&str, &[u8])> = many.iter().map(|(name, content)| (name.as_str(), *content)).collect();
 
-        for shell in shells() {
-            assert_eq!(inspect_archive(&shell, path, REAL_TOOLS), ArchiveState::Absent, "{shell:?}");
-
-            for good in [
-                whole.clone(),
-                packed(&[("ca.crt", &ca), ("ca.key", KEY)]),
-                packed(&[("./", b""), ("./ca.crt", &ca), ("./ca.key", KEY)]),
-                // A key inside `ca.crt` is not printed either.
-                packed(&[("ca.crt", &ca_with_key), ("ca.key", KEY)]),
-            ] {
-                fs::write(&file, good).unwrap();
-                let ArchiveState::Usable(found_ca) = inspect_archive(&shell, path, REAL_TOOLS) else {
-                    panic!("{shell:?}: a good archive must be usable")
-                };
-                assert_eq!(
-                    *found_ca,
-                    Certificate::from_pem(&String::from_utf8_lossy(&ca)).unwrap(),
-                    "{shell:?}"
-                );
+        // Each case has a bad archive, and a part of the reason why it is unusable.
+        for (bad, words) in [
+            (b"garbage".to_vec(), "tar finds nothing"),
+            (Vec::new(), "tar finds nothing"),
+            (whole[..truncated_length].to_vec(), "only ca.crt and ca.key"),
+            (packed(&[("ca.crt", &ca)]), "it holds ca.crt"),
+            (packed(&[("ca.crt", &ca), ("ca.key", KEY), ("node.crt", &ca)]), "ca.crt, ca.key, node.crt"),
+            (packed(&[("../ca.crt", &ca), ("ca.key", KEY)]), "only ca.crt and ca.key"),
+            (packed(&[("ca.crt", KEY), ("ca.key", KEY)]), "an invalid ca.crt"),
+            (packed(&[("ca.crt", b""), ("ca.key", KEY)]), "an invalid ca.crt"),
+            (packed(&long), "only ca.crt and ca.key"),
+            (packed(&many), "file-0"),
+        ] {
+            fs::write(path, &bad).unwrap();
+            match inspect_archive(shell, path, REAL_TOOLS) {
+                ArchiveState::Unusable(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
+                other => panic!("{shell:?}: {words}: {other:?}"),
             }
-
-            let truncated_length = whole.len() - 40;
-            // Each case has a bad archive, and a part of the reason why it is unusable.
-            for (bad, words) in [
-                (b"garbage".to_vec(), "tar finds nothing"),
-                (Vec::new(), "tar finds nothing"),
-                (whole[..truncated_length].to_vec(), "only ca.crt and ca.key"),
-                (packed(&[("ca.crt", &ca)]), "it holds ca.crt"),
-                (packed(&[("ca.crt", &ca), ("ca.key", KEY), ("node.crt", &ca)]), "ca.crt, ca.key, node.crt"),
-                (packed(&[("../ca.crt", &ca), ("ca.key", KEY)]), "only ca.crt and ca.key"),
-                (packed(&[("ca.crt", KEY), ("ca.key", KEY)]), "an invalid ca.crt"),
-                (packed(&[("ca.crt", b""), ("ca.key", KEY)]), "an invalid ca.crt"),
-                (packed(&long), "only ca.crt and ca.key"),
-                (packed(&many), "file-0"),
-            ] {
-                fs::write(&file, &bad).unwrap();
-                match inspect_archive(&shell, path, REAL_TOOLS) {
-                    ArchiveState::Unusable(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
-                    other => panic!("{shell:?}: {words}: {other:?}"),
-                }
-            }
-
-            // A tool is missing, or times out.
-            fs::write(&file, &whole).unwrap();
-            for (overrides, words) in [(WITHOUT_GZIP, "no tar or no gzip"), (TAR_TIMES_OUT, "timed out")] {
-                match inspect_archive(&shell, path, overrides) {
-                    ArchiveState::Unknown(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
-                    other => panic!("{shell:?}: {words}: {other:?}"),
-                }
-            }
-            fs::remove_file(&file).unwrap();
-
-            // A FIFO without a writer would block a reader.
-            let made = Command::new("mkfifo").arg(&file).status().unwrap();
-            assert!(made.success());
-            let state = inspect_archive(&shell, path, REAL_TOOLS);
-            assert!(matches!(state, ArchiveState::Unusable(why) if why.contains("not a file")));
-            fs::remove_file(&file).unwrap();
         }
-
-        fs::remove_dir_all(&dir).unwrap();
     }
 
-    /// In a reply, the item that begins with `A` has the state of the archive.
+    fn assert_state_is_unknown_if_a_tool_fails(shell: &[&str], path: &str) {
+        fs::write(path, intact_archive()).unwrap();
+
+        for (overrides, words) in [(WITHOUT_GZIP, "no tar or no gzip"), (TAR_TIMES_OUT, "timed out")] {
+            match inspect_archive(shell, path, overrides) {
+                ArchiveState::Unknown(why) => assert!(why.contains(words), "{shell:?}: {words}: {why}"),
+                other => panic!("{shell:?}: {words}: {other:?}"),
+            }
+        }
+    }
+
+    /// A FIFO without a writer would block a reader.
+    fn assert_fifo_is_unusable(shell: &[&str], path: &str) {
+        let made = Command::new("mkfifo").arg(path).status().unwrap();
+        assert!(made.success());
+
+        let state = inspect_archive(shell, path, REAL_TOOLS);
+
+        assert!(matches!(state, ArchiveState::Unusable(why) if why.contains("not a file")));
+    }
+
     #[test]
-    fn an_unreadable_archive_is_unknown_and_an_unreported_one_is_absent() {
-        assert_eq!(
-            ArchiveState::read(["Adenied"].into_iter()),
-            ArchiveState::Unknown("it is not readable".to_owned())
-        );
+    fn the_state_of_an_unreadable_archive_is_unknown() {
+        // In a script's reply, the item that begins with `A` describes the archive.
+        let state = ArchiveState::read(["Adenied"].into_iter());
+
+        assert_eq!(state, ArchiveState::Unknown("it is not readable".to_owned()));
+    }
+
+    #[test]
+    fn an_archive_that_the_reply_does_not_mention_is_absent() {
         let items_about_other_things = ["S+", "E"];
         assert_eq!(ArchiveState::read(items_about_other_things.into_iter()), ArchiveState::Absent);
     }

@@ -82,106 +82,125 @@ async fn a_custom_issuer_provides_the_certificates_of_a_host() {
     machine.assert_has_old_set();
 }
 
-/// kwbase does not start with a key that is invalid or belongs to another certificate. Such a set is not
-/// installed, and an existing one is reported as faulty.
-#[tokio::test]
-async fn a_key_that_does_not_match_its_certificate_is_a_fault() {
-    // The host compares keys with openssl. Without it, no key is reported as faulty.
+/// Returns each bad content of `node.key` with a part of its fault. A host checks keys with openssl, so there
+/// are no cases without it.
+fn bad_node_keys() -> Vec<(String, &'static str)> {
     if std::process::Command::new("openssl").arg("version").output().is_err() {
         assert!(std::env::var_os("CI").is_none(), "CI needs openssl");
         println!("not run: there is no openssl");
-        return;
+        return Vec::new();
     }
 
-    for (method, what) in [(Certificates::Issue, "issue"), (Certificates::Archive, "archive")] {
-        for (bad_key, words) in [
-            (sample_file("client.root.key"), "is not the key of"),
-            (FAKE_KEY.to_owned(), "not a PEM private key"),
-        ] {
-            let machine = Machine::new(&format!("key {what} {words}"));
-            let kwbase = kwbase(&machine, LocalShell::default());
-            let names_the_fault =
-                |lines: &[String]| lines.iter().any(|l| l.contains("node.key") && l.contains(words));
-            machine.install_old_set();
+    vec![
+        (sample_file("client.root.key"), "is not the key of"),
+        (FAKE_KEY.to_owned(), "not a PEM private key"),
+    ]
+}
 
-            // The fake kwbase issues a copy of this file. Such a bad key is not installed.
-            fs::write(machine.root.join("node.key"), &bad_key).unwrap();
-            let error = kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap_err();
-            assert!(names_the_fault(&[error.to_string()]), "{error}");
+/// kwbase does not start with a key that is invalid or belongs to another certificate.
+#[tokio::test]
+async fn certificates_with_a_bad_key_are_not_installed() {
+    for (bad_key, words) in bad_node_keys() {
+        for method in [Certificates::Issue, Certificates::Archive] {
+            let machine = Machine::new("bad key issued");
+            let kwbase = kwbase(&machine, LocalShell::default());
+            machine.install_old_set();
+            // The machine's fake kwbase issues a copy of this file as the node's key.
+            let key_to_issue = machine.root.join("node.key");
+            fs::write(&key_to_issue, &bad_key).unwrap();
+
+            let error = kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap_err().to_string();
+
+            assert!(error.contains("node.key") && error.contains(words), "{method:?}: {error}");
             machine.assert_has_old_set();
 
-            // A key that goes bad after the installation is found on the host.
-            fs::write(machine.root.join("node.key"), sample_file("node.key")).unwrap();
+            // A retry with the right key succeeds.
+            fs::write(&key_to_issue, sample_file("node.key")).unwrap();
             kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap();
             assert_eq!(kwbase.look(&job(method, HAS_OLD_SET)).await.unwrap().faults, Vec::<String>::new());
-            fs::write(machine.dir().join("node.key"), &bad_key).unwrap();
-            let look = kwbase.look(&job(method, HAS_OLD_SET)).await.unwrap();
-            assert!(names_the_fault(&look.faults), "{:?}", look.faults);
         }
     }
 }
 
-/// New certificates and keys are first written beside the certificate directory ("staged"). If they cannot be
-/// moved into it, they are removed again.
 #[tokio::test]
-async fn a_failed_installation_removes_the_staged_files() {
-    /// What is at the path of the certificate directory.
-    #[derive(Clone, Copy, Debug, PartialEq)]
-    enum Obstacle {
-        File,
-        DanglingLink,
-    }
+async fn a_key_that_goes_bad_after_its_installation_is_a_fault() {
+    for (bad_key, words) in bad_node_keys() {
+        for method in [Certificates::Issue, Certificates::Archive] {
+            let machine = Machine::new("key goes bad");
+            let kwbase = kwbase(&machine, LocalShell::default());
+            machine.install_old_set();
+            kwbase.install(&job(method, HAS_OLD_SET)).await.unwrap();
 
-    let block_directory = |machine: &Machine, obstacle: Obstacle| {
-        fs::create_dir(machine.root.join("etc")).unwrap();
-        match obstacle {
-            Obstacle::File => fs::write(machine.dir(), "somebody's").unwrap(),
-            Obstacle::DanglingLink => std::os::unix::fs::symlink("nowhere", machine.dir()).unwrap(),
-        }
-    };
+            fs::write(machine.dir().join("node.key"), &bad_key).unwrap();
+            let faults = kwbase.look(&job(method, HAS_OLD_SET)).await.unwrap().faults;
 
-    // Returns the error of an installation, and the state in which it leaves the host.
-    let install = async |machine: &Machine, transport: LocalShell| {
-        let kwbase = kwbase(machine, transport);
-        let job = job(Certificates::Issue, NO_OLD_SET);
-        let error = kwbase.install(&job).await.unwrap_err();
-        (error, kwbase.look(&job).await.unwrap())
-    };
-
-    for obstacle in [Obstacle::File, Obstacle::DanglingLink] {
-        let machine = Machine::new(&format!("in the way {obstacle:?}"));
-        block_directory(&machine, obstacle);
-
-        let (error, look) = install(&machine, LocalShell::default()).await;
-
-        // n5 is the machine's host name.
-        assert!(error.to_string().starts_with("kwbase installation of certificates on n5"), "{error}");
-        assert!(!error.kind().may_have_been_done(), "{error:?}");
-        assert_eq!((look.leftovers, look.state), (vec![], CertificateState::Untouched));
-        let beside = fs::read_dir(machine.root.join("etc")).unwrap().count();
-        assert_eq!(beside, 1, "only the file or link that was in the way is left");
-        assert_eq!(machine.dir().is_symlink(), obstacle == Obstacle::DanglingLink);
-        if obstacle == Obstacle::File {
-            assert!(machine.dir().is_file());
+            let names_the_key = |fault: &String| fault.contains("node.key") && fault.contains(words);
+            assert!(faults.iter().any(names_the_key), "{method:?}: {faults:?}");
         }
     }
+}
 
-    // The rollback fails too. The error must not imply that nothing was done, as `Unreachable` would, and the
-    // staging directory `.new-<tag>` is reported.
+/// Asserts that an installation on host n5 fails, and removes the certificates that it has first written
+/// beside the certificate directory.
+async fn assert_installation_fails_and_leaves_nothing(machine: &Machine) {
+    let kwbase = kwbase(machine, LocalShell::default());
+    let job = job(Certificates::Issue, NO_OLD_SET);
+    let error = kwbase.install(&job).await.unwrap_err();
+    assert!(error.to_string().starts_with("kwbase installation of certificates on n5"), "{error}");
+    assert!(!error.kind().may_have_been_done(), "{error:?}");
+
+    let look = kwbase.look(&job).await.unwrap();
+    assert_eq!((look.leftovers, look.state), (vec![], CertificateState::Untouched));
+    let beside = fs::read_dir(machine.root.join("etc")).unwrap().count();
+    assert_eq!(beside, 1, "only the file or link that was in the way is left");
+}
+
+#[tokio::test]
+async fn an_installation_fails_cleanly_if_the_certificate_directory_is_a_file() {
+    let machine = Machine::new("file in the way");
+    fs::create_dir(machine.dir().parent().unwrap()).unwrap();
+    fs::write(machine.dir(), "somebody's").unwrap();
+
+    assert_installation_fails_and_leaves_nothing(&machine).await;
+
+    assert!(machine.dir().is_file() && !machine.dir().is_symlink(), "the file must stay");
+}
+
+#[tokio::test]
+async fn an_installation_fails_cleanly_if_the_certificate_directory_is_a_dangling_link() {
+    let machine = Machine::new("link in the way");
+    fs::create_dir(machine.dir().parent().unwrap()).unwrap();
+    std::os::unix::fs::symlink("nowhere", machine.dir()).unwrap();
+
+    assert_installation_fails_and_leaves_nothing(&machine).await;
+
+    assert!(machine.dir().is_symlink(), "the link must stay");
+}
+
+#[tokio::test]
+async fn an_installation_whose_rollback_fails_is_reported_as_half_done() {
     for (failure, expected_kind) in [
         (Failure::ScriptFails, PortErrorKind::Other),
+        // The kind `Unreachable` would imply that nothing was done.
         (Failure::HostUnreachable, PortErrorKind::ConnectionLost),
     ] {
         let machine = Machine::new(&format!("in the way {expected_kind:?}"));
-        block_directory(&machine, Obstacle::File);
+        // The installation will fail, because a file is in the place of the certificate directory.
+        fs::create_dir(machine.dir().parent().unwrap()).unwrap();
+        fs::write(machine.dir(), "somebody's").unwrap();
         let failing_rollback = LocalShell { fails: Some(("restore", failure)), ..LocalShell::default() };
+        let kwbase = kwbase(&machine, failing_rollback);
+        let job = job(Certificates::Issue, NO_OLD_SET);
 
-        let (error, look) = install(&machine, failing_rollback).await;
+        let error = kwbase.install(&job).await.unwrap_err();
 
         assert_eq!(error.kind(), expected_kind);
         let text = error.to_string();
         let words = ["kwbase installation of certificates", "the rollback also failed"];
         assert!(words.iter().all(|word| text.contains(word)), "{text}");
+
+        // The new certificates remain in `<directory>.new-<tag>`, where they were first written.
+        let look = kwbase.look(&job).await.unwrap();
         assert_eq!(look.state, CertificateState::Half);
         assert!(look.leftovers[0].contains(".new-"), "{look:?}");
     }
@@ -206,27 +225,29 @@ async fn a_lost_connection_leaves_no_temporary_keys() {
         let set = machine.issuer().issue(&order).await.unwrap();
         let archive = machine.issuer().archive(&order).await.unwrap();
 
-        for verb in ["issue", "archive", "stage"] {
-            // A closed output is how the script sees a lost connection.
-            machine.transport =
-                Arc::new(LocalShell { closes_output_of: Some(verb), ..LocalShell::default() });
-            let has_succeeded = match verb {
-                "issue" => machine.issuer().issue(&order).await.is_ok(),
-                "archive" => machine.issuer().archive(&order).await.is_ok(),
-                _ => {
-                    // Both kinds of staging use the verb `stage`, and both must fail.
-                    machine.directory().stage(&set, DEFAULT_OWNER).await.is_ok()
-                        || machine
-                            .directory()
-                            .stage_archive(&archive, &order, DEFAULT_OWNER, WITH_CA_KEY)
-                            .await
-                            .is_ok()
-                }
-            };
+        // A script sees a lost connection as a closed output.
+        let disconnecting_in =
+            |action| Arc::new(LocalShell { closes_output_of: Some(action), ..LocalShell::default() });
+        let assert_no_keys_are_left = |machine: &Machine| {
+            let case = format!("{shell} {:?}", machine.transport);
+            assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new(), "{case}");
+            assert!(!machine.beside("new").exists(), "{case}");
+        };
 
-            assert!(!has_succeeded, "{shell} {verb}: a script whose output is closed must fail");
-            assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new(), "{shell} {verb}");
-            assert!(!machine.beside("new").exists(), "{shell} {verb}");
-        }
+        machine.transport = disconnecting_in("issue");
+        assert!(machine.issuer().issue(&order).await.is_err(), "{shell}");
+        assert_no_keys_are_left(&machine);
+
+        machine.transport = disconnecting_in("archive");
+        assert!(machine.issuer().archive(&order).await.is_err(), "{shell}");
+        assert_no_keys_are_left(&machine);
+
+        // Staging writes new certificates and keys beside the directory in use.
+        machine.transport = disconnecting_in("stage");
+        let directory = machine.directory();
+        assert!(directory.stage(&set, DEFAULT_OWNER).await.is_err(), "{shell}");
+        let from_archive = directory.stage_archive(&archive, &order, DEFAULT_OWNER, WITH_CA_KEY).await;
+        assert!(from_archive.is_err(), "{shell}");
+        assert_no_keys_are_left(&machine);
     }
 }

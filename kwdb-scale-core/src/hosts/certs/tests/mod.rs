@@ -25,6 +25,8 @@ const NO_OLD_SET: bool = true;
 const HAS_OLD_SET: bool = false;
 /// A value of `drop_ca_key`: the host has no key of another CA.
 const SAME_CA: bool = false;
+/// A value of `drop_ca_key`: the old set is from another CA, whose key must go with it.
+const DROP_OLD_CA_KEY: bool = true;
 // Values of `keep_ca_key` and `removes_ca_key`: whether the installation leaves the CA's key on the host.
 const WITHOUT_CA_KEY: bool = false;
 const WITH_CA_KEY: bool = true;
@@ -250,251 +252,375 @@ impl Drop for Machine {
     }
 }
 
+/// Issues certificates for 10.0.0.5, and writes them beside the certificate directory.
+async fn stage_new_set(machine: &Machine) {
+    let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
+    machine.directory().stage(&set, DEFAULT_OWNER).await.unwrap();
+}
+
+/// Asserts that the new certificates are in use, and that an inspection finds no fault and no leftover.
+async fn assert_installation_is_complete(machine: &Machine) {
+    machine.assert_has_new_set();
+
+    let look = machine.directory().inspect(NO_CREATED_DIR).await.unwrap();
+    assert_eq!(look.key_faults(), Vec::<String>::new());
+    assert!(look.leftovers.is_empty() && look.has("node.crt"));
+}
+
+/// An installation writes new certificates beside the directory in use (`stage`), and then moves them into
+/// place (`commit`).
 #[tokio::test]
-async fn certificates_are_installed_and_restored() {
-    for has_old_set in [false, true] {
-        let machine = Machine::new(&format!("install {has_old_set}"));
-        if has_old_set {
-            machine.install_old_set();
-        }
+async fn staged_certificates_are_a_leftover_before_their_commit() {
+    let without_old_set = Machine::new("stage first");
+    let with_old_set = Machine::new("stage second");
+    with_old_set.install_old_set();
+
+    for machine in [without_old_set, with_old_set] {
         let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
         let directory = machine.directory();
 
         let ca = directory.stage(&set, DEFAULT_OWNER).await.unwrap().ca;
+
         assert_eq!(Certificate::from_pem(&ca).unwrap().fingerprint, ca_fingerprint());
         assert_eq!(directory.inspect(NO_CREATED_DIR).await.unwrap().leftovers.len(), 1, "the staged set");
-
-        // The old set is from another CA, whose key must go with it.
-        let drop_ca_key = has_old_set;
-        let had_no_certificates = !has_old_set;
-        directory.commit(drop_ca_key, had_no_certificates).await.unwrap();
-        machine.assert_has_new_set();
-        let look = directory.inspect(NO_CREATED_DIR).await.unwrap();
-        assert_eq!(look.key_faults(), Vec::<String>::new());
-        assert!(look.leftovers.is_empty() && look.has("node.crt"));
-
-        if has_old_set {
-            assert_eq!(look.state, CertificateState::Installed);
-            // The old set is kept in a backup directory that only its owner can read.
-            assert_eq!(fs::metadata(machine.beside("old")).unwrap().permissions().mode() & 0o777, 0o700);
-            assert_eq!(fs::read_to_string(machine.beside("old").join("ca.key")).unwrap(), "old ca.key");
-        } else {
-            // `Untouched` means that no old set was replaced.
-            assert_eq!(look.state, CertificateState::Untouched);
-            assert_eq!(fs::metadata(machine.dir()).unwrap().permissions().mode() & 0o777, 0o700);
-            assert!(!machine.beside("old").exists());
-        }
-
-        // Installing again is harmless, and keeps the backup of the oldest set.
-        directory.stage(&set, DEFAULT_OWNER).await.unwrap();
-        directory.commit(SAME_CA, had_no_certificates).await.unwrap();
-        machine.assert_has_new_set();
-
-        // A restore may be repeated.
-        for _ in 0..2 {
-            directory.restore(had_no_certificates, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
-            if has_old_set {
-                machine.assert_has_old_set()
-            } else {
-                assert!(!directory.inspect(NO_CREATED_DIR).await.unwrap().has("node.crt"))
-            }
-        }
     }
 }
 
-/// A busy data disk must not delay an installation, if `sync` supports `-f`.
 #[tokio::test]
-async fn only_the_file_system_of_the_certificates_is_flushed() {
-    let mut machine = Machine::new("flush");
+async fn the_first_certificates_of_a_host_are_installed_without_a_backup() {
+    let machine = Machine::new("install first");
+    stage_new_set(&machine).await;
+
+    machine.directory().commit(SAME_CA, NO_OLD_SET).await.unwrap();
+
+    assert_installation_is_complete(&machine).await;
+    assert_eq!(fs::metadata(machine.dir()).unwrap().permissions().mode() & 0o777, 0o700);
+    assert!(!machine.beside("old").exists());
+    let look = machine.directory().inspect(NO_CREATED_DIR).await.unwrap();
+    // `Untouched` means that no old set was replaced.
+    assert_eq!(look.state, CertificateState::Untouched);
+}
+
+#[tokio::test]
+async fn replaced_certificates_are_kept_in_a_private_backup() {
+    let machine = Machine::new("install over old");
+    machine.install_old_set();
+    stage_new_set(&machine).await;
+
+    machine.directory().commit(DROP_OLD_CA_KEY, HAS_OLD_SET).await.unwrap();
+
+    assert_installation_is_complete(&machine).await;
+    let look = machine.directory().inspect(NO_CREATED_DIR).await.unwrap();
+    assert_eq!(look.state, CertificateState::Installed);
+    let backup = machine.beside("old");
+    assert_eq!(fs::metadata(&backup).unwrap().permissions().mode() & 0o777, 0o700);
+    assert_eq!(fs::read_to_string(backup.join("ca.key")).unwrap(), "old ca.key");
+}
+
+#[tokio::test]
+async fn a_restore_after_two_installations_brings_back_the_oldest_certificates() {
+    let machine = Machine::new("twice over old");
+    machine.install_old_set();
+    let directory = machine.directory();
+    stage_new_set(&machine).await;
+    directory.commit(DROP_OLD_CA_KEY, HAS_OLD_SET).await.unwrap();
+    stage_new_set(&machine).await;
+    directory.commit(SAME_CA, HAS_OLD_SET).await.unwrap();
+    machine.assert_has_new_set();
+
+    // A restore may be repeated.
+    for _ in 0..2 {
+        directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
+        machine.assert_has_old_set();
+    }
+}
+
+#[tokio::test]
+async fn a_restore_after_two_installations_leaves_no_certificate_if_the_host_had_none() {
+    let machine = Machine::new("twice");
+    let directory = machine.directory();
+    for _ in 0..2 {
+        stage_new_set(&machine).await;
+        directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
+        machine.assert_has_new_set();
+    }
+
+    // A restore may be repeated.
+    for _ in 0..2 {
+        directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
+        assert!(!directory.inspect(NO_CREATED_DIR).await.unwrap().has("node.crt"));
+    }
+}
+
+/// Installs certificates with a fake `sync`, and returns its calls up to their first argument.
+async fn sync_calls_of_an_installation(supports_f: bool) -> Vec<String> {
+    let mut machine = Machine::new(&format!("flush {supports_f}"));
     let bin = machine.root.join("bin");
     fs::create_dir(&bin).unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     machine.host.env.insert("PATH".to_owned(), path);
 
-    // A commit flushes twice. A fake `sync` logs `-f`, or `all` if it has no argument. Only if it rejects
-    // `-f` are all file systems flushed.
-    let accepts_f = ("true", "-f -f");
-    let rejects_f = ("false", "-f all -f all");
-    for (supports_f, expected) in [accepts_f, rejects_f] {
-        let fake_sync = format!(
-            r#"#!/bin/sh
-echo "${{1:-all}}" >>"$0.log"
+    let fake_sync = format!(
+        r#"#!/bin/sh
+echo sync $1 >>"$0.log"
 [ $# = 0 ] || {supports_f}
 "#
-        );
-        crate::testing::programs::write_program(&bin.join("sync"), &fake_sync).unwrap();
+    );
+    crate::testing::programs::write_program(&bin.join("sync"), &fake_sync).unwrap();
 
-        let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
-        machine.directory().stage(&set, DEFAULT_OWNER).await.unwrap();
-        machine.directory().commit(SAME_CA, NO_OLD_SET).await.unwrap();
+    stage_new_set(&machine).await;
+    machine.directory().commit(SAME_CA, NO_OLD_SET).await.unwrap();
+    machine.assert_has_new_set();
 
-        machine.assert_has_new_set();
-        let log = fs::read_to_string(bin.join("sync.log")).unwrap();
-        assert_eq!(log.split_whitespace().collect::<Vec<_>>().join(" "), expected);
-        fs::remove_file(bin.join("sync.log")).unwrap();
-    }
+    let log = fs::read_to_string(bin.join("sync.log")).unwrap();
+    log.lines().map(str::to_owned).collect()
 }
 
-/// The certificate script writes its process id to the file `pid`, and a second script waits for that
-/// process. A process in another container cannot be seen, so the wait then ends when the file is a minute
-/// old.
+/// An installation flushes twice. `sync -f` flushes one file system, so a busy data disk cannot delay it.
 #[tokio::test]
-async fn a_run_in_another_pid_namespace_is_awaited_for_a_minute() {
+async fn only_the_file_system_of_the_certificates_is_flushed() {
+    let supports_f = true;
+    assert_eq!(sync_calls_of_an_installation(supports_f).await, ["sync -f", "sync -f"]);
+}
+
+/// An installation flushes twice, and tries `sync -f` first each time.
+#[tokio::test]
+async fn all_file_systems_are_flushed_if_sync_rejects_the_option_f() {
+    let supports_f = false;
+    assert_eq!(sync_calls_of_an_installation(supports_f).await, ["sync -f", "sync", "sync -f", "sync"]);
+}
+
+/// Creates the directory for new certificates, as a script in another container did `age` ago. Such a script
+/// writes its process id to the file `pid` there.
+fn leave_staging_of_another_container(machine: &Machine, age: Duration) {
+    let new = machine.beside("new");
+    fs::create_dir(&new).unwrap();
+    let pid_and_namespace = "1 pid:[4026539999]\n";
+    fs::write(new.join("pid"), pid_and_namespace).unwrap();
+    let written = std::time::SystemTime::now() - age;
+    fs::File::options().write(true).open(new.join("pid")).unwrap().set_modified(written).unwrap();
+}
+
+/// A certificate script waits for an earlier one to end. It cannot see a process in another container, so it
+/// waits until that has run for a minute.
+#[tokio::test]
+async fn a_restore_waits_for_a_recent_run_in_another_container() {
     let machine = Machine::new("unseen");
     machine.install_old_set();
-    let directory = machine.directory();
+    let rest_of_the_minute = Duration::from_secs(3);
+    leave_staging_of_another_container(&machine, Duration::from_secs(60) - rest_of_the_minute);
+
+    let begun = std::time::Instant::now();
+    machine.directory().restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
+    let waited = begun.elapsed();
+
+    // The bound is loose, because a part of the minute has passed before the restore began.
+    assert!(waited > rest_of_the_minute / 2, "{waited:?}");
+    assert!(!machine.beside("new").exists(), "the files of the other run must be removed");
+    machine.assert_has_old_set();
+}
+
+/// A certificate script in another container counts as ended after a minute.
+#[tokio::test]
+async fn a_restore_removes_the_files_of_an_old_run_in_another_container() {
+    let machine = Machine::new("unseen and old");
+    machine.install_old_set();
+    leave_staging_of_another_container(&machine, Duration::from_secs(90));
+
+    machine.directory().restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
+
+    assert!(!machine.beside("new").exists());
+    machine.assert_has_old_set();
+}
+
+/// The points at which a replacement of certificates can be interrupted, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+enum Replacement {
+    Staged,
+    CommitBegun,
+    BackupMoved,
+    HalfMoved,
+}
+
+/// Installs the old set, and imitates a crash of its replacement at `point` by moving the files itself.
+async fn interrupt_replacement(machine: &Machine, point: Replacement) {
+    machine.install_old_set();
+    stage_new_set(machine).await;
+
     let new = machine.beside("new");
-    // Creates the directory for new certificates, as a script in another container did `age` seconds ago.
-    let leave_staging_of_age = |age: u64| {
-        fs::create_dir(&new).unwrap();
-        let pid_and_namespace = "1 pid:[4026539999]\n";
-        fs::write(new.join("pid"), pid_and_namespace).unwrap();
-        let written = std::time::SystemTime::now() - Duration::from_secs(age);
-        fs::File::options().write(true).open(new.join("pid")).unwrap().set_modified(written).unwrap();
-    };
-
-    let minute = 60;
-    let seconds_to_wait = 3;
-    let recent = minute - seconds_to_wait;
-    let expired = minute + 30;
-    for age in [recent, expired] {
-        leave_staging_of_age(age);
-
-        let begun = std::time::Instant::now();
-        directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
-
-        // Only the wait for the recent run is asserted, because the script itself may be slow.
-        if age == recent {
-            let waited = begun.elapsed();
-            let half_of_the_wait = Duration::from_secs(seconds_to_wait) / 2;
-            assert!(waited > half_of_the_wait, "{age} s old: {waited:?}");
+    if point >= Replacement::CommitBegun {
+        // A commit copies the old set to `old`, notes in `drop` that the old CA key must go, and
+        // renames `owner` to `commit`. Then it moves the backup aside, and the new files into place.
+        fs::create_dir(new.join("old")).unwrap();
+        for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
+            fs::copy(machine.dir().join(file), new.join("old").join(file)).unwrap();
         }
-        assert!(!new.exists());
+        fs::write(new.join("drop"), "").unwrap();
+        fs::rename(new.join("owner"), new.join("commit")).unwrap();
+    }
+    if point >= Replacement::BackupMoved {
+        fs::rename(new.join("old"), machine.beside("old")).unwrap();
+    }
+    if point >= Replacement::HalfMoved {
+        fs::rename(new.join("ca.crt"), machine.dir().join("ca.crt")).unwrap();
+        fs::rename(new.join("node.crt"), machine.dir().join("node.crt")).unwrap();
+    }
+
+    let look = machine.directory().inspect(NO_CREATED_DIR).await.unwrap();
+    let is_half_done = point >= Replacement::CommitBegun;
+    assert_eq!(look.state == CertificateState::Half, is_half_done, "{point:?}");
+    assert!(!look.leftovers.is_empty(), "{point:?}");
+}
+
+async fn assert_no_leftovers(machine: &Machine) {
+    let look = machine.directory().inspect(NO_CREATED_DIR).await.unwrap();
+    assert_eq!(look.leftovers, Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_restore_brings_back_the_old_certificates_wherever_their_replacement_was_interrupted() {
+    for point in
+        [Replacement::Staged, Replacement::CommitBegun, Replacement::BackupMoved, Replacement::HalfMoved]
+    {
+        let machine = Machine::new(&format!("restore at {point:?}"));
+        interrupt_replacement(&machine, point).await;
+
+        machine.directory().restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
+
         machine.assert_has_old_set();
+        assert_no_leftovers(&machine).await;
     }
 }
 
-/// An installation writes the new certificates to a directory beside the real one (stages them), and then
-/// moves them into place (commits). The test imitates a crash at four points by moving the files itself. The
-/// next run must leave all the old certificates or all the new ones.
+/// Staged certificates are still beside the directory in use, in which nothing has changed.
 #[tokio::test]
-async fn an_interrupted_installation_ends_with_the_old_or_the_new_certificates() {
-    for interrupted_at in ["staged", "commit begun", "backup moved", "half moved"] {
-        for restores in [false, true] {
-            let machine = Machine::new(&format!("{interrupted_at} {restores}"));
-            machine.install_old_set();
-            let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
-            let directory = machine.directory();
-            directory.stage(&set, DEFAULT_OWNER).await.unwrap();
+async fn cleaning_discards_certificates_that_were_only_staged() {
+    let machine = Machine::new("clean staged");
+    interrupt_replacement(&machine, Replacement::Staged).await;
 
-            let new = machine.beside("new");
-            if interrupted_at != "staged" {
-                // A commit copies the old set to `old`, notes in `drop` that the old CA key must go, and
-                // renames `owner` to `commit`. Then it moves the backup aside, and the new files into place.
-                fs::create_dir(new.join("old")).unwrap();
-                for file in ["ca.crt", "ca.key", "node.crt", "node.key"] {
-                    fs::copy(machine.dir().join(file), new.join("old").join(file)).unwrap();
-                }
-                fs::write(new.join("drop"), "").unwrap();
-                fs::rename(new.join("owner"), new.join("commit")).unwrap();
-            }
-            if interrupted_at == "backup moved" || interrupted_at == "half moved" {
-                fs::rename(new.join("old"), machine.beside("old")).unwrap();
-            }
-            if interrupted_at == "half moved" {
-                fs::rename(new.join("ca.crt"), machine.dir().join("ca.crt")).unwrap();
-                fs::rename(new.join("node.crt"), machine.dir().join("node.crt")).unwrap();
+    machine.directory().clean().await.unwrap();
+
+    machine.assert_has_old_set();
+    assert_no_leftovers(&machine).await;
+}
+
+/// A commit moves the new certificates into place one by one. A mixture of old and new ones must not remain.
+#[tokio::test]
+async fn cleaning_completes_an_interrupted_commit() {
+    for point in [Replacement::CommitBegun, Replacement::BackupMoved, Replacement::HalfMoved] {
+        let machine = Machine::new(&format!("clean at {point:?}"));
+        interrupt_replacement(&machine, point).await;
+
+        machine.directory().clean().await.unwrap();
+
+        machine.assert_has_new_set();
+        assert_no_leftovers(&machine).await;
+    }
+}
+
+/// The points at which the installation of a host's first certificates, or its undo, can end.
+#[derive(Clone, Copy, Debug)]
+enum FirstInstallation {
+    Staged,
+    CommitBegun,
+    HalfMoved,
+    Done,
+    HalfUndone,
+}
+
+impl FirstInstallation {
+    const EVERY_POINT: [Self; 5] =
+        [Self::Staged, Self::CommitBegun, Self::HalfMoved, Self::Done, Self::HalfUndone];
+}
+
+/// Installs a host's first certificates up to `point`. Returns the topmost directory that was missing before.
+async fn install_until(machine: &Machine, point: FirstInstallation) -> Option<String> {
+    let directory = machine.directory();
+    let created = directory.inspect(NO_CREATED_DIR).await.unwrap().missing;
+    stage_new_set(machine).await;
+
+    let new = machine.beside("new");
+    let begin_commit = || fs::rename(new.join("owner"), new.join("commit")).unwrap();
+    match point {
+        FirstInstallation::Staged => {}
+        FirstInstallation::CommitBegun => begin_commit(),
+        FirstInstallation::HalfMoved => {
+            begin_commit();
+            let _ = fs::create_dir(machine.dir());
+            fs::rename(new.join("ca.crt"), machine.dir().join("ca.crt")).unwrap();
+        }
+        FirstInstallation::Done => directory.commit(SAME_CA, NO_OLD_SET).await.unwrap(),
+        // An interrupted restore has removed the files, but not all the directories that were created.
+        FirstInstallation::HalfUndone => {
+            begin_commit();
+            let _ = fs::create_dir(machine.dir());
+            directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
+            assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
+            let created_the_parent = created.as_deref() == machine.root.join("etc").to_str();
+            if created_the_parent {
+                let _ = fs::remove_dir(machine.dir());
             }
 
-            let look = directory.inspect(NO_CREATED_DIR).await.unwrap();
-            let is_half_done = interrupted_at != "staged";
-            assert_eq!(look.state == CertificateState::Half, is_half_done, "{interrupted_at}");
-            assert!(!look.leftovers.is_empty(), "{interrupted_at}");
+            // The empty directory is reported as a leftover, or no later run would remove it.
+            let left = directory.inspect(created.as_deref()).await.unwrap().leftovers;
+            assert_eq!(left.len(), usize::from(created.is_some()), "{left:?}");
+        }
+    }
+    created
+}
 
-            if restores {
-                directory.restore(HAS_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
-                machine.assert_has_old_set();
-            } else {
-                // Cleaning completes a commit that has begun, and discards a set that was only staged.
-                directory.clean().await.unwrap();
-                if is_half_done { machine.assert_has_new_set() } else { machine.assert_has_old_set() }
-            }
-            assert!(
-                directory.inspect(NO_CREATED_DIR).await.unwrap().leftovers.is_empty(),
-                "{interrupted_at}"
-            );
+/// Undoes the installation of a host's first certificates, and asserts that no leftover is reported.
+async fn restore_without_leftovers(machine: &Machine, created_dir: Option<&str>) {
+    let directory = machine.directory();
+    directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, created_dir).await.unwrap();
+    assert_eq!(directory.inspect(created_dir).await.unwrap().leftovers, Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_restore_removes_a_parent_directory_that_the_installation_created() {
+    for point in FirstInstallation::EVERY_POINT {
+        let machine = Machine::new(&format!("made parent {point:?}"));
+        let parent = machine.dir().parent().unwrap().to_owned();
+        let created_dir = install_until(&machine, point).await;
+        assert_eq!(created_dir.as_deref(), parent.to_str());
+
+        // A restore may be repeated.
+        for _ in 0..2 {
+            restore_without_leftovers(&machine, created_dir.as_deref()).await;
+            assert!(!parent.exists() && !machine.dir().exists(), "{point:?}");
         }
     }
 }
 
-/// After an interruption at any point, a restore removes the directories that the installation created,
-/// unless they have other files.
 #[tokio::test]
-async fn a_restore_removes_only_the_directories_that_the_installation_created() {
-    for interrupted_at in ["staged", "commit begun", "half moved", "done", "half undone"] {
-        // Before the installation there is nothing, only the parent `etc`, or the certificate directory
-        // itself.
-        for before in ["nothing", "parent", "directory"] {
-            let machine = Machine::new(&format!("made {interrupted_at} {before}"));
-            let etc = machine.root.join("etc");
-            match before {
-                "parent" => fs::create_dir(&etc).unwrap(),
-                "directory" => fs::create_dir_all(machine.dir()).unwrap(),
-                _ => {}
-            }
+async fn a_restore_removes_only_the_certificate_directory_if_its_parent_existed_before() {
+    for point in FirstInstallation::EVERY_POINT {
+        let machine = Machine::new(&format!("made directory {point:?}"));
+        let parent = machine.dir().parent().unwrap().to_owned();
+        fs::create_dir(&parent).unwrap();
+        let created_dir = install_until(&machine, point).await;
+        assert_eq!(created_dir.as_deref(), machine.dir().to_str());
 
-            let directory = machine.directory();
-            // The topmost directory that is missing now is the one that the installation creates.
-            let created = directory.inspect(NO_CREATED_DIR).await.unwrap().missing;
-            let topmost = match before {
-                "nothing" => Some(&etc),
-                "parent" => Some(&machine.dir()),
-                _ => None,
-            };
-            assert_eq!(created, topmost.map(|path| path.display().to_string()), "{before}");
-            let created = created.as_deref();
+        // A restore may be repeated.
+        for _ in 0..2 {
+            restore_without_leftovers(&machine, created_dir.as_deref()).await;
+            assert!(parent.exists() && !machine.dir().exists(), "{point:?}");
+        }
+    }
+}
 
-            let set = machine.issuer().issue(&order(&["10.0.0.5"])).await.unwrap();
-            directory.stage(&set, DEFAULT_OWNER).await.unwrap();
-            let new = machine.beside("new");
-            match interrupted_at {
-                "staged" => {}
-                "done" => directory.commit(SAME_CA, NO_OLD_SET).await.unwrap(),
-                // A commit renames the staged file `owner` to `commit`, and then moves the certificates into
-                // place.
-                _ => fs::rename(new.join("owner"), new.join("commit")).unwrap(),
-            }
-            if interrupted_at == "half moved" {
-                let _ = fs::create_dir(machine.dir());
-                fs::rename(new.join("ca.crt"), machine.dir().join("ca.crt")).unwrap();
-            }
-            // An interrupted restore has removed the files, but not all the directories that were created.
-            if interrupted_at == "half undone" {
-                let _ = fs::create_dir(machine.dir());
-                directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, NO_CREATED_DIR).await.unwrap();
-                assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
-                if created.is_some() && before == "nothing" {
-                    let _ = fs::remove_dir(machine.dir());
-                }
+#[tokio::test]
+async fn a_restore_keeps_a_certificate_directory_that_existed_before() {
+    for point in FirstInstallation::EVERY_POINT {
+        let machine = Machine::new(&format!("made nothing {point:?}"));
+        fs::create_dir_all(machine.dir()).unwrap();
+        let created_dir = install_until(&machine, point).await;
+        assert_eq!(created_dir, None);
 
-                // The empty directory is reported as a leftover, or no later run would remove it.
-                let left = directory.inspect(created).await.unwrap().leftovers;
-                assert_eq!(left.len(), usize::from(created.is_some()), "{left:?}");
-            }
-
-            let etc_existed = before != "nothing";
-            let directory_existed = before == "directory";
-            // A restore may be repeated.
-            for _ in 0..2 {
-                directory.restore(NO_OLD_SET, WITHOUT_CA_KEY, created).await.unwrap();
-                assert_eq!(etc.exists(), etc_existed, "{interrupted_at} {before}");
-                assert_eq!(machine.dir().exists(), directory_existed, "{interrupted_at} {before}");
-            }
-            assert_eq!(
-                directory.inspect(created).await.unwrap().leftovers,
-                Vec::<String>::new(),
-                "{interrupted_at} {before}"
-            );
+        // A restore may be repeated.
+        for _ in 0..2 {
+            restore_without_leftovers(&machine, NO_CREATED_DIR).await;
+            assert!(machine.dir().exists(), "{point:?}");
         }
     }
 }
@@ -558,87 +684,144 @@ async fn a_second_staging_waits_for_the_first() {
     assert!(machine.directory().inspect(NO_CREATED_DIR).await.unwrap().leftovers.is_empty());
 }
 
-/// Tests both uses of an archive with the CA's certificate and key. First a host issues its certificates from
-/// it (`stage_archive`) and puts them into use (`commit`). Then it is uploaded as a file for `deploy.sh
-/// join`.
 #[tokio::test]
-async fn the_ca_archive_is_created_staged_uploaded_and_removed() {
+async fn the_ca_is_archived_without_leaking_its_key() {
+    let machine = Machine::new("archive");
+
+    let archive = machine.issuer().archive(&order(&["10.0.0.5"])).await.unwrap();
+
+    assert_eq!(archive.names().collect::<Vec<_>>(), ["ca.crt", "ca.key"]);
+    assert!(!format!("{archive:?}").contains("PRIVATE KEY"));
+    assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
+}
+
+/// The host issues its own certificates from an archive of the CA (`stage_archive`), and puts them into use
+/// (`commit`).
+#[tokio::test]
+async fn an_installation_from_the_archive_keeps_the_ca_key_only_on_request() {
     for keep_ca_key in [false, true] {
         let machine = Machine::new(&format!("archive {keep_ca_key}"));
         let order = order(&["10.0.0.5"]);
         let archive = machine.issuer().archive(&order).await.unwrap();
-        assert_eq!(archive.names().collect::<Vec<_>>(), ["ca.crt", "ca.key"]);
-        assert!(!format!("{archive:?}").contains("PRIVATE KEY"));
-        assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
-
         let directory = machine.directory();
+
         directory.stage_archive(&archive, &order, DEFAULT_OWNER, keep_ca_key).await.unwrap();
         directory.commit(SAME_CA, NO_OLD_SET).await.unwrap();
+
         assert_eq!(machine.dir().join("ca.key").exists(), keep_ca_key);
         assert!(!machine.dir().join(archive::NAME).exists());
         assert_eq!(directory.inspect(NO_CREATED_DIR).await.unwrap().key_faults(), Vec::<String>::new());
 
-        // The host had no certificates before, so an undo leaves none.
+        // An undo removes every file, including a CA key that was kept.
         directory.restore(NO_OLD_SET, keep_ca_key, NO_CREATED_DIR).await.unwrap();
         assert_eq!(fs::read_dir(machine.dir()).unwrap().count(), 0);
-
-        // Upload the archive as the file that `deploy.sh join` reads.
-        let dir = machine.root.join("tmp").display().to_string();
-        let owner = "kaiwudb";
-        let upload_to = async |dir: &str| {
-            put_archive(&machine.transport, &machine.host, dir, (&archive, owner), TAG, DEADLINE).await
-        };
-        upload_to(&dir).await.unwrap();
-        let file = machine.root.join("tmp").join(archive::NAME);
-        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(Archive::open(&fs::read(&file).unwrap()).unwrap(), archive);
-
-        // Returns whether the host has the archive, and its faults. Asserts that no temporary file is left.
-        let inspect_archive = async |dir: &str, authority: &str| {
-            let found =
-                find_archive(&machine.transport, &machine.host, dir, (TAG, authority), DEADLINE).await;
-            let found = found.unwrap();
-            assert_eq!(found.leftovers, Vec::<String>::new());
-            (found.exists, found.faults.join("\n"))
-        };
-        let (exists, faults) = inspect_archive(&dir, &archive.authority().fingerprint).await;
-        assert!(exists && faults.is_empty(), "{faults}");
-
-        let other_fingerprint = "cd".repeat(32);
-        let (exists, faults) = inspect_archive(&dir, &other_fingerprint).await;
-        assert!(exists && faults.contains("different CA"), "{faults}");
-
-        // Both files in the archive belong to `owner`, which tar lists as user/group.
-        let listed = std::process::Command::new("tar").arg("-tvzf").arg(&file).output().unwrap().stdout;
-        let listed = String::from_utf8(listed).unwrap();
-        assert_eq!(listed.matches("kaiwudb/kaiwudb").count(), 2, "{listed}");
-
-        // An archive with a link, one with a path that leaves the directory, and a file that is no archive.
-        for bad in [
-            packed(&[("ca.crt", tar::EntryType::Symlink, b""), ("ca.key", tar::EntryType::Regular, b"x")]),
-            packed(&[
-                ("../../ca.crt", tar::EntryType::Regular, b"x"),
-                ("ca.key", tar::EntryType::Regular, b"x"),
-            ]),
-            b"no archive".to_vec(),
-        ] {
-            fs::write(&file, bad).unwrap();
-            let (exists, faults) = inspect_archive(&dir, &archive.authority().fingerprint).await;
-            assert!(exists && faults.contains("only ca.crt and ca.key"), "{faults}");
-        }
-
-        // The removal may be repeated.
-        for _ in 0..2 {
-            remove_archive(&machine.transport, &machine.host, &dir, TAG, DEADLINE).await.unwrap();
-        }
         assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
-        let (exists, _) = inspect_archive(&dir, &archive.authority().fingerprint).await;
-        assert!(!exists);
-
-        // An upload does not create its directory.
-        let missing_dir = machine.root.join("none").display().to_string();
-        assert!(upload_to(&missing_dir).await.is_err());
     }
+}
+
+/// A machine with the archive of its CA in `tmp`, as the file that `deploy.sh join` reads.
+struct Upload {
+    machine: Machine,
+    archive: Archive,
+    dir: String,
+    file: PathBuf,
+}
+
+impl Upload {
+    const OWNER: &str = "kaiwudb";
+
+    async fn to(machine: Machine) -> Self {
+        let archive = machine.issuer().archive(&order(&["10.0.0.5"])).await.unwrap();
+        let dir = machine.root.join("tmp").display().to_string();
+        put_archive(&machine.transport, &machine.host, &dir, (&archive, Self::OWNER), TAG, DEADLINE)
+            .await
+            .unwrap();
+
+        let file = machine.root.join("tmp").join(archive::NAME);
+        Self { machine, archive, dir, file }
+    }
+
+    /// Returns the faults of the file, or `None` if it is absent. Asserts that no temporary file is left.
+    async fn faults_if_present(&self, expected_ca: &str) -> Option<String> {
+        let Machine { transport, host, .. } = &self.machine;
+        let found = find_archive(transport, host, &self.dir, (TAG, expected_ca), DEADLINE).await.unwrap();
+        assert_eq!(found.leftovers, Vec::<String>::new());
+        found.exists.then(|| found.faults.join("\n"))
+    }
+}
+
+#[tokio::test]
+async fn the_ca_archive_is_uploaded_intact_as_a_private_file() {
+    let upload = Upload::to(Machine::new("upload")).await;
+
+    assert_eq!(fs::metadata(&upload.file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(Archive::open(&fs::read(&upload.file).unwrap()).unwrap(), upload.archive);
+    assert_eq!(upload.faults_if_present(&upload.archive.authority().fingerprint).await.unwrap(), "");
+}
+
+#[tokio::test]
+async fn the_files_in_an_uploaded_archive_belong_to_the_requested_owner() {
+    let upload = Upload::to(Machine::new("upload owner")).await;
+
+    let listed = std::process::Command::new("tar").arg("-tvzf").arg(&upload.file).output().unwrap().stdout;
+
+    let listed = String::from_utf8(listed).unwrap();
+    let user_and_group = format!("{0}/{0}", Upload::OWNER);
+    assert_eq!(listed.matches(&user_and_group).count(), 2, "ca.crt and ca.key: {listed}");
+}
+
+#[tokio::test]
+async fn an_uploaded_archive_is_faulty_if_another_ca_is_expected() {
+    let upload = Upload::to(Machine::new("upload other")).await;
+    let other_fingerprint = "cd".repeat(32);
+
+    let faults = upload.faults_if_present(&other_fingerprint).await.unwrap();
+
+    assert!(faults.contains("different CA"), "{faults}");
+}
+
+#[tokio::test]
+async fn an_unsafe_file_in_place_of_the_uploaded_archive_is_a_fault() {
+    let upload = Upload::to(Machine::new("upload unsafe")).await;
+
+    // An archive with a link, one with a path that leaves the directory, and a file that is no archive.
+    for bad in [
+        packed(&[("ca.crt", tar::EntryType::Symlink, b""), ("ca.key", tar::EntryType::Regular, b"x")]),
+        packed(&[("../../ca.crt", tar::EntryType::Regular, b"x"), ("ca.key", tar::EntryType::Regular, b"x")]),
+        b"no archive".to_vec(),
+    ] {
+        fs::write(&upload.file, bad).unwrap();
+        let faults = upload.faults_if_present(&ca_fingerprint()).await.unwrap();
+        assert!(faults.contains("only ca.crt and ca.key"), "{faults}");
+    }
+}
+
+#[tokio::test]
+async fn an_uploaded_archive_is_removed_even_if_it_is_damaged() {
+    let upload = Upload::to(Machine::new("upload removed")).await;
+    let machine = &upload.machine;
+    fs::write(&upload.file, "no archive").unwrap();
+
+    // The removal may be repeated.
+    for _ in 0..2 {
+        remove_archive(&machine.transport, &machine.host, &upload.dir, TAG, DEADLINE).await.unwrap();
+    }
+
+    assert_eq!(machine.temporary_files(), Vec::<PathBuf>::new());
+    assert_eq!(upload.faults_if_present(&ca_fingerprint()).await, None, "the archive must be absent");
+}
+
+#[tokio::test]
+async fn an_upload_to_a_missing_directory_fails() {
+    let machine = Machine::new("upload nowhere");
+    let archive = machine.issuer().archive(&order(&["10.0.0.5"])).await.unwrap();
+    let missing_dir = machine.root.join("none").display().to_string();
+    let owner = "kaiwudb";
+
+    let result =
+        put_archive(&machine.transport, &machine.host, &missing_dir, (&archive, owner), TAG, DEADLINE).await;
+
+    assert!(result.is_err());
 }
 
 /// Packs a tar from raw headers, so that it can have entries which tar tools refuse to write.
@@ -750,22 +933,29 @@ fn the_installers_full_archive_is_read_and_repacked_with_only_the_ca() {
     // The repacked archive has only the two files that deploy.sh and create-node accept.
     let repacked = Archive::open(&archive.pack().unwrap()).unwrap();
     assert_eq!(repacked, Archive::of_authority(&ca, FAKE_KEY).unwrap());
-
-    // An archive cannot be made without a private key.
-    assert!(Archive::of_authority(&node, "no key").is_err());
 }
 
 #[test]
-fn node_names_are_normalised_and_lifetimes_end_before_the_ca() {
+fn an_archive_cannot_be_made_without_a_private_key() {
+    assert!(Archive::of_authority(&sample_file("node.crt"), "no key").is_err());
+}
+
+#[test]
+fn the_names_for_a_node_certificate_are_normalised() {
     let wanted = ["n5.example.com", "[::1]", "0.0.0.0", "::", "", "10.0.0.5"].map(str::to_owned);
     let extra = ["0.0.0.0".to_owned()];
+
     let names = node_names(wanted, &extra);
+
     // Wildcard addresses are dropped, unless they are given as extra names. Loopback names are added.
     assert_eq!(names, ["n5.example.com", "::1", "10.0.0.5", "127.0.0.1", "localhost", "0.0.0.0"]);
+}
 
-    // The lifetime is shortened only near the end of the CA, to end an hour before it.
+#[test]
+fn near_the_end_of_the_ca_a_lifetime_is_shortened_to_end_an_hour_before_it() {
     let ca = Certificate::from_pem(&sample_file("ca.crt")).unwrap();
-    assert_eq!(shortened_lifetime(&ca, ca.not_before), None);
+    assert_eq!(shortened_lifetime(&ca, ca.not_before), None, "a new CA allows the default lifetime");
+
     let late = ca.not_after - jiff::SignedDuration::from_hours(100);
     assert_eq!(shortened_lifetime(&ca, late).as_deref(), Some("99h"));
 }
