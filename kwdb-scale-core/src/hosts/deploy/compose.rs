@@ -180,38 +180,46 @@ services:
 --store=/kaiwudb/deploy/kaiwudb-container  --join 10.0.0.4:26258
 ";
 
-    /// The command in the compose file `FILE` has `$KAIWUDB_START_ARG`. docker-compose expands that to
-    /// nothing, and passes only `$$KAIWUDB_START_ARG` on to the container.
+    /// Returns [`FILE`] with other words in place of the variable after `kwbase start`.
+    fn file_with_start_argument(words: &str) -> String {
+        FILE.replace("$KAIWUDB_START_ARG", words)
+    }
+
+    const ENVIRONMENT_WITH_1S_OFFSET: Option<&str> = Some(r#"KAIWUDB_START_ARG="--max-offset=1s""#);
+
+    fn max_offset_millis(compose_file: &str, environment: Option<&str>) -> Option<i128> {
+        shared_flags(compose_file, environment).known().map(|flags| flags.max_offset.as_millis())
+    }
+
+    /// docker-compose expands `$NAME` itself, here to nothing. It passes only `$$NAME` on to the container.
     #[test]
     fn start_flags_come_from_the_environment_file_only_if_the_dollar_is_doubled() {
-        let environment = Some(r#"KAIWUDB_START_ARG="--max-offset=1s""#);
-        let offset_millis = |text: &str, environment| {
-            shared_flags(text, environment).known().map(|flags| flags.max_offset.as_millis())
-        };
+        let single = file_with_start_argument("$KAIWUDB_START_ARG");
+        let default_of_kwdb = 500;
+        assert_eq!(max_offset_millis(&single, ENVIRONMENT_WITH_1S_OFFSET), Some(default_of_kwdb));
 
-        // With a single dollar, the environment file is not read, and KWDB's default of 500 ms applies.
-        assert_eq!(offset_millis(FILE, environment), Some(500));
-
-        let doubled = FILE.replace(" $KAI", " $$KAI");
-        assert_eq!(offset_millis(&doubled, environment), Some(1000));
-
-        // The offset is unknown without the file, or with an unknown variable.
-        let no_environment_file = None;
-        assert_eq!(offset_millis(&doubled, no_environment_file), None);
-        let with_unknown_variable = FILE.replace(" $KAI", " $OTHER_");
-        assert_eq!(offset_millis(&with_unknown_variable, environment), None);
-
-        // A flag in the command itself needs no variable.
-        assert_eq!(
-            offset_millis(&FILE.replace("  --join", " --max-offset 2s --join"), environment),
-            Some(2000)
-        );
+        let doubled = file_with_start_argument("$$KAIWUDB_START_ARG");
+        assert_eq!(max_offset_millis(&doubled, ENVIRONMENT_WITH_1S_OFFSET), Some(1000));
     }
 
     #[test]
-    fn a_compose_file_that_differs_from_the_configuration_is_a_fault() {
-        // The installer's MODE file and the host's configuration both agree with the compose file `FILE`: a
-        // secure node at 10.0.0.4:26258, with its data in /data/kw.
+    fn start_flags_are_unknown_if_the_value_of_a_variable_is_unknown() {
+        let needs_environment_file = file_with_start_argument("$$KAIWUDB_START_ARG");
+        let no_environment_file = None;
+        assert_eq!(max_offset_millis(&needs_environment_file, no_environment_file), None);
+
+        let with_unknown_variable = file_with_start_argument("$OTHER_START_ARG");
+        assert_eq!(max_offset_millis(&with_unknown_variable, ENVIRONMENT_WITH_1S_OFFSET), None);
+    }
+
+    #[test]
+    fn a_start_flag_in_the_command_itself_is_read() {
+        let file = FILE.replace("  --join", " --max-offset 2s --join");
+        assert_eq!(max_offset_millis(&file, ENVIRONMENT_WITH_1S_OFFSET), Some(2000));
+    }
+
+    /// Returns the installer's MODE file and the host's configuration that agree with [`FILE`].
+    fn matching_mode_and_host() -> (installed::Mode, KwbaseHost) {
         let mode = "container
 multi-replication
 kwdb/kwdb:3.2.1
@@ -225,10 +233,18 @@ false
         let mode = installed::mode(mode).unwrap();
         let mut host = KwbaseHost::new("n4", Security::Certs { certs_dir: CERTS.into() });
         host.advertise_addr = Some("10.0.0.4:26258".into());
+        (mode, host)
+    }
+
+    #[test]
+    fn a_compose_file_that_differs_from_the_configuration_is_a_fault() {
+        // The installer's MODE file and the host's configuration both agree with the compose file `FILE`: a
+        // secure node at 10.0.0.4:26258, with its data in /data/kw.
+        let (mode, host) = matching_mode_and_host();
         let fault_of = |text: &str, host: &KwbaseHost| file_fault(text, &mode, host);
         assert_eq!(fault_of(FILE, &host), None);
 
-        // The script adds its `--join` to every line that names kwbase, so there must be exactly one.
+        // `deploy.sh` adds its `--join` to every line that names kwbase, so there must be exactly one.
         let no_kwbase_line = "has 0 lines with";
         let two_kwbase_lines = "has 2 lines with";
         let wrong_start_mode = "does not run kwbase start, as";
@@ -257,12 +273,20 @@ false
             let (fault, _) = fault_of(&FILE.replacen(from, to, 1), &host).unwrap_or_default();
             assert!(fault.contains(words), "{words}: {fault}");
         }
+    }
 
-        // The command has no `--locality`, and docker-compose expands its `$KAIWUDB_START_ARG` to nothing.
-        // With `$$`, the variable reaches the container, and may contain the flag.
+    #[test]
+    fn a_missing_locality_is_a_fault_unless_a_variable_may_contain_it() {
+        let (mode, mut host) = matching_mode_and_host();
         host.locality = Some("region=a".into());
-        assert!(fault_of(FILE, &host).unwrap().0.contains("has no --locality"));
-        let with_escaped_variable = FILE.replace(" $KAI", " $$KAI");
-        assert_eq!(fault_of(&with_escaped_variable, &host), None);
+
+        // The file has no `--locality`, and docker-compose expands this variable to nothing.
+        let single = file_with_start_argument("$KAIWUDB_START_ARG");
+        let (fault, _) = file_fault(&single, &mode, &host).unwrap();
+        assert!(fault.contains("has no --locality"), "{fault}");
+
+        // With `$$`, the variable reaches the container.
+        let doubled = file_with_start_argument("$$KAIWUDB_START_ARG");
+        assert_eq!(file_fault(&doubled, &mode, &host), None);
     }
 }

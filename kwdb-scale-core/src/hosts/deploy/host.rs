@@ -121,12 +121,16 @@ mod tests {
             let host = DeployHost { ca_dir: Some(bad.into()), ..DeployHost::new("n4", "/opt/k") };
             assert_eq!(host.validate().unwrap_err().field, "ca_dir", "{bad}");
         }
+    }
 
-        // The CA must not be in `<root>/etc/kaiwudb/certs`, which the script empties.
+    /// `deploy.sh` empties `<root>/etc/kaiwudb/certs`.
+    #[test]
+    fn the_ca_may_not_be_in_the_directory_that_the_script_empties() {
         let validate_ca_dir = |root: &str, dir: &str| {
             let ca_dir = Some(dir.to_owned());
             DeployHost { ca_dir, root: root.to_owned(), ..DeployHost::new("n4", "/opt/k") }.validate()
         };
+
         for (root, bad) in
             [("", "/etc/kaiwudb/certs"), ("", "/etc//kaiwudb/./certs/of"), ("/r", "/r/etc/kaiwudb/certs/")]
         {

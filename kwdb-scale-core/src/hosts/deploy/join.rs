@@ -267,16 +267,17 @@ mod tests {
 
     const EXIT_1: CommandEnd = CommandEnd::Exit(1);
 
+    const NODE_HAS_DIED: &str = "the unit was started and its process ended";
+
+    /// Returns an error as `deploy.sh` prints it: in red, after blanking the line.
+    fn error_line(text: &str) -> String {
+        format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "")
+    }
+
     /// Lines that begin with `kwdb-scale` come from `join.sh`: `exit` has the exit code of `deploy.sh`, and
     /// `died` says that the node's process has ended.
     #[test]
-    fn a_failed_join_distinguishes_a_dead_node_from_an_error_of_the_script() {
-        let ended = "the unit was started and its process ended";
-        // Returns an error as `deploy.sh` prints it: in red, after blanking the line.
-        let error_line =
-            |text: &str| format!("{:90}\r\u{1b}[31m [ERROR] 2026-11-27 12:57:07 {text} \u{1b}[0m\n", "");
-
-        // The node has died, and `deploy.sh` was killed, or has reported a failure itself.
+    fn a_join_whose_node_has_died_reports_that_instead_of_the_result_of_deploy_sh() {
         let killed = "Terminated
 kwdb-scale exit 143
 kwdb-scale died
@@ -286,27 +287,29 @@ kwdb-scale log no such flag
 kwdb-scale died
 ";
         let join_failed = error_line("Join to cluster failed. For more information, check kwbase's log.");
-        for text in [killed, &format!("{join_failed}{exit_1_and_died}")] {
-            let explanation = explain_failed_join(EXIT_1, text);
-            assert!(explanation.contains(ended), "{explanation}");
+        let start_failed = error_line("Start KaiwuDB failed.");
+
+        for text in [killed.to_owned(), join_failed + exit_1_and_died, start_failed + exit_1_and_died] {
+            let explanation = explain_failed_join(EXIT_1, &text);
+            assert!(explanation.contains(NODE_HAS_DIED), "{explanation}");
             assert!(!explanation.contains("the node runs"), "{explanation}");
         }
+    }
 
-        // Failures before the unit was started.
+    #[test]
+    fn a_join_that_fails_before_the_node_starts_is_explained_by_the_error_of_deploy_sh() {
         let log_denied = "/opt/k/utils/kaiwudb_log.sh: line 77: /opt/k/log/2026-11-27: Permission denied\n";
+
         for (text, expected) in [
             (log_denied, "could not write to its log /opt/k/log/2026-11-27"),
             (&error_line("Join failed: tar: x"), "the certificates could not be made: tar: x"),
             ("bash: no such thing\n", "bash: no such thing"),
         ] {
+            // Our wrapper `join.sh` adds the exit code of `deploy.sh` to its output.
             let explanation = explain_failed_join(EXIT_1, &format!("{text}kwdb-scale exit 1\n"));
             assert!(explanation.contains(expected), "{explanation}");
-            assert!(!explanation.contains(ended), "{explanation}");
+            assert!(!explanation.contains(NODE_HAS_DIED), "{explanation}");
         }
-
-        // The script's loop was killed before the script itself, which then reports a failed start.
-        let loop_killed_first = error_line("Start KaiwuDB failed.") + exit_1_and_died;
-        assert!(explain_failed_join(EXIT_1, &loop_killed_first).contains(ended));
     }
 
     /// `join.sh` wraps `deploy.sh`. It prints `kwdb-scale exit` with the exit code of `deploy.sh`, and

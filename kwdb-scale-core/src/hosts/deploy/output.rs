@@ -365,16 +365,6 @@ Commands:
         let failure = failure_after_printing(Join, "The current mode is not supported join a cluster.");
         assert_eq!(failure, DeployError::ModeNotSupported);
 
-        // Only the message for a missing archive ends with advice: "put kaiwudb_certs.tar.gz … there".
-        let failure = failure_after_printing(Join, "Join failed: /opt/x/kaiwudb_certs.tar.gz: No such file.");
-        assert_eq!(failure, DeployError::Certificates("/opt/x/kaiwudb_certs.tar.gz: No such file.".into()));
-        assert!(failure.to_string().ends_with("there"), "{failure}");
-        let failure = failure_after_printing(
-            Join,
-            "Join failed: ERROR: open /etc/kaiwudb/certs/node.crt: permission denied",
-        );
-        assert!(failure.to_string().ends_with("permission denied"), "{failure}");
-
         let failure =
             failure_after_printing(Join, "Start KaiwuDB failed. For more information, check kwbase's log.");
         assert!(matches!(failure, DeployError::Start(_)));
@@ -387,6 +377,22 @@ Commands:
         let wrong_password = "\n\u{1b}[31m[ERROR]\u{1b}[0m Incorrect password.\n";
         let failure = judge(Join, CommandEnd::Exit(1), wrong_password).unwrap_err();
         assert_eq!(failure.kind(), PortErrorKind::Denied);
+    }
+
+    #[test]
+    fn only_the_error_for_a_missing_archive_advises_to_provide_one() {
+        use ScriptCommand::Join;
+
+        let failure = failure_after_printing(Join, "Join failed: /opt/x/kaiwudb_certs.tar.gz: No such file.");
+        assert_eq!(failure, DeployError::Certificates("/opt/x/kaiwudb_certs.tar.gz: No such file.".into()));
+        let advice = "put kaiwudb_certs.tar.gz with ca.crt and ca.key there";
+        assert!(failure.to_string().ends_with(advice), "{failure}");
+
+        let failure = failure_after_printing(
+            Join,
+            "Join failed: ERROR: open /etc/kaiwudb/certs/node.crt: permission denied",
+        );
+        assert!(failure.to_string().ends_with("permission denied"), "{failure}");
     }
 
     #[test]

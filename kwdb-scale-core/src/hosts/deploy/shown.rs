@@ -123,14 +123,11 @@ kwdb-scale end
         ))
     }
 
+    /// `TABLE` has a live node 1, and a node 2 that is down and has `NULL` as its SQL address.
     #[test]
-    fn status_tables_are_parsed_with_and_without_a_terminal() {
+    fn a_status_table_from_a_terminal_is_parsed() {
         // On a terminal, the table is drawn, lines end with CRLF, and control characters may precede it.
         let drawn = shown_with_cluster_table(&format!("^@  {}", TABLE.replace('\n', "\r\n")));
-        // The rest of the reply is fixed: KWDB runs, `kw-status` has one row, and 17 replicas are left.
-        assert_eq!(drawn.running, Some(true));
-        assert_eq!(drawn.kw_status.len(), 1);
-        assert_eq!(drawn.progress, Some(17));
 
         let nodes: Vec<_> =
             drawn.cluster.iter().map(|r| (r.node_id.0, r.is_live, r.sql_address.is_some())).collect();
@@ -139,8 +136,21 @@ kwdb-scale end
         assert_eq!(nodes, [live_with_sql_address, down_without_sql_address]);
         assert!(drawn.cluster[0].started_at.is_some());
 
-        // Without a terminal, the columns are separated by tabs. `TSV` has one row.
-        assert_eq!(shown_with_cluster_table(&format!("warning: x\n{TSV}")).cluster.len(), 1);
+        // The other sections of the sample reply are still read: KWDB runs, `kw-status` has one row, and 17
+        // replicas are left.
+        assert_eq!(drawn.running, Some(true));
+        assert_eq!(drawn.kw_status.len(), 1);
+        assert_eq!(drawn.progress, Some(17));
+    }
+
+    #[test]
+    fn a_tab_separated_status_table_is_parsed_after_a_warning() {
+        let shown = shown_with_cluster_table(&format!("warning: x\n{TSV}"));
+        assert_eq!(shown.cluster.len(), 1, "`TSV` has one row");
+    }
+
+    #[test]
+    fn an_error_in_place_of_the_status_table_gives_no_rows() {
         assert_eq!(shown_with_cluster_table("ERROR: cannot dial server.\n").cluster, []);
     }
 }

@@ -60,78 +60,164 @@ fn kwbase(security: Security) -> KwbaseHost {
     KwbaseHost { advertise_addr: Some(Address::new("10.0.0.4:26257")), ..KwbaseHost::new("n4", security) }
 }
 
-/// `installation_with` edits the reply of an insecure installation at 10.0.0.4 that is ready to join. Each
-/// item of a reply is a tag and a value, in which `+` means yes and `-` no.
+fn insecure_host() -> KwbaseHost {
+    kwbase(Security::Insecure)
+}
+
+fn secure_host() -> KwbaseHost {
+    kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() })
+}
+
+/// Replaces a text wherever it occurs in the reply of an inspection.
+#[derive(Clone, Copy)]
+struct Edit<'a>(&'a str, &'a str);
+
+impl Edit<'_> {
+    fn apply(self, reply: String) -> String {
+        reply.replace(self.0, self.1)
+    }
+}
+
+const NO_DEPLOY_SH: Edit = Edit("D+", "D-");
+const NO_USER: Edit = Edit("H+", "H-");
+const NO_UNIT: Edit = Edit("I+", "I-");
+const NO_SUDO: Edit = Edit("S+", "S0");
+const SUDO_NEEDS_PASSWORD: Edit = Edit("S+", "S-");
+const INSTALL_DIR_UNWRITABLE: Edit = Edit("D+", "D+\0O-");
+const SYSTEMD_DOES_NOT_ANSWER: Edit = Edit("P0", "P");
+const NODE_RUNS: Edit = Edit("P0", "P17");
+const MODE_FILE_BEGINS_WITH_UNKNOWN_WORD: Edit = Edit("Mbare", "Mvm");
+const MODE_FILE_BEGINS_WITH_EMPTY_LINE: Edit = Edit("Mbare", "M");
+const MODE_FILE_SAYS_CONTAINER: Edit = Edit("Mbare", "Mcontainer");
+const MODE_FILE_SAYS_TLS: Edit = Edit("\ninsecure", "\ntls");
+const MODE_FILE_SAYS_SINGLE_REPLICA: Edit = Edit("multi-", "single-");
+const UNIT_USES_CERTIFICATES: Edit = Edit("--insecure", "--certs-dir=/etc/kaiwudb/certs");
+const NO_CERTS_DIR: Edit = Edit("W+", "W-");
+const STORE_KEY_IN_CERTS_DIR: Edit = Edit("K-", "K+");
+const ARCHIVE_IS_NO_TAR_FILE: Edit = Edit("Aabsent", "A2");
+const ARCHIVE_UNREADABLE: Edit = Edit("Aabsent", "Adenied");
+const TAR_FAILS_AFTER_LISTING: Edit = Edit("\n0\0C", "\n2\0C");
+const DOCKER_BUT_NO_SCRIPT_PROGRAM: Edit = Edit("T+", "T-\0G");
+const CONTAINER_RUNS: Edit = Edit("\0G", "\0GUp 3 days");
+// The unknown tag `Y` drops an item.
+const COMPOSE_FILE_UNREADABLE: Edit = Edit("\0F", "\0Y");
+const UNIT_FILE_UNREADABLE: Edit = Edit("\0L", "\0Y");
+const ENVIRONMENT_FILE_UNREADABLE: Edit = Edit("\0V", "\0Y");
+
+fn apply_all(edits: &[Edit], reply: String) -> String {
+    edits.iter().fold(reply, |reply, edit| edit.apply(reply))
+}
+
+fn sound_installation_except(edits: &[Edit]) -> Installation {
+    installation_with(|reply| apply_all(edits, reply))
+}
+
+/// Turns the reply of an insecure installation into that of a secure one.
+fn add_tls(reply: String) -> String {
+    apply_all(&[MODE_FILE_SAYS_TLS, UNIT_USES_CERTIFICATES], reply)
+}
+
+fn installation_with_flags_in_environment_file(flags: &str) -> Installation {
+    sound_installation_except(&[Edit(r#"START_ARG="""#, &format!(r#"START_ARG="{flags}""#))])
+}
+
+/// Checks that an installation with `deploy.sh` in /opt/k can join a multi-replica cluster as `host`.
+fn check_join(installation: &Installation, host: &KwbaseHost) -> Result<(), PortError> {
+    installation.check_can_join(&DeployHost::new("n4", "/opt/k"), host, &StartMode::MultiReplica).map(drop)
+}
+
+#[track_caller]
+fn assert_join_is_refused(installation: &Installation, host: &KwbaseHost, words: &str) {
+    let error = check_join(installation, host).expect_err(words);
+    assert!(error.to_string().contains(words), "{words}: {error}");
+}
+
+fn facts_of(installation: &Installation, host: &KwbaseHost) -> ScriptFacts {
+    installation.facts(&DeployHost::new("n4", "/opt/k"), host)
+}
+
+/// Returns the reasons why `deploy.sh join` would not add the node as `host` configures it.
+fn join_faults(installation: &Installation, host: &KwbaseHost) -> String {
+    facts_of(installation, host).unfit.join("; ")
+}
+
+#[test]
+fn a_sound_installation_may_join() {
+    check_join(&sound_installation(), &insecure_host()).unwrap();
+
+    let secure_with_ca_archive = installation_with(|reply| add_archive(add_tls(reply)));
+    check_join(&secure_with_ca_archive, &secure_host()).unwrap();
+}
+
+/// The host is configured at 10.0.0.4, with `deploy.sh` in /opt/k and its data in /var/lib/kaiwudb. It is to
+/// join a multi-replica cluster. MODE is the file in which KWDB's installer records its settings.
 #[test]
 fn each_obstacle_to_a_join_is_named_in_the_refusal() {
-    let host = DeployHost::new("n4", "/opt/k");
-    let multi = StartMode::MultiReplica;
-    let insecure = kwbase(Security::Insecure);
-    let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
-
-    assert!(sound_installation().check_can_join(&host, &insecure, &multi).is_ok());
-    let tls = |reply: String| {
-        reply.replace("\ninsecure", "\ntls").replace("--insecure", "--certs-dir=/etc/kaiwudb/certs")
-    };
-    assert!(
-        installation_with(|reply| add_archive(tls(reply))).check_can_join(&host, &secure, &multi).is_ok()
-    );
-
-    let directory_is_not_writable = "cannot create a file in /opt/k, where the script's";
-    let first_line_of_mode_is_invalid = "line 1";
-    let archive_is_missing = "exactly this name";
-    let tar_exits_with_2 = "A2";
-
-    // Each case has an edit of the reply, the host's configuration, and a part of the refusal. The tags are
-    // `D` deploy.sh, `H` the user, `I` the unit, `S` sudo, `O` write access, `P` the main pid, `M` the MODE
-    // file, `W` the certificate directory, `K` the store's key, and `A` the archive.
-    type Case<'a> = (&'a dyn Fn(String) -> String, &'a KwbaseHost, &'a str);
-    let cases: [Case<'_>; 18] = [
-        (&|reply| reply.replace("/var/lib/kaiwudb", "/data"), &insecure, "data in /data"),
-        (&|reply| reply.replace("D+", "D-"), &insecure, "install_dir"),
-        (&|reply| reply.replace("H+", "H-"), &insecure, "user 'kaiwudb', who does not exist on the host"),
-        (&|reply| reply.replace("I+", "I-"), &insecure, "deploy.sh install"),
-        (&|reply| reply.replace("S+", "S-"), &insecure, "without a password"),
-        (&|reply| reply.replace("S+", "S0"), &insecure, "sudo is not installed"),
-        (&|reply| reply.replace("D+", "D+\0O-"), &insecure, directory_is_not_writable),
-        (&|reply| reply.replace("P0", "P"), &insecure, "systemd"),
-        (&|reply| reply.replace("P0", "P17"), &insecure, "runs there already"),
-        (&|reply| reply.replace("multi-", "single-"), &insecure, "start-single-replica"),
-        (&|reply| reply.replace("Mbare", "Mvm"), &insecure, first_line_of_mode_is_invalid),
-        (&|reply| reply.replace("10.0.0.4", "10.0.0.9"), &insecure, "10.0.0.9:26257"),
-        (&tls, &insecure, "installed secure"),
-        (&|reply| reply, &secure, "installed insecure"),
-        (&tls, &secure, archive_is_missing),
-        (
-            &|reply| add_archive(tls(reply)).replace("W+", "W-"),
-            &secure,
-            "install -d -o kaiwudb -g kaiwudb /etc/kaiwudb/certs",
-        ),
-        (&|reply| add_archive(tls(reply)).replace("K-", "K+"), &secure, "sm4.key"),
-        (
-            &|reply| tls(reply).replace("Aabsent", tar_exits_with_2),
-            &secure,
-            "/opt/k/kaiwudb_certs.tar.gz is not an archive",
-        ),
-    ];
-    for (change, kwbase, words) in cases {
-        let error = installation_with(change).check_can_join(&host, kwbase, &multi).unwrap_err();
-        assert!(error.to_string().contains(words), "{words}: {error}");
-    }
-
-    // A container also needs an answer from docker (`G`), and script(1) (`T+`).
-    let container = |reply: String| reply.replace("Mbare", "Mcontainer");
-    let docker_does_not_answer = ("T+", PortErrorKind::Denied);
-    let script_is_missing = ("T-\0G", PortErrorKind::Unsupported);
-    for (items, kind) in [docker_does_not_answer, script_is_missing] {
-        let error = installation_with(|reply| container(reply).replace("T+", items))
-            .check_can_join(&host, &insecure, &multi);
-        assert_eq!(error.unwrap_err().kind(), kind);
+    for (obstacle, words) in [
+        (Edit("/var/lib/kaiwudb", "/data"), "data in /data"),
+        (Edit("10.0.0.4", "10.0.0.9"), "10.0.0.9:26257"),
+        (NO_DEPLOY_SH, "install_dir"),
+        (NO_USER, "user 'kaiwudb', who does not exist on the host"),
+        (NO_UNIT, "deploy.sh install"),
+        (SUDO_NEEDS_PASSWORD, "without a password"),
+        (NO_SUDO, "sudo is not installed"),
+        (INSTALL_DIR_UNWRITABLE, "cannot create a file in /opt/k, where the script's output is kept"),
+        (SYSTEMD_DOES_NOT_ANSWER, "systemd"),
+        (NODE_RUNS, "runs there already"),
+        (MODE_FILE_SAYS_SINGLE_REPLICA, "start-single-replica"),
+        (MODE_FILE_BEGINS_WITH_UNKNOWN_WORD, "line 1"),
+    ] {
+        assert_join_is_refused(&sound_installation_except(&[obstacle]), &insecure_host(), words);
     }
 }
 
 #[test]
-fn a_container_installation_is_checked_by_its_compose_file() {
+fn a_join_is_refused_if_the_installed_security_is_not_the_configured_one() {
+    let secure_installation = installation_with(add_tls);
+    assert_join_is_refused(&secure_installation, &insecure_host(), "installed secure");
+
+    let insecure_installation = sound_installation();
+    assert_join_is_refused(&insecure_installation, &secure_host(), "installed insecure");
+}
+
+/// `deploy.sh` makes the node's certificates from an archive of the CA.
+#[test]
+fn a_secure_join_is_refused_without_a_valid_archive() {
+    let without_archive = installation_with(add_tls);
+    let asks_for_the_archive = "exactly this name";
+    assert_join_is_refused(&without_archive, &secure_host(), asks_for_the_archive);
+
+    let invalid = installation_with(|reply| ARCHIVE_IS_NO_TAR_FILE.apply(add_tls(reply)));
+    assert_join_is_refused(&invalid, &secure_host(), "/opt/k/kaiwudb_certs.tar.gz is not an archive");
+}
+
+#[test]
+fn a_secure_join_is_refused_if_the_certificate_directory_is_missing_or_holds_a_store_key() {
+    for (obstacle, words) in [
+        (NO_CERTS_DIR, "install -d -o kaiwudb -g kaiwudb /etc/kaiwudb/certs"),
+        // `deploy.sh` empties the directory, so the key of an encrypted store would be lost.
+        (STORE_KEY_IN_CERTS_DIR, "sm4.key"),
+    ] {
+        let installation = installation_with(|reply| obstacle.apply(add_archive(add_tls(reply))));
+        assert_join_is_refused(&installation, &secure_host(), words);
+    }
+}
+
+/// For a container, `deploy.sh` calls docker, and needs a terminal, which the program script(1) provides.
+#[test]
+fn a_container_cannot_join_without_docker_or_a_terminal() {
+    let without_docker = sound_installation_except(&[MODE_FILE_SAYS_CONTAINER]);
+    let error = check_join(&without_docker, &insecure_host()).unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Denied);
+
+    let without_terminal =
+        sound_installation_except(&[MODE_FILE_SAYS_CONTAINER, DOCKER_BUT_NO_SCRIPT_PROGRAM]);
+    let error = check_join(&without_terminal, &insecure_host()).unwrap_err();
+    assert_eq!(error.kind(), PortErrorKind::Unsupported);
+}
+
+/// Returns an insecure container installation of V3.2.1 that would be ready to join without the `edits`.
+fn sound_container_except(edits: &[Edit]) -> Installation {
     const COMPOSE_FILE: &str = "services:
   db:
     ports:
@@ -144,82 +230,99 @@ fn a_container_installation_is_checked_by_its_compose_file() {
     // `G` is the container's status (empty if it does not run), `R` its release, and `F` its compose file.
     let further_items = ["G", "RKaiwuDB Version: V3.2.1", &format!("F{COMPOSE_FILE}")].join("\0");
 
-    let host = DeployHost::new("n4", "/opt/k");
-    let bare = kwbase(Security::Insecure);
+    let runs_compose = Edit(EXEC, "/usr/bin/docker-compose --compatibility up");
+    installation_with(|reply| {
+        let reply = apply_all(&[MODE_FILE_SAYS_CONTAINER, NO_USER, runs_compose], reply);
+        apply_all(edits, reply.replace("\0T+", &format!("\0T+\0{further_items}")))
+    })
+}
+
+fn sound_container() -> Installation {
+    sound_container_except(&[])
+}
+
+fn host_with_exec_prefix() -> KwbaseHost {
     let prefix = ["docker", "exec", "-i", "kaiwudb-container"].map(str::to_owned).to_vec();
-    let inside = KwbaseHost { exec_prefix: prefix, ..bare.clone() };
-
-    // Turns the reply of a bare-metal host into that of a container: the method in MODE (`M`), no user
-    // (`H-`), a unit that runs docker-compose, and the further items.
-    let container = |reply: String| {
-        let unit = "/usr/bin/docker-compose --compatibility up";
-        let reply = reply.replace("Mbare", "Mcontainer").replace("H+", "H-").replace(EXEC, unit);
-        reply.replace("\0T+", &format!("\0T+\0{further_items}"))
-    };
-
-    let good = installation_with(container);
-    assert!(good.check_can_join(&host, &inside, &StartMode::MultiReplica).is_ok());
-    assert_eq!(good.image_release(), Fact::Known("V3.2.1".to_owned()));
-
-    let found = installation_with(|reply| {
-        container(reply).replace("KaiwuDB Version: V3.2.1", "docker: x\nno such image")
-    });
-    assert!(found.image_release().why_unknown().unwrap().contains("reports 'no such image'"));
-
-    let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
-        installation_with(|reply| change(container(reply))).facts(&host, kwbase).unfit.join("; ")
-    };
-    // A host must have an `exec_prefix` exactly if it is installed as a container.
-    assert!(unfit(&|reply| reply, &bare).contains(r#"give it exec_prefix = ["docker", "exec""#));
-    let bare_with_prefix = sound_installation().facts(&host, &inside);
-    assert!(bare_with_prefix.unfit.join("").contains("it is a bare-metal installation"));
-
-    let store_differs_from_configuration = "its data in /data and the host is configured";
-    // Each case edits the reply, and names a part of the fault. The unknown tag `Y` drops an item.
-    for (from, to, words) in [
-        ("\n/var/lib/kaiwudb", "\n/data", store_differs_from_configuration),
-        ("- /var/lib/kaiwudb", "- /data", "its docker-compose.yml mounts /data as its store"),
-        ("\0F", "\0Y", "its docker-compose.yml cannot be read"),
-        ("argv[]=/usr/bin/docker-compose", "argv[]=/opt/node.sh", "does not run docker-compose"),
-    ] {
-        let found = unfit(&|reply| reply.replace(from, to), &inside);
-        assert!(found.contains(words), "{words}: {found}");
-    }
-
-    // The container runs without its unit, as after a manual `docker-compose up`.
-    let running = installation_with(|reply| container(reply).replace("\0G", "\0GUp 3 days"));
-    let error = running.check_can_join(&host, &inside, &StartMode::MultiReplica).unwrap_err();
-    assert!(error.to_string().contains("runs there already"), "{error}");
+    KwbaseHost { exec_prefix: prefix, ..insecure_host() }
 }
 
 #[test]
-fn a_unit_that_differs_from_the_configuration_is_refused() {
-    let host = DeployHost::new("n4", "/opt/k");
-    let mut insecure = kwbase(Security::Insecure);
-    let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
-    // Edits the reply of a sound, insecure installation, and returns the reasons why it cannot join.
-    let unfit = |change: &dyn Fn(String) -> String, kwbase: &KwbaseHost| {
-        installation_with(change).facts(&host, kwbase).unfit.join("; ")
-    };
-    let empty_environment = r#"VKAIWUDB_START_ARG="""#;
+fn a_sound_container_may_join() {
+    check_join(&sound_container(), &host_with_exec_prefix()).unwrap();
+}
 
-    // A unit is accepted with any `--join` or none, and with more flags in its environment file.
-    for good in [" --join 10.0.0.1:26257 ", ""] {
-        let joined = |reply: String| reply.replace("  --join 10.0.0.4:26257", good);
-        assert_eq!(unfit(&joined, &insecure), "");
+#[test]
+fn the_release_of_an_image_is_read_from_the_output_of_kwbase_version() {
+    let output_of_sound_image = "KaiwuDB Version: V3.2.1";
+    assert_eq!(sound_container().image_release(), Fact::Known("V3.2.1".to_owned()));
+
+    let found = sound_container_except(&[Edit(output_of_sound_image, "docker: x\nno such image")]);
+    assert!(found.image_release().why_unknown().unwrap().contains("reports 'no such image'"));
+}
+
+/// The `exec_prefix` of a host, such as `docker exec`, runs kwbase in its container.
+#[test]
+fn a_host_must_have_an_exec_prefix_exactly_if_it_is_installed_as_a_container() {
+    let host_without_prefix = insecure_host();
+    let faults = join_faults(&sound_container(), &host_without_prefix);
+    assert!(faults.contains(r#"give it exec_prefix = ["docker", "exec""#), "{faults}");
+
+    let bare_metal = sound_installation();
+    let faults = join_faults(&bare_metal, &host_with_exec_prefix());
+    assert!(faults.contains("it is a bare-metal installation"), "{faults}");
+}
+
+/// The host is configured with its store in /var/lib/kaiwudb.
+#[test]
+fn a_container_that_may_not_start_the_configured_node_is_a_fault() {
+    let installed_with_other_store = Edit("\n/var/lib/kaiwudb", "\n/data");
+    let mounts_other_store = Edit("- /var/lib/kaiwudb", "- /data");
+    let unit_runs_other_program = Edit("argv[]=/usr/bin/docker-compose", "argv[]=/opt/node.sh");
+
+    for (edit, words) in [
+        (installed_with_other_store, "its data in /data and the host is configured"),
+        (mounts_other_store, "its docker-compose.yml mounts /data as its store"),
+        (COMPOSE_FILE_UNREADABLE, "its docker-compose.yml cannot be read"),
+        (unit_runs_other_program, "does not run docker-compose"),
+    ] {
+        let faults = join_faults(&sound_container_except(&[edit]), &host_with_exec_prefix());
+        assert!(faults.contains(words), "{words}: {faults}");
     }
-    assert_eq!(
-        unfit(&|reply| reply.replace(empty_environment, r#"VKAIWUDB_START_ARG="--cache=1GiB""#), &insecure),
-        ""
-    );
+}
 
+/// This is the state after a manual `docker-compose up`.
+#[test]
+fn a_container_that_runs_without_its_unit_may_not_join() {
+    let running = sound_container_except(&[CONTAINER_RUNS]);
+    assert_join_is_refused(&running, &host_with_exec_prefix(), "runs there already");
+}
+
+/// `deploy.sh join` writes the `--join` of the unit itself.
+#[test]
+fn a_unit_may_have_any_join_flag_or_none() {
+    for join in [" --join 10.0.0.1:26257 ", ""] {
+        let installation = sound_installation_except(&[Edit("  --join 10.0.0.4:26257", join)]);
+        assert_eq!(join_faults(&installation, &insecure_host()), "");
+    }
+}
+
+/// Asserts that both the facts and the last check before a join blame the unit with these words.
+#[track_caller]
+fn assert_unit_is_refused(installation: &Installation, words: &str) {
+    let faults = join_faults(installation, &insecure_host());
+    assert!(faults.starts_with("its unit kaiwudb ") && faults.contains(words), "{words}: {faults}");
+    assert_join_is_refused(installation, &insecure_host(), words);
+}
+
+/// The host is configured as an insecure node at 10.0.0.4, with its store in /var/lib/kaiwudb. Each case
+/// edits `EXEC`, the unit's command that starts this node.
+#[test]
+fn a_unit_that_differs_from_the_configuration_is_refused() {
     // These faults go on to name what the unit conflicts with.
     let wrong_store = "has --store=/data/other, but";
     let wrong_address = "advertises 10.0.0.2:26257, but";
     let wrong_command = "does not run kwbase start, as /etc";
 
-    // Each case edits the reply, and names a part of the fault. `L` is the `ExecStart` in the unit's file,
-    // and `V` its environment file. The unknown tag `Y` drops an item.
     for (from, to, words) in [
         ("--store=/var/lib/kaiwudb", "--store=/data/other", wrong_store),
         ("--store=/var/lib/kaiwudb", "", "has no --store"),
@@ -229,49 +332,67 @@ fn a_unit_that_differs_from_the_configuration_is_refused() {
         ("/k/kwbase", "/bin/sh -c exec /k/kwbase", "through a shell"),
         (EXEC, "/opt/node.sh", wrong_command),
         (EXEC, "", "no line that begins with ExecStart="),
-        (&format!("L{EXEC}"), "Y", "cannot be read"),
-        // The file differs from what systemd has loaded: a continuation line, then a drop-in or a missing
-        // reload.
-        (&format!("L{EXEC}"), "L/k/kwbase start \\", "run systemctl daemon-reload"),
-        (&format!("argv[]={EXEC}"), "argv[]=/k/kwbase start --insecure", "run systemctl daemon-reload"),
-        // Extra flags in the unit's environment file.
-        (empty_environment, r#"VKAIWUDB_START_ARG="--store=/data/other""#, wrong_store),
     ] {
-        let faults = unfit(&|reply| reply.replace(from, to), &insecure);
-        assert!(faults.starts_with("its unit kaiwudb ") && faults.contains(words), "{words}: {faults}");
-
-        // The inspection just before the join refuses it too.
-        let final_check = installation_with(|reply| reply.replace(from, to)).check_can_join(
-            &host,
-            &insecure,
-            &StartMode::MultiReplica,
-        );
-        assert!(final_check.unwrap_err().to_string().contains(words), "{words}");
+        assert_unit_is_refused(&sound_installation_except(&[Edit(from, to)]), words);
     }
-
-    // The installer's record says TLS, while the unit still has `--insecure`.
-    let tls = |reply: String| reply.replace("\ninsecure", "\ntls");
-    assert!(unfit(&tls, &secure).contains("with --insecure, but the host is configured as secure"));
-
-    // A configured locality must be among the flags, for example in the environment file.
-    insecure.locality = Some("region=a".into());
-    assert!(unfit(&|reply| reply, &insecure).contains("has no --locality"));
-    let with_locality =
-        |reply: String| reply.replace(empty_environment, r#"VKAIWUDB_START_ARG="--locality=region=a""#);
-    assert_eq!(unfit(&with_locality, &insecure), "");
-
-    // If the environment file is unreadable, its variable may contain the flag.
-    assert_eq!(unfit(&|reply| reply.replace(empty_environment, "Y"), &insecure), "");
 }
 
-/// `installation_with` edits the inspection reply of a faultless host. `unusable` lists why `deploy.sh`
-/// cannot run at all, and `unfit` why its `join` would not add the node as configured.
 #[test]
-fn reports_every_obstacle_to_running_deploy_sh() {
-    let host = DeployHost::new("n4", "/opt/k");
-    let insecure = kwbase(Security::Insecure);
+fn a_unit_whose_file_is_unreadable_is_refused() {
+    assert_unit_is_refused(&sound_installation_except(&[UNIT_FILE_UNREADABLE]), "cannot be read");
+}
 
-    let good = sound_installation().facts(&host, &insecure);
+#[test]
+fn a_unit_whose_file_differs_from_what_systemd_has_loaded_is_refused() {
+    // The reply has the command `EXEC` twice: from the file after `L`, and from systemd after `argv[]=`.
+    let in_file = format!("L{EXEC}");
+    let loaded = format!("argv[]={EXEC}");
+    let file_has_continuation_line = Edit(&in_file, "L/k/kwbase start \\");
+    let other_command_is_loaded = Edit(&loaded, "argv[]=/k/kwbase start --insecure");
+
+    for edit in [file_has_continuation_line, other_command_is_loaded] {
+        assert_unit_is_refused(&sound_installation_except(&[edit]), "run systemctl daemon-reload");
+    }
+}
+
+#[test]
+fn a_flag_in_the_environment_file_is_refused_only_if_it_conflicts_with_the_configuration() {
+    let with_cache = installation_with_flags_in_environment_file("--cache=1GiB");
+    assert_eq!(join_faults(&with_cache, &insecure_host()), "");
+
+    let with_other_store = installation_with_flags_in_environment_file("--store=/data/other");
+    assert_unit_is_refused(&with_other_store, "has --store=/data/other, but");
+}
+
+#[test]
+fn an_insecure_unit_on_a_secure_host_is_a_fault() {
+    // Only the installer's record says TLS. The unit still has `--insecure`.
+    let installation = sound_installation_except(&[MODE_FILE_SAYS_TLS]);
+
+    let faults = join_faults(&installation, &secure_host());
+
+    assert!(faults.contains("with --insecure, but the host is configured as secure"), "{faults}");
+}
+
+#[test]
+fn a_unit_that_is_known_to_lack_the_configured_locality_is_a_fault() {
+    let host = KwbaseHost { locality: Some("region=a".into()), ..insecure_host() };
+
+    let without_locality = sound_installation();
+    assert!(join_faults(&without_locality, &host).contains("has no --locality"));
+
+    let with_locality = installation_with_flags_in_environment_file("--locality=region=a");
+    assert_eq!(join_faults(&with_locality, &host), "");
+
+    let perhaps_with_locality = sound_installation_except(&[ENVIRONMENT_FILE_UNREADABLE]);
+    assert_eq!(join_faults(&perhaps_with_locality, &host), "");
+}
+
+/// The installation is at 10.0.0.4. It is insecure, so it needs no archive of the CA.
+#[test]
+fn the_facts_of_a_sound_installation_have_no_fault() {
+    let good = facts_of(&sound_installation(), &insecure_host());
+
     let address = Some("10.0.0.4".to_owned());
     let faultless = ScriptFacts {
         unusable: vec![],
@@ -282,44 +403,73 @@ fn reports_every_obstacle_to_running_deploy_sh() {
         address,
     };
     assert_eq!(good, faultless);
+}
 
-    // Without deploy.sh (`D-`) and sudo (`S-`), the script is unusable. Another address makes the host unfit.
-    let bad = installation_with(|reply| {
-        reply.replace("D+", "D-").replace("S+", "S-").replace("10.0.0.4", "10.0.0.9")
-    });
-    let bad = bad.facts(&host, &insecure);
+/// `unusable` lists why `deploy.sh` cannot run at all, and `unfit` why its `join` would not add the node as
+/// configured.
+#[test]
+fn several_obstacles_are_reported_together() {
+    let other_address = Edit("10.0.0.4", "10.0.0.9");
+    let installation = sound_installation_except(&[NO_DEPLOY_SH, SUDO_NEEDS_PASSWORD, other_address]);
+
+    let bad = facts_of(&installation, &insecure_host());
+
     assert_eq!(bad.unusable.len(), 2, "deploy.sh and sudo: {bad:?}");
     assert_eq!(bad.unfit.len(), 1, "the address: {bad:?}");
+}
 
-    // A running node (the pid `P17`) and another start mode are reported by other facts.
-    let single =
-        |reply: String| reply.replace("multi-", "single-").replace(" start ", " start-single-replica ");
-    let others = installation_with(|reply| single(reply).replace("P0", "P17"));
-    assert_eq!(others.facts(&host, &insecure).unfit, Vec::<String>::new());
+/// Other facts of the host report both already.
+#[test]
+fn a_running_node_and_another_start_mode_are_not_repeated_as_join_faults() {
+    let unit_starts_single_replica = Edit(" start ", " start-single-replica ");
+    let installation =
+        sound_installation_except(&[MODE_FILE_SAYS_SINGLE_REPLICA, unit_starts_single_replica, NODE_RUNS]);
 
-    // Only a secure host needs the archive from which `deploy.sh` makes certificates.
-    let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
-    let missing = Some(false);
-    let present = Some(true);
-    assert_eq!(sound_installation().facts(&host, &secure).archive, missing);
-    let good = installation_with(add_archive).facts(&host, &secure);
-    assert!(good.archive == present && good.archive_fault.is_none(), "{good:?}");
+    assert_eq!(join_faults(&installation, &insecure_host()), "");
+}
+
+// Values of `ScriptFacts::archive` on a secure host.
+const MISSING: Option<bool> = Some(false);
+const PRESENT: Option<bool> = Some(true);
+
+#[test]
+fn a_secure_host_reports_that_the_archive_of_the_ca_is_missing() {
+    let without_archive = sound_installation();
+    assert_eq!(facts_of(&without_archive, &secure_host()).archive, MISSING);
+}
+
+#[test]
+fn an_intact_archive_is_reported_with_the_fingerprint_of_its_ca() {
+    let good = facts_of(&installation_with(add_archive), &secure_host());
+
+    assert_eq!((good.archive, good.archive_fault), (PRESENT, None));
     let sha256_hex_digits = 64;
     assert_eq!(good.archive_authority.unwrap().known().unwrap().len(), sha256_hex_digits);
+}
 
-    // tar's exit code, which precedes the certificate (`C`) in the reply, is 2 instead of 0.
-    let damaged =
-        installation_with(|reply| add_archive(reply).replace("\n0\0C", "\n2\0C")).facts(&host, &secure);
+#[test]
+fn a_damaged_archive_is_reported_as_a_fault() {
+    let installation = installation_with(|reply| TAR_FAILS_AFTER_LISTING.apply(add_archive(reply)));
+
+    let damaged = facts_of(&installation, &secure_host());
+
     assert!(damaged.archive_fault.unwrap().contains("it is damaged"));
-    assert_eq!((damaged.archive, damaged.archive_authority), (present, None));
+    assert_eq!((damaged.archive, damaged.archive_authority), (PRESENT, None));
+}
 
-    // The archive (`A`) exists, but may not be read.
-    let unseen = installation_with(|reply| reply.replace("Aabsent", "Adenied")).facts(&host, &secure);
-    assert_eq!((unseen.archive, unseen.archive_fault), (present, None));
-    assert_eq!(unseen.archive_authority, Some(Fact::unknown("it is not readable")));
+#[test]
+fn the_ca_of_an_unreadable_archive_is_unknown() {
+    let facts = facts_of(&sound_installation_except(&[ARCHIVE_UNREADABLE]), &secure_host());
 
-    // A damaged MODE file gives no address.
-    assert!(installation_with(|reply| reply.replace("Mbare", "M")).facts(&host, &secure).address.is_none());
+    assert_eq!((facts.archive, facts.archive_fault), (PRESENT, None));
+    assert_eq!(facts.archive_authority, Some(Fact::unknown("it is not readable")));
+}
+
+/// KWDB's installer records the node's address in its file MODE.
+#[test]
+fn a_damaged_mode_file_gives_no_address() {
+    let installation = sound_installation_except(&[MODE_FILE_BEGINS_WITH_EMPTY_LINE]);
+    assert_eq!(facts_of(&installation, &secure_host()).address, None);
 }
 
 /// Runs an inspection script on this machine, and parses its reply.
@@ -353,25 +503,27 @@ fn the_key_of_an_encrypted_store_is_found_with_sudo() {
 /// The directories in which the join writes are tested before anything changes.
 #[test]
 fn unwritable_directories_are_reported() {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    struct Faults {
+        install_dir: usize,
+        ca_dir: usize,
+    }
+
     let dir = tempfile::tempdir().unwrap();
     let writable = dir.path().to_str().unwrap();
-    let secure = kwbase(Security::Certs { certs_dir: "/etc/kaiwudb/certs".into() });
-
-    let default_ca_dir = None;
-    // These count the faults of `install_dir` and of `ca_dir`.
-    let no_fault = [0, 0];
-    let install_dir_fault = [1, 0];
-    let ca_dir_fault = [0, 1];
-
     // Not even root can create a file in /proc.
+    let unwritable = "/proc";
+    let default_ca_dir = None;
+    let secure = secure_host();
+
     for (install_dir, ca_dir, expected) in [
-        (writable, default_ca_dir, no_fault),
-        (writable, Some(writable), no_fault),
-        ("/proc", default_ca_dir, install_dir_fault),
+        (writable, default_ca_dir, Faults { install_dir: 0, ca_dir: 0 }),
+        (writable, Some(writable), Faults { install_dir: 0, ca_dir: 0 }),
+        (unwritable, default_ca_dir, Faults { install_dir: 1, ca_dir: 0 }),
         // Both name the same directory, which is reported once.
-        ("/proc/", Some("/proc"), install_dir_fault),
-        (writable, Some("/proc"), ca_dir_fault),
-        (writable, Some("/nonexistent"), ca_dir_fault),
+        ("/proc/", Some("/proc"), Faults { install_dir: 1, ca_dir: 0 }),
+        (writable, Some(unwritable), Faults { install_dir: 0, ca_dir: 1 }),
+        (writable, Some("/nonexistent"), Faults { install_dir: 0, ca_dir: 1 }),
     ] {
         let ca_dir = ca_dir.map(str::to_owned);
         // With this `root`, the script finds no installation of the machine that runs the test.
@@ -384,7 +536,8 @@ fn unwritable_directories_are_reported() {
         // join.
         let facts = found.facts(&host, &secure);
         let count = |all: &[String]| all.iter().filter(|what| what.contains("cannot create a file")).count();
-        assert_eq!([count(&facts.unusable), count(&facts.unfit)], expected, "{host:?}: {facts:?}");
+        let faults = Faults { install_dir: count(&facts.unusable), ca_dir: count(&facts.unfit) };
+        assert_eq!(faults, expected, "{host:?}: {facts:?}");
     }
 
     assert_eq!(std::fs::read_dir(writable).unwrap().count(), 0, "nothing is left");
