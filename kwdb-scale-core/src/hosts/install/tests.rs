@@ -106,18 +106,34 @@ fn a_copied_unit_differs_only_in_the_new_hosts_values() {
 
     let second_copy = copy_of(&recipe.service, &model_files(), &new_host()).unwrap();
     assert_eq!(text_of(&second_copy, UNIT), expected, "a copy of the copy");
+}
 
-    assert_eq!(recipe.texts.last().unwrap().path, UNIT, "the unit is written last");
+#[test]
+fn the_unit_is_the_last_file_to_be_written() {
+    let recipe = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &new_host()).unwrap();
+    assert_eq!(recipe.texts.last().unwrap().path, UNIT);
+}
 
-    // The model's program has 9 bytes and mode 4700. Its copy loses the setuid bit. It belongs to root, so
-    // the node's user runs it through the group.
-    assert_eq!(recipe.paths[PROGRAM], PathKind::Program { bytes: 9, mode: 0o750 });
+#[test]
+fn a_copied_program_loses_its_setuid_bit() {
+    let bytes = 9;
+    let files = Files { programs: vec![(PROGRAM.to_owned(), 0o4700, bytes)], ..model_files() };
 
-    let data_directories = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
-    assert_eq!(
-        Vec::from_iter(data_directories.map(|(path, _)| path)),
-        ["/etc/kaiwudb/certs", "/home/kaiwudb", "/var/lib/kaiwudb"]
-    );
+    let recipe = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &files, &new_host()).unwrap();
+
+    // The copy belongs to root, so the node's user runs it through the group.
+    assert_eq!(recipe.paths[PROGRAM], PathKind::Program { bytes, mode: 0o750 });
+}
+
+fn data_directories(recipe: &Recipe) -> Vec<&str> {
+    let directories = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
+    directories.map(|(path, _)| path.as_str()).collect()
+}
+
+#[test]
+fn the_new_host_gets_directories_for_its_certificates_its_user_and_its_store() {
+    let recipe = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &new_host()).unwrap();
+    assert_eq!(data_directories(&recipe), ["/etc/kaiwudb/certs", "/home/kaiwudb", "/var/lib/kaiwudb"]);
 }
 
 /// The model is 10.0.0.1. The new host is 10.0.0.4, is secure, and joins 10.0.0.1 and 10.0.0.2.
@@ -163,30 +179,36 @@ MORE='--locality=rack=4 --advertise-addr=10.0.0.4:26257'
 
 #[test]
 fn an_unsupported_unit_is_refused_with_its_line_number() {
-    let no_line = "";
-
-    // Each case has a line that becomes line 8 of the unit, the environment file, and a part of the refusal.
-    for (line, environment, named) in [
-        ("ExecStartPre=/opt/mount-disks", NO_VARIABLES, "service:8 has a command"),
-        ("ExecStartPre=/usr/bin/sudo /opt/x vm.max_map_count=1", NO_VARIABLES, "service:8 has a command"),
-        ("ExecStop=+/bin/kill $MAINPID", NO_VARIABLES, "service:8 has a command"),
-        ("ExecStart=/usr/bin/docker-compose up", NO_VARIABLES, "service:8 runs /usr/bin/docker-compose"),
-        ("ExecStart=+/usr/local/kaiwudb/bin/kwbase start", NO_VARIABLES, "service:8 runs +/usr"),
-        ("SupplementaryGroups=docker", NO_VARIABLES, "service:8 has SupplementaryGroups"),
-        (
-            no_line,
-            "A=1\nKAIWUDB_START_ARG=--store-encryption=key=secret",
-            "kaiwudb_env:2 has --store-encryption",
-        ),
-        (no_line, "KAIWUDB_START_ARG=--tlcp", "kaiwudb_env:1 has --tlcp"),
-        // The store cannot be adapted as it is written here. The refusal asks for `--store=VALUE`.
-        (no_line, "KAIWUDB_START_ARG=\"-s /secret\"", "spells a flag"),
-        // The node would write its logs among its programs.
-        (no_line, "KAIWUDB_START_ARG=--log-dir=/usr/local/kaiwudb", "also holds programs"),
+    // Each case has a line that becomes line 8 of the unit, and a part of the refusal.
+    for (line, named) in [
+        ("ExecStartPre=/opt/mount-disks", "service:8 has a command"),
+        ("ExecStartPre=/usr/bin/sudo /opt/x vm.max_map_count=1", "service:8 has a command"),
+        // With `+`, systemd runs a command as root.
+        ("ExecStop=+/bin/kill $MAINPID", "service:8 has a command"),
+        ("ExecStart=+/usr/local/kaiwudb/bin/kwbase start", "service:8 runs +/usr"),
+        ("ExecStart=/usr/bin/docker-compose up", "service:8 runs /usr/bin/docker-compose"),
+        ("SupplementaryGroups=docker", "service:8 has SupplementaryGroups"),
     ] {
         let unit = format!("{INSTALLER_UNIT}{line}\n");
 
-        let why = copy_units(&[&unit], environment, &model_files(), &new_host()).err().unwrap();
+        let why = copy_units(&[&unit], NO_VARIABLES, &model_files(), &new_host()).err().unwrap();
+
+        assert!(why.contains(named), "{why}");
+    }
+}
+
+#[test]
+fn an_unsupported_flag_in_the_environment_file_is_refused_without_showing_secrets() {
+    // Each case has the text of the file `kaiwudb_env`, and a part of the refusal.
+    for (environment, named) in [
+        ("A=1\nKAIWUDB_START_ARG=--store-encryption=key=secret", "kaiwudb_env:2 has --store-encryption"),
+        ("KAIWUDB_START_ARG=--tlcp", "kaiwudb_env:1 has --tlcp"),
+        // The store cannot be adapted as it is written here. The refusal asks for `--store=VALUE`.
+        ("KAIWUDB_START_ARG=\"-s /secret\"", "spells a flag"),
+        // The node would write its logs among its programs.
+        ("KAIWUDB_START_ARG=--log-dir=/usr/local/kaiwudb", "also holds programs"),
+    ] {
+        let why = copy_units(&[INSTALLER_UNIT], environment, &model_files(), &new_host()).err().unwrap();
 
         assert!(why.contains(named), "{why}");
         assert!(!why.contains("secret"), "the value of a flag must not be shown: {why}");
@@ -335,9 +357,6 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     assert_eq!(text_of(&recipe, ENVIRONMENT), environment.replace("1GiB", "25%"));
     let added = "--max-sql-memory=1GiB --log-dir=/logs --temp-dir=/var/lib/kaiwudb/tmp --no-color";
     assert!(text_of(&recipe, UNIT).contains(&format!("{added}\n")));
-    // /var/lib/kaiwudb is the store, below which kwbase creates directories itself.
-    assert!(recipe.paths.contains_key("/logs"));
-    assert!(!recipe.paths.contains_key("/var/lib/kaiwudb/tmp"));
 
     // The plan shows neither a password nor a value that only the model's environment file has.
     let command = &recipe.command;
@@ -347,20 +366,39 @@ fn the_hosts_options_are_applied_and_shown_without_secrets() {
     );
     assert!(command.ends_with(added), "{command}");
     assert!(!command.contains("hidden"), "{command}");
+}
 
-    // `*` and `=` need no quotes in a unit.
-    host.extra_flags = vec!["--vmodule=raft*=1".to_owned()];
-    let recipe = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &host).unwrap();
+/// Copies the installer's unit to a host that is configured with these extra flags.
+fn copy_with_extra_flags(flags: &[&str]) -> Result<Recipe, String> {
+    let extra_flags = flags.iter().copied().map(String::from).collect();
+    copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &KwbaseHost { extra_flags, ..new_host() })
+}
+
+#[test]
+fn the_directory_of_an_extra_flag_is_created_unless_it_is_in_the_store() {
+    let recipe = copy_with_extra_flags(&["--log-dir=/logs", "--temp-dir=/var/lib/kaiwudb/tmp"]).unwrap();
+
+    // /var/lib/kaiwudb is the store, below which kwbase creates directories itself.
+    assert!(recipe.paths.contains_key("/logs"));
+    assert!(!recipe.paths.contains_key("/var/lib/kaiwudb/tmp"));
+}
+
+#[test]
+fn an_extra_flag_with_an_asterisk_is_written_without_quotes() {
+    let recipe = copy_with_extra_flags(&["--vmodule=raft*=1"]).unwrap();
     assert!(text_of(&recipe, UNIT).contains(" --vmodule=raft*=1\n"));
+}
 
-    // Each case has a flag that is refused, and a part of the refusal, which shows no value either.
+#[test]
+fn a_bad_extra_flag_is_refused_without_showing_its_value() {
+    // Each case has a flag of the new host, db4, and a part of the refusal.
     let unsupported = ("--tlcp", "have --tlcp");
     // One message covers both flags that must equal the model's: "another --max-offset or --cluster-name".
     let differs_from_model = ("--cluster-name=b", "another --max-offset or");
     let needs_quotes = ("--x=hidden $a", "--x for host db4");
+
     for (flag, named) in [unsupported, differs_from_model, needs_quotes] {
-        host.extra_flags = vec![flag.to_owned()];
-        let why = copy_units(&[INSTALLER_UNIT], NO_VARIABLES, &model_files(), &host).err().unwrap();
+        let why = copy_with_extra_flags(&[flag]).err().unwrap();
         assert!(why.contains(named) && !why.contains("hidden"), "{why}");
     }
 }
@@ -416,23 +454,34 @@ fn a_container_gets_the_hosts_directories_and_ports() {
             "--join=10.0.0.1:26257,10.0.0.2:26257 --ts-store=/kaiwudb/deploy/kaiwudb-container/ts",
         );
     assert_eq!(text_of(&recipe, compose::FILE), expected);
+    assert_eq!(data_directories(&recipe), ["/etc/kaiwudb/certs", "/var/lib/kaiwudb"]);
+}
 
-    // The new host has docker-compose in /bin. The model's environment file is copied as it is, and its
-    // script keeps the path and the port that apply in the container.
-    assert_eq!(text_of(&recipe, UNIT), COMPOSE_UNIT.replace("/usr/local", ""));
+#[test]
+fn a_helper_script_keeps_the_path_and_the_port_that_apply_inside_the_container() {
+    let recipe = copy_container(compose::tests::INSTALLERS, |host| {
+        host.advertise_addr = Some("10.0.0.4:26300".into())
+    })
+    .unwrap();
+
+    let script = text_of(&recipe, "/etc/kaiwudb/script/kw-sql.sh");
+    let as_on_the_model = "--certs-dir=/kaiwudb/certs --host=127.0.0.1:26257\n";
+    assert!(script.ends_with(as_on_the_model), "{script}");
+}
+
+/// The model has docker-compose in /usr/local/bin, and the new host has it in /bin.
+#[test]
+fn the_unit_of_a_container_runs_the_new_hosts_docker_compose() {
+    let recipe = copy_container(compose::tests::INSTALLERS, |_unchanged_host| {}).unwrap();
+    assert_eq!(text_of(&recipe, UNIT), COMPOSE_UNIT.replace("/usr/local/bin", "/bin"));
+}
+
+#[test]
+fn a_copied_container_keeps_the_settings_of_the_model() {
+    let recipe = copy_container(compose::tests::INSTALLERS, |_unchanged_host| {}).unwrap();
+
+    // These values are those of the model's environment file and compose file.
     assert_eq!(text_of(&recipe, ENVIRONMENT), "TOKEN=secret\n");
-    assert!(
-        text_of(&recipe, "/etc/kaiwudb/script/kw-sql.sh")
-            .ends_with("=/kaiwudb/certs --host=127.0.0.1:26257\n")
-    );
-
-    let data_directories = recipe.paths.iter().filter(|(_, kind)| **kind == PathKind::DataDirectory);
-    assert_eq!(
-        Vec::from_iter(data_directories.map(|(path, _)| path)),
-        ["/etc/kaiwudb/certs", "/var/lib/kaiwudb"]
-    );
-
-    // These values are those of the model's compose file.
     let container = container(&recipe.service).unwrap();
     assert!(container.privileged);
     assert_eq!(container.mounts.len(), 3, "the certificates, the store and /dev");
@@ -517,22 +566,32 @@ fn a_host_with_only_the_compose_plugin_is_told_to_link_it() {
     assert!(obstacles[0].cure.ends_with("ln -s /plugin /usr/bin/docker-compose"));
 }
 
-#[test]
-fn progress_counts_the_bytes_before_each_part() {
-    let installation: Installation = serde_json::from_value(serde_json::json!({
+fn installation_of_sizes(program_bytes: u64, image_bytes: u64) -> Installation {
+    serde_json::from_value(serde_json::json!({
         "model": "db1", "user": "root", "group": "root", "home": null,
-        "paths": [{"path": "/a", "kind": {"program": {"bytes": 65 * MIB, "mode": 0o755}}}],
-        "container": {"tag": "a", "image": "b", "bytes": 100 * MIB, "privileged": false, "mounts": []},
+        "paths": [{"path": "/a", "kind": {"program": {"bytes": program_bytes, "mode": 0o755}}}],
+        "container": {"tag": "a", "image": "b", "bytes": image_bytes, "privileged": false, "mounts": []},
     }))
-    .unwrap();
+    .unwrap()
+}
+
+/// Programs and images are copied in parts of at most 64 MiB.
+#[test]
+fn progress_shows_the_bytes_that_are_left_when_each_part_begins() {
+    let program_bytes = 65 * MIB;
+    let image_bytes = 100 * MIB;
+    let installation = installation_of_sizes(program_bytes, image_bytes);
 
     let left = installation.actions().filter_map(|action| installation.bytes_left_at(action));
     let mib_left_of_total = Vec::from_iter(left.map(|(left, total)| (left / MIB, total / MIB)));
 
     // The program is copied in parts of 64 and 1 MiB, and then the image in two halves.
     assert_eq!(mib_left_of_total, [(65, 65), (1, 65), (100, 100), (50, 100)]);
+}
 
-    // The service is set up only after all copies.
+#[test]
+fn the_service_is_set_up_after_all_copies() {
+    let installation = installation_of_sizes(65 * MIB, 100 * MIB);
     assert_eq!(installation.actions().last(), Some(InstallAction::Service));
 }
 
@@ -590,37 +649,45 @@ async fn an_installation_that_an_older_version_planned_is_finished_and_removed()
         ],
     }))
     .unwrap();
+
+    // The old plan still gives every action.
     let part = |part| InstallAction::Programs { part, of: 2 };
     assert_eq!(
         Vec::from_iter(installation.actions()),
         [InstallAction::Account, part(1), part(2), InstallAction::Service]
     );
 
-    // `changes` lists the actions of the script on the new host. The last is the removal.
+    // `perform` runs actions on a mock of the new host, and lists the commands that would change it.
     let (result, changes) = perform(&installation, &[InstallAction::Service, InstallAction::Remove]).await;
+
     result.unwrap();
-    assert_eq!(changes, format!("link, write {SYSCTL}, try {PROGRAM}, write {UNIT}, reload, remove"));
+    let service_setup = format!("link, write {SYSCTL}, try {PROGRAM}, write {UNIT}, reload");
+    assert_eq!(changes, format!("{service_setup}, remove"));
+}
+
+/// Returns the installation of a plan in which someone has edited one field.
+fn forged(key: &str, value: serde_json::Value) -> Installation {
+    let mut installation =
+        serde_json::json!({"model": "db1", "user": "kaiwudb", "group": "kaiwudb", "home": null, "paths": []});
+    installation[key] = value;
+    serde_json::from_value::<Installation>(installation).unwrap()
+}
+
+fn forged_path(path: &str, kind: serde_json::Value) -> Installation {
+    forged("paths", serde_json::json!([{"path": path, "kind": kind}]))
 }
 
 #[tokio::test]
-async fn an_edited_plan_cannot_install_files_that_the_model_host_lacks() {
-    let forged = |key: &str, value: serde_json::Value| {
-        let mut installation = serde_json::json!({"model": "db1", "user": "kaiwudb", "group": "kaiwudb", "home": null, "paths": []});
-        installation[key] = value;
-        serde_json::from_value::<Installation>(installation).unwrap()
-    };
-    let with_path = |path: &str, kind: serde_json::Value| {
-        forged("paths", serde_json::json!([{"path": path, "kind": kind}]))
-    };
+async fn an_edited_plan_cannot_install_anything_that_the_model_host_lacks() {
     let program = |mode: u32| serde_json::json!({"program": {"bytes": TWO_PART_SIZE, "mode": mode}});
 
     // The model has the group kaiwudb, the home /home/kaiwudb, and only `PROGRAM`, with mode 755.
     for installation in [
         forged("group", "sudo".into()),
         forged("home", "/root".into()),
-        with_path("/etc/cron.d/job", program(0o755)),
-        with_path(PROGRAM, program(0o4755)),
-        with_path(PROGRAM, serde_json::json!({"link": {"target": "/tmp/other"}})),
+        forged_path("/etc/cron.d/job", program(0o755)),
+        forged_path(PROGRAM, program(0o4755)),
+        forged_path(PROGRAM, serde_json::json!({"link": {"target": "/tmp/other"}})),
     ] {
         for action in
             [InstallAction::Account, InstallAction::Programs { part: 1, of: 1 }, InstallAction::Service]
@@ -630,10 +697,15 @@ async fn an_edited_plan_cannot_install_files_that_the_model_host_lacks() {
             assert_eq!(changes, "");
         }
     }
+}
 
-    // A forged data directory is ignored.
-    let (result, changes) =
-        perform(&with_path("/etc/sudoers.d", "data_directory".into()), &[InstallAction::Account]).await;
+#[tokio::test]
+async fn a_forged_data_directory_in_a_plan_is_ignored() {
+    let installation = forged_path("/etc/sudoers.d", "data_directory".into());
+
+    // This action creates the node's user and its data directories.
+    let (result, changes) = perform(&installation, &[InstallAction::Account]).await;
+
     result.unwrap();
     assert!(!changes.contains("sudoers"), "{changes}");
 }
