@@ -207,16 +207,29 @@ mod tests {
         assert_eq!(fs::metadata(&a).unwrap().permissions().mode() & 0o777, STORE_MODE, "as the old store");
         assert!(!Path::new("canary").exists() && !dir.join("canary").exists());
 
-        // A second run does not overwrite the data that was moved aside.
-        fs::write(a.join("CURRENT"), "x").unwrap();
-        let error = clear(&host(&[&a]), &consent).unwrap_err();
-        assert!(error.contains("is there already"), "{error}");
-        assert!(a.join("CURRENT").is_file());
+        assert_a_second_move_overwrites_nothing(&a, &consent);
+        assert_a_move_recovers_from_a_crash_before_mkdir(&a, &aside, &consent);
+    }
 
-        // A rerun recovers from a crash between the move and the `mkdir`.
-        fs::remove_dir_all(&a).unwrap();
-        clear(&host(&[&a]), &consent).unwrap();
-        assert!(a.is_dir() && has_store_data(&aside));
+    fn assert_a_second_move_overwrites_nothing(store: &Path, consent: &[OldDirectory]) {
+        fs::write(store.join("CURRENT"), "x").unwrap();
+
+        let error = clear(&host(&[store]), consent).unwrap_err();
+
+        assert!(error.contains("is there already"), "{error}");
+        assert!(store.join("CURRENT").is_file());
+    }
+
+    fn assert_a_move_recovers_from_a_crash_before_mkdir(
+        store: &Path,
+        aside: &Path,
+        consent: &[OldDirectory],
+    ) {
+        fs::remove_dir_all(store).unwrap();
+
+        clear(&host(&[store]), consent).unwrap();
+
+        assert!(store.is_dir() && has_store_data(aside));
     }
 
     #[test]
@@ -461,17 +474,21 @@ mod tests {
         assert!(has_store_data(&a));
     }
 
-    #[test]
-    fn a_truncated_reply_is_an_error() {
-        let host = host(&[Path::new("/d/a")]);
-        let output = |stdout: &str, code| CommandOutput {
+    /// Returns the output of a script that has printed "no space" as its error.
+    fn output(stdout: &str, code: i32) -> CommandOutput {
+        CommandOutput {
             end: CommandEnd::Exit(code),
             stdout: stdout.into(),
             stderr: "no space\n".into(),
             truncated: false,
-        };
+        }
+    }
 
-        // Each item ends with NUL. `C` reports a change, `F` a failure, and `E` the end of the reply.
+    #[test]
+    fn a_truncated_reply_is_an_error() {
+        let host = host(&[Path::new("/d/a")]);
+
+        // Each item ends with NUL. `C` reports a change, and `E` the end of the reply.
         for (case, stdout, exit_code) in [
             ("no reply", "", 0),
             ("cut within an item", "C/d/a was moved", 0),
@@ -480,13 +497,20 @@ mod tests {
         ] {
             assert!(read_summary(&host, &output(stdout, exit_code)).is_err(), "{case}");
         }
+    }
 
-        // A failure also names what was changed before it.
+    #[test]
+    fn a_failure_names_the_changes_that_were_made_before_it() {
+        let host = host(&[Path::new("/d/a")]);
         let change = "one";
         let failure = "two";
+        // Each item ends with NUL. `C` reports a change, and `F` a failure.
         let reply = format!("C{change}\0F{failure}\0");
-        let error = read_summary(&host, &output(&reply, 1)).unwrap_err().to_string();
-        assert_eq!(error, format!("host n5: {failure}: no space (before that {change})"));
+        let failed = CommandOutput { stderr: "read-only\n".into(), ..output(&reply, 1) };
+
+        let error = read_summary(&host, &failed).unwrap_err().to_string();
+
+        assert_eq!(error, format!("host n5: {failure}: read-only (before that {change})"));
     }
 
     #[test]

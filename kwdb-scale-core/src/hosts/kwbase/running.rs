@@ -254,29 +254,35 @@ kwdb-scale end"
         assert!(output.stderr.is_empty(), "{output:?}");
     }
 
+    /// The item which says that /proc hides the processes of other users.
+    const PROCESSES_HIDDEN: &str = "Kproc-looked hidden";
+
     #[test]
     fn hidden_processes_are_an_error_without_other_evidence() {
-        let mut host = host();
-        // Parses a reply with readable sockets, a /proc that hides processes, and further `items`.
-        let hidden = |host: &KwbaseHost, items: &[&str]| {
-            try_is_running(host, &[&[SOCKETS_READABLE, "Kproc-looked hidden"], items].concat())
-        };
-        let asks_for_sudo = |host: &KwbaseHost| hidden(host, &[]).unwrap_err().to_string().contains("(sudo)");
-        assert!(asks_for_sudo(&host));
+        let in_container =
+            KwbaseHost { exec_prefix: vec!["docker".into(), "exec".into(), "c5".into()], ..host() };
+        let with_unit = KwbaseHost { owner: Owner::Systemd { unit: "kaiwudb".into() }, ..host() };
 
-        // The node's process or its socket proves that it runs.
-        assert_eq!(hidden(&host, &[NODE_PROCESS]).unwrap(), Some(true));
-        assert_eq!(hidden(&host, &[NODE_SOCKET]).unwrap(), Some(true));
+        for host in [host(), in_container, with_unit] {
+            let error = try_is_running(&host, &[SOCKETS_READABLE, PROCESSES_HIDDEN]).unwrap_err();
+            assert!(error.to_string().contains("(sudo)"), "the error must advise sudo: {error}");
+        }
+    }
 
-        // A node in a container needs evidence too.
-        host.exec_prefix = vec!["docker".into(), "exec".into(), "c5".into()];
-        assert!(asks_for_sudo(&host));
+    #[test]
+    fn a_nodes_process_or_socket_proves_that_it_runs_even_if_other_processes_are_hidden() {
+        for evidence in [NODE_PROCESS, NODE_SOCKET] {
+            assert_eq!(is_running(&host(), &[SOCKETS_READABLE, PROCESSES_HIDDEN, evidence]), Some(true));
+        }
+    }
 
-        // systemd's answer proves a stop even if `/proc` hides processes. Without it, the error stays.
-        host.exec_prefix.clear();
-        host.owner = Owner::Systemd { unit: "kaiwudb".into() };
-        assert_eq!(hidden(&host, &[&unit_with_pid(NO_PID)]).unwrap(), Some(false));
-        assert!(asks_for_sudo(&host));
+    #[test]
+    fn a_unit_without_a_pid_proves_a_stop_even_if_processes_are_hidden() {
+        let host = KwbaseHost { owner: Owner::Systemd { unit: "kaiwudb".into() }, ..host() };
+        assert_eq!(
+            is_running(&host, &[SOCKETS_READABLE, PROCESSES_HIDDEN, &unit_with_pid(NO_PID)]),
+            Some(false)
+        );
     }
 
     #[test]

@@ -191,15 +191,18 @@ mod tests {
         assert!(!std::path::Path::new("canary").exists());
     }
 
-    #[test]
-    fn an_incomplete_or_failed_search_is_an_error() {
-        let host = KwbaseHost::new("n5", Security::Insecure);
-        let output = |stdout: &str, code| CommandOutput {
+    fn output(stdout: &str, code: i32) -> CommandOutput {
+        CommandOutput {
             end: CommandEnd::Exit(code),
             stdout: stdout.into(),
             stderr: String::new(),
             truncated: false,
-        };
+        }
+    }
+
+    #[test]
+    fn an_incomplete_or_failed_search_is_an_error() {
+        let host = KwbaseHost::new("n5", Security::Insecure);
 
         // Each item ends with NUL. `P` is a process, `U` an unusable /proc, and `E` the end of the reply.
         for (case, stdout, exit_code) in [
@@ -210,9 +213,14 @@ mod tests {
         ] {
             assert!(read_pids(&host, &output(stdout, exit_code), any_command_line).is_err(), "{case}");
         }
+    }
 
-        // A complete reply is filtered by the command line, which follows the pid: process 4 runs `sh`.
+    #[test]
+    fn found_processes_are_filtered_by_their_command_line() {
+        let host = KwbaseHost::new("n5", Security::Insecure);
+        // The reply lists process 17 without a command line, and process 4, which runs `sh`.
         let two_processes = output("P17\0P4\nsh\0E\0", 0);
+
         assert_eq!(read_pids(&host, &two_processes, any_command_line).unwrap(), [17, 4]);
         assert_eq!(read_pids(&host, &two_processes, |words| words == ["sh"]).unwrap(), [4]);
     }

@@ -377,13 +377,18 @@ mod tests {
             let error = read_stop(&host(), &unit(), text).unwrap_err();
             assert!(error.kind().may_have_been_done(), "{text:?}");
         }
+    }
 
-        // With their last line, replies are accepted.
+    #[test]
+    fn a_node_that_the_script_has_stopped_was_not_down_before() {
         let text = "kwdb-scale stopped
 kwdb-scale end
 ";
         assert!(!read_stop(&host(), &unit(), text).unwrap().was_down);
+    }
 
+    #[test]
+    fn a_stop_reply_of_a_node_that_was_down_is_parsed_with_its_restart_policy() {
         // The node was down already, and its container has kept the restart policy `always`.
         let text = "kwdb-scale kept always
 kwdb-scale down
@@ -405,18 +410,20 @@ kwdb-scale end
         assert!(error.to_string().contains("nothing was stopped: node 4 holds 7 replicas"), "{error}");
     }
 
-    #[test]
-    fn a_unit_that_would_not_join_is_refused() {
+    fn configured_host() -> KwbaseHost {
         let mut host = KwbaseHost::new("n4", Security::Insecure);
         host.listen_addr = Some("0.0.0.0:26257".into());
         host.advertise_addr = Some("10.0.0.4".into());
         host.owner = unit();
         host.stores = vec![StoreSpec::new("/d/")];
         host.ts_store = vec!["/ts".into()];
+        host
+    }
 
-        let check = |command: &str| check_command(&host, command);
-
-        // Each of these spellings starts the configured node, and is accepted.
+    /// The host is configured as an insecure node at 10.0.0.4:26257, with the store /d.
+    #[test]
+    fn every_spelling_of_the_configured_start_command_is_accepted() {
+        // systemd prints a command in braces, and a container engine prints it as JSON.
         for exec in [
             "{ path=/k ; argv[]=/k/kwbase start --insecure --store=/d --join 10.0.0.1:26257 ; ignore_errors=no }",
             "{ path=/k ; argv[]=/k/kwbase start --insecure --listen-addr=0.0.0.0 --advertise-addr=10.0.0.4 -s /d --join=10.0.0.4,[::1]:26258 ; ignore_errors=no }",
@@ -424,10 +431,13 @@ kwdb-scale end
             r#""/bin/sh" ["-c","exec /k/kwbase start --insecure --store /d --join \"10.0.0.1\""]"#,
             "kwbase start --insecure --store=/d/ -j a:1",
         ] {
-            check(exec).unwrap_or_else(|e| panic!("{exec}: {e}"));
+            check_command(&configured_host(), exec).unwrap_or_else(|e| panic!("{exec}: {e}"));
         }
+    }
 
-        let mut with_locality = host.clone();
+    #[test]
+    fn a_start_command_must_have_the_configured_locality() {
+        let mut with_locality = configured_host();
         with_locality.locality = Some("region=a,zone=b".into());
         let check_with_locality = |flags: &str| {
             let command = format!("kwbase start --insecure --store=/d -j a:1 {flags}");
@@ -451,10 +461,18 @@ kwdb-scale end
             let error = check_with_locality(flags).unwrap_err();
             assert!(error.to_string().contains(words), "{error}");
         }
+    }
 
-        // Any locality is accepted if none is configured.
-        check("kwbase start --insecure --store=/d -j a:1 --locality=region=zzz").unwrap();
+    #[test]
+    fn any_locality_is_accepted_if_none_is_configured() {
+        let host = KwbaseHost { locality: None, ..configured_host() };
+        check_command(&host, "kwbase start --insecure --store=/d -j a:1 --locality=region=zzz").unwrap();
+    }
 
+    /// The host is configured as an insecure node at 10.0.0.4:26257, with the store /d. `-s` is short for
+    /// `--store`, and `-j` for `--join`.
+    #[test]
+    fn a_start_command_that_would_not_join_as_configured_is_refused() {
         for (command, words) in [
             ("", "does not report"),
             ("kwbase start-single-replica --join a:1", "does not run kwbase start"),
@@ -464,6 +482,7 @@ kwdb-scale end
             ("kwbase start --insecure -s /e -j a:1", "has --store=/e"),
             // /ts is configured for time-series data, not as a store.
             ("kwbase start --insecure -s /d -s /ts -j a:1", "has --store=/ts"),
+            // A wildcard address names no member.
             ("kwbase start --insecure -s /d -j [::]:26257", "--join=[::]:26257, where no member is alive"),
             (
                 "kwbase start --insecure -s /d --listen-addr=10.0.0.9:26257 -j a:1",
@@ -475,7 +494,7 @@ kwdb-scale end
                 "--join=10.0.0.4:26257,0.0.0.0:26257",
             ),
         ] {
-            let error = check(command).unwrap_err();
+            let error = check_command(&configured_host(), command).unwrap_err();
             assert!(error.to_string().contains(words), "{error}");
         }
     }
