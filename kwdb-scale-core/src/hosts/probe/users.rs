@@ -106,12 +106,12 @@ mod tests {
         run_users_script(through, &places(NO_PREFIX, directories.iter().map(|d| d.to_str().unwrap())))
     }
 
-    /// Asserts that this process is the only user, and returns its kind of use.
-    fn expect_only_own_hold(found: &Fact<Vec<DirectoryUser>>) -> DirectoryHold {
+    #[track_caller]
+    fn assert_only_this_process_holds(found: &Fact<Vec<DirectoryUser>>, hold: DirectoryHold) {
         let [user] = &found.known().unwrap()[..] else { panic!("{found:?}") };
         assert_eq!(user.pid, std::process::id());
         assert_eq!(user.name, fs::read_to_string("/proc/self/comm").unwrap().trim_end());
-        user.hold
+        assert_eq!(user.hold, hold);
     }
 
     fn is_on_overlayfs(path: &Path) -> bool {
@@ -127,50 +127,52 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_lock_on_a_store_is_found_through_any_path_to_it() {
+    fn a_lock_or_an_open_file_in_a_store_is_found_through_any_path_to_it() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().canonicalize().unwrap();
         let store = dir.join("a $(touch canary) 'b");
-        let series = dir.join("ts");
+        let unused = dir.join("ts");
         let link = dir.join("link");
-        for made in [&store, &series] {
+        for made in [&store, &unused] {
             fs::create_dir(made).unwrap();
             fs::write(made.join("LOCK"), "").unwrap();
         }
         std::os::unix::fs::symlink(&store, &link).unwrap();
 
-        // Neither of these paths names the store itself: only the link leads to it.
-        let series_and_link = [&*series, &*link];
-        assert_eq!(users_of(DIRECTLY, &series_and_link).unwrap(), Fact::Known(Vec::new()));
+        let users_through_link = || users_of(DIRECTLY, &[&unused, &link]).unwrap();
+        assert_eq!(users_through_link(), Fact::Known(Vec::new()));
 
         // kwbase takes a POSIX lock.
         let lock = open(&store.join("LOCK"));
         fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
-        assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
+        assert_only_this_process_holds(&users_through_link(), DirectoryHold::Lock);
         drop(lock);
 
         // The simulated node takes a BSD lock.
         let lock = open(&store.join("LOCK"));
         lock.try_lock().unwrap();
-        assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &[&store]).unwrap()), DirectoryHold::Lock);
-        assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::Lock);
-
-        // In another mount namespace, the directory has another path.
-        let bind = format!(r#"mount --bind "$0" {}; "$@""#, quote::quote(series.to_str().unwrap()));
-        let through = ["unshare", "-rm", "sh", "-ec", &bind, store.to_str().unwrap()];
-        if let Some(found) = users_of(&through, &[&series]) {
-            assert_eq!(expect_only_own_hold(&found), DirectoryHold::Lock);
-        }
+        assert_only_this_process_holds(&users_of(DIRECTLY, &[&store]).unwrap(), DirectoryHold::Lock);
+        assert_only_this_process_holds(&users_through_link(), DirectoryHold::Lock);
+        assert_lock_is_found_through_a_bind_mount(&store, &unused);
         drop(lock);
 
         // An open file counts without a lock.
         let log = open(&store.join("log"));
-        assert_eq!(expect_only_own_hold(&users_of(DIRECTLY, &series_and_link).unwrap()), DirectoryHold::File);
-
+        assert_only_this_process_holds(&users_through_link(), DirectoryHold::File);
         drop(log);
-        assert_eq!(users_of(DIRECTLY, &series_and_link).unwrap(), Fact::Known(Vec::new()));
+
+        assert_eq!(users_through_link(), Fact::Known(Vec::new()));
         // No shell has run the `$(touch canary)` in the store's name.
         assert!(!Path::new("canary").exists());
+    }
+
+    /// Mounts the locked store at another path in a new mount namespace, if this machine can create one.
+    fn assert_lock_is_found_through_a_bind_mount(store: &Path, mount_point: &Path) {
+        let bind = format!(r#"mount --bind "$0" {}; "$@""#, quote::quote(mount_point.to_str().unwrap()));
+        let through = ["unshare", "-rm", "sh", "-ec", &bind, store.to_str().unwrap()];
+        if let Some(found) = users_of(&through, &[mount_point]) {
+            assert_only_this_process_holds(&found, DirectoryHold::Lock);
+        }
     }
 
     /// A node has no lock on its time-series data, and none on a directory within its store.
@@ -231,10 +233,7 @@ mod tests {
         assert!(found.why_unknown().unwrap().contains("sudo = true"), "{found:?}");
 
         // Root itself sees the open file.
-        assert_eq!(
-            expect_only_own_hold(&users_of(DIRECTLY, &[scratch.path()]).unwrap()),
-            DirectoryHold::File
-        );
+        assert_only_this_process_holds(&users_of(DIRECTLY, &[scratch.path()]).unwrap(), DirectoryHold::File);
     }
 
     #[test]
@@ -348,6 +347,7 @@ mod tests {
 
     #[test]
     fn users_are_unknown_if_the_reply_is_malformed() {
+        // A valid line has the kind of use, the pid, the user and the program, as in `node 17 root kwbase`.
         for malformed in ["", "node", "node x root kwbase", "no such thing"] {
             assert!(read([malformed]).known().is_none(), "{malformed}");
         }

@@ -86,13 +86,7 @@ fn space_that_is_neither_used_nor_available_is_reserved() {
 /// The expected values are those of `SAMPLE_REPLY`, in which `|` stands for the NUL after an item.
 #[test]
 fn a_complete_reply_is_parsed() {
-    let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
-    let trip = RoundTrip { sent: second(90), answered: second(92) };
-
-    let machine_in =
-        |reply: &str| read(&question(), &reply.replace('|', "\0"), NO_STDERR, Some(trip)).machine;
-
-    let machine = machine_in(SAMPLE_REPLY);
+    let machine = parse_reply(&question(), &SAMPLE_REPLY.replace('|', "\0")).machine;
 
     assert_eq!(machine.system.known().unwrap().to_string(), "debian 12 x86_64 kernel 6.1");
     assert_eq!(machine.installed.known().unwrap().as_ref().unwrap().start_mode, StartMode::MultiReplica);
@@ -113,22 +107,48 @@ fn a_complete_reply_is_parsed() {
     assert_eq!(machine.limits.open_files, Fact::Known(Limit { soft: Some(1024), hard: None }));
     // The sample's hard limit for locked memory is malformed.
     assert!(machine.limits.locked_memory.known().is_none());
+}
 
-    // The host read 100.25 and 100.75 during a round trip from 90 to 92, so it is 8.75 to 10.25 s ahead.
-    let clock = machine.clock.known().unwrap();
-    assert_eq!(clock.uncertainty, SignedDuration::from_millis(750));
+/// Returns the offset of a host's clock from its readings at the start and the end of a probe. `round_trip`
+/// has the seconds at which the operator sent the probe and got its reply.
+fn clock_offset(round_trip: std::ops::Range<i64>, [first, last]: [&str; 2]) -> Fact<ClockOffset> {
+    let second = |s: i64| jiff::Timestamp::from_second(s).unwrap();
+    let trip = RoundTrip { sent: second(round_trip.start), answered: second(round_trip.end) };
+    let reply = SAMPLE_REPLY.replace("100.25", first).replace("100.75", last).replace('|', "\0");
+    read(&question(), &reply, NO_STDERR, Some(trip)).machine.clock
+}
+
+#[test]
+fn the_round_trip_bounds_the_offset_of_a_hosts_clock() {
+    let round_trip = 90..92;
+    let host_readings = ["100.25", "100.75"];
+
+    let clock = *clock_offset(round_trip, host_readings).known().unwrap();
+
+    // The host is at least 100.75 - 92 = 8.75 s ahead, and at most 100.25 - 90 = 10.25 s.
     assert_eq!(clock.offset, SignedDuration::from_millis(9_500));
+    assert_eq!(clock.uncertainty, SignedDuration::from_millis(750));
     assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::from_millis(8_750));
+}
 
-    // A `date` without nanoseconds prints `%N` or nothing. Whole seconds widen the round trip of 2 s to 3 s,
-    // and the uncertainty is half of that.
-    let whole_seconds = SAMPLE_REPLY.replace("100.25", "100.%N").replace("100.75", "100.");
-    let clock = *machine_in(&whole_seconds).clock.known().unwrap();
+#[test]
+fn clock_readings_in_whole_seconds_are_less_certain() {
+    let round_trip = 90..92;
+    // A `date` without nanoseconds prints `%N` or nothing.
+    let host_readings = ["100.%N", "100."];
+
+    let clock = *clock_offset(round_trip, host_readings).known().unwrap();
+
+    // Whole seconds widen the round trip of 2 s to 3 s, and the uncertainty is half of that.
     assert_eq!(clock.uncertainty, SignedDuration::from_millis(1_500));
+}
 
-    // Readings that are 50 s apart do not fit into the round trip.
-    let clock_jumped = SAMPLE_REPLY.replace("100.25", "50.0");
-    assert!(machine_in(&clock_jumped).clock.known().is_none());
+#[test]
+fn the_clock_offset_is_unknown_if_the_readings_are_further_apart_than_the_round_trip() {
+    let round_trip = 90..92;
+    let host_readings = ["50.0", "100.75"];
+
+    assert!(clock_offset(round_trip, host_readings).known().is_none());
 }
 
 #[test]

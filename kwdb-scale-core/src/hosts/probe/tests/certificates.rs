@@ -2,9 +2,15 @@
 
 use super::*;
 
-#[test]
-fn certificates_are_read_and_keys_are_not() {
-    let scratch = Scratch::new("certs");
+const SECRET: &str = "KEYMATERIAL";
+
+/// Returns the probe's input for a host whose certificate directory is `certs`.
+fn secure_question(scratch: &Scratch) -> Question {
+    Question { certs_dir: Some(scratch.path("certs")), ..scratch.question_with_stores(&["store"]) }
+}
+
+/// Writes three valid certificates, two invalid ones and the node's key to `certs`.
+fn write_sample_files(scratch: &Scratch) {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/certs");
     for name in ["ca.crt", "node.crt", "client.root.crt"] {
         scratch.file(&format!("certs/{name}"), &fs::read_to_string(data.join(name)).unwrap(), 0o644);
@@ -12,22 +18,27 @@ fn certificates_are_read_and_keys_are_not() {
     scratch.file("certs/broken.crt", "-----BEGIN CERTIFICATE-----\n", 0o644);
     // A line break in a name must not split the file's item in the reply.
     scratch.file("certs/odd name\nE.crt", "", 0o644);
-    let secret = "KEYMATERIAL";
-    scratch.file("certs/node.key", secret, 0o640);
+    scratch.file("certs/node.key", SECRET, 0o640);
+}
 
-    let mut question = scratch.question_with_stores(&["store"]);
-    question.certs_dir = Some(scratch.path("certs"));
+#[test]
+fn certificates_are_read_and_keys_are_not() {
+    let scratch = Scratch::new("certs");
+    // These are valid certificates of the CA, the node and root, broken.crt, an empty certificate, and a
+    // node.key with mode 640 that holds `SECRET`.
+    write_sample_files(&scratch);
+    let question = secure_question(&scratch);
 
     for shell in shells() {
         let (stdout, _) = probe_output(&shell, &question, scratch.home());
-        assert!(!stdout.contains(secret), "{shell:?}");
+        assert!(!stdout.contains(SECRET), "{shell:?}");
 
         let found = probe(&shell, &question, scratch.home());
         assert_eq!(found.can_authenticate, Fact::Known(false), "client.root.key is missing");
         let dir = found.machine.certificates.known().unwrap().clone().unwrap();
         assert_eq!(dir.files.len(), 6, "{shell:?}: three good certificates, two bad ones, a key: {dir:?}");
         let key = dir.file("node.key").unwrap();
-        assert_eq!((key.mode, key.size), (0o640, secret.len() as u64));
+        assert_eq!((key.mode, key.size), (0o640, SECRET.len() as u64));
         assert_eq!(key.certificate, None);
 
         let ca = dir.certificate("ca.crt");
@@ -37,6 +48,13 @@ fn certificates_are_read_and_keys_are_not() {
         assert!(dir.certificate("other.crt").why_unknown().unwrap().contains("there is no"));
         assert!(found.machine.writable.iter().any(|w| w.directory == dir.path));
     }
+}
+
+#[test]
+fn a_host_can_authenticate_only_with_a_valid_certificate_for_root() {
+    let scratch = Scratch::new("authenticate");
+    write_sample_files(&scratch);
+    let question = secure_question(&scratch);
 
     give_root_a_key(&scratch);
     let found = probe(&["sh"], &question, scratch.home());
@@ -52,9 +70,16 @@ fn certificates_are_read_and_keys_are_not() {
 
     scratch.file("certs/client.root.crt", "garbage", 0o644);
     assert_eq!(probe(&["sh"], &question, scratch.home()).can_authenticate, Fact::Known(false));
+}
 
+#[test]
+fn a_host_whose_certificate_directory_is_missing_cannot_authenticate() {
+    let scratch = Scratch::new("no-certs");
+    let mut question = scratch.question_with_stores(&["store"]);
     question.certs_dir = Some(scratch.path("none"));
+
     let found = probe(&["sh"], &question, scratch.home());
+
     assert_eq!(found.machine.certificates, Fact::Known(None));
     assert_eq!(found.can_authenticate, Fact::Known(false));
 }
@@ -85,39 +110,64 @@ fn create_key_pair(scratch: &Scratch, name: &str, user: &str) -> bool {
     made.is_ok_and(|o| o.status.success())
 }
 
-#[test]
-fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
-    let scratch = Scratch::new("damage");
+/// Returns a scratch directory with the certificates and keys of a node and a CA in `certs`. `None` without
+/// openssl, which fails in CI.
+fn scratch_with_key_pairs(name: &str) -> Option<Scratch> {
+    let scratch = Scratch::new(name);
     scratch.dir("certs");
     if !create_key_pair(&scratch, "certs/node", "node") || !create_key_pair(&scratch, "certs/ca", "the CA") {
         assert!(std::env::var_os("CI").is_none(), "CI needs openssl");
         println!("not run: there is no openssl");
-        return;
+        return None;
     }
+    Some(scratch)
+}
 
-    let mut question = scratch.question_with_stores(&["store"]);
-    question.certs_dir = Some(scratch.path("certs"));
-    question.authority_key = Some(scratch.path("certs/ca.key"));
-    // Returns the facts of the certificate directory, and those of the CA's key.
-    let inspect = |shell: &[&str], question: &Question| {
-        let machine = probe(shell, question, scratch.home()).machine;
-        (machine.certificates.known().unwrap().clone().unwrap(), machine.authority_key.unwrap())
-    };
+fn probe_certificates(shell: &[&str], scratch: &Scratch) -> CertificateDirectory {
+    let machine = probe(shell, &secure_question(scratch), scratch.home()).machine;
+    machine.certificates.known().unwrap().clone().unwrap()
+}
+
+fn probe_ca_key(shell: &[&str], scratch: &Scratch, path: &str) -> AuthorityKey {
+    let question = Question { authority_key: Some(scratch.path(path)), ..secure_question(scratch) };
+    probe(shell, &question, scratch.home()).machine.authority_key.unwrap()
+}
+
+#[test]
+fn keys_that_fit_their_certificates_are_not_damaged() {
+    let Some(scratch) = scratch_with_key_pairs("fitting") else { return };
 
     for shell in shells() {
-        let (dir, key) = inspect(&shell, &question);
+        let dir = probe_certificates(&shell, &scratch);
+
         assert_eq!(dir.damage(&["ca", "node"]), Vec::<String>::new(), "{shell:?}");
         for name in ["ca.crt", "node.crt"] {
             assert_eq!(dir.file(name).unwrap().key, Some(Fact::Known(KeyMatch::Fits)), "{shell:?} {name}");
         }
-
-        let content = fs::read(scratch.path("certs/ca.key")).unwrap();
-        let sum = crate::canonical::hex(&<sha2::Sha256 as sha2::Digest>::digest(&content));
-        assert_eq!(dir.file("ca.key").unwrap().sha256, Some(Fact::Known(sum.clone())), "{shell:?}");
-        assert_eq!(key.sha256, Fact::Known(Some(sum)), "{shell:?}");
-        assert_eq!(key.mode, Some(dir.file("ca.key").unwrap().mode), "{shell:?}");
-        assert_eq!(dir.file("node.key").unwrap().sha256, None, "{shell:?}: only the CA's key gets a digest");
     }
+}
+
+#[test]
+fn only_the_key_of_the_ca_is_reported_with_a_digest() {
+    let Some(scratch) = scratch_with_key_pairs("digest") else { return };
+    let content = fs::read(scratch.path("certs/ca.key")).unwrap();
+    let sum = crate::canonical::hex(&<sha2::Sha256 as sha2::Digest>::digest(&content));
+
+    for shell in shells() {
+        let dir = probe_certificates(&shell, &scratch);
+        assert_eq!(dir.file("ca.key").unwrap().sha256, Some(Fact::Known(sum.clone())), "{shell:?}");
+        assert_eq!(dir.file("node.key").unwrap().sha256, None, "{shell:?}");
+
+        // Asking for the CA's key by its path gives the same facts.
+        let key = probe_ca_key(&shell, &scratch, "certs/ca.key");
+        assert_eq!(key.sha256, Fact::Known(Some(sum.clone())), "{shell:?}");
+        assert_eq!(key.mode, Some(dir.file("ca.key").unwrap().mode), "{shell:?}");
+    }
+}
+
+#[test]
+fn damaged_keys_and_certificates_are_reported() {
+    let Some(scratch) = scratch_with_key_pairs("damage") else { return };
 
     // Each case overwrites one file, and names a part of the damage that is reported.
     for (name, text, words) in [
@@ -128,25 +178,40 @@ fn damaged_keys_and_the_digest_of_the_ca_key_are_reported() {
         ("ca.crt", "garbage".to_owned(), "ca.crt: this is not a PEM certificate"),
     ] {
         scratch.file(&format!("certs/{name}"), &text, 0o600);
-        let (dir, _) = inspect(&["sh"], &question);
+        let dir = probe_certificates(&["sh"], &scratch);
         let damage = dir.damage(&["ca", "node"]);
         assert!(damage.iter().any(|line| line.contains(words)), "{words}: {damage:?}");
     }
+}
+
+#[test]
+fn an_empty_or_missing_ca_key_has_no_digest() {
+    let scratch = Scratch::new("no-ca-key");
 
     scratch.file("certs/ca.key", "", 0o600);
-    let (_, empty_key) = inspect(&["sh"], &question);
+    let empty_key = probe_ca_key(&["sh"], &scratch, "certs/ca.key");
     assert_eq!(empty_key.sha256, Fact::Known(None), "an empty file is no key");
 
-    question.authority_key = Some(scratch.file("elsewhere/ca.key", "x", 0o644));
-    let (_, key_outside_certs) = inspect(&["sh"], &question);
-    assert_eq!(key_outside_certs.mode, Some(0o644));
-
-    question.authority_key = Some(scratch.path("nowhere/ca.key"));
-    let (_, missing_key) = inspect(&["sh"], &question);
+    let missing_key = probe_ca_key(&["sh"], &scratch, "nowhere/ca.key");
     assert_eq!((missing_key.sha256, missing_key.mode), (Fact::Known(None), None));
+}
 
-    question.certs_dir = Some(scratch.file("file", "x", 0o600));
-    let (dir, _) = inspect(&["sh"], &question);
+#[test]
+fn a_ca_key_outside_the_certificate_directory_is_reported_with_its_mode() {
+    let scratch = Scratch::new("ca-key-elsewhere");
+    scratch.dir("certs");
+    scratch.file("elsewhere/ca.key", "x", 0o644);
+
+    assert_eq!(probe_ca_key(&["sh"], &scratch, "elsewhere/ca.key").mode, Some(0o644));
+}
+
+#[test]
+fn a_file_in_place_of_the_certificate_directory_is_reported_as_damage() {
+    let scratch = Scratch::new("certs-file");
+    scratch.file("certs", "x", 0o600);
+
+    let dir = probe_certificates(&["sh"], &scratch);
+
     assert!(dir.damage(&[])[0].contains("it is not a directory"), "{dir:?}");
 }
 
@@ -204,15 +269,23 @@ fn temporary_files_of_certificates_are_leftovers() {
     std::os::unix::fs::symlink(scratch.path("etc/certs"), scratch.path("link")).unwrap();
     question.certs_dir = Some(scratch.path("link"));
     assert_eq!(leftovers(&question, &["sh"]), expected);
+}
 
-    // Both outside.sh and inside.sh list leftovers. If inside.sh fails, those of outside.sh are still
-    // reported. If that has found none, the result is unknown rather than empty.
+/// The probe's outer part runs on the machine, and its inner part where kwbase runs. Both list leftovers.
+#[test]
+fn leftovers_that_the_outer_part_found_are_reported_if_the_inner_part_fails() {
+    let scratch = Scratch::new("inner-failure");
+    let mut question = scratch.question_with_stores(&["store"]);
+    question.certs_dir = Some(scratch.dir("etc/certs"));
     let (stdout, _) = probe_output(&["sh"], &question, scratch.home());
-    // Cut the reply at `Sabsent`, the first item of inside.sh. `Z1` says that inside.sh has failed.
+    // Cut the reply at `Sabsent`, the first item of the inner part. `Z1` says that this part has failed.
     let outer = stdout.split_once("Sabsent").unwrap().0;
     let leftovers_with = |more: &str| parse_reply(&question, &format!("{outer}{more}Z1\0")).machine.leftovers;
+
     let archive = "Kleft 644 root /tmp/kaiwudb_certs.tar.gz\0";
     assert!(leftovers_with(archive).known().unwrap().iter().any(|l| l.path == "/tmp/kaiwudb_certs.tar.gz"));
+
+    // If the outer part has found none, the result is unknown rather than empty.
     let this_machine_has_leftovers = outer.contains("Kleft ");
     if !this_machine_has_leftovers {
         assert!(leftovers_with("").known().is_none());

@@ -182,10 +182,6 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
     let scratch = Scratch::new("plain");
     let question = scratch.question_with_stores(&["no/such", "empty"]);
     scratch.dir("empty");
-    // Only names of the form `STORE.node-ID` count as old data that was moved aside.
-    scratch.dir("empty.node-4");
-    scratch.dir("empty.other");
-    symlink("nowhere", scratch.path("empty.node-5")).unwrap();
     let before = scratch.all_paths();
 
     for shell in shells() {
@@ -194,9 +190,6 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
         assert_eq!(found.build, Fact::Known("V3.2.1".into()), "{shell:?}");
         let content: Vec<_> = found.stores.iter().map(|s| s.content.known().unwrap()).collect();
         assert_eq!(content, [&StoreContent::Absent, &StoreContent::Empty], "{shell:?}");
-        let asides = ["empty.node-4", "empty.node-5"].map(|name| scratch.path(name));
-        assert!(found.stores[0].asides.is_empty(), "{shell:?}");
-        assert_eq!(found.stores[1].asides, asides, "{shell:?}");
         assert_eq!(found.can_authenticate, Fact::Known(true));
 
         let machine = found.machine;
@@ -213,20 +206,49 @@ fn the_probe_reports_the_basic_facts_of_this_machine() {
         assert!(machine.writable.iter().all(|w| w.writable == Fact::Known(true)), "{shell:?}");
 
         if cfg!(target_os = "linux") {
-            // A container engine or a service manager may be installed without answering.
-            let unknown: Vec<String> = machine.unknowns();
-            let is_unexpected = |line: &&String| !line.starts_with(UNIT) && !line.starts_with(CONTAINER);
-            assert_eq!(unknown.iter().filter(is_unexpected).count(), 0, "{shell:?}: {unknown:#?}");
-            let clock = machine.clock.known().unwrap();
-            // The probe ran on this machine, so the clock offset must be zero.
-            assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::ZERO, "{clock:?}");
-
-            assert!(machine.limits.open_files.known().unwrap().soft.is_none_or(|n| n > 0));
-            let maps = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap().trim().parse().unwrap();
-            assert_eq!(machine.limits.max_map_count, Fact::Known(maps), "{shell:?}");
-
+            assert_only_unit_and_container_may_be_unknown(&machine, &shell);
+            assert_clock_and_limits_are_those_of_this_machine(&machine, &shell);
             assert_addresses_are_those_of_this_machine(&machine, &shell);
         }
+    }
+
+    assert_eq!(scratch.all_paths(), before, "the probe leaves no file behind");
+}
+
+/// A container engine or a service manager may be installed without answering.
+fn assert_only_unit_and_container_may_be_unknown(machine: &Machine, shell: &[&str]) {
+    let unknown: Vec<String> = machine.unknowns();
+    let is_unexpected = |line: &&String| !line.starts_with(UNIT) && !line.starts_with(CONTAINER);
+    assert_eq!(unknown.iter().filter(is_unexpected).count(), 0, "{shell:?}: {unknown:#?}");
+}
+
+fn assert_clock_and_limits_are_those_of_this_machine(machine: &Machine, shell: &[&str]) {
+    let clock = machine.clock.known().unwrap();
+    // The probe ran on this machine, so the clock offset must be zero.
+    assert_eq!(clock.surely_from(ClockOffset::OPERATOR), SignedDuration::ZERO, "{clock:?}");
+
+    assert!(machine.limits.open_files.known().unwrap().soft.is_none_or(|n| n > 0));
+    let maps = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap().trim().parse().unwrap();
+    assert_eq!(machine.limits.max_map_count, Fact::Known(maps), "{shell:?}");
+}
+
+/// The old data of a removed node is moved aside to `STORE.node-ID`.
+#[test]
+fn old_data_beside_a_store_is_recognised_by_its_name() {
+    let scratch = Scratch::new("asides");
+    let question = scratch.question_with_stores(&["no/such", "empty"]);
+    scratch.dir("empty");
+    scratch.dir("empty.node-4");
+    scratch.dir("empty.other");
+    symlink("nowhere", scratch.path("empty.node-5")).unwrap();
+    let before = scratch.all_paths();
+
+    for shell in shells() {
+        let found = probe(&shell, &question, scratch.home());
+
+        let asides = ["empty.node-4", "empty.node-5"].map(|name| scratch.path(name));
+        assert!(found.stores[0].asides.is_empty(), "{shell:?}");
+        assert_eq!(found.stores[1].asides, asides, "{shell:?}");
     }
 
     assert_eq!(scratch.all_paths(), before, "the probe leaves no file behind");
@@ -325,30 +347,28 @@ fn mount_points_in_stores_are_found_in_every_shell() {
             return;
         };
 
-        let found: Vec<Vec<String>> = stores.iter().map(|s| s.mounts.known().unwrap().clone()).collect();
+        let [whole, used, link, plain, missing] = &stores[..] else { panic!("{shell:?}: {stores:?}") };
+
+        assert_eq!(whole.mounts, Fact::Known(vec![scratch.path("whole")]), "{shell:?}");
+        assert!(whole.is_mounted());
+        assert!(whole.mounted_below().next().is_none());
+
         // The odd name is reported with its tab and its backslash escaped. `used2` is no store.
         let mounts_below =
             |at: &str| vec![format!("{at}/tsdb/deep"), format!("{at}/{}", "a b\\tc\\\\040d%s")];
-        let wanted = [
-            vec![scratch.path("whole")],
-            mounts_below(&scratch.path("used")),
-            mounts_below(&scratch.path("link")),
-            vec![],
-            vec![],
-        ];
-        assert_eq!(found, wanted, "{shell:?}");
-
-        let link_targets: Vec<Option<&str>> = stores.iter().map(|s| s.leads_to.as_deref()).collect();
-        let target = scratch.path("used");
-        let only_that_of_link = [None, None, Some(target.as_str()), None, None];
-        assert_eq!(link_targets, only_that_of_link, "{shell:?}");
-
-        let whole = &stores[0];
-        let used = &stores[1];
-        assert!(whole.is_mounted());
-        assert!(whole.mounted_below().next().is_none());
+        assert_eq!(used.mounts, Fact::Known(mounts_below(&scratch.path("used"))), "{shell:?}");
         assert!(!used.is_mounted());
         assert_eq!(used.mounted_below().count(), 2, "tsdb/deep and the odd name");
+
+        assert_eq!(link.mounts, Fact::Known(mounts_below(&scratch.path("link"))), "{shell:?}");
+        assert_eq!(link.leads_to, Some(scratch.path("used")), "{shell:?}");
+
+        for without_mounts in [plain, missing] {
+            assert_eq!(without_mounts.mounts, Fact::Known(vec![]), "{shell:?}");
+        }
+        for no_link in [whole, used, plain, missing] {
+            assert_eq!(no_link.leads_to, None, "{shell:?}");
+        }
     }
 }
 
@@ -443,23 +463,45 @@ fn a_program_that_loads_slowly_has_a_known_build() {
     assert_eq!(probe(&["sh"], &question, scratch.home()).build, Fact::Known("V3.2.1".to_owned()));
 }
 
-#[test]
-fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
-    let scratch = Scratch::new("managed");
-    let question = scratch.question_with_stores(&["store"]);
-    let home = scratch.dir("home");
-    scratch.file("home/kaiwudb_install/deploy.sh", "#!/bin/bash\n# KaiwuDB\n", 0o755);
-    scratch.file("home/other/deploy.sh", "#!/bin/bash\n", 0o755);
-    scratch.file("home/kaiwudb_install/kaiwudb_certs.tar.gz", "x", 0o640);
-    let systemctl_prints = |properties: &[&str]| {
-        let script = shell_script(&format!("echo '{}'", properties.join("\n")));
-        scratch.file("home/bin/systemctl", &script, 0o755)
-    };
-    let fake_docker = |text: &str| scratch.file("home/bin/docker", &shell_script(text), 0o755);
-    let inspect = |question: &Question| probe(&["sh"], question, Path::new(&home)).machine;
+/// A host with a fake systemctl and a fake docker. At first, it has neither a unit nor a container.
+struct ManagedHost {
+    scratch: Scratch,
+    question: Question,
+}
 
-    // The unit and the container both run.
-    systemctl_prints(&[
+impl ManagedHost {
+    fn new(name: &str) -> Self {
+        let scratch = Scratch::new(name);
+        let question = scratch.question_with_stores(&["store"]);
+        let host = Self { scratch, question };
+        host.systemctl_prints(&["LoadState=not-found"]);
+        host.fake_docker("echo 'Error: No such container' >&2; exit 1");
+        host
+    }
+
+    fn systemctl_prints(&self, properties: &[&str]) {
+        let script = shell_script(&format!("echo '{}'", properties.join("\n")));
+        self.scratch.file("home/bin/systemctl", &script, 0o755);
+    }
+
+    fn fake_docker(&self, body: &str) {
+        self.scratch.file("home/bin/docker", &shell_script(body), 0o755);
+    }
+
+    fn probe(&self) -> Machine {
+        probe(&["sh"], &self.question, Path::new(&self.scratch.path("home"))).machine
+    }
+}
+
+fn start_line_that_joins(members: &[&str]) -> StartLine {
+    let join = members.iter().copied().map(Address::new).collect();
+    StartLine { start_mode: Some(StartMode::MultiReplica), join, ..StartLine::default() }
+}
+
+#[test]
+fn a_running_unit_and_container_are_reported_with_their_start_commands() {
+    let host = ManagedHost::new("managed");
+    host.systemctl_prints(&[
         "MainPID=4711",
         "LoadState=loaded",
         "ActiveState=active",
@@ -467,85 +509,129 @@ fn the_unit_the_container_deploy_sh_and_leftovers_are_reported() {
         "User=kaiwudb",
         "ExecStart={ path=/k ; argv[]=/k/kwbase start --join=a:1,b ; pid=0 }",
     ]);
-    fake_docker(r#"echo 'running kwdb/kwdb:3.2.1 "/k" ["start","--join=c:2"]'"#);
-    let machine = inspect(&question);
-    let starts = |join: &[&str]| {
-        let join = join.iter().copied().map(Address::new).collect();
-        Some(StartLine { start_mode: Some(StartMode::MultiReplica), join, ..StartLine::default() })
-    };
+    host.fake_docker(r#"echo 'running kwdb/kwdb:3.2.1 "/k" ["start","--join=c:2"]'"#);
+
+    let machine = host.probe();
+
     let active = Unit {
         active: "active".into(),
         enabled: "enabled".into(),
         main_pid: Some(4711),
         user: Some("kaiwudb".into()),
-        starts: starts(&["a:1", "b"]),
+        starts: Some(start_line_that_joins(&["a:1", "b"])),
     };
     assert!(active.is_up());
     assert_eq!(machine.unit, Fact::Known(Some(active)));
+
     let container = machine.container.known().unwrap().clone().unwrap();
     assert_eq!(container.image, "kwdb/kwdb:3.2.1");
     assert!(container.is_up());
-    assert_eq!(container.starts, starts(&["c:2"]));
+    assert_eq!(container.starts, Some(start_line_that_joins(&["c:2"])));
+}
 
-    // The other deploy.sh does not mention KaiwuDB.
-    assert_eq!(machine.deploy_scripts, Fact::Known(vec![format!("{home}/kaiwudb_install/deploy.sh")]));
+#[test]
+fn only_a_deploy_sh_that_mentions_kaiwudb_is_reported() {
+    let host = ManagedHost::new("deploy-sh");
+    let of_kwdb = host.scratch.file("home/kaiwudb_install/deploy.sh", "#!/bin/bash\n# KaiwuDB\n", 0o755);
+    host.scratch.file("home/other/deploy.sh", "#!/bin/bash\n", 0o755);
+
+    assert_eq!(host.probe().deploy_scripts, Fact::Known(vec![of_kwdb]));
+}
+
+#[test]
+fn a_certificate_archive_beside_deploy_sh_is_a_leftover() {
+    let host = ManagedHost::new("left-archive");
+    host.scratch.file("home/kaiwudb_install/deploy.sh", "#!/bin/bash\n# KaiwuDB\n", 0o755);
+    let archive = host.scratch.file("home/kaiwudb_install/kaiwudb_certs.tar.gz", "x", 0o640);
+
+    let machine = host.probe();
+
     let left = machine.leftovers.known().unwrap();
-    let archive = format!("{home}/kaiwudb_install/kaiwudb_certs.tar.gz");
     assert!(left.iter().any(|l| l.path == archive && l.mode == 0o640), "{left:?}");
+}
 
-    // Neither the unit nor the container exists.
-    systemctl_prints(&["MainPID=0", "LoadState=not-found", "ActiveState=inactive", "UnitFileState="]);
-    fake_docker("echo 'Error: No such container: kaiwudb-container' >&2; exit 1");
-    let machine = inspect(&question);
+#[test]
+fn a_missing_unit_and_container_are_known_to_be_absent() {
+    let host = ManagedHost::new("unmanaged");
+    host.systemctl_prints(&["MainPID=0", "LoadState=not-found", "ActiveState=inactive", "UnitFileState="]);
+    host.fake_docker("echo 'Error: No such container: kaiwudb-container' >&2; exit 1");
+
+    let machine = host.probe();
+
     assert_eq!((machine.unit, machine.container), (Fact::Known(None), Fact::Known(None)));
+}
 
-    // The unit is stopped, and docker denies access.
-    systemctl_prints(&["MainPID=0", "LoadState=loaded", "ActiveState=inactive", "UnitFileState=disabled"]);
-    fake_docker("echo 'permission denied while trying to connect' >&2; exit 1");
-    let machine = inspect(&question);
+#[test]
+fn an_inactive_unit_is_not_up() {
+    let host = ManagedHost::new("inactive");
+    host.systemctl_prints(&[
+        "MainPID=0",
+        "LoadState=loaded",
+        "ActiveState=inactive",
+        "UnitFileState=disabled",
+    ]);
+
+    let machine = host.probe();
+
     assert!(!machine.unit.known().unwrap().as_ref().unwrap().is_up());
+}
+
+#[test]
+fn the_container_is_unknown_if_docker_denies_access() {
+    let host = ManagedHost::new("docker-denied");
+    host.fake_docker("echo 'permission denied while trying to connect' >&2; exit 1");
+
+    let machine = host.probe();
+
     // Even if this machine's podman reports no such container, docker's error leaves the state unknown.
     assert!(machine.container.why_unknown().unwrap().contains("permission denied"));
+}
 
-    // A container that owns the node is looked up by its name, and only in its engine.
-    let owner = |engine: &str| Owner::Container { engine: engine.to_owned(), name: "kw7".to_owned() };
+#[test]
+fn a_configured_container_is_reported_with_the_unit_that_would_restart_it() {
+    let mut host = ManagedHost::new("labelled");
+    host.question.owner = Owner::Container { engine: "docker".to_owned(), name: "kw7".to_owned() };
     // This docker reports kw7 as exited, after a warning that must be ignored, and with the label of a unit.
-    fake_docker(
+    host.fake_docker(
         r#"case "$*" in
             *Status*' kw7') echo 'WARN[0000] words' >&2; echo 'exited kwdb:1' ;;
             *Labels*) echo kw.service ;;
         esac"#,
     );
-    let mut question = scratch.question_with_stores(&["store"]);
-    question.owner = owner("docker");
-    let machine = inspect(&question);
+    host.systemctl_prints(&[
+        "MainPID=0",
+        "LoadState=loaded",
+        "ActiveState=inactive",
+        "UnitFileState=disabled",
+    ]);
+
+    let machine = host.probe();
+
     assert_eq!(machine.container_name(), "kw7");
-    // `returns` says what would restart the container: here the unit that its label names.
     let container = machine.container.known().unwrap().as_ref().unwrap();
     assert_eq!(container.state, "exited");
-    // The text goes on with the cure: "name that unit as the owner of the node".
-    assert!(
-        container.returns.as_ref().unwrap().starts_with("unit kw.service owns it; name"),
-        "{container:?}"
-    );
+    let restarted_by = container.returns.as_ref().unwrap();
+    assert!(restarted_by.starts_with("unit kw.service owns it; name that unit"), "{container:?}");
 
-    systemctl_prints(&["LoadState=not-found"]);
-    let machine = inspect(&question);
-    assert_eq!(
-        machine.container.known().unwrap().as_ref().unwrap().returns,
-        None,
-        "its unit is not installed"
-    );
+    // A unit that is not installed restarts nothing.
+    host.systemctl_prints(&["LoadState=not-found"]);
+    assert_eq!(host.probe().container.known().unwrap().as_ref().unwrap().returns, None);
+}
 
-    // An engine that is down or missing leaves the container unknown, not absent.
-    fake_docker(
+#[test]
+fn a_configured_container_is_unknown_if_its_engine_is_down_or_missing() {
+    let mut host = ManagedHost::new("no-engine");
+    let owner = |engine: &str| Owner::Container { engine: engine.to_owned(), name: "kw7".to_owned() };
+
+    host.question.owner = owner("docker");
+    host.fake_docker(
         "echo 'Cannot connect to the Docker daemon at unix:///x. Is the docker daemon running?' >&2; exit 1",
     );
-    let machine = inspect(&question);
+    let machine = host.probe();
     assert!(machine.container.why_unknown().unwrap().contains("Cannot connect"), "{:?}", machine.container);
 
-    question.owner = owner("no-such-engine");
-    let machine = inspect(&question);
+    host.question.owner = owner("no-such-engine");
+    let machine = host.probe();
     assert!(machine.container.why_unknown().unwrap().contains("there is no program no-such-engine"));
 }
 
@@ -605,13 +691,12 @@ fn a_running_node_is_reported_with_its_flags_and_limits() {
     child.wait().unwrap();
 }
 
-/// The shell function `sees_all` must notice when /proc hides the processes of other users. An invisible
-/// process 1 shows that. But in a container, process 1 may be the user's own, so the mount option `hidepid`
-/// must count too, unless the user has `CAP_SYS_PTRACE`.
+/// The shell function `sees_all` fails if process 1 is invisible. It also fails if /proc has the mount option
+/// `hidepid`, unless the user has `CAP_SYS_PTRACE`, which overrides that option.
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs root"]
-fn hidden_processes_are_unknown_rather_than_absent() {
+fn the_probe_notices_when_proc_hides_the_processes_of_other_users() {
     let plain_proc = "mount -t proc none /proc";
     let hidepid = "mount -t proc -o hidepid=2 none /proc";
     let process_1_covered = "mount -t proc none /proc; mount -t tmpfs none /proc/1";
@@ -702,7 +787,7 @@ fn the_inner_part_of_the_probe_runs_behind_the_prefix() {
 }
 
 #[test]
-fn a_missing_or_unwritable_output_directory_is_a_fault() {
+fn a_missing_output_directory_is_a_fault() {
     let scratch = Scratch::new("output");
     let mut question = scratch.question_with_stores(&["empty"]);
     let existing = scratch.dir("log");
@@ -717,21 +802,26 @@ fn a_missing_or_unwritable_output_directory_is_a_fault() {
             assert_eq!(fault, faulty_dir.map(|dir| format!("the directory {dir} is not there")), "{shell:?}");
         }
     }
+}
 
-    // In the prepared reply, `|` stands for NUL.
-    let reply_with_output = |state: &str| {
-        SAMPLE_REPLY.replace("Ksudo no|", &format!("Ksudo no|Koutput {state}|")).replace('|', "\0")
-    };
+/// Returns the fault that follows from a reply which reports this state of the output directory.
+fn fault_if_output_directory_is(state: &str, question: &Question) -> Option<String> {
+    let reply = SAMPLE_REPLY.replace("Ksudo no|", &format!("Ksudo no|Koutput {state}|")).replace('|', "\0");
+    parse_reply(question, &reply).machine.output_fault
+}
 
-    // A missing directory is no fault if it will be created.
-    question.creates_output_dir = true;
-    let reply = reply_with_output("absent");
-    assert_eq!(parse_reply(&question, &reply).machine.output_fault, None);
+#[test]
+fn a_missing_output_directory_is_no_fault_if_it_will_be_created() {
+    let question = Question { output_dir: Some("/var/log".into()), creates_output_dir: true, ..question() };
+    assert_eq!(fault_if_output_directory_is("absent", &question), None);
+}
 
-    // Root can write everywhere, so this case uses a prepared reply.
-    let reply = reply_with_output("denied");
-    let output = Question { output_dir: Some("/var/log".into()), ..question };
-    let fault = parse_reply(&output, &reply).machine.output_fault;
+#[test]
+fn an_unwritable_output_directory_is_a_fault() {
+    let question = Question { output_dir: Some("/var/log".into()), creates_output_dir: true, ..question() };
+
+    let fault = fault_if_output_directory_is("denied", &question);
+
     assert_eq!(fault.as_deref(), Some("cannot create a file in /var/log"));
 }
 
