@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn read_only_disk_is_not_reported_as_a_rival() {
+    fn appending_on_a_read_only_disk_is_not_reported_as_denied() {
         let error = append_error("x", io::ErrorKind::ReadOnlyFilesystem.into());
 
         // `Denied` from an append would mean that another program has taken the operation over.

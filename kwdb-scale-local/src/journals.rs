@@ -126,15 +126,19 @@ mod tests {
     async fn recent_omits_only_old_journals_that_have_ended() {
         let dir = tempfile::tempdir().unwrap();
         let journals = FileJournals::in_dir(dir.path());
-        // The contract suite fills the directory with journals that have all ended, among them `1-a`, `10`
-        // and `12`. `recent(1)` keeps the one with the highest id, `12`, and the one that ended last, `1-a`.
+
+        // The contract suite leaves journals that have all ended, among them `1-a`, `10` and `12`.
         kwdb_scale_sim::contract::journals(&journals).await;
-        assert_eq!(journals.recent(1).await.unwrap(), ["1-a", "12"]);
+        let ended_last = "1-a";
+        let highest_id = "12";
+
+        // Of the ended journals, `recent(1)` keeps the latest by its end and the latest by its id.
+        assert_eq!(journals.recent(1).await.unwrap(), [ended_last, highest_id]);
 
         // Without its final line break, the last record is torn, so this old journal has not ended.
         let ended = std::fs::read_to_string(journals.path("10")).unwrap();
         std::fs::write(journals.path("0-torn"), ended.trim_end()).unwrap();
-        assert_eq!(journals.recent(1).await.unwrap(), ["0-torn", "1-a", "12"]);
+        assert_eq!(journals.recent(1).await.unwrap(), ["0-torn", ended_last, highest_id]);
     }
 
     #[tokio::test]
@@ -152,7 +156,13 @@ mod tests {
         let first = journals.first(id).await.unwrap();
         assert_eq!(first.as_ref(), journal.records().await.unwrap().first());
         assert!(first.is_some());
+    }
 
-        assert!(journals.first("../1").await.is_err(), "an id must not lead out of the directory");
+    #[tokio::test]
+    async fn first_rejects_an_id_that_leads_out_of_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let journals = FileJournals::in_dir(dir.path());
+
+        assert!(journals.first("../1").await.is_err());
     }
 }

@@ -72,29 +72,40 @@ mod tests {
         }
     }
 
-    #[test]
-    fn utf8_and_utf16_are_decoded_and_other_encodings_rejected() {
-        let text = "[cluster]\r\nlabel = \"北\"\r\n";
-        let byte_order_mark = 0xfeff_u16;
-        let units = || [byte_order_mark].into_iter().chain(text.encode_utf16());
-        let utf16_le: Vec<u8> = units().flat_map(u16::to_le_bytes).collect();
-        let utf16_be: Vec<u8> = units().flat_map(u16::to_be_bytes).collect();
-        let utf8 = text.as_bytes().to_vec();
-        let utf8_with_mark = format!("\u{feff}{text}").into_bytes();
-        for bytes in [utf8, utf8_with_mark, utf16_le.clone(), utf16_be] {
-            assert_eq!(decode(bytes).unwrap(), text);
-        }
+    const TEXT: &str = "[cluster]\r\nlabel = \"北\"\r\n";
 
-        // Unusual line endings and repeated byte-order marks are tolerated.
+    fn utf16_with_mark(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        let byte_order_mark = 0xfeff;
+        [byte_order_mark].into_iter().chain(text.encode_utf16()).flat_map(to_bytes).collect()
+    }
+
+    #[test]
+    fn utf8_and_utf16_are_decoded() {
+        let utf16_le = utf16_with_mark(TEXT, u16::to_le_bytes);
+        let utf16_be = utf16_with_mark(TEXT, u16::to_be_bytes);
+        let utf8 = TEXT.as_bytes().to_vec();
+        let utf8_with_mark = format!("\u{feff}{TEXT}").into_bytes();
+        for bytes in [utf8, utf8_with_mark, utf16_le, utf16_be] {
+            assert_eq!(decode(bytes).unwrap(), TEXT);
+        }
+    }
+
+    #[test]
+    fn unusual_line_endings_and_repeated_byte_order_marks_are_tolerated() {
         for odd in ["a\rb\r", "a\r\r\nb\r\r\n", "\u{feff}a\n\u{feff}b"] {
             assert_eq!(decode(odd.into()).unwrap().lines().collect::<Vec<_>>(), ["a", "b"], "{odd:?}");
         }
+    }
 
+    #[test]
+    fn undecodable_text_is_rejected_with_the_advice_to_use_utf8() {
         let gbk = b"label = \"\xb1\xb1\"".to_vec();
         let latin1 = b"caf\xe9".to_vec();
         let utf16_without_mark = b"l\0a\0".to_vec();
         let utf32 = b"\xff\xfe\0\0l\0\0\0".to_vec();
-        let truncated_utf16 = utf16_le[..utf16_le.len() - 1].to_vec();
+        let mut truncated_utf16 = utf16_with_mark(TEXT, u16::to_le_bytes);
+        truncated_utf16.pop();
+
         for bytes in [gbk, latin1, utf16_without_mark, utf32, truncated_utf16] {
             assert!(decode(bytes).unwrap_err().to_string().contains("save it as UTF-8"));
         }

@@ -32,11 +32,7 @@ async fn records_are_read_back_after_reopening_the_journal() {
     journal.append(&record(1)).await.unwrap();
     journal.append(&record(2)).await.unwrap();
 
-    // The file's name is the UTC time, and then the given name with its slash replaced.
     let path = journal.path().to_owned();
-    let name = path.file_name().unwrap().to_str().unwrap();
-    assert!(name.ends_with("Z-scale-in-4.jsonl"), "{name}");
-    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     drop(journal);
 
     let journal = FileJournal::open(&path).await.unwrap();
@@ -45,6 +41,23 @@ async fn records_are_read_back_after_reopening_the_journal() {
     journal.append(&record(3)).await.unwrap();
     assert_eq!(journal.records().await.unwrap(), [record(1), record(2), record(3)]);
     assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 3, "one line for each record");
+}
+
+#[tokio::test]
+async fn the_file_name_is_the_utc_time_and_the_given_name_without_slashes() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal = FileJournal::create(dir.path(), "scale-in/4").await.unwrap();
+
+    let name = journal.path().file_name().unwrap().to_str().unwrap();
+    assert!(name.ends_with("Z-scale-in-4.jsonl"), "{name}");
+}
+
+#[tokio::test]
+async fn only_its_owner_may_access_a_journal() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal = FileJournal::create(dir.path(), "scale-in/4").await.unwrap();
+
+    assert_eq!(fs::metadata(journal.path()).unwrap().permissions().mode() & 0o777, 0o600);
 }
 
 #[tokio::test]
@@ -183,23 +196,36 @@ async fn appending_fails_after_another_writer_changed_the_file() {
     let again = second.append(&record(1)).await.unwrap_err();
     assert!(again.to_string().contains("then resume"), "{again}");
 
-    // The first handle works until the file is removed.
+    // The first handle still works.
     first.append(&record(2)).await.unwrap();
     assert_eq!(first.records().await.unwrap(), [record(1), record(2)]);
-    fs::remove_file(&path).unwrap();
-    assert_eq!(first.append(&record(3)).await.unwrap_err().kind(), PortErrorKind::Malformed);
 }
 
 #[tokio::test]
-async fn acquiring_a_held_lock_fails_and_names_the_holder() {
+async fn appending_fails_after_the_file_was_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("j.jsonl");
+    let journal = FileJournal::create_at(&path).await.unwrap();
+    journal.append(&record(1)).await.unwrap();
+    journal.append(&record(2)).await.unwrap();
+
+    fs::remove_file(&path).unwrap();
+    assert_eq!(journal.append(&record(3)).await.unwrap_err().kind(), PortErrorKind::Malformed);
+}
+
+#[tokio::test]
+async fn checking_a_free_lock_creates_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let lock = FileLock::in_dir(dir.path().join("made"));
     lock.must_be_free().await.unwrap();
-    assert!(!lock.path().exists(), "checking the lock creates no file");
+    assert!(!lock.path().exists());
+}
 
-    let held = lock.acquire("scale-in of n4\nand n5").await.unwrap();
-    // A file lock has no lease that could expire.
-    assert_eq!(held.held_until(), None);
+#[tokio::test]
+async fn acquiring_or_checking_a_held_lock_fails_and_names_the_holder() {
+    let dir = tempfile::tempdir().unwrap();
+    let lock = FileLock::in_dir(dir.path().join("made"));
+    let _held = lock.acquire("scale-in of n4\nand n5").await.unwrap();
 
     let check_error = lock.must_be_free().await.unwrap_err();
     let error = lock.acquire("scale-out").await.unwrap_err();
@@ -209,9 +235,16 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
     assert!(error.to_string().contains(&expected), "{error}");
     assert!(error.to_string().contains(lock.path().to_str().unwrap()), "{error}");
     assert_eq!((check_error.kind(), check_error.to_string()), (error.kind(), error.to_string()));
+}
 
+#[tokio::test]
+async fn the_lock_file_names_only_the_current_holder() {
+    let dir = tempfile::tempdir().unwrap();
+    let lock = FileLock::in_dir(dir.path().join("made"));
+    let held = lock.acquire("scale-in of n4 and n5").await.unwrap();
     drop(held);
     lock.must_be_free().await.unwrap();
+
     // A shorter label replaces the longer one completely.
     let held = lock.acquire("short").await.unwrap();
     let error = FileLock::at(lock.path()).acquire("third").await.unwrap_err();
@@ -220,6 +253,15 @@ async fn acquiring_a_held_lock_fails_and_names_the_holder() {
 
     drop(held);
     assert_eq!(fs::read(lock.path()).unwrap(), b"", "nobody is named when nobody holds it");
+}
+
+#[tokio::test]
+async fn a_file_lock_does_not_expire() {
+    let dir = tempfile::tempdir().unwrap();
+    let lock = FileLock::in_dir(dir.path().join("made"));
+    let held = lock.acquire("scale-in of n4 and n5").await.unwrap();
+
+    assert_eq!(held.held_until(), None);
 }
 
 #[tokio::test]

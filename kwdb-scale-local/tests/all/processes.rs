@@ -55,7 +55,10 @@ async fn an_unknown_host_is_rejected_and_named_in_the_error() {
     let max_bytes = 1;
     let error = local.get(&"n3".into(), "/dev/null", max_bytes).await.unwrap_err();
     assert_eq!(error.kind(), PortErrorKind::Config);
+}
 
+#[tokio::test]
+async fn a_transport_for_any_host_accepts_an_unlisted_name() {
     let any = LocalTransport::any_host();
     assert_eq!(any.run(&"n3".into(), &sh("true")).await.unwrap().end, CommandEnd::Exit(0));
 }
@@ -190,15 +193,26 @@ async fn act_as_caller(dir: &Path) {
     }
 }
 
-/// The command writes its process id to the file `started`, waits for the file `stop`, and then prints
-/// `finished` into `log`. Its caller is a copy of this test in a child process.
+/// Sends SIGINT to the whole process group, as a terminal does.
+fn end_by_ctrl_c(caller: &mut std::process::Child) {
+    kill_process_group(pid(caller.id()), Signal::INT).unwrap();
+    assert_eq!(caller.wait().unwrap().code(), Some(INTERRUPTED));
+}
+
+fn end_by_sigkill(caller: &mut std::process::Child) {
+    kill_process(pid(caller.id()), Signal::KILL).unwrap();
+    assert_eq!(caller.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
+}
+
+/// The caller is a copy of this test in a child process. Its detached command writes its process id to the
+/// file `started`, waits for the file `stop`, and then prints `finished` into `log`.
 #[tokio::test]
 async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
     if let Some(dir) = std::env::var_os(CHILD_DIR_VARIABLE) {
         return act_as_caller(Path::new(&dir)).await;
     }
 
-    for signal in [Signal::INT, Signal::KILL] {
+    for end_caller in [end_by_ctrl_c, end_by_sigkill] {
         let dir = tempfile::tempdir().unwrap();
         let mut caller =
             rerun_test_as_child("a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller", dir.path())
@@ -208,14 +222,7 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
         let started = dir.path().join("started");
         let command_id: u32 = until("it runs", || read_if_complete(&started)).await.trim().parse().unwrap();
 
-        if signal == Signal::INT {
-            // As the terminal does with Ctrl-C.
-            kill_process_group(pid(caller.id()), signal).unwrap();
-            assert_eq!(caller.wait().unwrap().code(), Some(INTERRUPTED));
-        } else {
-            kill_process(pid(caller.id()), signal).unwrap();
-            assert_eq!(caller.wait().unwrap().signal(), Some(signal.as_raw()));
-        }
+        end_caller(&mut caller);
 
         assert_eq!(
             getpgid(Some(pid(command_id))).unwrap(),
@@ -228,36 +235,32 @@ async fn a_detached_command_outlives_ctrl_c_and_the_death_of_its_caller() {
     }
 }
 
-/// A command inherits our environment without the `KWBASE_*` variables, and with the locale `C`. The test
-/// runs itself again as a child process that has such variables.
 #[tokio::test]
 async fn kwbase_variables_of_the_caller_are_cleared() {
-    if std::env::var_os(CHILD_DIR_VARIABLE).is_some() {
-        // The child, which has `KWBASE_*` variables in its environment.
-        assert!(std::env::var_os("KWBASE_URL").is_some());
-        let output =
-            LocalTransport::any_host().run(&n1(), &sh("env; echo \"$KWDB_SCALE_KEPT\"")).await.unwrap();
-        assert!(!output.stdout.contains("KWBASE_"), "{}", output.stdout);
-        assert!(
-            output.stdout.contains("LC_ALL=C\n") && output.stdout.ends_with("kept\n"),
-            "{}",
-            output.stdout
-        );
+    // The test runs itself again as a child process, to get these variables.
+    let is_parent = std::env::var_os(CHILD_DIR_VARIABLE).is_none();
+    if is_parent {
+        let unused_dir = Path::new("/");
+        let status = rerun_test_as_child("kwbase_variables_of_the_caller_are_cleared", unused_dir)
+            .envs([
+                ("KWBASE_URL", "postgres://x"),
+                ("KWBASE_CERTS_DIR", "/nowhere"),
+                ("KWBASE_", "odd"),
+                ("LC_ALL", "de_DE.UTF-8"),
+                ("KWDB_SCALE_KEPT", "kept"),
+            ])
+            .status()
+            .unwrap();
+        assert!(status.success());
         return;
     }
 
-    let unused_dir = Path::new("/");
-    let status = rerun_test_as_child("kwbase_variables_of_the_caller_are_cleared", unused_dir)
-        .envs([
-            ("KWBASE_URL", "postgres://x"),
-            ("KWBASE_CERTS_DIR", "/nowhere"),
-            ("KWBASE_", "odd"),
-            ("LC_ALL", "de_DE.UTF-8"),
-            ("KWDB_SCALE_KEPT", "kept"),
-        ])
-        .status()
-        .unwrap();
-    assert!(status.success());
+    assert!(std::env::var_os("KWBASE_URL").is_some());
+    let output = LocalTransport::any_host().run(&n1(), &sh("env; echo \"$KWDB_SCALE_KEPT\"")).await.unwrap();
+    assert!(!output.stdout.contains("KWBASE_"), "{}", output.stdout);
+
+    // The command inherits the other variables, except that its locale is always `C`.
+    assert!(output.stdout.contains("LC_ALL=C\n") && output.stdout.ends_with("kept\n"), "{}", output.stdout);
 }
 
 #[tokio::test]
@@ -296,10 +299,20 @@ async fn names_are_probed_at_all_their_addresses() {
     // `localhost` may resolve to ::1 first, where nothing listens, so the probe must also try 127.0.0.1.
     let state = local.probe(&n1(), &address.as_str().into(), Duration::from_secs(30)).await.unwrap();
     assert_eq!(state, PortState::Open);
+}
+
+#[tokio::test]
+async fn probing_a_name_that_does_not_resolve_is_an_error() {
+    let local = LocalTransport::any_host();
 
     // A name with an empty label is invalid, so this needs no name server.
     let unknown = local.probe(&n1(), &"no..host:1".into(), Duration::from_secs(30)).await;
     assert_eq!(unknown.unwrap_err().kind(), PortErrorKind::Unreachable);
+}
+
+#[tokio::test]
+async fn a_probe_that_meets_a_network_error_reports_no_answer() {
+    let local = LocalTransport::any_host();
 
     // TCP cannot connect to the broadcast address. That network error says nothing about a listener.
     let to_broadcast = local.probe(&n1(), &"255.255.255.255:1".into(), Duration::from_secs(30)).await;
