@@ -10,7 +10,9 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kwdb_scale_core::ports::{DecommissionControl, Enqueued, Gateway, PortErrorKind, ReplicateQueue};
+use kwdb_scale_core::ports::{
+    DecommissionControl, Enqueued, Gateway, PortError, PortErrorKind, ReplicateQueue,
+};
 use kwdb_scale_core::topology::RangeId;
 use kwdb_scale_core::topology::{Address, NodeId};
 use kwdb_scale_rpc::messages::{EnqueueDetails, EnqueueRangeResponse};
@@ -159,13 +161,14 @@ impl hyper::body::Body for Framed {
     }
 }
 
-const BUSY: Reply = Reply::Code(Code::Unknown, "aborted during DistSender.Send: context deadline exceeded");
-const LATE: Reply = Reply::Code(Code::DeadlineExceeded, "context deadline exceeded");
+const DIST_SENDER_TIMEOUT: Reply =
+    Reply::Code(Code::Unknown, "aborted during DistSender.Send: context deadline exceeded");
+const GRPC_TIMEOUT: Reply = Reply::Code(Code::DeadlineExceeded, "context deadline exceeded");
 
 #[tokio::test]
 async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
     // The server answers with two kinds of timeout, and then succeeds.
-    let fake = Fake::start(vec![BUSY, LATE, Reply::Node4IsEmpty]).await;
+    let fake = Fake::start(vec![DIST_SENDER_TIMEOUT, GRPC_TIMEOUT, Reply::Node4IsEmpty]).await;
     let rpc = insecure();
     let via = fake.gateway();
 
@@ -174,15 +177,18 @@ async fn a_call_to_an_overloaded_server_is_retried_within_the_deadline() {
     assert!(status[0].is_live);
     assert_eq!(status[0].replicas, 0);
     assert_eq!(fake.counts(), Counts { connections: 1, calls: 3 });
+}
 
-    // This server stays overloaded.
-    let fake = Fake::start(vec![BUSY]).await;
+#[tokio::test]
+async fn a_call_to_a_server_that_stays_overloaded_fails_at_the_deadline() {
+    // The server repeats this reply to every call.
+    let fake = Fake::start(vec![DIST_SENDER_TIMEOUT]).await;
     let time_for_several_attempts = Duration::from_millis(900);
-    let error = fails(rpc.mark(&fake.gateway(), &[NodeId(4)], time_for_several_attempts).await);
+    let error = fails(insecure().mark(&fake.gateway(), &[NodeId(4)], time_for_several_attempts).await);
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
     assert!(error.to_string().contains("tried"), "it says how often it has tried: {error}");
-    let word_from_busy_reply = "DistSender";
-    assert!(error.chain().contains(word_from_busy_reply), "{}", error.chain());
+    let word_from_the_reply = "DistSender";
+    assert!(error.chain().contains(word_from_the_reply), "{}", error.chain());
     let calls = fake.counts().calls;
     assert!(calls > 2, "it retries more than once: {calls} calls");
 }
@@ -238,8 +244,12 @@ async fn shutdown_treats_a_closed_connection_as_success() {
 
     let fake = Fake::start(vec![Reply::Code(Code::Unavailable, "transport is closing")]).await;
     rpc.shutdown(&fake.address, DEADLINE).await.unwrap();
+}
 
-    // Other failures remain errors.
+#[tokio::test]
+async fn shutdown_fails_if_the_node_is_uninitialised_or_hangs() {
+    let rpc = insecure();
+
     let waits = "node waiting for init; /kwbase.server.serverpb.Admin/Drain not available";
     let fake = Fake::start(vec![Reply::Code(Code::Unavailable, waits)]).await;
     let error = fails(rpc.shutdown(&fake.address, DEADLINE).await);
@@ -250,42 +260,57 @@ async fn shutdown_treats_a_closed_connection_as_success() {
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
 }
 
-/// The messages are answers of KWDB V3.2.1 to a nudge. "stale" means that the range or its lease has left the
-/// node, "raced" that another change of the range interfered, and "cut off" that the time ran out.
+async fn enqueue_answered_with(message: &'static str) -> Result<Enqueued, PortError> {
+    let fake = Fake::start(vec![Reply::Enqueued(message)]).await;
+    insecure().enqueue(&fake.gateway(), NodeId(4), RangeId(7), DEADLINE).await
+}
+
+/// The messages are those of KWDB V3.2.1.
 #[tokio::test]
 async fn the_outcome_of_an_enqueue_follows_from_the_error_message() {
-    let no_place =
-        "0 of 2 live stores are able to take a new replica for the range (2 already have a replica)";
-    let rows = [
-        ("", "processed"),
-        ("n4 has no replica for r48", "stale"),
-        ("replica [n2,s2,r20/3:/Table/{20-21}] does not have the range lease", "stale"),
-        ("change replicas of r229 failed: target n3,s3 not found", "raced"),
+    let outcome_of = async |message| enqueue_answered_with(message).await.unwrap();
+
+    assert_eq!(outcome_of("").await, Enqueued::Processed);
+
+    // The range or its lease has left the node.
+    for message in
+        ["n4 has no replica for r48", "replica [n2,s2,r20/3:/Table/{20-21}] does not have the range lease"]
+    {
+        assert_eq!(outcome_of(message).await, Enqueued::Stale(message.into()));
+    }
+
+    // Another change of the range has interfered.
+    for message in [
+        "change replicas of r229 failed: target n3,s3 not found",
+        "change replicas of r231 failed: descriptor changed: [expected] r231:/Table/78/1/13{700-800}",
+    ] {
+        assert_eq!(outcome_of(message).await, Enqueued::Raced(message.into()));
+    }
+
+    // The server cannot do what was asked.
+    for message in [
+        "0 of 2 live stores are able to take a new replica for the range (2 already have a replica)",
+        "unknown queue type \"replicat\"",
+    ] {
+        assert_eq!(outcome_of(message).await, Enqueued::Failed(message.into()));
+    }
+}
+
+/// The messages are those of KWDB V3.2.1.
+#[tokio::test]
+async fn an_enqueue_fails_if_the_server_reports_an_unreachable_node_or_a_timeout() {
+    for (message, kind) in [
         (
-            "change replicas of r231 failed: descriptor changed: [expected] r231:/Table/78/1/13{700-800}",
-            "raced",
+            "failed to dial into node 4 (UNAVAILABLE): initial connection heartbeat failed",
+            PortErrorKind::Unreachable,
         ),
-        (no_place, "failed"),
-        ("unknown queue type \"replicat\"", "failed"),
-        ("failed to dial into node 4 (UNAVAILABLE): initial connection heartbeat failed", "unreachable"),
-        ("aborted during DistSender.Send: context deadline exceeded", "cut off"),
-        ("context canceled", "cut off"),
-    ];
+        ("aborted during DistSender.Send: context deadline exceeded", PortErrorKind::Deadline),
+        ("context canceled", PortErrorKind::Deadline),
+    ] {
+        let error = enqueue_answered_with(message).await.unwrap_err();
 
-    for (words, expected) in rows {
-        let fake = Fake::start(vec![Reply::Enqueued(words)]).await;
-        let via = fake.gateway();
-
-        let (actual, text) = match insecure().enqueue(&via, NodeId(4), RangeId(7), DEADLINE).await {
-            Ok(Enqueued::Processed) => ("processed", String::new()),
-            Ok(Enqueued::Stale(text)) => ("stale", text),
-            Ok(Enqueued::Raced(text)) => ("raced", text),
-            Ok(Enqueued::Failed(text)) => ("failed", text),
-            Err(e) if e.kind() == PortErrorKind::Unreachable => ("unreachable", e.to_string()),
-            Err(e) if e.kind() == PortErrorKind::Deadline => ("cut off", e.to_string()),
-            other => panic!("{words}: {other:?}"),
-        };
-        assert_eq!((actual, text.as_str()), (expected, words), "the server's own words are kept");
+        assert_eq!(error.kind(), kind, "{message}");
+        assert_eq!(error.to_string(), message);
     }
 }
 

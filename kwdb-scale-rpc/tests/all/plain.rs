@@ -11,7 +11,7 @@ use kwdb_scale_core::ports::{
 use kwdb_scale_core::rows::{Query, Rows};
 use kwdb_scale_core::topology::{Address, NodeId, RangeId, StartMode, StoreId};
 use kwdb_scale_local::SystemClock;
-use kwdb_scale_rpc::{AdminRpc, EnqueueErrorKind, EnqueueRange, Enqueued, Readiness, RpcStop};
+use kwdb_scale_rpc::{EnqueueErrorKind, EnqueueRange, Enqueued, Readiness, RpcStop};
 use kwdb_scale_sim::contract::{self, ControlFixture};
 use kwdb_scale_sim::memory::World;
 use kwdb_scale_sim::model::{Cluster, Config, NodeStart};
@@ -80,13 +80,28 @@ async fn no_node_is_decommissioned_if_one_id_is_unknown() {
 
     let all = rpc.status(&via, &[1, 2, 3, 4].map(NodeId), DEADLINE).await.unwrap().unwrap();
     assert!(all.iter().all(|s| !s.decommissioning && s.is_live), "{all:?}");
+}
 
-    // The client has protected node 4. Called directly, the server marks the nodes before the unknown id.
+/// This is why the client checks all ids before it decommissions any node.
+#[tokio::test]
+async fn the_simulated_server_decommissions_the_nodes_before_an_unknown_id() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let rpc = insecure();
+    let via = sim.via(1);
+
     let direct_call = sim.cluster.lock().unwrap().decommission(&via.address, &[NodeId(4), NodeId(99)]);
     assert!(direct_call.is_err());
-    let node_4 = rpc.status(&via, &[NodeId(4), NodeId(4)], DEADLINE).await.unwrap().unwrap();
-    assert_eq!(node_4.len(), 1, "a repeated id gives one row");
+    let node_4 = rpc.status(&via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert!(node_4[0].decommissioning);
+}
+
+#[tokio::test]
+async fn a_repeated_id_gives_one_status_row() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+
+    let rows = insecure().status(&sim.via(1), &[NodeId(4), NodeId(4)], DEADLINE).await.unwrap().unwrap();
+
+    assert_eq!(rows.len(), 1);
 }
 
 #[tokio::test]
@@ -114,14 +129,14 @@ fn uninitialised_nodes(addresses: &[Address]) -> Listeners {
 }
 
 #[tokio::test]
-async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
+async fn an_uninitialised_node_reports_that_it_waits_for_init() {
     let addresses = free_addresses(2).unwrap();
     let mut listeners = uninitialised_nodes(&addresses);
     listeners.open(&addresses[0]).await.unwrap();
 
     let rpc = with_short_timeouts();
-    let readiness_of = async |at: &Address| rpc.ready(at, DEADLINE).await;
-    assert_eq!(readiness_of(&addresses[0]).await.unwrap(), Readiness::WaitingForInit);
+    assert_eq!(rpc.ready(&addresses[0], DEADLINE).await.unwrap(), Readiness::WaitingForInit);
+
     let error = fails(rpc.status(&sim::gateway(1, &addresses[0]), &[NodeId(1)], DEADLINE).await);
     assert_eq!(error.kind(), PortErrorKind::NotInitialised, "{}", error.chain());
     assert!(
@@ -129,31 +144,48 @@ async fn readiness_distinguishes_uninitialised_ready_draining_and_down_nodes() {
             "node waiting for init; /kwbase.server.serverpb.Admin/DecommissionStatus not available"
         )
     );
-    // The port of the second node was never opened.
-    let closed = readiness_of(&addresses[1]).await.unwrap();
-    assert!(matches!(&closed, Readiness::Unreachable(why) if why.contains("refused")), "{closed:?}");
+}
 
-    // Nodes that have joined.
+#[tokio::test]
+async fn readiness_of_a_closed_port_is_unreachable() {
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
+    let rpc = with_short_timeouts();
+
+    let closed = rpc.ready(&closed_port, DEADLINE).await.unwrap();
+    assert!(matches!(&closed, Readiness::Unreachable(why) if why.contains("refused")), "{closed:?}");
+}
+
+#[tokio::test]
+async fn a_drained_node_reports_that_it_is_shutting_down() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let rpc = with_short_timeouts();
     let node_4 = &sim.addresses[3];
-    assert_eq!(readiness_of(node_4).await.unwrap(), Readiness::Ready);
+    assert_eq!(rpc.ready(node_4, DEADLINE).await.unwrap(), Readiness::Ready);
+
     rpc.drain(node_4, DEADLINE, |_| {}).await.unwrap();
-    assert_eq!(readiness_of(node_4).await.unwrap(), Readiness::ShuttingDown);
+    assert_eq!(rpc.ready(node_4, DEADLINE).await.unwrap(), Readiness::ShuttingDown);
+
     // A draining node still answers status requests.
     let status = rpc.status(&sim.via(4), &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
     assert!(status[0].draining && status[0].is_live, "{status:?}");
+}
 
-    // A frozen node gives a timeout.
+#[tokio::test]
+async fn readiness_times_out_while_a_node_is_frozen() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let rpc = with_short_timeouts();
     let node_3 = &sim.addresses[2];
-    assert_eq!(readiness_of(node_3).await.unwrap(), Readiness::Ready);
+    assert_eq!(rpc.ready(node_3, DEADLINE).await.unwrap(), Readiness::Ready);
+
     let set_frozen = |frozen| sim.cluster.lock().unwrap().freeze_node(node_3, frozen);
     set_frozen(true);
     for channel in ["existing channel", "new channel"] {
         let error = fails(rpc.ready(node_3, Duration::from_millis(600)).await);
         assert_eq!(error.kind(), PortErrorKind::Deadline, "{channel}: {error}");
     }
+
     set_frozen(false);
-    assert_eq!(readiness_of(node_3).await.unwrap(), Readiness::Ready);
+    assert_eq!(rpc.ready(node_3, DEADLINE).await.unwrap(), Readiness::Ready);
 }
 
 /// Returns a request to stop node `n`, with node 1 as the gateway.
@@ -171,7 +203,7 @@ async fn wait_until_stopped(lifecycle: &impl NodeLifecycle, node: &StopNode) {
 }
 
 #[tokio::test]
-async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
+async fn a_drain_reports_its_progress_and_leaves_the_node_running() {
     let sim = SimCluster::plain(4, Pace::Times(5.0)).await;
     let world = World::over(Arc::clone(&sim.cluster));
     let reports = Arc::new(Mutex::new(Vec::new()));
@@ -189,18 +221,30 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
     let steps: Vec<_> = reports.lock().unwrap().iter().map(|(_, progress)| progress.clone()).collect();
     assert!(!steps[0].is_draining, "the first report precedes the drain");
     assert_eq!(steps[0].remaining, 0);
+
     assert!(steps[1].is_draining, "{steps:?}");
     assert!(steps[1].remaining > 1, "the work is one liveness record and some leases: {steps:?}");
+    let text_before_lease_count = "liveness record: 1, range lease iterations: ";
+    assert!(steps[1].description.starts_with(text_before_lease_count), "{steps:?}");
+
     let last = steps.last().unwrap();
     assert!(last.is_draining);
     assert_eq!(last.remaining, 0);
-    let text_before_lease_count = "liveness record: 1, range lease iterations: ";
-    assert!(steps[1].description.starts_with(text_before_lease_count), "{steps:?}");
-    assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "a drained node runs on");
 
-    // The stop is refused until the node is marked and empty.
+    assert_eq!(lifecycle.process(&four).await.unwrap(), ProcessState::Running, "a drained node runs on");
+}
+
+#[tokio::test]
+async fn a_drained_node_is_stopped_only_once_it_is_decommissioning_and_empty() {
+    let sim = SimCluster::plain(4, Pace::Times(5.0)).await;
+    let world = World::over(Arc::clone(&sim.cluster));
+    let lifecycle = RpcStop::new(insecure(), world.ports().lifecycle);
+    let four = stop_request(&sim, 4);
+    lifecycle.drain(&four).await.unwrap();
+
     let error = fails(lifecycle.stop(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "not marked: {error}");
+
     insecure().mark(&four.via, &[four.node], DEADLINE).await.unwrap();
     let error = fails(lifecycle.stop(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "not empty: {error}");
@@ -209,10 +253,22 @@ async fn a_node_is_drained_and_stopped_only_once_it_is_empty() {
     move_replicas_off(&sim, four.node).await;
     lifecycle.stop(&four).await.unwrap();
     wait_until_stopped(&lifecycle, &four).await;
+}
 
+#[tokio::test]
+async fn a_stopped_node_can_be_stopped_again_but_not_drained() {
+    let sim = SimCluster::plain(4, Pace::Times(5.0)).await;
+    let world = World::over(Arc::clone(&sim.cluster));
+    let lifecycle = RpcStop::new(insecure(), world.ports().lifecycle);
+    let four = stop_request(&sim, 4);
+    lifecycle.drain(&four).await.unwrap();
+    insecure().mark(&four.via, &[four.node], DEADLINE).await.unwrap();
+    move_replicas_off(&sim, four.node).await;
+    lifecycle.stop(&four).await.unwrap();
+    wait_until_stopped(&lifecycle, &four).await;
     // The port closes shortly after the process ends.
     tokio::time::sleep(Duration::from_millis(200)).await;
-    // Stopping a stopped node succeeds, but draining it fails.
+
     lifecycle.stop(&four).await.unwrap();
     let error = fails(lifecycle.drain(&four).await);
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
@@ -241,38 +297,54 @@ async fn a_drain_blocked_by_an_open_transaction_times_out() {
     assert_eq!(error.kind(), PortErrorKind::Deadline, "{error}");
 }
 
+async fn cluster_with_empty_node_4_and_drain_wait(drain_wait: &str) -> SimCluster {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    sim.cluster.lock().unwrap().set_setting("server.shutdown.drain_wait", drain_wait).unwrap();
+    insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
+    move_replicas_off(&sim, NodeId(4)).await;
+
+    sim
+}
+
+async fn stop_and_count_finished_drains(sim: &SimCluster, node: &StopNode) -> usize {
+    // A drain call reports its progress once, when it returns.
+    let finished = Arc::new(Mutex::new(0));
+    let count = Arc::clone(&finished);
+    let lifecycle = RpcStop::new(insecure(), World::over(Arc::clone(&sim.cluster)).ports().lifecycle)
+        .with_progress(move |_, progress| *count.lock().unwrap() += usize::from(progress.is_draining));
+
+    lifecycle.stop(node).await.unwrap();
+    *finished.lock().unwrap()
+}
+
+fn listens_a_second_later(sim: &SimCluster, node: &StopNode) -> bool {
+    let mut cluster = sim.cluster.lock().unwrap();
+    let after_exit = cluster.now() + Duration::from_secs(1);
+    cluster.advance_to(after_exit);
+    cluster.listening(&node.address)
+}
+
 #[tokio::test]
-async fn an_empty_node_is_drained_once_and_then_shut_down() {
-    // A drain call lasts at least `drain_wait`, and reports its progress once when it returns. If it exceeds
-    // the deadline, nothing is reported, but the node is shut down anyway.
-    struct Case {
-        drain_wait: &'static str,
-        deadline: Duration,
-        finished_drains: usize,
-    }
-    let in_time = Case { drain_wait: "5s", deadline: DEADLINE, finished_drains: 1 };
-    let too_slow = Case { drain_wait: "1h0m0s", deadline: Duration::from_secs(4), finished_drains: 0 };
+async fn stopping_an_empty_node_drains_it_once_and_shuts_it_down() {
+    let sim = cluster_with_empty_node_4_and_drain_wait("5s").await;
+    let node = stop_request(&sim, 4);
 
-    for Case { drain_wait, deadline, finished_drains } in [in_time, too_slow] {
-        let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
-        sim.cluster.lock().unwrap().set_setting("server.shutdown.drain_wait", drain_wait).unwrap();
-        insecure().mark(&sim.via(1), &[NodeId(4)], DEADLINE).await.unwrap();
-        move_replicas_off(&sim, NodeId(4)).await;
+    let finished_drains = stop_and_count_finished_drains(&sim, &node).await;
 
-        let finished = Arc::new(Mutex::new(0));
-        let count = Arc::clone(&finished);
-        let lifecycle = RpcStop::new(insecure(), World::over(Arc::clone(&sim.cluster)).ports().lifecycle)
-            .with_progress(move |_, progress| *count.lock().unwrap() += usize::from(progress.is_draining));
-        let node = StopNode { deadline, ..stop_request(&sim, 4) };
+    assert_eq!(finished_drains, 1);
+    assert!(!listens_a_second_later(&sim, &node));
+}
 
-        lifecycle.stop(&node).await.unwrap();
-        assert_eq!(*finished.lock().unwrap(), finished_drains, "{drain_wait}");
+#[tokio::test]
+async fn an_empty_node_is_shut_down_even_if_its_drain_exceeds_the_deadline() {
+    // A drain lasts at least as long as the server's setting `drain_wait`.
+    let sim = cluster_with_empty_node_4_and_drain_wait("1h0m0s").await;
+    let node = StopNode { deadline: Duration::from_secs(4), ..stop_request(&sim, 4) };
 
-        let mut cluster = sim.cluster.lock().unwrap();
-        let after_exit = cluster.now() + Duration::from_secs(1);
-        cluster.advance_to(after_exit);
-        assert!(!cluster.listening(&node.address), "{drain_wait}");
-    }
+    let finished_drains = stop_and_count_finished_drains(&sim, &node).await;
+
+    assert_eq!(finished_drains, 0);
+    assert!(!listens_a_second_later(&sim, &node));
 }
 
 #[tokio::test]
@@ -380,7 +452,7 @@ async fn move_replicas_off(sim: &SimCluster, node: NodeId) -> usize {
 
 #[tokio::test]
 async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
-    // Run the clock slowly, so that the scanner moves few ranges by itself.
+    // KWDB also moves ranges without being asked. At this low speed of the simulation, it moves only a few.
     let speed = 4.0;
     let table_ranges = 60;
     let no_certs = None;
@@ -405,14 +477,12 @@ async fn enqueueing_its_ranges_empties_a_decommissioning_node() {
 }
 
 #[tokio::test]
-async fn enqueue_reports_why_a_range_was_not_moved() {
+async fn enqueue_reports_that_no_node_can_take_a_replica() {
     // With three nodes and one leaving, no node can take its replicas.
-    let sim = SimCluster::plain(3, Pace::Times(1.0)).await;
+    let (sim, range) = three_nodes_and_a_range_on_all().await;
     let rpc = insecure();
     let via = sim.via(1);
     rpc.mark(&via, &[NodeId(3)], DEADLINE).await.unwrap();
-    let any_index = 5;
-    let range = ranges_on(&sim, NodeId(3)).await[any_index];
 
     let mut response = enqueue_at_leaseholder(&sim, range).await.unwrap();
     if response.error.is_none() {
@@ -424,15 +494,19 @@ async fn enqueue_reports_why_a_range_was_not_moved() {
     let server_message = "0 of 2 live stores are able to take a new replica for the range (2 already have a \
                           replica); likely not enough nodes in cluster";
     assert_eq!(error.text, server_message);
-
-    // Without the mark the range needs no work, which the case of an idle node relies on.
-    rpc.recommission(&via, &[NodeId(3)], DEADLINE).await.unwrap();
-    assert_invalid_requests_are_reported(&sim, &rpc, range).await;
-    assert_idle_and_dead_nodes_are_reported(&sim, &rpc, range).await;
 }
 
-/// Sends requests for unknown or invalid ranges, queues and nodes.
-async fn assert_invalid_requests_are_reported(sim: &SimCluster, rpc: &AdminRpc, range: RangeId) {
+async fn three_nodes_and_a_range_on_all() -> (SimCluster, RangeId) {
+    let sim = SimCluster::plain(3, Pace::Times(1.0)).await;
+    let any_index = 5;
+    let range = ranges_on(&sim, NodeId(3)).await[any_index];
+    (sim, range)
+}
+
+#[tokio::test]
+async fn enqueue_reports_an_unknown_range_queue_or_node() {
+    let (sim, range) = three_nodes_and_a_range_on_all().await;
+    let rpc = insecure();
     let via = sim.via(1);
     let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
 
@@ -454,6 +528,15 @@ async fn assert_invalid_requests_are_reported(sim: &SimCluster, rpc: &AdminRpc, 
         fails(enqueue(EnqueueRange::replicate(NodeId(99), range)).await).kind(),
         PortErrorKind::UnknownNode
     );
+}
+
+#[tokio::test]
+async fn enqueue_rejects_an_empty_queue_name_and_ids_of_zero() {
+    let (sim, range) = three_nodes_and_a_range_on_all().await;
+    let rpc = insecure();
+    let via = sim.via(1);
+    let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
+
     let no_queue = EnqueueRange { queue: String::new(), ..EnqueueRange::replicate(NodeId(2), range) };
     assert_eq!(fails(enqueue(no_queue).await).kind(), PortErrorKind::Config);
     assert_eq!(
@@ -463,25 +546,42 @@ async fn assert_invalid_requests_are_reported(sim: &SimCluster, rpc: &AdminRpc, 
     assert_eq!(fails(enqueue(EnqueueRange::replicate(NodeId(0), range)).await).kind(), PortErrorKind::Config);
 }
 
-/// Enqueues a range that needs no work, first on live nodes and then after killing node 2.
-async fn assert_idle_and_dead_nodes_are_reported(sim: &SimCluster, rpc: &AdminRpc, range: RangeId) {
+#[tokio::test]
+async fn enqueueing_a_range_that_needs_no_work_does_nothing() {
+    let (sim, range) = three_nodes_and_a_range_on_all().await;
+    let rpc = insecure();
     let via = sim.via(1);
     let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
 
-    // Without `skip_should_queue`, a queue that has no work does nothing.
+    // Without `skip_should_queue`, the server first checks for work. If there is none, it traces one event.
     let job = EnqueueRange { skip_should_queue: false, ..job_for_every_node(range) };
     let answers = enqueue(job).await.unwrap();
     let has_done_nothing = |answer: &Enqueued| answer.error.is_none() && answer.events.len() == 1;
     assert!(answers.iter().any(has_done_nothing), "{answers:?}");
+}
 
-    // All nodes have a replica, and those without the lease report that.
+#[tokio::test]
+async fn enqueue_on_nodes_without_the_lease_reports_that_they_lack_it() {
+    let (sim, range) = three_nodes_and_a_range_on_all().await;
+    let rpc = insecure();
+    let via = sim.via(1);
+    let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
+
     let job = job_for_every_node(range);
     let range_in_text = format!(",r{}:", range.0);
-    for error in enqueue(job.clone()).await.unwrap().into_iter().filter_map(|a| a.error) {
+    for error in enqueue(job).await.unwrap().into_iter().filter_map(|a| a.error) {
         assert_eq!(error.kind, EnqueueErrorKind::NotLeaseholder, "{error:?}");
         assert!(error.text.starts_with("replica [n") && error.text.contains(&range_in_text), "{error:?}");
         assert!(error.text.ends_with("] does not have the range lease"), "{error:?}");
     }
+}
+
+#[tokio::test]
+async fn enqueue_reports_a_dead_node_as_unreachable() {
+    let (sim, range) = three_nodes_and_a_range_on_all().await;
+    let rpc = insecure();
+    let via = sim.via(1);
+    let enqueue = async |job: EnqueueRange| rpc.enqueue_range(&via, &job, DEADLINE).await;
 
     // Node 2 dies.
     sim.cluster.lock().unwrap().kill_node(&sim.addresses[1]);
@@ -494,7 +594,7 @@ async fn assert_idle_and_dead_nodes_are_reported(sim: &SimCluster, rpc: &AdminRp
     assert_eq!(error.kind(), PortErrorKind::Unreachable, "{error}");
 
     // The dead node is also reported in a request to all nodes.
-    let all = enqueue(job).await.unwrap();
+    let all = enqueue(job_for_every_node(range)).await.unwrap();
     let down = all.iter().find(|a| a.node == Some(NodeId(2))).and_then(|a| a.error.clone()).unwrap();
     assert_eq!(down.kind, EnqueueErrorKind::NodeUnreachable);
     assert!(down.text.starts_with("failed to dial into node 2 ("), "{down:?}");
@@ -506,8 +606,8 @@ async fn enqueue_at_leaseholder(sim: &SimCluster, range: RangeId) -> Option<Enqu
     of_leaseholder
 }
 
-/// The first call moves a replica off the marked node 4. The second call plans another change of the same
-/// range meanwhile, and finds that the range's descriptor has changed.
+/// The first call moves a replica off node 4. A second call for the same range begins meanwhile, and fails
+/// because the first has changed the range's descriptor, which lists its replicas.
 #[tokio::test]
 async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
     // A slow clock makes a move last long enough to collide with.
@@ -518,11 +618,11 @@ async fn enqueueing_a_range_during_another_change_reports_descriptor_changed() {
     // The collision depends on timing, so try ranges until one shows it.
     for range in ranges_on(&sim, NodeId(4)).await {
         rpc.mark(&via, &[NodeId(4)], DEADLINE).await.unwrap();
-        // Recommission once the move has begun. The second run then plans no removal, and collides with the
-        // first.
         let second = async {
             let time_to_begin_move = Duration::from_millis(60);
             tokio::time::sleep(time_to_begin_move).await;
+            // If node 4 were still leaving, the second call would try to remove the same replica, and fail
+            // with "target not found" instead.
             rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
             enqueue_at_leaseholder(&sim, range).await
         };

@@ -10,7 +10,7 @@ use kwdb_scale_core::ports::{
     PortError, PortErrorKind, ProcessState, StartNode, StartOutcome, StopNode, async_trait,
 };
 use kwdb_scale_core::topology::{HostName, NodeId, RangeId};
-use kwdb_scale_rpc::{AdminRpc, Prefer, Secure};
+use kwdb_scale_rpc::{AdminRpc, Chosen, Prefer, Secure};
 use kwdb_scale_sim::process::{Pace, refusing_address};
 use sim::{DEADLINE, SimCluster, fails, gateway, insecure, with_short_timeouts};
 
@@ -105,24 +105,35 @@ impl NodeLifecycle for Commands {
     }
 }
 
+async fn choose_rpc_over_fake_commands(sim: &SimCluster) -> (Chosen, Arc<Commands>) {
+    let commands = Arc::new(Commands::default());
+    let chosen = Prefer::new(Ok(insecure()), commands.clone()).choose(&[sim.via(2)]).await;
+    (chosen, commands)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rpc_is_chosen_when_a_node_accepts_it() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
     let (_port_reservation, closed_port) = refusing_address().unwrap();
     let dead_gateway = gateway(ANY_NODE, &closed_port);
-    let via = sim.via(1);
 
-    let chosen = Prefer::new(Ok(insecure()), commands.clone())
+    let chosen = Prefer::new(Ok(insecure()), commands)
         .choose(&[dead_gateway.clone(), dead_gateway.clone(), sim.via(2)])
         .await;
     let why = format!("node 2 at {} accepts it", sim.addresses[1]);
     assert_eq!(chosen.means, Means::AdminRpc { why, marks_on_hosts: false });
     assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
-    assert!(chosen.queue.is_some(), "only the RPC can nudge ranges");
+    assert!(chosen.queue.is_some(), "only the RPC can enqueue ranges");
+}
 
-    // Marks and questions about processes use the RPC, and no command.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_chosen_rpc_decommissions_and_checks_a_running_node_without_commands() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let (chosen, commands) = choose_rpc_over_fake_commands(&sim).await;
+    let via = sim.via(1);
     let four = NodeId(4);
+
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
     assert!(chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap()[0].decommissioning);
     chosen.control.recommission(&via, &[four], DEADLINE).await.unwrap();
@@ -131,32 +142,50 @@ async fn the_rpc_is_chosen_when_a_node_accepts_it() {
         ProcessState::Running
     );
 
-    // If its host cannot be inspected, a node whose port is closed counts as stopped.
+    assert_eq!(commands.take_calls(), Vec::<&str>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_port_counts_as_a_stopped_node_only_if_its_host_cannot_be_inspected() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let (chosen, commands) = choose_rpc_over_fake_commands(&sim).await;
+    let (_port_reservation, closed_port) = refusing_address().unwrap();
+
+    // The fake commands can inspect only the host n4.
     let at_closed_port = StopNode { address: closed_port, ..stop_request_without_host(&sim, 4) };
     assert_eq!(chosen.lifecycle.process(&at_closed_port).await.unwrap(), ProcessState::Stopped);
     let on_unknown_host = StopNode { host: Some(HostName::new("n5")), ..at_closed_port.clone() };
     assert_eq!(chosen.lifecycle.process(&on_unknown_host).await.unwrap(), ProcessState::Stopped);
     assert_eq!(commands.take_calls(), Vec::<&str>::new());
 
-    // `Commands` can inspect only `n4`. There, a closed port is not enough: the host itself is checked.
+    // On n4 they are asked, and their answer is always `Unknown`.
     let on_configured_host = StopNode { host: Some(HostName::new("n4")), ..at_closed_port };
     assert_eq!(chosen.lifecycle.process(&on_configured_host).await.unwrap(), ProcessState::Unknown);
     assert_eq!(commands.take_calls(), ["process"]);
+}
 
-    // The `…_under_way` calls look on hosts for a command that an earlier run has left running. In
-    // `Commands`, they always fail. That failure is ignored if no host is known, because no command can have
-    // run then.
+/// `mark_under_way` and `work_under_way` search hosts for a command that an earlier run has left running.
+/// With the fake commands, that search always fails.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_search_for_leftover_commands_is_an_error_only_if_a_host_is_known() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let (chosen, commands) = choose_rpc_over_fake_commands(&sim).await;
+    let via = sim.via(1);
+    let four = NodeId(4);
+
+    // Without a host, no command can have run.
     let mark = BegunMark { nodes: vec![four], hosts: Vec::new(), via: vec![via.clone()] };
     assert_eq!(chosen.control.mark_under_way(&mark).await.unwrap(), None);
     let work = BegunWork::Stop { node: stop_request_without_host(&sim, 4), via: vec![via.clone()] };
     assert_eq!(chosen.lifecycle.work_under_way(&work).await.unwrap(), None);
+
     let with_known_host = BegunMark { hosts: vec![HostName::new("n4")], ..mark };
     assert!(chosen.control.mark_under_way(&with_known_host).await.is_err());
     assert_eq!(commands.take_calls(), Vec::<&str>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scripts_and_systemd_units_use_commands_although_the_rpc_is_chosen() {
+async fn a_decommission_script_runs_as_a_command_although_the_rpc_is_chosen() {
     let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
     let via = sim.via(1);
@@ -179,6 +208,15 @@ async fn scripts_and_systemd_units_use_commands_although_the_rpc_is_chosen() {
     chosen.control.mark(&via, &[four], DEADLINE).await.unwrap();
     let status = chosen.control.status(&via, &[four], DEADLINE).await.unwrap().unwrap();
     assert!(!status[0].decommissioning, "the mark went to the fake command, which only records it");
+    assert_eq!(commands.take_calls(), ["mark"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_node_under_systemd_is_stopped_by_a_command_when_the_rpc_is_chosen() {
+    let sim = SimCluster::plain(4, Pace::Times(20.0)).await;
+    let commands = Arc::new(Commands::default());
+    let prefer = Prefer::new(Ok(insecure()), commands.clone()).with_marks_on_hosts(true);
+    let chosen = prefer.demand(&[sim.via(1)], "a test").await.unwrap();
 
     // The fake commands report that a unit owns the node on `systemd-host`.
     chosen.lifecycle.stop(&stop_request_on_host(&sim, 4, "systemd-host")).await.unwrap();
@@ -187,7 +225,7 @@ async fn scripts_and_systemd_units_use_commands_although_the_rpc_is_chosen() {
     // Any other node is stopped over the RPC, which refuses because node 3 is not decommissioning.
     let error = fails(chosen.lifecycle.stop(&stop_request_on_host(&sim, 3, "n3")).await);
     assert_eq!(error.kind(), PortErrorKind::Denied, "{error}");
-    assert_eq!(commands.take_calls(), ["mark", "stop", "process"]);
+    assert_eq!(commands.take_calls(), ["stop", "process"]);
 }
 
 /// Copies a client, or the kind and the full text of its error.
@@ -199,7 +237,7 @@ fn copy_of(rpc: &Result<AdminRpc, PortError>) -> Result<AdminRpc, PortError> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
+async fn an_unavailable_rpc_falls_back_to_host_commands_unless_it_is_demanded() {
     let sim = SimCluster::plain(3, Pace::Times(20.0)).await;
     let commands = Arc::new(Commands::default());
     let (_port_reservation, closed_port) = refusing_address().unwrap();
@@ -209,34 +247,32 @@ async fn falls_back_to_host_commands_and_says_why_the_rpc_is_unavailable() {
     let tls = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "root")).build();
     let without_certificate = AdminRpc::builder().security(Secure::certs_dir(certs.path(), "nobody")).build();
 
-    // The RPC fails because of a closed port, no gateway, TLS to an insecure cluster, and a missing
-    // certificate file.
-    for (rpc, gateways, kind, words) in [
-        (Ok(with_short_timeouts()), vec![dead_gateway], PortErrorKind::Unreachable, "refused"),
-        (
-            Ok(with_short_timeouts()),
-            Vec::new(),
-            PortErrorKind::Unreachable,
-            "no live remaining member is known",
-        ),
-        (tls, vec![sim.via(1)], PortErrorKind::Tls, "TLS"),
-        (without_certificate, vec![sim.via(1)], PortErrorKind::NotFound, "client.nobody.crt"),
+    let port_is_closed = (Ok(with_short_timeouts()), vec![dead_gateway]);
+    let no_gateway = (Ok(with_short_timeouts()), Vec::new());
+    let tls_to_insecure_cluster = (tls, vec![sim.via(1)]);
+    let certificate_is_missing = (without_certificate, vec![sim.via(1)]);
+
+    for ((rpc, gateways), reason, error_if_demanded) in [
+        (port_is_closed, "refused", PortErrorKind::Unreachable),
+        (no_gateway, "no live remaining member is known", PortErrorKind::Unreachable),
+        (tls_to_insecure_cluster, "TLS", PortErrorKind::Tls),
+        (certificate_is_missing, "client.nobody.crt", PortErrorKind::NotFound),
     ] {
         let chosen = Prefer::new(copy_of(&rpc), commands.clone()).choose(&gateways).await;
         let Means::CommandLine { why, refused: None } = &chosen.means else { panic!("{:?}", chosen.means) };
-        assert!(why.starts_with("the admin RPC is not available: ") && why.contains(words), "{why}");
-        assert!(chosen.queue.is_none(), "commands cannot nudge ranges");
+        assert!(why.starts_with("the admin RPC is not available: ") && why.contains(reason), "{why}");
+        assert!(chosen.queue.is_none(), "commands cannot enqueue ranges");
         assert_eq!(chosen.control.means().as_ref(), Some(&chosen.means));
         // Commands have no status call.
         assert_eq!(chosen.control.status(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap(), None);
 
-        // A caller that demands the RPC gets the error instead.
-        let error = fails(Prefer::new(copy_of(&rpc), commands.clone()).demand(&gateways, "a test").await);
-        assert_eq!(error.kind(), kind, "{}", error.chain());
-
         // After the fallback, a mark runs as a command.
         chosen.control.mark(&sim.via(1), &[NodeId(2)], DEADLINE).await.unwrap();
         assert_eq!(commands.take_calls(), ["mark"]);
+
+        // A caller that demands the RPC gets the error instead.
+        let error = fails(Prefer::new(copy_of(&rpc), commands.clone()).demand(&gateways, "a test").await);
+        assert_eq!(error.kind(), error_if_demanded, "{}", error.chain());
     }
 }
 

@@ -79,8 +79,15 @@ async fn assert_all_calls_fail(via: &Gateway, secure: Secure) -> PortError {
     first
 }
 
+/// Asserts that node 4, which the rejected calls try to decommission, is neither leaving nor draining.
+async fn assert_no_call_took_effect(via: &Gateway) {
+    let as_root = rpc(Secure::certs_dir(CLUSTER_CERTS.path(), "root"));
+    let status = as_root.status(via, &[NodeId(4)], DEADLINE).await.unwrap().unwrap();
+    assert!(!status[0].decommissioning && !status[0].draining, "{status:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_certificates_of_root_and_node_are_accepted() {
+async fn the_certificates_of_root_and_node_are_accepted() {
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(4, cluster_certs.path()).await;
     let via = sim.via(1);
@@ -93,29 +100,70 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
         let cleared = rpc.recommission(&via, &[NodeId(4)], DEADLINE).await.unwrap();
         assert!(!cleared[0].decommissioning);
     }
+}
 
-    // The certificates may also be given as text.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_may_be_given_as_text() {
+    let cluster_certs = &*CLUSTER_CERTS;
+    let sim = SimCluster::secure(4, cluster_certs.path()).await;
+    let via = sim.via(1);
+
     let pem = |file: &str| read_file(cluster_certs.path(), file);
     let by_text = Secure::ca_pem(pem("ca.crt"))
         .client_cert_pem(pem("client.root.crt"), Secret::new(pem("client.root.key")))
         .server_name("localhost");
     assert!(rpc(by_text).status(&via, &[NodeId(4)], DEADLINE).await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_certificate_of_an_ordinary_user_is_denied() {
+    let cluster_certs = &*CLUSTER_CERTS;
+    let sim = SimCluster::secure(4, cluster_certs.path()).await;
+    let via = sim.via(1);
 
     let alice = assert_all_calls_fail(&via, Secure::certs_dir(cluster_certs.path(), "alice")).await;
     assert_eq!(alice.kind(), PortErrorKind::Denied, "{alice}");
     assert!(alice.to_string().contains("root or node"), "{alice}");
     assert!(alice.chain().contains("user [alice] is not allowed to perform this RPC"), "{}", alice.chain());
 
-    let other_ca_certs = certs_of_new_ca(&["127.0.0.1"]);
-    let signed_by_other_ca = mixed_certs(cluster_certs, &other_ca_certs);
+    assert_no_call_took_effect(&via).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_certificate_of_another_ca_is_refused() {
+    let cluster_certs = &*CLUSTER_CERTS;
+    let sim = SimCluster::secure(4, cluster_certs.path()).await;
+    let via = sim.via(1);
+
+    let other_ca_certs = &certs_of_new_ca(&["127.0.0.1"]);
+    let signed_by_other_ca = mixed_certs(cluster_certs, other_ca_certs);
     let foreign = assert_all_calls_fail(&via, signed_by_other_ca).await;
     assert_eq!(foreign.kind(), PortErrorKind::Authentication, "{}", foreign.chain());
     assert!(foreign.to_string().contains("refused the client certificate"), "{foreign}");
 
-    let trusting_other_ca = mixed_certs(&other_ca_certs, cluster_certs);
+    assert_no_call_took_effect(&via).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_trusts_another_ca_refuses_the_node() {
+    let cluster_certs = &*CLUSTER_CERTS;
+    let sim = SimCluster::secure(4, cluster_certs.path()).await;
+    let via = sim.via(1);
+
+    let other_ca_certs = &certs_of_new_ca(&["127.0.0.1"]);
+    let trusting_other_ca = mixed_certs(other_ca_certs, cluster_certs);
     let wrong_ca = assert_all_calls_fail(&via, trusting_other_ca).await;
     assert_eq!(wrong_ca.kind(), PortErrorKind::Tls, "{}", wrong_ca.chain());
     assert!(wrong_ca.to_string().contains("not signed by the given CA"), "{wrong_ca}");
+
+    assert_no_call_took_effect(&via).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_or_invalid_server_name_is_refused() {
+    let cluster_certs = &*CLUSTER_CERTS;
+    let sim = SimCluster::secure(4, cluster_certs.path()).await;
+    let via = sim.via(1);
 
     // The client expects a name that the node's certificate lacks: of all nodes, or only of this one.
     let as_root = || Secure::certs_dir(cluster_certs.path(), "root");
@@ -129,16 +177,24 @@ async fn only_the_certificates_of_root_and_node_are_accepted() {
             "{name}"
         );
     }
+
     let invalid_name = assert_all_calls_fail(&via, as_root().server_name("no name")).await;
     assert_eq!(invalid_name.kind(), PortErrorKind::Config, "{invalid_name}");
+
+    assert_no_call_took_effect(&via).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plaintext_to_a_secure_node_is_a_tls_error() {
+    let cluster_certs = &*CLUSTER_CERTS;
+    let sim = SimCluster::secure(4, cluster_certs.path()).await;
+    let via = sim.via(1);
 
     let plaintext = fails(insecure().mark(&via, &[NodeId(4)], DEADLINE).await);
     assert_eq!(plaintext.kind(), PortErrorKind::Tls, "{}", plaintext.chain());
     assert!(plaintext.to_string().contains("secure"), "{plaintext}");
 
-    let status = rpc(as_root()).status(&via, &[NodeId(4)], DEADLINE).await;
-    let status = status.unwrap().unwrap();
-    assert!(!status[0].decommissioning && !status[0].draining, "rejected calls change nothing: {status:?}");
+    assert_no_call_took_effect(&via).await;
 }
 
 #[tokio::test]
@@ -202,9 +258,8 @@ where
 }
 
 #[tokio::test]
-async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwdb() {
+async fn the_simulator_rejects_calls_without_a_certificate_like_kwdb() {
     const GRPC_UNKNOWN: &str = "2";
-    const GRPC_UNIMPLEMENTED: &str = "12";
 
     let cluster_certs = &*CLUSTER_CERTS;
     let sim = SimCluster::secure(3, cluster_certs.path()).await;
@@ -216,6 +271,11 @@ async fn the_simulator_rejects_missing_certificates_and_unknown_methods_like_kwd
         let text = "no client certificates in request";
         assert_eq!(reply, (GRPC_UNKNOWN.to_owned(), text.to_owned()), "{method}");
     }
+}
+
+#[tokio::test]
+async fn the_simulator_rejects_unknown_methods_like_kwdb() {
+    const GRPC_UNIMPLEMENTED: &str = "12";
 
     let plain = SimCluster::plain(3, Pace::Times(20.0)).await;
     let call_in_plaintext = |path| call_without_certificate(&plain.addresses[0], Wire::Plaintext, path);
