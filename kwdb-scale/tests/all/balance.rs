@@ -14,7 +14,7 @@ use crate::switches::Switches as _;
 const BALANCE_STEP: usize = 2;
 
 /// Adds n4 to three nodes with time-series ranges, and returns when the wait for balance begins.
-async fn add_n4_until_it_balances(range_mib: u64) -> (World, Cluster, Operation) {
+async fn add_n4_until_it_waits_for_balance(range_mib: u64) -> (World, Cluster, Operation) {
     let world = Layout { members: 3, kind: RangeKind::TimeSeries, ranges: 100, range_mib }.settled();
     world.add_host(SimHost::numbered(4));
 
@@ -30,9 +30,9 @@ async fn balance_step(cluster: &Cluster) -> PastStep {
 }
 
 #[tokio::test]
-async fn copies_that_fail_are_named_and_are_no_progress() {
+async fn scale_out_gives_up_waiting_for_balance_if_copies_to_the_new_node_fail() {
     let range_mib = 512;
-    let (world, cluster, operation) = add_n4_until_it_balances(range_mib).await;
+    let (world, cluster, operation) = add_n4_until_it_waits_for_balance(range_mib).await;
     world.cluster().fail_time_series_copies_to(NodeId(4));
     operation.wait().await.expect("the wait gives up, and the scale-out is still done");
 
@@ -48,7 +48,7 @@ async fn copies_that_fail_are_named_and_are_no_progress() {
 async fn wait_names_a_member_that_died_and_continues_when_it_is_back() {
     for (host, cause) in [("n2", "n2 (node 2) is down"), ("n4", "n4 (node 4) is down")] {
         let range_mib = 64;
-        let (world, cluster, operation) = add_n4_until_it_balances(range_mib).await;
+        let (world, cluster, operation) = add_n4_until_it_waits_for_balance(range_mib).await;
         world.kill(host);
 
         let stopped = operation.wait().await.unwrap_err();

@@ -54,7 +54,7 @@ async fn wait_until_n6_listens(world: &World, operation: &Operation) {
 }
 
 #[tokio::test]
-async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
+async fn events_begin_with_a_snapshot_of_the_operation() {
     let cluster = Cluster::simulated(&five_members_and_empty_n6());
 
     let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
@@ -65,16 +65,36 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
         ("scale-out by n6", 0, None),
         "no step has begun"
     );
+}
+
+#[tokio::test]
+async fn finished_scale_out_reports_the_node_that_joined() {
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
+    let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
 
     let proof = operation.wait().await.unwrap();
     assert!(proof.to_string().starts_with("done:\n  n6 joined as node 6"), "{proof}");
 
-    // A subscriber that arrives after the end receives only the final snapshot.
+    assert_eq!(operation.ledger().joined.values().copied().collect::<Vec<_>>(), [NodeId(6)]);
+}
+
+#[tokio::test]
+async fn subscriber_after_the_end_receives_only_the_final_snapshot() {
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
+    let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
+    operation.wait().await.unwrap();
+
     let mut late = operation.events();
     let Some(Event::Snapshot(last)) = late.next().await else { panic!("the snapshot comes first") };
     assert!(matches!(last.end, Some(End::Done(_))));
     assert!(late.next().await.is_none());
-    assert_eq!(operation.ledger().joined.values().copied().collect::<Vec<_>>(), [NodeId(6)]);
+}
+
+#[tokio::test]
+async fn history_shows_who_started_each_operation() {
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
+    let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
+    operation.wait().await.unwrap();
 
     let named_plan = plan(&cluster, Change::remove([NodeId(6)])).await.by("张伟 / night shift");
     let operation = cluster.start(named_plan).await.unwrap();
@@ -87,6 +107,19 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
     assert_eq!(scale_in.by(), Some("张伟 / night shift"));
     assert!(scale_in.id().is_ascii(), "the id is ASCII although the name is not");
     assert!(scale_out.by().is_some_and(|by| by.contains('@')), "{:?}", scale_out.by());
+}
+
+#[tokio::test]
+async fn history_has_the_times_of_an_operation_and_of_its_steps() {
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
+    let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
+    operation.wait().await.unwrap();
+    let Some(Event::Snapshot(last)) = operation.events().next().await else {
+        panic!("the snapshot comes first")
+    };
+
+    let history = cluster.history().await.unwrap();
+    let scale_out = history.last().unwrap();
     assert_eq!(scale_out.ended(), last.ended);
     assert_eq!(Some(scale_out.duration()), last.duration());
 
@@ -99,9 +132,8 @@ async fn scale_out_and_scale_in_are_reported_in_events_and_history() {
 }
 
 #[tokio::test]
-async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
-    let world = five_members_and_empty_n6();
-    let cluster = Cluster::simulated(&world);
+async fn stopped_operation_is_listed_as_paused() {
+    let cluster = Cluster::simulated(&five_members_and_empty_n6());
 
     let stopped = start_removing_n5(&cluster).await.stop().await.unwrap_err();
     assert_eq!(stopped.reason(), Some(StopReason::Cancelled));
@@ -111,15 +143,27 @@ async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     assert_eq!(paused.why(), Why::Paused);
     assert_eq!(paused.past().id(), stopped.id());
+    let past = paused.past();
+    assert_eq!(past.ended(), Some(past.last_record()), "the stop is the last record");
+    let stopped_step = past.steps().last().unwrap();
+    assert!(stopped_step.ended.is_none(), "{:?}", past.steps());
+}
+
+#[tokio::test]
+async fn resuming_finishes_the_same_operation_and_is_recorded_in_its_history() {
+    let world = five_members_and_empty_n6();
+    let cluster = Cluster::simulated(&world);
+    start_removing_n5(&cluster).await.stop().await.unwrap_err();
+    let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
     let before = paused.past().clone();
-    assert_eq!(before.ended(), Some(before.last_record()), "the stop is the last record");
-    let stopped_step = before.steps().last().unwrap();
-    assert!(stopped_step.ended.is_none(), "{:?}", before.steps());
+    assert!(before.resumed().is_empty());
 
     let ten_hours = Duration::from_secs(10 * 3600);
     world.advance(ten_hours);
     let resumed = paused.resume().await.unwrap();
     resumed.wait().await.unwrap();
+    assert!(cluster.unfinished().await.unwrap().is_empty());
+
     let snapshot = resumed.snapshot();
     // `began` is the start of the operation, and `since` that of this run.
     assert!(snapshot.since > snapshot.began);
@@ -129,16 +173,29 @@ async fn stopped_operation_is_listed_as_paused_and_can_be_resumed() {
     let after = history.operations().next().unwrap();
     let [resumption] = after.resumed() else { panic!("{:?}", after.resumed()) };
     assert!(resumption.at > before.last_record());
-    assert!(before.resumed().is_empty());
     // The default name is `user@machine`.
     assert!(resumption.by.as_ref().is_some_and(|by| by.contains('@')), "{resumption:?}");
+}
 
+#[tokio::test]
+async fn duration_of_an_operation_omits_the_time_while_it_is_paused() {
+    let world = five_members_and_empty_n6();
+    let cluster = Cluster::simulated(&world);
+    start_removing_n5(&cluster).await.stop().await.unwrap_err();
+    let [paused] = cluster.unfinished().await.unwrap().try_into().unwrap();
+    let before = paused.past().clone();
+
+    let ten_hours = Duration::from_secs(10 * 3600);
+    world.advance(ten_hours);
+    paused.resume().await.unwrap().wait().await.unwrap();
+
+    let history = cluster.history().await.unwrap();
+    let after = history.operations().next().unwrap();
     assert!(after.duration() > before.duration(), "the second run counts");
     assert!(
         after.duration() < SignedDuration::try_from(ten_hours).unwrap(),
         "the time between the runs does not count"
     );
-    assert!(cluster.unfinished().await.unwrap().is_empty());
 }
 
 /// Returns a runtime for one life of a service. Dropping it simulates a crash.
@@ -280,10 +337,13 @@ async fn handle_can_undo_its_stopped_operation_once_the_lock_is_free() {
 }
 
 #[test]
-fn errors_have_readable_debug_output_and_keep_their_cause() {
+fn debug_output_of_an_error_is_its_message() {
     let error = Plan::from_json("{}").unwrap_err();
     assert_eq!(format!("{error:?}"), error.to_string(), "`main` prints errors with `Debug`");
+}
 
+#[test]
+fn error_for_a_missing_cluster_file_keeps_its_io_error() {
     let error = kwdb_scale::ClusterSpec::read("no/such/cluster.toml").unwrap_err();
     assert_eq!(error.io_error().map(std::io::Error::kind), Some(std::io::ErrorKind::NotFound));
 }
@@ -314,7 +374,7 @@ async fn refusal_has_cures_and_writes_no_journal() {
 }
 
 #[tokio::test]
-async fn refused_replacement_of_a_dead_node_has_a_cure_that_runs_and_no_journal() {
+async fn refusal_to_replace_a_dead_node_offers_a_change_that_works() {
     let world = five_members_and_empty_n6();
     world.advance(TIME_TO_SETTLE);
     let cluster = Cluster::simulated(&world);
@@ -331,7 +391,7 @@ async fn refused_replacement_of_a_dead_node_has_a_cure_that_runs_and_no_journal(
 
     let operation = cluster.start(plan(&cluster, cure.unwrap()).await).await.unwrap();
     operation.wait().await.unwrap();
-    assert_eq!(cluster.history().await.unwrap().operations().count(), 1, "what was refused has no journal");
+    assert_eq!(cluster.history().await.unwrap().operations().count(), 1, "the refusal is not recorded");
 }
 
 #[tokio::test]
@@ -346,21 +406,18 @@ async fn empty_plan_completes_without_a_journal() {
 }
 
 #[tokio::test]
-async fn builder_uses_custom_checks_and_journals() {
-    let journals = Arc::new(MemJournals::default());
+async fn custom_check_can_refuse_both_planning_and_starting() {
     let world = five_members_and_empty_n6();
     let is_frozen = Arc::new(AtomicBool::new(true));
-    let builder_with_freeze_check = || {
-        let is_frozen = is_frozen.clone();
-        ClusterBuilder::simulated(&world).journals(journals.clone()).check(move |_, _| {
-            if is_frozen.load(Ordering::Relaxed) {
-                vec![Finding::new("freeze", Severity::Refuse, "no changes before the holidays")]
-            } else {
-                Vec::new()
-            }
-        })
-    };
-    let cluster = builder_with_freeze_check().build().await.unwrap();
+    let seen_by_check = is_frozen.clone();
+    let builder = ClusterBuilder::simulated(&world).check(move |_, _| {
+        if seen_by_check.load(Ordering::Relaxed) {
+            vec![Finding::new("freeze", Severity::Refuse, "no changes before the holidays")]
+        } else {
+            Vec::new()
+        }
+    });
+    let cluster = builder.build().await.unwrap();
 
     let refused = cluster.plan_within(Change::add(["n6"]), PATIENCE).await.unwrap_err();
     assert!(refused.to_string().contains("holidays"), "{refused}");
@@ -375,10 +432,19 @@ async fn builder_uses_custom_checks_and_journals() {
 
     is_frozen.store(false, Ordering::Relaxed);
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
 
-    // A second handle with other options reads the same journals.
-    let strict =
-        builder_with_freeze_check().refuse(&["disk-unknown", "disk-projected"]).build().await.unwrap();
+#[tokio::test]
+async fn handles_with_different_options_share_custom_journals() {
+    let journals = Arc::new(MemJournals::default());
+    let world = five_members_and_empty_n6();
+    let builder = || ClusterBuilder::simulated(&world).journals(journals.clone());
+    let cluster = builder().build().await.unwrap();
+
+    let operation = cluster.start(plan(&cluster, Change::add(["n6"])).await).await.unwrap();
+    operation.wait().await.unwrap();
+
+    let strict = builder().refuse(&["disk-unknown", "disk-projected"]).build().await.unwrap();
     assert_eq!(strict.history().await.unwrap().operations().count(), 1, "the journals are shared");
 }
 
@@ -470,12 +536,12 @@ fn add_table_that_moves_slowly(world: &World) {
 }
 
 #[tokio::test]
-async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
+async fn second_removal_is_told_to_resume_a_stopped_one_but_to_wait_for_a_running_one() {
     let world = five_members_and_empty_n6();
     // The leaving node must hold data throughout the test.
     add_table_that_moves_slowly(&world);
     let cluster = Cluster::simulated(&world);
-    let cures = async || match cluster.plan(Change::remove(["n4"])).await {
+    let cures_for_removing_n4 = async || match cluster.plan(Change::remove(["n4"])).await {
         Err(Error::Refused(refusal)) => refusal.cures,
         other => panic!("two removals at once: {other:?}"),
     };
@@ -483,27 +549,32 @@ async fn running_operation_is_not_unfinished_and_other_changes_must_wait() {
     // While the first removal is stopped, the cure for a second one is to resume it.
     start_removing_n5(&cluster).await.stop().await.unwrap_err();
     let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
-    assert_eq!(cures().await[0], Cure::Resume(unfinished.past().id().to_owned()));
+    assert_eq!(cures_for_removing_n4().await[0], Cure::Resume(unfinished.past().id().to_owned()));
 
     // While it runs, the cure is to wait.
     let operation = unfinished.resume().await.unwrap();
     assert_eq!(cluster.running().unwrap().unwrap().id, operation.id());
-    assert!(cluster.unfinished().await.unwrap().is_empty());
-    let cures = cures().await;
+    assert!(cluster.unfinished().await.unwrap().is_empty(), "a running operation is not listed");
+    let cures = cures_for_removing_n4().await;
     assert!(cures.iter().any(|cure| matches!(cure, Cure::Wait(_))), "{cures:?}");
     assert!(!cures.iter().any(|cure| matches!(cure, Cure::Recommission(_))), "{cures:?}");
 }
 
 #[tokio::test]
-async fn custom_refusal_has_a_cure_and_misspelled_check_names_are_rejected() {
+async fn misspelled_check_name_is_rejected_with_a_suggestion() {
     let world = five_members_and_empty_n6();
-    let builder = || ClusterBuilder::simulated(&world);
-    let error = builder().refuse(&["disk-unknwon"]).build().await.unwrap_err().to_string();
-    assert!(error.contains("did you mean disk-unknown?"), "{error}");
 
+    let error =
+        ClusterBuilder::simulated(&world).refuse(&["disk-unknwon"]).build().await.unwrap_err().to_string();
+    assert!(error.contains("did you mean disk-unknown?"), "{error}");
+}
+
+#[tokio::test]
+async fn cure_of_a_custom_check_is_offered_as_a_task_for_a_person() {
+    let world = five_members_and_empty_n6();
     let office_hours_check =
         |_: &_, _: &_| vec![Finding::new("office-hours", Severity::Refuse, "it is day").cure("wait")];
-    let cluster = builder().check(office_hours_check).build().await.unwrap();
+    let cluster = ClusterBuilder::simulated(&world).check(office_hours_check).build().await.unwrap();
     let Err(Error::Refused(refusal)) = cluster.plan(Change::add(["n6"])).await else {
         panic!("the check refuses")
     };
@@ -523,24 +594,21 @@ async fn planning_a_replacement_waits_until_the_node_counts_as_dead() {
     assert_eq!(plan.gone(), [NodeId(3)]);
 }
 
-/// n6 starts after n3 has died, and so takes n3 for dead only after `server.time_until_store_dead`. The plan
-/// of the replacement reports that delay as `gone-known`. A plain removal has no such delay.
+/// A node that starts after n3 has died takes n3 for dead only after `server.time_until_store_dead`. The
+/// check `gone-known` reports that delay.
 #[tokio::test]
-async fn plan_says_that_only_the_new_node_can_delay_a_repair() {
+async fn plan_reports_a_delay_for_replacing_a_dead_node_but_not_for_removing_it() {
     let world = five_members_and_empty_n6();
     world.advance(TIME_TO_SETTLE);
     assert!(world.kill("n3"));
     let cluster = Cluster::simulated(&world);
 
-    let removal = Change::remove(["n3"]);
-    let replacement = Change::replace(["n3"], ["n6"]);
-    for change in [removal, replacement.clone()] {
-        let expects_delay = change == replacement;
-        let plan = plan(&cluster, change.gone()).await;
+    let removal = plan(&cluster, Change::remove(["n3"]).gone()).await;
+    let replacement = plan(&cluster, Change::replace(["n3"], ["n6"]).gone()).await;
 
-        let names_delay = plan.findings.iter().any(|finding| finding.check == "gone-known");
-        assert_eq!(names_delay, expects_delay, "{plan}");
-    }
+    let reports_delay = |plan: &Plan| plan.findings.iter().any(|finding| finding.check == "gone-known");
+    assert!(!reports_delay(&removal), "{removal}");
+    assert!(reports_delay(&replacement), "{replacement}");
 }
 
 #[tokio::test]
@@ -577,33 +645,50 @@ async fn planning_inspects_hosts_before_and_after_waiting_but_not_meanwhile() {
     assert_eq!(hosts.count(Call::Inspect), 4 * MEMBERS, "both plans together");
 }
 
+fn freeze_n2_until_it_counts_as_down(world: &World) {
+    world.cluster().freeze(&SimHost::numbered(2).address);
+    world.advance(Duration::from_secs(60));
+}
+
+async fn refusal_for_too_few_members(cluster: &Cluster, change: Change) -> Finding {
+    let Err(Error::Refused(refusal)) = cluster.plan(change).await else { panic!("not refused") };
+    refusal.reasons().find(|finding| finding.check == "members-remain").unwrap().clone()
+}
+
 #[tokio::test]
-async fn planning_waits_for_a_down_member_only_if_its_return_would_allow_the_change() {
-    for nodes in [4, 3] {
-        // Three members must remain, so the return of n2 helps only in a cluster of four.
-        let return_helps = nodes == 4;
-        let world = World::started(nodes);
-        let n2 = SimHost::numbered(2).address;
-        world.cluster().freeze(&n2);
-        let until_seen_down = Duration::from_secs(60);
-        world.advance(until_seen_down);
-        let cluster = Cluster::simulated(&world);
+async fn planning_waits_for_a_down_member_whose_return_would_allow_the_change() {
+    let world = World::started(4);
+    freeze_n2_until_it_counts_as_down(&world);
+    let cluster = Cluster::simulated(&world);
 
-        let Err(Error::Refused(refusal)) = cluster.plan(Change::remove(["n3"])).await else {
-            panic!("not refused")
-        };
-        let too_few = refusal.reasons().find(|finding| finding.check == "members-remain").unwrap();
-        let advises_the_return = too_few.cure.as_deref() == Some("bring back the members that are down");
-        assert_eq!(advises_the_return, return_helps, "{too_few}");
+    // Three members must remain, which is possible only with n2.
+    let too_few = refusal_for_too_few_members(&cluster, Change::remove(["n3"])).await;
+    assert_eq!(too_few.cure.as_deref(), Some("bring back the members that are down"));
 
-        // n2 returns while the plan still has patience.
-        let back = world.now() + SignedDuration::from_mins(5);
-        world.at(back, move |cluster| assert!(cluster.thaw(&n2)));
-        let planned = cluster.plan_within(Change::remove(["n3"]), PATIENCE).await;
-        assert_eq!(planned.is_ok(), return_helps, "{planned:?}");
-        let has_waited = world.now() >= back;
-        assert_eq!(has_waited, return_helps, "{planned:?}");
-    }
+    let n2_returns = world.now() + PATIENCE / 2;
+    world.at(n2_returns, |cluster| assert!(cluster.thaw(&SimHost::numbered(2).address)));
+    let planned = cluster.plan_within(Change::remove(["n3"]), PATIENCE).await;
+
+    assert!(planned.is_ok(), "{planned:?}");
+    assert!(world.now() >= n2_returns);
+}
+
+#[tokio::test]
+async fn planning_does_not_wait_for_a_down_member_whose_return_would_not_help() {
+    let world = World::started(3);
+    freeze_n2_until_it_counts_as_down(&world);
+    let cluster = Cluster::simulated(&world);
+
+    // Three members must remain, which is impossible even with n2.
+    let too_few = refusal_for_too_few_members(&cluster, Change::remove(["n3"])).await;
+    assert_ne!(too_few.cure.as_deref(), Some("bring back the members that are down"));
+
+    let n2_returns = world.now() + PATIENCE / 2;
+    world.at(n2_returns, |cluster| assert!(cluster.thaw(&SimHost::numbered(2).address)));
+    let planned = cluster.plan_within(Change::remove(["n3"]), PATIENCE).await;
+
+    assert!(planned.is_err(), "{planned:?}");
+    assert!(world.now() < n2_returns);
 }
 
 async fn cluster_that_may_not_stop_nodes(world: &World) -> Cluster {

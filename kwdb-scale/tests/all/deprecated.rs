@@ -57,8 +57,9 @@ async fn observe_within_waits_until_a_change_is_accepted() {
 }
 
 #[tokio::test]
-async fn described_reports_a_leaving_node_without_a_host() {
+async fn described_reports_a_leaving_node_whose_host_is_not_configured() {
     let cluster = Cluster::simulated(&four_members());
+    // Node 4 is named by its id, and its host n4 is missing from the configuration.
     let mut request = cluster.request(Change::remove(["4"])).unwrap();
     request.inventory.hosts.remove(&"n4".into());
 
@@ -67,16 +68,24 @@ async fn described_reports_a_leaving_node_without_a_host() {
 }
 
 #[tokio::test]
-async fn stopped_removal_comes_first_and_gives_way_to_a_repair() {
+async fn comes_first_advises_resuming_a_stopped_removal() {
     let world = four_members();
     let cluster = Cluster::simulated(&world);
     // The removal of n4 is stopped while its replicas move, so it must be resumed before any other change.
-    let stopped = stopped_removal(&cluster).await;
+    stopped_removal(&cluster).await;
     assert!(matches!(cluster.comes_first(&cluster.observe().await.unwrap()).await, Some(Cure::Resume(_))));
+}
 
-    // Once n3 counts as down, its repair would undo that removal.
+#[tokio::test]
+async fn gives_way_to_repair_returns_the_stopped_removal_that_a_repair_would_undo() {
+    let world = four_members();
+    let cluster = Cluster::simulated(&world);
+    let stopped = stopped_removal(&cluster).await;
+
     world.kill("n3");
-    world.advance(Duration::from_secs(15));
+    let until_seen_down = Duration::from_secs(15);
+    world.advance(until_seen_down);
+
     let giving_way = cluster.gives_way_to_repair(&cluster.observe().await.unwrap()).await;
     assert_eq!(giving_way.unwrap().id(), stopped.past().id());
 }
