@@ -94,39 +94,55 @@ async fn reenact_in_simulation(world: &World, change: Change) {
     cluster.start(plan).await.unwrap().wait().await.unwrap();
 }
 
-/// In the recorded journals, an older release has fenced n3 and replaced it with n5.
-#[tokio::test]
-async fn spare_of_an_old_repair_stands_for_the_lost_host_and_its_fence_counts() {
+async fn scene_after_an_older_release_replaced_n3_with_n5() -> Scene {
     let world = four_nodes_and_three_free_hosts();
     world.kill("n3");
     reenact_in_simulation(&world, Change::replace(["n3"], ["n5"]).gone()).await;
-    let scene = Scene::with_recorded_journals("60d1aeaa/controller/repair", world).await;
+    Scene::with_recorded_journals("60d1aeaa/controller/repair", world).await
+}
+
+#[tokio::test]
+async fn spare_of_an_old_repair_counts_as_the_host_that_it_replaced() {
+    let scene = scene_after_an_older_release_replaced_n3_with_n5().await;
     let members = || Desired::members(["n1", "n2", "n3", "n4"]);
 
     // n3 is still a desired member, and its replacement n5 counts as it.
     assert_eq!(scene.decide(members()).await, Decision::Nothing);
+}
 
-    // The old fence has used up the budget of one a day.
+#[tokio::test]
+async fn old_repair_counts_against_the_limit_of_one_a_day() {
+    let scene = scene_after_an_older_release_replaced_n3_with_n5().await;
+    let members = || Desired::members(["n1", "n2", "n3", "n4"]);
+
     scene.world.kill("n2");
     scene.world.advance(HOUR);
     assert_eq!(scene.decide(members()).await, Decision::CallPerson(Alert::TooManyRepairs("n2".into())));
 
-    // A day after that fence the budget is free again, and n6 is the spare that is left.
+    // A day after the old repair, n2 may be replaced with the remaining spare.
     scene.world.advance(DAY - HOUR);
     let repair = Decision::Repair { node: NodeId(2), host: "n2".into(), spares: vec!["n6".into()] };
     assert_eq!(scene.decide(members()).await, repair);
 }
 
-/// In the recorded journals, an older release has added n7. The limit is one addition a day.
-#[tokio::test]
-async fn old_addition_delays_the_next_change_and_counts_against_the_budget() {
+async fn scene_after_an_older_release_added_n7() -> Scene {
     let world = four_nodes_and_three_free_hosts();
     reenact_in_simulation(&world, Change::add(["n7"])).await;
-    let scene = Scene::with_recorded_journals("60d1aeaa/controller/addition", world).await;
+    Scene::with_recorded_journals("60d1aeaa/controller/addition", world).await
+}
+
+#[tokio::test]
+async fn old_addition_delays_the_next_change() {
+    let scene = scene_after_an_older_release_added_n7().await;
 
     let next_change_at = scene.operation.last_record() + Limits::default().between_changes;
     let without_n7 = Desired::members(["n1", "n2", "n3", "n4"]);
     assert_eq!(scene.decide(without_n7).await, Decision::Wait(Wait::BetweenChanges(next_change_at)));
+}
+
+#[tokio::test]
+async fn old_addition_counts_against_the_limit_of_one_a_day() {
+    let scene = scene_after_an_older_release_added_n7().await;
 
     let with_n5 = || Desired::members(["n1", "n2", "n3", "n4", "n7", "n5"]);
     scene.world.advance(DAY - HOUR);
@@ -157,15 +173,15 @@ async fn old_removal_that_a_person_has_undone_waits_for_the_same_token() {
     assert_eq!(scene.decide(without_n4().released([RELEASE_TOKEN])).await, removal);
 }
 
-/// The journals come from an older build, whose controller began to replace n3 with n5 and withdrew that
-/// repair. That undo must not be taken for a person's, which would hold the repair.
+/// In the recorded journals, an older controller began to replace n3 with n5, and undid that itself. Only an
+/// undo by a person would forbid another attempt.
 #[tokio::test]
-async fn old_withdrawal_is_no_hold_and_its_spare_is_not_tried_again() {
+async fn repair_that_an_older_controller_has_undone_is_retried_with_the_next_spare() {
     let world = four_nodes_and_three_free_hosts();
     world.kill("n3");
     let scene = Scene::with_recorded_journals("f3ebab84/controller/withdrawn-repair", world).await;
 
-    // n5 is the first spare, but the withdrawn repair has tried it.
+    // n5 is the first spare, but the undone repair has tried it.
     let repair = Decision::Repair { node: NodeId(3), host: "n3".into(), spares: vec!["n6".into()] };
     assert_eq!(scene.decide(Desired::members(["n1", "n2", "n3", "n4"])).await, repair);
 }

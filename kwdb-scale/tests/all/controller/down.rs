@@ -5,8 +5,9 @@ use kwdb_scale::core::ports::Clock;
 
 use super::*;
 
+/// The controller removes a node once its host has been off the list of desired members for `UNTIL_REMOVED`.
 #[tokio::test]
-async fn reboot_does_not_count_as_time_off_the_list() {
+async fn time_while_a_node_is_down_does_not_count_towards_its_removal() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n4");
     scene.unlist("n4");
@@ -19,11 +20,10 @@ async fn reboot_does_not_count_as_time_off_the_list() {
     assert!(matches!(decision, Decision::Wait(Wait::Unlisted { .. })));
 }
 
+/// The controller fences (switches off) the machine of a node that has been down for an hour.
 #[tokio::test(start_paused = true)]
-async fn brief_blindness_pauses_the_hour_and_a_long_one_restarts_it() {
-    // A node is fenced after an hour down. That count restarts if the controller cannot read the cluster for
-    // over five minutes.
-    for (blindness, fenced) in [(MINUTE, "n3"), (12 * MINUTE, "")] {
+async fn count_of_downtime_restarts_only_if_the_cluster_is_unreadable_for_over_five_minutes() {
+    for (unreadable_for, expected_fenced) in [(MINUTE, "n3"), (12 * MINUTE, "")] {
         let mut scene = Scene::four_members_and_two_spares().await;
         scene.world.kill("n3");
         scene.run_for(45 * MINUTE).await;
@@ -31,12 +31,12 @@ async fn brief_blindness_pauses_the_hour_and_a_long_one_restarts_it() {
         for host in scene.world.hosts() {
             scene.world.cluster().cut(Link::Node(host.address));
         }
-        scene.run_for(blindness).await;
+        scene.run_for(unreadable_for).await;
         scene.world.heal();
 
         // With the first 45 minutes, this exceeds the hour. Alone it does not.
         scene.run_for(25 * MINUTE).await;
-        assert_eq!(scene.fenced_hosts(), fenced);
+        assert_eq!(scene.fenced_hosts(), expected_fenced);
     }
 }
 
@@ -85,7 +85,7 @@ async fn step_of_the_wall_clock_does_not_hasten_a_removal() {
 }
 
 #[tokio::test]
-async fn hour_of_a_host_in_maintenance_begins_when_that_ends() {
+async fn downtime_of_a_host_counts_only_from_the_end_of_its_maintenance() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
     // n5 is the first spare. It stays in maintenance, so the repair takes n6.
@@ -114,13 +114,19 @@ async fn maintenance_that_begins_after_the_decision_prevents_the_fence() {
 }
 
 #[tokio::test]
-async fn host_in_maintenance_is_not_removed_and_counts_as_down() {
+async fn host_in_maintenance_is_not_removed_although_it_is_no_desired_member() {
     let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
 
-    // n5 is not listed, and n55 does not exist.
-    scene.site.state().maintenance = vec!["n5", "n55"];
+    scene.site.state().maintenance = vec!["n5"];
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n5");
+}
+
+#[tokio::test]
+async fn dead_host_in_maintenance_prevents_the_repair_of_another_node() {
+    let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
+    scene.site.state().maintenance = vec!["n5"];
+    scene.run_for(20 * MINUTE).await;
 
     // With n5 down as well, the loss of n2 is left to a person.
     scene.world.kill("n5");
@@ -128,11 +134,31 @@ async fn host_in_maintenance_is_not_removed_and_counts_as_down() {
     scene.world.kill("n2");
     scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.fenced_hosts(), "");
-    assert_eq!(scene.alert_log(), "raised `unknown-maintenance`, raised `several-down`");
+    assert_eq!(scene.alert_log(), "raised `several-down`");
 }
 
 #[tokio::test]
-async fn spells_add_up_to_one_alert_and_never_to_a_fence() {
+async fn unknown_host_in_maintenance_raises_an_alert() {
+    let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
+
+    // n5 exists, but n55 does not.
+    scene.site.state().maintenance = vec!["n5", "n55"];
+
+    assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n5");
+    assert_eq!(scene.alert_log(), "raised `unknown-maintenance`");
+
+    // The alert stays while nodes are down.
+    scene.world.kill("n5");
+    scene.run_for(HOUR).await;
+    scene.world.kill("n2");
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
+    assert_eq!(scene.alert_log(), "raised `unknown-maintenance`, raised `several-down`");
+}
+
+/// The controller fences (switches off) the machine of a node that has been down for an hour.
+#[tokio::test]
+async fn node_with_many_short_outages_raises_one_alert_and_is_not_fenced() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
     // n3 is down for two hours in all, but never for an hour at once.
@@ -151,20 +177,16 @@ async fn spells_add_up_to_one_alert_and_never_to_a_fence() {
 }
 
 #[tokio::test]
-async fn death_is_an_alert_without_the_list_or_the_journals() {
-    for is_list_broken in [true, false] {
-        let mut scene = Scene::four_members_and_two_spares().await;
-        // Either the list of members or the store of the journals cannot be read, which is the alert
-        // `failing`.
-        if is_list_broken {
-            scene.site.state().broken = Some(Part::Inventory);
-        } else {
-            scene.store.fail_during(scene.world.now()..Timestamp::MAX);
-        }
+async fn dead_node_raises_an_alert_even_if_the_desired_members_or_the_journals_are_unreadable() {
+    let break_desired_members: fn(&Scene) = |scene| scene.site.state().broken = Some(Part::Inventory);
+    let break_journals: fn(&Scene) = |scene| scene.store.fail_during(scene.world.now()..Timestamp::MAX);
 
+    for break_one_source in [break_desired_members, break_journals] {
+        let mut scene = Scene::four_members_and_two_spares().await;
+        break_one_source(&scene);
         scene.world.kill("n3");
 
-        // The alert for a member that is down comes after two hours.
+        // The broken source raises `failing`. The alert for the dead node follows after two hours.
         scene.run_for(2 * HOUR - 5 * MINUTE).await;
         assert_eq!(scene.alert_log(), "raised `failing`");
         scene.run_for(10 * MINUTE).await;
@@ -202,19 +224,19 @@ async fn alert_for_a_failing_addition_clears_while_a_node_is_down() {
     assert_eq!(scene.alert_log(), "raised `failing`, cleared `failing`");
 }
 
+/// A removal recommissions its leaving node when another member fails, and later marks it as decommissioning
+/// again. It gives up after the third failure, and the controller must not resume it.
 #[tokio::test(start_paused = true)]
 async fn removal_beside_a_member_that_keeps_failing_is_left_to_a_person() {
     // n5 is not listed, so the controller removes it.
     let mut scene = Scene::listing_n1_to_n4(World::started(5)).await;
     // Without move requests, the removal lasts long enough to meet each failure.
     scene.restart_with_ports(|ports| Ports { queue: None, ..ports }).await;
-    // Whenever n5 is marked, n3 fails, and the guard recommissions n5. It gives up after the third time, and
-    // the controller must not resume the removal, so the fourth mark never comes.
-    let failures = 4;
-    let marks = crate::network::cut_off_n3_at_each_mark_of_n5(&scene.world, failures);
+    let prepared_failures = 4;
+    let marks = crate::network::cut_off_n3_at_each_mark_of_n5(&scene.world, prepared_failures);
 
     assert!(matches!(scene.run_for(HOUR).await, Decision::CallPerson(Alert::Unfinished { .. })));
-    assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), failures - 1);
+    assert_eq!(marks.iter().filter(|mark| mark.has_come()).count(), 3, "n5 must not be marked a fourth time");
 }
 
 #[tokio::test(start_paused = true)]
@@ -230,7 +252,7 @@ async fn two_hosts_in_maintenance_count_as_several_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_fail_in_turn_page_once_and_are_not_fenced() {
+async fn members_that_fail_in_turn_raise_one_alert_and_are_not_fenced() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // One member is nearly always down, but none for the hour that a fence needs.
     for host in ["n1", "n2", "n1", "n2", "n3", "n4"] {

@@ -1,4 +1,4 @@
-//! The conditions of a fence.
+//! When the controller fences a machine: it switches the machine off, so that its lost node cannot return.
 
 use kwdb_scale::controller::Objection;
 use kwdb_scale::core::fact::Fact;
@@ -19,7 +19,7 @@ impl Scene {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fence_needs_a_majority_of_witnesses() {
+async fn machine_is_fenced_only_if_a_majority_confirms_that_its_node_is_down() {
     // The controller cannot reach n4, so only two of the four members can confirm that n3 is down.
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
@@ -27,6 +27,7 @@ async fn fence_needs_a_majority_of_witnesses() {
     assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::MembersDisagree));
     assert_eq!(scene.fenced_hosts(), "");
 
+    // Now three members confirm it, so the spare n5 replaces n3.
     scene.world.heal();
     scene.run_for(5 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
@@ -39,10 +40,12 @@ fn alert_for_several_nodes_advises_no_restart_because_one_may_be_fenced() {
     assert!(!text.contains("restart"), "{text}");
 }
 
+/// The machine of a dead node may still be needed for its repair, for example because it has the key of the
+/// CA. The check `gone-needed` warns of that.
 #[tokio::test]
 async fn machine_that_the_plan_needs_is_not_fenced() {
     let mut scene = Scene::four_members_and_two_spares().await;
-    // A custom check imitates `gone-needed`, the warning that a step of the repair runs on the lost machine.
+    // A custom check gives that warning here.
     let warning = kwdb_scale::Finding::new("gone-needed", kwdb_scale::Severity::Warn, "keep n3 on");
     let builder = ClusterBuilder::simulated(&scene.world).check(move |_, _| vec![warning.clone()]);
     scene.controller = controller_of(&builder.build().await.unwrap(), &scene.site);
@@ -95,23 +98,39 @@ async fn running_node_is_fenced_but_only_one_in_seven_days() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn running_node_is_not_fenced_at_a_risk_to_zones_or_rows() {
-    // n3 is the only member of zone c. In the first case the spares are in the zones a and b, so a repair
-    // would lose that zone. In the second a spare is in zone c, but time-series writes reach the disks only
-    // every 10 s, so n3 may have the only copy of recent rows.
-    for (spare_zones, sync_period, check) in [("ab", "0s", "locality-kept"), ("c", "10s", "gone-last-copy")] {
-        let mut scene = Scene::with_spares_in_zones(spare_zones).await;
-        scene.world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
-        scene.world.cut_off("n3");
-        scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
-        assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == check));
-        assert_eq!(scene.fenced_hosts(), "");
+async fn running_node_is_not_fenced_if_its_repair_would_lose_a_zone() {
+    // n3 is the only member of zone c, and the spares are in the zones a and b.
+    let mut scene = Scene::with_spares_in_zones("ab").await;
+    // Every write is synced at once, so no rows are at risk.
+    scene.world.cluster().set_setting("ts.raft_log.sync_period", "0s").unwrap();
 
-        // A person ends the node, as the alert advises. The first spare then replaces it.
-        scene.world.kill("n3");
-        scene.run_for(20 * MINUTE).await;
-        assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
-    }
+    scene.world.cut_off("n3");
+    scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
+    assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "locality-kept"));
+    assert_eq!(scene.fenced_hosts(), "");
+
+    // A person ends the node, as the alert advises. The first spare then replaces it.
+    scene.world.kill("n3");
+    scene.run_for(20 * MINUTE).await;
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_node_is_not_fenced_if_it_may_have_the_only_copy_of_recent_rows() {
+    // The spare is in the same zone as n3, so no zone is at risk.
+    let mut scene = Scene::with_spares_in_zones("c").await;
+    // Time-series writes reach the disks only every 10 s.
+    scene.world.cluster().set_setting("ts.raft_log.sync_period", "10s").unwrap();
+
+    scene.world.cut_off("n3");
+    scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
+    assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "gone-last-copy"));
+    assert_eq!(scene.fenced_hosts(), "");
+
+    // A person ends the node, as the alert advises. The first spare then replaces it.
+    scene.world.kill("n3");
+    scene.run_for(20 * MINUTE).await;
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,7 +173,7 @@ async fn machine_that_is_lost_during_its_removal_is_fenced_after_an_hour() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn running_node_is_not_fenced_if_another_lacks_rows() {
+async fn controller_compares_rows_only_once_when_it_plans_a_repair_with_two_spares() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // The cluster gets a time-series table, and `spy` records each query that counts its rows.
     create_meters(&scene.world);
@@ -167,7 +186,7 @@ async fn running_node_is_not_fenced_if_another_lacks_rows() {
     scene.run_for(UNTIL_LOST - 10 * MINUTE).await;
     assert_eq!(spy.take_counts().len(), 0);
 
-    // The replicas on n2 become short of rows, so those on the running n3 may be needed.
+    // Missing rows on n2 make the controller refuse the repair, so only its planning has counted rows.
     scene.world.cluster().lose_rows(NodeId(2));
     assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceRefused));
     assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
@@ -178,6 +197,20 @@ async fn running_node_is_not_fenced_if_another_lacks_rows() {
     let queries_for_one_comparison = spy.take_counts().len();
     assert!(comparison.finding.is_some());
     assert_eq!(queries_for_two_spares, queries_for_one_comparison);
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_node_is_not_fenced_if_another_lacks_rows() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    // The cluster gets a time-series table.
+    create_meters(&scene.world);
+    scene.world.cut_off("n3");
+    scene.run_for(UNTIL_LOST - 10 * MINUTE).await;
+
+    // The replicas on n2 become short of rows, so those on the running n3 may be needed.
+    scene.world.cluster().lose_rows(NodeId(2));
+    assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceRefused));
+    assert!(matches!(scene.objection(), Objection::Risky(finding) if finding.check == "replica-rows"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -238,34 +271,49 @@ fn four_members_and_a_spare_on_separate_machines() -> World {
     world
 }
 
-#[tokio::test(start_paused = true)]
-async fn node_is_fenced_like_a_running_one_if_another_machine_answers_for_it() {
-    // If time-series writes are synced only every 10 s, a running node may have the only copy of recent rows,
-    // and is not fenced.
-    for (sync_period, fenced, alerts) in [("0s", "n3", ""), ("10s", "", "raised `not-fenced`")] {
-        let world = four_members_and_a_spare_on_separate_machines();
-        world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
+/// Starts four members, where an inspection of n3 reaches the machine of n2.
+async fn scene_where_n2_answers_for_n3(sync_period: &str) -> Scene {
+    let world = four_members_and_a_spare_on_separate_machines();
+    world.cluster().set_setting("ts.raft_log.sync_period", sync_period).unwrap();
 
-        let mut scene = Scene::listing_n1_to_n4(world).await;
-        scene
-            .restart_with_ports(|ports| Ports {
-                lifecycle: Arc::new(N2AnswersForN3(ports.lifecycle)),
-                ..ports
-            })
-            .await;
-        // n3 is dead, but its inspection reaches the machine of n2, so the controller must assume that it
-        // still runs.
-        scene.world.kill("n3");
-        scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
-        assert_eq!(scene.fenced_hosts(), fenced);
-        assert_eq!(scene.alert_log(), alerts);
-    }
+    let mut scene = Scene::listing_n1_to_n4(world).await;
+    scene
+        .restart_with_ports(|ports| Ports { lifecycle: Arc::new(N2AnswersForN3(ports.lifecycle)), ..ports })
+        .await;
+    scene
 }
 
-/// A fenced node boots again before its repair has marked it. If it then dies a second time, the first fence
-/// no longer counts: it must be down for another hour, and is fenced again.
 #[tokio::test(start_paused = true)]
-async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
+async fn dead_node_is_fenced_although_another_machine_answers_for_it() {
+    // Time-series writes reach the disks at once, so the fence is safe even if n3 still runs.
+    let sync_period = "0s";
+    let mut scene = scene_where_n2_answers_for_n3(sync_period).await;
+
+    scene.world.kill("n3");
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
+
+    assert_eq!(scene.fenced_hosts(), "n3");
+    assert_eq!(scene.alert_log(), "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_node_counts_as_running_if_another_machine_answers_for_it() {
+    // Time-series writes reach the disks only every 10 s. A running node may then have the only copy of
+    // recent rows, and is not fenced.
+    let sync_period = "10s";
+    let mut scene = scene_where_n2_answers_for_n3(sync_period).await;
+
+    scene.world.kill("n3");
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
+
+    assert_eq!(scene.fenced_hosts(), "");
+    assert_eq!(scene.alert_log(), "raised `not-fenced`");
+}
+
+/// A fenced node boots again before its repair has decommissioned it. If it then dies a second time, it must
+/// be down for another hour, and is fenced again.
+#[tokio::test(start_paused = true)]
+async fn fenced_node_that_returns_and_dies_again_needs_a_second_fence() {
     // The cluster and its list have n1 to n3, and n5 is the spare.
     let world = World::started(3);
     world.add_host(SimHost::numbered(5));
@@ -288,7 +336,7 @@ async fn node_that_returns_before_its_mark_gets_a_new_hour_and_fence() {
     assert_eq!(scene.fenced_hosts(), "n3");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n5");
 
-    // The budget allows the second fence only on the next day.
+    // The controller fences at most one machine a day.
     scene.world.advance(24 * HOUR);
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!(scene.fenced_hosts(), "n3 n3", "n3 was fenced twice");

@@ -265,8 +265,20 @@ fn controller_of(cluster: &Cluster, site: &Arc<Site>) -> Controller {
     Controller::new(cluster.clone(), site.clone()).fence(site.clone()).limits(limits())
 }
 
+async fn scene_after_n6_has_replaced_n3() -> Scene {
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // The first spare does not answer, so the repair has to take n6.
+    scene.world.cluster().cut(Link::Host(SimHost::numbered(5).address));
+    scene.world.kill("n3");
+
+    scene.run_for(UNTIL_LOST - 2 * MINUTE + HOUR).await;
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
+    scene
+}
+
 #[tokio::test]
-async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
+async fn lost_machine_is_replaced_after_an_hour_by_a_spare_that_answers() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
     // The first spare does not answer, so the repair has to take n6.
@@ -278,13 +290,26 @@ async fn lost_machine_is_replaced_after_an_hour_and_its_spare_stands_for_it() {
     assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
     assert_eq!(scene.fenced_hosts(), "n3");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
+    assert_eq!(scene.alert_log(), "");
+    assert_eq!(scene.count_operations().await, 1, "only the repair has run");
+}
 
-    assert_eq!(scene.site.state().since_last_addition, None, "a repair is no addition");
+#[tokio::test]
+async fn repair_is_not_reported_to_the_service_as_an_addition() {
+    let scene = scene_after_n6_has_replaced_n3().await;
+
+    assert_eq!(scene.site.state().since_last_addition, None);
+}
+
+#[tokio::test]
+async fn spare_stays_only_while_the_host_that_it_replaced_is_a_desired_member() {
+    let mut scene = scene_after_n6_has_replaced_n3().await;
 
     // The desired members still name n3. A restarted controller learns from the journals that n6 counts as
     // n3.
     scene.restart_controller();
     assert_eq!(scene.controller.decide().await.unwrap(), Decision::Nothing);
+
     // Without n3 in the list, n6 (node 5) is surplus. The first decision notices that, and the removal is due
     // `remove_after` later.
     scene.unlist("n3");
@@ -318,7 +343,7 @@ async fn outage_of_the_site_does_not_count_towards_a_loss() {
 }
 
 #[tokio::test]
-async fn two_dead_nodes_are_left_to_a_person_but_a_brief_lapse_is_no_alert() {
+async fn second_dead_node_is_left_to_a_person_after_a_short_wait() {
     let mut scene = Scene::listing_n1_to_n4(World::started(7)).await;
     scene.site.state().members.extend(["n5", "n6", "n7"]);
 
@@ -331,6 +356,7 @@ async fn two_dead_nodes_are_left_to_a_person_but_a_brief_lapse_is_no_alert() {
     scene.world.kill("n4");
     scene.world.advance(MINUTE / 2);
     assert!(matches!(scene.controller.round().await.unwrap(), Decision::Wait(Wait::NodeDown { .. })));
+
     assert_eq!(
         scene.run_for(2 * HOUR).await,
         Decision::CallPerson(Alert::SeveralDown(vec![NodeId(3), NodeId(4)]))
@@ -366,7 +392,7 @@ fn n3_and_n4_on_one_machine() -> World {
 }
 
 #[tokio::test]
-async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
+async fn node_that_is_lost_during_an_upgrade_is_left_to_a_person() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // n2 runs another release of KWDB than the others, as during an upgrade. n3 counts as lost after an hour.
     scene.world.cluster().set_build(NodeId(2), "V3.1.0");
@@ -375,8 +401,11 @@ async fn loss_on_another_release_or_beside_a_live_node_is_left_to_a_person() {
         scene.run_for(UNTIL_LOST + 10 * MINUTE).await,
         Decision::CallPerson(Alert::LostInUpgrade(NodeId(3)))
     );
+}
 
-    // Here a fence of n3 would also switch the live n4 off.
+#[tokio::test]
+async fn lost_node_that_shares_its_machine_with_a_live_one_is_not_fenced() {
+    // A fence of n3 would also switch the live n4 off.
     let mut scene = Scene::listing_n1_to_n4(n3_and_n4_on_one_machine()).await;
     scene.world.kill("n3");
     scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
@@ -456,9 +485,17 @@ async fn swap_adds_first_and_waits_before_it_removes() {
 
     // The removal of n4 follows, which leaves nothing to do.
     assert_eq!(scene.run_for(25 * MINUTE).await, Decision::Nothing);
+}
 
-    // n4 is listed again, but still has its old data. The test's service sets `OldData::Delete`, but a
-    // controller never deletes data, so the addition fails.
+#[tokio::test]
+async fn controller_never_deletes_old_data_to_add_a_host() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // n7 takes the place of n4, whose data stays on its disk.
+    scene.site.state().members = vec!["n1", "n2", "n3", "n7"];
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+
+    // The test's service sets `OldData::Delete` for every change. The addition of n4 fails all the same.
     scene.list_as_member("n4");
     scene.run_for(HOUR).await;
     assert_eq!(scene.alert_log(), "raised `failing`");
@@ -492,7 +529,7 @@ async fn mistyped_spare_is_an_alert_before_it_is_needed() {
 }
 
 #[tokio::test]
-async fn half_a_list_removes_nothing() {
+async fn no_node_is_removed_if_the_desired_members_omit_too_many() {
     // The desired members omit n5 and n6. Two removals exceed the budget of one a day, so neither begins.
     let mut scene = Scene::listing_n1_to_n4(World::started(6)).await;
     let hosts = ["n5", "n6"].map(HostName::from).into();
@@ -519,29 +556,45 @@ async fn alert_for_a_wrong_list_clears_while_a_node_is_down() {
 }
 
 #[tokio::test]
-async fn what_a_person_has_stopped_or_undone_waits_for_its_release() {
-    for is_undone in [false, true] {
-        let mut scene = Scene::four_members_and_two_spares().await;
-        // The list asks for the removal of n4. A person begins it, and then stops or undoes it.
-        scene.unlist("n4");
-        let operation =
-            scene.cluster.start(scene.cluster.plan(Change::remove(["n4"])).await.unwrap()).await.unwrap();
-        drop(if is_undone { operation.undo().await } else { operation.stop().await });
+async fn removal_that_a_person_has_stopped_waits_until_a_person_releases_it() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    scene.unlist("n4");
 
-        scene.run_for(2 * HOUR).await;
-        assert_eq!(scene.alert_log(), "raised `held`");
-        assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4");
+    // A person begins the removal that the controller also wants, and then stops it.
+    let plan = scene.cluster.plan(Change::remove(["n4"])).await.unwrap();
+    drop(scene.cluster.start(plan).await.unwrap().stop().await);
 
-        // The service releases the token of the alert, so the controller may remove n4.
-        scene.release_hold();
-        assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
-        assert_eq!(scene.alert_log(), "raised `held`, cleared `held`");
-        assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3");
-    }
+    scene.run_for(2 * HOUR).await;
+    assert_eq!(scene.alert_log(), "raised `held`");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4");
+
+    scene.release_hold();
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+    assert_eq!(scene.alert_log(), "raised `held`, cleared `held`");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3");
 }
 
 #[tokio::test]
-async fn pause_outlasts_the_repair_that_displaces_it() {
+async fn removal_that_a_person_has_undone_waits_until_a_person_releases_it() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    scene.unlist("n4");
+
+    // A person begins the removal that the controller also wants, and then undoes it.
+    let plan = scene.cluster.plan(Change::remove(["n4"])).await.unwrap();
+    drop(scene.cluster.start(plan).await.unwrap().undo().await);
+
+    scene.run_for(2 * HOUR).await;
+    assert_eq!(scene.alert_log(), "raised `held`");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4");
+
+    scene.release_hold();
+    assert_eq!(scene.run_for(HOUR).await, Decision::Nothing);
+    assert_eq!(scene.alert_log(), "raised `held`, cleared `held`");
+    assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3");
+}
+
+#[tokio::test]
+async fn removal_that_a_person_has_paused_is_not_restarted_after_a_repair_undoes_it() {
     let world = World::started(5);
     world.add_host(SimHost::numbered(6));
     let mut scene = Scene::listing_n1_to_n4(world).await;
@@ -555,8 +608,8 @@ async fn pause_outlasts_the_repair_that_displaces_it() {
     operation.suspend().unwrap();
     operation.wait().await.unwrap_err();
 
-    // The repair of n2 undoes the paused removal. n5 is not a desired member, but the person's hold still
-    // keeps the controller from removing it.
+    // To replace n2 with n6, the controller undoes the paused removal. It then leaves n5 to the person,
+    // although n5 is not a desired member.
     scene.world.kill("n2");
     assert!(matches!(scene.run_for(3 * HOUR).await, Decision::CallPerson(Alert::Held { .. })));
     assert_eq!(scene.hosts_with_nodes().await, "n1 n3 n4 n5 n6");
@@ -564,7 +617,7 @@ async fn pause_outlasts_the_repair_that_displaces_it() {
 }
 
 #[tokio::test]
-async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inventory() {
+async fn stopped_operation_is_resumed_with_growing_delays() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
     // The addition of n7 stops at its failing hook.
@@ -577,6 +630,17 @@ async fn stopped_operation_is_resumed_with_growing_delays_even_without_the_inven
     let delays = Vec::from_iter(resumes.windows(2).map(|pair| pair[1].at.duration_since(pair[0].at)));
     assert!(delays.len() > 2, "too few delays to compare: {delays:?}");
     assert!(delays.windows(2).all(|pair| pair[0] < pair[1]), "{delays:?}");
+    assert_eq!(scene.alert_log(), "raised `stuck`");
+}
+
+#[tokio::test]
+async fn stopped_operation_is_finished_even_if_the_desired_members_are_unreadable() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+
+    // The addition of n7 stops at its failing hook.
+    scene.list_as_member("n7");
+    scene.site.state().broken = Some(Part::JoinedHook);
+    scene.run_for(2 * HOUR).await;
     assert_eq!(scene.alert_log(), "raised `stuck`");
 
     // Now the hook works, but the service fails to list the desired members. The addition is still finished.

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn panic_of_the_service_is_a_failure_with_a_reason() {
+async fn controller_survives_panics_of_the_service() {
     let mut scene = Scene::four_members_and_two_spares().await;
     // Whichever part of the service is `broken` panics, instead of returning an error.
     scene.site.state().panics = true;
@@ -11,17 +11,19 @@ async fn panic_of_the_service_is_a_failure_with_a_reason() {
 
     scene.site.state().broken = Some(Part::Inventory);
     assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::PlatformFailed));
+
     scene.site.state().broken = Some(Part::Fence);
     assert_eq!(scene.run_until_a_round_fails().await, Some(ErrorReason::FenceFailed));
 
-    // A panic in a report does not prevent the repair.
+    // The controller has survived both panics. A third one, in a mere report, does not keep it from replacing
+    // n3 with n5.
     scene.site.state().broken = Some(Part::Report);
     scene.run_for(4 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 }
 
 #[tokio::test]
-async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
+async fn set_cluster_keeps_the_counted_downtime_and_the_alerts() {
     let mut scene = Scene::four_members_and_two_spares().await;
     let handle = scene.controller.handle();
     // n3 counts as lost after an hour, but there is no spare to replace it.
@@ -30,10 +32,6 @@ async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
     assert_eq!(handle.alerts(), [Alert::NoSpare("n3".into())]);
     assert_eq!(handle.last_round(), Some(scene.world.now()));
-
-    // Another random seed gives the simulation another cluster id, so `set_cluster` rejects it.
-    let other = World::started_with(Config { seed: 99, ..Config::default() }, StartMode::MultiReplica, 3);
-    assert_eq!(handle.set_cluster(Cluster::simulated(&other)).await.unwrap_err().kind(), "other-cluster");
 
     // With a new `Cluster` and a spare, the repair begins without another hour of waiting. The old one is
     // closed, so the repair can only run on the new one.
@@ -47,14 +45,25 @@ async fn new_handle_of_the_cluster_keeps_the_hour_and_the_alerts() {
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n7");
 }
 
+#[tokio::test]
+async fn set_cluster_rejects_another_cluster() {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    scene.run_for(MINUTE).await;
+    let handle = scene.controller.handle();
+
+    // Another random seed gives the simulation another cluster id.
+    let other = World::started_with(Config { seed: 99, ..Config::default() }, StartMode::MultiReplica, 3);
+    assert_eq!(handle.set_cluster(Cluster::simulated(&other)).await.unwrap_err().kind(), "other-cluster");
+}
+
 #[tokio::test(start_paused = true)]
-async fn operation_on_the_old_handle_is_shut_down_at_the_exit() {
+async fn exit_interrupts_an_operation_that_began_before_set_cluster() {
     let scene = Scene::four_members_and_two_spares().await;
     scene.list_as_member("n7");
     let newer = scene.cluster_with(|ports| ports).await;
     let handle = scene.controller.handle();
 
-    // The controller exits once it adds n7, right after it has been given the newer handle.
+    // The controller exits once it adds n7, right after it has been given a newer `Cluster`.
     let exit = async {
         while scene.cluster.progress().await.unwrap().is_none() {
             tokio::task::yield_now().await;
@@ -63,8 +72,15 @@ async fn operation_on_the_old_handle_is_shut_down_at_the_exit() {
     };
     scene.controller.run_until(exit).await;
     assert_eq!(scene.cluster.unfinished().await.unwrap()[0].why(), Why::Interrupted);
+}
 
-    // A controller that has exited accepts no further `Cluster`.
+#[tokio::test(start_paused = true)]
+async fn set_cluster_fails_after_the_controller_has_exited() {
+    let scene = Scene::four_members_and_two_spares().await;
+    let handle = scene.controller.handle();
+    let exit_at_once = async {};
+    scene.controller.run_until(exit_at_once).await;
+
     let too_late = handle.set_cluster(Cluster::simulated(&scene.world)).await;
     assert_eq!(too_late.unwrap_err().reason(), Some(ErrorReason::Closed));
 }

@@ -2,15 +2,15 @@
 
 use super::*;
 
-/// Gossip forgets a dead node and its zone after two hours. The controller then prefers the smallest zone,
-/// which is also that of n3.
+/// KWDB forgets the zone of a node that has been dead for two hours. A controller that first looks after that
+/// prefers the zone with the fewest members, which gives the same spare here.
 #[tokio::test]
-async fn spare_of_the_same_zone_comes_first_even_if_gossip_has_forgotten_the_node() {
-    for unwatched in [Duration::ZERO, 3 * HOUR] {
+async fn spare_in_the_zone_of_the_lost_node_is_preferred() {
+    for time_before_first_round in [Duration::ZERO, 3 * HOUR] {
         // n3 is the only member of zone c. The spare n5 is in zone b, and n6 in zone c.
         let mut scene = Scene::with_spares_in_zones("bc").await;
         scene.world.kill("n3");
-        scene.world.advance(unwatched);
+        scene.world.advance(time_before_first_round);
 
         scene.run_for(UNTIL_LOST + 5 * MINUTE).await;
         assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n6");
@@ -38,8 +38,18 @@ impl Scene {
     }
 }
 
+async fn scene_after_n3_returned_empty_and_its_old_node_was_removed() -> Scene {
+    let mut scene = Scene::four_members_and_two_spares().await;
+    scene.world.kill("n3");
+    scene.run_for(30 * MINUTE).await;
+
+    scene.return_with_empty_disk("n3");
+    assert_eq!(scene.run_for(UNTIL_LOST + 18 * MINUTE).await, Decision::Nothing);
+    scene
+}
+
 #[tokio::test]
-async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget() {
+async fn old_node_of_a_machine_that_returns_empty_is_removed_without_a_fence() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.run_for(30 * MINUTE).await;
@@ -47,16 +57,29 @@ async fn old_node_of_an_emptied_machine_is_removed_without_a_fence_or_its_budget
     scene.return_with_empty_disk("n3");
     assert!(matches!(scene.run_for(UNTIL_LOST - 2 * MINUTE).await, Decision::Wait(Wait::NodeDown { .. })));
     assert_eq!(scene.run_for(20 * MINUTE).await, Decision::Nothing);
+    assert_eq!(scene.fenced_hosts(), "");
 
     // Controllers, also of older builds (60d1aeaa), take a repair by `controller:…` as proof of a fence. So
     // the history must show this removal under another name.
     let history = scene.cluster.history().await.unwrap();
     assert!(!history.last().unwrap().by().unwrap().starts_with("controller:"));
+}
 
-    // The day's only fence is still available for a real loss.
+#[tokio::test]
+async fn removal_without_a_fence_does_not_use_up_the_one_repair_of_the_day() {
+    let mut scene = scene_after_n3_returned_empty_and_its_old_node_was_removed().await;
+
+    // n1 is lost on the same day, and the spare n5 replaces it.
     scene.world.kill("n1");
     scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.hosts_with_nodes().await, "n2 n4 n3 n5", "in the order in which they joined");
+}
+
+#[tokio::test]
+async fn spare_that_returns_empty_still_counts_as_the_host_that_it_replaced() {
+    let mut scene = scene_after_n3_returned_empty_and_its_old_node_was_removed().await;
+    scene.world.kill("n1");
+    scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
 
     // The spare n5 has replaced n1, and now returns as a new node too. That node still counts as the desired
     // n1, so no further fence or alert follows.
@@ -81,7 +104,7 @@ async fn spare_is_replaced_although_the_journal_of_its_repair_is_gone() {
 }
 
 #[tokio::test]
-async fn undone_repair_is_held_until_its_node_has_run_again() {
+async fn repair_that_a_person_has_undone_is_not_repeated_until_the_next_outage() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     // A person begins the repair and undoes it. So the controller does not repair n3 after the usual hour.
@@ -92,7 +115,7 @@ async fn undone_repair_is_held_until_its_node_has_run_again() {
         Decision::CallPerson(Alert::Held { .. })
     ));
 
-    // That hold does not cover a new outage, so the spare n5 replaces n3 this time.
+    // The person's undo does not apply to a new outage, so the spare n5 replaces n3 this time.
     scene.world.restart("n3");
     scene.run_for(10 * MINUTE).await;
     scene.world.kill("n3");
@@ -101,7 +124,7 @@ async fn undone_repair_is_held_until_its_node_has_run_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_node_of_a_swap_waits_for_a_host() {
+async fn lost_node_is_not_fenced_while_its_only_successor_is_in_maintenance() {
     let mut scene = Scene::four_members_and_two_spares().await;
 
     // n7 is to take the place of n4, but is in maintenance. There are no spares.
@@ -115,29 +138,31 @@ async fn lost_node_of_a_swap_waits_for_a_host() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repair_that_gives_one_zone_a_majority_stands_as_an_alert_until_its_release() {
+async fn alert_that_a_repair_has_left_too_few_zones_stays_until_a_person_accepts_it() {
     // n1 to n4 are in the zones a, b, c and a, and the only spare is in zone b. So the repair of n3 leaves
-    // only two zones.
+    // only two zones, of which one must hold two of a range's three replicas.
     let mut scene = Scene::with_spares_in_zones("b").await;
     scene.world.kill("n3");
     scene.run_for(UNTIL_LOST + 10 * MINUTE).await;
     assert_eq!(scene.alert_log(), "raised `zone-majority`");
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n4 n5");
 
-    // A restart does not clear the alert. Only the release of its token does.
+    // A restart does not clear the alert.
     scene.restart_controller();
     scene.run_for(MINUTE).await;
     let [Alert::ZoneMajority { token, .. }] = scene.controller.alerts() else {
         panic!("the alert must survive a restart")
     };
 
+    // A person accepts the risk by giving the alert's token to the service.
     scene.site.state().released.push(token.clone());
     scene.run_for(MINUTE).await;
     assert_eq!(scene.controller.alerts(), []);
 }
 
+/// A spare counts as the desired member that it has replaced.
 #[tokio::test(start_paused = true)]
-async fn host_that_is_listed_twice_also_stands_for_its_earlier_spare() {
+async fn listing_a_replaced_host_twice_keeps_both_its_new_node_and_its_spare() {
     let mut scene = Scene::four_members_and_two_spares().await;
     scene.world.kill("n3");
     scene.run_for(UNTIL_LOST + 10 * MINUTE).await;

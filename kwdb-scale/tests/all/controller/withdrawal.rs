@@ -80,7 +80,7 @@ async fn next_spare_is_taken_without_an_alert() {
 }
 
 #[tokio::test]
-async fn only_two_operations_are_withdrawn_in_a_day() {
+async fn controller_gives_up_at_most_two_failing_hosts_a_day() {
     let mut scene = Scene::with_failing_starts_on(&["n5", "n6", "n7"], AtStart::NodeFails).await;
     scene.world.add_host(SimHost::numbered(8));
     scene.site.state().spares.extend(["n7", "n8"]);
@@ -88,22 +88,20 @@ async fn only_two_operations_are_withdrawn_in_a_day() {
 
     scene.run_for(UNTIL_LOST + TIME_TO_TRY_HOSTS).await;
 
-    // The repairs with n5 and n6 are withdrawn. The third is stuck on n7, although n8 would work.
+    // The repairs with n5 and n6 are undone. The third is stuck on n7, although n8 would work.
     assert_eq!(scene.alert_log(), "raised `stuck`");
     assert_eq!(scene.count_operations().await, 3);
 }
 
-/// The controller withdraws the failing addition of n5 only when another desired host, n8, passes the checks.
-/// If the node on n5 later joins after all, an alert reports it.
 #[tokio::test]
-async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_named() {
+async fn failing_addition_is_undone_only_once_another_desired_host_passes_the_checks() {
     let mut scene = Scene::with_failing_starts_on(&["n5"], AtStart::NodeFails).await;
 
     // The node of n5 fails to start. n8 does not exist yet and so fails the checks, which keeps the
     // controller trying n5.
     scene.site.state().members.extend(["n5", "n8"]);
     scene.run_for(20 * MINUTE).await;
-    assert_eq!(scene.cluster.unfinished().await.unwrap().len(), 1, "the addition of n5 is not withdrawn");
+    assert_eq!(scene.cluster.unfinished().await.unwrap().len(), 1, "the addition of n5 must still be open");
 
     // Once n8 passes the checks, the addition of n5 is undone, and n8 is added.
     scene.world.add_host(SimHost::numbered(8));
@@ -112,6 +110,17 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
         Decision::CallPerson(Alert::DoesNotStart("n5".into()))
     );
     assert_eq!(scene.hosts_with_nodes().await, "n1 n2 n3 n4 n8");
+}
+
+#[tokio::test]
+async fn node_that_joins_after_its_addition_was_undone_raises_an_alert() {
+    let mut scene = Scene::with_failing_starts_on(&["n5"], AtStart::NodeFails).await;
+
+    // The controller undoes the failing addition of n5, and adds n8 instead.
+    scene.site.state().members.extend(["n5", "n8"]);
+    scene.run_for(20 * MINUTE).await;
+    scene.world.add_host(SimHost::numbered(8));
+    scene.run_for(TIME_TO_TRY_HOSTS).await;
 
     // The node of n5 starts after all.
     let start = SimHost::numbered(5).node_start(StartMode::MultiReplica, vec![SimHost::numbered(1).address]);
@@ -119,7 +128,7 @@ async fn addition_is_withdrawn_only_for_a_host_that_passes_and_its_late_node_is_
     scene.run_for(MINUTE).await;
     let [Alert::LateJoin { token, .. }] = scene.controller.alerts() else { panic!("{}", scene.alert_log()) };
 
-    // Releasing its token clears the alert.
+    // A person clears the alert by giving its token to the service.
     scene.site.state().released.push(token.clone());
     scene.run_for(MINUTE).await;
     assert_eq!(scene.controller.alerts(), []);
