@@ -55,6 +55,18 @@ enum Remedy {
     RemoveAsGone,
 }
 
+impl Remedy {
+    async fn apply(self, world: &World, cluster: &Cluster) {
+        match self {
+            Self::ByHand(act) => act(world),
+            Self::RemoveAsGone => {
+                let plan = cluster.plan_within(Change::remove([NodeId(2)]).gone(), PATIENCE).await.unwrap();
+                cluster.start(plan).await.unwrap().wait().await.unwrap();
+            }
+        }
+    }
+}
+
 const FAILURES_OF_N2: [Condition; 6] = [
     Condition {
         cause: |world| assert!(world.kill("n2")),
@@ -110,16 +122,18 @@ async fn diagnoses(cluster: &Cluster) -> Vec<(NodeId, Diagnosis)> {
     status.nodes.iter().filter_map(|node| Some((node.id, node.diagnosis?))).collect()
 }
 
+/// n2 is killed, cut off, frozen and so on. The status and a plan also ask its host, which tells these
+/// failures apart better than the cluster alone can.
 #[tokio::test(start_paused = true)]
-async fn status_and_plan_name_the_cause_and_its_cure_works() {
-    for Condition { cause, words_if_host_is_asked, cure, .. } in FAILURES_OF_N2 {
+async fn status_and_refusal_name_the_cause_of_a_failure() {
+    for Condition { cause, words_if_host_is_asked, .. } in FAILURES_OF_N2 {
         let world = settled_members(4);
         let cluster = Cluster::simulated(&world);
         cause(&world);
         world.advance(MINUTE);
 
         let [(NodeId(2), diagnosis)] = diagnoses(&cluster).await[..] else {
-            panic!("{words_if_host_is_asked}")
+            panic!("only n2 must have a diagnosis: {words_if_host_is_asked}")
         };
         assert!(
             diagnosis.describe(&["n2"]).contains(words_if_host_is_asked),
@@ -128,24 +142,31 @@ async fn status_and_plan_name_the_cause_and_its_cure_works() {
         let refusal = cluster.plan(Change::remove(["n4"])).await.unwrap_err().to_string();
         assert!(refusal.contains(words_if_host_is_asked), "{words_if_host_is_asked}: {refusal}");
         assert!(refusal.contains(diagnosis.cure()), "{words_if_host_is_asked}: {refusal}");
-
-        match cure {
-            Remedy::ByHand(act) => act(&world),
-            Remedy::RemoveAsGone => {
-                let plan = cluster.plan_within(Change::remove([NodeId(2)]).gone(), PATIENCE).await.unwrap();
-                cluster.start(plan).await.unwrap().wait().await.unwrap();
-            }
-        }
-        world.advance(15 * MINUTE);
-        assert_eq!(diagnoses(&cluster).await, [], "{words_if_host_is_asked}");
-        assert!(cluster.status().await.unwrap().ranges.unwrap().good, "{words_if_host_is_asked}");
     }
 }
 
-/// For each failure of n2, the refusal to stop two other nodes names the diagnosis, and the refusal to wipe
-/// n2 names its cure.
+/// n2 is killed, cut off, frozen and so on. The cure restarts it, heals the network, or removes it as gone.
 #[tokio::test(start_paused = true)]
-async fn answers_on_stops_and_wipes_give_the_same_account() {
+async fn cluster_is_healthy_again_after_the_cure_of_each_failure() {
+    for Condition { cause, cure, words_if_host_is_asked: case, .. } in FAILURES_OF_N2 {
+        let world = settled_members(4);
+        let cluster = Cluster::simulated(&world);
+        cause(&world);
+        world.advance(MINUTE);
+        assert_ne!(diagnoses(&cluster).await, [], "{case}");
+
+        cure.apply(&world, &cluster).await;
+        world.advance(15 * MINUTE);
+
+        assert_eq!(diagnoses(&cluster).await, [], "{case}");
+        assert!(cluster.status().await.unwrap().ranges.unwrap().good, "{case}");
+    }
+}
+
+/// n2 is killed, cut off, frozen and so on. The refusal to stop two other nodes names that failure, and the
+/// refusal to wipe n2 names its cure.
+#[tokio::test(start_paused = true)]
+async fn refusals_to_stop_or_wipe_nodes_explain_the_failure_of_a_member() {
     for Condition { cause, words_from_cluster_alone, .. } in FAILURES_OF_N2 {
         let world = settled_members(4);
         let cluster = Cluster::simulated(&world);
@@ -215,7 +236,7 @@ async fn lines_of_failing_scale_in(members: u16, cause: fn(&World)) -> Vec<Strin
 /// messages name the cause, as far as the cluster alone shows it.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn operation_names_the_same_cause() {
+async fn scale_in_names_the_cause_when_a_member_fails() {
     for Condition { cause, words_from_cluster_alone, .. } in FAILURES_OF_N2 {
         let members = 4;
         let lines = lines_of_failing_scale_in(members, cause).await;
@@ -243,7 +264,7 @@ impl Platform for NoList {
 /// For each way in which n2 can fail, the controller's alert names the cause, as far as the cluster alone
 /// shows it. `NoList` is a service that gives no desired members, so the controller repairs nothing.
 #[tokio::test(start_paused = true)]
-async fn controller_names_the_same_cause() {
+async fn alert_of_the_controller_names_the_cause_when_a_member_fails() {
     for Condition { cause, words_from_cluster_alone, .. } in FAILURES_OF_N2 {
         let world = settled_members(4);
         let mut limits = Limits::default();
@@ -398,7 +419,7 @@ async fn tables_without_a_quorum_are_named_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn corrupt_store_is_cured_by_moving_it_aside() {
+async fn dead_node_is_replaced_on_its_own_host_once_its_old_store_is_moved_aside() {
     let world = settled_members(3);
     let cluster = Cluster::simulated(&world);
     world.kill("n3");
@@ -413,10 +434,22 @@ async fn corrupt_store_is_cured_by_moving_it_aside() {
     let host = SimHost::numbered(3);
     world.cluster().wipe_store(&host.store_key(host.stores.first().unwrap()));
     let plan = cluster.plan(change()).await.unwrap();
-    // This advice keeps a dead node from starting again. It must not disable the service, which the new node
-    // on that host needs.
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_on_the_same_host_does_not_advise_disabling_the_service() {
+    let world = settled_members(3);
+    let cluster = Cluster::simulated(&world);
+    world.kill("n3");
+    world.advance(MINUTE);
+    let host = SimHost::numbered(3);
+    world.cluster().wipe_store(&host.store_key(host.stores.first().unwrap()));
+
+    let plan = cluster.plan(Change::replace([NodeId(3)], ["n3"]).gone()).await.unwrap();
+
+    // `never_again` says how to keep the dead node from starting again. The new node needs the same service.
     let advice = plan.never_again().join("\n");
     assert!(advice.contains("another node has the address"), "{advice}");
     assert!(!advice.contains("disable"), "{advice}");
-    cluster.start(plan).await.unwrap().wait().await.unwrap();
 }

@@ -1,5 +1,6 @@
 //! Start flags that a new node must share with the members.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use kwdb_scale::core::assess::{Assessment, Severity, assess_with};
@@ -148,36 +149,39 @@ fn create_table_with_constraint(world: &World, constraint: &str) {
     world.cluster().configure_zone(partition_zone, Some(3), Some(constraint)).unwrap();
 }
 
+fn four_members_with_constrained_table(constraint: &str, hosts_with_ssd: RangeInclusive<u16>) -> World {
+    let world = World::started(4);
+    for host in hosts_with_ssd {
+        world.cluster().set_attributes(&address(host), &["ssd"]);
+    }
+    create_table_with_constraint(&world, constraint);
+    let time_to_settle = Duration::from_secs(600);
+    world.advance(time_to_settle);
+    world
+}
+
 #[tokio::test]
-async fn zone_constraints_are_checked_against_the_remaining_members_attributes() {
-    // The table needs three members that satisfy the constraint after node 4 has left.
-    let refused = true;
-    let accepted = false;
-    for (constraint, hosts_with_ssd, is_refused) in [
-        ("[+ssd]", 1..=4, accepted),
-        // Only n2 and n3 would have an SSD.
-        ("[+ssd]", 2..=4, refused),
-        // No host has the forbidden attribute.
-        ("[-hdd]", 2..=4, accepted),
-    ] {
-        let world = World::started(4);
-        for host in hosts_with_ssd {
-            world.cluster().set_attributes(&address(host), &["ssd"]);
-        }
-        create_table_with_constraint(&world, constraint);
-        let time_to_settle = Duration::from_secs(600);
-        world.advance(time_to_settle);
+async fn removal_succeeds_if_three_remaining_members_satisfy_a_zone_constraint() {
+    // `+` requires an attribute, and `-` forbids one. No host has `hdd`.
+    for (constraint, hosts_with_ssd) in [("[+ssd]", 1..=4), ("[-hdd]", 2..=4)] {
+        let world = four_members_with_constrained_table(constraint, hosts_with_ssd);
         let cluster = Cluster::simulated(&world);
 
-        let planned = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await;
-
-        if is_refused {
-            let error = planned.expect_err(constraint);
-            assert!(error.to_string().contains(constraint), "{error}");
-        } else {
-            cluster.start(planned.expect(constraint)).await.unwrap().wait().await.unwrap();
-        }
+        let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.expect(constraint);
+        cluster.start(plan).await.unwrap().wait().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn removal_is_refused_if_too_few_remaining_members_satisfy_a_zone_constraint() {
+    let hosts_with_ssd = 2..=4;
+    let world = four_members_with_constrained_table("[+ssd]", hosts_with_ssd);
+    let cluster = Cluster::simulated(&world);
+
+    // The table needs three members with an SSD, but only n2 and n3 would remain.
+    let error = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap_err();
+
+    assert!(error.to_string().contains("[+ssd]"), "{error}");
 }
 
 #[tokio::test]

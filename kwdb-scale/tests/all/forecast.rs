@@ -54,10 +54,18 @@ async fn scale_out_forecast_matches_the_replicas_moved_and_the_duration() {
     let ratio = forecast.duration.known().unwrap().as_secs_f64() / took;
     let within_a_factor_of_three = 0.33..=3.0;
     assert!(within_a_factor_of_three.contains(&ratio), "{took} s taken: {forecast}");
+
     let new = world.node_on("n6").unwrap();
     let replicas = world.cluster().replica_count(new);
     let tolerance = expected_replicas / 4 + 2;
     assert!(replicas.abs_diff(expected_replicas) <= tolerance, "{replicas} replicas came: {forecast:?}");
+}
+
+#[tokio::test]
+async fn empty_plan_is_forecast_to_move_nothing() {
+    let world = World::started(6);
+    world.advance(Duration::from_secs(3600));
+    let cluster = Cluster::simulated(&world);
 
     // A list of the present members changes nothing.
     let nothing = cluster.plan(Change::members(["n1", "n2", "n3", "n4", "n5", "n6"])).await.unwrap();

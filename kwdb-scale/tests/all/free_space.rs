@@ -32,14 +32,19 @@ async fn with_free_space(world: &World, free: u64) -> Cluster {
 
 #[tokio::test]
 async fn only_a_removal_of_live_nodes_is_refused_for_a_full_disk() {
+    struct Case {
+        free: u64,
+        in_live_removal: Option<Severity>,
+        otherwise: Option<Severity>,
+    }
+
     // Every disk has 100 GiB. The check warns from 95 % full, and refuses a removal that leaves less than 640
     // MiB free.
-    let warns = Some(Severity::Warn);
-    let refuses = Some(Severity::Refuse);
-    let silent = None;
-    for (free, in_live_removal, otherwise) in
-        [(10 * GIB, silent, silent), (4 * GIB, warns, warns), (600 * MIB, refuses, warns)]
-    {
+    for Case { free, in_live_removal, otherwise } in [
+        Case { free: 10 * GIB, in_live_removal: None, otherwise: None },
+        Case { free: 4 * GIB, in_live_removal: Some(Severity::Warn), otherwise: Some(Severity::Warn) },
+        Case { free: 600 * MIB, in_live_removal: Some(Severity::Refuse), otherwise: Some(Severity::Warn) },
+    ] {
         let world = World::started(4);
         world.add_host(SimHost::numbered(5));
         world.advance(Duration::from_secs(120));
