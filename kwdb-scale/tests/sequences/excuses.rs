@@ -49,8 +49,8 @@ impl Excuses {
     }
 }
 
-/// The random tests fail if a mark is left behind or a hook is missed, unless the user was told so. `Excuses`
-/// lists those exceptions by node.
+/// The random tests fail if a node is left marked as decommissioning, or if a hook is missed. An *excuse*
+/// allows that for one node, because the user was told of it.
 #[test]
 fn an_excuse_covers_only_what_was_named_until_we_touch_it() {
     let mut excuses = Excuses::default();
@@ -58,6 +58,7 @@ fn an_excuse_covers_only_what_was_named_until_we_touch_it() {
     // Of these two warnings, only `MarkKept` tells the user of a mark that is left.
     excuses.note_warning(&Warning::new(WarningKind::Recommissioned, "").with_node(NodeId(1)));
     excuses.note_warning(&Warning::new(WarningKind::MarkKept, "").with_node(NodeId(12)));
+    // The user was also told that this hook has not run for node 3.
     excuses.grant_for_hook(NodeId(3), Hook::Joined);
     assert_eq!(excuses.marks, [NodeId(12)].into());
     assert_eq!(excuses.hooks, [(NodeId(3), Hook::Joined)].into());
