@@ -9,7 +9,7 @@ use kwdb_scale::core::ports::{HookRunner, PortError};
 use kwdb_scale::sim::{SimHost, World};
 use kwdb_scale::{
     Change, Cluster, ClusterBuilder, End, Error, Hook, HookNode, HookResult, Hooks, NodeId, Operation,
-    Options, StopReason, async_trait,
+    Options, StopReason, Stopped, async_trait,
 };
 use tokio::sync::Notify;
 
@@ -172,8 +172,22 @@ async fn hooks_run_after_join_before_stop_and_after_removal() {
     }
 }
 
+/// Replaces n4 with n5 until a faulty hook stops the operation. Each hook has a deadline of 20 ms.
+async fn replace_n4_until_hook_fails(
+    world: &World,
+    hook: Hook,
+    fault: Fault,
+) -> (Cluster, Arc<Recorder>, Stopped) {
+    let faulty =
+        Recorder { deadline: Duration::from_millis(20), ..Recorder::with_faults(world, &[(hook, fault)]) };
+    let (cluster, recorder) = cluster_with_hooks(faulty).await;
+
+    let stopped = start(&cluster, replace_n4_with_n5()).await.wait().await.unwrap_err();
+    (cluster, recorder, stopped)
+}
+
 #[tokio::test]
-async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
+async fn failed_hook_stops_the_operation_with_its_error() {
     // A faulty hook panics with "a bug", fails with "503 from the balancer", or blocks past its deadline.
     for (hook, fault, error) in [
         (Hook::Joined, Fault::Panics, "joined hook for n5 (node 5) failed: it panicked: a bug"),
@@ -182,15 +196,24 @@ async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
         (Hook::Removed, Fault::Fails, "503"),
     ] {
         let world = four_members_and_two_empty_hosts();
-        let faulty = Recorder {
-            deadline: Duration::from_millis(20),
-            ..Recorder::with_faults(&world, &[(hook, fault)])
-        };
-        let (cluster, recorder) = cluster_with_hooks(faulty).await;
 
-        let stopped = start(&cluster, replace_n4_with_n5()).await.wait().await.unwrap_err();
+        let (_, _, stopped) = replace_n4_until_hook_fails(&world, hook, fault).await;
+
         assert_eq!(stopped.reason(), Some(StopReason::Hook), "{stopped}");
         assert!(stopped.to_string().contains(error), "{stopped}");
+    }
+}
+
+#[tokio::test]
+async fn failed_hook_holds_the_operation_up_until_a_resume_runs_it_successfully() {
+    for (hook, fault) in [
+        (Hook::Joined, Fault::Panics),
+        (Hook::Leaving, Fault::Fails),
+        (Hook::Leaving, Fault::Blocks),
+        (Hook::Removed, Fault::Fails),
+    ] {
+        let world = four_members_and_two_empty_hosts();
+        let (cluster, recorder, _) = replace_n4_until_hook_fails(&world, hook, fault).await;
 
         // Resuming through a `Cluster` that has no hooks does not skip the failed one.
         let progressed = cluster.status().await.unwrap().last_progress.unwrap();
@@ -201,7 +224,7 @@ async fn failed_hook_stops_the_operation_and_is_retried_on_resume() {
         assert_eq!(
             cluster.status().await.unwrap().last_progress,
             Some(progressed),
-            "a resume is no progress"
+            "the resume must make no progress"
         );
 
         // Only the hook `removed` comes after the stop of n4.
@@ -224,11 +247,18 @@ async fn plan_is_refused_if_its_hook_steps_differ_from_the_configured_hooks() {
         let plan = planner.plan_within(replace_n4_with_n5(), PATIENCE).await.unwrap();
         assert!(matches!(starter.start(plan).await, Err(Error::Refused(_))));
     }
+}
 
-    // The plan checker also rejects a stop that comes before its hook.
+#[tokio::test]
+async fn plan_checker_rejects_a_stop_that_comes_before_its_hook() {
+    let world = four_members_and_two_empty_hosts();
+    let with_hooks = cluster_with_hooks(Recorder::new(&world)).await.0;
     let mut plan = Plan::clone(&with_hooks.plan(replace_n4_with_n5()).await.unwrap());
+
+    // The step before the stop runs the `leaving` hook.
     let stop = plan.steps.iter().position(|step| matches!(step, Step::Stop { .. })).unwrap();
     plan.steps.swap(stop - 1, stop);
+
     let no_observation = None;
     assert!(check(&plan, no_observation).iter().any(|violation| violation.rule == "hooks-as-asked"));
 }
@@ -252,8 +282,37 @@ async fn a_node_that_is_recommissioned_during_its_hook_is_not_stopped() {
     assert!(recorder.successful_calls().ends_with("joined n4"), "{}", recorder.successful_calls());
 }
 
+/// Undoes a removal of n4 whose `leaving` hook blocks, and returns the report of the undo.
+async fn undo_and_release_hook_once_n4_is_a_member(
+    cluster: &Cluster,
+    operation: &Operation,
+    recorder: &Recorder,
+) -> String {
+    let (undone, ()) = tokio::join!(operation.undo(), async {
+        while cluster.status().await.unwrap().members < 4 {
+            tokio::task::yield_now().await;
+        }
+        recorder.release.notify_one();
+    });
+    undone.unwrap().to_string()
+}
+
 #[tokio::test]
-async fn undo_recommissions_while_a_hook_runs_and_reports_a_failed_hook() {
+async fn undo_recommissions_without_waiting_for_a_running_hook() {
+    let world = four_members_and_two_empty_hosts();
+    let (cluster, recorder) =
+        cluster_with_hooks(Recorder::with_faults(&world, &[(Hook::Leaving, Fault::Blocks)])).await;
+    let operation = start(&cluster, Change::remove(["n4"])).await;
+    recorder.blocked.notified().await;
+
+    // This would hang if the recommission waited for the hook.
+    let undone = undo_and_release_hook_once_n4_is_a_member(&cluster, &operation, &recorder).await;
+
+    assert!(recorder.successful_calls().starts_with("leaving n4"), "{undone}");
+}
+
+#[tokio::test]
+async fn undo_reports_a_failed_joined_hook() {
     let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(
         &world,
@@ -263,18 +322,10 @@ async fn undo_recommissions_while_a_hook_runs_and_reports_a_failed_hook() {
     let operation = start(&cluster, Change::remove(["n4"])).await;
     recorder.blocked.notified().await;
 
-    // Release the hook only after the undo has made n4 a member again.
-    let (undone, ()) = tokio::join!(operation.undo(), async {
-        while cluster.status().await.unwrap().members < 4 {
-            tokio::task::yield_now().await;
-        }
-        recorder.release.notify_one();
-    });
+    let undone = undo_and_release_hook_once_n4_is_a_member(&cluster, &operation, &recorder).await;
 
     // The undo runs `joined` for the node that it has brought back, and that hook is set to fail.
-    let undone = undone.unwrap().to_string();
     assert!(undone.contains("the joined hook for n4 (node 4) failed"), "{undone}");
-    assert!(recorder.successful_calls().starts_with("leaving n4"), "{undone}");
 }
 
 #[tokio::test]
@@ -328,7 +379,7 @@ async fn failed_joined_hook_is_dropped_once_its_node_is_removed() {
 }
 
 #[tokio::test]
-async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
+async fn neither_a_blocked_nor_a_failed_hook_keeps_a_dead_node_from_being_replaced() {
     let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) = cluster_with_hooks(Recorder::with_faults(
         &world,
@@ -344,11 +395,12 @@ async fn replacing_a_dead_node_moves_replicas_without_waiting_for_hooks() {
     until(&operation, |now| now.waiting_for.as_ref().is_some_and(|what| what.contains("hook"))).await;
     assert_eq!(world.cluster().replica_count(NodeId(4)), 0);
 
-    // The resume after a crash runs `joined` again, which is now released. The failure of `leaving` is only
-    // reported.
+    // The process crashes during that hook. The resume runs it again, and this time it returns.
     cluster.simulate_crash().await;
     recorder.release.notify_one();
     let proof = cluster.resume(&newest(&cluster).await).await.unwrap().wait().await.unwrap();
+
+    // The `leaving` hook has failed, but the repair only reports that, and goes on to `removed`.
     assert!(proof.to_string().contains("the leaving hook for n4 (node 4) failed"), "{proof}");
     assert_eq!(recorder.successful_calls(), "joined n5, removed n4 (down)");
 }
@@ -462,7 +514,7 @@ async fn undo_after_the_node_has_stopped_runs_the_removed_hook() {
 }
 
 #[tokio::test]
-async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
+async fn removal_of_a_dead_node_leaves_its_host_alone_if_a_new_member_runs_there() {
     let world = four_members_and_two_empty_hosts();
     let (cluster, recorder) = cluster_with_hooks(Recorder::new(&world)).await;
     assert!(world.kill("n4"));
@@ -475,12 +527,15 @@ async fn a_dead_node_whose_address_a_member_uses_has_no_host_and_no_hooks() {
     until(&operation, |_| !operation.ledger().started.is_empty()).await;
     operation.undo().await.unwrap();
 
-    // The host n4 now belongs to the new node. So the removal of node 4 gives no advice about that host, and
-    // the new node's `joined` stays the only hook that has run.
+    // The host n4 now belongs to the new node, and no longer to node 4.
     let plan = cluster.plan_within(Change::remove([NodeId(4)]).gone(), PATIENCE).await.unwrap();
     assert_eq!(plan.host_of(NodeId(4)), None);
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+
+    // The report has no advice about that host, or about its address in the members' `--join` flags.
     assert!(!report.contains("host n4"), "{report}");
     assert!(!report.contains("--join"), "{report}");
+
+    // The removal has run no hook. The only call is from the join of the new node.
     assert_eq!(recorder.successful_calls(), "joined n4");
 }

@@ -16,23 +16,40 @@ async fn jobs_refuse_removal_of(cluster: &Cluster, host: &str) -> bool {
 }
 
 #[tokio::test]
-async fn export_job_blocks_changes_until_all_members_report_that_it_has_ended() {
+async fn running_export_refuses_a_removal() {
     let world = World::started(6);
     let cluster = Cluster::simulated(&world);
-    let job = world.cluster().add_job("EXPORT", "running", "export");
+    world.cluster().add_job("EXPORT", "running", "export");
+
     assert!(jobs_refuse_removal_of(&cluster, "n6").await);
+}
+
+fn six_members_with_an_interrupted_export() -> World {
+    let world = World::started(6);
+    let job = world.cluster().add_job("EXPORT", "running", "export");
+    world.cluster().interrupt_export(job);
+    world
+}
+
+#[tokio::test]
+async fn interrupted_export_refuses_a_removal_while_a_member_is_down() {
+    let world = six_members_with_an_interrupted_export();
+    assert!(world.kill("n2"));
+    let until_seen_down = Duration::from_secs(20);
+    world.advance(until_seen_down);
 
     // An interrupted export keeps the status "running". A member that does not answer may still run it.
-    world.cluster().interrupt_export(job);
-    let without_n2 = world.fork();
-    assert!(without_n2.kill("n2"));
-    let until_seen_down = Duration::from_secs(20);
-    without_n2.advance(until_seen_down);
-    assert!(jobs_refuse_removal_of(&Cluster::simulated(&without_n2), "n6").await);
+    assert!(jobs_refuse_removal_of(&Cluster::simulated(&world), "n6").await);
+}
 
-    // With all members up, it is known that none runs the export.
+#[tokio::test]
+async fn interrupted_export_refuses_no_removal_while_all_members_are_up() {
+    let cluster = Cluster::simulated(&six_members_with_an_interrupted_export());
+
+    // The job keeps the status "running", but every member reports that it does not run the export.
     assert_eq!(cluster.status().await.unwrap().jobs_running, Some(0));
-    // The removal of n5 also shows that the removed n6, which no longer answers, does not block a change.
+
+    // During the second removal, n6 no longer answers. That does not matter, since it is no member.
     for host in ["n6", "n5"] {
         let plan = cluster.plan_within(Change::remove([host]), PATIENCE).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();

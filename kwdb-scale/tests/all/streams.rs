@@ -79,25 +79,41 @@ async fn an_enabled_stream_refuses_every_change_unless_it_is_ignored() {
         let ignoring = cluster.plan_within(change.streams(Streams::Ignore), PATIENCE).await.unwrap();
         assert!(warns_of_streams(&ignoring));
     }
+}
 
-    // A change that does nothing is not refused.
+#[tokio::test]
+async fn enabled_stream_does_not_refuse_a_change_that_does_nothing() {
+    let world = four_members_and_two_empty_hosts();
+    let cluster = Cluster::simulated(&world);
+    world.cluster().enable_stream("s");
+
     assert!(cluster.plan(Change::members(["n1", "n2", "n3", "n4"])).await.unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn ignoring_streams_changes_the_plan_id_and_is_kept_in_cures() {
+async fn ignoring_streams_changes_the_plan_id() {
     let cluster = Cluster::simulated(&four_members_and_two_empty_hosts());
     let change = Change::remove(["n4"]);
     let plain = cluster.review(ReviewRequest::new(change.clone()).patience(PATIENCE)).await.unwrap();
-    let ignoring = cluster.review(change.clone().streams(Streams::Ignore)).await.unwrap();
+    let ignoring = cluster.review(change.streams(Streams::Ignore)).await.unwrap();
 
     // Both plans use one observation, so that only the request differs.
     let details = cluster.details(&plain.observation).await;
     let id_of = |request| plan_with(&plain.observation, &details, request, cluster.policy()).unwrap().id;
     assert_ne!(id_of(&plain.request), id_of(&ignoring.request));
+}
+
+#[test]
+fn refusing_streams_again_restores_the_default_change() {
+    let change = Change::remove(["n4"]);
 
     let back_to_default = change.clone().streams(Streams::Ignore).streams(Streams::Refuse);
     assert_eq!(back_to_default, change);
+}
+
+#[tokio::test]
+async fn cure_of_a_change_that_ignores_streams_ignores_them_too() {
+    let cluster = Cluster::simulated(&four_members_and_two_empty_hosts());
 
     // Too few members would remain. The cure is a replacement that still ignores streams.
     let refused = cluster.plan(Change::remove(["n3", "n4"]).streams(Streams::Ignore)).await.unwrap_err();
@@ -117,36 +133,51 @@ async fn a_stream_enabled_after_planning_refuses_the_start() {
     assert_eq!(stopped.reason(), Some(StopReason::Refused));
 }
 
+/// Returns changes that end with a join, a stop and a drain, each with the number of that action's host.
+fn changes_with_host_of_last_action() -> [(Change, u16); 3] {
+    let drain = Options { drain: true, ..Options::default() };
+    [(Change::add(["n5", "n6"]), 6), (Change::remove(["n4"]), 4), (Change::remove(["n4"]).options(drain), 4)]
+}
+
+fn is_serving(world: &World, host: u16) -> bool {
+    world.cluster().gateway(&SimHost::numbered(host).address).is_ok()
+}
+
 #[tokio::test]
 async fn a_stream_enabled_meanwhile_stops_the_next_join_drain_or_stop() {
-    let drain = Options { drain: true, ..Options::default() };
-
-    for (change, held_back_host) in [
-        (Change::add(["n5", "n6"]), 6),
-        (Change::remove(["n4"]), 4),
-        (Change::remove(["n4"]).options(drain), 4),
-    ] {
+    for (change, host) in changes_with_host_of_last_action() {
         let world = four_members_and_two_empty_hosts();
         let cluster = Cluster::simulated(&world);
-        let address = SimHost::numbered(held_back_host).address;
-        let disabled_at = add_disabled_stream(&world);
-        let is_serving = || world.cluster().gateway(&address).is_ok();
-        let was_serving = is_serving();
+        add_disabled_stream(&world);
+        let was_serving = is_serving(&world, host);
 
+        // The stream is enabled after the first of two joins, or as soon as the leaving node is marked.
         let stopped =
             start_and_enable_stream_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
-        assert_eq!(stopped.reason(), Some(StopReason::Streams), "{stopped}");
-        assert_eq!(is_serving(), was_serving, "the action must be held back: {stopped}");
 
-        // A plain resume stops again. One that ignores streams finishes, and reports since when the stream's
-        // target may lack rows.
+        assert_eq!(stopped.reason(), Some(StopReason::Streams), "{stopped}");
+        assert_eq!(is_serving(&world, host), was_serving, "the action must be held back: {stopped}");
+    }
+}
+
+#[tokio::test]
+async fn change_that_a_stream_has_stopped_finishes_only_if_its_resume_ignores_streams() {
+    for (change, host) in changes_with_host_of_last_action() {
+        let world = four_members_and_two_empty_hosts();
+        let cluster = Cluster::simulated(&world);
+        let disabled_at = add_disabled_stream(&world);
+        let was_serving = is_serving(&world, host);
+        start_and_enable_stream_meanwhile(&world, &cluster, change).await.wait().await.unwrap_err();
+
         let [unfinished] = cluster.unfinished().await.unwrap().try_into().unwrap();
         let again = cluster.resume(unfinished.past()).await.unwrap().wait().await.unwrap_err();
         assert_eq!(again.reason(), Some(StopReason::Streams));
 
         let options = ResumeOptions::default().ignore_streams();
         let report = cluster.resume_with(unfinished.past(), options).await.unwrap().wait().await.unwrap();
-        assert_ne!(is_serving(), was_serving, "the node must have joined or stopped now");
+        assert_ne!(is_serving(&world, host), was_serving, "the node must have joined or stopped now");
+
+        // The report says that the stream's target may lack rows since shortly before it was disabled.
         assert_eq!(
             disabled_at.duration_since(rows_missing_since(&report.to_string())).as_secs(),
             REPORT_MARGIN_SECONDS,
@@ -201,6 +232,8 @@ async fn final_report_says_since_when_disabled_streams_miss_rows() {
     assert!(!warns_of_streams(&plan));
 
     let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
+
+    // A stream also loses the rows since its last checkpoint, so the report dates the gap a little earlier.
     assert_eq!(
         disabled_at.duration_since(rows_missing_since(&report)).as_secs(),
         REPORT_MARGIN_SECONDS,
