@@ -51,10 +51,9 @@ async fn join_times_out_and_shows_the_log_of_the_node() {
 
 #[tokio::test]
 async fn join_fails_early_if_the_node_process_exits() {
+    // The members reject the certificate of n4, so it keeps waiting to join. After 60 s it is killed.
     let kill_n4_after_a_minute =
         |world: &World| assert!(world.cluster().kill_node(&SimHost::numbered(4).address));
-
-    // The rejected certificate keeps n4 from joining. The closure is called 60 s after the start.
     let (reason, text, seconds) = join_with_rejected_certificate(kill_n4_after_a_minute).await;
 
     assert_eq!(reason, StopReason::ActFailed, "{text}");

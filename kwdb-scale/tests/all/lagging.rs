@@ -51,7 +51,7 @@ enum Mark {
 }
 
 /// Returns an edit that keeps showing this state of the mark for `LAG` after it has ended.
-fn lingering(state: Mark) -> impl Fn(&mut Answer) + Send + Sync {
+fn keep_showing(state: Mark) -> impl Fn(&mut Answer) + Send + Sync {
     let old_flag = state == Mark::Set;
     let shown_until = Mutex::new(None);
     move |answer| {
@@ -90,15 +90,17 @@ async fn run_and_log_for(time: Duration, world: &World, operation: &Operation) -
     text
 }
 
+/// If a member fails while five shrink to four, KWDB drops live replicas. The operation's guard prevents
+/// that: it recommissions the leaving node, which clears its decommission mark.
 #[tokio::test(start_paused = true)]
 async fn recommission_is_not_repeated_while_its_effect_spreads() {
-    // The death of n3 makes the guard recommission the leaving node.
+    // n3 dies as soon as the leaving n5 is marked.
     let world = World::started(5);
     world.when(is_marked, |model| assert!(model.kill_node(&SimHost::numbered(3).address)));
     let control = Arc::new(Faulty::new(&world, world.ports().control));
 
     // The members go on showing the mark for four seconds after it is cleared. `control` only counts calls.
-    let still_marked = lingering(Mark::Set);
+    let still_marked = keep_showing(Mark::Set);
     let builder = with_control(with_edited_answers(&world, still_marked), &control);
     let operation = start(builder, Change::remove([N5]).pace(Pace::Server)).await;
     run_and_log_for(MINUTE, &world, &operation).await;
@@ -114,7 +116,7 @@ async fn repair_waits_for_the_effect_of_a_mark_that_has_reported_an_error() {
     let fault = Fault::LoseAnswer(PortErrorKind::CommandFailed);
     let control = Arc::new(Faulty::new(&world, world.ports().control).with(Call::Mark, Which::Nth(1), fault));
 
-    let not_yet_marked = lingering(Mark::Unset);
+    let not_yet_marked = keep_showing(Mark::Unset);
     let builder = with_control(with_edited_answers(&world, not_yet_marked), &control);
     let repair = start(builder, Change::remove([N5]).gone()).await;
     repair.wait().await.expect("the error of the mark must not stop the repair");
@@ -131,35 +133,51 @@ fn queue_that_records_times(world: &World, times: Arc<Mutex<Vec<Timestamp>>>) ->
     Arc::new(queue)
 }
 
-/// A scale-in stops nudging ranges when any member no longer shows the leaving node's mark.
+/// Runs a removal of n5 for 20 s, and returns the times of its requests to move ranges. From the first
+/// request on, `edit` changes the members' answers.
+async fn times_of_move_requests(edit: impl Fn(&mut Answer) + Send + Sync + 'static) -> Vec<Timestamp> {
+    let world = World::started(5);
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let requests_so_far = requests.clone();
+    let builder = with_edited_answers(&world, move |answer| {
+        if !requests_so_far.lock().unwrap().is_empty() {
+            edit(answer);
+        }
+    });
+
+    let queue = queue_that_records_times(&world, requests.clone());
+    let builder = builder.ports(move |ports| Ports { queue: Some(queue.clone()), ..ports });
+    let operation = start(builder, Change::remove([N5])).await;
+    run_and_log_for(MINUTE / 3, &world, &operation).await;
+
+    requests.lock().unwrap().clone()
+}
+
 #[tokio::test(start_paused = true)]
-async fn ranges_are_hurried_only_while_every_member_shows_the_mark() {
-    for n4_hides_mark in [false, true] {
-        let world = World::started(5);
-        let nudges = Arc::new(Mutex::new(Vec::new()));
+async fn scale_in_keeps_requesting_moves_while_every_member_shows_the_mark() {
+    let leave_answers_unchanged = |_: &mut Answer| {};
 
-        // In the second case, n4's answers lack the mark from the first nudge on.
-        let nudges_so_far = nudges.clone();
-        let builder = with_edited_answers(&world, move |answer| {
-            let is_hiding = n4_hides_mark && answer.gateway == SimHost::numbered(4).address;
-            if is_hiding
-                && !nudges_so_far.lock().unwrap().is_empty()
-                && let Some(mark) = mark_in(answer)
-            {
-                *mark = false;
-            }
-        });
+    let times = times_of_move_requests(leave_answers_unchanged).await;
 
-        let queue = queue_that_records_times(&world, nudges.clone());
-        let builder = builder.ports(move |ports| Ports { queue: Some(queue.clone()), ..ports });
-        let operation = start(builder, Change::remove([N5])).await;
-        run_and_log_for(MINUTE / 3, &world, &operation).await;
+    let soon_after_first_request = times[0] + LAG;
+    assert!(times.iter().any(|at| *at >= soon_after_first_request), "{times:?}");
+}
 
-        // The operation gets `LAG`, four seconds, to notice that n4 hides the mark.
-        let nudges = nudges.lock().unwrap();
-        let have_nudges_ceased = nudges.iter().all(|at| *at < nudges[0] + LAG);
-        assert_eq!(have_nudges_ceased, n4_hides_mark, "{nudges:?}");
-    }
+#[tokio::test(start_paused = true)]
+async fn scale_in_stops_requesting_moves_once_a_member_no_longer_shows_the_mark() {
+    // From the first request to move a range on, n4 answers that the leaving n5 is not being decommissioned.
+    let hide_mark_on_n4 = |answer: &mut Answer| {
+        if answer.gateway == SimHost::numbered(4).address
+            && let Some(mark) = mark_in(answer)
+        {
+            *mark = false;
+        }
+    };
+
+    let times = times_of_move_requests(hide_mark_on_n4).await;
+
+    let soon_after_first_request = times[0] + LAG;
+    assert!(times.iter().all(|at| *at < soon_after_first_request), "{times:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,7 +201,7 @@ async fn range_that_keeps_a_surplus_replica_stops_the_removal_only_after_the_sta
 }
 
 #[tokio::test(start_paused = true)]
-async fn repair_sends_no_mark_that_an_upgrade_bars() {
+async fn repair_of_a_node_that_died_during_its_upgrade_waits_until_kwdb_accepts_the_mark() {
     let world = World::started(5);
 
     // n5 dies during its upgrade. KWDB then rejects all marks until
@@ -195,11 +213,11 @@ async fn repair_sends_no_mark_that_an_upgrade_bars() {
     let builder = with_control(ClusterBuilder::simulated(&world), &control);
     start(builder, Change::remove([N5]).gone()).await.wait().await.unwrap();
 
-    assert_eq!(control.count(Call::Mark), 1, "a mark that comes too early fails, and is repeated");
+    assert_eq!(control.count(Call::Mark), 1, "the first mark must be late enough to succeed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn repair_goes_on_if_someone_raises_the_dead_time_at_once() {
+async fn repair_reports_that_someone_else_has_raised_the_setting_that_it_lowered() {
     let world = World::started(3);
     world.add_host(SimHost::numbered(4));
     world.kill("n3");
@@ -218,7 +236,7 @@ async fn repair_goes_on_if_someone_raises_the_dead_time_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn host_that_answers_is_not_called_silent() {
+async fn scale_in_does_not_report_the_host_of_its_stopped_node_as_unreachable() {
     let world = World::started(4);
     let operation = start(ClusterBuilder::simulated(&world), Change::remove(["n4"])).await;
 

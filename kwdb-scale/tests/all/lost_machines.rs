@@ -35,30 +35,39 @@ async fn resume_stating_gone(cluster: &Cluster, machine: &str) -> Result<kwdb_sc
     cluster.unfinished().await?.remove(0).resume_with(ResumeOptions::default().gone([machine])).await
 }
 
-#[tokio::test(start_paused = true)]
-async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
+/// Stops the removal of one of four members halfway. Its raised rate gives it a setting to restore.
+async fn stopped_removal_of_n4_at_a_raised_rate() -> (World, Cluster, Arc<Removals>) {
     let world = World::started(4);
     world.cluster().create_table(TableSpec::new("app", "rows", 30)).unwrap();
     world.advance(Duration::from_secs(900));
     let removals = Arc::new(Removals::default());
     let cluster = ClusterBuilder::simulated(&world).hooks(removals.clone()).build().await.unwrap();
 
-    // The scale-in is stopped halfway. It has raised the rate, which gives it a setting to restore.
     let change = Change::remove(["n4"]).pace(Pace::Server).rate("64MiB".parse().unwrap());
     let operation = cluster.start(cluster.plan(change).await.unwrap()).await.unwrap();
     until_replicas_move(&operation).await;
     operation.stop().await.unwrap_err();
+    (world, cluster, removals)
+}
+
+#[tokio::test(start_paused = true)]
+async fn resume_refuses_to_treat_a_live_or_remaining_node_as_gone() {
+    let (_, cluster, _) = stopped_removal_of_n4_at_a_raised_rate().await;
 
     // n4 is still live and n3 is not leaving, so neither can be stated to be gone.
     for live_or_staying in ["n4", "n3"] {
         assert!(matches!(resume_stating_gone(&cluster, live_or_staying).await, Err(Error::Refused(_))));
     }
+}
 
-    // The machine of n4 stops answering. A plain resume does not assume that it is gone, but suggests
-    // `--gone`.
+#[tokio::test(start_paused = true)]
+async fn plain_resume_stops_with_the_advice_to_state_that_the_lost_machine_is_gone() {
+    let (world, cluster, _) = stopped_removal_of_n4_at_a_raised_rate().await;
     lose_machine(&world, 4);
+
     let operation = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
     let stopped = operation.wait().await.unwrap_err();
+
     let warnings = operation.warnings();
     assert!(
         warnings.iter().any(|w| w.kind == WarningKind::NodeDown && w.text.contains("--gone n4")),
@@ -66,8 +75,17 @@ async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
     );
     let cure = Cure::ResumeIfGone { id: operation.id(), machines: vec![NodeRef::from("n4")] };
     assert!(stopped.outlook().cures.contains(&cure), "{:?}", stopped.outlook());
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_in_ends_as_done_once_its_lost_machine_is_stated_to_be_gone() {
+    let (world, cluster, removals) = stopped_removal_of_n4_at_a_raised_rate().await;
+    lose_machine(&world, 4);
+    let plain_resume = cluster.unfinished().await.unwrap().remove(0).resume().await.unwrap();
+    plain_resume.wait().await.unwrap_err();
 
     resume_stating_gone(&cluster, "n4").await.unwrap().wait().await.unwrap();
+
     assert_eq!(world.cluster().stored_setting(RECOVERY_RATE), None, "the raised rate is reset");
     assert_eq!(*removals.were_gone.lock().unwrap(), [true], "the `removed` hook is told that n4 is gone");
 }

@@ -71,7 +71,7 @@ impl Moment {
     }
 
     /// Cuts a link from this moment on, for a while.
-    fn cut(&self, world: &World, link: Link, length: Duration) {
+    fn then_cut(&self, world: &World, link: Link, length: Duration) {
         let [began, ended] = [self.clone(), self.clone()];
         let healed = link.clone();
         world.when(move |_| began.at.get().is_some(), move |model| model.cut(link));
@@ -115,9 +115,11 @@ fn time_of_first_line_with(lines: &[(Timestamp, String)], words: &str) -> Option
     lines.iter().find(|(_, line)| line.contains(words)).map(|(at, _)| *at)
 }
 
+/// If a member fails while five shrink to four, KWDB drops live replicas. The operation's guard prevents
+/// that: it recommissions the leaving node, which clears its decommission mark.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn guard_acts_at_once_whichever_member_is_cut_off() {
+async fn guard_recommissions_within_seconds_whichever_member_is_cut_off() {
     // At the mark of n5, the member `victim` is cut off from the other nodes. The member `hidden` stays
     // healthy, but the operation cannot reach it.
     let none_hidden = None;
@@ -125,9 +127,9 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
     for (victim, hidden) in [(1, none_hidden), (2, none_hidden), (4, none_hidden), (3, n1_hidden)] {
         let world = settled_members(5);
         let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
-        marked.cut(&world, Link::Peers(address(victim)), seconds(120));
-        if let Some(gateway) = hidden {
-            marked.cut(&world, Link::Node(address(gateway)), seconds(120));
+        marked.then_cut(&world, Link::Peers(address(victim)), seconds(120));
+        if let Some(hidden) = hidden {
+            marked.then_cut(&world, Link::Node(address(hidden)), seconds(120));
         }
 
         let victim = NodeId(victim.into());
@@ -135,7 +137,7 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
             marked.then(&world, move |model| model.membership_status(victim) != Some(MembershipStatus::Live));
         let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
 
-        // Without nudges, ranges take minutes to drop replicas, and the guard watches for that long.
+        // Without move requests, ranges take minutes to drop replicas, and the guard watches for that long.
         let cluster = connect(&world, without_move_requests).await;
         let operation = start(&cluster, Change::remove(["n5"])).await;
         let lines = assert_finishes(operation).await;
@@ -151,17 +153,20 @@ async fn guard_acts_at_once_whichever_member_is_cut_off() {
     }
 }
 
-/// At the mark of n5, n3 is cut off and n5 drops out of gossip. n5 is still live, so its mark is cleared.
+/// If a member fails while five shrink to four, the operation's guard recommissions the leaving node, unless
+/// that node is dead. A node that is only missing from gossip is not dead.
 #[tokio::test(start_paused = true)]
-async fn guard_recommissions_a_leaving_node_that_only_gossip_misses() {
+async fn guard_recommissions_a_live_leaving_node_even_if_it_is_missing_from_gossip() {
     let world = settled_members(5);
+
+    // As soon as n5 is marked, n3 is cut off from its peers, and n5 drops out of gossip for 30 s.
     let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
-    marked.cut(&world, Link::Peers(address(3)), seconds(120));
+    marked.then_cut(&world, Link::Peers(address(3)), seconds(120));
     world.when(|model| is_marked(model, NodeId(5)), |model| model.miss_in_gossip(NodeId(5), seconds(30)));
 
     let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
 
-    // Without nudges, ranges take minutes to drop replicas, and the guard watches for that long.
+    // Without move requests, ranges take minutes to drop replicas, and the guard watches for that long.
     let cluster = connect(&world, without_move_requests).await;
     let operation = start(&cluster, Change::remove(["n5"])).await;
     let lines = assert_finishes(operation).await;
@@ -179,19 +184,21 @@ pub(crate) fn cut_off_n3_at_each_mark_of_n5(world: &World, times: usize) -> Vec<
     let mut cleared = Moment::at_once(world);
     for _ in 0..times {
         let marked = cleared.then(world, |model| is_marked(model, NodeId(5)));
-        marked.cut(world, Link::Peers(address(3)), OUTAGE_OF_N3);
+        marked.then_cut(world, Link::Peers(address(3)), OUTAGE_OF_N3);
         cleared = marked.then(world, |model| !is_marked(model, NodeId(5)));
         marks.push(marked);
     }
     marks
 }
 
+/// If a member fails while five shrink to four, the operation's guard clears the mark of the leaving node. It
+/// marks that node again once the members have been healthy for 30 s, but only a few times.
 #[tokio::test(start_paused = true)]
-async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark() {
+async fn guard_limits_how_often_a_node_is_marked_while_a_member_keeps_failing() {
     let world = settled_members(5);
     let failures = 4;
     let marks = cut_off_n3_at_each_mark_of_n5(&world, failures);
-    // Without nudges, ranges take minutes to drop replicas, and the guard watches for that long.
+    // Without move requests, ranges take minutes to drop replicas, and the guard watches for that long.
     let cluster = connect(&world, without_move_requests).await;
 
     // Each failure of n3 makes the guard clear the mark. The first run gives up after three marks, and the
@@ -209,9 +216,9 @@ async fn guard_stops_after_three_recommissions_and_each_resume_allows_one_mark()
     operation.wait().await.unwrap();
 
     // Each new mark has waited until n3 was back, and had stayed healthy for a while.
-    let probation = seconds(30);
+    let healthy_for = seconds(30);
     for (earlier, later) in marks.iter().zip(marks.iter().skip(1)) {
-        assert!(later.time() >= earlier.time() + OUTAGE_OF_N3 + probation);
+        assert!(later.time() >= earlier.time() + OUTAGE_OF_N3 + healthy_for);
     }
 }
 
@@ -266,32 +273,59 @@ impl DecommissionControl for HoldsFirstCall {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn guard_asks_the_next_member_and_marks_again_only_after_the_late_call() {
+/// The moments of a removal of n5 in which n3 fails.
+struct GuardTimes {
+    marked: Timestamp,
+    n3_seen_down: Timestamp,
+    cleared: Timestamp,
+    marked_again: Timestamp,
+}
+
+/// Removes one of five members. n3 is cut off for 40 s at the mark, so the guard recommissions n5. Its first
+/// call is held on a link that is cut.
+async fn remove_n5_while_n3_fails_and_first_recommission_is_held() -> GuardTimes {
     let world = settled_members(5);
     let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
-    marked.cut(&world, Link::Peers(address(3)), seconds(40));
+    marked.then_cut(&world, Link::Peers(address(3)), seconds(40));
     let down =
         marked.then(&world, |model| model.membership_status(NodeId(3)) != Some(MembershipStatus::Live));
     let cleared = marked.then(&world, |model| !is_marked(model, NodeId(5)));
     let marked_again = cleared.then(&world, |model| is_marked(model, NodeId(5)));
 
-    // The loss of n3 makes the guard recommission n5. Its first call is held on a link that is cut.
     let cluster = HoldsFirstCall::connect(&world, Held::Recommission).await;
     let operation = start(&cluster, Change::remove(["n5"])).await;
     assert_finishes(operation).await;
 
-    assert!(cleared.time() <= down.time() + seconds(6), "another member must clear the mark at once");
+    GuardTimes {
+        marked: marked.time(),
+        n3_seen_down: down.time(),
+        cleared: cleared.time(),
+        marked_again: marked_again.time(),
+    }
+}
 
-    // n3 is back after 40 s, but the held recommission could still arrive and clear a new mark. So n5 is
-    // marked again only when the link has healed, and the member behind it has then been a witness for
-    // `act_deadline`.
-    let act_deadline = seconds(30);
-    assert!(marked_again.time() >= marked.time() + CALL_IS_HELD_FOR + act_deadline);
+/// The failure of n3 makes the operation's guard recommission n5. That call is held on a broken link for
+/// minutes.
+#[tokio::test(start_paused = true)]
+async fn guard_recommissions_through_another_member_if_the_first_does_not_answer() {
+    let times = remove_n5_while_n3_fails_and_first_recommission_is_held().await;
+
+    assert!(times.cleared <= times.n3_seen_down + seconds(6), "another member must clear the mark at once");
+}
+
+/// A brief failure of n3 makes the operation's guard recommission n5. Its first call is held on a broken link
+/// for minutes, and would clear a new mark when it arrives.
+#[tokio::test(start_paused = true)]
+async fn guard_does_not_mark_again_while_an_earlier_recommission_may_still_arrive() {
+    let times = remove_n5_while_n3_fails_and_first_recommission_is_held().await;
+
+    let link_healed = times.marked + CALL_IS_HELD_FOR;
+    let time_for_the_call_to_arrive = seconds(30);
+    assert!(times.marked_again >= link_healed + time_for_the_call_to_arrive);
 }
 
 #[tokio::test(start_paused = true)]
-async fn undo_outlasts_a_late_mark() {
+async fn undo_leaves_the_node_unmarked_even_if_a_mark_arrives_late() {
     let world = settled_members(4);
 
     // The link to a member is cut just as the first mark is sent, so that call is held on its way.
@@ -343,6 +377,8 @@ fn remove_lost_n5() -> Change {
     Change::remove(["n5"]).gone()
 }
 
+/// A repair marks the dead node only while the other members are live. After a slow poll, its knowledge of
+/// them is out of date, so it must ask them again.
 #[tokio::test(start_paused = true)]
 async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
     let world = settled_members(5);
@@ -357,7 +393,7 @@ async fn dead_node_is_not_marked_if_a_member_is_lost_during_a_slow_poll() {
     let during_poll = world.now() + seconds(3);
     let outage = seconds(200);
     let lost = Moment::when(&world, move |model| model.now() >= during_poll);
-    lost.cut(&world, Link::Peers(address(3)), outage);
+    lost.then_cut(&world, Link::Peers(address(3)), outage);
     let marked = Moment::when(&world, |model| is_marked(model, NodeId(5)));
     assert_finishes(cluster.start(plan).await.unwrap()).await;
 
@@ -391,7 +427,7 @@ async fn machine_that_drops_packets_delays_its_repair_by_less_than_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_with_old_gossip_is_named_and_does_not_hide_the_mark() {
+async fn repair_names_a_cut_off_member_instead_of_waiting_for_it_to_see_the_mark() {
     let world = settled_members(6);
     lose_n5(&world);
     let cluster = Cluster::simulated(&world);
@@ -399,9 +435,9 @@ async fn member_with_old_gossip_is_named_and_does_not_hide_the_mark() {
 
     let soon = world.now() + seconds(30);
 
-    // From now on, n3 still answers us but hears nothing from its peers.
+    // From now on, n3 still answers us but hears nothing from its peers, so it cannot see the mark of n5.
     let from_now = Moment::at_once(&world);
-    from_now.cut(&world, Link::Peers(address(3)), seconds(300));
+    from_now.then_cut(&world, Link::Peers(address(3)), seconds(300));
     let lines = assert_finishes(cluster.start(plan).await.unwrap()).await;
 
     // The progress soon names n3, and no longer waits for members "to agree" on the mark of n5.
@@ -499,7 +535,7 @@ async fn failed_stop_is_reported_and_repeated_soon_after_the_heal() {
     // From the moment that n4 is empty, we cannot reach it to stop it.
     let emptied = Moment::when(&world, |model| model.replica_count(NodeId(4)) == 0);
     let outage = seconds(100);
-    emptied.cut(&world, Link::Node(address(4)), outage);
+    emptied.then_cut(&world, Link::Node(address(4)), outage);
 
     let cluster = Cluster::simulated(&world);
     let operation = start(&cluster, Change::remove(["n4"])).await;
@@ -518,7 +554,7 @@ async fn operator_that_is_cut_off_does_not_blame_the_cluster() {
     let world = settled_members(4);
     let marked = Moment::when(&world, |model| is_marked(model, NodeId(4)));
     for host in 1..=4 {
-        marked.cut(&world, Link::Host(address(host)), seconds(120));
+        marked.then_cut(&world, Link::Host(address(host)), seconds(120));
     }
 
     let cluster = Cluster::simulated(&world);
@@ -530,13 +566,13 @@ async fn operator_that_is_cut_off_does_not_blame_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_witnesses_names_the_missing_members() {
+async fn operation_that_waits_for_healthy_members_names_those_that_are_missing() {
     let world = settled_members(4);
 
     // From the mark on, n1 cannot reach its peers, and we cannot reach n2.
     let marked = Moment::when(&world, |model| is_marked(model, NodeId(4)));
-    marked.cut(&world, Link::Peers(address(1)), seconds(120));
-    marked.cut(&world, Link::Node(address(2)), seconds(120));
+    marked.then_cut(&world, Link::Peers(address(1)), seconds(120));
+    marked.then_cut(&world, Link::Node(address(2)), seconds(120));
 
     let cluster = Cluster::simulated(&world);
     let operation = start(&cluster, Change::remove(["n4"])).await;
@@ -548,22 +584,33 @@ async fn wait_for_witnesses_names_the_missing_members() {
     assert!(lines.iter().any(|(_, line)| names_both(line)), "{lines:#?}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn member_that_is_cut_off_is_not_believed_and_not_called_dead() {
+fn five_members_with_n1_cut_off_from_its_peers() -> Cluster {
     let world = settled_members(5);
     world.cut_off("n1");
     world.advance(seconds(30));
-    let cluster = Cluster::simulated(&world);
+    Cluster::simulated(&world)
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_shows_a_node_that_answers_only_us_as_cut_off() {
+    let cluster = five_members_with_n1_cut_off_from_its_peers();
 
     let observation = cluster.observe().await.unwrap();
     let mut status = cluster.status_of(&observation).await;
     cluster.find_cut_off_nodes(&mut status, &observation).await;
+
     assert_eq!(status.members, 4, "n1 does not count, although it answers");
     let json = serde_json::to_value(&status).unwrap();
     let n1 = &json["nodes"][0];
     assert_eq!(n1["is_cut_off"], true);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_to_remove_a_cut_off_member_as_gone_does_not_call_it_dead() {
+    let cluster = five_members_with_n1_cut_off_from_its_peers();
 
     let refusal = format!("{:?}", cluster.plan(Change::remove(["n1"]).gone()).await.unwrap_err());
+
     assert!(refusal.contains("the members cannot reach it"), "{refusal}");
     assert!(!refusal.contains("just died"), "{refusal}");
 }

@@ -43,34 +43,36 @@ fn replace_n3() -> Change {
     Change::replace(["n3"], ["n8"]).gone().await_balance(false)
 }
 
-#[tokio::test]
-async fn repair_that_only_its_new_host_bars_is_offered_without_that_host() {
-    // The new host n7 has the wrong release, so the replacement is refused. Removing n3 without a replacement
-    // is offered instead, if three members would remain.
-    for members in [4, 3] {
-        let remaining = members - 1;
-        let is_offered = remaining >= 3;
-        let world = lose_n3(settled_members(members));
-        world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(7) });
-        let cluster = Cluster::simulated(&world);
-
-        // The first cure is always for a person. The second, if there is one, only removes n3.
-        let cures = cluster.plan(Change::replace(["n3"], ["n7"]).gone()).await.unwrap_err().cures();
-        assert!(matches!(cures.first(), Some(Cure::Person(_))), "{cures:?}");
-        assert_eq!(cures.len(), if is_offered { 2 } else { 1 }, "{cures:?}");
-
-        if is_offered {
-            let Some(Cure::PlanIfGone(change)) = cures.last().cloned() else { panic!("{cures:?}") };
-            cluster.start(cluster.plan(change).await.unwrap()).await.unwrap().wait().await.unwrap();
-            assert_eq!(ranges_on_n3(&world), []);
-        }
-    }
+fn add_n7_with_the_wrong_release(world: &World) {
+    world.add_host(SimHost { build: Some("V3.1.0".to_owned()), ..SimHost::numbered(7) });
 }
 
-/// KWDB rejects every mark while a node is upgrading, unless that node has been down for
-/// `server.time_until_store_dead` (the "dead time"). An upgrade raises that setting to three hours.
 #[tokio::test]
-async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
+async fn refusal_of_an_unfit_new_host_offers_to_remove_the_dead_node_without_replacing_it() {
+    let world = lose_n3(settled_members(4));
+    add_n7_with_the_wrong_release(&world);
+    let cluster = Cluster::simulated(&world);
+
+    let cures = cluster.plan(Change::replace(["n3"], ["n7"]).gone()).await.unwrap_err().cures();
+
+    let [Cure::Person(_), Cure::PlanIfGone(removal)] = &cures[..] else { panic!("{cures:?}") };
+    cluster.start(cluster.plan(removal.clone()).await.unwrap()).await.unwrap().wait().await.unwrap();
+    assert_eq!(ranges_on_n3(&world), []);
+}
+
+#[tokio::test]
+async fn refusal_of_an_unfit_new_host_offers_no_removal_that_would_leave_two_members() {
+    let world = lose_n3(settled_members(3));
+    add_n7_with_the_wrong_release(&world);
+    let cluster = Cluster::simulated(&world);
+
+    let cures = cluster.plan(Change::replace(["n3"], ["n7"]).gone()).await.unwrap_err().cures();
+
+    assert!(matches!(cures[..], [Cure::Person(_)]), "{cures:?}");
+}
+
+/// Returns four members. The upgrade has raised `server.time_until_store_dead` to three hours.
+fn n3_has_died_during_its_upgrade() -> World {
     let world = settled_members(4);
     world.cluster().set_build(NodeId(3), "V3.1.0");
     world.cluster().begin_upgrade(NodeId(3));
@@ -78,18 +80,43 @@ async fn node_that_died_during_its_upgrade_is_replaced_and_then_bars_marks() {
     world.kill("n3");
     let until_seen_down = Duration::from_secs(20);
     world.advance(until_seen_down);
-    let died = world.now();
+    world
+}
 
-    // A scale-out needs no mark. The repair lowers the dead time while it runs, and so does not wait three
-    // hours.
-    let cluster = Cluster::simulated(&world);
+#[tokio::test]
+async fn node_that_died_during_its_upgrade_does_not_block_a_scale_out() {
+    let cluster = Cluster::simulated(&n3_has_died_during_its_upgrade());
+
+    // An upgrade only makes KWDB reject decommissions, and a scale-out needs none.
     assert!(cluster.plan(Change::add(["n8"])).await.is_ok());
+}
+
+/// KWDB rejects every mark while a node is upgrading, unless that node has been down for
+/// `server.time_until_store_dead` (the "dead time"). An upgrade raises that setting to three hours.
+#[tokio::test]
+async fn node_that_died_during_its_upgrade_is_replaced_without_waiting_for_hours() {
+    let world = n3_has_died_during_its_upgrade();
+    let died = world.now();
+    let cluster = Cluster::simulated(&world);
+
     let plan = cluster.plan(replace_n3()).await.unwrap();
     assert!(plan.findings.iter().any(|finding| finding.check == "gone-upgrading"));
     cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    // The repair has lowered the dead time, but only while it ran.
     assert_eq!(ranges_on_n3(&world), []);
     assert!(world.now() < died + Duration::from_secs(1800), "the repair must not take hours");
     assert_eq!(world.cluster().setting(TIME_UNTIL_DEAD), Some("3h0m0s"));
+}
+
+/// KWDB rejects every mark while a node is upgrading, unless that node has been down for
+/// `server.time_until_store_dead` (the "dead time"). An upgrade raises that setting to three hours.
+#[tokio::test]
+async fn replaced_node_that_died_during_its_upgrade_blocks_scale_ins_for_the_dead_time() {
+    let world = n3_has_died_during_its_upgrade();
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(replace_n3()).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
 
     // The removed node still counts as upgrading until the dead time of three hours has passed.
     world.advance(Duration::from_secs(1800));
@@ -123,19 +150,29 @@ async fn repair_plan_has_finding(cluster: &Cluster, check: &str) -> bool {
 /// The "dead time" is `server.time_until_store_dead`: how long KWDB waits before it treats a node that is
 /// down as dead. A repair lowers it while it runs.
 #[tokio::test]
-async fn plan_warns_of_a_dead_time_that_was_left_low_or_cannot_be_lowered() {
+async fn plan_of_a_repair_warns_of_a_dead_time_that_was_left_low() {
     let world = lose_n3(settled_members(4));
     let cluster = Cluster::simulated(&world);
 
     // Two minutes is the value that a repair sets, so an earlier one seems to have left it behind.
     world.cluster().set_setting(TIME_UNTIL_DEAD, "2m").unwrap();
     assert!(repair_plan_has_finding(&cluster, "dead-time-low").await);
+
     world.cluster().reset_setting(TIME_UNTIL_DEAD).unwrap();
     assert!(!repair_plan_has_finding(&cluster, "dead-time-low").await);
+}
+
+/// The "dead time" is `server.time_until_store_dead`: how long KWDB waits before it treats a node that is
+/// down as dead. A repair lowers it while it runs.
+#[tokio::test]
+async fn plan_of_a_repair_warns_if_the_dead_time_cannot_be_lowered() {
+    let world = lose_n3(settled_members(4));
+    let cluster = Cluster::simulated(&world);
 
     // In a read-only cluster, the repair cannot change the setting.
     world.cluster().set_setting(READ_ONLY, "true").unwrap();
     assert!(repair_plan_has_finding(&cluster, "dead-time-fixed").await);
+
     world.cluster().set_setting(READ_ONLY, "false").unwrap();
     assert!(!repair_plan_has_finding(&cluster, "dead-time-fixed").await);
 }
@@ -153,16 +190,20 @@ async fn with_first_queries_failing(world: &World, kind: PortErrorKind) -> Clust
 }
 
 #[tokio::test]
-async fn patient_plan_outlasts_silent_members_but_not_wrong_credentials() {
+async fn plan_within_tries_again_after_timeouts_whereas_plan_gives_up() {
     let world = lose_n3(settled_members(3));
-
-    // Only the first 20 queries fail. `plan` gives up, whereas `plan_within` tries again after timeouts. It
-    // does not try again after a rejected login.
     let silent = with_first_queries_failing(&world, PortErrorKind::Deadline).await;
+
     assert!(matches!(silent.plan(replace_n3()).await, Err(Error::Unreadable(_))));
     assert!(silent.plan_within(replace_n3(), PATIENCE).await.is_ok());
+}
 
+#[tokio::test]
+async fn plan_within_does_not_try_again_after_a_rejected_login() {
+    let world = lose_n3(settled_members(3));
     let denied = with_first_queries_failing(&world, PortErrorKind::Authentication).await;
+
+    // Only the first queries fail, so further attempts would succeed.
     assert!(matches!(denied.plan_within(replace_n3(), PATIENCE).await, Err(Error::Unreadable(_))));
 }
 
@@ -209,11 +250,10 @@ impl ReplicateQueue for Requests {
     }
 }
 
-/// KWDB keeps the ranges of a dropped time-series database for a day, but cannot copy them to a new node.
-/// They must not hold up the nudges for other ranges.
-#[tokio::test]
-async fn ranges_of_a_dropped_database_are_requested_last() {
+/// Returns three members, of which n3 is dead, with one live and one dropped time-series database.
+fn dead_n3_with_ranges_of_a_dropped_database() -> World {
     let world = settled_members(3);
+
     // The executor lists at most 256 ranges to nudge. Those of "trial" have the lower ids, and would fill
     // that list.
     for (database, ranges) in [("trial", 260), ("live", 20)] {
@@ -221,14 +261,26 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
         world.cluster().create_table(table).unwrap();
     }
     world.cluster().drop_series_database("trial");
-    let world = lose_n3(world);
+    lose_n3(world)
+}
 
+/// KWDB keeps the ranges of a dropped time-series database for a day, but cannot copy them to a new node.
+#[tokio::test]
+async fn repair_has_no_forecast_duration_if_ranges_of_a_dropped_database_must_move() {
+    let cluster = Cluster::simulated(&dead_n3_with_ranges_of_a_dropped_database());
+
+    let review = cluster.review(replace_n3()).await.unwrap();
+
+    assert!(review.forecast.unwrap().duration.known().is_none());
+}
+
+/// KWDB keeps the ranges of a dropped time-series database for a day, but cannot copy them to a new node.
+/// Requests to move them must not hold up the other ranges.
+#[tokio::test]
+async fn repair_requests_the_moves_of_a_dropped_database_last() {
+    let world = dead_n3_with_ranges_of_a_dropped_database();
     let (cluster, requests) = Requests::watch(&world).await;
     let review = cluster.review(replace_n3()).await.unwrap();
-    assert!(
-        review.forecast.as_ref().unwrap().duration.known().is_none(),
-        "ranges that cannot be copied have no duration"
-    );
 
     // A range of a dropped database has no database name.
     let mut dropped = ranges_on_n3(&world);
@@ -236,7 +288,7 @@ async fn ranges_of_a_dropped_database_are_requested_last() {
     let operation = cluster.start(review.into_plan().unwrap()).await.unwrap();
     until(&operation, |_| requests.so_far().contains(&dropped.first().unwrap().range_id)).await;
 
-    // By the first nudge for a dropped range, every other range has moved or is being copied.
+    // By the first request for a dropped range, every other range has moved or is being copied.
     let mut waiting = ranges_on_n3(&world);
     waiting.retain(|range| range.database.is_some() && range.learners.is_empty());
     assert_eq!(waiting, []);
@@ -257,7 +309,7 @@ pub(crate) fn members_with_dead_n3_and_sleeping_ranges(members: u16) -> World {
 }
 
 #[tokio::test]
-async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
+async fn idle_ranges_are_woken_by_the_start_of_a_repair_and_not_by_its_plan() {
     // No client uses the ranges of the table. Those that the dead n3 led "sleep": they elect no new leader
     // until something queries them.
     let world = members_with_dead_n3_and_sleeping_ranges(3);
@@ -269,10 +321,11 @@ async fn repair_wakes_idle_ranges_when_it_starts_and_planning_does_not() {
     until(&operation, |snapshot| snapshot.step > 1).await;
     assert_eq!(world.cluster().sleeping_ranges(), 0, "all are awake by the end of the first step");
 
+    // Now that the ranges are awake, the repair can ask KWDB to move each of them.
     operation.wait().await.unwrap();
     assert!(
         requests.so_far().len() > EXTRA_IDLE_RANGES as usize,
-        "our requests must move the ranges, not KWDB's scanner"
+        "the repair must request hundreds of moves"
     );
 }
 
@@ -317,7 +370,7 @@ async fn repair_is_not_slowed_by_replicate_queues_that_grow() {
 /// lease holders waits for each in turn, and fails. The scale-in must then wake them all at once, with
 /// `Query::Touch`.
 #[tokio::test]
-async fn scale_in_wakes_the_ranges_of_a_list_that_has_failed() {
+async fn scale_in_wakes_many_sleeping_ranges_with_one_query() {
     let world = members_with_dead_n3_and_sleeping_ranges(4);
     world.restart("n3");
 
@@ -381,32 +434,52 @@ async fn start_repair_and_assert_tables_move_before_mark(world: &World, cluster:
     operation
 }
 
-/// The "dead time" is KWDB's setting `server.time_until_store_dead`.
-#[tokio::test]
-async fn plan_lowers_the_dead_time_only_if_the_repair_would_wait_for_it() {
-    let remove_n3 = || Change::remove(["n3"]).gone();
+async fn plan_with_dead_time(world: &World, change: Change, dead_time: &str) -> kwdb_scale::Plan {
+    world.cluster().set_setting(TIME_UNTIL_DEAD, dead_time).unwrap();
+    Cluster::simulated(world).plan(change).await.unwrap()
+}
 
-    // A new node learns that n3 is dead only after the dead time. That matters only for ranges with more than
-    // three replicas, which take five nodes, counting the new one.
-    let lowered = true;
-    let kept = false;
-    for (members, change, configured_dead_time, lowers) in [
-        (3, replace_n3(), "30m", kept),
-        (4, replace_n3(), "30m", lowered),
-        (5, replace_n3(), "30m", lowered),
-        // This is below the two minutes that a repair would set.
-        (4, replace_n3(), "90s", kept),
+fn changes_dead_time(plan: &kwdb_scale::Plan) -> bool {
+    // A plan that lowers the setting also restores it.
+    plan.steps.contains(&Step::RestoreSetting { name: TIME_UNTIL_DEAD.to_owned() })
+}
+
+fn explains_lower_dead_time(plan: &kwdb_scale::Plan) -> bool {
+    plan.findings.iter().any(|finding| finding.check == "gone-known")
+}
+
+/// A new node learns that n3 is dead only after `server.time_until_store_dead` (the "dead time"). A repair
+/// must wait for that if there are at least five nodes, counting the new one.
+#[tokio::test]
+async fn plan_lowers_the_dead_time_if_the_repair_would_wait_for_it() {
+    for members in [4, 5] {
+        let world = lose_n3(settled_members(members));
+
+        let plan = plan_with_dead_time(&world, replace_n3(), "30m").await;
+
+        assert!(changes_dead_time(&plan), "{plan}");
+        assert!(explains_lower_dead_time(&plan), "{plan}");
+    }
+}
+
+/// A repair lowers `server.time_until_store_dead` (the "dead time") to two minutes, so that a new node learns
+/// sooner that n3 is dead. That matters only for ranges with more than three replicas.
+#[tokio::test]
+async fn plan_keeps_the_dead_time_if_lowering_it_would_not_help() {
+    for (members, change, dead_time) in [
+        // In so small a cluster, no range has more than three replicas.
+        (3, replace_n3(), "30m"),
+        // The dead time is below two minutes already.
+        (4, replace_n3(), "90s"),
         // No node joins.
-        (5, remove_n3(), "30m", kept),
+        (5, Change::remove(["n3"]).gone(), "30m"),
     ] {
         let world = lose_n3(settled_members(members));
-        world.cluster().set_setting(TIME_UNTIL_DEAD, configured_dead_time).unwrap();
 
-        // A plan that lowers the setting also restores it, and says why in the finding `gone-known`.
-        let plan = Cluster::simulated(&world).plan(change).await.unwrap();
-        let restore = Step::RestoreSetting { name: TIME_UNTIL_DEAD.to_owned() };
-        assert_eq!(plan.steps.contains(&restore), lowers, "{plan}");
-        assert_eq!(plan.findings.iter().any(|finding| finding.check == "gone-known"), lowers, "{plan}");
+        let plan = plan_with_dead_time(&world, change, dead_time).await;
+
+        assert!(!changes_dead_time(&plan), "{plan}");
+        assert!(!explains_lower_dead_time(&plan), "{plan}");
     }
 }
 
@@ -447,7 +520,7 @@ async fn no_time_is_estimated_from_the_copies_before_the_mark() {
 /// This repair marks n3 only when the new node knows that n3 is dead. The ranges of user tables must not wait
 /// for that: they get their new replicas first.
 #[tokio::test]
-async fn tables_are_repaired_while_the_mark_waits() {
+async fn user_tables_get_new_replicas_before_the_dead_node_is_marked() {
     let world = settled_members(4);
     let series = TableSpec { kind: RangeKind::TimeSeries, ..TableSpec::new("app", "series", 200) };
     world.cluster().create_table(series).unwrap();
@@ -462,7 +535,11 @@ async fn tables_are_repaired_while_the_mark_waits() {
 
     operation.wait().await.unwrap();
     assert_eq!(world.cluster().take_weakened_ranges(), [].into(), "no range drops a replica that it needs");
-    assert_eq!(world.cluster().stored_setting(TIME_UNTIL_DEAD), None, "the dead time is reset");
+    assert_eq!(
+        world.cluster().stored_setting(TIME_UNTIL_DEAD),
+        None,
+        "the repair must reset the setting that it has lowered"
+    );
 }
 
 /// The dead n3 returns before its repair has marked it. The repair stops, and restores
@@ -545,13 +622,15 @@ async fn later_repair_takes_the_dead_time_over_with_its_original_value() {
     }
 }
 
+/// The "dead time" is `server.time_until_store_dead`: how long KWDB waits before it treats a node that is
+/// down as dead.
 #[tokio::test]
-async fn stop_and_status_say_that_the_dead_time_is_low() {
+async fn lowered_dead_time_of_a_stopped_repair_is_reported_until_the_undo() {
     let world = lose_n3(settled_members(4));
     let cluster = cluster_that_can_be_watched(&world).await;
 
     // In a status, the finding `gone-known` says that a repair has lowered the dead time.
-    let is_reported =
+    let is_in_status =
         async || cluster.status().await.unwrap().findings.iter().any(|finding| finding.check == "gone-known");
 
     // Before its mark, the repair lowers the dead time (`TIME_UNTIL_DEAD`) from the default of 30 minutes to
@@ -559,7 +638,7 @@ async fn stop_and_status_say_that_the_dead_time_is_low() {
     let operation = start_repair_and_assert_tables_move_before_mark(&world, &cluster).await;
     let stopped = operation.stop().await.unwrap_err();
     assert!(stopped.evidence().iter().any(|line| line.contains("from 30m0s to 2m0s")));
-    assert!(is_reported().await);
+    assert!(is_in_status().await);
 
     // Whoever asks to stop another node is told of the setting too.
     let answer = cluster.ok_to_stop(kwdb_scale::StopRequest::new(["n2"])).await.unwrap();
@@ -567,7 +646,7 @@ async fn stop_and_status_say_that_the_dead_time_is_low() {
 
     // The undo restores the setting.
     operation.undo().await.unwrap();
-    assert!(!is_reported().await);
+    assert!(!is_in_status().await);
 }
 
 /// While there is no range to nudge, a repair must not flood the cluster with polls.

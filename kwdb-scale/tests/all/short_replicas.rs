@@ -165,16 +165,26 @@ fn short_nodes(warnings: &[Warning]) -> BTreeSet<Option<NodeId>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn scale_out_is_refused_and_its_cure_restores_every_replica() {
+async fn scale_out_is_refused_if_a_node_lacks_rows() {
     for members in [3, 4] {
         let plant = Plant::with_members(members).await;
         plant.lose_rows(NodeId(3));
 
         let refusal = plant.cluster.plan(Change::add(["n9"])).await.unwrap_err();
+
         let text = refusal.to_string();
         assert!(text.contains("node 3 lacks"), "{text}");
         assert!(text.contains("plant.meters"), "{text}");
         assert!(!refusal.is_transient());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cure_for_a_node_that_lacks_rows_restores_every_replica() {
+    for members in [3, 4] {
+        let plant = Plant::with_members(members).await;
+        plant.lose_rows(NodeId(3));
+        let refusal = plant.cluster.plan(Change::add(["n9"])).await.unwrap_err();
 
         // The cure takes n3 out. Its last comparison covers all ranges of the table `plant.meters`.
         let Cure::Plan(cure) = refusal.cures().remove(0) else { panic!("{:?}", refusal.cures()) };
@@ -188,30 +198,45 @@ async fn scale_out_is_refused_and_its_cure_restores_every_replica() {
     }
 }
 
+fn without_balancing(change: Change) -> Change {
+    change.redistribution(Redistribution::OffDuring)
+}
+
 #[tokio::test(start_paused = true)]
-async fn only_the_cure_passes_and_no_advice_contradicts_it() {
+async fn change_that_could_copy_short_replicas_is_refused() {
     let plant = Plant::with_members(5).await;
     plant.lose_rows(NodeId(3));
-    let replace = |old| Change::replace([old], ["n9"]);
-    let without_balancing = |change: Change| change.redistribution(Redistribution::OffDuring);
 
-    // The cure takes out only n3, and lets no balancing copy its short replicas meanwhile.
+    // A safe change takes out only n3, and lets no balancing copy its short replicas meanwhile.
     let removes_another = Change::remove(["n1"]);
     let removes_another_too = Change::remove(["n1", "n3"]);
-    let leaves_balancing_on = replace("n3");
-    let replaces_another = without_balancing(replace("n1"));
+    let leaves_balancing_on = Change::replace(["n3"], ["n9"]);
+    let replaces_another = without_balancing(Change::replace(["n1"], ["n9"]));
     for change in [removes_another, removes_another_too, leaves_balancing_on, replaces_another] {
         assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Refuse, "{change:?}");
     }
+}
 
-    let cures = [Change::remove(["n3"]), without_balancing(replace("n3"))];
+#[tokio::test(start_paused = true)]
+async fn change_that_only_takes_out_the_node_that_lacks_rows_passes_with_a_warning() {
+    let plant = Plant::with_members(5).await;
+    plant.lose_rows(NodeId(3));
+
+    let cures = [Change::remove(["n3"]), without_balancing(Change::replace(["n3"], ["n9"]))];
     for change in cures {
         assert_eq!(plant.severity_of_row_check(change.clone()).await, Severity::Warn, "{change:?}");
     }
+}
 
-    // Balancing is off already, and no finding may advise switching it on.
+#[tokio::test(start_paused = true)]
+async fn plan_does_not_advise_switching_balancing_on_while_a_node_lacks_rows() {
+    let plant = Plant::with_members(5).await;
+    plant.lose_rows(NodeId(3));
     plant.world.cluster().set_setting("kv.allocator.ts_consider_rebalance.enabled", "false").unwrap();
-    let plan = plant.cluster.plan(replace("n3")).await.unwrap();
+
+    let plan = plant.cluster.plan(Change::replace(["n3"], ["n9"])).await.unwrap();
+
+    // Balancing could copy the short replicas of n3.
     assert!(!format!("{:?}", plan.findings).contains("= true"), "{:#?}", plan.findings);
 }
 
@@ -232,20 +257,29 @@ async fn join_that_adds_replicas_is_no_cure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn several_short_nodes_need_an_override_and_the_loss_then_spreads() {
+async fn refusal_knows_no_cure_if_several_nodes_lack_rows() {
     let plant = Plant::with_members(3).await;
     plant.lose_rows(NodeId(2));
     plant.lose_rows(NodeId(3));
-    let change = || Change::replace(["n1"], ["n9"]).await_balance(false);
+    let change = Change::replace(["n1"], ["n9"]).await_balance(false);
 
-    let refusal = plant.cluster.plan(change()).await.unwrap_err();
+    let refusal = plant.cluster.plan(change).await.unwrap_err();
+
     assert!(
         matches!(&*refusal.cures(), [Cure::Person(text)] if text.contains("no cure is known")),
         "{refusal}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn ignoring_short_replicas_spreads_the_loss_to_the_new_node() {
+    let plant = Plant::with_members(3).await;
+    plant.lose_rows(NodeId(2));
+    plant.lose_rows(NodeId(3));
+    let change = Change::replace(["n1"], ["n9"]).await_balance(false);
 
     // With `ShortReplicas::Ignore`, the change runs, and removes n1, which has the only complete replicas.
-    let proof = plant.start(change().short_replicas(ShortReplicas::Ignore)).await.wait().await.unwrap();
+    let proof = plant.start(change.short_replicas(ShortReplicas::Ignore)).await.wait().await.unwrap();
 
     // n2 and n3 each had a short replica of every range. The new node now has short ones too.
     assert!(plant.world.cluster().short_replicas().len() > 2 * RANGES);
@@ -277,14 +311,19 @@ fn repair_drops_the_override() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn doubled_rows_and_a_take_over_only_cause_a_warning() {
+async fn unequal_row_counts_only_cause_a_warning_if_duplicates_are_kept() {
     let plant = Plant::with_members(4).await;
     plant.lose_rows(NodeId(3));
 
     // If duplicates are kept, unequal counts need not mean a loss.
     plant.world.cluster().set_setting("ts.dedup.rule", "keep.experimental").unwrap();
     assert_eq!(plant.severity_of_row_check(Change::add(["n9"])).await, Severity::Warn);
-    plant.world.cluster().reset_setting("ts.dedup.rule").unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_rows_only_cause_a_warning_for_the_take_over_of_a_decommission() {
+    let plant = Plant::with_members(4).await;
+    plant.lose_rows(NodeId(3));
 
     // A decommission that was begun by hand moves replicas already.
     plant.world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
@@ -382,27 +421,55 @@ async fn repair_that_needs_every_member_compares_only_at_its_end() {
     assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn repair_warns_even_if_all_replicas_end_up_equally_short() {
+async fn n3_is_dead_and_n2_lacks_rows() -> Plant {
     let plant = Plant::with_members(4).await;
     plant.world.kill("n3");
     plant.world.advance(UNTIL_REPLICATED_AGAIN);
     plant.lose_rows(NodeId(2));
+    plant
+}
 
-    // The dead n3 may have the rows that n2 lacks, so the plan advises starting n3 instead.
-    let plan = plant.cluster.plan(Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await.unwrap();
+async fn plan_replacement_of_dead_n3(plant: &Plant) -> kwdb_scale::Plan {
+    plant.cluster.plan(Change::replace(["n3"], ["n9"]).gone().await_balance(false)).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn plan_of_a_repair_advises_starting_the_dead_node_if_a_member_lacks_rows() {
+    let plant = n3_is_dead_and_n2_lacks_rows().await;
+
+    let plan = plan_replacement_of_dead_n3(&plant).await;
+
+    // The dead n3 may have the rows that n2 lacks.
     assert!(format!("{:?}", plan.findings).contains("start it instead if you can"), "{:#?}", plan.findings);
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_repair_counts_the_rows_of_equal_replicas_only_once() {
+    let plant = n3_is_dead_and_n2_lacks_rows().await;
+    let plan = plan_replacement_of_dead_n3(&plant).await;
+    let _counts_of_planning = plant.source.take_counts();
 
     // After the plan, the others lose the same rows, so no comparison can find a difference.
     plant.lose_rows(NodeId(1));
     plant.lose_rows(NodeId(4));
 
-    // Forget the counts of rows that planning has made.
-    plant.source.take_counts();
-    let proof = plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
-    assert_eq!(plant.source.take_counts().len(), RANGES, "only its end compares");
+    plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
 
-    // The loss that the plan saw is still reported, and protects the disks of n3.
+    assert_eq!(plant.source.take_counts().len(), RANGES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_that_only_the_plan_of_a_repair_saw_still_protects_the_disks_of_the_dead_node() {
+    let plant = n3_is_dead_and_n2_lacks_rows().await;
+    let plan = plan_replacement_of_dead_n3(&plant).await;
+
+    // After the plan, the others lose the same rows, so no comparison can find a difference.
+    plant.lose_rows(NodeId(1));
+    plant.lose_rows(NodeId(4));
+
+    let proof = plant.cluster.start(plan).await.unwrap().wait().await.unwrap();
+
+    // The disks of n3 may still have those rows.
     assert!(proof.lines().last().unwrap().contains("keep its disks"), "{proof}");
     assert_eq!(plant.warned_in_history().await, [None].into(), "the warning names no node");
 
@@ -426,24 +493,40 @@ async fn answer_on_wiping_says_if_the_history_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_stage_compares_once_and_a_status_does_not() {
+async fn status_counts_no_rows() {
     let plant = Plant::with_members(4).await;
-    plant.cluster.status().await.unwrap();
-    assert_eq!(plant.source.take_counts().len(), 0);
 
-    // The rows of every range are counted three times: for the plan, at the start and at the end.
+    plant.cluster.status().await.unwrap();
+
+    assert_eq!(plant.source.take_counts().len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_in_counts_rows_for_its_plan_at_its_start_and_at_its_end() {
+    let plant = Plant::with_members(4).await;
+
     // `LeaveDrained` empties n4, but leaves it running.
     let empty_only = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
     plant.start(empty_only).await.wait().await.unwrap();
+
     assert_eq!(plant.source.take_counts().len(), 3 * RANGES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_of_a_node_that_is_already_empty_counts_no_rows() {
+    let plant = Plant::with_members(4).await;
+    let empty_only = Change::remove(["n4"]).finish(kwdb_scale::Finish::LeaveDrained);
+    plant.start(empty_only).await.wait().await.unwrap();
+    let _counts_of_emptying = plant.source.take_counts();
 
     plant.start(Change::remove(["n4"])).await.wait().await.unwrap();
+
     assert_eq!(plant.source.take_counts().len(), 0, "the stop of an empty node copies nothing");
 }
 
 /// If there is no time to count the rows of all ranges, the plan counts a sample, and says how large it was.
 #[tokio::test(start_paused = true)]
-async fn slow_pass_covers_every_node_and_claims_no_more() {
+async fn plan_counts_a_sample_that_covers_every_node_if_counting_is_slow() {
     let plant = Plant::with_members(5).await;
 
     // Counting the rows of each range takes two seconds.
@@ -454,14 +537,27 @@ async fn slow_pass_covers_every_node_and_claims_no_more() {
     assert!(note.message.contains(&format!("in 5 of {RANGES}")), "{note}");
     let nodes_counted = BTreeSet::from_iter(plant.source.take_counts().into_iter().flatten());
     assert_eq!(nodes_counted.len(), 5);
+}
 
-    // An explicit comparison has no such limit.
+#[tokio::test(start_paused = true)]
+async fn explicit_comparison_counts_every_range_even_if_counting_is_slow() {
+    let plant = Plant::with_members(5).await;
+    plant.source.set(Counting::Takes(Duration::from_secs(2)));
+
+    // A sample would not prove that all replicas are equal.
     assert!(plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison.are_all_equal());
+}
 
-    // The plan of a repair has even less time.
+#[tokio::test(start_paused = true)]
+async fn plan_of_a_repair_counts_only_one_range_if_counting_is_slow() {
+    let plant = Plant::with_members(5).await;
+    plant.source.set(Counting::Takes(Duration::from_secs(2)));
     plant.world.kill("n5");
     plant.world.advance(UNTIL_REPLICATED_AGAIN);
+
     let note = plant.finding(Change::replace(["n5"], ["n9"]).gone(), "rows-compared").await;
+
+    // A repair is urgent, so its plan has no time for a second count of two seconds.
     assert!(note.message.contains(&format!("in 1 of {RANGES}")), "{note}");
 }
 
@@ -485,11 +581,8 @@ async fn what_cannot_be_counted_is_neither_refused_nor_equal() {
     }
 }
 
-/// The rows of a node that is down or catching up cannot be compared. The result must claim neither that it
-/// lacks rows, nor that all replicas are equal.
-#[tokio::test(start_paused = true)]
-async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
-    // The large table makes n3 slow to catch up.
+/// Returns three members. A large table makes n3 slow to catch up after a restart.
+async fn three_members_with_n3_down() -> Plant {
     let world = World::started(3);
     world
         .cluster()
@@ -498,45 +591,76 @@ async fn node_that_is_down_or_catches_up_is_neither_short_nor_equal() {
     let plant = Plant::on(world).await;
     plant.world.kill("n3");
     plant.world.advance(MINUTE);
+    plant
+}
+
+#[tokio::test(start_paused = true)]
+async fn comparison_does_not_call_all_replicas_equal_while_a_node_is_down() {
+    let plant = three_members_with_n3_down().await;
 
     let while_down = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
+
     assert!(!while_down.are_all_equal());
+}
 
-    // The advice for a node that is down names the log that shows damaged time-series files.
+#[tokio::test(start_paused = true)]
+async fn refusal_for_a_node_that_is_down_names_the_log_that_shows_damaged_time_series_files() {
+    let plant = three_members_with_n3_down().await;
+
     let refusal = plant.cluster.plan(Change::replace(["n3"], ["n9"])).await.unwrap_err();
-    assert!(refusal.to_string().contains("TsEngine.log"), "{refusal}");
 
+    assert!(refusal.to_string().contains("TsEngine.log"), "{refusal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn comparison_does_not_call_replicas_short_while_their_node_catches_up() {
+    let plant = three_members_with_n3_down().await;
+
+    // n3 needs much longer than ten seconds to catch up.
     plant.world.restart("n3");
     plant.world.advance(Duration::from_secs(10));
     let while_behind = plant.cluster.compare_rows(ignore_progress).await.unwrap().comparison;
+
     assert_eq!(while_behind.short, []);
     assert!(while_behind.to_string().contains("catching up"), "{while_behind}");
 }
 
-/// A resumed scale-in compares the row counts of replicas, and here a count hangs. A pause or an undo must
-/// not wait for it.
-#[tokio::test(start_paused = true)]
-async fn pause_and_undo_abandon_a_comparison() {
-    for is_undo in [false, true] {
-        let plant = Plant::with_members(4).await;
-        plant.crash_after_marking_n4().await;
-        plant.source.set(Counting::Hangs);
-        let operation = plant.resume().await;
-        let mut events = operation.events();
-        plant.source.hangs.notified().await;
+/// Resumes a scale-in, and returns it with its events once its comparison of rows hangs.
+async fn scale_in_whose_comparison_hangs(plant: &Plant) -> (Operation, kwdb_scale::Events) {
+    plant.crash_after_marking_n4().await;
+    plant.source.set(Counting::Hangs);
+    let operation = plant.resume().await;
+    let events = operation.events();
+    plant.source.hangs.notified().await;
+    (operation, events)
+}
 
-        if is_undo {
-            operation.undo().await.unwrap();
-        } else {
-            operation.suspend().unwrap();
-            assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
-        }
-
-        // A comparison that had timed out would report ranges as "not compared".
-        while let Some(event) = events.next().await {
-            assert!(!format!("{event:?}").contains("not compared"), "the comparison ran until its deadline");
-        }
+async fn assert_no_comparison_has_timed_out(mut events: kwdb_scale::Events) {
+    // A comparison that had timed out would report ranges as "not compared".
+    while let Some(event) = events.next().await {
+        assert!(!format!("{event:?}").contains("not compared"), "{event:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_does_not_wait_for_a_hanging_comparison() {
+    let plant = Plant::with_members(4).await;
+    let (operation, events) = scale_in_whose_comparison_hangs(&plant).await;
+
+    operation.suspend().unwrap();
+
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+    assert_no_comparison_has_timed_out(events).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn undo_does_not_wait_for_a_hanging_comparison() {
+    let plant = Plant::with_members(4).await;
+    let (operation, events) = scale_in_whose_comparison_hangs(&plant).await;
+
+    operation.undo().await.unwrap();
+
+    assert_no_comparison_has_timed_out(events).await;
 }
 
 /// A resumed scale-in compares the row counts of replicas, but not while any range still has to drop
