@@ -80,17 +80,18 @@ pub(crate) async fn interrupted(world: &World, change: Change, after: After) -> 
 }
 
 #[tokio::test]
-async fn resumed_operation_completes_after_all_its_gateways_were_replaced() {
+async fn resumed_removal_completes_after_all_remaining_members_were_replaced() {
     let world = World::started(4);
     (5..=7).for_each(|n| world.add_host(SimHost::numbered(n)));
     let cluster = Cluster::simulated(&world);
     let past = interrupted(&world, Change::remove(["n4"]), After::Emptying).await;
 
+    // Another operator replaces every member through which the removal has reached the cluster.
     run_with_other_journals(&world, Change::replace(["n1", "n2", "n3"], ["n5", "n6", "n7"]).one_by_one())
         .await;
 
     cluster.resume(&past).await.unwrap().wait().await.unwrap();
-    assert!(!world.cluster().listening(&SimHost::numbered(4).address));
+    assert!(!world.cluster().listening(&SimHost::numbered(4).address), "n4 must have been stopped");
 }
 
 #[tokio::test]
@@ -145,29 +146,47 @@ async fn resumed_operation_counts_remaining_members_before_it_decommissions() {
     assert!(cluster.observe().await.unwrap().members().contains(&NodeId(5)));
 }
 
+/// Interrupts a scale-in that drains n5 of five members, and then kills n2. The host n6 is a spare.
+async fn n2_dies_during_interrupted_removal_of_n5(after: After) -> (World, Cluster, Past) {
+    let drains = Change::remove(["n5"]).options(Options { drain: true, ..Options::default() });
+    let world = World::started(5);
+    world.add_host(SimHost::numbered(6));
+    let cluster = Cluster::simulated(&world);
+    let past = interrupted(&world, drains, after).await;
+
+    world.kill("n2");
+    let until_seen_down = Duration::from_secs(30);
+    world.advance(until_seen_down);
+    (world, cluster, past)
+}
+
+async fn assert_dead_n2_can_be_replaced(cluster: &Cluster) {
+    let repair = cluster.plan(Change::replace(["n2"], ["n6"]).gone()).await.unwrap();
+    cluster.start(repair).await.unwrap().wait().await.unwrap();
+}
+
 #[tokio::test]
 #[ignore = "slow"]
-async fn scale_in_with_drain_stops_for_a_dead_member_and_allows_its_replacement() {
-    let drains = Change::remove(["n5"]).options(Options { drain: true, ..Options::default() });
-    // n2 dies before n5 is drained, or after that. In the first case, the resume must not drain n5.
-    for after in [After::Emptying, After::Drain] {
-        let world = World::started(5);
-        world.add_host(SimHost::numbered(6));
-        let cluster = Cluster::simulated(&world);
-        let past = interrupted(&world, drains.clone(), after).await;
-        world.kill("n2");
-        let until_seen_down = Duration::from_secs(30);
-        world.advance(until_seen_down);
+async fn resumed_scale_in_does_not_drain_its_node_while_a_member_is_dead() {
+    let (world, cluster, past) = n2_dies_during_interrupted_removal_of_n5(After::Emptying).await;
 
-        let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
-        assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
-        let is_before_drain = after == After::Emptying;
-        let n5_serves = world.cluster().gateway(&SimHost::numbered(5).address).is_ok();
-        assert_eq!(n5_serves, is_before_drain);
+    let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
 
-        let repair = cluster.plan(Change::replace(["n2"], ["n6"]).gone()).await.unwrap();
-        cluster.start(repair).await.unwrap().wait().await.unwrap();
-    }
+    assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
+    assert!(world.cluster().gateway(&SimHost::numbered(5).address).is_ok(), "n5 must still serve clients");
+    assert_dead_n2_can_be_replaced(&cluster).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn drained_node_stays_drained_if_a_dead_member_stops_the_resume() {
+    let (world, cluster, past) = n2_dies_during_interrupted_removal_of_n5(After::Drain).await;
+
+    let stopped = cluster.resume(&past).await.unwrap().wait().await.unwrap_err();
+
+    assert_eq!(stopped.reason(), Some(StopReason::GateClosed));
+    assert!(world.cluster().gateway(&SimHost::numbered(5).address).is_err(), "n5 must serve no clients");
+    assert_dead_n2_can_be_replaced(&cluster).await;
 }
 
 #[tokio::test]

@@ -42,39 +42,72 @@ async fn no_resume_marks_a_node_that_a_person_has_recommissioned() {
     );
 }
 
+async fn cluster_whose_emptied_n4_has_just_died() -> Cluster {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan(Change::remove(["n4"]).finish(Finish::LeaveDrained)).await.unwrap();
+    cluster.start(plan).await.unwrap().wait().await.unwrap();
+    world.kill("n4");
+    cluster
+}
+
+/// A decommissioned node that is empty and down counts as removed. A recommission would make it a dead
+/// member.
 #[tokio::test]
 async fn emptied_node_that_has_just_died_is_not_recommissioned() {
-    // Both ways into a recommission must refuse: its plan, and the direct call.
-    for only_plans in [false, true] {
-        let world = World::started(4);
-        let cluster = Cluster::simulated(&world);
-        let plan = cluster.plan(Change::remove(["n4"]).finish(Finish::LeaveDrained)).await.unwrap();
-        cluster.start(plan).await.unwrap().wait().await.unwrap();
-        world.kill("n4");
+    let cluster = cluster_whose_emptied_n4_has_just_died().await;
 
-        let result = if only_plans {
-            Recommission::plan(&cluster, ["n4"]).await.map(drop)
-        } else {
-            cluster.recommission(&[NodeId(4)]).await
-        };
-        assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
-        assert_eq!(class_of_n4(&cluster).await, NodeClass::Removed);
+    let result = cluster.recommission(&[NodeId(4)]).await;
+
+    assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
+    assert_eq!(class_of_n4(&cluster).await, NodeClass::Removed);
+}
+
+/// A decommissioned node that is empty and down counts as removed. A recommission would make it a dead
+/// member.
+#[tokio::test]
+async fn recommission_of_an_emptied_node_that_has_just_died_cannot_be_planned() {
+    let cluster = cluster_whose_emptied_n4_has_just_died().await;
+
+    let result = Recommission::plan(&cluster, ["n4"]).await.map(drop);
+
+    assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
+    assert_eq!(class_of_n4(&cluster).await, NodeClass::Removed);
+}
+
+fn four_members_with_n4_drained() -> World {
+    let world = World::started(4);
+    world.cluster().drain(&SimHost::numbered(4).address).unwrap();
+    world
+}
+
+#[tokio::test]
+async fn refusal_does_not_advise_recommissioning_a_dead_node_that_another_operator_removes() {
+    for world in [World::started(4), four_members_with_n4_drained()] {
+        kill_n4_and_decommission_it_by_hand(&world);
+
+        let refusal = Cluster::simulated(&world).plan(Change::add(["n5"])).await.unwrap_err();
+
+        let told = format!("{refusal} {:?}", refusal.cures()).to_lowercase();
+        assert!(told.contains("already being decommissioned"), "{told}");
+        assert!(!told.contains("recommission"), "{told}");
     }
 }
 
-/// Another operator has marked the dead n4. Planning its recommission warns that this "ends its repair",
-/// whether or not n4 was drained before it died.
 #[tokio::test]
-async fn repair_of_another_operator_is_not_ended_without_a_warning() {
-    assert_recommission_of_dead_n4_warns(World::started(4)).await;
+async fn plan_to_recommission_a_dead_node_warns_that_this_ends_its_repair() {
+    for world in [World::started(4), four_members_with_n4_drained()] {
+        kill_n4_and_decommission_it_by_hand(&world);
+        let cluster = Cluster::simulated(&world);
 
-    let drained = World::started(4);
-    drained.cluster().drain(&SimHost::numbered(4).address).unwrap();
-    assert_recommission_of_dead_n4_warns(drained).await;
+        let recommission = Recommission::plan(&cluster, ["n4"]).await.unwrap();
+
+        assert!(recommission.warnings().iter().any(|warning| warning.text.contains("ends its repair")));
+    }
 }
 
-/// Kills n4 and marks it by hand. Asserts that no cure advises a recommission, and that planning one warns.
-async fn assert_recommission_of_dead_n4_warns(world: World) {
+/// Imitates the repair of another operator. It also adds the spare host n5.
+fn kill_n4_and_decommission_it_by_hand(world: &World) {
     world.add_host(SimHost::numbered(5));
     world.kill("n4");
     let until_seen_down = Duration::from_secs(30);
@@ -82,13 +115,4 @@ async fn assert_recommission_of_dead_n4_warns(world: World) {
     world.cluster().decommission(&SimHost::numbered(1).address, &[NodeId(4)]).unwrap();
     let until_members_see_mark = Duration::from_secs(2);
     world.advance(until_members_see_mark);
-    let cluster = Cluster::simulated(&world);
-
-    let refusal = cluster.plan(Change::add(["n5"])).await.unwrap_err();
-    let told = format!("{refusal} {:?}", refusal.cures()).to_lowercase();
-    assert!(told.contains("already being decommissioned"), "{told}");
-    assert!(!told.contains("recommission"), "{told}");
-
-    let recommission = Recommission::plan(&cluster, ["n4"]).await.unwrap();
-    assert!(recommission.warnings().iter().any(|warning| warning.text.contains("ends its repair")));
 }

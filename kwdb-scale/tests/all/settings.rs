@@ -66,31 +66,47 @@ async fn changed_setting_is_restored_to_its_exact_value_or_reset() {
     }
 }
 
-#[tokio::test]
-async fn plan_and_undo_report_the_current_rate_settings() {
+fn four_members_with_a_recovery_rate_of_32_mib() -> (World, Cluster) {
     let world = World::started(4);
     world.cluster().set_setting(RECOVERY_RATE, "32 MiB").unwrap();
     let cluster = Cluster::simulated(&world);
+    (world, cluster)
+}
+
+#[tokio::test]
+async fn plan_that_raises_the_rates_reports_their_current_values() {
+    let (_, cluster) = four_members_with_a_recovery_rate_of_32_mib();
+
+    let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
 
     // The plan names the values that it will restore. Both rates default to 16 MiB, so it warns of only one.
-    let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
     let finding = |check: &str| plan.findings.iter().find(|finding| finding.check == check).unwrap().clone();
     assert!(finding("rate-restored").message.contains(&format!("{REBALANCE_RATE} = 16 MiB")));
     let warning = finding("rate-not-default");
     assert_eq!(warning.severity, Severity::Warn);
     assert!(warning.message.ends_with(&format!(": {RECOVERY_RATE} = 32 MiB")));
+}
+
+#[tokio::test]
+async fn undo_reports_that_it_keeps_a_rate_that_someone_else_has_set() {
+    let (world, cluster) = four_members_with_a_recovery_rate_of_32_mib();
+    let plan = cluster.plan_within(remove_n4_at_64_mib(), PATIENCE).await.unwrap();
 
     // Someone else changes the rate during the operation.
     let operation = cluster.start(plan).await.unwrap();
     until_replicas_move(&operation).await;
     world.cluster().set_setting(RECOVERY_RATE, "128 MiB").unwrap();
+
     let undone = operation.undo().await.unwrap().to_string();
+
     assert!(undone.contains(&format!("{RECOVERY_RATE} stays 128 MiB")), "{undone}");
     assert!(!undone.contains("32 MiB"), "the old value is not restored: {undone}");
 }
 
-#[tokio::test]
-async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal() {
+const RESET_OF_THRESHOLD: &str = "RESET CLUSTER SETTING kv.allocator.range_rebalance_threshold;";
+
+/// Pauses a removal of n4, and returns its id. The host n5 is a spare.
+async fn switch_balancing_off_by_a_pause() -> (World, Cluster, String) {
     let world = World::started(4);
     world.add_host(SimHost::numbered(5));
     let cluster = Cluster::simulated(&world);
@@ -100,23 +116,44 @@ async fn balancing_disabled_by_a_pause_is_reported_with_or_without_its_journal()
     // A pause switches balancing off, by raising KWDB's threshold for it.
     operation.suspend().unwrap();
     operation.wait().await.unwrap_err();
+    (world, cluster, operation.id())
+}
 
-    // With the journal, the cure names the paused operation.
-    let cure = |findings: &[Finding]| {
-        findings.iter().find(|finding| finding.check == "balancing-off").unwrap().cure.clone().unwrap()
-    };
-    assert!(cure(&cluster.status().await.unwrap().findings).contains(&operation.id()));
+fn cure_for_disabled_balancing(findings: &[Finding]) -> String {
+    findings.iter().find(|finding| finding.check == "balancing-off").unwrap().cure.clone().unwrap()
+}
 
-    // Without the journal, the cure is the SQL statement that resets the threshold.
-    let without_journal = ClusterBuilder::simulated(&world).journals(Arc::new(MemJournals::default()));
-    let without_journal = without_journal.build().await.unwrap();
-    let reset = "RESET CLUSTER SETTING kv.allocator.range_rebalance_threshold;";
-    assert!(cure(&without_journal.status().await.unwrap().findings).contains(reset));
+async fn cluster_with_empty_journals(world: &World) -> Cluster {
+    ClusterBuilder::simulated(world).journals(Arc::new(MemJournals::default())).build().await.unwrap()
+}
 
-    // A scale-out still runs, but cannot balance.
-    let plan = without_journal.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
-    assert!(cure(&plan.findings).contains(reset));
-    let report = without_journal.start(plan).await.unwrap().wait().await.unwrap().to_string();
+#[tokio::test]
+async fn status_names_the_paused_operation_that_has_disabled_balancing() {
+    let (_, cluster, operation_id) = switch_balancing_off_by_a_pause().await;
+
+    let status = cluster.status().await.unwrap();
+
+    assert!(cure_for_disabled_balancing(&status.findings).contains(&operation_id));
+}
+
+#[tokio::test]
+async fn status_gives_the_sql_that_enables_balancing_if_no_journal_records_the_pause() {
+    let (world, ..) = switch_balancing_off_by_a_pause().await;
+
+    let status = cluster_with_empty_journals(&world).await.status().await.unwrap();
+
+    assert!(cure_for_disabled_balancing(&status.findings).contains(RESET_OF_THRESHOLD));
+}
+
+#[tokio::test]
+async fn scale_out_runs_with_warnings_if_an_unrecorded_pause_has_disabled_balancing() {
+    let (world, ..) = switch_balancing_off_by_a_pause().await;
+    let cluster = cluster_with_empty_journals(&world).await;
+
+    let plan = cluster.plan_within(Change::add(["n5"]), PATIENCE).await.unwrap();
+    assert!(cure_for_disabled_balancing(&plan.findings).contains(RESET_OF_THRESHOLD));
+
+    let report = cluster.start(plan).await.unwrap().wait().await.unwrap().to_string();
     assert!(report.contains("warning: not balanced"), "{report}");
 }
 

@@ -57,30 +57,66 @@ fn assert_nothing_moves(world: &World) {
 }
 
 #[tokio::test]
-async fn suspended_scale_in_moves_no_data_until_resumed_or_undone() {
-    let original = six_members();
-    for is_undone in [false, true] {
-        let world = original.fork();
-        let cluster = Cluster::simulated(&world);
-        let before = rate_and_balance_settings(&world);
+async fn suspended_scale_in_moves_no_data() {
+    let world = six_members();
+    let cluster = Cluster::simulated(&world);
 
-        let past = start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
+    start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
 
-        // The first three settings are a copy's time limit and the two rates. The others keep balancing off
-        // during the pause.
-        assert_eq!(rate_and_balance_settings(&world)[..3], before[..3], "the rates are restored");
-        assert_nothing_moves(&world);
-        assert!(world.cluster().replica_count(N6) > 0, "the pause has come before n6 was empty");
+    assert_nothing_moves(&world);
+    assert!(world.cluster().replica_count(N6) > 0, "the pause has come before n6 was empty");
+}
 
-        // The paused operation blocks other changes.
-        let other = cluster.plan(Change::add(["n7"])).await.unwrap();
-        assert!(matches!(cluster.start(other).await, Err(Error::Unfinished { .. })));
+#[tokio::test]
+async fn suspension_restores_the_raised_rates() {
+    let world = six_members();
+    let cluster = Cluster::simulated(&world);
+    let before = rate_and_balance_settings(&world);
 
-        let operation = if is_undone { cluster.undo(&past).await } else { cluster.resume(&past).await };
-        operation.unwrap().wait().await.unwrap();
-        assert_eq!(rate_and_balance_settings(&world), before);
-        assert_eq!(cluster.observe().await.unwrap().members().contains(&N6), is_undone);
-    }
+    start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
+
+    // The first three settings are a copy's time limit and the two rates. The others keep balancing off
+    // during the pause.
+    assert_eq!(rate_and_balance_settings(&world)[..3], before[..3], "the rates are restored");
+}
+
+#[tokio::test]
+async fn suspended_scale_in_blocks_other_changes() {
+    let world = six_members();
+    let cluster = Cluster::simulated(&world);
+    start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
+    assert_nothing_moves(&world);
+
+    let other = cluster.plan(Change::add(["n7"])).await.unwrap();
+    assert!(matches!(cluster.start(other).await, Err(Error::Unfinished { .. })));
+}
+
+#[tokio::test]
+async fn resume_finishes_a_suspended_scale_in() {
+    let world = six_members();
+    let cluster = Cluster::simulated(&world);
+    let before = rate_and_balance_settings(&world);
+    let past = start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
+    assert_nothing_moves(&world);
+
+    cluster.resume(&past).await.unwrap().wait().await.unwrap();
+
+    assert_eq!(rate_and_balance_settings(&world), before);
+    assert!(!cluster.observe().await.unwrap().members().contains(&N6));
+}
+
+#[tokio::test]
+async fn undo_reverts_a_suspended_scale_in() {
+    let world = six_members();
+    let cluster = Cluster::simulated(&world);
+    let before = rate_and_balance_settings(&world);
+    let past = start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
+    assert_nothing_moves(&world);
+
+    cluster.undo(&past).await.unwrap().wait().await.unwrap();
+
+    assert_eq!(rate_and_balance_settings(&world), before);
+    assert!(cluster.observe().await.unwrap().members().contains(&N6));
 }
 
 #[tokio::test]
@@ -118,12 +154,23 @@ enum Halt {
     Stop,
 }
 
+async fn start_removing_n6_and_halt(world: &World, cluster: &Cluster, halt: Halt) {
+    match halt {
+        Halt::Suspend => {
+            start_and_suspend(world, cluster, remove_n6_at_a_raised_rate()).await;
+        }
+        Halt::Stop => {
+            start_emptying_n6(cluster).await.stop().await.unwrap_err();
+        }
+    }
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
     let original = six_members();
 
-    // The scale-in of n6 is suspended, or else stopped. Then a node dies.
+    // The scale-in of n6 is suspended, or else stopped. Then the remaining n2 or the leaving n6 dies.
     let remaining = 2;
     let leaving = 6;
     for (halt, dead_host) in
@@ -132,11 +179,7 @@ async fn replacing_a_dead_node_undoes_a_suspended_or_stopped_operation() {
         let world = original.fork();
         let cluster = Cluster::simulated(&world);
         let before = rate_and_balance_settings(&world);
-        if matches!(halt, Halt::Suspend) {
-            start_and_suspend(&world, &cluster, remove_n6_at_a_raised_rate()).await;
-        } else {
-            start_emptying_n6(&cluster).await.stop().await.unwrap_err();
-        }
+        start_removing_n6_and_halt(&world, &cluster, halt).await;
 
         world.cluster().kill_node(&SimHost::numbered(dead_host).address);
         let until_seen_down = Duration::from_secs(30);
@@ -258,34 +301,44 @@ async fn suspend_and_resume_recover_from_a_crash_at_any_journal_record() {
     assert!(crashed_resumes >= fewest_crashes, "the loop has ended early: {crashed_resumes}");
 }
 
+async fn stopped_removal_of_n4() -> (World, Cluster) {
+    let world = World::started(4);
+    let cluster = Cluster::simulated(&world);
+    let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
+    let operation = cluster.start(plan).await.unwrap();
+    until_replicas_move(&operation).await;
+    operation.stop().await.unwrap_err();
+    (world, cluster)
+}
+
 #[tokio::test]
-async fn an_accepted_undo_or_pause_survives_a_crash() {
-    let original = World::started(4);
-    for is_undo in [true, false] {
-        let world = original.fork();
-        let cluster = Cluster::simulated(&world);
-        let plan = cluster.plan_within(Change::remove(["n4"]), PATIENCE).await.unwrap();
-        let operation = cluster.start(plan).await.unwrap();
-        until_replicas_move(&operation).await;
-        operation.stop().await.unwrap_err();
+async fn accepted_undo_survives_a_crash() {
+    let (world, cluster) = stopped_removal_of_n4().await;
+    cluster.undo(&newest(&cluster).await).await.unwrap();
+    cluster.simulate_crash().await;
 
-        let past = newest(&cluster).await;
-        if is_undo {
-            cluster.undo(&past).await.unwrap();
-        } else {
-            cluster.suspend(&past).await.unwrap();
-        }
-        cluster.simulate_crash().await;
+    let past = newest(&cluster).await;
+    assert_eq!(past.why(), Some(Why::Interrupted));
 
-        let past = newest(&cluster).await;
-        assert_eq!(past.why(), Some(Why::Interrupted));
+    // The resume completes the undo, and not the scale-in.
+    let _ = cluster.resume(&past).await.unwrap().wait().await;
+    assert_eq!(newest(&cluster).await.why(), None, "the operation must no longer be unfinished");
+    assert!(world.cluster().listening(&SimHost::numbered(4).address), "n4 must not have been stopped");
+}
 
-        // The resume completes the undo or the pause, and not the scale-in.
-        let _ = cluster.resume(&past).await.unwrap().wait().await;
-        let why_unfinished = if is_undo { None } else { Some(Why::Suspended) };
-        assert_eq!(newest(&cluster).await.why(), why_unfinished);
-        assert!(world.cluster().listening(&SimHost::numbered(4).address), "n4 must not have been stopped");
-    }
+#[tokio::test]
+async fn accepted_pause_survives_a_crash() {
+    let (world, cluster) = stopped_removal_of_n4().await;
+    cluster.suspend(&newest(&cluster).await).await.unwrap();
+    cluster.simulate_crash().await;
+
+    let past = newest(&cluster).await;
+    assert_eq!(past.why(), Some(Why::Interrupted));
+
+    // The resume completes the pause, and not the scale-in.
+    let _ = cluster.resume(&past).await.unwrap().wait().await;
+    assert_eq!(newest(&cluster).await.why(), Some(Why::Suspended));
+    assert!(world.cluster().listening(&SimHost::numbered(4).address), "n4 must not have been stopped");
 }
 
 #[tokio::test]
@@ -351,36 +404,56 @@ async fn start_emptying_n6(cluster: &Cluster) -> kwdb_scale::Operation {
     operation
 }
 
-/// A service lists an interrupted operation, and a person then pauses or stops it. The service must not
-/// resume it from the old list. Note the API's names: a pause is `Why::Suspended`, and a stop is
-/// `Why::Paused`.
+async fn cluster_with_an_interrupted_scale_in() -> Cluster {
+    let cluster = Cluster::simulated(&six_members());
+    start_emptying_n6(&cluster).await;
+    cluster.simulate_crash().await;
+    cluster
+}
+
 #[tokio::test]
-async fn listed_operation_is_not_resumed_after_a_person_has_halted_it() {
-    let original = six_members();
-    for halted in [Why::Suspended, Why::Paused] {
-        let cluster = Cluster::simulated(&original.fork());
-        start_emptying_n6(&cluster).await;
-        cluster.simulate_crash().await;
+async fn listed_operation_can_still_be_resumed_after_a_shutdown() {
+    let cluster = cluster_with_an_interrupted_scale_in().await;
+    let listed = cluster.unfinished().await.unwrap().remove(0);
 
-        let listed = cluster.unfinished().await.unwrap().remove(0);
+    listed.clone().resume().await.unwrap();
+    cluster.shutdown().await;
 
-        // A shutdown is no decision of a person, so the old entry can still resume the operation after one.
-        listed.clone().resume().await.unwrap();
-        cluster.shutdown().await;
-        let operation = listed.clone().resume().await.unwrap();
+    // A shutdown is no decision of a person, so it does not make the entry outdated.
+    listed.resume().await.unwrap();
+}
 
-        if halted == Why::Suspended {
-            operation.suspend().unwrap();
-        } else {
-            operation.stop().await.unwrap_err();
-        }
-        operation.wait().await.unwrap_err();
-        assert_eq!(listed.resume().await.unwrap_err().reason(), Some(ErrorReason::Outdated));
+#[tokio::test]
+async fn listed_operation_must_be_listed_again_after_a_person_has_suspended_it() {
+    let cluster = cluster_with_an_interrupted_scale_in().await;
+    let listed = cluster.unfinished().await.unwrap().remove(0);
 
-        let listed_afresh = cluster.unfinished().await.unwrap().remove(0);
-        assert_eq!(listed_afresh.why(), halted);
-        listed_afresh.resume().await.unwrap().wait().await.unwrap();
-    }
+    let operation = listed.clone().resume().await.unwrap();
+    operation.suspend().unwrap();
+    operation.wait().await.unwrap_err();
+
+    assert_eq!(listed.resume().await.unwrap_err().reason(), Some(ErrorReason::Outdated));
+
+    let listed_afresh = cluster.unfinished().await.unwrap().remove(0);
+    assert_eq!(listed_afresh.why(), Why::Suspended);
+    listed_afresh.resume().await.unwrap().wait().await.unwrap();
+}
+
+#[tokio::test]
+async fn listed_operation_must_be_listed_again_after_a_person_has_stopped_it() {
+    let cluster = cluster_with_an_interrupted_scale_in().await;
+    let listed = cluster.unfinished().await.unwrap().remove(0);
+
+    let operation = listed.clone().resume().await.unwrap();
+    operation.stop().await.unwrap_err();
+    operation.wait().await.unwrap_err();
+
+    assert_eq!(listed.resume().await.unwrap_err().reason(), Some(ErrorReason::Outdated));
+
+    // The API's name for a requested stop is `Why::Paused`.
+    let listed_afresh = cluster.unfinished().await.unwrap().remove(0);
+    assert_eq!(listed_afresh.why(), Why::Paused);
+    listed_afresh.resume().await.unwrap().wait().await.unwrap();
 }
 
 /// A lock whose holder pauses just before the lock is read.

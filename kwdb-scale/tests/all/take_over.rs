@@ -59,33 +59,47 @@ async fn class_of_n5(cluster: &Cluster) -> NodeClass {
     cluster.status().await.unwrap().nodes.iter().find(|node| node.id == NodeId(5)).unwrap().class
 }
 
-#[tokio::test]
-async fn take_over_finishes_a_manual_decommission_at_any_stage() {
-    for seconds_since_mark in [0, 30, 600] {
-        let (world, cluster) = five_members_with_n5_marked().await;
-        world.advance(Duration::from_secs(seconds_since_mark));
+/// Returns five members, on which an operator has decommissioned n5, and later raised the copy rate.
+async fn manual_decommission_of_n5_at_1_gib(seconds_since_mark: u64) -> (World, Cluster) {
+    let (world, cluster) = five_members_with_n5_marked().await;
+    world.advance(Duration::from_secs(seconds_since_mark));
+    world.cluster().set_setting("kv.snapshot_recovery.max_rate", "1.0 GiB").unwrap();
+    (world, cluster)
+}
 
-        // The operator has also raised the copy rate, which the plan must point out.
-        world.cluster().set_setting("kv.snapshot_recovery.max_rate", "1.0 GiB").unwrap();
+#[tokio::test]
+async fn plan_of_a_take_over_describes_the_whole_manual_decommission_at_any_stage() {
+    for seconds_since_mark in [0, 30, 600] {
+        let (_, cluster) = manual_decommission_of_n5_at_1_gib(seconds_since_mark).await;
 
         let plan = cluster.plan(take_over_n5()).await.unwrap();
-        assert_eq!((plan.members_before, plan.members_after), (5, 4));
 
-        // With four members, the system ranges keep three of their five replicas.
+        assert_eq!((plan.members_before, plan.members_after), (5, 4));
         let has_finding = |check: &str, words: &str| {
             plan.findings.iter().any(|it| it.check == check && it.to_string().contains(words))
         };
-        assert!(has_finding("factor-shrinks", "5 → 3"), "{plan}");
         assert!(has_finding("take-over-settings", "max_rate = 1.0 GiB"), "{plan}");
 
+        // With four members, the system ranges keep three of their five replicas.
+        assert!(has_finding("factor-shrinks", "5 → 3"), "{plan}");
+    }
+}
+
+#[tokio::test]
+async fn take_over_finishes_a_manual_decommission_at_any_stage() {
+    for seconds_since_mark in [0, 30, 600] {
+        let (world, cluster) = manual_decommission_of_n5_at_1_gib(seconds_since_mark).await;
+
+        let plan = cluster.plan(take_over_n5()).await.unwrap();
         cluster.start(plan).await.unwrap().wait().await.unwrap();
+
         assert_eq!(class_of_n5(&cluster).await, NodeClass::Removed);
         assert_eq!(world.cluster().under_replicated(), 0);
     }
 }
 
 /// Returns the first cure of a change that the check `take-over` refuses.
-async fn first_cure(cluster: &Cluster, change: Change) -> Cure {
+async fn first_cure_of_refusal(cluster: &Cluster, change: Change) -> Cure {
     match cluster.plan_within(change, Duration::ZERO).await {
         Err(Error::Refused(refusal)) if refusal.reasons().next().unwrap().check == "take-over" => {
             refusal.cures.first().unwrap().clone()
@@ -95,30 +109,44 @@ async fn first_cure(cluster: &Cluster, change: Change) -> Cure {
 }
 
 #[tokio::test]
-async fn take_over_is_refused_unless_the_node_is_decommissioning_and_all_are_up() {
-    let (world, cluster) = five_members_with_n5_marked().await;
+async fn plain_removal_of_a_node_that_was_marked_by_hand_is_refused() {
+    let (_, cluster) = five_members_with_n5_marked().await;
 
-    // A marked node needs a take-over, and an unmarked one cannot have one.
     assert!(matches!(cluster.plan(Change::remove(["n5"])).await, Err(Error::Refused(_))));
-    assert!(matches!(first_cure(&cluster, Change::remove(["n4"]).take_over()).await, Cure::Person(_)));
+}
 
-    let remaining_member = "n2";
-    let marked_node = "n5";
-    for host in [remaining_member, marked_node] {
-        let world = world.fork();
-        assert!(world.kill(host));
-        let until_seen_down = Duration::from_secs(20);
-        world.advance(until_seen_down);
-        let cluster = Cluster::simulated(&world);
+#[tokio::test]
+async fn take_over_of_an_unmarked_node_is_refused() {
+    let (_, cluster) = five_members_with_n5_marked().await;
 
-        let error = cluster.plan(take_over_n5()).await.unwrap_err();
-        if host == remaining_member {
-            assert_eq!(first_cure(&cluster, take_over_n5()).await, Cure::Recommission(vec![NodeId(5)]));
-        } else {
-            let remove_as_gone = Cure::PlanIfGone(Change::remove(["n5"]).gone());
-            assert!(error.cures().contains(&remove_as_gone), "{:?}", error.cures());
-        }
-    }
+    assert!(matches!(
+        first_cure_of_refusal(&cluster, Change::remove(["n4"]).take_over()).await,
+        Cure::Person(_)
+    ));
+}
+
+#[tokio::test]
+async fn take_over_is_refused_in_favour_of_a_recommission_if_a_remaining_member_is_down() {
+    let (world, cluster) = five_members_with_n5_marked().await;
+    assert!(world.kill("n2"));
+    let until_seen_down = Duration::from_secs(20);
+    world.advance(until_seen_down);
+
+    cluster.plan(take_over_n5()).await.unwrap_err();
+    assert_eq!(first_cure_of_refusal(&cluster, take_over_n5()).await, Cure::Recommission(vec![NodeId(5)]));
+}
+
+#[tokio::test]
+async fn take_over_is_refused_in_favour_of_a_removal_as_gone_if_the_marked_node_is_down() {
+    let (world, cluster) = five_members_with_n5_marked().await;
+    assert!(world.kill("n5"));
+    let until_seen_down = Duration::from_secs(20);
+    world.advance(until_seen_down);
+
+    let error = cluster.plan(take_over_n5()).await.unwrap_err();
+
+    let remove_as_gone = Cure::PlanIfGone(Change::remove(["n5"]).gone());
+    assert!(error.cures().contains(&remove_as_gone), "{:?}", error.cures());
 }
 
 #[tokio::test]
@@ -143,25 +171,31 @@ async fn take_over_recommissions_if_a_member_dies_while_ranges_drop_replicas() {
 }
 
 #[tokio::test]
-async fn undo_leaves_the_node_decommissioning_unless_a_pause_recommissioned_it() {
-    // A person set the mark on n5, so an undo leaves it. A pause, however, has already cleared it. The undo's
-    // report says what has become of "the mark that was taken over".
-    let mark_stays = ("stays on n5", NodeClass::Leaving);
-    let mark_is_cleared = ("has been removed", NodeClass::Member);
-    for is_paused in [false, true] {
-        let (_, cluster) = five_members_with_n5_marked().await;
-        let operation = start_slow_take_over(&cluster).await;
-        until_replicas_move(&operation).await;
-        if is_paused {
-            operation.suspend().unwrap();
-            assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
-        }
+async fn undo_of_a_take_over_leaves_the_mark_that_a_person_has_set() {
+    let (_, cluster) = five_members_with_n5_marked().await;
+    let operation = start_slow_take_over(&cluster).await;
+    until_replicas_move(&operation).await;
 
-        let undone = operation.undo().await.unwrap().to_string();
-        let (expected_text, expected_class) = if is_paused { mark_is_cleared } else { mark_stays };
-        assert!(undone.contains(expected_text), "{undone}");
-        assert_eq!(class_of_n5(&cluster).await, expected_class);
-    }
+    let undone = operation.undo().await.unwrap().to_string();
+
+    assert!(undone.contains("stays on n5"), "{undone}");
+    assert_eq!(class_of_n5(&cluster).await, NodeClass::Leaving);
+}
+
+#[tokio::test]
+async fn undo_of_a_paused_take_over_reports_that_the_mark_has_been_removed() {
+    let (_, cluster) = five_members_with_n5_marked().await;
+    let operation = start_slow_take_over(&cluster).await;
+    until_replicas_move(&operation).await;
+
+    // A pause removes the mark, so that no data moves.
+    operation.suspend().unwrap();
+    assert_eq!(operation.wait().await.unwrap_err().reason(), Some(StopReason::Suspended));
+
+    let undone = operation.undo().await.unwrap().to_string();
+
+    assert!(undone.contains("has been removed"), "{undone}");
+    assert_eq!(class_of_n5(&cluster).await, NodeClass::Member);
 }
 
 #[tokio::test]
